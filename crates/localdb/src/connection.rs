@@ -37,7 +37,7 @@ pub(crate) fn open_untouched(path: &Path, vfs: Option<&str>, role: Role) -> Resu
         flags |= OpenFlags::SQLITE_OPEN_CREATE;
     }
     let failed = |e| Error::sqlite(path, "opening", e);
-    let conn = match vfs {
+    let conn = match vfs.or(crate::data_sync::vfs()) {
         Some(vfs) => Connection::open_with_flags_and_vfs(path, flags, vfs),
         None => Connection::open_with_flags(path, flags),
     }

@@ -16,6 +16,7 @@ mod commit_mark;
 mod connection;
 #[cfg(feature = "crashfs")]
 pub mod crash_vfs;
+mod data_sync;
 mod digest;
 mod error;
 mod files;
