@@ -163,6 +163,11 @@ impl<'a> Versions<'a> {
         self.newest
     }
 
+    /// How many there are, tombstones included.
+    pub(crate) fn count(&self) -> usize {
+        1 + self.histories.lists.get(self.newest.history as usize).map_or(0, VecDeque::len)
+    }
+
     /// The version that is current at `revision`, if the key exists then.
     pub(crate) fn at(&self, revision: Revision) -> Option<&'a Version> {
         let version = if self.newest.main <= revision {
@@ -201,6 +206,7 @@ pub(crate) struct KeyIndex {
     branches: Vec<Branch>,
     histories: Histories,
     keys: usize,
+    live_keys: usize,
 }
 
 /// Where the leaf is that a key belongs to.
@@ -254,6 +260,11 @@ impl KeyIndex {
         self.keys
     }
 
+    /// Keys whose newest version is not a tombstone.
+    pub(crate) fn live_len(&self) -> usize {
+        self.live_keys
+    }
+
     /// Adds the newest version of a key, which `finish` may complete from the one before; returns that one.
     pub(crate) fn push(
         &mut self,
@@ -268,6 +279,7 @@ impl KeyIndex {
             leaves.insert(0, key, leaf);
             self.branches.push(Branch { start: Box::default(), leaves });
             self.keys = 1;
+            self.live_keys = usize::from(version.is_live());
             return None;
         };
         let leaf = self.branches[place.branch].leaves.item_mut(place.leaf)?;
@@ -277,12 +289,14 @@ impl KeyIndex {
                 let before = *newest;
                 finish(&mut version, Some(&before));
                 self.histories.push(newest, version);
+                self.live_keys = self.live_keys + usize::from(version.is_live()) - usize::from(before.is_live());
                 Some(before)
             }
             Err(at) => {
                 finish(&mut version, None);
                 leaf.insert(at, key, version);
                 self.keys += 1;
+                self.live_keys += usize::from(version.is_live());
                 self.split_leaf(place);
                 None
             }
@@ -322,7 +336,9 @@ impl KeyIndex {
         let at = leaf.find(key).ok()?;
         let newest = leaf.item_mut(at)?;
         let popped = *newest;
+        self.live_keys -= usize::from(popped.is_live());
         if self.histories.pop(newest) {
+            self.live_keys += usize::from(newest.is_live());
             return Some((popped, Some(*newest)));
         }
         leaf.remove(at);
@@ -550,6 +566,7 @@ mod tests {
                 }
                 if n % 16 == 0 {
                     check(&index, &map, &mut random, keys);
+                    assert_eq!(index.live_len(), map.values().filter(|list| list[list.len() - 1].is_live()).count());
                 }
             }
             for key in map.keys().cloned().collect::<Vec<_>>() {

@@ -195,6 +195,11 @@ impl Store {
         self.index.len()
     }
 
+    /// Keys that exist at the head.
+    pub fn live_key_count(&self) -> usize {
+        self.index.live_len()
+    }
+
     /// Bytes of values in memory.
     pub fn value_cache_bytes(&self) -> usize {
         self.cache.bytes()

@@ -2,6 +2,7 @@
 
 use crate::clock::unix_millis;
 use crate::node::Inner;
+use crate::overview::primary_view;
 use netsy_api::ids::{LogIndex, NodeId, Revision, Term, UnixMillis};
 use netsy_objects::read::ReadError;
 use netsy_objects::snapshot::{list_snapshots, read_snapshot_manifest};
@@ -31,7 +32,7 @@ pub struct ElectionSeen {
     /// When this node knew that it serves.
     pub at: UnixMillis,
     /// Why there was an election; only the Elector that held it knows.
-    pub why: Option<&'static str>,
+    pub why: Option<String>,
     /// How long this node knew of no Primary before; zero: it did not miss one. `None`: it had just started.
     pub without_primary: Option<Duration>,
 }
@@ -56,6 +57,7 @@ pub(crate) struct Chronicle {
     pub(crate) begun: Instant,
     /// Whoever reaches the health port may look: the database is read for one of them at a time.
     pub(crate) looking: tokio::sync::Mutex<()>,
+    pub(crate) primary_view: primary_view::Cache,
     elections: Mutex<Elections>,
     /// When the bucket is to be asked again.
     next_look: Mutex<Instant>,
@@ -78,6 +80,7 @@ impl Chronicle {
         Self {
             begun: now,
             looking: tokio::sync::Mutex::default(),
+            primary_view: primary_view::Cache::default(),
             elections: Mutex::default(),
             next_look: Mutex::new(now),
             snapshots: watch::Sender::new(None),
@@ -128,7 +131,7 @@ impl Elections {
             term,
             primary: primary.clone(),
             at,
-            why: self.began.filter(|(began, _)| *began == term).map(|(_, why)| why),
+            why: self.began.filter(|(began, _)| *began == term).map(|(_, why)| why.to_owned()),
             without_primary: (!self.seen.is_empty())
                 .then(|| missed_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))),
         });
@@ -220,11 +223,11 @@ mod tests {
         look(&mut elections, Some((Term(5), &a)), 2_000);
         // Late word of an old one.
         look(&mut elections, Some((Term(4), &b)), 2_100);
-        let seen = |term, primary: &NodeId, at, why, without| ElectionSeen {
+        let seen = |term, primary: &NodeId, at, why: Option<&str>, without| ElectionSeen {
             term: Term(term),
             primary: primary.clone(),
             at: UnixMillis(at),
-            why,
+            why: why.map(str::to_owned),
             without_primary: without,
         };
         let expected = [

@@ -1,7 +1,10 @@
 //! The cluster at a glance, as far as this node knows it: for the status page and `netsy status`.
 //!
-//! Asked for every few seconds by whoever watches, most of all when something is wrong: it waits neither for other nodes nor
-//! for a Primary, and for object storage a moment at most.
+//! Asked for every few seconds by whoever watches, most of all when something is wrong: it waits for the Primary and for
+//! object storage a moment at most.
+
+mod prefixes;
+pub(crate) mod primary_view;
 
 use crate::chronicle::{self, ElectionSeen, SnapshotSeen};
 use crate::clock::unix_millis;
@@ -9,7 +12,9 @@ use crate::node::{Inner, Node};
 use crate::operator::{ClusterView, end_at};
 use netsy_api::ids::{LogIndex, NodeId, Revision};
 use netsy_objects::manifest::Registration;
+use netsy_objects::snapshot::HistoryStart;
 use netsy_protocol::status::Status;
+use primary_view::PrimaryView;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +31,10 @@ pub enum KnownBy {
     Receipts,
     /// It is the Primary: whatever is committed is in its log.
     Commits,
-    /// This node is the Elector, and heard it lately: it may be further by now.
+    /// The Elector heard it lately: it may be further by now.
     Report,
+    /// The Primary reported it to this node.
+    Primary,
 }
 
 /// How far a node is.
@@ -46,6 +53,22 @@ pub struct Progress {
     pub unarchived_age: Option<Duration>,
 }
 
+/// The revisions that the bucket can restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Restorable {
+    /// The oldest.
+    pub from: HistoryStart,
+    /// The last one uploaded.
+    pub to: Revision,
+}
+
+impl Restorable {
+    /// Known only on the Primary.
+    fn of(node: &Inner) -> Option<Self> {
+        node.archive_status().history_start.map(|from| Self { from, to: node.tail().revision })
+    }
+}
+
 /// Object storage as this node finds it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BucketView {
@@ -59,6 +82,10 @@ pub struct BucketView {
     pub revision: Revision,
     /// The newest snapshots, the newest first; `None`: the bucket has not said yet.
     pub snapshots: Option<Arc<Vec<SnapshotSeen>>>,
+    /// By the Primary's last bucket check.
+    pub restorable: Option<Restorable>,
+    /// The unrepaired damage that the Primary's check found.
+    pub damage: Option<String>,
 }
 
 /// See the module.
@@ -70,60 +97,88 @@ pub struct Overview {
     pub progress: Vec<Option<Progress>>,
     /// The last committed entry that this node knows of.
     pub committed: LogIndex,
-    /// Whether writes take the object log, as the quorum is late (R8); only the Primary knows.
+    /// Whether writes take the object log, as the quorum is late (R8), according to the Primary.
     pub quorum_late: Option<bool>,
     /// The last elections that this process saw, the newest first.
     pub elections: Vec<ElectionSeen>,
     /// Object storage.
     pub bucket: BucketView,
-    /// How long this process runs as this node.
-    pub up: Duration,
+    /// Keys that exist on this node.
+    pub keys: u64,
 }
 
 impl Node {
     /// The cluster at a glance.
     pub async fn overview(&self) -> Overview {
         let node = &self.0;
-        let snapshots = chronicle::snapshots(node).await;
+        let (snapshots, primary) = tokio::join!(chronicle::snapshots(node), PrimaryView::fetch(node));
+        let primary = primary.as_ref();
         let _looking = node.chronicle.looking.lock().await;
         let registrations = current_registrations(node).await;
         let status = node.ask_engine(|engine, now| engine.status(now));
         let cluster = self.view_of(&registrations, &status).await;
-        let logged = node.tail();
-        let own_end = *node.held_locally.borrow();
-        let oldest = match own_end > logged.last_index {
-            true => end_at(node, logged.last_index.next()).await.time,
-            false => None,
-        };
-        let age = oldest.map(|made| Duration::from_millis(unix_millis().0.saturating_sub(made.0).max(0) as u64));
-        let progress = cluster.nodes.iter().map(|view| {
-            let (held, known_by) = held(node, &status, cluster.primary.as_ref(), &view.node_id)?;
-            let unarchived = held.0.saturating_sub(logged.last_index.0);
-            Some(Progress {
-                held,
-                known_by,
-                lag: cluster.primary.is_some().then(|| status.committed.0.saturating_sub(held.0)),
-                unarchived,
-                unarchived_age: if unarchived == 0 { Some(Duration::ZERO) } else { age },
-            })
-        });
-        let calls = &node.driver.calls;
+        let names: Vec<&NodeId> = cluster.nodes.iter().map(|view| &view.node_id).collect();
+        let mut progress = progress_of(node, &status, cluster.primary.as_ref(), &names).await;
+        for (name, progress) in names.into_iter().zip(&mut progress).filter(|(name, _)| **name != cluster.seen_by) {
+            *progress = primary.and_then(|view| view.progress(name)).or(*progress);
+        }
+        let mut elections = node.chronicle.elections();
+        for seen in elections.iter_mut().filter(|seen| seen.why.is_none()) {
+            seen.why = primary.and_then(|view| view.election_cause(seen.term));
+        }
+        let (logged, calls) = (node.tail(), &node.driver.calls);
+        let keys = node.store.read().live_key_count() as u64;
         Overview {
-            progress: progress.collect(),
+            progress,
             committed: status.committed,
-            quorum_late: node.leading().is_some().then_some(status.quorum_late),
-            elections: node.chronicle.elections(),
+            quorum_late: node.leading().map(|_| status.quorum_late).or(primary.map(PrimaryView::quorum_late)),
+            elections,
             bucket: BucketView {
                 answered: status.store_age.map(Duration::from_millis),
                 trouble: calls.faults.of_bucket().or_else(|| calls.log.lasts()).or_else(|| calls.control.lasts()),
                 last_index: logged.last_index,
                 revision: logged.revision,
                 snapshots,
+                restorable: Restorable::of(node).or_else(|| primary?.restorable()),
+                damage: node.archive_status().damage.or_else(|| primary?.bucket_damage()),
             },
-            up: node.chronicle.begun.elapsed(),
+            keys,
             cluster,
         }
     }
+
+    /// How long this process has run as this node.
+    pub fn uptime(&self) -> Duration {
+        self.0.chronicle.begun.elapsed()
+    }
+}
+
+/// The progress of each of `names`, as far as this node knows it without a request.
+async fn progress_of(
+    node: &Inner,
+    status: &Status,
+    primary: Option<&NodeId>,
+    names: &[&NodeId],
+) -> Vec<Option<Progress>> {
+    let logged = node.tail();
+    let own_end = *node.held_locally.borrow();
+    let oldest = match own_end > logged.last_index {
+        true => end_at(node, logged.last_index.next()).await.time,
+        false => None,
+    };
+    let age = oldest.map(|made| Duration::from_millis(unix_millis().0.saturating_sub(made.0).max(0) as u64));
+    let progress = names.iter().map(|name| {
+        let (held, known_by) = held(node, status, primary, name)?;
+        let unarchived = held.0.saturating_sub(logged.last_index.0);
+        Some(Progress {
+            held,
+            known_by,
+            lag: primary.is_some().then(|| status.committed.0.saturating_sub(held.0)),
+            unarchived,
+            unarchived_age: if unarchived == 0 { Some(Duration::ZERO) } else { age },
+        })
+    });
+    progress.collect()
 }
 
 /// Returns the cached registrations, refreshed if a peer appears to have started or stopped since they were read.

@@ -232,6 +232,15 @@ async fn the_status_has_the_fields_that_its_page_names_and_nothing_of_clients() 
     while server.node.metrics().snapshots.load(Ordering::Relaxed) == 0 {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+    while server.node.archive_status().history_start.is_none() {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    let text = server.get("/status?history").await.1;
+    assert!(!text.contains("secret"), "{text}");
+    let history = serde_json::from_str::<Value>(&text).unwrap()["history"].take();
+    let last = history.as_array().and_then(|samples| samples.last()).expect("samples");
+    assert!(last["up_ms"].as_u64() > history[0]["up_ms"].as_u64(), "{history:#}");
+    assert_eq!(last["writes"]["answered_total"], 5, "{history:#}");
     let (code, text) = http_get(server.server.health_addr().unwrap(), "/status").await;
     assert_eq!(code, 200);
     assert!(!text.contains("secret"), "{text}");
@@ -245,6 +254,11 @@ async fn the_status_has_the_fields_that_its_page_names_and_nothing_of_clients() 
     let node = &status["nodes"][0];
     assert_eq!((&node["name"], &node["known_by"], &node["lag_entries"]), (&json!("one"), &json!("itself"), &json!(0)));
     assert_eq!(status["elections"][0]["term"], 1);
+    let database = ["keys", "leases", "watches", "compact_revision"].map(|name| status["database"][name].as_u64());
+    assert_eq!(database, [1, 0, 0, 0].map(Some));
+    assert_eq!(status["database"]["quota_bytes"], server.node.config().db_bytes_max);
+    let range = json!({ "from_revision": 1, "from_ms": null, "to_revision": status["bucket"]["revision"] });
+    assert_eq!(status["bucket"]["restorable"], range);
     assert_eq!(status["bucket"]["snapshots"][0]["node"], "one", "{status:#}");
     let mut said = BTreeSet::new();
     fields(&status, "", &mut said);

@@ -153,6 +153,7 @@ impl Service {
             Request::OperatorSetCluster(request) => operator::set_cluster(self, cx, request).await,
             Request::OperatorRemoveNode(request) => operator::remove_node(self, cx, request).await,
             Request::OperatorRecover(request) => operator::recover(self, cx, request).await,
+            Request::OperatorPrefixes(_) => operator::prefixes(self, cx).await,
             Request::Authenticate(request) => admin::authenticate(self, cx, request).await,
             Request::Downgrade(request) => Err(maintenance::downgrade(self, &request)),
             Request::HealthCheck(request) => health::check(self, &request),

@@ -30,8 +30,10 @@ pub mod status;
 pub mod stream;
 pub mod versions;
 pub mod watch;
+mod write_history;
 
 pub use auth::certificate::Certificate;
 pub use context::{Connection, Metadata};
 pub use maintenance::alarm_name;
 pub use service::{Limits, Options, Service};
+pub use write_history::WriteSample;

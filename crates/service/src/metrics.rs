@@ -211,7 +211,7 @@ impl Metrics {
 }
 
 /// How long writes took, from their arrival to their answer.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct WriteTimes {
     pub count: u64,
     /// All together.

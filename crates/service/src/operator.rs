@@ -81,6 +81,17 @@ pub(crate) async fn recover(
     Ok(Body::of(&answer))
 }
 
+/// The largest key prefixes on this node.
+pub(crate) async fn prefixes(service: &Service, cx: &RequestContext) -> Result<Body, Status> {
+    let largest = until(cx.deadline, timed_out, service.node.largest_prefixes()).await?;
+    let prefixes = largest.into_iter().map(|usage| wire::PrefixUsage {
+        prefix: usage.prefix.into(),
+        keys: usage.keys,
+        versions: usage.versions,
+    });
+    Ok(Body::of(&wire::PrefixesResponse { prefixes: prefixes.collect() }))
+}
+
 fn node_id(name: &str) -> Result<NodeId, Status> {
     NodeId::new(name).map_err(|e| Status::new(Code::InvalidArgument, format!("netsy: {e}")))
 }

@@ -94,6 +94,7 @@ requests! {
     OperatorSetCluster(operator::SetClusterRequest),
     OperatorRemoveNode(operator::RemoveNodeRequest),
     OperatorRecover(operator::RecoverRequest),
+    OperatorPrefixes(operator::PrefixesRequest),
     HealthCheck(health::HealthCheckRequest),
 }
 
@@ -137,6 +138,7 @@ impl Request {
     pub(crate) fn reads_data(&self) -> bool {
         match self {
             Self::Txn(txn) => netsy_mvcc::is_read_only(txn),
+            Self::OperatorPrefixes(_) => true,
             other => {
                 matches!(other.rpc(), Rpc::Range | Rpc::LeaseTimeToLive | Rpc::LeaseLeases | Rpc::Hash | Rpc::HashKv)
             }

@@ -9,6 +9,7 @@ use crate::forward::FromPeers;
 use crate::kv::encode;
 use crate::metrics::Metrics;
 use crate::status::Status;
+use crate::write_history::{self, WriteHistory};
 use netsy_node::{Node, Reservation, trace};
 use prost::Message;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -48,6 +49,7 @@ pub struct Limits {
 pub struct Service {
     pub(crate) node: Node,
     pub(crate) metrics: Metrics,
+    pub(crate) write_history: WriteHistory,
     pub(crate) request_bytes_max: usize,
     pub(crate) request_timeout: Duration,
     pub(crate) require_certificates: bool,
@@ -81,6 +83,7 @@ impl Service {
         let service = Arc::new_cyclic(|this| Self {
             node,
             metrics,
+            write_history: WriteHistory::default(),
             request_bytes_max: limits.request_bytes_max,
             request_timeout: limits.request_timeout,
             require_certificates: limits.require_certificates,
@@ -97,6 +100,7 @@ impl Service {
         });
         service.node.set_forwarded(Arc::new(FromPeers { service: service.clone() }));
         tokio::spawn(service.clone().catch_up());
+        tokio::spawn(write_history::record(service.this.clone()));
         service
     }
 

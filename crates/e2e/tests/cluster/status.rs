@@ -102,13 +102,13 @@ async fn the_status_page_shows_the_true_roles_and_asks_nobody_else() {
     assert_ne!(new, old);
     shows_the_truth(&mut browser, &store, watched, Some(old)).await;
     let verdict = "document.getElementById('verdict').textContent";
-    let missing = format!("n{old} has a vote and is not connected to this node");
+    let missing = format!("voter n{old} is not connected to this node");
     browser.wait_for(verdict, |text| text.as_str().is_some_and(|text| text.contains(&missing))).await;
     let elected = "document.querySelector('#elections tbody tr').textContent";
     browser.wait_for(elected, |row| row.as_str().is_some_and(|row| row.contains(&format!("n{new}")))).await;
     nodes.node(old).start_again().await;
     shows_the_truth(&mut browser, &store, watched, None).await;
-    browser.wait_for(verdict, |text| text.as_str().is_some_and(|text| text.contains("All is well"))).await;
+    browser.wait_for(verdict, |text| text.as_str().is_some_and(|text| text.contains("No problems"))).await;
 
     // Charts and the figures beside them.
     let writes = "Number(document.querySelector('#rate tbody td').textContent)";
@@ -120,6 +120,23 @@ async fn the_status_page_shows_the_true_roles_and_asks_nobody_else() {
     let told = browser.evaluate("document.querySelector('#rate-chart svg').getAttribute('aria-label')");
     assert!(told.as_str().is_some_and(|told| told.starts_with("Writes per second over the last two minutes: from ")));
 
+    // The charts of a new page reach back to before it was opened.
+    browser.open(&page(&mut nodes, watched));
+    let filled = "typeof samples !== 'undefined' && samples.at(-1)?.at - samples[0]?.at > performance.now() + 1000";
+    browser.wait_for(filled, |filled| *filled == true).await;
+
+    // Every node's lag is known on a replica too, and so is the restorable range.
+    let text_of = |id: &str| format!("document.getElementById('{id}').textContent");
+    browser.wait_for(&text_of("nodes"), |text| text.as_str().is_some_and(|text| !text.contains("unknown"))).await;
+    let restorable = "Restorablefrom the start of the log to revision ";
+    browser.wait_for(&text_of("bucket"), |text| text.as_str().is_some_and(|text| text.contains(restorable))).await;
+    let database = browser.evaluate(&text_of("database"));
+    let database = database.as_str().expect("text");
+    assert!(
+        database.contains(" of 8 GiB") && database.contains("Leases0") && !database.contains("Keys0"),
+        "{database}"
+    );
+
     // How far this node is, and what the bucket has.
     let own = "[...[...document.querySelectorAll('#nodes tbody tr')]\
         .find(row => row.cells[2].textContent === 'this node').cells].slice(3, 5).map(cell => cell.textContent)";
@@ -127,11 +144,11 @@ async fn the_status_page_shows_the_true_roles_and_asks_nobody_else() {
     browser
         .wait_for(own, |own| {
             own[0].as_str().is_some_and(is_figure)
-                && own[1].as_str().is_some_and(|oldest| oldest == "all is there" || is_figure(oldest))
+                && own[1].as_str().is_some_and(|oldest| oldest == "none" || is_figure(oldest))
         })
         .await;
     let bucket = "document.getElementById('bucket').textContent";
-    let has_entries = |text: &str| text.split_once("up toentry ").is_some_and(|(_, entry)| is_figure(entry));
+    let has_entries = |text: &str| text.split_once("Uploaded throughindex ").is_some_and(|(_, entry)| is_figure(entry));
     browser.wait_for(bucket, |text| text.as_str().is_some_and(has_entries)).await;
     // The bucket is asked for them every half minute.
     let written_by = "document.querySelector('#snapshots tbody tr').lastChild.textContent";
@@ -150,7 +167,7 @@ async fn the_status_page_shows_the_true_roles_and_asks_nobody_else() {
     browser.show_on(1120, 900, "light");
 
     if let Some(path) = &picture {
-        // The charts are of the time since the page was opened.
+        // Until the load fills the charts.
         for _ in 0..CHARTS_FULL {
             tokio::time::sleep(Duration::from_secs(2)).await;
         }
@@ -179,7 +196,7 @@ async fn the_status_page_shows_the_true_roles_and_asks_nobody_else() {
 
     // The node it asks is lost: the page says so.
     nodes.node(watched).kill();
-    let silent = |text: &Value| text.as_str().is_some_and(|text| text.starts_with("No answer from this node since "));
+    let silent = |text: &Value| text.as_str().is_some_and(|text| text.starts_with("No response from this node since "));
     browser.wait_for(verdict, silent).await;
     load.abort();
 }
@@ -195,13 +212,13 @@ async fn status_in_a_terminal_is_that_of_the_node_that_is_asked() {
     let primary = nodes.primary().await;
     for number in 1..=3 {
         let shown = nodes.command(number, &["status"]).expect("a status");
-        assert!(shown.contains(&format!("as n{number} sees it: Primary n{primary}, ")), "{shown}");
+        assert!(shown.contains(&format!("reported by n{number}: Primary n{primary}, ")), "{shown}");
         for (name, role) in true_roles(&nodes.store()) {
             let row = shown.lines().find(|line| line.starts_with(&format!("{name} "))).expect("a row");
             assert!(row.contains(&format!("  {role}  ")), "{role} is not in {row}");
         }
     }
-    // The Primary knows how far all are; a node that is neither Primary nor Elector knows it of itself and the Primary.
+    // The Primary knows how far all are, and reports it to the others.
     let status = |nodes: &mut Nodes, number| -> Value {
         let health = nodes.node(number).health_address().to_owned();
         let text = nodes.program(&["status", "--json", "--endpoints", &health]).expect("a status from the health port");
@@ -214,7 +231,7 @@ async fn status_in_a_terminal_is_that_of_the_node_that_is_asked() {
     };
     // The last to be heard of may be the voter that a write did not wait for.
     let client = nodes.node(primary).client().await;
-    client.try_put(netsy_e2e::ops::put("key", "value")).await.expect("a write");
+    client.try_put(netsy_e2e::ops::put("app/\x1b/key", "value")).await.expect("a write");
     let began = std::time::Instant::now();
     let seen = loop {
         let seen = status(&mut nodes, primary);
@@ -226,10 +243,23 @@ async fn status_in_a_terminal_is_that_of_the_node_that_is_asked() {
     };
     let elector = seen["cluster"]["elector"].as_str().expect("an Elector").to_owned();
     let plain = (1..=3).find(|number| *number != primary && format!("n{number}") != elector).expect("another");
-    let seen = status(&mut nodes, plain);
-    let mut all = known(&seen);
-    all.sort();
-    assert_eq!(all, ["-", "commits", "itself"], "{seen:#}");
+    let seen = loop {
+        let seen = status(&mut nodes, plain);
+        let mut all = known(&seen);
+        all.sort();
+        if all == ["itself", "primary", "primary"] && seen["bucket"]["restorable"]["to_revision"] == 2 {
+            break seen;
+        }
+        assert!(began.elapsed() < Duration::from_secs(60), "{seen:#}");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    };
+    assert!(seen["cluster"]["quorum_late"].is_boolean() && seen["database"]["keys"] == 1, "{seen:#}");
+    assert!(!seen.to_string().contains("app/"), "{seen:#}");
+    let shown = nodes.command(plain, &["status"]).expect("a status");
+    assert!(shown.ends_with("  1     1         app/\\x1b/\n"), "{shown}");
+    let health = nodes.node(plain).health_address().to_owned();
+    let shown = nodes.program(&["status", "--endpoints", &health]).expect("a status from the health port");
+    assert!(shown.contains("largest prefixes\n  unavailable") && !shown.contains("app/"), "{shown}");
     let nobody = free_address();
     let refused = nodes.program(&["status", "--endpoints", &nobody]).expect_err("nobody listens");
     assert!(refused.contains(&format!("no node answers: {nobody}: ")), "{refused}");

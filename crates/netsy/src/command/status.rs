@@ -3,12 +3,15 @@
 use super::node_client::{NodeArgs, moment, say};
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
+use netsy_api::operator::{PrefixesRequest, PrefixesResponse};
 use serde_json::Value;
 use std::time::Duration;
 
 /// Between the two answers that rates are made of.
 const PAUSE: Duration = Duration::from_secs(1);
-const UNKNOWN: &str = "not known here";
+/// With authentication enabled, the request for prefixes waits for a Primary. The rest of the status must not.
+const PREFIXES_TIMEOUT: Duration = Duration::from_secs(5);
+const UNKNOWN: &str = "unknown";
 
 #[derive(Args)]
 pub struct StatusArgs {
@@ -28,7 +31,11 @@ pub fn run(args: &StatusArgs) -> anyhow::Result<()> {
         }
         tokio::time::sleep(PAUSE).await;
         let second = ask(&args.node).await?;
-        say(&described(&first, &second))
+        say(&described(&first, &second))?;
+        // After the samples, so that the scan does not distort the latency.
+        let response =
+            tokio::time::timeout(PREFIXES_TIMEOUT, args.node.ask_async("Prefixes", &PrefixesRequest {})).await;
+        say(&prefixes(response.unwrap_or_else(|_| Err(anyhow!("no response within {PREFIXES_TIMEOUT:?}")))))
     })
 }
 
@@ -47,7 +54,7 @@ async fn ask(node: &NodeArgs) -> anyhow::Result<Value> {
 fn described(before: &Value, now: &Value) -> String {
     let cluster = &now["cluster"];
     let mut out = format!(
-        "cluster {}, term {}, revision {}, as {} sees it: Primary {}, Elector {}\n",
+        "cluster {}, term {}, revision {}, reported by {}: Primary {}, Elector {}\n",
         text(&cluster["id"]),
         number(&cluster["term"]),
         number(&cluster["revision"]),
@@ -63,25 +70,28 @@ fn described(before: &Value, now: &Value) -> String {
         out.push('\n');
     }
     for wrong in trouble {
-        out.push_str(&format!("WRONG: {}\n", text(wrong)));
+        out.push_str(&format!("PROBLEM: {}\n", text(wrong)));
     }
-    let head = ["NODE", "ROLE", "CONNECTED", "BEHIND", "OLDEST NOT IN BUCKET", "RELEASE", "CLIENTS"];
+    let head = ["NODE", "ROLE", "CONNECTED", "LAG", "UPLOAD LAG", "VERSION", "CLIENT URLS"];
     let nodes = list(&now["nodes"]).iter().map(|node| node_row(node, &now["seen_by"]));
     out.push_str(&format!("\n{}", aligned(std::iter::once(head.map(str::to_owned).to_vec()).chain(nodes).collect())));
-    out.push_str(&format!("\nwrites  {}\nbucket  {}\n", writes(before, now), bucket(&now["bucket"])));
-    out.push_str("\nlast elections\n");
+    let facts = [
+        ("database", size(&now["database"])),
+        ("contents", contents(&now["database"])),
+        ("writes", writes(before, now)),
+        ("bucket", bucket(&now["bucket"])),
+        ("restorable", restorable(&now["bucket"]["restorable"])),
+    ];
+    out.push_str(&format!("\n{}", aligned(facts.map(|(name, fact)| vec![name.to_owned(), fact]).into())));
+    out.push_str("\nrecent elections\n");
     let elections: Vec<_> = list(&now["elections"]).iter().map(election).collect();
-    out.push_str(&if elections.is_empty() {
-        "  none since this node was started\n".into()
-    } else {
-        aligned(elections)
-    });
-    out.push_str("\nlast snapshots\n");
+    out.push_str(&if elections.is_empty() { "  none since this node started\n".into() } else { aligned(elections) });
+    out.push_str("\nrecent snapshots\n");
     let snapshots: Vec<_> = list(&now["bucket"]["snapshots"]).iter().map(snapshot).collect();
     out.push_str(&match (snapshots.is_empty(), now["bucket"]["snapshots"].is_null()) {
         (false, _) => aligned(snapshots),
-        (true, true) => "  not known: the bucket has not said yet\n".into(),
-        (true, false) => "  none yet: the object log has everything\n".into(),
+        (true, true) => "  unknown: the bucket has not been listed yet\n".into(),
+        (true, false) => "  none yet\n".into(),
     });
     out
 }
@@ -129,12 +139,8 @@ fn aligned(rows: Vec<Vec<String>>) -> String {
 }
 
 fn role(node: &Value) -> String {
-    let roles = [
-        ("primary", "Primary"),
-        ("voter", "voter"),
-        ("voter_lost", "voter's database missing"),
-        ("stopped", "stopped"),
-    ];
+    let roles =
+        [("primary", "Primary"), ("voter", "voter"), ("voter_lost", "voter, database lost"), ("stopped", "stopped")];
     let role = roles.iter().find(|(field, _)| node[*field] == true).map_or("learner", |(_, role)| *role);
     format!("{role}{}", if node["elector"] == true { ", Elector" } else { "" })
 }
@@ -154,7 +160,7 @@ fn node_row(node: &Value, seen_by: &Value) -> Vec<String> {
         None => UNKNOWN.to_owned(),
     };
     let oldest = match node["unarchived_entries"].as_u64() {
-        Some(0) => "all is there".to_owned(),
+        Some(0) => "none".to_owned(),
         _ => span(&node["unarchived_seconds"]),
     };
     let clients: Vec<&str> = list(&node["client_urls"]).iter().map(text).collect();
@@ -169,9 +175,9 @@ fn writes(before: &Value, now: &Value) -> String {
     let took = now["up_ms"].as_f64().zip(before["up_ms"].as_f64()).map(|(now, then)| (now - then) / 1000.0);
     let same = before["seen_by"] == now["seen_by"];
     let (Some(took), Some(entries)) = (took.filter(|took| same && *took > 0.0), since("entries_total")) else {
-        return "not known: a node that was just started answered meanwhile, or another one; ask again".to_owned();
+        return "unknown: the node restarted or another one responded; try again".to_owned();
     };
-    let rate = format!("{:.0} a second", entries / took);
+    let rate = format!("{:.0}/s", entries / took);
     let of = text(&now["seen_by"]);
     match since("answered_total").zip(since("answered_seconds_total")) {
         Some((answered, all)) if answered > 0.0 => {
@@ -179,22 +185,73 @@ fn writes(before: &Value, now: &Value) -> String {
             let most = within
                 .filter_map(|(now, then)| Some((now[0].as_f64()?, now[1].as_f64()? - then[1].as_f64()?)))
                 .find(|(_, count)| *count >= answered * 0.99)
-                .map_or("more than 1 % took longer than 8 s".to_owned(), |(bound, _)| {
-                    format!("99 % within {}", seconds(bound))
-                });
-            format!("{rate}; those sent to {of} took {} on average, {most}", seconds(all / answered))
+                .map_or("p99 above 8 s".to_owned(), |(bound, _)| format!("p99 at most {}", seconds(bound)));
+            format!("{rate}; latency on {of}: mean {}, {most}", seconds(all / answered))
         }
-        _ => format!("{rate}; none of them was sent to {of}"),
+        _ => format!("{rate}; none sent to {of}"),
     }
 }
 
 fn bucket(bucket: &Value) -> String {
     let answered = match bucket["answered_seconds_ago"].as_f64() {
-        Some(ago) => format!("last answer {} ago", seconds(ago)),
-        None => "no answer yet".to_owned(),
+        Some(ago) => format!("last response {} ago", seconds(ago)),
+        None => "no response yet".to_owned(),
     };
     let (entry, revision) = (number(&bucket["last_entry"]), number(&bucket["revision"]));
-    format!("{}: {answered}; holds everything up to entry {entry}, revision {revision}", text(&bucket["place"]))
+    format!("{}: {answered}; uploaded through index {entry}, revision {revision}", text(&bucket["place"]))
+}
+
+fn bytes(value: &Value) -> String {
+    let Some(bytes) = value.as_f64() else { return UNKNOWN.to_owned() };
+    let units = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)].map(|(unit, bits)| (unit, 2_f64.powi(bits)));
+    match units.into_iter().find(|(_, size)| bytes >= *size) {
+        Some((unit, size)) => format!("{:.1} {unit}", bytes / size),
+        None => format!("{bytes} B"),
+    }
+}
+
+fn size(database: &Value) -> String {
+    let (in_use, quota) = (&database["in_use_bytes"], &database["quota_bytes"]);
+    let Some((used, limit)) = in_use.as_f64().zip(quota.as_f64()) else { return UNKNOWN.to_owned() };
+    let (percent, on_disk) = ((100.0 * used / limit).floor(), bytes(&database["size_bytes"]));
+    format!("{} in use, {percent} % of the {} quota; {on_disk} on disk", bytes(in_use), bytes(quota))
+}
+
+fn contents(database: &Value) -> String {
+    let compaction = match database["compact_revision"].as_i64() {
+        None => return UNKNOWN.to_owned(),
+        Some(0) => "never compacted".to_owned(),
+        Some(revision) => format!("compacted at revision {revision}"),
+    };
+    let [keys, leases, watches] = ["keys", "leases", "watches"].map(|name| number(&database[name]));
+    format!("keys {keys}, leases {leases}, watches on this node {watches}; {compaction}")
+}
+
+fn restorable(range: &Value) -> String {
+    if range.is_null() {
+        return "unknown: needs a successful bucket check by the Primary".to_owned();
+    }
+    // An imported cluster's log starts at a later revision than 1.
+    let from = match range["from_ms"].as_i64() {
+        Some(time) => format!("revision {} ({})", number(&range["from_revision"]), moment(time)),
+        None => "the start of the log".to_owned(),
+    };
+    format!("from {from} to revision {}", number(&range["to_revision"]))
+}
+
+/// Keys are arbitrary bytes, so they are escaped for the terminal.
+fn prefixes(response: anyhow::Result<PrefixesResponse>) -> String {
+    let lines = match response {
+        Err(error) => format!("  unavailable (needs the client port and permission to read every key): {error:#}\n"),
+        Ok(response) if response.prefixes.is_empty() => "  none: no key has a prefix that ends in /\n".to_owned(),
+        Ok(response) => {
+            let rows = response.prefixes.iter().map(|usage| {
+                vec![format!("  {}", usage.keys), usage.versions.to_string(), usage.prefix.escape_ascii().to_string()]
+            });
+            aligned(std::iter::once(["  KEYS", "VERSIONS", "PREFIX"].map(str::to_owned).into()).chain(rows).collect())
+        }
+    };
+    format!("\nlargest prefixes\n{lines}")
 }
 
 fn election(seen: &Value) -> Vec<String> {
@@ -209,7 +266,7 @@ fn election(seen: &Value) -> Vec<String> {
 }
 
 fn snapshot(made: &Value) -> Vec<String> {
-    let entry = format!("up to entry {}", number(&made["last_entry"]));
+    let entry = format!("index {}", number(&made["last_entry"]));
     let rows = format!("{} rows", number(&made["rows"]));
     vec![format!("  {}", at(made)), entry, rows, format!("by {}", text(&made["node"]))]
 }
@@ -221,6 +278,7 @@ fn at(event: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use netsy_api::operator::PrefixUsage;
     use serde_json::json;
 
     fn status(up_ms: u64, entries: u64, answered: u64) -> Value {
@@ -228,7 +286,7 @@ mod tests {
             "up_ms": up_ms,
             "seen_by": "n2",
             "cluster": { "id": "c", "term": 3, "primary": "n1", "elector": null, "survives": null, "revision": 7 },
-            "trouble": ["n3 has a vote and is not connected to this node"],
+            "trouble": ["voter n3 is not connected to this node"],
             "nodes": [
                 { "name": "n1", "primary": true, "elector": false, "voter": true, "connected": true, "version": "0.1.0",
                   "client_urls": ["http://n1"], "known_by": "commits", "lag_entries": 0, "unarchived_entries": 3,
@@ -246,7 +304,10 @@ mod tests {
                 "answered_within": [[0.001, 0], [0.004, answered]],
             },
             "elections": [{ "term": 3, "primary": "n1", "at_ms": 0, "why": null, "without_primary_seconds": 0.3 }],
-            "bucket": { "place": "s3://b", "answered_seconds_ago": 1.5, "last_entry": 9, "revision": 6, "snapshots": [] },
+            "bucket": { "place": "s3://b", "answered_seconds_ago": 1.5, "last_entry": 9, "revision": 6, "snapshots": [],
+                        "restorable": { "from_revision": 2, "from_ms": 0, "to_revision": 6 } },
+            "database": { "size_bytes": 3 << 20, "in_use_bytes": 2 << 20, "quota_bytes": 8 << 20, "compact_revision": 4,
+                          "keys": 5, "leases": 1, "watches": 2 },
         })
     }
 
@@ -254,27 +315,46 @@ mod tests {
     fn a_status_in_lines() {
         let shown = described(&status(1_000, 100, 50), &status(3_000, 300, 60));
         for line in [
-            "cluster c, term 3, revision 7, as n2 sees it: Primary n1, Elector not known here",
-            "WRONG: n3 has a vote and is not connected to this node",
-            "n1    Primary         yes        0 entries       250 ms                0.1.0    http://n1",
-            "n2    voter, Elector  this node  2 entries       all is there          0.1.0",
-            "n3    voter           no         not known here  not known here        ?",
-            "writes  100 a second; those sent to n2 took 2.0 ms on average, 99 % within 4.0 ms",
-            "bucket  s3://b: last answer 1.5 s ago; holds everything up to entry 9, revision 6",
+            "cluster c, term 3, revision 7, reported by n2: Primary n1, Elector unknown",
+            "PROBLEM: voter n3 is not connected to this node",
+            "n1    Primary         yes        0 entries  250 ms      0.1.0    http://n1",
+            "n2    voter, Elector  this node  2 entries  none        0.1.0",
+            "n3    voter           no         unknown    unknown     ?",
+            "database    2.0 MiB in use, 25 % of the 8.0 MiB quota; 3.0 MiB on disk",
+            "contents    keys 5, leases 1, watches on this node 2; compacted at revision 4",
+            "writes      100/s; latency on n2: mean 2.0 ms, p99 at most 4.0 ms",
+            "bucket      s3://b: last response 1.5 s ago; uploaded through index 9, revision 6",
+            "restorable  from revision 2 (1970-01-01 00:00:00.000 UTC) to revision 6",
             "  1970-01-01 00:00:00.000 UTC  term 3  n1  300 ms without a Primary",
-            "  none yet: the object log has everything",
+            "  none yet",
         ] {
             assert!(shown.lines().any(|found| found == line), "no line {line:?} in\n{shown}");
         }
         let quiet = described(&status(1_000, 100, 50), &status(2_000, 100, 50));
-        assert!(quiet.contains("writes  0 a second; none of them was sent to n2"), "{quiet}");
+        assert!(quiet.contains("writes      0/s; none sent to n2"), "{quiet}");
         // 140 of 150 within the last bound that is counted.
         let mut slow = status(3_000, 300, 200);
         slow["writes"]["answered_within"][1][1] = json!(190);
         let slow = described(&status(1_000, 100, 50), &slow);
-        assert!(slow.contains("on average, more than 1 % took longer than 8 s"), "{slow}");
+        assert!(slow.contains("mean 2.0 ms, p99 above 8 s"), "{slow}");
         // The node was started again between the answers.
         let again = described(&status(3_000, 100, 50), &status(500, 3, 1));
-        assert!(again.contains("writes  not known: a node that was just started"), "{again}");
+        assert!(again.contains("writes      unknown: the node restarted"), "{again}");
+    }
+
+    #[test]
+    fn a_node_of_the_first_release_reports_no_database() {
+        let mut old = status(1_000, 100, 50);
+        old["database"] = Value::Null;
+        old["bucket"]["restorable"] = Value::Null;
+        let shown = described(&old, &old);
+        assert!(shown.contains("database    unknown\ncontents    unknown\n") && shown.contains("restorable  unknown"));
+    }
+
+    #[test]
+    fn prefixes_cannot_control_the_terminal() {
+        let usage = PrefixUsage { prefix: b"\x1b[2J\n\xff/"[..].into(), keys: 3, versions: 12 };
+        let shown = prefixes(Ok(PrefixesResponse { prefixes: vec![usage] }));
+        assert_eq!(shown, "\nlargest prefixes\n  KEYS  VERSIONS  PREFIX\n  3     12        \\x1b[2J\\n\\xff/\n");
     }
 }

@@ -18,6 +18,8 @@ const REPAIRS_MAX: usize = 3;
 /// Checks the bucket periodically until the term of `primary` ends.
 pub(crate) async fn run(node: Arc<Inner>, primary: Arc<Primary>) {
     let checks = async {
+        // The result of an earlier term may be days old.
+        node.driver.archive.status.lock().history_start = None;
         let mut interval = INTERVAL_MIN;
         loop {
             tokio::time::sleep(interval).await;
@@ -52,6 +54,7 @@ pub(super) async fn check_and_repair(node: &Arc<Inner>, budget: ScrubBudget) -> 
 async fn check(node: &Inner, auditor: &mut Auditor, budget: ScrubBudget) -> Verdict {
     let verdict = auditor.check(&node.log, node.tail(), budget).await;
     let mut status = node.driver.archive.status.lock();
+    status.history_start = auditor.history_start();
     match &verdict {
         Verdict::Intact { .. } => {
             status.checks_intact += 1;

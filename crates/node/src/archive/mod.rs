@@ -6,7 +6,8 @@ pub(crate) mod last_stop;
 pub(crate) mod lost_commits;
 pub(crate) mod repair;
 
-use crate::node::Node;
+use crate::node::{Inner, Node};
+use netsy_objects::snapshot::HistoryStart;
 
 /// What a node knows about damage to the bucket and about lost commits.
 #[derive(Clone, Debug, Default)]
@@ -14,6 +15,8 @@ use crate::node::Node;
 pub struct ArchiveStatus {
     /// The missing or damaged object that is not repaired yet. Only the Primary reports it.
     pub damage: Option<String>,
+    /// The oldest restorable state. Only the Primary reports it, after its first check.
+    pub history_start: Option<HistoryStart>,
     /// Bucket checks that found no damage.
     pub checks_intact: u64,
     /// Bucket checks that found damage.
@@ -54,8 +57,16 @@ pub(crate) struct Archive {
 impl Node {
     /// The results of bucket checks, and reports of lost commits. Does no I/O.
     pub fn archive_status(&self) -> ArchiveStatus {
-        let mut status = self.0.driver.archive.status.lock().clone();
-        status.damage = status.damage.filter(|_| self.0.leads());
+        self.0.archive_status()
+    }
+}
+
+impl Inner {
+    pub(crate) fn archive_status(&self) -> ArchiveStatus {
+        let mut status = self.driver.archive.status.lock().clone();
+        if !self.leads() {
+            (status.damage, status.history_start) = (None, None);
+        }
         status
     }
 }

@@ -1,18 +1,20 @@
 //! Checks the restore path: the newest snapshot and the log after it.
 //!
 //! Three listings and one manifest read find every missing object. Contents are scrubbed within a budget, and each
-//! check resumes where the previous one stopped. Older snapshots and the log that the newest one covers are not checked.
+//! check resumes where the previous one stopped. Older snapshots and the log that the newest one covers are not scrubbed;
+//! their listings only determine how far back a restore can go.
 
 use super::check::check_part_sizes;
+use super::history::{History, HistoryStart, manifest_index};
 use super::load::{Check, read_parts, read_snapshot_manifest};
-use crate::keys::{self, SnapshotKey};
+use crate::keys;
 use crate::manifest::SnapshotManifest;
 use crate::object_log::{LogListing, LogPoint, ObjectLog};
 use crate::read::{ReadError, list_all};
 use crate::restore::listed_after;
 use futures::StreamExt;
-use netsy_api::ids::Position;
-use std::collections::HashSet;
+use netsy_api::ids::{ChunkSeq, Position};
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -61,9 +63,15 @@ pub struct Auditor {
     part_cursor: Option<Position>,
     /// The end of the log object scrubbed last.
     log_cursor: Option<LogPoint>,
+    history: History,
 }
 
 impl Auditor {
+    /// The oldest restorable state. `None` before the first check, and while the bucket is damaged.
+    pub fn history_start(&self) -> Option<HistoryStart> {
+        self.history.start()
+    }
+
     /// Checks that the bucket holds everything up to `tail`, a point that was uploaded before this call.
     pub async fn check(&mut self, log: &ObjectLog, tail: LogPoint, budget: ScrubBudget) -> Verdict {
         let mut seen = HashSet::new();
@@ -73,7 +81,10 @@ impl Auditor {
                 Err(error @ ReadError::Store(_)) => return Verdict::Inconclusive(error),
                 // Garbage collection can delete an object between two requests, but the next pass then lists its
                 // replacement. Only an error that repeats is damage.
-                Err(error) if !seen.insert(error.to_string()) => return Verdict::Damaged(error),
+                Err(error) if !seen.insert(error.to_string()) => {
+                    self.history.invalidate();
+                    return Verdict::Damaged(error);
+                }
                 Err(error) if seen.len() >= PASSES_MAX => return Verdict::Inconclusive(error),
                 Err(error) => tracing::debug!(%error, "repeating the bucket check"),
             }
@@ -81,16 +92,22 @@ impl Auditor {
     }
 
     async fn pass(&mut self, log: &ObjectLog, tail: LogPoint, budget: ScrubBudget) -> Result<bool, ReadError> {
-        let snapshot = newest_manifest(log).await?;
+        let listed = list_all(&**log.bucket(), keys::SNAPSHOTS, None).await?;
+        let sizes: HashMap<&str, u64> = listed.iter().map(|object| (object.key.as_str(), object.size)).collect();
+        let snapshot = newest_manifest(log, &sizes).await?;
         let start = snapshot.as_ref().map_or(LogPoint::START, |manifest| manifest.covers());
         check_position(&keys::snapshot_manifest(start.last_index), start, tail)?;
-        let listing = log.list(listed_after(start.seq)).await?;
+        let whole_log = self.history.is_due(&sizes);
+        let listing = log.list(if whole_log { ChunkSeq(0) } else { listed_after(start.seq) }).await?;
         // A log that lost its newest chunks has no gap: only the caller knows where it should end.
         let end = tail.seq.max(start.seq);
         if listing.end() < end {
             return Err(ReadError::Missing { key: keys::chunk(end) });
         }
         listing.plan(start.seq, &HashSet::new())?;
+        if whole_log {
+            self.history.update(log, &listing, &sizes, snapshot.as_ref()).await;
+        }
         let scrub = self.scrub_log(log, &listing, start, tail, budget);
         let mut fully_read = timeout(budget.time, scrub).await.unwrap_or(Ok(false))?;
         if let Some(manifest) = snapshot {
@@ -148,15 +165,13 @@ impl Auditor {
 }
 
 /// Reads the newest snapshot's manifest and checks that all its parts are listed.
-async fn newest_manifest(log: &ObjectLog) -> Result<Option<Arc<SnapshotManifest>>, ReadError> {
-    let listed = list_all(&**log.bucket(), keys::SNAPSHOTS, None).await?;
-    let newest = listed.iter().rev().find_map(|object| match keys::parse_snapshot(&object.key) {
-        Some(SnapshotKey::Manifest(index)) => Some(index),
-        _ => None,
-    });
-    let Some(index) = newest else { return Ok(None) };
+async fn newest_manifest(
+    log: &ObjectLog,
+    sizes: &HashMap<&str, u64>,
+) -> Result<Option<Arc<SnapshotManifest>>, ReadError> {
+    let Some(index) = sizes.keys().filter_map(|key| manifest_index(key)).max() else { return Ok(None) };
     let manifest = read_snapshot_manifest(&**log.bucket(), log.cluster_id(), index).await?;
-    check_part_sizes(&manifest, &listed.iter().map(|object| (object.key.as_str(), object.size)).collect())?;
+    check_part_sizes(&manifest, sizes)?;
     Ok(Some(Arc::new(manifest)))
 }
 

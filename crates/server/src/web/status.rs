@@ -9,14 +9,21 @@ use netsy_api::ids::NodeId;
 use netsy_api::log::AlarmKind;
 use netsy_node::{BucketView, ElectionSeen, KnownBy, NodeStatus, NodeView, Overview, Progress, SnapshotSeen};
 use netsy_service::metrics::REQUEST_SECONDS;
-use netsy_service::{Service, alarm_name};
+use netsy_service::{Service, WriteSample, alarm_name};
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-pub(super) async fn status(service: &Service) -> Response<Bytes> {
+pub(super) async fn status(service: &Service, with_history: bool) -> Response<Bytes> {
     let overview = service.node().overview().await;
-    fresh(StatusCode::OK, &described(service, &overview))
+    // Read first, so that no sample is newer than the status.
+    let history = with_history.then(|| service.write_history());
+    let mut status = described(service, &overview);
+    if let Some(history) = history {
+        let sample = |sample: &WriteSample| json!({ "up_ms": sample.up.as_millis() as u64, "writes": writes(sample) });
+        status["history"] = history.iter().map(sample).collect();
+    }
+    fresh(StatusCode::OK, &status)
 }
 
 /// There is no node yet.
@@ -33,12 +40,15 @@ fn fresh(code: StatusCode, body: &Value) -> Response<Bytes> {
 fn described(service: &Service, overview: &Overview) -> Value {
     let cluster = &overview.cluster;
     let status = service.node().status();
+    let sample = service.write_sample();
+    let mut archive = service.node().archive_status();
+    archive.damage.clone_from(&overview.bucket.damage);
     let nodes = cluster.nodes.iter().zip(&overview.progress);
     // Before 1970 only with a broken clock.
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     json!({
         "time_ms": now.as_millis() as u64,
-        "up_ms": overview.up.as_millis() as u64,
+        "up_ms": sample.up.as_millis() as u64,
         "seen_by": cluster.seen_by.as_str(),
         "cluster": {
             "id": cluster.cluster_id,
@@ -53,9 +63,18 @@ fn described(service: &Service, overview: &Overview) -> Value {
             "committed": overview.committed.0,
             "revision": service.node().revision().0,
         },
-        "trouble": ([service.node().archive_status().trouble(), service.node().integrity_status().trouble(), trouble(&status, overview)].concat()),
+        "trouble": ([archive.trouble(), service.node().integrity_status().trouble(), trouble(&status, overview)].concat()),
         "nodes": nodes.map(|(node, progress)| node_of(overview, node, progress.as_ref())).collect::<Vec<_>>(),
-        "writes": writes(service),
+        "database": {
+            "size_bytes": status.db_size,
+            "in_use_bytes": status.db_size_in_use,
+            "quota_bytes": status.db_quota,
+            "compact_revision": service.node().compact_revision().0.max(0),
+            "keys": overview.keys,
+            "leases": status.leases,
+            "watches": service.node().watch_hub().stats().watchers,
+        },
+        "writes": writes(&sample),
         "elections": overview.elections.iter().map(election).collect::<Vec<_>>(),
         "bucket": bucket(service, &cluster.store, &overview.bucket),
     })
@@ -66,28 +85,24 @@ fn trouble(status: &NodeStatus, overview: &Overview) -> Vec<String> {
     let cluster = &overview.cluster;
     let mut found: Vec<String> = status.ready.clone().err().into_iter().collect();
     if cluster.primary.is_none() {
-        found.push("no Primary is known to serve: writes wait".to_owned());
+        found.push("no Primary: writes are blocked".to_owned());
     }
     if overview.quorum_late == Some(true) {
-        found.push("the quorum is late: each write waits for the bucket".to_owned());
+        found.push("the quorum is slow: writes commit through the bucket".to_owned());
     }
     found.extend(status.alarms.iter().map(|(member, kind)| {
         let node = cluster.nodes.iter().find(|node| node.member_id == *member);
-        let (alarm, node) = (alarm_name(*kind), node.map_or("a node that is gone", |node| node.node_id.as_str()));
+        let (alarm, node) = (alarm_name(*kind), node.map_or("a removed node", |node| node.node_id.as_str()));
         let then = match kind {
-            AlarmKind::NoSpace => "writes that add data are refused: make room, then clear it",
-            AlarmKind::Corrupt => "writes are refused until it is cleared",
+            AlarmKind::NoSpace => "writes that add data are rejected: free space or raise the quota, then disarm it",
+            AlarmKind::Corrupt => "writes are rejected until it is disarmed",
         };
         format!("alarm {alarm} of {node}: {then} (`etcdctl alarm disarm`)")
     }));
     let missed = cluster.nodes.iter().filter(|node| node.votes_with.is_some() && !node.answers);
-    found.extend(missed.map(|node| format!("{} has a vote and is not connected to this node", node.node_id)));
+    found.extend(missed.map(|node| format!("voter {} is not connected to this node", node.node_id)));
     found.extend(cluster.nodes.iter().filter(|node| node.answers && other_votes(node)).map(|node| {
-        format!(
-            "{} runs with another database than the one that votes for it: its vote is missing until it has caught up \
-             with the Primary",
-            node.node_id
-        )
+        format!("voter {} has a new database: it cannot vote until it has caught up with the Primary", node.node_id)
     }));
     // Once: where the node cannot do without the bucket, it has said so already.
     let bucket = status.storage_missed.as_ref().or(overview.bucket.trouble.as_ref());
@@ -130,6 +145,7 @@ fn node_of(overview: &Overview, node: &NodeView, progress: Option<&Progress>) ->
             KnownBy::Receipts => "receipts",
             KnownBy::Commits => "commits",
             KnownBy::Report => "report",
+            KnownBy::Primary => "primary",
         }),
         "lag_entries": progress.and_then(|p| p.lag),
         "unarchived_entries": progress.map(|p| p.unarchived),
@@ -137,11 +153,11 @@ fn node_of(overview: &Overview, node: &NodeView, progress: Option<&Progress>) ->
     })
 }
 
-fn writes(service: &Service) -> Value {
-    let writes = service.metrics().writes();
+fn writes(sample: &WriteSample) -> Value {
+    let writes = &sample.times;
     let within = REQUEST_SECONDS.iter().zip(writes.within);
     json!({
-        "entries_total": service.node().metrics().entries.load(Ordering::Relaxed),
+        "entries_total": sample.entries,
         "answered_total": writes.count,
         "answered_seconds_total": writes.seconds,
         "answered_within": within.map(|(bound, count)| json!([bound, count])).collect::<Vec<_>>(),
@@ -166,6 +182,11 @@ fn bucket(service: &Service, place: &str, bucket: &BucketView) -> Value {
         "trouble": bucket.trouble,
         "last_entry": bucket.last_index.0,
         "revision": bucket.revision.0,
+        "restorable": bucket.restorable.map(|range| json!({
+            "from_revision": range.from.revision.0,
+            "from_ms": range.from.time.map(|time| time.0),
+            "to_revision": range.to.0,
+        })),
         "chunks_total": metrics.chunks.load(Ordering::Relaxed),
         "chunk_retries_total": metrics.chunk_retries.load(Ordering::Relaxed),
         "snapshots": bucket.snapshots.as_ref().map(|found| found.iter().map(snapshot).collect::<Vec<_>>()),
@@ -233,8 +254,10 @@ mod tests {
                 last_index: LogIndex(1),
                 revision: Revision(1),
                 snapshots: None,
+                restorable: None,
+                damage: None,
             },
-            up: Duration::ZERO,
+            keys: 0,
         };
         let mut status = NodeStatus {
             db_size: 0,
@@ -258,6 +281,6 @@ mod tests {
         let found = trouble(&status, &overview);
         let [alarm, missing] = &found[..] else { panic!("{found:?}") };
         assert!(alarm.starts_with("alarm NOSPACE of n1: ") && alarm.contains("etcdctl alarm disarm"), "{alarm}");
-        assert!(missing.starts_with("n2 runs with another database than the one that votes for it"), "{missing}");
+        assert!(missing.starts_with("voter n2 has a new database"), "{missing}");
     }
 }

@@ -19,6 +19,9 @@ use std::time::Duration;
 /// How long a diagnostic call waits for a current auth state before it uses the applied one.
 const DIAGNOSTIC_WAIT: Duration = Duration::from_millis(500);
 
+/// As both key and range end, it selects every key.
+static ALL_KEYS: Bytes = Bytes::from_static(&[0]);
+
 /// A requirement.
 pub(crate) enum Access {
     /// Nothing is checked here: the call is public, or it is a write that the Primary checks in log order, or it consists
@@ -85,6 +88,7 @@ impl Access {
             Request::Alarm(alarm) if alarm.action == AlarmAction::Get as i32 => Self::User,
             Request::Status(_) | Request::MemberList(_) | Request::OperatorCluster(_) => Self::Diagnostic,
             Request::OperatorRecover(_) => Self::Recovery,
+            Request::OperatorPrefixes(_) => Self::read(&ALL_KEYS, &ALL_KEYS),
             Request::UserGet(get) => Self::OwnUser(get.name.clone()),
             Request::RoleGet(get) => Self::OwnRole(get.role.clone()),
             _ => Self::Root,

@@ -104,7 +104,8 @@ mod tests {
             (who("netsy://c/client/app"), [None, who("netsy://c/operator/alice"), who("netsy://c/peer/n1")]);
         for &rpc in Rpc::ALL {
             assert!(others.iter().all(|who| may(rpc, who)), "{rpc:?}");
-            let operators = rpc.service() == "netsy.operator.Operator" && rpc != Rpc::OperatorCluster;
+            let reads = matches!(rpc, Rpc::OperatorCluster | Rpc::OperatorPrefixes);
+            let operators = rpc.service() == "netsy.operator.Operator" && !reads;
             let same = matches!(rpc, Rpc::MoveLeader | Rpc::MemberRemove);
             assert_eq!(may(rpc, &client), !operators && !same, "{rpc:?}");
             assert_eq!(may(rpc, &who("cn:app")), !operators && !same, "{rpc:?}");

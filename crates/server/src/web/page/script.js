@@ -2,7 +2,7 @@
 // Shows what `status` says, and makes rates from one answer to the next. Texts go into the page as text only.
 const EVERY_MS = 2000;
 const SHOWN_MS = 120000;
-const UNKNOWN = "not known here";
+const UNKNOWN = "unknown";
 
 const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const short = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
@@ -19,6 +19,13 @@ function span(seconds) {
   if (seconds < 7200) return `${whole.format(seconds / 60)} min`;
   if (seconds < 172800) return `${whole.format(seconds / 3600)} h`;
   return `${whole.format(seconds / 86400)} days`;
+}
+
+function bytes(n) {
+  const units = ["B", "KiB", "MiB", "GiB", "TiB"];
+  const power = Math.min(Math.floor(Math.log2(Math.max(n, 1)) / 10), units.length - 1);
+  const value = n / 1024 ** power;
+  return `${(value < 100 ? short : whole).format(value)} ${units[power]}`;
 }
 
 const two = (n) => String(n).padStart(2, "0");
@@ -97,17 +104,19 @@ function between(then, now) {
   };
 }
 
+function append({ up_ms: at, writes }) {
+  const now = { at, writes, rate: null, mean: null, most: null };
+  samples.push(samples.length > 0 ? { ...now, ...between(samples.at(-1), now) } : now);
+}
+
 function sample(status) {
-  const now = { at: status.up_ms, writes: status.writes };
-  const last = samples.at(-1);
   // Another process counts from zero.
-  if (last && sampledOf === status.seen_by && last.at < now.at) {
-    samples.push({ ...now, ...between(last, now) });
-  } else {
-    samples = [{ ...now, rate: null, mean: null, most: null }];
-  }
+  if (status.history || sampledOf !== status.seen_by || samples.at(-1)?.at >= status.up_ms) samples = [];
+  // A rate over a few milliseconds would be noise.
+  (status.history ?? []).filter((past) => past.up_ms <= status.up_ms - EVERY_MS / 2).forEach(append);
+  append(status);
   sampledOf = status.seen_by;
-  while (samples[0].at < now.at - SHOWN_MS) samples.shift();
+  while (samples[0].at < status.up_ms - SHOWN_MS) samples.shift();
 }
 
 // ---- charts ----
@@ -138,8 +147,8 @@ function draw(id, title, keys, least, text) {
   const svg = shape("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", role: "img" });
   const known = seen(keys[0]);
   svg.setAttribute("aria-label", known.length === 0
-    ? `${title}: nothing to show yet`
-    : `${title} over the last two minutes: from ${text(Math.min(...known))} to ${text(Math.max(...known))}, the last ${text(known.at(-1))}`);
+    ? `${title}: no data yet`
+    : `${title} over the last two minutes: from ${text(Math.min(...known))} to ${text(Math.max(...known))}, latest ${text(known.at(-1))}`);
   for (const part of [0, 0.5]) svg.append(shape("line", { x1: 0, x2: WIDTH, y1: HEIGHT * part, y2: HEIGHT * part }));
   keys.forEach((key, i) => {
     // A stretch without a value is a gap in the line.
@@ -172,11 +181,11 @@ function figures(name, className, key, text) {
 
 function charts() {
   const rate = (value) => (value < 10 ? short : whole).format(value);
-  const time = (value) => (Number.isFinite(value) ? span(value) : "longer than 8 s");
+  const time = (value) => (Number.isFinite(value) ? span(value) : "above 8 s");
   draw("rate-chart", "Writes per second", ["rate"], 10, rate);
   rows("rate", [figures("writes/s", "key", "rate", rate)]);
   draw("latency-chart", "Write latency", ["mean", "most"], 0.001, time);
-  rows("latency", [figures("mean", "key", "mean", time), figures("99 % within", "key second", "most", time)]);
+  rows("latency", [figures("mean", "key", "mean", time), figures("p99 at most", "key second", "most", time)]);
 }
 
 // ---- the rest ----
@@ -185,7 +194,7 @@ function role(node) {
   const roles = [];
   if (node.primary) roles.push("Primary");
   else if (node.voter) roles.push("voter");
-  else if (node.voter_lost) roles.push("voter's database missing");
+  else if (node.voter_lost) roles.push("voter, database lost");
   else roles.push(node.stopped ? "stopped" : "learner");
   if (node.elector) roles.push("Elector");
   return roles.join(", ");
@@ -195,7 +204,7 @@ function nodeRow(node, seenBy) {
   const name = rowHead([node.name, element("small", node.client_urls.join(" "))]);
   const connected = node.name === seenBy ? "this node" : node.connected ? "yes" : "no";
   const behind = node.lag_entries === null ? UNKNOWN : `${node.known_by === "report" && node.lag_entries > 0 ? "≤ " : ""}${count(node.lag_entries)}`;
-  const oldest = node.unarchived_seconds === 0 ? "all is there" : span(node.unarchived_seconds);
+  const oldest = node.unarchived_seconds === 0 ? "none" : span(node.unarchived_seconds);
   const wrong = !node.connected && node.voter;
   return element("tr", [
     name,
@@ -207,12 +216,26 @@ function nodeRow(node, seenBy) {
   ]);
 }
 
+function quota({ in_use_bytes: used, quota_bytes: limit }) {
+  const meter = element("meter");
+  Object.assign(meter, { max: limit, low: limit * 0.8, high: limit * 0.95, optimum: 0, value: used });
+  meter.setAttribute("aria-label", "Share of the quota in use");
+  return [meter, `${bytes(used)} of ${bytes(limit)} (${Math.floor(100 * used / limit)} %)`];
+}
+
+function restorable(range) {
+  if (range === null) return element("span", "unknown: needs a successful bucket check by the Primary", "none");
+  // An imported cluster's log starts at a later revision than 1.
+  const from = range.from_ms === null ? "the start of the log" : `revision ${count(range.from_revision)} (${moment(range.from_ms)})`;
+  return `from ${from} to revision ${count(range.to_revision)}`;
+}
+
 function show(status) {
-  const { cluster, bucket, nodes } = status;
+  const { cluster, bucket, database, nodes } = status;
   document.title = `${cluster.id} – netsy`;
   byId("cluster").textContent = cluster.id;
-  byId("seen").textContent = `As ${status.seen_by} sees it, ${clock(status.time_ms)}`;
-  verdict(status.trouble.length > 0 ? status.trouble : ["All is well, as far as this node can see."], status.trouble.length > 0);
+  byId("seen").textContent = `Reported by ${status.seen_by} at ${clock(status.time_ms)}`;
+  verdict(status.trouble.length > 0 ? status.trouble : ["No problems detected."], status.trouble.length > 0);
   facts("facts", [
     ["Primary", cluster.primary ?? "none"],
     ["Elector", cluster.elector ?? UNKNOWN],
@@ -221,31 +244,40 @@ function show(status) {
     ["Revision", count(cluster.revision)],
   ]);
   rows("nodes", nodes.map((node) => nodeRow(node, status.seen_by)), "None.");
-  const notes = cluster.survives ? [`Here ${cluster.survives}.`] : [];
-  if (nodes.some((node) => node.lag_entries === null)) notes.push("The Primary knows how far all nodes are.");
-  if (nodes.some((node) => node.known_by === "report" && node.lag_entries > 0)) notes.push("≤: by its last report, it may be further.");
+  const notes = cluster.survives ? [`Durability: ${cluster.survives}.`] : [];
+  if (nodes.some((node) => node.lag_entries === null)) notes.push("A node's lag is unknown unless the Primary is reachable and has heard from it.");
+  if (nodes.some((node) => node.known_by === "report" && node.lag_entries > 0)) notes.push("≤: as of its last heartbeat.");
   byId("nodes-note").textContent = notes.join(" ");
+  facts("database", [
+    ["Quota in use", quota(database)],
+    ["Size on disk", bytes(database.size_bytes)],
+    ["Compaction revision", database.compact_revision === 0 ? "never compacted" : count(database.compact_revision)],
+    ["Keys", count(database.keys)],
+    ["Leases", count(database.leases)],
+    ["Watches", count(database.watches)],
+  ]);
   sample(status);
   charts();
   facts("bucket", [
-    ["Where", bucket.place],
-    ["Last answer", bucket.answered_seconds_ago === null ? "none yet" : `${span(bucket.answered_seconds_ago)} ago`],
-    ["Holds everything up to", `entry ${count(bucket.last_entry)}, revision ${count(bucket.revision)}`],
-    ["Uploaded by this node", `${count(bucket.chunks_total)} chunks, ${count(bucket.chunk_retries_total)} tries repeated`],
+    ["Location", bucket.place],
+    ["Last response", bucket.answered_seconds_ago === null ? "none yet" : `${span(bucket.answered_seconds_ago)} ago`],
+    ["Uploaded through", `index ${count(bucket.last_entry)}, revision ${count(bucket.revision)}`],
+    ["Uploaded by this node", `${count(bucket.chunks_total)} chunks, ${count(bucket.chunk_retries_total)} retried`],
+    ["Restorable", restorable(bucket.restorable)],
   ]);
   rows("elections", status.elections.map((seen) => element("tr", [
     rowHead(moment(seen.at_ms)),
     number(count(seen.term)),
     cell(seen.primary),
-    number(seen.without_primary_seconds === 0 ? "no time" : span(seen.without_primary_seconds)),
+    number(seen.without_primary_seconds === 0 ? "none" : span(seen.without_primary_seconds)),
     cell(seen.why ?? unknown()),
-  ])), "None since this node was started.");
+  ])), "None since this node started.");
   rows("snapshots", (bucket.snapshots ?? []).map((made) => element("tr", [
     rowHead(moment(made.at_ms)),
     number(count(made.last_entry)),
     number(count(made.rows)),
     cell(made.node),
-  ])), bucket.snapshots === null ? "Not known: the bucket has not said yet." : "None yet: the object log has everything.");
+  ])), bucket.snapshots === null ? "Unknown: the bucket has not been listed yet." : "None yet.");
 }
 
 // ---- asking ----
@@ -261,7 +293,9 @@ async function ask() {
   let status = null;
   let why = "";
   try {
-    const answer = await fetch("status", { cache: "no-store", signal: AbortSignal.timeout(10000) });
+    // The node's own samples fill the charts at first, and after a pause.
+    const hasGap = samples.length === 0 || Date.now() - answeredAt > 2 * EVERY_MS;
+    const answer = await fetch(hasGap ? "status?history" : "status", { cache: "no-store", signal: AbortSignal.timeout(10000) });
     status = await answer.json();
   } catch (error) {
     why = error.message;
@@ -270,8 +304,8 @@ async function ask() {
   // While nobody looks, the node is left alone.
   if (!document.hidden) timer = setTimeout(ask, EVERY_MS);
   if (status === null) {
-    const since = answeredAt === null ? "" : ` since ${clock(answeredAt)}; what is shown is from then`;
-    verdict([`No answer from this node${since} (${why}).`], true);
+    const since = answeredAt === null ? "" : ` since ${clock(answeredAt)}; the data below is stale`;
+    verdict([`No response from this node${since} (${why}).`], true);
     return;
   }
   answeredAt = Date.now();
