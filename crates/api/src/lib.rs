@@ -8,6 +8,7 @@
 pub mod ids;
 pub mod log;
 pub mod log_wire;
+pub mod revision_bump;
 
 /// Generated from `proto/`; the names are the wire contract, not ours.
 #[allow(clippy::all, missing_docs)]

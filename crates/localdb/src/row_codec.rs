@@ -24,7 +24,7 @@ pub(crate) const DELETE: i64 = 2;
 pub(crate) const LEASE_GRANT: i64 = 3;
 pub(crate) const LEASE_REVOKE: i64 = 4;
 pub(crate) const LEASE_CHECKPOINT: i64 = 5;
-const COMPACT: i64 = 6;
+pub(crate) const COMPACT: i64 = 6;
 pub(crate) const ALARM: i64 = 7;
 
 /// The insert that [`insert_row`] binds to.

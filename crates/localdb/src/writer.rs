@@ -188,7 +188,16 @@ impl Writer {
         };
         let (mut revision, mut row_digest) = (self.state.end.revision, self.state.row_digest);
         let tail = first..=self.state.end.position;
+        let mut compaction: Option<(LogIndex, i64)> = None;
         let walked = self.readers.walk(&self.conn, tail, false, |row, checksum| {
+            // The first of two compactions in one entry is the revision before a bump.
+            let this = row.create_revision.filter(|_| row.kind == crate::row_codec::COMPACT);
+            if let (Some((index, from)), Some(_)) = (compaction, this)
+                && index == row.head.index
+            {
+                revision = revision.min(Revision(from));
+            }
+            compaction = this.map(|to| (row.head.index, to));
             // An entry that changes keys has advanced the revision by one.
             revision = revision.min(Revision(row.head.revision.0 - i64::from(row.is_key_change())));
             row_digest = row_digest.wrapping_sub(checksum);

@@ -23,7 +23,9 @@ impl Store {
     /// state untouched.
     pub fn apply(&mut self, entry: Arc<Entry>) -> Result<Applied, ApplyError> {
         let before = self.head.revision;
-        if self.head.index == LogIndex(0) && entry.revision > before {
+        if entry.bumped_from() == Some(before) {
+            self.head.revision = entry.revision;
+        } else if self.head.index == LogIndex(0) && entry.revision > before {
             // A cluster may begin with the keys of another one, and goes on from that one's revision: clients that knew it
             // never see revisions go back.
             self.head.revision = Revision(entry.revision.0 - 1);
@@ -39,7 +41,10 @@ impl Store {
         self.check_entry(&entry)?;
         let mut effects = Effects::new(self, entry.mutations.len(), usize::MAX);
         for (at, mutation) in entry.mutations.iter().enumerate() {
-            if let Err(what) = apply_one(&mut effects, mutation) {
+            if let (0, Some(from)) = (at, entry.bumped_from()) {
+                // History may be compacted to this revision already.
+                effects.compact(from);
+            } else if let Err(what) = apply_one(&mut effects, mutation) {
                 effects.abort();
                 // By its number, not by its key: errors go to the log, and keys do not.
                 let what = format!("mutation {}: {what}", at + 1);

@@ -320,7 +320,7 @@ fn show(node: &Inner, entries: &[(Position, Arc<Entry>)]) -> Result<(), String> 
         let compacted = {
             let mut store = node.store.write();
             for (position, entry) in entries {
-                if let [Mutation::Compact { revision }] = entry.mutations[..] {
+                if let [.., Mutation::Compact { revision }] = entry.mutations[..] {
                     node.compactions.push(entry.index, revision);
                 }
                 let applied = store.apply(entry.clone()).map_err(|e| e.to_string())?;

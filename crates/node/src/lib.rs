@@ -5,6 +5,7 @@
 //!
 //! Start reading at [`Node`]; the way of a write is `writer`, `publisher`, `uploader`.
 
+mod admission;
 mod archive;
 mod auth;
 mod background;
@@ -50,6 +51,7 @@ mod report_files;
 mod reports;
 mod requests;
 mod response_budget;
+mod revision_bump;
 mod roles;
 mod shared;
 mod silence;
@@ -78,7 +80,7 @@ pub use metrics::Metrics;
 pub use net::{Forwarded, PeerListen};
 pub use node::{Ended, Identity, Node, REQUEST_TIMEOUT, WAITING_BYTES_MAX};
 pub use operator::{ClusterView, LogEnd, NodeView, RecoveredView};
-pub use overview::{BucketView, KnownBy, Overview, Progress};
+pub use overview::{BucketView, KnownBy, Overview, Progress, Restorable};
 pub use reads::{KEYS_PER_STEP, RangePages};
 pub use recover::RecoveryPlan;
 pub use requests::{HashKvResult, LeaseInfo, MemberInfo, NodeStatus};

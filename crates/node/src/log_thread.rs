@@ -180,6 +180,8 @@ pub(crate) struct LogWork {
     pub(crate) node: Arc<Inner>,
     pub(crate) db: localdb::Writer,
     pub(crate) leading: Option<Arc<Primary>>,
+    /// Becomes the first entry of the term.
+    pub(crate) revision_bump: Option<Revision>,
     /// The newest term that is over for this process: who was about to lead it comes too late.
     over: Term,
     /// Entries up to here are not whole any more, as the engine was told.
@@ -190,7 +192,7 @@ pub(crate) struct LogWork {
 
 impl LogWork {
     pub(crate) fn new(node: Arc<Inner>, db: localdb::Writer) -> Self {
-        Self { node, db, leading: None, over: Term(0), partial: LogIndex(0), disk_full: false }
+        Self { node, db, leading: None, revision_bump: None, over: Term(0), partial: LogIndex(0), disk_full: false }
     }
 
     /// Runs until told to stop, until nobody can send any more, or until something cannot be stored. Blocks: has a thread
@@ -394,7 +396,11 @@ impl LogWork {
         primary.begin(end);
         self.measure();
         self.leading = Some(primary.clone());
+        self.revision_bump = self.due_revision_bump();
         roles::led(&self.node, &primary);
+        if self.revision_bump.is_some() {
+            self.node.spawn("revision bump", crate::revision_bump::trigger(self.node.clone()));
+        }
     }
 
     /// R7, R8: a state that was evaluated ahead goes back to what readers saw. Its rows stay: whoever leads now says
@@ -498,7 +504,7 @@ fn wait_for_others(error: &localdb::Error) {
 /// What a state that ends at an index and is followed by one entry is: its position and revision.
 pub(crate) fn before_entry(first: Position, entry: &Entry) -> (Position, Revision) {
     let moves = entry.mutations.iter().any(netsy_api::log::Mutation::is_key_change);
-    (first, Revision(entry.revision.0 - i64::from(moves)))
+    (first, entry.bumped_from().unwrap_or(Revision(entry.revision.0 - i64::from(moves))))
 }
 
 #[cfg(test)]

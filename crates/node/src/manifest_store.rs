@@ -1,7 +1,7 @@
 //! Reading and swapping `cluster.json` and registrations (R1, R11).
 
 use bytes::Bytes;
-use netsy_api::ids::{NodeId, Nonce};
+use netsy_api::ids::{NodeId, Nonce, Session};
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::manifest::{ClusterManifest, ElectorLock, JsonObject, ManifestError, Registration};
 use netsy_objects::settle::{Settled, create_settled, swap_settled};
@@ -44,6 +44,8 @@ pub(crate) struct ManifestStore {
     level_approved: AtomicU32,
     /// The level for the first manifest, if this node creates the cluster.
     pub(crate) initial_feature_level: FeatureLevel,
+    /// The process that registers through this store.
+    pub(crate) session: Session,
 }
 
 impl ManifestStore {
@@ -55,6 +57,7 @@ impl ManifestStore {
             level_seen: min(),
             level_approved: min(),
             initial_feature_level: FeatureLevel::MIN,
+            session: Session(0),
         }
     }
 

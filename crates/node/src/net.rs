@@ -1,10 +1,12 @@
 //! The node among its peers: what arrives from them, and what the engine sends.
 
+use crate::admission::Admission;
 use crate::error::Unavailable;
 use crate::integrity::digest;
 use crate::membership;
 use crate::node::{Inner, Node};
 use crate::open_files::ConnectionCaps;
+use crate::overview::primary_view;
 use crate::trace;
 use bytes::Bytes;
 use futures::FutureExt;
@@ -37,7 +39,7 @@ pub trait Forwarded: Send + Sync + 'static {
     fn run(&self, from: Arc<Remote>, request: ForwardRequest) -> BoxFuture<'static, ForwardReply>;
 }
 
-pub(crate) struct Incoming(pub(crate) Weak<Inner>);
+pub(crate) struct Incoming(pub(crate) Weak<Inner>, pub(crate) Arc<Admission>);
 
 pub(crate) fn start(node: &Arc<Inner>, listen: PeerListen) -> Result<Peers, netsy_peer::StartError> {
     let local = LocalNode {
@@ -46,13 +48,18 @@ pub(crate) fn start(node: &Arc<Inner>, listen: PeerListen) -> Result<Peers, nets
         incarnation: node.incarnation,
         session: node.session,
     };
-    let handler = Arc::new(Incoming(Arc::downgrade(node)));
+    let handler = Arc::new(Incoming(Arc::downgrade(node), Arc::default()));
     let mut config = PeerConfig::default();
     config.connections_max = config.connections_max.min(ConnectionCaps::current().peers);
     Peers::start_on(config, local, listen.listener, listen.tls, handler)
 }
 
 impl Handler for Incoming {
+    fn admit(&self, remote: &Remote) -> BoxFuture<'static, Result<(), String>> {
+        let (node, admission, remote) = (self.0.upgrade(), self.1.clone(), remote.clone());
+        async move { admission.check(&*node.ok_or("the node has stopped")?, &remote).await }.boxed()
+    }
+
     fn engine(&self, from: &Arc<Remote>, message: Bytes) {
         let Some(node) = self.0.upgrade() else { return };
         match engine_wire::decode(message) {
@@ -79,6 +86,9 @@ impl Handler for Incoming {
         };
         if request.path == digest::PATH {
             return digest::serve(node, request).boxed();
+        }
+        if request.path == primary_view::PATH {
+            return primary_view::serve(node).boxed();
         }
         if request.path == membership::REFRESH_PATH {
             return membership::serve_refresh(node).boxed();

@@ -75,12 +75,17 @@ impl Identity {
     fn new(config: &NodeConfig) -> Self {
         Self {
             cluster_name: config.cluster_id.clone(),
-            cluster_id: fnv1a(config.cluster_id.as_bytes()),
+            cluster_id: Self::etcd_cluster_id(&config.cluster_id),
             node_id: config.node_id.clone(),
             client_urls: config.advertise_client.clone(),
             peer_urls: config.advertise_peer.clone(),
             member_id: AtomicU64::new(usual_member_id(&config.cluster_id, &config.node_id)),
         }
+    }
+
+    /// The number that response headers carry for the cluster of this name.
+    pub fn etcd_cluster_id(name: &str) -> u64 {
+        fnv1a(name.as_bytes())
     }
 
     /// etcd's member id.
@@ -742,7 +747,11 @@ impl Inner {
     pub(crate) fn tell_shown(&self, index: LogIndex, compacted: Revision) {
         self.shown.send_replace(index);
         // By itself: who removes what compactions let go would be woken by every write otherwise.
-        self.compaction_shown.send_if_modified(|known| std::mem::replace(known, compacted) != compacted);
+        let changed = self.compaction_shown.send_if_modified(|known| std::mem::replace(known, compacted) != compacted);
+        // Only a revision bump compacts beyond the last event.
+        if changed && compacted > self.hub().published() {
+            self.hub().skip_to(compacted);
+        }
     }
 
     /// Requests are let in, unless the term is over already.

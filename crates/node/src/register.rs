@@ -73,6 +73,7 @@ pub(crate) async fn register(
             extra,
         };
         registration.set_feature_level_max(store.feature_level_max);
+        registration.set_session(store.session);
         tried = Some(registration.nonce);
         if let Swapped::Mine(_) = store.swap_registration(found.as_ref().map(|(_, v)| v), &registration).await? {
             failpoint::hit("start.registered");

@@ -152,6 +152,7 @@ impl Opened {
         failpoint::arm_from_environment().map_err(StartError::Config)?;
         let (bucket, store_metrics) = (buckets.data, buckets.metrics);
         let mut manifest = ManifestStore::new(buckets.control);
+        manifest.session = Session(random_128()?);
         manifest.feature_level_max = level.clamp(FeatureLevel::MIN, FeatureLevel::MAX);
         // First, since it is told soonest if nobody answers.
         let current = manifest.read().await?;
@@ -201,7 +202,7 @@ impl Node {
     pub async fn start_opened(opened: Opened, peers: Option<PeerListen>) -> Result<Self, StartError> {
         let Opened { config, bucket, store_metrics, manifest, current, registrations, local } = opened;
         let Local { db, readers, identity, commit_mark, point, store } = local;
-        let session = Session(random_128()?);
+        let session = manifest.session;
         let incarnation = identity.incarnation;
         let me = ProcessId { node_id: config.node_id.clone(), incarnation, session };
         let engine = Engine::new(

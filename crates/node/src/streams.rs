@@ -617,7 +617,7 @@ mod tests {
             session: me.session,
         };
         let loopback = "127.0.0.1:0".parse().expect("an address");
-        let nobody = Arc::new(Incoming(Weak::new()));
+        let nobody = Arc::new(Incoming(Weak::new(), Arc::default()));
         let peers = Peers::start(PeerConfig::default(), local, loopback, None, nobody).await.expect("a port");
         peers.set_addresses([(node.identity().node_id.clone(), address)]);
         loop {

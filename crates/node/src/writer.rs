@@ -129,6 +129,9 @@ impl LogWork {
             if self.is_full(waiting_bytes) {
                 self.measure();
             }
+            if let Some(to) = self.revision_bump.take() {
+                self.bump_revision(&primary, &mut batch, to);
+            }
             while batch.bytes < BATCH_BYTES_MAX && requests.peek().is_some() {
                 let mut store = self.node.store.write();
                 for (request, reply) in requests.by_ref().take(LOCKED_REQUESTS_MAX) {
@@ -156,6 +159,17 @@ impl LogWork {
             self.finish(&primary, batch)?;
         }
         Ok(())
+    }
+
+    fn bump_revision(&self, primary: &Primary, batch: &mut Batch, to: Revision) {
+        let applied = crate::revision_bump::apply(&mut self.node.store.write(), primary.term, to);
+        match applied {
+            Ok((position, entry)) => {
+                self.node.compactions.push(entry.index, to);
+                batch.entries.push((position, entry));
+            }
+            Err(why) => self.node.halt(why),
+        }
     }
 
     /// Authorizes and evaluates one proposal, and adds its entry to the batch.
@@ -251,7 +265,7 @@ impl LogWork {
             self.node.metrics.lease(&outcome);
             batch.bytes += entry.payload_bytes() + ENTRY_OVERHEAD_BYTES;
             self.node.metrics.usage.accept(quota::entry_bytes(&entry));
-            if let [Mutation::Compact { revision }] = entry.mutations[..] {
+            if let [.., Mutation::Compact { revision }] = entry.mutations[..] {
                 self.node.compactions.push(entry.index, revision);
             }
             if !events.is_empty() {

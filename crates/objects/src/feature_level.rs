@@ -3,7 +3,7 @@
 //! | level | adds |
 //! |---|---|
 //! | 1 | the formats of the first release |
-//! | 2 | JSON objects of schema 3, which carry a checksum; system records in the log |
+//! | 2 | JSON objects of schema 3, which carry a checksum; system records and revision bumps in the log |
 //!
 //! The manifest records the cluster's level, and each registration the highest level that its node accepts.
 
@@ -26,6 +26,9 @@ impl FeatureLevel {
 
     /// The lowest level at which the log may hold system records.
     pub const RECORDS: Self = Self(2);
+
+    /// The lowest level at which the log may hold a [revision bump](netsy_api::revision_bump).
+    pub const REVISION_BUMPS: Self = Self(2);
 
     /// The `schema_version` of JSON objects written at this level.
     pub fn schema_version(self) -> u32 {
@@ -83,7 +86,7 @@ impl Registration {
         self.extra.insert(SUPPORT_FIELD.to_owned(), json!({ LEVEL_FIELD: level.0, "start": self.start() }));
     }
 
-    fn start(&self) -> String {
+    pub(crate) fn start(&self) -> String {
         format!("{}/{}", self.incarnation, self.boot)
     }
 }

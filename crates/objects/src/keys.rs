@@ -99,6 +99,15 @@ pub fn parse_snapshot(key: &str) -> Option<SnapshotKey> {
     hex.then_some(SnapshotKey::Part { index, first: Position(number(first)?), sha256: sha256.to_string() })
 }
 
+/// Go Netsy 1.x keeps its chunks here, and its snapshots directly below [`SNAPSHOTS`].
+pub const LEGACY_CHUNKS: &str = "chunks/";
+
+/// The last revision in a chunk or snapshot of Go Netsy 1.x.
+pub fn parse_legacy(key: &str) -> Option<i64> {
+    let name = key.strip_prefix(SNAPSHOTS).or_else(|| Some(key.strip_prefix(LEGACY_CHUNKS)?.split_once('/')?.1))?;
+    name.strip_suffix(SUFFIX).filter(|digits| digits.len() == DIGITS - 1)?.parse().ok()
+}
+
 fn number(digits: &str) -> Option<u64> {
     let all_digits = digits.len() == DIGITS && digits.bytes().all(|b| b.is_ascii_digit());
     if all_digits { digits.parse().ok() } else { None }

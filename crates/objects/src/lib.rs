@@ -25,7 +25,9 @@ pub mod low_priority;
 pub mod manifest;
 pub mod member;
 pub mod object_log;
+pub mod placeholder;
 pub mod probe;
+mod process;
 mod provider;
 pub mod read;
 pub mod restore;
@@ -39,4 +41,4 @@ pub use bucket::{
     Version,
 };
 pub use config::{Encryption, Provider, StorageConfig};
-pub use provider::{Buckets, LATENCY_VARIABLE, fs_ops, open, open_over};
+pub use provider::{Buckets, LATENCY_VARIABLE, fs_ops, open, open_over, open_read_only};

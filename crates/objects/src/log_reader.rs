@@ -254,9 +254,8 @@ impl LogPoint {
         }
         if let Some(entry) = piece.entries.get(skip) {
             // The first entry may begin at any revision: see `bootstrap`.
-            let step_max = if self.last_index == LogIndex(0) { i64::MAX } else { 1 };
-            let step = entry.revision.0.checked_sub(self.revision.0);
-            if entry.term < self.last_term || !step.is_some_and(|step| (0..=step_max).contains(&step)) {
+            let begins = self.last_index == LogIndex(0) && entry.revision >= self.revision;
+            if entry.term < self.last_term || !(begins || entry.follows_revision(self.revision)) {
                 return Err(bad(format!(
                     "entry {} (term {}, revision {}) cannot follow entry {} (term {}, revision {})",
                     entry.index, entry.term, entry.revision, self.last_index, self.last_term, self.revision

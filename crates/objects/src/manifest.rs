@@ -51,6 +51,11 @@ pub trait JsonObject: Serialize + DeserializeOwned {
     /// What its fields must fulfil together.
     fn check(&self) -> Result<(), ManifestError>;
 
+    /// A better error than a missing field, where `bytes` are another kind of object.
+    fn other_kind(_bytes: &[u8]) -> Option<ManifestError> {
+        None
+    }
+
     /// Reads and checks it.
     fn from_json(bytes: &[u8]) -> Result<Self, ManifestError> {
         if bytes.len() > JSON_BYTES_MAX {
@@ -86,7 +91,7 @@ pub trait JsonObject: Serialize + DeserializeOwned {
                     Self::WHAT
                 )));
             }
-            serde_json::from_value(content).map_err(bad)?
+            serde_json::from_value(content).map_err(|error| Self::other_kind(bytes).unwrap_or_else(|| bad(error)))?
         } else {
             serde_json::from_slice(bytes).map_err(bad)?
         };
@@ -225,6 +230,11 @@ impl ClusterManifest {
 
 impl JsonObject for ClusterManifest {
     const WHAT: &'static str = "the manifest cluster.json";
+
+    fn other_kind(bytes: &[u8]) -> Option<ManifestError> {
+        let placeholder = crate::placeholder::Placeholder::from_json(bytes).ok()?;
+        Some(ManifestError::Unsupported(placeholder.refusal().to_owned()))
+    }
 
     fn schema_version(&self) -> u32 {
         self.schema_version

@@ -84,7 +84,7 @@ impl ReadError {
 
 /// Repeats a call that changes nothing, or only deletes, while the store is unavailable, within its
 /// retry policy.
-pub(crate) async fn retried<T, F, Fut>(bucket: &dyn Bucket, mut call: F) -> Result<T, StoreError>
+pub async fn retried<T, F, Fut>(bucket: &dyn Bucket, mut call: F) -> Result<T, StoreError>
 where
     F: FnMut() -> Fut,
     Fut: Future<Output = Result<T, StoreError>>,
@@ -153,7 +153,7 @@ where
 }
 
 /// The whole object.
-pub(crate) async fn get(bucket: &dyn Bucket, key: &str) -> Result<Bytes, ReadError> {
+pub async fn get(bucket: &dyn Bucket, key: &str) -> Result<Bytes, ReadError> {
     match retried(bucket, || bucket.get(key)).await? {
         Some(object) => Ok(object.bytes),
         None => Err(ReadError::Missing { key: key.to_string() }),
@@ -165,16 +165,12 @@ pub(crate) async fn get(bucket: &dyn Bucket, key: &str) -> Result<Bytes, ReadErr
 /// In one call, whose pages the provider follows: a store that lists in no order (S3 Express) has to read the whole prefix
 /// for each. Where there is an order, a key created while that goes on may be missing only if it sorts below one that was
 /// already read.
-pub(crate) async fn list_all(
-    bucket: &dyn Bucket,
-    prefix: &str,
-    after: Option<&str>,
-) -> Result<Vec<Listed>, StoreError> {
+pub async fn list_all(bucket: &dyn Bucket, prefix: &str, after: Option<&str>) -> Result<Vec<Listed>, StoreError> {
     retried(bucket, || bucket.list(prefix, after, usize::MAX)).await
 }
 
 /// Deletes, repeating what is not answered: a delete that lands twice is harmless.
-pub(crate) async fn delete_all(bucket: &dyn Bucket, keys: &[String]) -> Result<(), StoreError> {
+pub async fn delete_all(bucket: &dyn Bucket, keys: &[String]) -> Result<(), StoreError> {
     for batch in keys.chunks(DELETE_MAX) {
         retried(bucket, || bucket.delete_many(batch)).await?;
     }

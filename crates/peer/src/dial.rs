@@ -362,6 +362,7 @@ impl Opening {
             .map_err(|e| greeting(e.to_string()))?
             .ok_or_else(|| greeting("it ended the session".to_owned()))?;
         let remote = judge_answer(&self.slot.node_id, &self.address, self.addr, answer)?;
+        self.hub.handler.admit(&remote).await.map_err(greeting)?;
         let (calls_response, calls_send) =
             open_call(&self.requests, CALLS_PATH).await.map_err(|e| greeting(e.to_string()))?;
         let calls = Outbox::new(config.backlog_bytes_max, config.message_bytes_max);

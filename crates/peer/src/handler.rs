@@ -128,6 +128,12 @@ pub enum ForwardReply {
 /// dropped when the other node gives the call up or the connection ends. A panic in one ends its
 /// connection only.
 pub trait Handler: Send + Sync + 'static {
+    /// Decides whether a process that passed the handshake belongs to this cluster. Both ends call it, and nothing of
+    /// the connection is delivered before it returns. The error is logged and sent to a caller.
+    fn admit(&self, _remote: &Remote) -> BoxFuture<'static, Result<(), String>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     /// A message of the engine, to be decoded with [`engine_wire`](crate::engine_wire). Messages of one connection
     /// come in order.
     fn engine(&self, from: &Arc<Remote>, message: Bytes);

@@ -349,6 +349,9 @@ impl Accepting {
             Ok(accepted) => accepted,
             Err(refusal) => return self.refuse(refusal),
         };
+        if let Err(reason) = self.hub.handler.admit(&remote).await {
+            return self.refuse(crate::session::refuse(refusal::Kind::Cluster, reason, &config.software));
+        }
         let Some(slot) = self.hub.slot_or_new(&remote.node_id) else {
             tracing::warn!(
                 event = "peer_names_full",

@@ -31,7 +31,7 @@ pub(crate) fn hello(local: &LocalNode, to: &NodeId, software: &str) -> SessionFr
     SessionFrame { kind: Some(session_frame::Kind::Hello(hello)) }
 }
 
-fn refuse(kind: refusal::Kind, text: String, software: &str) -> Refusal {
+pub(crate) fn refuse(kind: refusal::Kind, text: String, software: &str) -> Refusal {
     let Versions { min, max } = Versions::OWN;
     Refusal { kind: kind.into(), text, version_min: min, version_max: max, software: software.to_owned() }
 }

@@ -13,7 +13,7 @@ pub use access::Caller;
 pub use change::AuthChange;
 pub use error::AuthError;
 pub use role::Role;
-pub use state::AuthState;
+pub use state::{AuthState, ROLE_PREFIX, SETTINGS, USER_PREFIX};
 
 /// The name of the role that may do everything, and of the user that must have it.
 pub const ROOT: &str = "root";

@@ -10,9 +10,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-pub(super) const SETTINGS: &str = "auth";
-pub(super) const USER_PREFIX: &str = "user/";
-pub(super) const ROLE_PREFIX: &str = "role/";
+/// The name of the record with the auth settings.
+pub const SETTINGS: &str = "auth";
+/// Precedes a user's name in the name of its record.
+pub const USER_PREFIX: &str = "user/";
+/// Precedes a role's name in the name of its record.
+pub const ROLE_PREFIX: &str = "role/";
 
 /// All users and roles at one point of the log.
 #[derive(Clone, PartialEq)]

@@ -5,7 +5,7 @@ use super::file::{BodyWriter, EncodedFile, FileReader, assemble, read_header};
 use super::record::{entry_len, read_entry};
 use bytes::Bytes;
 use netsy_api::file::{FileHeader, Kind};
-use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Position, Session, Term, UnixMillis};
+use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Position, Revision, Session, Term, UnixMillis};
 use netsy_api::log::Entry;
 use std::sync::Arc;
 
@@ -208,7 +208,7 @@ impl EntryCheck {
                 entry.index, entry.term, self.term, self.term_max
             )));
         }
-        if entry.revision.0 < 1 || (self.revision > 0 && !(0..=1).contains(&(entry.revision.0 - self.revision))) {
+        if entry.revision.0 < 1 || (self.revision > 0 && !entry.follows_revision(Revision(self.revision))) {
             return Err(FormatError::invalid(format!(
                 "entry {} has revision {} after {}",
                 entry.index, entry.revision, self.revision

@@ -126,11 +126,11 @@ impl LegacyFile {
     }
 }
 
-fn xz(bytes: &[u8]) -> u64 {
+pub(super) fn xz(bytes: &[u8]) -> u64 {
     crc_fast::checksum(CrcAlgorithm::Crc64Xz, bytes)
 }
 
-fn crc(message: &impl Message) -> u64 {
+pub(super) fn crc(message: &impl Message) -> u64 {
     xz(&message.encode_to_vec())
 }
 

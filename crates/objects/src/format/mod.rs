@@ -11,6 +11,7 @@ mod error;
 pub(crate) mod file;
 mod frame;
 pub mod legacy;
+pub mod legacy_stream;
 pub mod part;
 pub(crate) mod record;
 pub mod segment;

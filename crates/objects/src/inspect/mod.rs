@@ -8,6 +8,7 @@ use crate::format::{
     FormatError, decode_chunk, decode_part, decode_segment, file::FileReader, file::Kind, legacy, record,
 };
 use crate::manifest::{ClusterManifest, ElectorLock, JsonObject, Registration, SnapshotManifest};
+use crate::placeholder::Placeholder;
 use bytes::Bytes;
 use lines::Lines;
 use netsy_api::file::{ChunkInfo, Compression, FileFooter, FileHeader};
@@ -176,6 +177,8 @@ fn inspect_json(name: &str, bytes: &Bytes, lines: &mut Lines<'_>) -> io::Result<
     let has = |field: &str| value.get(field).is_some();
     let (kind, checked) = if has("parts") || name.ends_with("/manifest.json") {
         ("snapshot manifest", SnapshotManifest::from_json(bytes).map(drop))
+    } else if has("holds") {
+        ("placeholder", Placeholder::from_json(bytes).map(drop))
     } else if has("voters") || name.ends_with(crate::keys::CLUSTER) {
         ("manifest", ClusterManifest::from_json(bytes).map(drop))
     } else if has("counter") || name.ends_with(crate::keys::ELECTOR) {

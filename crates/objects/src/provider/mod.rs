@@ -65,6 +65,14 @@ pub async fn open(config: &StorageConfig) -> Result<Buckets> {
     Ok(Buckets::counted(slow(data), slow(control), metrics))
 }
 
+/// Opens a bucket that will only be read. A directory must exist, and may be read-only or on a network file system.
+pub async fn open_read_only(config: &StorageConfig) -> Result<Arc<dyn Bucket>> {
+    match config.provider {
+        Provider::File => Ok(Arc::new(file::FileBucket::open_read_only(config)?)),
+        _ => Ok(open(config).await?.data),
+    }
+}
+
 /// [`open`] for the file provider, over another layer of file operations than the system's.
 pub async fn open_over(config: &StorageConfig, fs: Arc<dyn fs_ops::FsOps>) -> Result<Buckets> {
     let (data, control) = file_bucket(config, fs).await?;

@@ -59,13 +59,21 @@ impl FileBucket {
         let root = tokio::task::spawn_blocking(move || Root::open(&path, &prefix, fs))
             .await
             .map_err(|e| StoreError::unavailable("open", config.path.display().to_string(), e))??;
-        Ok(FileBucket {
+        Ok(Self::with_root(root, config))
+    }
+
+    pub fn open_read_only(config: &StorageConfig) -> Result<FileBucket> {
+        Ok(Self::with_root(Root::open_read_only(&config.path, &config.key_prefix)?, config))
+    }
+
+    fn with_root(root: Root, config: &StorageConfig) -> FileBucket {
+        FileBucket {
             root: Arc::new(root),
             timeout: config.timeout,
             retry: RetryPolicy { max_age: config.retry_max_age, ..RetryPolicy::default() },
             ops: Arc::new(Semaphore::new(CONCURRENT_OPS_MAX)),
             hot: Mutex::default(),
-        })
+        }
     }
 
     /// Runs a file operation on a thread of its own. `late` is what a time-out leaves: a

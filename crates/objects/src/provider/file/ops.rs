@@ -77,7 +77,8 @@ pub(crate) fn open_durable(root: &Root, op: &'static str, key: &str) -> Result<O
 fn make_durable(root: &Root, path: &Path) -> io::Result<()> {
     root.sync_name(path)?;
     // Only spares the next reader a sync.
-    if let Err(e) = root.fs.mark_durable(path)
+    if !root.is_read_only()
+        && let Err(e) = root.fs.mark_durable(path)
         && !absent(&e)
     {
         tracing::debug!(path = %path.display(), error = %e, "cannot mark an object as durable");

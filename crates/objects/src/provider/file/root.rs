@@ -35,8 +35,8 @@ pub(crate) struct Root {
     objects: PathBuf,
     locks: PathBuf,
     temporary: PathBuf,
-    /// Held for as long as this process uses `temporary`.
-    _alive: File,
+    /// Held for as long as this process uses `temporary`. `None`: the store is only read.
+    alive: Option<File>,
     next_temporary: AtomicU64,
     /// Nanoseconds that the file system's time stamps come in.
     grain: i64,
@@ -103,7 +103,7 @@ impl Root {
             objects: objects.clone(),
             locks,
             temporary,
-            _alive: alive,
+            alive: Some(alive),
             next_temporary: AtomicU64::new(0),
             grain,
             spread: AtomicU64::new(u64::from_le_bytes(seed)),
@@ -111,6 +111,27 @@ impl Root {
         };
         make_dirs(&*root.fs, &objects).map_err(|e| fail("cannot be made", e))?;
         Ok(root)
+    }
+
+    /// Creates nothing. Writes fail, because their lock and temporary files would lie below a device file.
+    pub fn open_read_only(path: &Path, key_prefix: &str) -> Result<Root> {
+        let objects = if key_prefix.is_empty() { path.to_owned() } else { path.join(key_prefix) };
+        let opened = objects.read_dir().and_then(|_| std::path::absolute(&objects));
+        Ok(Root {
+            fs: Arc::new(super::super::fs_ops::HostFs),
+            objects: opened.map_err(|error| StoreError::refused("open", objects.display().to_string(), error))?,
+            locks: "/dev/null".into(),
+            temporary: "/dev/null".into(),
+            alive: None,
+            next_temporary: AtomicU64::new(0),
+            grain: 1,
+            spread: AtomicU64::new(0),
+            known_dirs: Mutex::default(),
+        })
+    }
+
+    pub fn is_read_only(&self) -> bool {
+        self.alive.is_none()
     }
 
     pub fn objects(&self) -> &Path {
@@ -251,7 +272,9 @@ impl std::fmt::Debug for Root {
 impl Drop for Root {
     fn drop(&mut self) {
         // Whatever uploads were not finished go with it; after a crash the next `open` does this.
-        if let Err(e) = std::fs::remove_dir_all(&self.temporary) {
+        if !self.is_read_only()
+            && let Err(e) = std::fs::remove_dir_all(&self.temporary)
+        {
             tracing::debug!(path = %self.temporary.display(), error = %e, "temporary files not removed");
         }
     }

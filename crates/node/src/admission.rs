@@ -1,0 +1,60 @@
+//! Admits a peer only if this node's bucket names its process.
+//!
+//! A copy of a bucket has the original's cluster id and peer addresses, and often its certificates. But every process
+//! registers before it connects, and the copy's processes register in the copy.
+
+use crate::node::Inner;
+use netsy_api::ids::{NodeId, Session};
+use netsy_objects::manifest::Registration;
+use netsy_peer::Remote;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::time::Duration;
+
+/// Well within the handshake's timeout, in which both sides may read.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The last process of each node that the bucket confirmed, so that reconnecting needs no bucket.
+#[derive(Default)]
+pub(crate) struct Admission(Mutex<HashMap<NodeId, Session>>);
+
+impl Admission {
+    pub(crate) async fn check(&self, node: &Inner, remote: &Remote) -> Result<(), String> {
+        if self.0.lock().get(&remote.node_id) == Some(&remote.session) {
+            return Ok(());
+        }
+        let names_it = |registration: &Registration| registration.names_process(remote.incarnation, remote.session);
+        let known = node.registrations_known();
+        let known = known.iter().find(|registration| registration.node_id == remote.node_id);
+        if !known.is_some_and(names_it) {
+            match tokio::time::timeout(READ_TIMEOUT, node.manifest.registration(&remote.node_id)).await {
+                Ok(Ok(Some((registration, _)))) if names_it(&registration) => {}
+                Ok(Ok(_)) => {
+                    return Err(format!(
+                        "this process of {} is not registered in {}, the bucket of {}: it uses another bucket or a \
+                         copy, or a newer process has replaced it",
+                        remote.node_id,
+                        node.bucket.describe(),
+                        node.config.node_id
+                    ));
+                }
+                Ok(Err(_)) | Err(_) => return without_bucket(node, known, remote),
+            }
+        }
+        self.0.lock().insert(remote.node_id.clone(), remote.session);
+        Ok(())
+    }
+}
+
+/// A voter that restarted must be able to rejoin a node that cannot reach the bucket.
+fn without_bucket(node: &Inner, known: Option<&Registration>, remote: &Remote) -> Result<(), String> {
+    let connected = node.peers().map(|peers| peers.connected()).unwrap_or_default();
+    let has_namesake = connected.iter().any(|other| other.node_id == remote.node_id && other.session != remote.session);
+    if known.is_some_and(|known| known.incarnation == remote.incarnation) && !has_namesake {
+        return Ok(());
+    }
+    Err(format!(
+        "{} cannot read the bucket to check that this process of {} is registered",
+        node.config.node_id, remote.node_id
+    ))
+}

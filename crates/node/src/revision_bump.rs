@@ -1,0 +1,54 @@
+//! After a recovery, raises the revision past those of the entries that may be lost.
+//!
+//! The bump is the first entry after the recovery, so no revision is issued twice, and a Primary that finds no such entry
+//! knows that it is still due.
+
+use crate::clock::unix_millis;
+use crate::log_thread::LogWork;
+use crate::node::Inner;
+use netsy_api::ids::{Position, Revision, Term};
+use netsy_api::log::Entry;
+use netsy_api::revision_bump::unreachable_revision;
+use netsy_mvcc::{Store, WriteRequest};
+use netsy_objects::feature_level::FeatureLevel;
+use std::sync::Arc;
+
+impl LogWork {
+    /// The revision that a new Primary must jump to before its first write, if any.
+    pub(crate) fn due_revision_bump(&self) -> Option<Revision> {
+        let end = self.db.end();
+        self.node.manifest_seen()?.recovered.filter(|recovered| end.term < recovered.term)?;
+        if self.node.manifest.feature_level() < FeatureLevel::REVISION_BUMPS {
+            tracing::warn!(
+                event = "revision_not_bumped",
+                "the cluster is at feature level 1 and will reuse the revisions of lost writes: restart every client that watches"
+            );
+            return None;
+        }
+        let now = unix_millis();
+        // If compaction has removed the last row, the margin alone applies.
+        let last = self.node.readers.rows_after(Position(end.position.0.saturating_sub(1)), 1, 1).unwrap_or_default();
+        Some(unreachable_revision(end.revision, last.first().map_or(now, |row| row.time), now))
+    }
+}
+
+/// Applies the bump to the newest state. Returns its entry with its position.
+pub(crate) fn apply(store: &mut Store, term: Term, to: Revision) -> Result<(Position, Arc<Entry>), String> {
+    let from = store.head_revision();
+    let entry = Arc::new(Entry::bump(store.last_index().next(), term, unix_millis(), from, to));
+    let applied = store.apply(entry.clone()).map_err(|error| format!("cannot bump the revision: {error}"))?;
+    tracing::warn!(
+        event = "revision_bumped",
+        from = from.0,
+        to = to.0,
+        "raising the revision and compacting the history after a recovery, so that watchers relist"
+    );
+    Ok((applied.first_position, entry))
+}
+
+/// Proposes a write without effect, so that the bump does not wait for a client's.
+pub(crate) async fn trigger(node: Arc<Inner>) {
+    if let Err(error) = node.submit(WriteRequest::LeaseCheckpoint { ids: vec![], now_ms: 0 }).await {
+        tracing::debug!(%error, "the revision bump is left to the next write or the next Primary");
+    }
+}

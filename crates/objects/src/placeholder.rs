@@ -1,0 +1,117 @@
+//! What `cluster.json` holds where no node may start: in a backup, and while a restore runs.
+//!
+//! Every release reads that object before it writes anything, and refuses one that is no manifest.
+
+use crate::bucket::{Bucket, Version};
+use crate::keys;
+use crate::manifest::{CHECKSUMMED_SCHEMA_VERSION, ClusterManifest, JsonObject, ManifestError};
+use crate::object_log::LogPoint;
+use crate::read::{ReadError, retried};
+use crate::settle::{Settled, swap_settled};
+use netsy_api::ids::{ChunkSeq, Nonce, UnixMillis};
+use serde::{Deserialize, Serialize};
+
+/// Stands in for the manifest.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Placeholder {
+    schema_version: u32,
+    /// The cluster that the other objects belong to.
+    pub cluster_id: String,
+    /// Different in every write.
+    pub nonce: Nonce,
+    /// What the prefix holds.
+    pub holds: Contents,
+}
+
+/// See [`Placeholder::holds`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Contents {
+    /// What a restore has written so far.
+    UnfinishedRestore,
+    /// A backup.
+    Backup {
+        /// The checksum of the source's first seal, which tells apart clusters of one name.
+        origin: Option<String>,
+        /// `None` until the first run has finished.
+        state: Option<BackupState>,
+    },
+}
+
+/// How far a backup is complete.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BackupState {
+    /// Objects beyond this point belong to a run that has not finished.
+    pub end: LogPoint,
+    /// When the last run listed its source.
+    pub taken_at: UnixMillis,
+    /// The stretches of the log that it holds: the chunk after which each begins, and its last one. A new one begins
+    /// where the source had deleted chunks before a run could copy them.
+    pub stretches: Vec<(ChunkSeq, ChunkSeq)>,
+    /// The stored size of the log after its newest snapshot.
+    pub log_bytes: u64,
+}
+
+impl Placeholder {
+    /// `nonce` must be random.
+    pub fn new(cluster_id: &str, nonce: Nonce, holds: Contents) -> Self {
+        Self { schema_version: CHECKSUMMED_SCHEMA_VERSION, cluster_id: cluster_id.to_owned(), nonce, holds }
+    }
+
+    /// Why no cluster can run here.
+    pub fn refusal(&self) -> &'static str {
+        match self.holds {
+            Contents::UnfinishedRestore => "it marks an unfinished restore: wait for `netsy restore`, or run it again",
+            Contents::Backup { .. } => "it marks a backup: restore it into an empty prefix with `netsy restore`",
+        }
+    }
+}
+
+impl JsonObject for Placeholder {
+    const WHAT: &'static str = "the placeholder cluster.json";
+
+    fn schema_version(&self) -> u32 {
+        self.schema_version
+    }
+
+    fn check(&self) -> Result<(), ManifestError> {
+        netsy_api::ids::check_name("cluster_id", &self.cluster_id).map_err(|e| ManifestError::Invalid(e.to_string()))
+    }
+}
+
+/// Either content of `cluster.json`.
+#[derive(Clone, Debug)]
+pub enum ClusterObject {
+    /// A cluster.
+    Manifest(Box<ClusterManifest>),
+    /// No cluster.
+    Placeholder(Placeholder),
+}
+
+impl ClusterObject {
+    /// `None` if there is no such object.
+    pub async fn read(bucket: &dyn Bucket) -> Result<Option<(Self, Version)>, ReadError> {
+        let Some(object) = retried(bucket, || bucket.get(keys::CLUSTER)).await? else { return Ok(None) };
+        let read = match Placeholder::from_json(&object.bytes) {
+            Ok(placeholder) => Ok(Self::Placeholder(placeholder)),
+            Err(_) => ClusterManifest::from_json(&object.bytes).map(|manifest| Self::Manifest(Box::new(manifest))),
+        };
+        Ok(Some((read.map_err(|error| ReadError::manifest(keys::CLUSTER, &error))?, object.version)))
+    }
+
+    /// Writes it by compare-and-swap. Returns `None` if another write came first.
+    pub async fn swap(&self, bucket: &dyn Bucket, expected: Option<&Version>) -> Result<Option<Version>, ReadError> {
+        let json = match self {
+            Self::Manifest(manifest) => manifest.to_json(),
+            Self::Placeholder(placeholder) => placeholder.to_json(),
+        };
+        let json = json.map_err(|error| ReadError::manifest(keys::CLUSTER, &error))?;
+        let is_mine = |found: &[u8]| found == json;
+        Ok(match swap_settled(bucket, keys::CLUSTER, expected, json.clone().into(), &is_mine).await? {
+            Settled::Mine(version) => Some(version),
+            Settled::Theirs(_) | Settled::Missing => None,
+        })
+    }
+}
