@@ -1,8 +1,8 @@
 //! A node's state as an etcd database file, which `etcdutl snapshot restore` accepts.
 
 use crate::bolt::{FilePlan, TreePlan};
-use netsy_api::authpb::{Permission, UserAddOptions};
-use netsy_api::ids::Revision;
+use crate::etcd_schema::{StoredLease, StoredRole, StoredUser, revision_key};
+use netsy_api::authpb::UserAddOptions;
 use netsy_api::mvccpb::KeyValue;
 use netsy_localdb::RowWhat;
 use netsy_mvcc::auth::AuthState;
@@ -64,11 +64,6 @@ impl EtcdSnapshot {
     }
 }
 
-/// `| 8 revision, BE | '_' | 8 sub revision, BE |`
-fn revision_key(revision: Revision, sub: u32) -> Vec<u8> {
-    [&revision.0.to_be_bytes()[..], b"_", &u64::from(sub).to_be_bytes()].concat()
-}
-
 /// A tombstone's key ends with `t`.
 fn change_key(change: &KeyChange<'_>) -> Vec<u8> {
     let mut key = revision_key(change.revision, change.sub);
@@ -109,34 +104,6 @@ fn encode_change(change: &KeyChange<'_>, out: &mut Vec<u8>) -> usize {
     if value.is_some() { 0 } else { value_bytes }
 }
 
-#[derive(Message)]
-struct StoredLease {
-    #[prost(int64, tag = "1")]
-    id: i64,
-    #[prost(int64, tag = "2")]
-    ttl: i64,
-}
-
-#[derive(Message)]
-struct StoredUser {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(string, tag = "2")]
-    password_hash: String,
-    #[prost(string, repeated, tag = "3")]
-    roles: Vec<String>,
-    #[prost(message, optional, tag = "4")]
-    options: Option<UserAddOptions>,
-}
-
-#[derive(Message)]
-struct StoredRole {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(message, repeated, tag = "2")]
-    permissions: Vec<Permission>,
-}
-
 fn small_buckets(state: &StateExport, storage_version: &str) -> BTreeMap<&'static str, Items> {
     let number = |number: u64| number.to_be_bytes().to_vec();
     let named =
@@ -153,7 +120,10 @@ fn small_buckets(state: &StateExport, storage_version: &str) -> BTreeMap<&'stati
     }
     // Without a remaining time, etcd gives a restored lease its whole TTL, as it does with its own snapshots.
     let leases = state.leases.iter().map(|(id, lease)| {
-        (id.0.to_be_bytes().into(), StoredLease { id: id.0, ttl: lease.granted_seconds }.encode_to_vec())
+        (
+            id.0.to_be_bytes().into(),
+            StoredLease { id: id.0, ttl: lease.granted_seconds, remaining_ttl: 0 }.encode_to_vec(),
+        )
     });
     let auth = &state.auth;
     BTreeMap::from([

@@ -1,8 +1,34 @@
-//! Copies of a cluster's state in other formats.
+//! Moves a cluster's state in time and between places and formats. Sources are only read.
 //!
-//! Start reading at [`EtcdSnapshot`].
+//! A [`Timeline`] reads a bucket or backup at any [`Point`]; [`history`], [`diff`], [`verify`] and [`backup`] build on it.
+//! [`Target::restore`] fills an empty bucket from any [`Source`]. [`EtcdSnapshot`] writes a running node's state for etcd.
 
 mod bolt;
+mod copy;
+mod diff;
+mod error;
+mod etcd_schema;
 mod etcd_snapshot;
+mod history;
+mod point;
+mod progress;
+mod replica;
+mod restore;
+mod scan;
+mod source;
+mod state;
+mod timeline;
+mod verify;
 
+pub use copy::{Copied, backup};
+pub use diff::{Change, Diff, Values, diff};
+pub use error::{Error, Result};
 pub use etcd_snapshot::EtcdSnapshot;
+pub use history::history;
+pub use point::{Moment, Point, Range, now, utc};
+pub use progress::Progress;
+pub use restore::{ClusterSettings, RestoreOptions, Restored, Target};
+pub use source::{DataDirectory, EtcdFile, LegacyBucket, Source};
+pub use state::{State, Version};
+pub use timeline::Timeline;
+pub use verify::{Verified, verify};

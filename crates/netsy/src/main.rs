@@ -47,6 +47,18 @@ enum Command {
     Cluster(command::cluster::ClusterCommand),
     /// Recover from permanent quorum loss (reports possible data loss, then asks to confirm).
     Recover(command::recover::RecoverArgs),
+    /// Fill an empty bucket from an etcd snapshot, a running etcd, a bucket, a backup or a data directory.
+    Restore(command::backup::restore::RestoreArgs),
+    /// Copy a cluster's bucket to another bucket or directory, incrementally.
+    Backup(command::backup::copy::BackupArgs),
+    /// Prove that a bucket or backup restores, and print its range of points.
+    Verify(command::backup::verify::VerifyArgs),
+    /// List the changes of one key that the bucket retains.
+    History(command::backup::history::HistoryArgs),
+    /// List the keys that differ between two points.
+    Diff(command::backup::diff::DiffArgs),
+    /// Put keys back as they were at an earlier point, as new writes to the running cluster.
+    Revert(command::backup::revert::RevertArgs),
     /// Validate the cluster file.
     #[command(subcommand)]
     Config(command::config::ConfigCommand),
@@ -97,7 +109,10 @@ unsafe fn parse_command() -> anyhow::Result<Command> {
         return Ok(Command::Etcd { flags: flags.to_vec() });
     }
     let arguments = line.get_mut(1..).unwrap_or_default();
-    input::normalize_arguments(arguments, &mut warnings)?;
+    // These take keys, in which every byte counts.
+    if !arguments.first().is_some_and(|command| ["history", "diff", "revert"].iter().any(|name| command == name)) {
+        input::normalize_arguments(arguments, &mut warnings)?;
+    }
     // SAFETY: guaranteed by the caller.
     unsafe { input::normalize_environment(&Cli::command(), arguments, &mut warnings)? };
     let parsed = Cli::try_parse_from(line).map(|cli| cli.command);
@@ -123,6 +138,12 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Member(args) => command::member::run(args),
         Command::Cluster(args) => command::cluster::run(args),
         Command::Recover(args) => command::recover::run(args),
+        Command::Restore(args) => command::backup::restore::run(args),
+        Command::Backup(args) => command::backup::copy::run(&args),
+        Command::Verify(args) => command::backup::verify::run(&args),
+        Command::History(args) => command::backup::history::run(&args),
+        Command::Diff(args) => command::backup::diff::run(&args),
+        Command::Revert(args) => command::backup::revert::run(&args),
         Command::Config(args) => command::config::run(args),
         Command::Certs(args) => command::certs::run(args),
         Command::Export(args) => command::export::run(args),

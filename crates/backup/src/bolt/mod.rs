@@ -1,4 +1,4 @@
-//! Writes a bbolt file (format version 2) front to back, without seeking.
+//! bbolt files (format version 2): [`BoltFile`] reads one, and [`FilePlan`] writes one front to back, without seeking.
 //!
 //! ```text
 //! | meta | meta | empty freelist | root bucket | bucket 1: leaves, then branches level by level | bucket 2 … |
@@ -8,8 +8,10 @@
 //! libraries insert into a mapped file, which would need a second copy of the data on disk.
 
 mod node;
+mod read;
 mod tree;
 
+pub(crate) use read::{BoltFile, Storage, damaged};
 pub(crate) use tree::{TreePlan, TreeWriter};
 
 use node::{Node, PAGE_BYTES, page_header};
@@ -74,9 +76,11 @@ impl FilePlan {
     fn meta(&self, id: u64) -> Vec<u8> {
         let mut meta: Vec<u8> = [MAGIC, VERSION, PAGE_BYTES as u32, 0].into_iter().flat_map(u32::to_le_bytes).collect();
         meta.extend([ROOT_ID, 0, FREELIST_ID, self.pages, id].into_iter().flat_map(u64::to_le_bytes));
-        let fnv1a = meta
-            .iter()
-            .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3));
-        [&page_header(id, META_PAGE, 0, 0)[..], &meta, &fnv1a.to_le_bytes()].concat()
+        [&page_header(id, META_PAGE, 0, 0)[..], &meta, &fnv1a(&meta).to_le_bytes()].concat()
     }
+}
+
+/// The checksum of a meta page.
+fn fnv1a(bytes: &[u8]) -> u64 {
+    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
 }

@@ -11,9 +11,9 @@ use std::io::{self, Write};
 pub(super) const PAGE_BYTES: usize = 4096;
 pub(super) const HEADER_BYTES: usize = 16;
 pub(super) const ELEMENT_BYTES: usize = 16;
-const BRANCH_PAGE: u16 = 0x01;
-const LEAF_PAGE: u16 = 0x02;
-const BUCKET_ELEMENT: u32 = 0x01;
+pub(super) const BRANCH_PAGE: u16 = 0x01;
+pub(super) const LEAF_PAGE: u16 = 0x02;
+pub(super) const BUCKET_ELEMENT: u32 = 0x01;
 
 pub(super) fn page_header(id: u64, flags: u16, count: u16, further_pages: u32) -> Vec<u8> {
     [&id.to_le_bytes()[..], &flags.to_le_bytes(), &count.to_le_bytes(), &further_pages.to_le_bytes()].concat()

@@ -1,6 +1,7 @@
 //! One file per command.
 
 mod auth;
+pub mod backup;
 pub mod certs;
 pub mod cluster;
 pub mod config;

@@ -72,6 +72,11 @@ impl NodeArgs {
         Self { endpoints: vec![client.to_string()], ..Self::default() }
     }
 
+    /// The same credentials for other endpoints. `None` if `--endpoints` was given as well.
+    pub fn with_endpoints(&self, endpoints: &str) -> Option<Self> {
+        self.endpoints.is_empty().then(|| Self { endpoints: vec![endpoints.to_owned()], ..self.clone() })
+    }
+
     fn endpoints(&self) -> Vec<String> {
         if self.endpoints.is_empty() {
             return input::items(&[std::env::var("ETCDCTL_ENDPOINTS").unwrap_or_else(|_| DEFAULT_ENDPOINT.to_owned())]);

@@ -1,10 +1,10 @@
-//! One HTTP/2 connection to a node, and unary gRPC calls over it.
+//! One HTTP/2 connection to a node, and gRPC calls over it.
 
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use h2::Ping;
 use h2::client::SendRequest;
-use http::{HeaderMap, HeaderValue, Request};
+use h2::{Ping, RecvStream};
+use http::{HeaderMap, HeaderValue, Request, Response};
 use netsy_peer::net::Socket;
 use prost::Message;
 use std::time::Duration;
@@ -16,6 +16,8 @@ pub(super) const ANSWER_MAX: Duration = Duration::from_secs(if cfg!(test) { 1 } 
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 /// Length and flag before a message of gRPC's.
 const PREFIX_BYTES: usize = 5;
+/// The default of 64 KiB would limit a snapshot download to that much per round trip.
+const WINDOW_BYTES: u32 = 4 << 20;
 
 /// A connection to a node.
 pub struct Connected {
@@ -40,6 +42,33 @@ impl Connected {
         let answer = answer.map_err(|_| anyhow!("no response within {ANSWER_MAX:?}")).and_then(|answer| answer);
         let answer = answer.with_context(|| format!("node at {}", self.endpoint))?;
         Answer::decode(answer).with_context(|| format!("node at {}: cannot decode the response", self.endpoint))
+    }
+
+    /// A call with a stream of responses.
+    pub async fn stream<M: Message + Default>(
+        &self,
+        path: &str,
+        request: &impl Message,
+        mut visit: impl FnMut(M) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let silent = |_| anyhow!("no response within {ANSWER_MAX:?}");
+        let (request, body) = grpc_request(self, path, &request.encode_to_vec())?;
+        let response = tokio::time::timeout(ANSWER_MAX, send(self, request, Some(body))).await.map_err(silent)??;
+        let (head, mut data) = response.into_parts();
+        let mut buffer = BytesMut::new();
+        while let Some(piece) = tokio::time::timeout(ANSWER_MAX, data.data()).await.map_err(silent)?.transpose()? {
+            data.flow_control().release_capacity(piece.len())?;
+            buffer.extend_from_slice(&piece);
+            while head.status.is_success()
+                && let Some([_, length @ ..]) = buffer.first_chunk::<PREFIX_BYTES>()
+                && let end = PREFIX_BYTES + u32::from_be_bytes(*length) as usize
+                && end <= buffer.len()
+            {
+                visit(M::decode(buffer.split_to(end).freeze().slice(PREFIX_BYTES..))?)?;
+            }
+            ensure!(buffer.len() <= ANSWER_BYTES_MAX, TooLong);
+        }
+        check_status(&head, data.trailers().await?.as_ref())
     }
 }
 
@@ -70,7 +99,9 @@ pub(super) struct Answer {
 /// Begins HTTP/2. Its handshake waits for nothing of the other side, and the system takes connections for a process
 /// that hangs, too: only the answer to a ping shows that a question will be read.
 pub(super) async fn greet(stream: Socket) -> anyhow::Result<(SendRequest<Bytes>, JoinHandle<Result<(), h2::Error>>)> {
-    let (requests, mut connection) = h2::client::handshake(stream).await?;
+    let mut builder = h2::client::Builder::new();
+    builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
+    let (requests, mut connection) = builder.handshake(stream).await?;
     let mut pings = connection.ping_pong().context("its pings are taken")?;
     let connection = tokio::spawn(connection);
     if pings.ping(Ping::opaque()).await.is_err() {
@@ -81,12 +112,8 @@ pub(super) async fn greet(stream: Socket) -> anyhow::Result<(SendRequest<Bytes>,
     Ok((requests, connection))
 }
 
-/// One request over one connection.
-pub(super) async fn exchange(
-    node: &Connected,
-    mut request: Request<()>,
-    body: Option<Bytes>,
-) -> anyhow::Result<Answer> {
+/// Sends a request and waits for the head of its response.
+async fn send(node: &Connected, mut request: Request<()>, body: Option<Bytes>) -> anyhow::Result<Response<RecvStream>> {
     if let Some(token) = &node.token {
         // gRPC calls have a body, and plain HTTP requests do not.
         request.headers_mut().insert(if body.is_some() { "token" } else { "authorization" }, token.clone());
@@ -95,7 +122,12 @@ pub(super) async fn exchange(
     if let Some(body) = body {
         out.send_data(body, true)?;
     }
-    let (head, mut data) = response.await?.into_parts();
+    Ok(response.await?)
+}
+
+/// One request over one connection.
+pub(super) async fn exchange(node: &Connected, request: Request<()>, body: Option<Bytes>) -> anyhow::Result<Answer> {
+    let (head, mut data) = send(node, request, body).await?.into_parts();
     let mut answer = BytesMut::new();
     while let Some(piece) = data.data().await {
         let piece = piece?;
@@ -107,8 +139,7 @@ pub(super) async fn exchange(
     Ok(Answer { head, body: answer.freeze(), trailers })
 }
 
-/// One gRPC call over one connection.
-pub(super) async fn unary(node: &Connected, path: &str, body: &[u8]) -> anyhow::Result<Bytes> {
+fn grpc_request(node: &Connected, path: &str, body: &[u8]) -> anyhow::Result<(Request<()>, Bytes)> {
     let request = Request::post(node.url(path))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
@@ -118,13 +149,26 @@ pub(super) async fn unary(node: &Connected, path: &str, body: &[u8]) -> anyhow::
     framed.put_u8(0);
     framed.put_u32(u32::try_from(body.len()).context("the request is too large")?);
     framed.put_slice(body);
-    let Answer { head, body: mut answer, trailers } = exchange(node, request, Some(framed.freeze())).await?;
+    Ok((request, framed.freeze()))
+}
+
+/// One gRPC call over one connection.
+pub(super) async fn unary(node: &Connected, path: &str, body: &[u8]) -> anyhow::Result<Bytes> {
+    let (request, body) = grpc_request(node, path, body)?;
+    let Answer { head, body: mut answer, trailers } = exchange(node, request, Some(body)).await?;
+    check_status(&head, trailers.as_ref())?;
+    ensure!(answer.len() >= PREFIX_BYTES, "the response is empty");
+    answer.advance(PREFIX_BYTES);
+    Ok(answer)
+}
+
+fn check_status(head: &http::response::Parts, trailers: Option<&HeaderMap>) -> anyhow::Result<()> {
     ensure!(head.status.is_success(), "it returned {}: is it a node's client port?", head.status);
     // A refusal comes as headers alone.
-    let headers = trailers.as_ref().unwrap_or(&head.headers);
+    let headers = trailers.unwrap_or(&head.headers);
     let text = |name: &str| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
     match text("grpc-status").as_deref() {
-        Some("0") => {}
+        Some("0") => Ok(()),
         Some(code) => {
             let message = unescaped(&text("grpc-message").unwrap_or_default());
             let message = message.strip_prefix("netsy: ").map(str::to_owned).unwrap_or(message);
@@ -132,9 +176,6 @@ pub(super) async fn unary(node: &Connected, path: &str, body: &[u8]) -> anyhow::
         }
         None => bail!("the response has no gRPC status"),
     }
-    ensure!(answer.len() >= PREFIX_BYTES, "the response is empty");
-    answer.advance(PREFIX_BYTES);
-    Ok(answer)
 }
 
 /// `grpc-message` is percent-encoded.

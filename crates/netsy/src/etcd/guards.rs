@@ -14,8 +14,8 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 
-const MIGRATE: &str = "export the keys from the running etcd with `netsy export`, upload the file to the bucket as \
-                       bootstrap.netsy, and start every member with an empty data directory (docs/migration.md)";
+const MIGRATE: &str = "fill the bucket with `netsy restore --from` an etcd snapshot or the running etcd, and start every \
+                       member with an empty data directory (docs/migration.md)";
 /// Bounds the delay that an unreachable member adds to a first start.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const PROBE_BYTES_MAX: u64 = 16 << 10;
@@ -27,7 +27,7 @@ pub fn check_directories(member: &Member, cluster: &Cluster) -> anyhow::Result<(
     for directory in of_etcd.iter().chain(&member.wal_dir) {
         let found = has_etcd_files(directory)
             .with_context(|| format!("cannot check {} for etcd's data: make it readable", directory.display()))?;
-        ensure!(!found, "{} holds etcd's data, which netsy cannot read: {MIGRATE}", directory.display());
+        ensure!(!found, "{} holds etcd's data, which netsy cannot start from: {MIGRATE}", directory.display());
     }
     ensure!(
         !cluster.uses_local_store || !LocalDb::is_in(data_dir) || local_store(data_dir).exists(),

@@ -1,0 +1,96 @@
+//! What differs between two points.
+
+use crate::error::{Error, Result};
+use crate::point::{Moment, Point};
+use crate::scan::{Batch, scan};
+use crate::state::Version;
+use crate::timeline::Timeline;
+use netsy_api::ids::Position;
+use netsy_api::log::Mutation;
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::FileExt;
+
+/// A key that was added, deleted, or has another value or lease.
+pub struct Change {
+    /// The key.
+    pub key: Box<[u8]>,
+    /// `None`: it did not exist.
+    pub before: Option<Version>,
+    /// `None`: it no longer exists.
+    pub after: Option<Version>,
+}
+
+/// The result of [`diff`].
+pub struct Diff {
+    /// The first point.
+    pub from: Moment,
+    /// The second point.
+    pub to: Moment,
+    /// In key order.
+    pub changes: Vec<Change>,
+}
+
+/// Compares the keys with this prefix. `to` may precede `from`.
+pub async fn diff(timeline: &Timeline, from: Point, to: Point, prefix: &[u8]) -> Result<Diff> {
+    let before = timeline.state(from, prefix).await?;
+    let mut after = timeline.state(to, prefix).await?;
+    let mut changes = vec![];
+    for (key, old) in before.keys {
+        let new = after.keys.remove(&key);
+        if !new.is_some_and(|new| new.has_same_content(&old)) {
+            changes.push(Change { key, before: Some(old), after: new });
+        }
+    }
+    changes.extend(after.keys.into_iter().map(|(key, new)| Change { key, before: None, after: Some(new) }));
+    changes.sort_by(|a, b| a.key.cmp(&b.key));
+    Ok(Diff { from: before.at, to: after.at, changes })
+}
+
+/// The values of some versions, in an unnamed temporary file.
+pub struct Values {
+    file: File,
+    /// Offset and length.
+    places: HashMap<Position, Option<(u64, usize)>>,
+}
+
+impl Values {
+    /// The versions must be those of the state `at`.
+    pub async fn fetch(timeline: &Timeline, at: Moment, versions: impl Iterator<Item = &Version>) -> Result<Self> {
+        let in_temporary = |error: io::Error| {
+            let directory = std::env::temp_dir();
+            Error::unusable(directory.display(), format_args!("{error}: set TMPDIR to a directory with free space"))
+        };
+        let mut places: HashMap<_, _> = versions.map(|version| (version.position, None)).collect();
+        let (mut file, mut offset) = (BufWriter::new(tempfile::tempfile().map_err(in_temporary)?), 0);
+        if !places.is_empty() {
+            timeline.progress.begin("reading values");
+            let consume = async |batch: Batch| {
+                for row in batch.into_rows() {
+                    if let (Some(place @ None), Mutation::Put { value, .. }) =
+                        (places.get_mut(&row.position), &row.mutation)
+                    {
+                        file.write_all(value).map_err(in_temporary)?;
+                        *place = Some((offset, value.len()));
+                        offset += value.len() as u64;
+                    }
+                }
+                Ok(())
+            };
+            let point = Point::Revision(at.revision);
+            scan(&timeline.progress, async |output| timeline.scan(point, &output).await, consume).await?;
+        }
+        if places.values().any(Option::is_none) {
+            return Err(Error::unusable(timeline.name(), "it changed while it was read: try again"));
+        }
+        Ok(Self { file: file.into_inner().map_err(|error| in_temporary(error.into_error()))?, places })
+    }
+
+    /// Fails for a version that was not fetched.
+    pub fn get(&self, version: &Version) -> io::Result<Vec<u8>> {
+        let (offset, length) = self.places.get(&version.position).copied().flatten().ok_or(io::ErrorKind::NotFound)?;
+        let mut value = vec![0; length];
+        self.file.read_exact_at(&mut value, offset).map(|()| value)
+    }
+}

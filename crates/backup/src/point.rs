@@ -1,0 +1,82 @@
+//! Points in a cluster's history.
+
+use netsy_api::ids::{Revision, UnixMillis};
+use netsy_api::log::Entry;
+use std::fmt;
+
+/// Selects the state after the last entry at or before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Point {
+    /// All that the source holds.
+    Latest,
+    /// A revision.
+    Revision(Revision),
+    /// A time on the Primary's clock.
+    Time(UnixMillis),
+}
+
+impl Point {
+    pub(crate) fn includes(self, moment: Moment) -> bool {
+        match self {
+            Self::Latest => true,
+            Self::Revision(revision) => moment.revision <= revision,
+            Self::Time(time) => moment.time <= time,
+        }
+    }
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Latest => f.write_str("the latest state"),
+            Self::Revision(revision) => write!(f, "revision {revision}"),
+            Self::Time(time) => f.write_str(&utc(*time)),
+        }
+    }
+}
+
+/// A revision, and a time at which the cluster had it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Moment {
+    /// The store's revision.
+    pub revision: Revision,
+    /// The time of the last entry, or of the snapshot.
+    pub time: UnixMillis,
+}
+
+impl Moment {
+    pub(crate) fn of(entry: &Entry) -> Self {
+        Self { revision: entry.revision, time: entry.time }
+    }
+}
+
+impl fmt::Display for Moment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "revision {} ({})", self.revision, utc(self.time))
+    }
+}
+
+/// An unbroken stretch of points, both ends included.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Range {
+    /// The oldest.
+    pub first: Moment,
+    /// The newest.
+    pub last: Moment,
+}
+
+impl fmt::Display for Range {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} to {}", self.first, self.last)
+    }
+}
+
+/// The wall clock.
+pub fn now() -> UnixMillis {
+    UnixMillis(jiff::Timestamp::now().as_millisecond())
+}
+
+/// RFC 3339 with milliseconds.
+pub fn utc(time: UnixMillis) -> String {
+    jiff::Timestamp::from_millisecond(time.0).map_or_else(|_| format!("{time} ms after 1970"), |at| format!("{at:.3}"))
+}

@@ -1,0 +1,120 @@
+//! Turns a source's rows into those of a new cluster's first snapshot.
+//!
+//! Leases and system records come first, then the key changes with their revisions, then the compaction.
+
+use super::TERM;
+use crate::point::now;
+use crate::replica::Replica;
+use crate::state::State;
+use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, UnixMillis};
+use netsy_api::log::{Mutation, Record, Row};
+use netsy_api::record::AuthSettings;
+use netsy_mvcc::auth::SETTINGS;
+use prost::Message;
+
+pub(super) struct Rewriter<'a> {
+    pub(super) state: &'a State,
+    /// The new cluster's. If it is above the source's, only current values are kept.
+    pub(super) revision: Revision,
+    pub(super) detached_keys: usize,
+    current_values: usize,
+    /// In the source, whose scan may start again.
+    last_read: Position,
+    /// Position, index and revision of the last row written.
+    last: (Position, LogIndex, Revision),
+    /// Rejects what no node could load.
+    replica: Replica,
+}
+
+impl<'a> Rewriter<'a> {
+    pub(super) fn new(state: &'a State, revision: Revision) -> Self {
+        let (last_read, last) = Default::default();
+        Self { state, revision, detached_keys: 0, current_values: 0, last_read, last, replica: Replica::new() }
+    }
+
+    fn keeps_history(&self) -> bool {
+        self.revision == self.state.at.revision
+    }
+
+    pub(super) fn compact_revision(&self) -> Revision {
+        if self.keeps_history() { self.state.compact_revision } else { self.revision }
+    }
+
+    pub(super) fn rows_max(&self) -> u64 {
+        let state = self.state;
+        let key_rows = if self.keeps_history() { state.key_changes } else { state.keys.len() as u64 };
+        key_rows + (2 * state.leases.len() + state.records.len() + 1) as u64
+    }
+
+    /// A new `token_key` keeps the tokens of a copy and its original apart.
+    pub(super) fn first_rows(&mut self, token_key: [u8; 32]) -> Result<Vec<Row>, String> {
+        let mut mutations = vec![];
+        for (&id, lease) in &self.state.leases {
+            mutations.push(Mutation::LeaseGrant { id, ttl_seconds: lease.ttl_seconds });
+            if lease.remaining_seconds > 0 {
+                mutations.push(Mutation::LeaseCheckpoint { id, remaining_seconds: lease.remaining_seconds });
+            }
+        }
+        for (name, value) in &self.state.records {
+            let mut value = value.clone();
+            if name == SETTINGS.as_bytes() {
+                let settings = AuthSettings::decode(&value[..]).map_err(|error| format!("auth settings: {error}"))?;
+                if settings.enabled {
+                    value = AuthSettings { token_key: token_key.to_vec().into(), ..settings }.encode_to_vec();
+                }
+            }
+            mutations.push(Record { name, value: &value }.into());
+        }
+        let time = now();
+        mutations.into_iter().map(|mutation| self.place(Revision(1), time, 0, mutation)).collect()
+    }
+
+    pub(super) fn key_rows(&mut self, rows: Vec<Row>) -> Result<Vec<Row>, String> {
+        let mut kept = vec![];
+        for mut row in rows {
+            if row.position <= self.last_read || !row.mutation.is_key_change() {
+                continue;
+            }
+            self.last_read = row.position;
+            match &mut row.mutation {
+                Mutation::Put { key, lease, .. }
+                    if self.state.keys.get(&key[..]).is_some_and(|current| current.position == row.position) =>
+                {
+                    self.current_values += 1;
+                    if lease.0 != 0 && !self.state.leases.contains_key(lease) {
+                        self.detached_keys += 1;
+                        *lease = LeaseId(0);
+                    }
+                }
+                _ if self.keeps_history() => {}
+                _ => continue,
+            }
+            kept.push(self.place(row.revision, row.time, row.sub, row.mutation)?);
+        }
+        Ok(kept)
+    }
+
+    pub(super) fn last_rows(&mut self) -> Result<Vec<Row>, String> {
+        if self.current_values != self.state.keys.len() {
+            return Err("it changed while it was read: try again".to_owned());
+        }
+        match self.compact_revision() {
+            Revision(0) => Ok(vec![]),
+            revision => Ok(vec![self.place(self.revision, now(), 0, Mutation::Compact { revision })?]),
+        }
+    }
+
+    /// Rows of one revision form one entry.
+    fn place(&mut self, revision: Revision, time: UnixMillis, sub: u32, mutation: Mutation) -> Result<Row, String> {
+        let (position, index, previous) = self.last;
+        let is_compaction = matches!(mutation, Mutation::Compact { .. });
+        let (position, index) =
+            (position.next(), if revision == previous && !is_compaction { index } else { index.next() });
+        self.last = (position, index, revision);
+        let row = Row { position, index, term: TERM, time, revision, sub, mutation };
+        self.replica
+            .load(&row)
+            .map_err(|error| format!("its history is inconsistent at revision {revision}: {error}"))?;
+        Ok(row)
+    }
+}

@@ -1,0 +1,175 @@
+//! Reads an etcd snapshot: a bbolt file followed by its SHA-256.
+
+use crate::bolt::{BoltFile, Storage, damaged};
+use crate::error::{Error, Result};
+use crate::etcd_schema::{StoredLease, StoredRole, StoredUser, parse_revision_key};
+use crate::point::{Moment, now};
+use crate::progress::Progress;
+use crate::scan::Output;
+use bytes::Bytes;
+use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term};
+use netsy_api::log::{Mutation, Record, Row};
+use netsy_api::mvccpb::KeyValue;
+use netsy_api::record::{AuthSettings, Role, User};
+use netsy_mvcc::auth::{ROLE_PREFIX, SETTINGS, USER_PREFIX};
+use prost::Message;
+use ring::digest;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+
+const HASH_BYTES: u64 = 32;
+/// etcdutl's test for a trailing hash is the size modulo this.
+const SECTOR_BYTES: u64 = 512;
+const HASHED_BYTES_PER_READ: usize = 1 << 20;
+
+/// Yields keys with their history, leases, users and roles, but no members or alarms.
+pub struct EtcdFile {
+    pub(super) name: String,
+    bolt: Arc<BoltFile<File>>,
+}
+
+impl EtcdFile {
+    /// Reads the whole file to check its hash, unless `skip_hash_check` is set. Blocks.
+    pub fn open(file: File, name: &str, skip_hash_check: bool, progress: &Progress) -> Result<Self> {
+        let open = || {
+            let size = file.metadata()?.len();
+            let bolt = BoltFile::open(file, size)?;
+            if !skip_hash_check {
+                check_hash(bolt.storage(), size, progress)?;
+            }
+            bolt.bucket("key")?.ok_or_else(|| io::Error::other("it is a bbolt file, but not etcd's"))?;
+            Ok::<_, io::Error>(Arc::new(bolt))
+        };
+        Ok(Self { name: name.to_owned(), bolt: open().map_err(|error| Error::unusable(name, error))? })
+    }
+
+    pub(super) async fn scan(&self, output: Output) -> Result<Moment> {
+        let (name, bolt) = (self.name.clone(), self.bolt.clone());
+        output
+            .blocking(move |output| {
+                let (time, mut position) = (now(), Position(0));
+                let read = read(&*bolt, &mut |revision, sub, mutation| {
+                    position = position.next();
+                    let row =
+                        Row { position, index: LogIndex(position.0), term: Term(1), time, revision, sub, mutation };
+                    output.push(row).map_err(io::Error::other)
+                });
+                Ok(Moment { revision: read.map_err(|error| Error::unusable(name, error))?, time })
+            })
+            .await
+    }
+}
+
+fn check_hash(file: &File, size: u64, progress: &Progress) -> io::Result<()> {
+    if size % SECTOR_BYTES != HASH_BYTES {
+        return Err(io::Error::other(
+            "it does not end with a SHA-256, so it is truncated or was copied from etcd's data directory, where it may \
+             lack the last writes: take it with `etcdctl snapshot save`, or pass --skip-hash-check",
+        ));
+    }
+    progress.begin("checking the hash");
+    let (mut hash, mut buffer) = (digest::Context::new(&digest::SHA256), vec![0; HASHED_BYTES_PER_READ]);
+    let end = size - HASH_BYTES;
+    for offset in (0..end).step_by(HASHED_BYTES_PER_READ) {
+        let piece = &mut buffer[..(end - offset).min(HASHED_BYTES_PER_READ as u64) as usize];
+        file.read_exact_at(piece, offset)?;
+        hash.update(piece);
+        progress.add(piece.len());
+    }
+    let mut stored = [0; HASH_BYTES as usize];
+    file.read_exact_at(&mut stored, end)?;
+    if hash.finish().as_ref() != stored {
+        return Err(io::Error::other("it does not match its SHA-256, so it is damaged: use another copy"));
+    }
+    Ok(())
+}
+
+type Visitor<'a> = dyn FnMut(Revision, u32, Mutation) -> io::Result<()> + 'a;
+
+/// Visits the contents in the order of a log. Returns the store's revision.
+fn read<S: Storage>(bolt: &BoltFile<S>, visit: &mut Visitor<'_>) -> io::Result<Revision> {
+    bolt.for_each("lease", &mut |_, value| {
+        let lease: StoredLease = decode("a lease", value)?;
+        let id = LeaseId(lease.id);
+        ensure(id.0 != 0, || "a lease has the id 0".to_owned())?;
+        visit(Revision(1), 0, Mutation::LeaseGrant { id, ttl_seconds: lease.ttl })?;
+        visit(Revision(1), 0, Mutation::LeaseCheckpoint { id, remaining_seconds: lease.remaining_ttl })
+    })?;
+    read_auth(bolt, &mut |name, value| visit(Revision(1), 0, Record { name: name.as_bytes(), value: &value }.into()))?;
+    let mut last = (Revision(1), 0);
+    bolt.for_each("key", &mut |key, value| {
+        let parsed = parse_revision_key(&key).filter(|&(revision, sub, _)| (revision, sub) > last);
+        let (revision, sub, is_tombstone) =
+            parsed.ok_or_else(|| damaged(format!("the revision after {} is malformed or out of order", last.0)))?;
+        last = (revision, sub);
+        let kv: KeyValue = decode(format_args!("revision {revision}"), value)?;
+        let KeyValue { key, value, version, .. } = kv;
+        // `etcdutl snapshot restore --bump-revision` stores an empty value.
+        if key.is_empty() {
+            return Ok(());
+        }
+        if is_tombstone {
+            return visit(revision, sub, Mutation::Delete { key });
+        }
+        let is_consistent =
+            kv.mod_revision == revision.0 && version > 0 && (1..=revision.0).contains(&kv.create_revision);
+        ensure(is_consistent && version < i64::MAX, || {
+            format!("revision {revision} holds a key with impossible revisions or version")
+        })?;
+        let (create_revision, lease) = (Revision(kv.create_revision), LeaseId(kv.lease));
+        visit(revision, sub, Mutation::Put { key, value, create_revision, version, lease })
+    })?;
+    // etcd resumes a scheduled compaction when it starts.
+    let mut compacted = Revision(0);
+    bolt.for_each("meta", &mut |key, value| {
+        if matches!(&key[..], b"scheduledCompactRev" | b"finishedCompactRev") {
+            let parsed = parse_revision_key(&value).ok_or_else(|| damaged("the compaction revision is malformed"))?;
+            compacted = compacted.max(parsed.0);
+        }
+        Ok(())
+    })?;
+    let revision = last.0.max(compacted);
+    visit(revision, 0, Mutation::Compact { revision: compacted })?;
+    Ok(revision)
+}
+
+/// Visits the names and values of the equivalent system records.
+fn read_auth<S: Storage>(bolt: &BoltFile<S>, visit: &mut dyn FnMut(&str, Vec<u8>) -> io::Result<()>) -> io::Result<()> {
+    let mut settings = AuthSettings { revision: 1, ..AuthSettings::default() };
+    bolt.for_each("auth", &mut |key, value| {
+        match &key[..] {
+            b"authEnabled" => settings.enabled = value[..] == [1],
+            b"authRevision" => {
+                let bytes = value[..].try_into().map_err(|_| damaged("the auth revision is malformed"))?;
+                settings.revision = u64::from_be_bytes(bytes).max(1);
+            }
+            _ => {}
+        }
+        Ok(())
+    })?;
+    let revision = settings.revision;
+    settings.enabled_revision = if settings.enabled { revision } else { 0 };
+    visit(SETTINGS, settings.encode_to_vec())?;
+    bolt.for_each("authUsers", &mut |_, value| {
+        let StoredUser { name, password_hash, mut roles, options } = decode("a user", value)?;
+        roles.sort();
+        let no_password = options.is_some_and(|options| options.no_password);
+        let user = User { password_hash, no_password, roles, password_revision: revision };
+        visit(&format!("{USER_PREFIX}{name}"), user.encode_to_vec())
+    })?;
+    bolt.for_each("authRoles", &mut |_, value| {
+        let StoredRole { name, mut permissions } = decode("a role", value)?;
+        permissions.sort_by(|a, b| a.key.cmp(&b.key));
+        visit(&format!("{ROLE_PREFIX}{name}"), Role { create_revision: revision, permissions }.encode_to_vec())
+    })
+}
+
+fn decode<M: Message + Default>(what: impl std::fmt::Display, value: Bytes) -> io::Result<M> {
+    M::decode(value).map_err(|error| damaged(format!("{what} cannot be decoded: {error}")))
+}
+
+fn ensure(condition: bool, reason: impl FnOnce() -> String) -> io::Result<()> {
+    if condition { Ok(()) } else { Err(damaged(reason())) }
+}

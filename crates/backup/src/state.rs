@@ -1,0 +1,107 @@
+//! The state at one point, without its values.
+
+use crate::error::Result;
+use crate::point::Moment;
+use crate::progress::Progress;
+use crate::scan::{Batch, Output, scan};
+use netsy_api::ids::{LeaseId, Position, Revision};
+use netsy_api::log::{Mutation, Row};
+use std::collections::BTreeMap;
+
+/// One value of a key.
+#[derive(Clone, Copy, Debug)]
+pub struct Version {
+    pub(crate) position: Position,
+    value_hash: u128,
+    /// As in etcd.
+    pub create_revision: Revision,
+    /// As in etcd.
+    pub mod_revision: Revision,
+    /// As in etcd.
+    pub version: i64,
+    /// 0: none.
+    pub lease: LeaseId,
+}
+
+impl Version {
+    /// Compares by a 128-bit hash.
+    pub fn has_value(&self, value: &[u8]) -> bool {
+        self.value_hash == xxhash_rust::xxh3::xxh3_128(value)
+    }
+
+    pub(crate) fn has_same_content(&self, other: &Self) -> bool {
+        (self.value_hash, self.lease) == (other.value_hash, other.lease)
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Lease {
+    pub(crate) ttl_seconds: i64,
+    /// 0: the whole TTL.
+    pub(crate) remaining_seconds: i64,
+}
+
+/// Takes memory in proportion to the number of keys.
+#[derive(Default)]
+pub struct State {
+    /// The point that was reached.
+    pub at: Moment,
+    /// The keys that exist there.
+    pub keys: BTreeMap<Box<[u8]>, Version>,
+    pub(crate) leases: BTreeMap<LeaseId, Lease>,
+    pub(crate) records: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// 0: none.
+    pub(crate) compact_revision: Revision,
+    /// Puts and deletes that were read.
+    pub(crate) key_changes: u64,
+}
+
+impl State {
+    /// Ignores keys outside `prefix`.
+    pub(crate) async fn read(
+        progress: &Progress,
+        prefix: &[u8],
+        produce: impl AsyncFnOnce(Output) -> Result<Moment>,
+    ) -> Result<Self> {
+        progress.begin("reading keys");
+        let mut state = Self::default();
+        let consume = async |batch: Batch| {
+            if matches!(batch, Batch::Begin(_)) {
+                state = Self::default();
+            }
+            batch.into_rows().iter().for_each(|row| state.apply(row, prefix));
+            Ok(())
+        };
+        let at = scan(progress, produce, consume).await?;
+        Ok(Self { at, ..state })
+    }
+
+    fn apply(&mut self, row: &Row, prefix: &[u8]) {
+        if let Some(record) = row.mutation.as_record() {
+            match record.value {
+                [] => self.records.remove(record.name),
+                value => self.records.insert(record.name.to_vec(), value.to_vec()),
+            };
+            return;
+        }
+        self.key_changes += u64::from(row.mutation.is_key_change());
+        match row.mutation {
+            Mutation::Put { ref key, ref value, create_revision, version, lease } if key.starts_with(prefix) => {
+                let (position, mod_revision, value_hash) =
+                    (row.position, row.revision, xxhash_rust::xxh3::xxh3_128(value));
+                let version = Version { position, value_hash, create_revision, mod_revision, version, lease };
+                self.keys.insert(key[..].into(), version);
+            }
+            Mutation::Delete { ref key } => drop(self.keys.remove(&key[..])),
+            Mutation::LeaseGrant { id, ttl_seconds } => {
+                self.leases.insert(id, Lease { ttl_seconds, remaining_seconds: 0 });
+            }
+            Mutation::LeaseRevoke { id } => drop(self.leases.remove(&id)),
+            Mutation::LeaseCheckpoint { id, remaining_seconds } => {
+                self.leases.entry(id).and_modify(|lease| lease.remaining_seconds = remaining_seconds);
+            }
+            Mutation::Compact { revision } => self.compact_revision = self.compact_revision.max(revision),
+            Mutation::Put { .. } | Mutation::Alarm { .. } => {}
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! One listing of a bucket: where a replay can begin, and how far the log leads from there.
+
+use super::Timeline;
+use crate::error::Result;
+use netsy_api::ids::ChunkSeq;
+use netsy_objects::keys;
+use netsy_objects::manifest::SnapshotManifest;
+use netsy_objects::object_log::{LogListing, LogPoint, Source};
+use netsy_objects::read::ReadError;
+use netsy_objects::snapshot::{list_snapshots, read_snapshot_manifest};
+use std::collections::HashSet;
+use std::sync::Arc;
+
+/// A snapshot, or `None` for the empty state before the first chunk.
+pub(crate) type Base = Option<Arc<SnapshotManifest>>;
+
+pub(crate) fn start_of(base: &Base) -> LogPoint {
+    base.as_ref().map_or(LogPoint::START, |snapshot| snapshot.covers())
+}
+
+/// Leaves out the objects that were known to be damaged when it was made.
+pub(crate) struct Catalog {
+    /// Oldest first.
+    pub(crate) bases: Vec<Base>,
+    /// The log is known to reach this chunk.
+    pub(crate) end: ChunkSeq,
+    listing: LogListing,
+    damaged: HashSet<String>,
+}
+
+/// The objects that follow a chunk.
+pub(crate) struct Plan {
+    pub(crate) objects: Vec<Source>,
+    pub(crate) last: ChunkSeq,
+    /// Why they stop before the end of the log.
+    pub(crate) gap: Option<ReadError>,
+}
+
+impl Plan {
+    pub(crate) fn bytes(&self) -> u64 {
+        self.objects.iter().map(Source::bytes).sum()
+    }
+}
+
+impl Catalog {
+    pub(crate) fn plan(&self, after: ChunkSeq) -> Plan {
+        let (objects, gap) = match self.listing.plan(after, &self.damaged) {
+            Ok(objects) => (objects, None),
+            Err(gap) => {
+                let first = if let ReadError::Gap { first, .. } = gap { first } else { after };
+                let mut before = self.listing.clone();
+                before.chunks.retain(|chunk| chunk.seq < first);
+                before.segments.retain(|segment| segment.last < first);
+                (before.plan(after, &self.damaged).unwrap_or_default(), Some(gap))
+            }
+        };
+        let last = objects.last().map_or(after, |object| match object {
+            Source::Chunk(chunk) => chunk.seq,
+            Source::Segment(segment) => segment.last,
+        });
+        let gap = gap.or((last < self.end).then(|| ReadError::Gap { first: last.next(), last: self.end }));
+        Plan { objects, last, gap }
+    }
+}
+
+impl Timeline {
+    pub(crate) async fn catalog(&self) -> Result<Catalog> {
+        let complete = self.backup.as_ref().map(|backup| backup.end.seq);
+        // Snapshots first, so that the log's listing reaches all of them.
+        let mut snapshots = self.snapshots().await?;
+        let mut listing = self.log.list(ChunkSeq(0)).await?;
+        if let Some(end) = complete {
+            snapshots.retain(|snapshot| snapshot.seq <= end);
+            listing.chunks.retain(|chunk| chunk.seq <= end);
+            listing.segments.retain(|segment| segment.first <= end);
+        }
+        let end = snapshots.iter().map(|snapshot| snapshot.seq).chain(complete).fold(listing.end(), Ord::max);
+        let damaged = self.damaged_keys();
+        snapshots.retain(|snapshot| !snapshot.parts.iter().any(|part| damaged.contains(&part.key)));
+        let mut catalog = Catalog { bases: snapshots.into_iter().map(Some).collect(), end, listing, damaged };
+        if self.begins_empty(&catalog).await {
+            catalog.bases.insert(0, None);
+        }
+        Ok(catalog)
+    }
+
+    pub(crate) async fn snapshots(&self) -> Result<Vec<Arc<SnapshotManifest>>> {
+        let (bucket, damaged) = (&**self.log.bucket(), self.damaged_keys());
+        let mut snapshots = vec![];
+        for index in list_snapshots(bucket).await? {
+            if damaged.contains(&keys::snapshot_manifest(index)) {
+                continue;
+            }
+            match read_snapshot_manifest(bucket, self.log.cluster_id(), index).await {
+                Ok(manifest) => snapshots.push(Arc::new(manifest)),
+                Err(ReadError::Missing { .. }) => {} // Garbage-collected since the listing.
+                Err(error) => drop(self.note(error)?),
+            }
+        }
+        Ok(snapshots)
+    }
+
+    /// Garbage collection leaves the first seals behind, which alone are no beginning.
+    async fn begins_empty(&self, catalog: &Catalog) -> bool {
+        let plan = catalog.plan(ChunkSeq(0));
+        if plan.gap.is_none() {
+            return !plan.objects.is_empty();
+        }
+        for object in plan.objects {
+            let Source::Chunk(listed) = object else { return true };
+            if !matches!(self.log.read_chunk(listed.seq).await, Ok(Some(chunk)) if chunk.meta.is_seal()) {
+                return true;
+            }
+        }
+        false
+    }
+}

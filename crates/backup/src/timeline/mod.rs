@@ -1,0 +1,175 @@
+//! The history that a bucket or backup holds.
+//!
+//! A running cluster merges and deletes objects meanwhile. So an object or chunk counts as missing only if it still is after
+//! another listing.
+
+mod catalog;
+mod replay;
+
+pub(crate) use catalog::{Base, Catalog, Plan, start_of};
+pub(crate) use replay::Replayed;
+
+use crate::error::{Error, Result};
+use crate::point::{Moment, Point, Range};
+use crate::progress::Progress;
+use crate::state::State;
+use futures::StreamExt;
+use netsy_api::ids::{ChunkSeq, Revision};
+use netsy_objects::format::{CHUNK_HEADER_READ_BYTES, read_chunk_meta};
+use netsy_objects::log_reader::LogPiece;
+use netsy_objects::object_log::{ObjectLog, Source};
+use netsy_objects::placeholder::{BackupState, ClusterObject, Contents};
+use netsy_objects::read::{ReadError, retried};
+use netsy_objects::{Bucket, keys};
+use parking_lot::Mutex;
+use std::collections::HashSet;
+use std::sync::Arc;
+
+/// Only reads its bucket.
+pub struct Timeline {
+    pub(crate) log: ObjectLog,
+    pub(crate) backup: Option<BackupState>,
+    pub(crate) progress: Progress,
+    damage: Mutex<Vec<ReadError>>,
+    missed_once: Mutex<HashSet<String>>,
+}
+
+impl Timeline {
+    /// Works without `cluster.json`, which holds no data.
+    pub async fn open(bucket: Arc<dyn Bucket>, progress: &Progress) -> Result<Self> {
+        let unusable = |reason: &str| Err(Error::unusable(bucket.describe(), reason));
+        let mut damage = vec![];
+        let (cluster_id, backup) = match ClusterObject::read(&*bucket).await {
+            Ok(Some((ClusterObject::Manifest(manifest), _))) => (Some(manifest.cluster_id), None),
+            Ok(Some((ClusterObject::Placeholder(placeholder), _))) => match placeholder.holds {
+                Contents::Backup { state: Some(state), .. } => (Some(placeholder.cluster_id), Some(state)),
+                Contents::Backup { .. } => return unusable("no backup into it has finished: run `netsy backup` again"),
+                Contents::UnfinishedRestore => return unusable("a restore into it has not finished: run it again"),
+            },
+            Ok(None) => (cluster_of_log(&bucket).await?, None),
+            Err(error @ ReadError::Bad { .. }) => match cluster_of_log(&bucket).await? {
+                None => return Err(error.into()),
+                cluster_id => {
+                    damage.push(error);
+                    (cluster_id, None)
+                }
+            },
+            Err(error) => return Err(error.into()),
+        };
+        let Some(cluster_id) = cluster_id else {
+            return unusable("it holds no netsy cluster or backup: check the bucket and the key prefix");
+        };
+        let log = ObjectLog::new(bucket, &cluster_id);
+        Ok(Self { log, backup, progress: progress.clone(), damage: Mutex::new(damage), missed_once: Mutex::default() })
+    }
+
+    /// The cluster that wrote it.
+    pub fn cluster_id(&self) -> &str {
+        self.log.cluster_id()
+    }
+
+    /// Its URL.
+    pub fn name(&self) -> String {
+        self.log.bucket().describe()
+    }
+
+    /// The damaged objects that were met so far, including those that others could replace.
+    pub fn damage(&self) -> Vec<ReadError> {
+        self.damage.lock().clone()
+    }
+
+    /// The keys with this prefix at `point`.
+    pub async fn state(&self, point: Point, prefix: &[u8]) -> Result<State> {
+        State::read(&self.progress, prefix, async |output| self.scan(point, &output).await).await
+    }
+
+    /// The available points, oldest first. Reads only the ends of each range.
+    pub async fn ranges(&self) -> Result<Vec<Range>> {
+        loop {
+            match self.ranges_in(&self.catalog().await?).await {
+                Ok(ranges) => return Ok(ranges),
+                Err(error) => drop(self.note(error)?),
+            }
+        }
+    }
+
+    async fn ranges_in(&self, catalog: &Catalog) -> Result<Vec<Range>, ReadError> {
+        let (mut ranges, mut reached) = (vec![], None);
+        for base in &catalog.bases {
+            let start = start_of(base).seq;
+            if reached.is_some_and(|reached| start <= reached) {
+                continue;
+            }
+            let plan = catalog.plan(start);
+            reached = Some(plan.last);
+            let first = match (base, plan.objects.first()) {
+                (Some(snapshot), _) => Moment { revision: snapshot.revision, time: snapshot.created_at },
+                (None, Some(object)) => beginning(&self.read(*object).await?),
+                (None, None) => continue,
+            };
+            let mut last = first;
+            for object in plan.objects.iter().rev() {
+                if let Some(entry) = self.read(*object).await?.entries.last() {
+                    last = Moment::of(entry);
+                    break;
+                }
+            }
+            ranges.push(Range { first, last });
+        }
+        Ok(ranges)
+    }
+
+    async fn read(&self, object: Source) -> Result<LogPiece, ReadError> {
+        self.log.read(vec![object]).next().await.unwrap_or_else(|| Err(ReadError::Missing { key: object.key() }))
+    }
+
+    /// Records a failed read. Returns whether another listing may lead further. Fails if the store itself is the problem.
+    pub(crate) fn note(&self, error: ReadError) -> Result<bool> {
+        match error {
+            ReadError::Store(_) | ReadError::Unsupported { .. } => Err(error.into()),
+            ReadError::Gap { first, .. } => Ok(self.missed_once.lock().insert(format!("after {first}"))),
+            ReadError::Missing { ref key } if self.missed_once.lock().insert(key.clone()) => Ok(true),
+            _ if error.key().is_some_and(|key| self.damaged_keys().contains(key)) => Err(error.into()),
+            _ => {
+                self.record_damage(error);
+                Ok(true)
+            }
+        }
+    }
+
+    pub(crate) fn record_damage(&self, error: ReadError) {
+        self.damage.lock().push(error);
+    }
+
+    fn damaged_keys(&self) -> HashSet<String> {
+        self.damage.lock().iter().filter_map(ReadError::key).map(str::to_owned).collect()
+    }
+
+    pub(crate) async fn unavailable(&self, point: Point, gap: Option<ReadError>) -> Error {
+        match self.ranges().await {
+            Ok(ranges) => {
+                let damage = self.damage().into_iter().chain(gap).collect();
+                Error::Unavailable { name: self.name(), point, ranges, damage }
+            }
+            Err(error) => error,
+        }
+    }
+}
+
+/// The empty state before `first`, the first piece of a log.
+fn beginning(first: &LogPiece) -> Moment {
+    let time = first.chunks.first().map(|chunk| chunk.created_at).unwrap_or_default();
+    Moment { revision: Revision(1), time: first.entries.first().map_or(time, |entry| entry.time.min(time)) }
+}
+
+/// The cluster id in the newest readable chunk.
+async fn cluster_of_log(bucket: &Arc<dyn Bucket>) -> Result<Option<String>> {
+    for chunk in ObjectLog::new(bucket.clone(), "").list_chunks(ChunkSeq(0)).await?.chunks.iter().rev() {
+        let key = keys::chunk(chunk.seq);
+        let header = retried(&**bucket, || bucket.get_range(&key, 0..CHUNK_HEADER_READ_BYTES)).await?;
+        if let Some(meta) = header.and_then(|header| read_chunk_meta(&header).ok()) {
+            return Ok(Some(meta.cluster_id));
+        }
+    }
+    Ok(None)
+}

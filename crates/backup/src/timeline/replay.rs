@@ -1,0 +1,132 @@
+//! Replays a snapshot and the log after it up to a point, around damaged objects where others hold the same.
+
+use super::{Base, Catalog, Timeline, beginning, start_of};
+use crate::error::{Error, Result};
+use crate::point::{Moment, Point, Range, now};
+use crate::scan::{Batch, Output};
+use futures::StreamExt;
+use netsy_api::ids::ChunkSeq;
+use netsy_objects::object_log::{LogPoint, Source};
+use netsy_objects::read::ReadError;
+use netsy_objects::snapshot::load_snapshot;
+
+/// How far a replay came.
+pub(crate) struct Replayed {
+    pub(crate) range: Range,
+    /// The last object that was read ends here.
+    pub(crate) log: LogPoint,
+    /// An entry beyond the point was met.
+    passed_point: bool,
+    /// What stopped it before the point and the end of the log.
+    pub(crate) gap: Option<ReadError>,
+}
+
+impl Timeline {
+    /// Sends the rows that make the state at `point`, from the newest snapshot before it.
+    pub(crate) async fn scan(&self, point: Point, output: &Output) -> Result<Moment> {
+        let mut blocked: Option<(ChunkSeq, Option<ReadError>)> = None;
+        loop {
+            let catalog = self.catalog().await?;
+            let precedes = |base: &&Base| {
+                base.as_ref()
+                    .is_none_or(|base| point.includes(Moment { revision: base.revision, time: base.created_at }))
+            };
+            let base = catalog.bases.iter().rfind(precedes).cloned();
+            // After a gap, only a snapshot that has appeared since can help.
+            let is_new = |base: &Base| blocked.as_ref().is_none_or(|(tried, _)| start_of(base).seq > *tried);
+            let Some(base) = base.filter(is_new) else {
+                let gap =
+                    blocked.map_or_else(|| catalog.bases.is_empty().then(|| catalog.plan(ChunkSeq(0)).gap)?, |b| b.1);
+                return Err(self.unavailable(point, gap).await);
+            };
+            let Some(replayed) = self.replay(catalog, &base, point, output).await? else { continue };
+            if self.has_reached(point, &replayed) {
+                return Ok(replayed.range.last);
+            }
+            blocked = Some((start_of(&base).seq, replayed.gap));
+        }
+    }
+
+    /// Replays each unbroken stretch of the history from its oldest base. Returns the chunk after which each begins.
+    pub(crate) async fn replay_all(&self, output: &Output) -> Result<Vec<(ChunkSeq, Replayed)>> {
+        let mut stretches: Vec<(ChunkSeq, Replayed)> = vec![];
+        while stretches.last().is_none_or(|(_, last)| last.gap.is_some()) {
+            let catalog = self.catalog().await?;
+            let is_next = |base: &&Base| stretches.last().is_none_or(|(_, last)| start_of(base).seq > last.log.seq);
+            let Some(base) = catalog.bases.iter().find(is_next).cloned() else { break };
+            let replayed = self.replay(catalog, &base, Point::Latest, output).await?;
+            stretches.extend(replayed.map(|replayed| (start_of(&base).seq, replayed)));
+        }
+        Ok(stretches)
+    }
+
+    fn has_reached(&self, point: Point, Replayed { range, passed_point, gap, .. }: &Replayed) -> bool {
+        match point {
+            Point::Latest => gap.is_none(),
+            Point::Revision(revision) => range.last.revision == revision,
+            Point::Time(time) => {
+                let known_until = self.backup.as_ref().map_or_else(now, |backup| backup.taken_at);
+                range.first.time <= time && (*passed_point || (gap.is_none() && time <= known_until))
+            }
+        }
+    }
+
+    /// `None`: the snapshot cannot be read, and the caller must choose from a new catalog.
+    async fn replay(
+        &self,
+        mut catalog: Catalog,
+        base: &Base,
+        point: Point,
+        output: &Output,
+    ) -> Result<Option<Replayed>> {
+        output.send(Batch::Begin(base.clone())).await?;
+        let mut first = Moment::default();
+        if let Some(snapshot) = base {
+            first = Moment { revision: snapshot.revision, time: snapshot.created_at };
+            let mut parts = load_snapshot(self.log.bucket().clone(), snapshot);
+            while let Some(rows) = parts.next().await {
+                match rows {
+                    Ok(rows) => output.send(Batch::Rows(rows)).await?,
+                    Err(error) => return self.note(error).map(|_| None),
+                }
+            }
+        }
+        let range = Range { first, last: first };
+        let mut replayed = Replayed { range, log: start_of(base), passed_point: false, gap: None };
+        loop {
+            let plan = catalog.plan(replayed.log.seq);
+            let obstacle = match (self.follow(plan.objects, point, &mut replayed, output).await, plan.gap) {
+                (Err(Error::Read(error)), _) => error,
+                (Ok(()), Some(gap)) if !replayed.passed_point => gap,
+                (done, _) => return done.map(|()| Some(replayed)),
+            };
+            if !self.note(obstacle.clone())? {
+                return Ok(Some(Replayed { gap: Some(obstacle), ..replayed }));
+            }
+            catalog = self.catalog().await?;
+        }
+    }
+
+    async fn follow(&self, objects: Vec<Source>, point: Point, replayed: &mut Replayed, output: &Output) -> Result<()> {
+        let mut pieces = self.log.read(objects);
+        while !replayed.passed_point
+            && let Some(piece) = pieces.next().await
+        {
+            let piece = piece?;
+            let before = replayed.log;
+            let known = replayed.log.follow(&piece)?;
+            if before == LogPoint::START {
+                let first = beginning(&piece);
+                replayed.range = Range { first, last: first };
+            }
+            let new = piece.entries.get(known..).unwrap_or_default();
+            let entries: Vec<_> = new.iter().take_while(|entry| point.includes(Moment::of(entry))).cloned().collect();
+            replayed.passed_point = entries.len() < new.len();
+            if let Some(last) = entries.last() {
+                replayed.range.last = Moment::of(last);
+                output.send(Batch::Entries(before.next_position, entries)).await?;
+            }
+        }
+        Ok(())
+    }
+}

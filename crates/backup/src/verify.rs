@@ -1,0 +1,93 @@
+//! Proves that a bucket or backup restores, by replaying all of it through the state machine.
+
+use crate::error::{Error, Result};
+use crate::point::Range;
+use crate::replica::Replica;
+use crate::scan::scan;
+use crate::timeline::{Replayed, Timeline, start_of};
+use futures::StreamExt;
+use netsy_api::ids::ChunkSeq;
+use netsy_objects::manifest::SnapshotManifest;
+use netsy_objects::read::ReadError;
+use netsy_objects::snapshot::load_snapshot;
+use std::collections::HashSet;
+
+/// The result of [`verify`].
+pub struct Verified {
+    /// The points that were replayed, oldest first.
+    pub ranges: Vec<Range>,
+    /// The number of keys in the latest state; `None` if that cannot be restored.
+    pub keys: Option<usize>,
+    /// Empty if everything is intact.
+    pub damage: Vec<ReadError>,
+}
+
+/// Reads every snapshot and all of the log that a restore can use.
+pub async fn verify(timeline: &Timeline) -> Result<Verified> {
+    check_parts(timeline).await?;
+    timeline.progress.begin("replaying");
+    let mut replica = Replica::new();
+    let consume = async |batch| replica.take(batch).map_err(|error| Error::unusable(timeline.name(), error));
+    let stretches = scan(&timeline.progress, async |output| timeline.replay_all(&output).await, consume).await?;
+    replica.finish_load().map_err(|error| Error::unusable(timeline.name(), error))?;
+    let gaps = gaps(timeline, &stretches).await?;
+    Ok(Verified {
+        ranges: stretches.iter().map(|(_, stretch)| stretch.range).collect(),
+        keys: stretches.last().filter(|(_, last)| last.gap.is_none()).map(|_| replica.key_count()),
+        damage: timeline.damage().into_iter().chain(gaps).collect(),
+    })
+}
+
+/// Reads each part once, and continues past damaged ones.
+async fn check_parts(timeline: &Timeline) -> Result<()> {
+    timeline.progress.begin("reading snapshots");
+    let (mut seen, mut missing) = (HashSet::new(), vec![]);
+    for snapshot in timeline.catalog().await?.bases.into_iter().flatten() {
+        let mut unread = SnapshotManifest::clone(&snapshot);
+        unread.parts.retain(|part| seen.insert(part.key.clone()));
+        while !unread.parts.is_empty() {
+            let (mut parts, mut read) = (load_snapshot(timeline.log.bucket().clone(), &unread), 0);
+            while let Some(part) = parts.next().await {
+                read += 1;
+                match part {
+                    Ok(rows) => timeline.progress.add(rows.iter().map(|row| row.mutation.payload_bytes()).sum()),
+                    Err(ReadError::Missing { key }) => missing.push(key),
+                    Err(error) => drop(timeline.note(error)?),
+                }
+            }
+            unread.parts.drain(..read);
+        }
+    }
+    // Garbage collection deletes a manifest before its parts.
+    let remaining = timeline.snapshots().await?;
+    for key in missing {
+        if remaining.iter().flat_map(|snapshot| &snapshot.parts).any(|part| part.key == key) {
+            timeline.record_damage(ReadError::Missing { key });
+        }
+    }
+    Ok(())
+}
+
+/// The chunks that should be there and are not.
+async fn gaps(timeline: &Timeline, stretches: &[(ChunkSeq, Replayed)]) -> Result<Vec<ReadError>> {
+    if let Some(backup) = &timeline.backup {
+        let lacks = |&(after, last): &(ChunkSeq, ChunkSeq)| {
+            let found = stretches.iter().find(|(start, stretch)| (*start..=stretch.log.seq).contains(&after));
+            match found {
+                Some((_, stretch)) => stretch.gap.clone().filter(|_| stretch.log.seq < last),
+                None => Some(ReadError::Bad {
+                    key: netsy_objects::keys::CLUSTER.to_owned(),
+                    reason: format!("the backup should restore from chunk {after} on, and no snapshot or log does"),
+                }),
+            }
+        };
+        return Ok(backup.stretches.iter().filter_map(lacks).collect());
+    }
+    let catalog = timeline.catalog().await?;
+    if stretches.is_empty() {
+        return Ok(catalog.plan(ChunkSeq(0)).gap.into_iter().collect());
+    }
+    // A stretch whose base has expired meanwhile lost its log to garbage collection.
+    let is_retained = |start: ChunkSeq| catalog.bases.iter().any(|base| start_of(base).seq == start);
+    Ok(stretches.iter().filter(|(start, _)| is_retained(*start)).filter_map(|(_, last)| last.gap.clone()).collect())
+}

@@ -1,0 +1,74 @@
+//! `netsy diff`.
+
+use super::location::{self, BucketArgs};
+use super::{output, point, progress};
+use crate::logs;
+use clap::Args;
+use netsy_api::mvccpb::KeyValue;
+use netsy_backup::{Change, Point, Values, Version};
+use serde_json::json;
+use std::ffi::OsString;
+use std::io::{self, Write};
+
+#[derive(Args)]
+pub struct DiffArgs {
+    /// A revision, a time like 2027-01-05T10:00Z, "15m ago", or latest.
+    #[arg(value_name = "FROM", value_parser = point::parse)]
+    first: Point,
+    /// Another point.
+    #[arg(value_name = "TO", value_parser = point::parse)]
+    second: Point,
+    /// Compare only keys that start with this.
+    #[arg(long)]
+    prefix: Option<OsString>,
+    /// Print JSON Lines, with whole keys and values in base64.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    source: BucketArgs,
+}
+
+pub fn run(args: &DiffArgs) -> anyhow::Result<()> {
+    let (prefix, storage) = (args.prefix.as_deref().unwrap_or_default().as_encoded_bytes(), args.source.storage()?);
+    let (diff, values) = progress::run(async |progress| {
+        let timeline = location::open_timeline(&storage, progress).await?;
+        let diff = netsy_backup::diff(&timeline, args.first, args.second, prefix).await?;
+        let before = Values::fetch(&timeline, diff.from, diff.changes.iter().flat_map(|change| &change.before)).await?;
+        let after = Values::fetch(&timeline, diff.to, diff.changes.iter().flat_map(|change| &change.after)).await?;
+        progress::warn_of_damage(&timeline);
+        Ok((diff, [before, after]))
+    })?;
+    let mut out = io::BufWriter::new(io::stdout().lock());
+    let printed = diff.changes.iter().try_for_each(|change| writeln!(out, "{}", line(change, &values, args.json)?));
+    output::unless_closed(printed.and_then(|()| out.flush()).map_err(Into::into))?;
+    logs::on_stderr(&format!("{} changed from {} to {}", output::count(diff.changes.len(), "key"), diff.from, diff.to));
+    Ok(())
+}
+
+fn line(change: &Change, [old, new]: &[Values; 2], as_json: bool) -> io::Result<String> {
+    let load = |version: &Version, values: &Values| {
+        values.get(version).map(|value| KeyValue {
+            key: change.key.to_vec().into(),
+            create_revision: version.create_revision.0,
+            mod_revision: version.mod_revision.0,
+            version: version.version,
+            value: value.into(),
+            lease: version.lease.0,
+        })
+    };
+    let before = change.before.map(|version| load(&version, old)).transpose()?;
+    let after = change.after.map(|version| load(&version, new)).transpose()?;
+    let (mark, kind) = match (&before, &after) {
+        (None, _) => ('+', "added"),
+        (_, None) => ('-', "deleted"),
+        _ => ('~', "modified"),
+    };
+    if as_json {
+        let [before, after] = [before, after].map(|kv| kv.as_ref().map(output::json));
+        return Ok(
+            json!({ "change": kind, "key": output::base64(&change.key), "before": before, "after": after }).to_string()
+        );
+    }
+    let values: Vec<_> = before.iter().chain(&after).map(|kv| output::value(&kv.value, kv.lease)).collect();
+    Ok(format!("{mark} {}  {}", output::text(&change.key), values.join(" -> ")))
+}

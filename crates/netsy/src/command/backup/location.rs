@@ -1,0 +1,97 @@
+//! Names a bucket on the command line: by URL, directory or cluster file.
+
+use crate::config::{self, ClusterConfig};
+use crate::{input, logs};
+use anyhow::{anyhow, bail, ensure};
+use clap::Args;
+use netsy_backup::{Progress, Timeline};
+use netsy_objects::{Bucket, Provider, StorageConfig};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+const FORMS: &str =
+    "write s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX, a directory, or a cluster file";
+
+/// The bucket that a command reads.
+#[derive(Args)]
+pub struct BucketArgs {
+    /// The bucket or backup to read: s3://, gs://, az:// or file:// URL, or directory. Defaults to NETSY_STORAGE_URL.
+    #[arg(long, alias = "from", value_name = "URL", conflicts_with = "config")]
+    bucket: Option<String>,
+    /// A cluster file whose storage section names the bucket. Defaults to NETSY_CONFIG.
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+}
+
+impl BucketArgs {
+    pub fn storage(&self) -> anyhow::Result<StorageConfig> {
+        match (&self.bucket, &self.config, std::env::var("NETSY_STORAGE_URL"), std::env::var_os("NETSY_CONFIG")) {
+            (Some(location), ..) => parse(location),
+            (_, Some(file), ..) => Ok(cluster_file(file)?.storage),
+            (.., Ok(url), None) => parse(&url),
+            (.., Err(_), Some(file)) => Ok(cluster_file(Path::new(&file))?.storage),
+            (.., Ok(_), Some(_)) => bail!("NETSY_STORAGE_URL and NETSY_CONFIG are both set: pass --bucket or --config"),
+            (.., Err(_), None) => bail!("no bucket is named: pass --bucket URL or --config FILE"),
+        }
+    }
+}
+
+/// Must not be called within a runtime.
+pub fn cluster_file(path: &Path) -> anyhow::Result<ClusterConfig> {
+    let mut loaded = config::load(path).map_err(|problems| anyhow!(problems))?;
+    logs::config_warnings(&loaded.warnings);
+    config::location::keep_existing(&mut loaded)?;
+    Ok(loaded.config)
+}
+
+/// The path in a plain path or a `file://` URL.
+pub fn local_path(location: &str) -> Option<&Path> {
+    match location.split_once("://") {
+        None => Some(Path::new(location)),
+        Some((scheme, path)) => scheme.eq_ignore_ascii_case("file").then(|| Path::new(path)),
+    }
+}
+
+/// For a URL, the endpoint, region and credentials come from the provider's variables.
+pub fn parse(location: &str) -> anyhow::Result<StorageConfig> {
+    let location = input::trim(location);
+    match local_path(location) {
+        Some(path) if path.as_os_str().is_empty() => bail!("the location is empty: {FORMS}"),
+        Some(path) if path.is_file() => return Ok(cluster_file(path)?.storage),
+        Some(path) => {
+            logs::config_warnings(input::path_warning("the path", path).as_slice());
+            return Ok(StorageConfig::file(path));
+        }
+        None => {}
+    }
+    // The URL is not echoed, since it may hold a secret.
+    ensure!(
+        !location.contains(['@', '?', '#']),
+        "the URL has a user name, query or fragment: set credentials in the provider's variables, and {FORMS}"
+    );
+    let (scheme, rest) = location.split_once("://").unwrap_or_default();
+    let provider = match scheme.to_ascii_lowercase().as_str() {
+        "s3" => Provider::S3,
+        "gs" => Provider::Gcs,
+        "az" => Provider::Azure,
+        _ => bail!("{location:?} is not a storage URL: {FORMS}"),
+    };
+    let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+    ensure!(!bucket.is_empty(), "{location:?} names no bucket: {FORMS}");
+    Ok(StorageConfig {
+        bucket: bucket.into(),
+        key_prefix: prefix.trim_matches('/').into(),
+        ..StorageConfig::new(provider)
+    })
+}
+
+pub async fn open_timeline(storage: &StorageConfig, progress: &Progress) -> anyhow::Result<Timeline> {
+    Ok(Timeline::open(netsy_objects::open_read_only(storage).await?, progress).await?)
+}
+
+/// Also checks that the store enforces conditional writes.
+pub async fn open_writable(storage: &StorageConfig) -> anyhow::Result<Arc<dyn Bucket>> {
+    let bucket = netsy_objects::open(storage).await?.data;
+    netsy_objects::probe::probe(&*bucket).await?;
+    Ok(bucket)
+}

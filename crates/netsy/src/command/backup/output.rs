@@ -1,0 +1,60 @@
+//! Prints keys and values for people and as JSON.
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use netsy_api::mvccpb::KeyValue;
+use serde_json::{Value, json};
+use std::io;
+
+/// Of a longer value, people see only the start.
+const SHOWN_BYTES_MAX: usize = 120;
+
+/// Quoted, with control characters and invalid UTF-8 escaped.
+pub fn text(bytes: &[u8]) -> String {
+    let escaped =
+        bytes.utf8_chunks().map(|chunk| format!("{}{}", chunk.valid().escape_debug(), chunk.invalid().escape_ascii()));
+    format!("\"{}\"", escaped.collect::<String>())
+}
+
+pub fn value(value: &[u8], lease: i64) -> String {
+    let shown = match value.get(..SHOWN_BYTES_MAX) {
+        Some(start) if start.len() < value.len() => format!("{}… ({} bytes)", text(start), value.len()),
+        _ => text(value),
+    };
+    if lease == 0 { shown } else { format!("{shown} with lease {lease:016x}") }
+}
+
+pub fn base64(bytes: &[u8]) -> String {
+    BASE64_STANDARD.encode(bytes)
+}
+
+/// With the field names and encoding of `etcdctl -w json`.
+pub fn json(kv: &KeyValue) -> Value {
+    json!({
+        "key": base64(&kv.key),
+        "create_revision": kv.create_revision,
+        "mod_revision": kv.mod_revision,
+        "version": kv.version,
+        "value": base64(&kv.value),
+        "lease": kv.lease,
+    })
+}
+
+pub fn size(bytes: u64) -> String {
+    if bytes < 1 << 20 { format!("{bytes} bytes") } else { format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20)) }
+}
+
+pub fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// A reader that has seen enough, such as `head`, is no failure.
+pub fn unless_closed(result: anyhow::Result<()>) -> anyhow::Result<()> {
+    let is_closed = |error: &anyhow::Error| {
+        let io = match error.downcast_ref() {
+            Some(netsy_backup::Error::Io(io)) => Some(io),
+            _ => error.downcast_ref::<io::Error>(),
+        };
+        io.is_some_and(|io| io.kind() == io::ErrorKind::BrokenPipe)
+    };
+    result.or_else(|error| if is_closed(&error) { Ok(()) } else { Err(error) })
+}

@@ -1,0 +1,173 @@
+//! `netsy restore`.
+
+use super::output::{count, size};
+use super::{location, point, progress};
+use crate::command::node_client::{NodeArgs, say};
+use crate::logs;
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+use netsy_api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use netsy_backup::{
+    ClusterSettings, DataDirectory, EtcdFile, Point, Progress, RestoreOptions, Restored, Source, Target,
+};
+use netsy_localdb::LocalDb;
+use netsy_objects::StorageConfig;
+use std::fs::File;
+use std::io::{Read, Write};
+use std::path::{Path, PathBuf};
+
+const ENDPOINT_SCHEMES: [&str; 4] = ["http", "https", "unix", "unixs"];
+
+#[derive(Args)]
+#[command(mut_arg("endpoints", |flag| flag.hide(true).env(None::<&str>)))]
+pub struct RestoreArgs {
+    /// An etcd snapshot file; the http(s):// URL of a running etcd; a netsy bucket, backup or Go Netsy bucket, by URL,
+    /// directory or cluster file; or a stopped node's data directory.
+    #[arg(long, value_name = "SOURCE")]
+    from: String,
+    /// The new cluster's file. The prefix that it names must be empty.
+    #[arg(long, env = "NETSY_CONFIG", value_name = "FILE")]
+    config: PathBuf,
+    /// A revision, a time like 2027-01-05T10:00Z, or "15m ago". Needs a netsy bucket or backup.
+    #[arg(long, value_name = "POINT", value_parser = point::parse, default_value = "latest")]
+    at: Point,
+    /// Raise the revision by this much and compact the history, so that watchers relist. For netsy sources this adds to
+    /// the automatic bump.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    bump_revision: Option<u64>,
+    /// As in etcdutl; implied by --bump-revision.
+    #[arg(long, requires = "bump_revision")]
+    mark_compacted: bool,
+    /// Accept an etcd database file without a valid SHA-256, such as a copy of member/snap/db.
+    #[arg(long)]
+    skip_hash_check: bool,
+    #[command(flatten, next_help_heading = "For a running etcd")]
+    etcd: NodeArgs,
+}
+
+enum Origin {
+    RunningEtcd(Box<NodeArgs>),
+    EtcdFile(File),
+    DataDirectory(PathBuf),
+    Bucket(Box<StorageConfig>),
+}
+
+pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
+    let (config, origin) = (location::cluster_file(&args.config)?, origin(&args)?);
+    ensure!(
+        !args.skip_hash_check || matches!(origin, Origin::EtcdFile(_)),
+        "--skip-hash-check applies only to an etcd database file: leave it out"
+    );
+    let settings = ClusterSettings {
+        cluster_id: config.cluster_id.clone(),
+        quorum: config.quorum,
+        copies_min: config.copies_min as u32,
+    };
+    let options = RestoreOptions { point: args.at, bump_revision: args.bump_revision };
+    let (restored, target) = progress::run(async |progress| {
+        let bucket = location::open_writable(&config.storage).await?;
+        let (name, target) = (bucket.describe(), Target::open(bucket, settings).await?);
+        let source = open(origin, &args, progress).await?;
+        source.check_point(args.at)?;
+        let restored = target.restore(&source, options, progress).await?;
+        if let Source::Bucket(timeline) = &source {
+            progress::warn_of_damage(timeline);
+        }
+        Ok((restored, name))
+    })?;
+    warn(&restored, config.db_bytes_max);
+    let (keys, leases) = (count(restored.keys, "key"), count(restored.leases, "lease"));
+    let Restored { source, revision, .. } = restored;
+    let outcome = match revision == source.revision {
+        true => "Revisions and history are unchanged".to_owned(),
+        false => format!("The new revision is {revision} and the history is compacted, so watchers will relist"),
+    };
+    say(&format!(
+        "Restored {keys} and {leases}, as of revision {}, into {target}.\n{outcome}.\n\
+         Start the nodes of cluster {} with empty data directories.\n",
+        source.revision, config.cluster_id
+    ))
+}
+
+fn warn(restored: &Restored, db_bytes_max: u64) {
+    if restored.detached_keys > 0 {
+        logs::on_stderr(&format!(
+            "warning: the source lacks the lease of {}; without one they do not expire",
+            count(restored.detached_keys, "key")
+        ));
+    }
+    if restored.bytes >= db_bytes_max {
+        logs::on_stderr(&format!(
+            "warning: the data has {} and limits.db_bytes_max is {}: raise it, or the cluster will refuse writes",
+            size(restored.bytes),
+            size(db_bytes_max)
+        ));
+    }
+}
+
+fn origin(args: &RestoreArgs) -> anyhow::Result<Origin> {
+    let from = &args.from;
+    let etcd = args.etcd.with_endpoints(from).context("--endpoints is not used here: pass etcd's URL as --from")?;
+    let scheme = from.split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase());
+    if scheme.is_some_and(|scheme| ENDPOINT_SCHEMES.contains(&scheme.as_str())) {
+        ensure!(!from.contains('@'), "the URL in --from has a user name: pass --user instead");
+        ensure!(args.at == Point::Latest, "only a netsy bucket or backup has earlier points: leave out --at");
+        return Ok(Origin::RunningEtcd(Box::new(etcd)));
+    }
+    if let Some(path) = location::local_path(from) {
+        let remedy =
+            || format!("--from {from:?}: name an existing file or directory, a bucket's URL, or http://HOST:PORT");
+        let metadata = path.metadata().with_context(remedy)?;
+        ensure!(
+            metadata.is_file() || metadata.is_dir(),
+            "--from {from:?} is a pipe or device: save it to a file first"
+        );
+        if metadata.is_file() && !is_cluster_file(path).with_context(remedy)? {
+            return Ok(Origin::EtcdFile(File::open(path).with_context(remedy)?));
+        }
+        if metadata.is_dir() && LocalDb::is_in(path) {
+            return Ok(Origin::DataDirectory(path.to_owned()));
+        }
+        if path.join("member/snap/db").exists() {
+            bail!(
+                "{from} is etcd's data directory, whose database may lack the last writes: start that etcd, and pass \
+                 its URL or a file from `etcdctl snapshot save` as --from"
+            );
+        }
+    }
+    Ok(Origin::Bucket(Box::new(location::parse(from)?)))
+}
+
+/// JSONC starts with a brace or a comment, and a bbolt file with zeros.
+fn is_cluster_file(path: &Path) -> std::io::Result<bool> {
+    let mut start = vec![];
+    File::open(path)?.take(1024).read_to_end(&mut start)?;
+    Ok(crate::input::trim(&String::from_utf8_lossy(&start)).starts_with(['{', '/']))
+}
+
+async fn open(origin: Origin, args: &RestoreArgs, progress: &Progress) -> anyhow::Result<Source> {
+    let file = match origin {
+        Origin::Bucket(storage) => {
+            return Ok(Source::in_bucket(netsy_objects::open_read_only(&storage).await?, progress).await?);
+        }
+        Origin::DataDirectory(path) => return Ok(Source::DataDirectory(DataDirectory::open(&path)?)),
+        Origin::EtcdFile(file) => file,
+        Origin::RunningEtcd(etcd) => download(&etcd, progress).await?,
+    };
+    Ok(Source::Etcd(EtcdFile::open(file, &args.from, args.skip_hash_check, progress)?))
+}
+
+/// Saves etcd's snapshot in an unnamed file, because a bbolt file cannot be read front to back.
+async fn download(etcd: &NodeArgs, progress: &Progress) -> anyhow::Result<File> {
+    let no_space =
+        || format!("{}: set TMPDIR to a directory with room for the snapshot", std::env::temp_dir().display());
+    let (member, mut file) = (etcd.connect().await?, tempfile::tempfile().with_context(no_space)?);
+    progress.begin("downloading the snapshot");
+    let save = |response: SnapshotResponse| {
+        progress.add(response.blob.len());
+        file.write_all(&response.blob).with_context(no_space)
+    };
+    let saved = member.stream("/etcdserverpb.Maintenance/Snapshot", &SnapshotRequest::default(), save).await;
+    saved.with_context(|| format!("snapshot of {}", member.endpoint))?;
+    Ok(file)
+}

@@ -1,0 +1,88 @@
+//! Compares a running cluster's keys with an earlier state.
+
+use crate::command::node_connection::{Connected, TooLong};
+use anyhow::Context;
+use netsy_api::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse};
+use netsy_api::mvccpb::KeyValue;
+use netsy_backup::{Progress, State, Version};
+use std::collections::{BTreeSet, HashSet};
+
+const PAGE_KEYS_MAX: i64 = 1000;
+
+/// One write.
+pub struct Step {
+    pub key: Box<[u8]>,
+    /// The key's mod revision when the plan was made; 0: it did not exist.
+    pub mod_revision: i64,
+    /// `None` deletes the key.
+    pub wanted: Option<Version>,
+}
+
+pub struct Plan {
+    /// In key order.
+    pub steps: Vec<Step>,
+    /// Keys whose earlier value was attached to a lease that has ended. Put back, it would never expire.
+    pub skipped: Vec<Step>,
+    /// etcd's id of the running cluster.
+    pub cluster_id: u64,
+}
+
+impl Plan {
+    pub async fn make(node: &Connected, prefix: &[u8], earlier: State, progress: &Progress) -> anyhow::Result<Self> {
+        progress.begin("reading the cluster");
+        let (mut earlier, mut steps) = (earlier.keys, vec![]);
+        let compare = |kv: KeyValue| {
+            progress.add(kv.key.len() + kv.value.len());
+            let wanted = earlier.remove(&kv.key[..]);
+            if !wanted.is_some_and(|wanted| wanted.has_value(&kv.value) && wanted.lease.0 == kv.lease) {
+                steps.push(Step { key: kv.key[..].into(), mod_revision: kv.mod_revision, wanted });
+            }
+        };
+        let cluster_id = for_each_key(node, prefix, compare).await?;
+        steps.extend(earlier.into_iter().map(|(key, wanted)| Step { key, mod_revision: 0, wanted: Some(wanted) }));
+        steps.sort_by(|a, b| a.key.cmp(&b.key));
+        let lease_of = |step: &Step| step.wanted.map_or(0, |wanted| wanted.lease.0);
+        let mut ended = HashSet::new();
+        for id in steps.iter().map(lease_of).filter(|id| *id != 0).collect::<BTreeSet<_>>() {
+            let request = LeaseTimeToLiveRequest { id, keys: false };
+            let lease: LeaseTimeToLiveResponse = node.ask("/etcdserverpb.Lease/LeaseTimeToLive", &request).await?;
+            ended.extend((lease.ttl < 0).then_some(id));
+        }
+        let (skipped, steps) = steps.into_iter().partition(|step| ended.contains(&lease_of(step)));
+        Ok(Self { steps, skipped, cluster_id })
+    }
+}
+
+/// Pages may be of different revisions, since each write has its own guard. Returns the cluster's id.
+async fn for_each_key(node: &Connected, prefix: &[u8], mut visit: impl FnMut(KeyValue)) -> anyhow::Result<u64> {
+    let key = if prefix.is_empty() { vec![0] } else { prefix.to_vec() };
+    let mut request = RangeRequest {
+        key: key.into(),
+        range_end: prefix_end(prefix).into(),
+        limit: PAGE_KEYS_MAX,
+        ..Default::default()
+    };
+    loop {
+        let page: RangeResponse = match node.ask("/etcdserverpb.KV/Range", &request).await {
+            Err(error) if request.limit > 1 && error.chain().any(|cause| cause.is::<TooLong>()) => {
+                request.limit /= 2;
+                continue;
+            }
+            page => page?,
+        };
+        let next = page.kvs.last().filter(|_| page.more).map(|last| [&last.key[..], &[0]].concat());
+        page.kvs.into_iter().for_each(&mut visit);
+        match next {
+            Some(next) => request.key = next.into(),
+            None => return Ok(page.header.context("the response has no header")?.cluster_id),
+        }
+    }
+}
+
+/// A zero byte means no end.
+fn prefix_end(prefix: &[u8]) -> Vec<u8> {
+    match prefix.iter().rposition(|byte| *byte < u8::MAX) {
+        Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat(),
+        None => vec![0],
+    }
+}
