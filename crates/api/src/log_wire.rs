@@ -52,7 +52,7 @@ impl TryFrom<file::Mutation> for Mutation {
         use file::mutation::Kind;
         let bad = |text: &str| Err(InvalidRecord(text.to_string()));
         Ok(match message.kind {
-            None => return bad("a mutation of no known kind: a newer netsy wrote this file"),
+            None => return bad("a mutation of unknown kind: a newer netsy wrote this file"),
             Some(Kind::Put(put)) if put.key.is_empty() => return bad("a put without a key"),
             Some(Kind::Put(put)) => Mutation::Put {
                 key: put.key,

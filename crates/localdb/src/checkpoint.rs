@@ -145,7 +145,7 @@ impl Drop for Checkpointer {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!(event = "checkpoint_panicked", "the checkpoint thread ended with a panic");
+            tracing::error!(event = "checkpoint_panicked", "the checkpoint thread panicked");
         }
     }
 }
@@ -176,7 +176,7 @@ fn run(state: &WalState, database: &Path) {
                         event = "checkpoint_held_up",
                         database = %database.display(),
                         bytes = u64::from(frames) * (PAGE_BYTES + FRAME_HEADER_BYTES),
-                        "SQLite's log grows, as somebody reads the database for long"
+                        "the WAL is growing because a long-running reader blocks checkpoints"
                     );
                 }
                 continue;
@@ -187,7 +187,7 @@ fn run(state: &WalState, database: &Path) {
                 event = "checkpoint_not_synced",
                 database = %database.display(),
                 error = %e,
-                "the database could not be synced: nothing is written to it any more"
+                "the database could not be synced: no further writes are accepted"
             );
             state.unsynced.get_or_init(|| format!("syncing a checkpoint: {e}"));
             return;
@@ -199,7 +199,7 @@ fn run(state: &WalState, database: &Path) {
                 event = "checkpoint_failed",
                 database = %database.display(),
                 error = %e,
-                "checkpoint failed, trying again later"
+                "checkpoint failed; retrying later"
             );
         }
     }
@@ -237,7 +237,7 @@ fn step(state: &WalState, connection: &Connection, wait_from: &mut u32) -> rusql
 /// so and can go on later, and never by the index, where it is an error of the disk. To be called while nobody writes, with
 /// a connection that has read.
 pub(crate) fn make_room(conn: &Connection, database: &Path) -> Result<(), Error> {
-    const DOING: &str = "making room in";
+    const DOING: &str = "freeing space in";
     let wal = Folder::beside(database, "-wal");
     let frame_bytes = PAGE_BYTES + FRAME_HEADER_BYTES;
     files::extend_with_zeros(&wal, WAL_HEADER_BYTES + ROOM_FRAMES * frame_bytes)
@@ -245,7 +245,7 @@ pub(crate) fn make_room(conn: &Connection, database: &Path) -> Result<(), Error>
     if OFTEN {
         return Ok(()); // A file layer that forgets knows nothing of shared memory.
     }
-    let wal_bytes = std::fs::metadata(&wal).map_err(|e| Error::io(&wal, "looking at", e))?.len();
+    let wal_bytes = std::fs::metadata(&wal).map_err(|e| Error::io(&wal, "inspecting", e))?.len();
     let pieces = wal_bytes / frame_bytes / INDEX_FRAMES + 1;
     make_index_room(conn, pieces as u32, INDEX_BYTES).map_err(|e| {
         // How SQLite says that the index cannot grow.

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Another process works on the folder.
-    #[error("data folder {} is in use by another process: stop it, or give this node a folder of its own", folder.display())]
+    #[error("data directory {} is in use by another process: stop it, or give this node its own directory", folder.display())]
     InUse {
         /// The data folder.
         folder: PathBuf,
     },
     /// The database belongs to another cluster (R11).
-    #[error("{} belongs to cluster {found:?}, not to {wanted:?}: correct cluster_id, or give this node another data folder", path.display())]
+    #[error("{} belongs to cluster {found:?}, not to {wanted:?}: correct cluster_id, or give this node another data directory", path.display())]
     OtherCluster {
         /// The database.
         path: PathBuf,
@@ -23,7 +23,7 @@ pub enum Error {
         wanted: String,
     },
     /// A file of that name which netsy did not make.
-    #[error("{} is not a database of this program ({found}): move it away, or choose another data folder", path.display())]
+    #[error("{} is not a netsy database ({found}): move it away, or choose another data directory", path.display())]
     Foreign {
         /// The file.
         path: PathBuf,
@@ -31,7 +31,7 @@ pub enum Error {
         found: String,
     },
     /// Made by a later version.
-    #[error("{} has schema version {found}, this program knows up to {known}: start the newer netsy that wrote it, or move its folder away to load everything from object storage", path.display())]
+    #[error("{} has schema version {found}, this binary supports up to {known}: start the newer netsy that wrote it, or move its directory away to load everything from object storage", path.display())]
     NewerSchema {
         /// The database.
         path: PathBuf,
@@ -58,7 +58,8 @@ pub enum Error {
     },
     /// Entries that were asked for have lost rows to compaction.
     #[error(
-        "entry {asked} is no longer whole in the local database, entries are from {first_whole} on: read rows, or load a snapshot"
+        "entry {asked} is no longer complete in the local database, whose complete entries start at {first_whole}: \
+         read rows, or load a snapshot"
     )]
     Compacted {
         /// The entry asked for.
@@ -67,9 +68,7 @@ pub enum Error {
         first_whole: LogIndex,
     },
     /// What was given does not continue what is stored.
-    #[error(
-        "{what} {given} does not continue the local log, expected {expected}: this is a fault of the program, please report it"
-    )]
+    #[error("{what} {given} does not continue the local log, expected {expected}: this is a bug, please report it")]
     NotContiguous {
         /// Which number.
         what: &'static str,
@@ -80,7 +79,8 @@ pub enum Error {
     },
     /// Entries that may have been shown would be deleted (R7, R8).
     #[error(
-        "entries after {index} are to be deleted, but entries up to {visible} may have been shown: the node must halt; `netsy recover` explains what to do"
+        "cannot delete entries after {index}, because entries up to {visible} may have been applied: the node must \
+         halt; `netsy recover` explains what to do"
     )]
     TruncatesVisible {
         /// The last entry that was to stay.
@@ -99,7 +99,7 @@ pub enum Error {
         max: usize,
     },
     /// SQLite would not promise durability.
-    #[error("{}: PRAGMA {pragma} is {found:?}, needed is {wanted:?}: the file system may not support it, use a local one", path.display())]
+    #[error("{}: PRAGMA {pragma} is {found:?}, expected {wanted:?}: the file system may not support it, use a local one", path.display())]
     Setting {
         /// The database.
         path: PathBuf,
@@ -111,7 +111,7 @@ pub enum Error {
         wanted: &'static str,
     },
     /// A write failed earlier in a way after which the disk cannot be believed; nothing is written any more.
-    #[error("{} takes no more writes since one failed ({cause}): check the disk, then restart the node", path.display())]
+    #[error("{} accepts no more writes since one failed ({cause}): check the disk, then restart the node", path.display())]
     Stopped {
         /// The database.
         path: PathBuf,
@@ -125,7 +125,7 @@ pub enum Error {
         path: PathBuf,
     },
     /// The file system said no.
-    #[error("{doing} {}: {source}: check the folder's permissions and the disk", path.display())]
+    #[error("{doing} {}: {source}: check the directory's permissions and the disk", path.display())]
     Io {
         /// The file or folder.
         path: PathBuf,
@@ -135,7 +135,7 @@ pub enum Error {
         source: std::io::Error,
     },
     /// SQLite said no.
-    #[error("{doing} {}: {source}: check the disk; PRAGMA integrity_check tells whether the file is whole", path.display())]
+    #[error("{doing} {}: {source}: check the disk; PRAGMA integrity_check reports whether the file is intact", path.display())]
     Sqlite {
         /// The database.
         path: PathBuf,
@@ -205,7 +205,7 @@ impl Error {
             Some(ErrorCode::DatabaseCorrupt | ErrorCode::Unknown) | None => {
                 Error::Damaged { path, detail: source.to_string().escape_debug().to_string() }
             }
-            Some(ErrorCode::NotADatabase) => Error::Foreign { path, found: "no SQLite file".to_string() },
+            Some(ErrorCode::NotADatabase) => Error::Foreign { path, found: "not a SQLite file".to_string() },
             _ => Error::Sqlite { path, doing, source },
         }
     }

@@ -44,9 +44,9 @@ impl Folder {
     /// Makes the folder if need be and locks it.
     pub(crate) fn lock(path: &Path) -> Result<Self, Error> {
         if !path.is_dir() {
-            std::fs::create_dir_all(path).map_err(|e| Error::io(path, "making the data folder", e))?;
+            std::fs::create_dir_all(path).map_err(|e| Error::io(path, "creating the data directory", e))?;
             if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-                files::sync_dir(parent).map_err(|e| Error::io(parent, "syncing the folder", e))?;
+                files::sync_dir(parent).map_err(|e| Error::io(parent, "syncing the directory", e))?;
             }
         }
         let lock_path = path.join("LOCK");
@@ -88,7 +88,7 @@ impl Folder {
 
     /// Removes what restores left that did not come to their end.
     pub(crate) fn remove_restoring(&self) -> Result<(), Error> {
-        let failed = |e| Error::io(&self.path, "listing the data folder", e);
+        let failed = |e| Error::io(&self.path, "listing the data directory", e);
         let mut removed = false;
         for file in std::fs::read_dir(&self.path).map_err(failed)? {
             let file = file.map_err(failed)?;
@@ -109,7 +109,7 @@ impl Folder {
 
     /// Makes created, renamed and removed names durable.
     pub(crate) fn sync(&self) -> Result<(), Error> {
-        files::sync_dir(&self.path).map_err(|e| Error::io(&self.path, "syncing the folder", e))
+        files::sync_dir(&self.path).map_err(|e| Error::io(&self.path, "syncing the directory", e))
     }
 
     /// Removes the database and what SQLite keeps beside it.
@@ -129,7 +129,7 @@ impl Folder {
             let Some(name) = from.file_name().filter(|_| from.exists()) else { continue };
             std::fs::rename(&from, to.join(name)).map_err(|e| Error::io(&from, "moving", e))?;
         }
-        files::sync_dir(to).map_err(|e| Error::io(to, "syncing the folder", e))?;
+        files::sync_dir(to).map_err(|e| Error::io(to, "syncing the directory", e))?;
         self.sync()
     }
 }

@@ -151,7 +151,7 @@ impl LocalDb {
     /// [`Error::InUse`] and what the file system reports; a crash in the middle leaves a database that opens, or none.
     pub fn set_aside(folder: &Path, aside: &Path) -> Result<(), Error> {
         let folder = Folder::lock(folder)?;
-        std::fs::create_dir_all(aside).map_err(|e| Error::io(aside, "making the folder", e))?;
+        std::fs::create_dir_all(aside).map_err(|e| Error::io(aside, "creating the directory", e))?;
         folder.move_database(aside)
     }
 
@@ -266,7 +266,7 @@ impl Writer {
     /// What SQLite reports; [`Error::Stopped`] after an earlier error of the disk.
     pub fn count_start(&mut self) -> Result<u64, Error> {
         let counter = self.state.ledger.identity.boot_counter + 1;
-        self.change("raising the boot counter in", |conn, state, _| {
+        self.change("incrementing the boot counter in", |conn, state, _| {
             state.amend(|ledger| ledger.identity.boot_counter = counter);
             conn.execute("UPDATE identity SET boot_counter = ?1", [counter as i64]).map(drop)
         })?;

@@ -126,7 +126,7 @@ impl Readers {
                 let expected = entries.last().map_or(from, |(_, entry)| entry.index.next());
                 if row.position != next || (begins && row.index != expected) {
                     return Err(format!(
-                        "row {} of entry {} follows, expected were row {next} and entry {expected}",
+                        "row {} of entry {} follows, expected row {next} and entry {expected}",
                         row.position, row.index
                     ));
                 }
@@ -227,11 +227,11 @@ impl Readers {
         read: impl FnOnce(&Connection) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let run = |sql| conn.prepare_cached(sql).and_then(|mut statement| statement.execute([]));
-        run("BEGIN").map_err(|e| self.failed("beginning to read", e))?;
+        run("BEGIN").map_err(|e| self.failed("starting a read of", e))?;
         let outcome = read(conn);
         // Some errors end the transaction by themselves.
         if !conn.is_autocommit() {
-            run("ROLLBACK").map_err(|e| self.failed("ending to read", e))?;
+            run("ROLLBACK").map_err(|e| self.failed("ending a read of", e))?;
         }
         outcome
     }

@@ -58,7 +58,7 @@ impl Drop for Unfinished {
                 event = "restore_not_removed",
                 path = %self.0.display(),
                 %error,
-                "a restore that was given up could not be removed; the next start does"
+                "could not remove an abandoned restore; the next start removes it"
             );
         }
     }
@@ -129,7 +129,7 @@ impl Writer {
         } else if let Err(e) = &switched
             && e.is_of_disk()
         {
-            self.stopped = Some(format!("putting a restore in its place: {e}"));
+            self.stopped = Some(format!("installing a restore: {e}"));
         }
         self.opens_later =
             opened.as_ref().is_err_and(Error::may_pass) && switched.as_ref().err().is_none_or(Error::may_pass);
@@ -179,7 +179,7 @@ impl Writer {
                 doing: "emptying the write-ahead log of",
                 source: rusqlite::Error::SqliteFailure(
                     rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_BUSY),
-                    Some("another program reads the database".to_string()),
+                    Some("another process is reading the database".to_string()),
                 ),
             });
         }

@@ -106,7 +106,7 @@ pub(crate) fn inspect(conn: &Connection, path: &Path) -> Result<Found, Error> {
         return Ok(Found::Schema1);
     }
     if version < VERSION {
-        let found = format!("user_version {version}, which no release of this program wrote");
+        let found = format!("user_version {version}, which no netsy release wrote");
         return Err(Error::Foreign { path: path.to_path_buf(), found });
     }
     Ok(Found::Ours)
@@ -115,5 +115,5 @@ pub(crate) fn inspect(conn: &Connection, path: &Path) -> Result<Found, Error> {
 /// Makes the tables inside the caller's transaction.
 pub(crate) fn create(conn: &Connection, path: &Path) -> Result<(), Error> {
     let sql = format!("{TABLES} PRAGMA application_id = {APPLICATION_ID}; PRAGMA user_version = {VERSION};");
-    conn.execute_batch(&sql).map_err(|e| Error::sqlite(path, "making the tables of", e))
+    conn.execute_batch(&sql).map_err(|e| Error::sqlite(path, "creating the tables of", e))
 }

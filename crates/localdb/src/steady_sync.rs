@@ -72,7 +72,7 @@ impl SteadySync {
         self.steps = None;
         let ended = match self.thread.take().map(JoinHandle::join) {
             Some(Ok(ended)) => ended,
-            Some(Err(_)) => Err(io::Error::other("the sync thread ended with a panic")),
+            Some(Err(_)) => Err(io::Error::other("the sync thread panicked")),
             None => Err(io::Error::other("an earlier sync failed")),
         };
         ended.map_err(|e| Error::io(&self.path, "syncing", e))

@@ -106,7 +106,7 @@ fn apply_one(effects: &mut Effects<'_>, mutation: &Mutation) -> Result<(), Strin
         }
         Mutation::LeaseGrant { id, ttl_seconds } => {
             if id.0 == 0 || effects.store.lessor.contains(*id) {
-                return Err(format!("a grant of lease {id}, which is no free id"));
+                return Err(format!("a grant of lease {id}, whose id is not free"));
             }
             effects.grant(*id, *ttl_seconds);
         }
@@ -115,7 +115,7 @@ fn apply_one(effects: &mut Effects<'_>, mutation: &Mutation) -> Result<(), Strin
                 return Err(format!("a revoke of lease {id}, which does not exist"));
             };
             if !lease.keys.is_empty() {
-                return Err(format!("a revoke of lease {id}, on which {} keys still hang", lease.keys.len()));
+                return Err(format!("a revoke of lease {id}, to which {} keys are still attached", lease.keys.len()));
             }
             effects.revoke(*id).map_err(full)?;
         }
@@ -128,7 +128,7 @@ fn apply_one(effects: &mut Effects<'_>, mutation: &Mutation) -> Result<(), Strin
         Mutation::Compact { revision } => {
             let (compact, head) = (effects.store.head.compact, effects.store.head.revision);
             if *revision <= compact || *revision > head || *revision < Revision(0) {
-                return Err(format!("a compaction to {revision}, between {compact} and {head} is where it could be"));
+                return Err(format!("a compaction to {revision}, expected a revision between {compact} and {head}"));
             }
             effects.compact(*revision);
         }

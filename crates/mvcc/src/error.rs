@@ -166,7 +166,7 @@ pub enum ApplyError {
         what: String,
     },
     /// Only what nobody was shown may be dropped (R7).
-    #[error("entries after {last} cannot be dropped: {visible} is committed and was shown to readers")]
+    #[error("entries after {last} cannot be dropped: {visible} is committed and was visible to readers")]
     RollbackBelowVisible {
         /// The entry to go back to.
         last: LogIndex,

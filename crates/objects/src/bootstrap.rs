@@ -115,9 +115,9 @@ pub async fn begin(log: &ObjectLog) -> Result<Beginning, ReadError> {
         Created::Taken(found) if is_of_file(&found.meta) => Err(ReadError::bad(
             keys::BOOTSTRAP,
             format!(
-                "it was replaced after a start that was broken off had begun the cluster's log with the one before: to \
-                 begin with this one, stop all nodes, delete object {}, and start them; to go on with the one before, \
-                 remove this one",
+                "it was replaced after an interrupted start had begun the cluster's log with the previous file: to \
+                 bootstrap from this one, stop all nodes, delete object {}, and start them; to continue with the \
+                 previous one, remove this one",
                 keys::chunk(ChunkSeq(1))
             ),
         )),
@@ -173,8 +173,7 @@ async fn read_file(bucket: &dyn Bucket) -> Result<Option<(Vec<Arc<Entry>>, UnixM
     let damaged = |e: FormatError| ReadError::format(keys::BOOTSTRAP, &e);
     let found = read_chunk_meta(&head).map_err(damaged)?;
     if found.cluster_id != NOBODY || found.seq != ChunkSeq(1) || found.term != TERM || found.is_seal() {
-        let what =
-            format!("it is chunk {} of cluster {}, and not what a cluster begins with", found.seq, found.cluster_id);
+        let what = format!("it is chunk {} of cluster {}, not a bootstrap file", found.seq, found.cluster_id);
         return Err(ReadError::bad(keys::BOOTSTRAP, what));
     }
     let unpacked = unpacked_bytes(&head).map_err(damaged)?;
@@ -182,7 +181,7 @@ async fn read_file(bucket: &dyn Bucket) -> Result<Option<(Vec<Arc<Entry>>, UnixM
         tracing::info!(
             event = "bootstrap_read",
             unpacked,
-            "reading {}, with which a new cluster is to begin: that takes several times its unpacked bytes of memory",
+            "reading {} to bootstrap a new cluster: this needs several times its uncompressed size in memory",
             keys::BOOTSTRAP
         );
     }
@@ -198,7 +197,7 @@ async fn read_file(bucket: &dyn Bucket) -> Result<Option<(Vec<Arc<Entry>>, UnixM
 fn advised(error: ReadError) -> ReadError {
     match error {
         ReadError::Bad { key, reason } => {
-            let to_do = "put there the whole of what `netsy export` wrote, or remove it to begin without it";
+            let to_do = "upload the complete output of `netsy export` there, or remove it to start without it";
             ReadError::Bad { key, reason: format!("{reason}; {to_do}") }
         }
         error => error,
@@ -208,5 +207,5 @@ fn advised(error: ReadError) -> ReadError {
 /// Gigabytes are not for the async threads.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, ReadError> {
     let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|e| ReadError::bad(keys::BOOTSTRAP, format!("reading it was broken off: {e}")))
+    done.map_err(|e| ReadError::bad(keys::BOOTSTRAP, format!("reading it was aborted: {e}")))
 }

@@ -108,7 +108,7 @@ impl Cleaner {
     fn wrong(&mut self, report: &mut CleanupReport, error: ReadError) {
         match &error {
             ReadError::Missing { key } if !self.gone_before.contains(key) => {
-                tracing::debug!(%error, "clean-up: it has gone since it was listed");
+                tracing::debug!(%error, "garbage collection: an object was deleted after it was listed");
                 self.gone.insert(key.clone());
             }
             _ => report.bad.push(error),

@@ -58,7 +58,7 @@ pub(crate) async fn decode<T: Send + 'static>(
         return Ok(decoder(&bytes));
     }
     let decoded = aside(bytes, move |bytes| decoder(bytes)).await;
-    decoded.map(|(_, decoded)| decoded).map_err(|e| format!("decoding was broken off: {e}"))
+    decoded.map(|(_, decoded)| decoded).map_err(|e| format!("decoding was aborted: {e}"))
 }
 
 /// A chunk or segment as read.
@@ -209,7 +209,7 @@ impl ObjectLog {
         self.check_cluster(&key, &segment.cluster_id)?;
         let ends = (segment.chunks.first().map(|c| c.seq), segment.chunks.last().map(|c| c.seq));
         if ends != (Some(listed.first), Some(listed.last)) {
-            return Err(ReadError::bad(&key, "it holds other chunks than its name says"));
+            return Err(ReadError::bad(&key, "its chunks do not match its name"));
         }
         Ok(segment)
     }
@@ -231,7 +231,7 @@ impl LogPoint {
             Some(chunk) => {
                 if (chunk.seq, chunk.term, chunk.last_index) != (self.seq, self.term, self.last_index) {
                     return Err(bad(format!(
-                        "its chunk {} of term {} ends at index {}, term {} and index {} are known of it",
+                        "its chunk {} of term {} ends at index {}, expected term {} and index {}",
                         chunk.seq, chunk.term, chunk.last_index, self.term, self.last_index
                     )));
                 }
@@ -250,7 +250,7 @@ impl LogPoint {
             }
         };
         if position != self.next_position {
-            return Err(bad(format!("it goes on at position {position}, position {} is next", self.next_position)));
+            return Err(bad(format!("it continues at position {position}, expected position {}", self.next_position)));
         }
         if let Some(entry) = piece.entries.get(skip) {
             // The first entry may begin at any revision: see `bootstrap`.

@@ -203,7 +203,7 @@ impl Crowd {
         }
         if is_crowded(self.took, self.worked) {
             self.until = Some(Instant::now() + CROWDED_FOR);
-            tracing::debug!(took = ?self.took, worked = ?self.worked, "others leave no processor time for what gives way to them");
+            tracing::debug!(took = ?self.took, worked = ?self.worked, "low-priority work is starved of CPU time");
         }
         (self.took, self.worked) = (Duration::ZERO, Duration::ZERO);
     }

@@ -147,7 +147,7 @@ impl Probe<'_> {
     ) -> Result<Version, ProbeFailed> {
         match settled_swap(self.bucket, key, from, body).await {
             Ok(Settled::Mine(version)) => Ok(version),
-            Ok(_) => Err(self.unfit(check, "the store refused a swap from the version that it gave itself")),
+            Ok(_) => Err(self.unfit(check, "the store refused a swap from the version that it had just returned")),
             Err(e) => Err(self.error(check, &e)),
         }
     }
@@ -168,7 +168,7 @@ impl Probe<'_> {
             Ok(Settled::Missing) => Ok(()),
             Ok(_) => Err(ProbeFailed {
                 remedy: format!("If this is MinIO, upgrade it: older releases have this defect. {UNFIT}"),
-                ..self.unfit(check, "the store ignored the condition and made an object")
+                ..self.unfit(check, "the store ignored the condition and created an object")
             }),
             Err(e) => Err(self.error(check, &e)),
         }
@@ -231,11 +231,9 @@ impl Probe<'_> {
         match won[..] {
             [writer] => match self.read(check, key).await? {
                 Some(object) if object.bytes == format!("writer {writer}") => Ok(()),
-                _ => {
-                    Err(self.unfit(check, "the writer that was told that it won is not the one whose object is there"))
-                }
+                _ => Err(self.unfit(check, "the stored object is not from the writer whose write succeeded")),
             },
-            _ => Err(self.unfit(check, format!("{} writers at once were all told that they won", won.len()))),
+            _ => Err(self.unfit(check, format!("{} concurrent writers all succeeded", won.len()))),
         }
     }
 
@@ -243,14 +241,14 @@ impl Probe<'_> {
         let check = "read a part of an object (Range)";
         match self.bucket.get_range(&self.key("object"), 2..5).await {
             Ok(Some(bytes)) if bytes[..] == b"swapped twice"[2..5] => Ok(()),
-            Ok(_) => Err(self.unfit(check, "other bytes than the ones asked for")),
+            Ok(_) => Err(self.unfit(check, "the store returned bytes other than those requested")),
             Err(e) => Err(self.error(check, &e)),
         }
     }
 
     /// A listing shows what was just written, in order, from a key on; a deletion takes it away.
     async fn list_and_delete(&self) -> Result<(), ProbeFailed> {
-        let check = "list objects from a key on";
+        let check = "list objects from a start key";
         let expected: Vec<String> = (0..RACES).map(|n| self.key(format_args!("swapped-{n:02}"))).collect();
         let listed = async |after: &str, limit| -> Result<Vec<String>, ProbeFailed> {
             let listed = self.bucket.list(&self.dir, Some(after), limit).await.map_err(|e| self.error(check, &e))?;
@@ -259,9 +257,7 @@ impl Probe<'_> {
         if listed(&self.key("swapped"), RACES * 2).await? != expected
             || listed(&expected[3], 2).await? != expected[4..6]
         {
-            return Err(
-                self.unfit(check, "the listing lacks objects that were just written, or is not in the order of keys")
-            );
+            return Err(self.unfit(check, "the listing lacks objects that were just written, or is not in key order"));
         }
         let check = "delete an object";
         let last = &expected[RACES - 1];

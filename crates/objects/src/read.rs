@@ -93,7 +93,7 @@ where
     loop {
         match call().await {
             Err(e) if e.kind != ErrorKind::Refused => {
-                tracing::debug!(key = %e.key, error = %e.reason, tries = tries.count, "object storage call not answered yet");
+                tracing::debug!(key = %e.key, error = %e.reason, tries = tries.count, "object storage request has no response yet");
                 if !tries.pause().await {
                     return Err(e);
                 }
@@ -118,7 +118,7 @@ where
                 tracing::warn!(
                     event = "object_damaged_on_way",
                     %error,
-                    "damaged on its way: whole when it was read again"
+                    "object damaged in transit; a second read was intact"
                 );
             }
             again

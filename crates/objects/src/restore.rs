@@ -69,7 +69,7 @@ pub enum RestoreError {
         otherwise: String,
     },
     /// The receiver gave up.
-    #[error("the restored state was not taken in: {0}")]
+    #[error("the restored state could not be installed: {0}")]
     Sink(#[from] SinkError),
 }
 
@@ -111,7 +111,7 @@ pub async fn restore(log: &ObjectLog, sink: &mut dyn RestoreSink) -> Result<Rest
         }
         followed = Some(way);
     }
-    Err(search.give_up(format!("{WAYS_MAX} ways were tried")))
+    Err(search.give_up(format!("{WAYS_MAX} restore paths were tried")))
 }
 
 /// How a catch-up ended.
@@ -176,7 +176,7 @@ pub async fn catch_up(
                     tracing::warn!(
                         event = "object_wrong_in_log",
                         %wrong,
-                        "an object in the bucket is wrong; the log was followed without it"
+                        "an object in the bucket is corrupt; the log was read without it"
                     );
                 }
                 return Ok(CaughtUp::End(from));
@@ -237,13 +237,13 @@ impl Wrong {
         if let ReadError::Missing { key } = &error
             && self.gone.insert(key.clone())
         {
-            tracing::debug!(%error, "looking again whether it is there no more, or nothing names it");
+            tracing::debug!(%error, "listing again to check whether the object is deleted or unreferenced");
             return Ok(Noted::LookAgain);
         }
         match error.key() {
             Some(key) if self.bad.insert(key.to_string()) => {
                 // Whoever asked says what there is to say: once, however often it is tried.
-                tracing::debug!(%error, "looking for a way around it");
+                tracing::debug!(%error, "looking for an alternative restore path");
                 self.passed_over.push(error);
                 Ok(Noted::Bad)
             }
@@ -298,7 +298,7 @@ impl<'a> Search<'a> {
                 .into());
             }
             if let Some(part) = manifest.parts.iter().find(|part| self.wrong.bad.contains(&part.key)) {
-                tracing::debug!(%index, part = %part.key, "snapshot passed over");
+                tracing::debug!(%index, part = %part.key, "snapshot skipped");
                 continue;
             }
             match self.plan(&listing, manifest.seq) {

@@ -132,7 +132,7 @@ pub async fn fold_all(log: &ObjectLog, policy: &FoldPolicy) -> Result<Vec<Checke
             // Listed, and not there: another node may have folded it meanwhile, or a snapshot covers it. Not so if it
             // is listed again.
             Err(ReadError::Missing { key }) if gone.len() < LOOKS_MAX && gone.insert(key.clone()) => {
-                tracing::debug!(%key, "it has gone while chunks were folded: looking again");
+                tracing::debug!(%key, "an object was deleted while chunks were merged: listing again");
             }
             Err(error) => return Err(Unfolded { folded, error }),
         }
@@ -205,8 +205,8 @@ async fn write_segment(log: &ObjectLog, chunks: Vec<ChunkFile>) -> Result<Checke
     check_continues(log, &infos).await?;
     let (_, encoded) = upkeep(chunks, |chunks| encode_segment(chunks))
         .await
-        .map_err(|e| ReadError::bad(&key, format!("folding was broken off: {e}")))?;
-    let encoded = encoded.map_err(|e| ReadError::bad(&key, format!("its chunks cannot be folded: {e}")))?;
+        .map_err(|e| ReadError::bad(&key, format!("merging was aborted: {e}")))?;
+    let encoded = encoded.map_err(|e| ReadError::bad(&key, format!("its chunks cannot be merged: {e}")))?;
     // Whoever folds this run writes this content; what is there is judged by reading it back.
     let is_mine = |found: &[u8]| found == &encoded.bytes[..];
     if let Settled::Missing = create_settled(&**log.bucket(), &key, encoded.bytes.clone(), &is_mine).await? {
@@ -232,7 +232,7 @@ async fn check_continues(log: &ObjectLog, run: &[ChunkInfo]) -> Result<(), ReadE
     let after = after.ok_or(ReadError::Missing { key: keys::chunk(next) })?;
     if after.first_index != last.last_index.next() || after.term < last.term {
         let text = format!(
-            "it ends at index {} of term {}, chunk {next} begins at index {} of term {}: it is not the log's",
+            "it ends at index {} of term {}, chunk {next} begins at index {} of term {}: it does not belong to the log",
             last.last_index, last.term, after.first_index, after.term
         );
         return Err(ReadError::bad(keys::chunk(last.seq), text));

@@ -193,7 +193,7 @@ fn judge(found: Option<Object>, ours_unclear: bool, is_mine: &(dyn Fn(&[u8]) -> 
 /// An error of a later try must not hide that an earlier one may have landed.
 fn with_doubt(mut error: StoreError, unclear: bool) -> StoreError {
     if unclear && error.kind != ErrorKind::Unclear {
-        error.reason = format!("{} (an earlier try was left without an answer and may have landed)", error.reason);
+        error.reason = format!("{} (an earlier attempt got no response and may have succeeded)", error.reason);
         error.kind = ErrorKind::Unclear;
     }
     error

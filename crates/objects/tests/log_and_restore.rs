@@ -357,7 +357,7 @@ async fn a_seal_that_fell_into_a_hole_is_not_folded() {
         w.bucket.remove(&keys::chunk(ChunkSeq(seq)));
     }
     let error = fold_run(&w, 4, 6).await.unwrap_err().to_string();
-    assert!(error.contains("it is not the log's"), "{error}");
+    assert!(error.contains("it does not belong to the log"), "{error}");
     // Next to what is in a segment already.
     fold_run(&w, 3, 4).await.unwrap();
     restores_whole(&w).await;

@@ -152,7 +152,7 @@ pub fn sync_dir(path: &Path) -> io::Result<()> {
 }
 
 pub(super) fn parent(path: &Path) -> io::Result<&Path> {
-    path.parent().ok_or_else(|| io::Error::other(format!("{} has no parent folder", path.display())))
+    path.parent().ok_or_else(|| io::Error::other(format!("{} has no parent directory", path.display())))
 }
 
 pub(super) fn remove_if_there(path: &Path) -> io::Result<()> {

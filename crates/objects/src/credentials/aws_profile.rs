@@ -45,7 +45,7 @@ pub(crate) async fn provider(why: &str, region: Option<String>, wire: &Wire) -> 
     }
     let config = loader.load().await;
     let Some(provider) = config.credentials_provider() else {
-        return Err(StoreError::refused("open", "", format_args!("{why}, but it gives no credentials")));
+        return Err(StoreError::refused("open", "", format_args!("{why}, but it provides no credentials")));
     };
     Ok(Found {
         provider: Arc::new(Bridge { provider, why: why.to_string(), kept: Mutex::new(None) }),
@@ -75,7 +75,7 @@ impl CredentialProvider for Bridge {
         }
         let found = self.provider.provide_credentials().await.map_err(|e| object_store::Error::Generic {
             store: "S3",
-            source: format!("{}, but no credentials can be had of it: {}", self.why, chain(&e)).into(),
+            source: format!("{}, but it provides no credentials: {}", self.why, chain(&e)).into(),
         })?;
         let credential = Arc::new(AwsCredential {
             key_id: found.access_key_id().to_string(),

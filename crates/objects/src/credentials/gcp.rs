@@ -111,7 +111,7 @@ mod external {
                 Ok(token) => Ok(Arc::new(GcpCredential { bearer: token.token })),
                 Err(e) => Err(object_store::Error::Generic {
                     store: "GCS",
-                    source: format!("{}: no token can be had: {}", self.name, chain(&e)).into(),
+                    source: format!("{}: cannot obtain a token: {}", self.name, chain(&e)).into(),
                 }),
             }
         }

@@ -63,7 +63,7 @@ impl<T: Send + Sync + 'static> CredentialProvider for Kept<T> {
                     tracing::warn!(
                         event = "credentials_not_renewed",
                         error = %chain(&error),
-                        "new credentials for object storage cannot be had; the old ones are used while they are good"
+                        "could not refresh object storage credentials; using the old ones while they are valid"
                     );
                     Some(Instant::now())
                 }

@@ -178,10 +178,10 @@ pub(super) fn read_header(bytes: &Bytes) -> Result<(FileHeader, usize), FormatEr
     let mut frames = FrameReader::new(bytes.clone());
     let message = frames.next(|| "header".to_string(), HEADER_BYTES_MAX)?;
     let header =
-        FileHeader::decode(message).map_err(|e| FormatError::invalid(format!("header is no header message: {e}")))?;
+        FileHeader::decode(message).map_err(|e| FormatError::invalid(format!("invalid header message: {e}")))?;
     if header.schema_version != SCHEMA_VERSION {
         return Err(FormatError::unsupported(format!(
-            "schema version {}, this program reads {SCHEMA_VERSION}: use a newer netsy",
+            "schema version {}, this binary reads {SCHEMA_VERSION}: use a newer netsy",
             header.schema_version
         )));
     }
@@ -362,10 +362,10 @@ impl FileReader {
     pub(crate) fn finish(&mut self) -> Result<FileFooter, FormatError> {
         let records_end = self.frames.at();
         let message = self.frames.next(|| "footer".to_string(), BODY_BYTES_MAX)?;
-        let footer = FileFooter::decode(message)
-            .map_err(|e| FormatError::invalid(format!("footer is no footer message: {e}")))?;
+        let footer =
+            FileFooter::decode(message).map_err(|e| FormatError::invalid(format!("invalid footer message: {e}")))?;
         if self.frames.remaining() > 0 {
-            return Err(FormatError::damaged(format!("{} bytes behind the footer", self.frames.remaining())));
+            return Err(FormatError::damaged(format!("{} bytes after the footer", self.frames.remaining())));
         }
         if footer.records_count != self.header.records_count {
             return Err(FormatError::invalid(format!(
@@ -376,7 +376,7 @@ impl FileReader {
         let computed = crc::checksum(&self.body[..records_end]);
         if footer.records_crc != computed {
             return Err(FormatError::damaged(format!(
-                "the records' checksum is {computed:016x}, stored is {:016x}",
+                "the records' checksum is {computed:016x}, expected {:016x}",
                 footer.records_crc
             )));
         }
@@ -387,7 +387,7 @@ impl FileReader {
 /// Compares the file's checksum with its bytes.
 fn check_whole(bytes: &Bytes) -> Result<u64, FormatError> {
     if bytes.len() < FRAME_BYTES_MIN + CRC_BYTES {
-        return Err(FormatError::damaged(format!("only {} bytes: cut off or no netsy file", bytes.len())));
+        return Err(FormatError::damaged(format!("only {} bytes: truncated or not a netsy file", bytes.len())));
     }
     let (all, stored) = bytes.split_at(bytes.len() - CRC_BYTES);
     let stored = u64::from_le_bytes(stored.try_into().unwrap_or_default());
@@ -402,7 +402,7 @@ fn check_whole(bytes: &Bytes) -> Result<u64, FormatError> {
         return Err(e);
     }
     Err(FormatError::damaged(format!(
-        "the file's checksum is {computed:016x}, stored is {stored:016x}: changed, cut off or no netsy file"
+        "the file's checksum is {computed:016x}, expected {stored:016x}: modified, truncated or not a netsy file"
     )))
 }
 

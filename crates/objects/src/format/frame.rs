@@ -75,7 +75,7 @@ impl FrameReader {
         let rest = &self.bytes[self.at..];
         let damaged = |reason: String| FormatError::damaged(format!("{} at byte {}: {reason}", what(), self.at));
         let (len, len_bytes) =
-            read_varint(rest).ok_or_else(|| damaged("its length is cut off or not a number".to_string()))?;
+            read_varint(rest).ok_or_else(|| damaged("its length is truncated or not a number".to_string()))?;
         let room = rest
             .len()
             .checked_sub(len_bytes + CRC_BYTES)
@@ -94,7 +94,7 @@ impl FrameReader {
         let stored = u64::from_le_bytes(rest[end..end + CRC_BYTES].try_into().unwrap_or_default());
         let computed = crc::mask(crc::checksum(&rest[..end]));
         if stored != computed {
-            return Err(damaged(format!("its checksum is {computed:016x}, stored is {stored:016x}")));
+            return Err(damaged(format!("its checksum is {computed:016x}, expected {stored:016x}")));
         }
         let message = self.bytes.slice(self.at + len_bytes..self.at + end);
         self.at += end + CRC_BYTES;

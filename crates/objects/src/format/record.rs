@@ -144,14 +144,14 @@ pub(super) fn put_row(buf: &mut Vec<u8>, row: &Row) {
 
 /// An entry from its message; keys and values are slices of it.
 pub(crate) fn read_entry(message: Bytes, number: u64) -> Result<Entry, FormatError> {
-    let entry =
-        file::Entry::decode(message).map_err(|e| FormatError::invalid(format!("record {number} is no entry: {e}")))?;
+    let entry = file::Entry::decode(message)
+        .map_err(|e| FormatError::invalid(format!("record {number} is not an entry: {e}")))?;
     Entry::try_from(entry).map_err(|e| FormatError::invalid(format!("record {number}: {e}")))
 }
 
 /// A row from its message; key and value are slices of it.
 pub(crate) fn read_row(message: Bytes, number: u64) -> Result<Row, FormatError> {
     let row =
-        file::Row::decode(message).map_err(|e| FormatError::invalid(format!("record {number} is no row: {e}")))?;
+        file::Row::decode(message).map_err(|e| FormatError::invalid(format!("record {number} is not a row: {e}")))?;
     Row::try_from(row).map_err(|e| FormatError::invalid(format!("record {number}: {e}")))
 }

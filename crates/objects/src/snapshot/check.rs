@@ -36,7 +36,7 @@ pub enum NotChecked {
     #[error(transparent)]
     Read(#[from] ReadError),
     /// Others were written at the same time, and parts of this one may go with clean-up.
-    #[error("snapshot {index} is not used for clean-up: snapshot {other} was written at the same time")]
+    #[error("snapshot {index} is not used for garbage collection: snapshot {other} was written concurrently")]
     Overtaken {
         /// This one.
         index: LogIndex,

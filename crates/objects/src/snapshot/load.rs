@@ -45,7 +45,7 @@ pub(crate) async fn first_readable(
             Ok(manifest) => return Ok(Some(manifest)),
             Err(ReadError::Store(error)) => return Err(error.into()),
             // Listed a moment ago: clean-up took it since.
-            Err(error @ ReadError::Missing { .. }) => tracing::debug!(%error, "a snapshot has gone"),
+            Err(error @ ReadError::Missing { .. }) => tracing::debug!(%error, "a snapshot was deleted"),
             Err(error) => tracing::warn!(event = "snapshot_unusable", %error, "a snapshot's manifest cannot be used"),
         }
     }
@@ -140,7 +140,7 @@ pub(super) fn read_parts(
             });
             async move {
                 decoded.await.unwrap_or_else(|e| {
-                    Err(ReadError::bad(keys::SNAPSHOTS, format!("reading part {number} was broken off: {e}")))
+                    Err(ReadError::bad(keys::SNAPSHOTS, format!("reading part {number} was aborted: {e}")))
                 })
             }
         })
@@ -196,7 +196,7 @@ impl Read {
                 };
                 // However small it is: it sleeps, which an async thread must not.
                 let decoded = upkeep(bytes, decode).await;
-                decoded.map(|(_, decoded)| decoded).map_err(|e| format!("decoding was broken off: {e}"))
+                decoded.map(|(_, decoded)| decoded).map_err(|e| format!("decoding was aborted: {e}"))
             }
         };
         let decoded = decoded.map_err(|e| ReadError::bad(&named.key, e))?;
@@ -223,7 +223,7 @@ fn check_part(
         && (found.first_position, found.last_position) == (named.first_position, named.last_position)
         && (found.rows, found.rows_crc, found.rows_bytes) == (named.rows, named.rows_crc, named.rows_bytes);
     if !same {
-        return bad(format!("it is whole, but not the part that snapshot {} names", manifest.last_index));
+        return bad(format!("it is intact, but not the part that snapshot {} names", manifest.last_index));
     }
     let mut runs = manifest.runs.iter().peekable();
     for row in &part.rows {

@@ -157,7 +157,7 @@ async fn find_base(
         Err(NotChecked::Read(ReadError::Store(error))) => Err(error.into()),
         // Nothing is wrong with it.
         Err(reason @ NotChecked::Overtaken { .. }) => {
-            tracing::debug!(%reason, "the next snapshot is written whole");
+            tracing::debug!(%reason, "the next snapshot is written in full");
             Ok(None)
         }
         Err(reason) => {
@@ -165,7 +165,7 @@ async fn find_base(
                 event = "snapshot_not_built_on",
                 newest = newest.0,
                 %reason,
-                "the newest snapshot cannot be built on: the next one is written whole"
+                "the newest snapshot cannot be reused: the next one is written in full"
             );
             Ok(None)
         }
@@ -224,7 +224,7 @@ impl Filler {
         for row in rows {
             if row.position >= self.covers.next_position || row.index > self.covers.last_index {
                 return Err(FormatError::invalid(format!(
-                    "the row at position {} of entry {} lies behind it",
+                    "the row at position {} of entry {} is past its end",
                     row.position, row.index
                 )));
             }
@@ -347,7 +347,7 @@ impl Drop for PartsWriter<'_> {
 }
 
 fn broken_off(index: LogIndex, error: &tokio::task::JoinError) -> WriteError {
-    WriteError::Rows { index, reason: format!("an upload was broken off: {error}") }
+    WriteError::Rows { index, reason: format!("an upload was aborted: {error}") }
 }
 
 async fn upload(bucket: &dyn Bucket, index: LogIndex, part: FinishedPart) -> Result<SnapshotPart, WriteError> {

@@ -120,7 +120,7 @@ fn explain(text: &str) -> String {
     let remedy = if no_bucket(text) {
         "the bucket does not exist: create it, or correct storage.bucket_name"
     } else if text.contains("RequestTimeTooSkewed") {
-        "this machine's clock is off: set it"
+        "this machine's clock is wrong: set it"
     } else if text.contains("InvalidAccessKeyId") || text.contains("SignatureDoesNotMatch") {
         "the credentials are wrong for this store: check them, and storage.region"
     } else if text.contains("AuthenticationFailed") {
@@ -132,7 +132,7 @@ fn explain(text: &str) -> String {
     } else if text.contains("Object Lock") && text.contains("Content-MD5") {
         "Object Lock requires upload checksums: set AWS_CHECKSUM_ALGORITHM=sha256"
     } else if token_ended(text) {
-        "the store does not take the token that it was shown: it has ended, or was revoked"
+        "the store rejected the token: it has expired or was revoked"
     } else if text.contains("AccessDenied") || text.contains("status code: 403") {
         "the credentials lack the permission: reading, writing, listing and deleting objects are needed"
     } else if text.contains("169.254.169.254") || text.contains("metadata.google.internal") {

@@ -43,7 +43,7 @@ impl CloudBucket {
                 continue;
             }
             if listed.last().is_some_and(|last| last.key.as_str() >= key) {
-                return Err(StoreError::refused("list", prefix, "the store does not list keys in their order"));
+                return Err(StoreError::refused("list", prefix, "the store does not list keys in order"));
             }
             listed.push(Listed { key: key.to_string(), size: meta.size });
         }

@@ -158,7 +158,7 @@ impl CloudBucket {
         match self.once.put_opts(&path, PutPayload::from_bytes(bytes), options).await {
             Ok(put) => match self.version(put.e_tag, put.version) {
                 Some(version) => Ok(Some(version)),
-                None => Err(StoreError::unclear(op, key, "the store's answer to the write names no version")),
+                None => Err(StoreError::unclear(op, key, "the store's response to the write has no version")),
             },
             Err(e) => match of_conditional(op, key, &e, &note) {
                 NotWritten::Condition => Ok(None),
@@ -179,7 +179,11 @@ impl CloudBucket {
 
     fn version_of(&self, op: &'static str, key: &str, found: &GetResult) -> Result<Version> {
         self.version(found.meta.e_tag.clone(), found.meta.version.clone()).ok_or_else(|| {
-            StoreError::refused(op, key, "the store's answer to a read names no version, so nothing could be swapped")
+            StoreError::refused(
+                op,
+                key,
+                "the store's response to a read has no version, so compare-and-swap is impossible",
+            )
         })
     }
 
@@ -372,8 +376,8 @@ fn prefix_of(config: &StorageConfig) -> Result<String> {
 fn warn_of_class(class: &str) {
     tracing::warn!(
         event = "storage_class_costly",
-        "storage.class {class:?} bills every object for a minimum time and every read: netsy replaces its objects within \
-         hours, so that \"STANDARD\" is mostly the cheaper one"
+        "storage.class {class:?} bills a minimum storage duration and every read, and netsy replaces its objects \
+         within hours: \"STANDARD\" is usually cheaper"
     );
 }
 

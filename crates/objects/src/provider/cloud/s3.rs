@@ -93,7 +93,8 @@ impl<'a> Setup<'a> {
             Some("EXPRESS_ONEZONE") if matches!(dialect, Dialect::S3Express) => None,
             Some("EXPRESS_ONEZONE") => {
                 return Err(invalid(format!(
-                    "storage.class \"EXPRESS_ONEZONE\" needs a directory bucket, whose name ends in \"--x-s3\": {:?} is none",
+                    "storage.class \"EXPRESS_ONEZONE\" needs a directory bucket, whose name ends in \"--x-s3\": {:?} \
+                     is not one",
                     config.bucket
                 )));
             }

@@ -130,7 +130,7 @@ impl Upload for CloudUpload {
         }
         // Whole or not, the parts are of no more use.
         if let Err(e) = many.abort().await {
-            tracing::debug!(key = %self.key, error = %e, "parts of a failed upload not removed");
+            tracing::debug!(key = %self.key, error = %e, "could not remove the parts of a failed upload");
         }
         Err(StoreError { kind: ErrorKind::Unclear, ..self.error(&e) })
     }
@@ -151,7 +151,7 @@ impl Drop for CloudUpload {
         let key = std::mem::take(&mut self.key);
         runtime.spawn(async move {
             if let Err(e) = many.abort().await {
-                tracing::debug!(key, error = %e, "parts of an upload that was given up not removed");
+                tracing::debug!(key, error = %e, "could not remove the parts of an abandoned upload");
             }
         });
     }

@@ -203,7 +203,7 @@ async fn error_text(body: Watched) -> String {
     let limited = http_body_util::Limited::new(body, ERROR_BODY_BYTES_MAX);
     match limited.collect().await {
         Ok(whole) => for_messages(&String::from_utf8_lossy(&whole.to_bytes())),
-        Err(e) => format!("(the answer's body cannot be read: {e})"),
+        Err(e) => format!("(the response body cannot be read: {e})"),
     }
 }
 
@@ -278,7 +278,7 @@ pub(crate) fn chain(e: &dyn std::error::Error) -> String {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("no answer within {0:?}")]
+#[error("no response within {0:?}")]
 struct TimedOut(Duration);
 
 /// A body that fails when nothing of it arrives for a while.

@@ -112,7 +112,7 @@ fn read_exactly(file: &dyn ReadFile, offset: u64, len: u64) -> io::Result<Bytes>
             let read = file.read_at(piece, offset + got as u64)?;
             if read < piece.len() {
                 let got = got + read;
-                let cut = format!("the file was cut short: {got} of {len} bytes");
+                let cut = format!("the file is truncated: {got} of {len} bytes");
                 return Err(io::Error::new(io::ErrorKind::UnexpectedEof, cut));
             }
             give_way();
@@ -214,7 +214,7 @@ pub(crate) fn create(root: &Root, key: &str, bytes: &[u8]) -> Result<CreateOutco
         }
     }
     make_durable(root, &path)
-        .map_err(|e| StoreError::unclear("create", key, format_args!("its folder cannot be synced: {e}")))?;
+        .map_err(|e| StoreError::unclear("create", key, format_args!("its directory cannot be synced: {e}")))?;
     Ok(CreateOutcome::Created(written.version))
 }
 
@@ -223,9 +223,11 @@ fn exists_durably(root: &Root, key: &str, path: &Path) -> Result<bool> {
     match root.fs.stat(path) {
         Err(e) if absent(&e) => Ok(false),
         Err(e) => Err(untouched("create", key, &e)),
-        Ok(stat) if stat.is_dir => {
-            Err(StoreError::refused("create", key, "other keys go on below this one with a '/', which files cannot do"))
-        }
+        Ok(stat) if stat.is_dir => Err(StoreError::refused(
+            "create",
+            key,
+            "other keys have this key and a '/' as their prefix, which a file system cannot represent",
+        )),
         Ok(stat) => {
             if stat.is_pending {
                 make_durable(root, path).map_err(|e| untouched("create", key, &e))?;
@@ -259,7 +261,7 @@ pub(crate) fn swap(
         return Err(plain(e));
     }
     make_durable(root, &path)
-        .map_err(|e| StoreError::unclear("swap", key, format_args!("its folder cannot be synced: {e}")))?;
+        .map_err(|e| StoreError::unclear("swap", key, format_args!("its directory cannot be synced: {e}")))?;
     Ok(SwapOutcome::Swapped(written.version))
 }
 

@@ -60,7 +60,7 @@ impl Root {
         let refuse = |why: String| StoreError::refused("open", path.display().to_string(), why);
 
         if path.as_os_str().is_empty() {
-            return Err(refuse("storage.path is empty: set the folder the cluster keeps its data in".into()));
+            return Err(refuse("storage.path is empty: set the directory the cluster keeps its data in".into()));
         }
         if !key_prefix.is_empty()
             && let Some(fault) = key_fault(key_prefix)
@@ -68,11 +68,11 @@ impl Root {
             return Err(refuse(format!("storage.key_prefix {key_prefix:?}: {fault}")));
         }
         let path = std::path::absolute(path).map_err(|e| fail("cannot be made absolute", e))?;
-        make_dirs(&*fs, &path).map_err(|e| fail("cannot be made", e))?;
+        make_dirs(&*fs, &path).map_err(|e| fail("cannot be created", e))?;
         if let Some(kind) = host::network_file_system(&path).map_err(|e| fail("cannot be examined", e))? {
             return Err(refuse(format!(
                 "storage.path {} is on a network file system ({kind}), whose locks and syncs cannot be relied on: \
-                 use a folder on a local disk, or storage.provider \"s3\" or \"gcs\" for nodes on several machines",
+                 use a directory on a local disk, or storage.provider \"s3\" or \"gcs\" for nodes on several machines",
                 path.display()
             )));
         }
@@ -88,15 +88,15 @@ impl Root {
         let grain = time_grain(&*fs, &temporary.join("grain")).map_err(|e| fail("cannot be written", e))?;
         if grain > TIME_GRAIN_MAX {
             return Err(refuse(format!(
-                "storage.path {}: its file system keeps the times of files to {grain} ns, too coarse to tell versions of an \
-                 object apart: use ext4, xfs, btrfs or another that keeps nanoseconds",
+                "storage.path {}: its file system has a timestamp resolution of {grain} ns, too coarse to \
+                 distinguish versions of an object: use ext4, xfs, btrfs or another with nanosecond timestamps",
                 path.display()
             )));
         }
         remove_stale_temporary(&all_temporary);
 
         let mut seed = [0u8; 8];
-        getrandom::fill(&mut seed).map_err(|e| refuse(format!("no random numbers: {e}")))?;
+        getrandom::fill(&mut seed).map_err(|e| refuse(format!("cannot generate random bytes: {e}")))?;
         let objects = if key_prefix.is_empty() { path.clone() } else { path.join(key_prefix) };
         let root = Root {
             fs,
@@ -109,7 +109,7 @@ impl Root {
             spread: AtomicU64::new(u64::from_le_bytes(seed)),
             known_dirs: Mutex::default(),
         };
-        make_dirs(&*root.fs, &objects).map_err(|e| fail("cannot be made", e))?;
+        make_dirs(&*root.fs, &objects).map_err(|e| fail("cannot be created", e))?;
         Ok(root)
     }
 
@@ -312,14 +312,14 @@ fn check_locking(path: &Path) -> Result<(), String> {
         Err(TryLockError::Error(e)) => {
             Err(format!("its file system cannot lock files ({e}): use a local disk with flock support"))
         }
-        Ok(()) => Err("its file system lets two hold one exclusive lock: use a local disk with flock support".into()),
+        Ok(()) => Err("its file system grants one exclusive lock twice: use a local disk with flock support".into()),
     }
 }
 
 fn claim_temporary(all: &Path) -> io::Result<(PathBuf, File)> {
     loop {
         let mut raw = [0u8; 8];
-        getrandom::fill(&mut raw).map_err(|e| io::Error::other(format!("no random numbers: {e}")))?;
+        getrandom::fill(&mut raw).map_err(|e| io::Error::other(format!("cannot generate random bytes: {e}")))?;
         let dir = all.join(format!("{:016x}", u64::from_le_bytes(raw)));
         std::fs::create_dir(&dir)?;
         // Somebody who cleans up may remove it before the lock is held: then again.
