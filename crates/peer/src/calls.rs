@@ -176,9 +176,9 @@ impl Caller {
                     }
                 }
                 Ok(Some(CallResponse { kind: None, .. })) => {
-                    return Lost::Malformed("an answer of no known kind".to_owned());
+                    return Lost::Malformed("a response of unknown kind".to_owned());
                 }
-                Ok(None) => return Lost::Broken("the other end ended its answers".to_owned()),
+                Ok(None) => return Lost::Broken("the peer closed its response stream".to_owned()),
                 Err(lost) => return lost,
             }
         }
@@ -315,7 +315,7 @@ impl Answering {
             }
             let request = match inbox.next::<CallRequest>().await {
                 Ok(Some(request)) => request,
-                Ok(None) => return Lost::Broken("the other end ended its calls".to_owned()),
+                Ok(None) => return Lost::Broken("the peer closed its request stream".to_owned()),
                 Err(lost) => return lost,
             };
             match request.kind {
@@ -331,7 +331,7 @@ impl Answering {
                     }
                     self.fewer.notify_one();
                 }
-                None => return Lost::Malformed("a call of no known kind".to_owned()),
+                None => return Lost::Malformed("a request of unknown kind".to_owned()),
             }
         }
     }
@@ -355,7 +355,7 @@ impl Answering {
         };
         let (abort, registration) = AbortHandle::new_pair();
         if !self.running.lock().insert(id, abort, bytes) {
-            return Err(Lost::Malformed(format!("call {id} was begun twice")));
+            return Err(Lost::Malformed(format!("call {id} was started twice")));
         }
         let this = self.clone();
         let work = AssertUnwindSafe(async move { this.handler.forward(&this.remote, request).await }).catch_unwind();
@@ -420,7 +420,7 @@ impl Answering {
             Err(error) => {
                 let status = CallStatus {
                     code: CODE_INTERNAL,
-                    message: format!("netsy: the answer cannot be passed on: {error}"),
+                    message: format!("netsy: the response cannot be forwarded: {error}"),
                     ..CallStatus::default()
                 };
                 let outcome = Some(forwarded::Outcome::Status(status));

@@ -218,13 +218,13 @@ impl Drop for Driver {
 fn reason_for_goodbye(lost: &Lost) -> Option<&str> {
     match lost {
         Lost::Closed(reason) => Some(reason),
-        Lost::Superseded => Some("a newer connection took its place"),
+        Lost::Superseded => Some("replaced by a newer connection"),
         Lost::Broken(_) | Lost::Silent(_) | Lost::Goodbye(_) | Lost::Malformed(_) => None,
     }
 }
 
 fn closed_by_other_end() -> Lost {
-    Lost::Broken("closed by the other end".to_owned())
+    Lost::Broken("closed by the peer".to_owned())
 }
 
 /// The reason without the library's own words around it.

@@ -16,7 +16,7 @@ use wire::message::Kind;
 
 /// Why bytes are no message.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("no valid message: {0}")]
+#[error("invalid message: {0}")]
 pub struct InvalidMessage(String);
 
 fn bad(what: impl Into<String>) -> InvalidMessage {
@@ -31,7 +31,7 @@ pub fn encode(message: &Message) -> Bytes {
 /// The message in `bytes`. Error: it is none that this version knows.
 pub fn decode(bytes: Bytes) -> Result<Message, InvalidMessage> {
     let message = wire::Message::decode(bytes).map_err(|e| bad(e.to_string()))?;
-    from_kind(message.kind.ok_or_else(|| bad("of no known kind"))?)
+    from_kind(message.kind.ok_or_else(|| bad("of unknown kind"))?)
 }
 
 /// A process on the wire.
@@ -79,7 +79,7 @@ const NUMBER_MAX: u64 = u64::MAX >> 2;
 
 /// A number from the wire that others follow. `what` it counts goes into the error.
 pub fn number_from_wire(what: &str, number: u64) -> Result<u64, InvalidMessage> {
-    if number <= NUMBER_MAX { Ok(number) } else { Err(bad(format!("no {what} is as great as {number}"))) }
+    if number <= NUMBER_MAX { Ok(number) } else { Err(bad(format!("{what} {number} is out of range"))) }
 }
 
 /// A term from the wire.
@@ -212,7 +212,9 @@ fn from_kind(kind: Kind) -> Result<Message, InvalidMessage> {
                 wire::hand_over::Reason::Planned => HandOverReason::Planned,
                 wire::hand_over::Reason::StoreUnreachable => HandOverReason::StoreUnreachable,
                 wire::hand_over::Reason::Refused => HandOverReason::Refused,
-                wire::hand_over::Reason::Unspecified => return Err(bad("a hand-over for no known reason")),
+                wire::hand_over::Reason::Unspecified => {
+                    return Err(bad("a leadership transfer with an unknown reason"));
+                }
             },
             to: if m.to.is_empty() { None } else { Some(node_id(m.to)?) },
         },
@@ -311,7 +313,7 @@ fn beat_from_wire(beat: wire::ElectorBeat) -> Result<ElectorBeat, InvalidMessage
     let quorum_lost = match beat.quorum_lost {
         None => None,
         Some(lost) => Some(QuorumLost {
-            needed: usize::try_from(lost.needed).map_err(|_| bad("more promises than there are"))?,
+            needed: usize::try_from(lost.needed).map_err(|_| bad("the number of promises is out of range"))?,
             answered: node_ids(lost.answered)?,
             missing: node_ids(lost.missing)?,
         }),
@@ -465,7 +467,7 @@ mod tests {
                 Message::Report(NodeReport { end, ..report() }),
             ] {
                 let refused = decode(encode(&message)).expect_err("refused").to_string();
-                assert!(refused.ends_with(&format!("is as great as {number}")), "{refused}");
+                assert!(refused.ends_with(&format!(" {number} is out of range")), "{refused}");
             }
         }
     }

@@ -11,19 +11,19 @@ use thiserror::Error;
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Lost {
     /// The other end, or the machine between, closed or reset it: a crash looks like this.
-    #[error("the connection broke: {0}")]
+    #[error("the connection failed: {0}")]
     Broken(String),
     /// Nothing was heard for the keep-alive's time.
-    #[error("nothing was heard for {0} ms")]
+    #[error("nothing received for {0} ms")]
     Silent(u64),
     /// The other node said goodbye before it closed: it stops gracefully.
-    #[error("the node said goodbye: {0}")]
+    #[error("the node closed the session: {0}")]
     Goodbye(String),
     /// It sent what is no valid message.
-    #[error("the node sent what this version does not understand: {0}")]
+    #[error("this version cannot decode what the node sent: {0}")]
     Malformed(String),
     /// A newer connection of the same node took its place.
-    #[error("a newer connection took its place")]
+    #[error("replaced by a newer connection")]
     Superseded,
     /// This end closed it.
     #[error("this node closed it: {0}")]
@@ -91,7 +91,7 @@ pub enum DialError {
         text: String,
     },
     /// It was connected to, and then did not behave.
-    #[error("{address}: the greeting failed: {error}")]
+    #[error("{address}: the handshake failed: {error}")]
     Greeting {
         /// As it was given.
         address: String,
@@ -119,13 +119,13 @@ pub enum NotSent {
     #[error("not connected")]
     NotConnected,
     /// The connection broke before it was sent.
-    #[error("the connection ended first: {0}")]
+    #[error("the connection closed first: {0}")]
     Lost(Lost),
     /// Its time was over before there was room to send it.
     #[error("the deadline passed first")]
     Deadline,
     /// It is larger than what one message may be.
-    #[error("{bytes} bytes are more than a message may have ({max})")]
+    #[error("{bytes} bytes exceed the message size limit ({max})")]
     TooLarge {
         /// Its size.
         bytes: usize,
@@ -133,7 +133,7 @@ pub enum NotSent {
         max: usize,
     },
     /// The other node got it and did nothing.
-    #[error("the node did not run it: {0:?}")]
+    #[error("the node did not execute it: {0:?}")]
     NotRun(NotRun),
 }
 
@@ -147,7 +147,7 @@ pub enum Unanswered {
     #[error("the deadline passed")]
     Deadline,
     /// The other node gave no outcome that this version understands.
-    #[error("the answer is not understood")]
+    #[error("the response cannot be decoded")]
     Malformed,
 }
 

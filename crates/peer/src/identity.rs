@@ -52,7 +52,7 @@ pub struct Identity {
 /// Why a text is no identity.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error(
-    "{uri:?} is no identity of netsy's: {why}; it has the form netsy://CLUSTER/peer/NODE, netsy://CLUSTER/client/NAME \
+    "{uri:?} is not a netsy identity: {why}; it has the form netsy://CLUSTER/peer/NODE, netsy://CLUSTER/client/NAME \
      or netsy://CLUSTER/operator/NAME"
 )]
 pub struct InvalidIdentity {

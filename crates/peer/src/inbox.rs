@@ -60,9 +60,9 @@ impl Inbox {
 impl From<BadPrefix> for Lost {
     fn from(bad: BadPrefix) -> Self {
         Self::Malformed(match bad {
-            BadPrefix::Flag(flag) => format!("a message with flag {flag}: compression is not spoken"),
+            BadPrefix::Flag(flag) => format!("a message with flag {flag}: compression is not supported"),
             BadPrefix::TooLong { length, max } => {
-                format!("a message of {length} bytes, more than the {max} it may have")
+                format!("a message of {length} bytes exceeds the limit of {max}")
             }
         })
     }

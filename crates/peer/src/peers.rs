@@ -79,12 +79,12 @@ impl Peers {
         for slot in hub.slots() {
             if !named.contains_key(&slot.node_id) && slot.address.send_replace(None).is_some() {
                 // Its connection is closed by the task that keeps it.
-                tracing::debug!(peer = %slot.node_id, "not called any more");
+                tracing::debug!(peer = %slot.node_id, "no longer dialing the peer");
             }
         }
         for (node_id, address) in named {
             let Some(slot) = hub.slot_or_new(&node_id) else {
-                tracing::error!(event = "peer_not_called", peer = %node_id, "not called: too many nodes are known");
+                tracing::error!(event = "peer_not_called", peer = %node_id, "not dialing the peer: too many node IDs are known");
                 continue;
             };
             slot.address.send_if_modified(|now| {

@@ -63,7 +63,7 @@ pub(crate) fn judge_hello(
     let session = token(&hello.session).map(Session).ok_or_else(|| malformed("no session"))?;
     if hello.cluster_id != local.cluster_id {
         let text = format!(
-            "{} is of the cluster {:?}, and {node_id} of {}: one of them has another's configuration or address",
+            "{} belongs to cluster {:?}, and {node_id} to {}: one of them has the wrong configuration or address",
             local.node_id,
             local.cluster_id,
             shown(&hello.cluster_id)
@@ -76,13 +76,13 @@ pub(crate) fn judge_hello(
     }
     if hello.to_node_id != local.node_id.as_str() {
         return Err(identity(format!(
-            "this is {}, and {node_id} looked for {} here: an address that was another node's",
+            "this is {}, but {node_id} expected {} here: the address belonged to another node",
             local.node_id,
             shown(&hello.to_node_id)
         )));
     }
     if node_id == local.node_id {
-        return Err(identity(format!("two nodes have the name {node_id}: give each a node id of its own")));
+        return Err(identity(format!("two nodes have the name {node_id}: give each a unique node id")));
     }
     let welcome = Welcome {
         version,
@@ -99,8 +99,8 @@ pub(crate) fn judge_hello(
 pub(crate) fn check_identity(certified: &Identity, cluster_id: &str, node_id: &NodeId) -> Result<(), String> {
     if certified.role != Role::Peer || certified.cluster_id != cluster_id || certified.name != node_id.as_str() {
         return Err(format!(
-            "the certificate speaks for {certified}, not for netsy://{cluster_id}/peer/{node_id}: \
-             a node may only speak for its own node id"
+            "the certificate identifies {certified}, not netsy://{cluster_id}/peer/{node_id}: a node may only use \
+             its own node id"
         ));
     }
     Ok(())
@@ -156,7 +156,7 @@ pub(crate) fn judge_answer(
             stopping: refusal.kind() == refusal::Kind::Stopping,
             text: bounded(refusal.text),
         }),
-        _ => Err(greeting("it did not answer with a Welcome")),
+        _ => Err(greeting("it did not respond with a Welcome")),
     }
 }
 
@@ -167,7 +167,7 @@ pub(crate) fn stopping(local: &LocalNode, software: &str) -> Refusal {
 
 /// The refusal of one that does not greet.
 pub(crate) fn no_hello(software: &str) -> Refusal {
-    refuse(refusal::Kind::Malformed, "the first message was no Hello".to_owned(), software)
+    refuse(refusal::Kind::Malformed, "the first message was not a Hello".to_owned(), software)
 }
 
 /// Passes on the messages of the engine until the session ends.
@@ -180,8 +180,8 @@ pub(crate) async fn receive(mut inbox: Inbox, remote: &Arc<Remote>, handler: &Ar
             Ok(Some(SessionFrame { kind: Some(session_frame::Kind::Goodbye(goodbye)) })) => {
                 return Lost::Goodbye(bounded(goodbye.reason));
             }
-            Ok(Some(_)) => return Lost::Malformed("a second greeting, or a frame of no known kind".to_owned()),
-            Ok(None) => return Lost::Broken("the other end ended the session".to_owned()),
+            Ok(Some(_)) => return Lost::Malformed("a second handshake, or a frame of unknown kind".to_owned()),
+            Ok(None) => return Lost::Broken("the peer ended the session".to_owned()),
             Err(lost) => return lost,
         }
     }

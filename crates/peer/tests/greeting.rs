@@ -372,7 +372,7 @@ async fn an_address_that_was_anothers_and_a_name_that_is_taken_are_told() {
     let b = Setup::new("b").start().await;
     a.peers.set_addresses([(node_id("c"), b.peers.addr().to_string())]);
     let error = unreachable(&a).await;
-    assert!(matches!(&error, DialError::Refused { text, .. } if text.contains("looked for \"c\" here")), "{error}");
+    assert!(matches!(&error, DialError::Refused { text, .. } if text.contains("expected \"c\" here")), "{error}");
     let other = Setup { cluster: "other", ..Setup::new("d") }.start().await;
     other.calls(&[&b]);
     let error = unreachable(&other).await;

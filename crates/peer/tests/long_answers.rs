@@ -80,7 +80,7 @@ async fn are_refused_to_a_node_that_knows_no_parts() {
         match outcome {
             forwarded::Outcome::Answer(bytes) => assert!(id == 1 && bytes == long(length)),
             forwarded::Outcome::Status(status) => {
-                assert!(id == 2 && status.message.contains("cannot be passed on"), "{status:?}");
+                assert!(id == 2 && status.message.contains("cannot be forwarded"), "{status:?}");
             }
             other => panic!("{other:?}"),
         }

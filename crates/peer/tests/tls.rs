@@ -26,7 +26,7 @@ fn certificates_that_others_would_refuse_are_found_at_the_start() {
     let sound = || Leaf::of("netsy://test/peer/a");
     assert_eq!(load(ca.write(dir.path(), &sound())), Ok(()));
     let cases = [
-        ("netsy://test/peer/b, and this node is netsy://test/peer/a", Leaf::of("netsy://test/peer/b")),
+        ("netsy://test/peer/b, but this node is netsy://test/peer/a", Leaf::of("netsy://test/peer/b")),
         ("netsy://other/peer/a", Leaf::of("netsy://other/peer/a")),
         ("netsy://test/client/a", Leaf::of("netsy://test/client/a")),
         ("no URI", Leaf { uris: vec![], ..sound() }),
@@ -46,7 +46,7 @@ fn certificates_that_others_would_refuse_are_found_at_the_start() {
     let files = sound_files();
     std::fs::write(&files.server_key, ca.issue(&sound()).1).expect("written");
     let error = load(files).expect_err("another key");
-    assert!(error.contains("node.key") && error.contains("does not go with"), "{error}");
+    assert!(error.contains("node.key") && error.contains("does not match"), "{error}");
     for (name, content) in [("node.key", ""), ("node.crt", "nothing"), ("ca.crt", "-----BEGIN"), ("ca.crt", "")] {
         let files = sound_files();
         std::fs::write(dir.path().join(name), content).expect("written");

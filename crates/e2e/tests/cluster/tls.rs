@@ -96,7 +96,7 @@ async fn reloaded(nodes: &mut Nodes, times: usize) {
     for number in 1..=3 {
         let mut seen = 0;
         for _ in 0..600 {
-            seen = nodes.node(number).log_tail().matches("certificates were read anew").count();
+            seen = nodes.node(number).log_tail().matches("certificates reloaded").count();
             if seen >= times {
                 break;
             }

@@ -101,5 +101,5 @@ pub(super) fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer
 /// The key in a file.
 pub(super) fn key(path: &Path, pem: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
     PrivateKeyDer::from_pem_slice(pem)
-        .map_err(|e| TlsError::new(path, format!("holds no private key in PEM that can be used: {e}")))
+        .map_err(|e| TlsError::new(path, format!("holds no usable private key in PEM: {e}")))
 }

@@ -160,7 +160,7 @@ pub(super) fn end(path: &Path, certificates: &[CertificateDer<'static>]) -> Resu
 }
 
 fn pair_error(key: &Path, cert: &Path, error: Error) -> TlsError {
-    TlsError::new(key, format!("does not go with the certificate {}: {error}", cert.display()))
+    TlsError::new(key, format!("does not match the certificate {}: {error}", cert.display()))
 }
 
 /// Advice to append to a verification error whose text gives none.
@@ -196,7 +196,7 @@ impl OwnCheck<'_> {
         if found != expected {
             return Err(TlsError::new(
                 path,
-                format!("speaks for {found}, and this node is {expected}: give the node its own certificate"),
+                format!("identifies {found}, but this node is {expected}: give the node its own certificate"),
             ));
         }
         self.verify(certificate, &chain[1..], used_as, UnixTime::now()).map_err(|error| {

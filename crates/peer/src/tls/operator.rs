@@ -39,7 +39,7 @@ impl OperatorTls {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier))
             .with_client_auth_cert(chain, key(cert_key, &read(cert_key)?)?)
-            .map_err(|e| TlsError::new(cert_key, format!("does not go with {}: {e}", cert.display())))?;
+            .map_err(|e| TlsError::new(cert_key, format!("does not match {}: {e}", cert.display())))?;
         config.alpn_protocols = vec![b"h2".to_vec()];
         config.enable_sni = false;
         Ok(Self { config: Arc::new(config), by_host: false })

@@ -47,10 +47,7 @@ impl<T> Reloadable<T> {
             Ok(None) => Reload::Unchanged,
             Ok(Some(value)) => {
                 *self.current.write() = Arc::new(value);
-                tracing::info!(
-                    event = "certificates_reloaded",
-                    "certificates were read anew: new connections use them"
-                );
+                tracing::info!(event = "certificates_reloaded", "certificates reloaded: new connections use them");
                 Reload::Replaced
             }
             Err(error) => {
@@ -58,7 +55,7 @@ impl<T> Reloadable<T> {
                     tracing::error!(
                         event = "certificates_rejected",
                         %error,
-                        "changed certificates cannot be used: those from before stay in use"
+                        "the changed certificates are unusable: the previous ones stay in use"
                     );
                 }
                 Reload::Rejected(error)
@@ -88,10 +85,7 @@ pub(super) async fn watch(source: Arc<impl Source>, interval: Duration) {
         tokio::time::sleep(interval).await;
         let reloading = source.clone();
         if tokio::task::spawn_blocking(move || reloading.reload()).await.is_err() {
-            tracing::error!(
-                event = "certificates_panicked",
-                "reading certificates ended in a panic: please report this"
-            );
+            tracing::error!(event = "certificates_panicked", "the certificate reload panicked: please report this");
         }
         if warned.elapsed() >= EXPIRY_WARNING_INTERVAL {
             warned = Instant::now();

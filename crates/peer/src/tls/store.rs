@@ -160,7 +160,7 @@ impl ClientTls {
 
 fn leaf(state: &CommonState) -> io::Result<&CertificateDer<'static>> {
     let leaf = state.peer_certificates().and_then(<[_]>::first);
-    leaf.ok_or_else(|| io::Error::other("the other end showed no certificate"))
+    leaf.ok_or_else(|| io::Error::other("the other side presented no certificate"))
 }
 
 /// The verifiers have judged it already; here it is only read again.

@@ -43,11 +43,11 @@ impl Admission {
     pub(super) fn judge(&self, certificate: &CertificateDer<'_>) -> Result<Identity, Error> {
         let identity = identity_of(certificate).map_err(refused)?;
         if identity.cluster_id != self.cluster_id {
-            return Err(refused(format!("{identity} is of another cluster than {:?}", self.cluster_id)));
+            return Err(refused(format!("{identity} does not belong to cluster {:?}", self.cluster_id)));
         }
         if !self.roles.contains(&identity.role) {
             let wanted: Vec<_> = self.roles.iter().map(|role| role.as_str()).collect();
-            return Err(refused(format!("{identity} has not the role that is needed here: {}", wanted.join(" or "))));
+            return Err(refused(format!("{identity} does not have the required role: {}", wanted.join(" or "))));
         }
         Ok(identity)
     }

@@ -94,7 +94,7 @@ impl Loaded {
                 Some(Arc::new(Verifier::new(trust).restricted(config.allowed.clone(), revoked)))
             }
             None if config.crl.is_some() || config.allowed != Allowed::Any || config.identifies => {
-                let why = "the other end's certificate cannot be checked without a CA: set the trusted CA file";
+                let why = "the peer's certificate cannot be verified without a CA: set the trusted CA file";
                 return Err(TlsError::new(&config.server.cert, why));
             }
             None => None,
