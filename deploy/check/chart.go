@@ -35,9 +35,9 @@ var refused = []struct{ set, why string }{
 	{"networkPolicy.clients=all", "/networkPolicy/clients"},
 	{"replicas=7", "only 5 nodes vote"},
 	{"config.replication.quorum=1,replicas=5", "only 3 nodes vote"},
-	{"fullnameOverride=a-name-that-is-as-long-as-this-one", "could not be a node"},
-	{"fullnameOverride=a--b", "could not be a node"},
-	{"fullnameOverride=1a", "could not be a node"},
+	{"fullnameOverride=a-name-that-is-as-long-as-this-one", "is not a valid node ID"},
+	{"fullnameOverride=a--b", "is not a valid node ID"},
+	{"fullnameOverride=1a", "is not a valid node ID"},
 }
 
 func (at places) chart() string { return filepath.Join(at.deploy, "helm/netsy") }

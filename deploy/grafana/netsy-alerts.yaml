@@ -17,13 +17,14 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.job }}: no node answers"
+          summary: "{{ $labels.job }}: no node responds"
           description: >-
-            Prometheus reaches no node of the cluster, or has had none to ask for up to an hour: on Kubernetes all pods are gone, or
-            wait for a machine. A node that waits for its object storage at its start counts as not answering, too.
+            Prometheus reaches no node of the cluster, or has had no targets for up to an hour: on Kubernetes, all pods
+            are gone or pending. A node that is waiting for object storage at startup also counts as down.
           action: >-
-            See whether the processes run, and what their logs say last. If they run, ask one for /readyz on its health port: it
-            says what it waits for. Start the nodes with the data folders they had: what was acknowledged last may be there only.
+            Check whether the processes are running, and read the end of their logs. If they are, /readyz on the health
+            port reports what a node is waiting for. Start the nodes with their existing data directories, which may
+            hold the only copy of the last acknowledged writes.
           runbook: docs/troubleshooting.md#recover-from-quorum-loss
 
       - alert: NetsyQuorumLost
@@ -33,11 +34,12 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: quorum lost, {{ $value }} more voters must come back"
           description: >-
-            Too many nodes are gone to know what was acknowledged last. Writes and linearizable reads wait; serializable
-            reads are answered.
+            Too many nodes are down to determine the last acknowledged write. Writes and linearizable reads block;
+            serializable reads are served.
           action: >-
-            Start the missing nodes with the data folders they had; `netsy member list` and /health name them. Only if their disks
-            are gone for good: `netsy recover --lost NODE,…` tells what is lost, and goes on without them once that is confirmed.
+            Start the missing nodes with their existing data directories; `netsy member list` and /health name them.
+            Only if their disks are permanently lost: `netsy recover --lost NODE,…` reports the possible data loss and,
+            once confirmed, continues without them.
           runbook: docs/troubleshooting.md#recover-from-quorum-loss
 
       - alert: NetsyCommittedWritesLost
@@ -61,11 +63,11 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: no Primary"
           description: >-
-            No node that answers knows a Primary, though no quorum is known to be lost. Writes and linearizable reads wait. An
-            election takes seconds; one that lasts longer mostly waits for object storage.
+            No reachable node knows a Primary, and none reports quorum loss. Writes and linearizable reads block. An
+            election takes seconds; a longer one is usually waiting for object storage.
           action: >-
-            Ask a node for /health on its health port: it says what it waits for. See whether NetsyBucketDown fires, and whether
-            the nodes reach each other on their peer ports.
+            /health on a node's health port reports what it is waiting for. Check whether NetsyBucketDown is firing, and
+            whether the nodes can reach each other's peer ports.
           runbook: docs/logs.md#elector-elections-primary
 
       - alert: NetsyPrimaryLost
@@ -75,13 +77,14 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: {{ $labels.instance }} was Primary and does not answer"
+          summary: "{{ $labels.job }}: {{ $labels.instance }} was Primary and is not responding"
           description: >-
-            Unless it was stopped, which hands over first, writes stood still until another was elected; those that were under way
-            got Unavailable and may or may not have happened. If NetsyNoPrimary or NetsyQuorumLost fire, there is no other yet.
+            Unless it shut down gracefully, which transfers leadership first, writes stalled until a new Primary was
+            elected. In-flight writes returned Unavailable and may or may not have committed. If NetsyNoPrimary or
+            NetsyQuorumLost is firing, there is no new Primary yet.
           action: >-
-            See why the node went: the end of its log, which says `drain_done` after a stop, the kernel's log (out of memory), the
-            machine. Start it again with its data folder.
+            Find out why the node went down: check the end of its log (`drain_done` marks a graceful shutdown), the
+            kernel log (out of memory) and the machine. Restart it with its data directory.
           runbook: docs/troubleshooting.md#a-node-is-down
 
       - alert: NetsyNodeDown
@@ -89,14 +92,14 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: {{ $labels.instance }} does not answer"
+          summary: "{{ $labels.job }}: {{ $labels.instance }} is not responding"
           description: >-
-            Prometheus does not reach the node. The others go on as long as they have a quorum; after
-            `elector.deregistration_timeout` they no longer count on its vote.
+            Prometheus cannot reach the node. The others keep serving while they have a quorum; after
+            `elector.deregistration_timeout` they no longer count its vote.
           action: >-
-            See whether the process runs, and what its log says last. Start it again; if its disk is gone, with an empty folder: it
-            takes all from the others or from the bucket. If it is to stay away: `netsy member remove NAME`, and take it off
-            Prometheus' targets.
+            Check whether the process is running, and read the end of its log. Restart it; if its disk is lost, use an
+            empty data directory, and it restores from its peers or the bucket. To retire it, run `netsy member remove
+            NAME` and remove it from Prometheus' targets.
           runbook: docs/troubleshooting.md#a-node-is-down
 
       - alert: NetsyNoSpareNode
@@ -106,13 +109,14 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: the next node lost takes the quorum with it"
+          summary: "{{ $labels.job }}: losing one more node loses the quorum"
           description: >-
-            The Primary hears of no more replicas than each write needs. With one fewer, writes wait for object storage; if it is the
-            Primary that goes, they may stop. A cluster of two nodes is always in this state, and so is one of three with `quorum` 2.
+            The Primary has only as many healthy replicas as each write needs. If a replica fails, writes wait for
+            object storage; if the Primary fails, they may stop. A two-node cluster is always in this state, as is a
+            three-node cluster with `quorum` 2.
           action: >-
-            Bring the missing node back, or start another with the cluster's file: it joins, catches up and votes. `netsy member
-            list` shows who is there.
+            Restart the missing node, or start another with the cluster file: it joins, catches up and becomes a voter.
+            `netsy member list` shows the members.
           runbook: docs/operations.md#resize
 
       - alert: NetsyNodeNotReady
@@ -121,11 +125,11 @@ groups:
         for: 3m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: {{ $labels.instance }} answers, but cannot serve"
+          summary: "{{ $labels.job }}: {{ $labels.instance }} is up but not ready"
           description: >-
-            The node runs and takes no requests, so that load balancers and Kubernetes send it none.
+            The node is running but cannot serve requests, so load balancers and Kubernetes send it none.
           action: >-
-            Ask it for /readyz on its health port: the check that fails says why.
+            Request /readyz on its health port: the failing check gives the reason.
           runbook: docs/troubleshooting.md#a-node-is-not-ready
 
       - alert: NetsyPrimaryChangesOften
@@ -133,13 +137,13 @@ groups:
           max by (namespace, job) (increase(etcd_server_leader_changes_seen_total{job=~".*netsy.*"}[15m])) > 6
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: {{ $value | humanize }} changes of the Primary in 15 minutes"
+          summary: "{{ $labels.job }}: {{ $value | humanize }} Primary changes in 15 minutes"
           description: >-
-            Each change stops writes for a moment and ends requests that are under way. A rolling restart of five nodes makes five
-            at most.
+            Each change pauses writes briefly and fails in-flight requests. A rolling restart of five nodes causes at
+            most five.
           action: >-
-            See whether nodes restart (NetsyNodeRestarts), whether their disks or processors are too busy to be heard of in time, and
-            whether packets are lost between them. The log of the Elector says why it elected.
+            Check for node restarts (NetsyNodeRestarts), for disk or CPU saturation that delays heartbeats, and for
+            packet loss between nodes. The Elector logs the reason for each election.
           runbook: docs/logs.md#elector-elections-primary
 
       - alert: NetsyNodeRestarts
@@ -148,10 +152,10 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: {{ $labels.instance }} started {{ $value }} times in 30 minutes"
           description: >-
-            The process ends again and again. A node ends itself when it can no longer vouch for its data, or after a panic, and
-            is ended for using too much memory, or by a liveness probe.
+            The process keeps exiting. A node exits when it can no longer trust its data or after a panic. It can also
+            be killed for running out of memory or by a liveness probe.
           action: >-
-            Read the end of its log before the last start, and the kernel's log. What it ended for is in the last lines.
+            Read the last lines of its log before the latest start, which give the reason, and the kernel log.
           runbook: docs/logs.md#start-and-stop
 
   - name: netsy-certificates
@@ -161,12 +165,13 @@ groups:
           min by (namespace, job, certificate) (netsy_certificate_ttl_seconds) < 2 * 86400
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.job }}: the {{ $labels.certificate }} certificate of a node is valid for {{ $value | humanizeDuration }} more"
+          summary: "{{ $labels.job }}: a node's {{ $labels.certificate }} certificate expires in {{ $value | humanizeDuration }}"
           description: >-
-            After that new connections fail: those of clients to the node with `server`, and those between nodes with either
-            `server` or `client`. Once the CA (`ca`) has expired, most clients refuse all nodes. Open connections stay.
+            After that, new connections fail: client connections for `server`, and peer connections for either `server`
+            or `client`. Once the CA (`ca`) expires, most clients reject all nodes. Open connections are unaffected.
           action: >-
-            Put a new certificate in place: nodes notice it within seconds, without a restart. The dashboard says which node it is.
+            Install a new certificate: nodes reload it within seconds, without a restart. The dashboard shows which node
+            is affected.
           runbook: docs/operations.md#rotate-certificates
 
       - alert: NetsyCertificateExpiresSoon
@@ -175,13 +180,13 @@ groups:
           or min by (namespace, job, certificate) (netsy_certificate_ttl_seconds{certificate="ca"}) < 21 * 86400
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: the {{ $labels.certificate }} certificate of a node is valid for {{ $value | humanizeDuration }} more"
+          summary: "{{ $labels.job }}: a node's {{ $labels.certificate }} certificate expires in {{ $value | humanizeDuration }}"
           description: >-
-            What renews certificates has not done so. A CA is told of earlier, as all nodes and clients need a new one. While a CA is
-            changed, the old one counts for as long as it is in `ca.crt`.
+            The certificate has not been renewed. The alert fires earlier for a CA, because all nodes and clients need
+            the new one. During a CA rotation, the old CA counts for as long as it is in `ca.crt`.
           action: >-
-            See what keeps cert-manager, or whatever renews them, from it, and whether the log has `certificates_rejected`. By hand:
-            `netsy certs`.
+            Check why cert-manager, or whatever renews certificates, has not done so, and whether the log has
+            `certificates_rejected`. To renew manually, use `netsy certs`.
           runbook: docs/operations.md#rotate-certificates
 
   - name: netsy-bucket
@@ -197,14 +202,15 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.job }}: object storage takes no writes"
+          summary: "{{ $labels.job }}: writes to object storage are failing"
           description: >-
-            For two minutes no write to the bucket succeeded, and some failed. With a quorum of nodes the cluster goes on, but what is
-            acknowledged now is on their disks only, a node cannot start, and where writes need the bucket (`quorum` 0, or a late
-            quorum) they wait.
+            No write to the bucket has succeeded for two minutes, and some failed. With a quorum the cluster keeps
+            serving, but new writes are only on the nodes' disks, no node can start, and writes that need the bucket
+            (`quorum` 0, or a late quorum) block.
           action: >-
-            The log of the Primary gives the store's answer. None: the store's status page, the network, DNS. A refusal:
-            credentials, the bucket's policy, its key, its quota. Keep the nodes running until it is back: do not restart them.
+            The Primary logs the store's response. If there is none, check the store's status page, the network and DNS.
+            If it is a rejection, check the credentials and the bucket's policy, encryption key and quota. Do not
+            restart nodes until the store recovers.
           runbook: docs/logs.md#bucket
 
       - alert: NetsyBucketDamaged
@@ -243,11 +249,11 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: writes of the last {{ $value | humanizeDuration }} are not in object storage"
           description: >-
-            They are on the disks of the nodes that acknowledged them, and nowhere else. Normal is about a second
+            They exist only on the disks of the nodes that acknowledged them. About one second is normal
             (`replication.chunk_buffer.threshold_age`).
           action: >-
-            If NetsyBucketDown fires, see there. If not, uploads are too slow for what is written: compare the rate of writes with the
-            duration of uploads on the dashboard. Stop no node by force and delete no disk meanwhile.
+            If NetsyBucketDown is firing, follow that alert. Otherwise uploads cannot keep up: compare the write rate
+            with the upload latency on the dashboard. Meanwhile, do not kill nodes or delete disks.
           runbook: docs/logs.md#bucket
 
       - alert: NetsyWritesWaitForBucket
@@ -258,12 +264,13 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: writes are committed by object storage, not by the nodes"
+          summary: "{{ $labels.job }}: writes are committing through object storage instead of the quorum"
           description: >-
-            Too few replicas confirm writes in time, so each write waits until it is in the bucket: slower, and not possible
-            without the bucket.
+            Too few replicas acknowledge writes in time, so each write waits for its upload. This is slower, and fails
+            if the bucket is unavailable.
           action: >-
-            See on the dashboard which replica lags or is not heard of: its disk, its processor, the network to the Primary.
+            Find the lagging or unresponsive replica on the dashboard. Check its disk, its CPU and its network path to
+            the Primary.
           runbook: docs/logs.md#voters-quorum-write-path
 
       - alert: NetsySnapshotOverdue
@@ -280,12 +287,12 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: no snapshot was made for {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.job }}: no snapshot for {{ $value | humanizeDuration }}"
           description: >-
-            More was written since than is made a snapshot of otherwise (`snapshot.threshold_records`). Nothing is lost, but a node that
-            starts empty reads the whole log since then, and the log in the bucket grows.
+            More has been written than normally triggers a snapshot (`snapshot.threshold_records`). No data is lost, but
+            an empty node must replay the whole log since the last snapshot, and the object log keeps growing.
           action: >-
-            The log of the node that makes snapshots says what went wrong; a restart of that node gives the task to another.
+            Find the error in the log of the node that writes snapshots. Restarting that node moves the task to another.
           runbook: docs/logs.md#snapshots-restores-compaction-leases
 
       - alert: NetsyBackgroundWorkFails
@@ -295,13 +302,13 @@ groups:
         for: 150m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: background work fails again and again"
+          summary: "{{ $labels.job }}: background tasks keep failing"
           description: >-
-            Snapshots, folding or clean-up of the bucket come to nothing and are tried again. Clients notice nothing; the bucket
-            grows, and nodes take longer to start.
+            Snapshots, segment merges or garbage collection fail and are retried. Clients are unaffected, but the bucket
+            grows and nodes take longer to start.
           action: >-
-            The dashboard says on which nodes. Their logs name the object and the answer: mostly a permission to list or delete that
-            is missing.
+            The dashboard shows the affected nodes. Their logs name the object and the store's response; the usual cause
+            is a missing list or delete permission.
           runbook: docs/logs.md#snapshots-restores-compaction-leases
 
   - name: netsy-disk
@@ -312,11 +319,11 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: the database is full, writes are refused"
           description: >-
-            The database reached `limits.db_bytes_max`. Reads and deletions are served; everything that adds data is refused until
-            somebody disarms the alarm.
+            The database reached `limits.db_bytes_max`. Reads and deletes are served; writes that add data are rejected
+            until the alarm is disarmed.
           action: >-
-            Delete what is not needed and compact (`etcdctl compact REVISION`), or raise `limits.db_bytes_max`; then `etcdctl alarm
-            disarm`.
+            Delete unneeded keys and compact (`etcdctl compact REVISION`), or raise `limits.db_bytes_max`. Then run
+            `etcdctl alarm disarm`.
           runbook: docs/troubleshooting.md#disk-full-or-quota-exceeded
 
       - alert: NetsyCorrupt
@@ -325,10 +332,12 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: alarm CORRUPT is active"
           description: >-
-            Somebody raised it, by hand or with a tool that found nodes to hold different data. All writes are refused.
+            A client raised the alarm, either manually or through a tool that found different data on the nodes. All
+            writes are rejected.
           action: >-
-            Compare the nodes (`etcdctl endpoint hashkv --cluster`). Stop the one that differs, move its data folder away and keep it,
-            and start it empty: it takes all from the others. Then `etcdctl alarm disarm`. Please report it.
+            Compare the nodes (`etcdctl endpoint hashkv --cluster`). Stop the one that differs, move its data directory
+            away and keep it, and start the node empty: it restores from its peers. Then run `etcdctl alarm disarm`.
+            Please report it.
           runbook: docs/troubleshooting.md#replace-a-nodes-database
 
       - alert: NetsyDatabaseDamaged
@@ -366,10 +375,10 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: the database of {{ $labels.instance }} is {{ $value | humanizePercentage }} full"
           description: >-
-            At 100% of `limits.db_bytes_max` writes are refused (NetsyNoSpace).
+            At 100% of `limits.db_bytes_max`, writes are rejected (NetsyNoSpace).
           action: >-
-            See whether compaction keeps up (a watch that is far behind holds it back: NetsyWatchersBehind) and which keys grow. Delete
-            what is not needed, or raise `limits.db_bytes_max` on all nodes.
+            Check whether compaction keeps up (a lagging watch delays it: NetsyWatchersBehind) and which keys are
+            growing. Delete unneeded keys, or raise `limits.db_bytes_max` on all nodes.
           runbook: docs/troubleshooting.md#disk-full-or-quota-exceeded
 
       - alert: NetsyDiskNearlyFull
@@ -377,13 +386,14 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: {{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is left"
+          summary: "{{ $labels.job }}: the disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} free"
           description: >-
-            A node with a full disk stores no writes and is not ready; a Primary hands over to another. Where most disks are full,
-            a Primary with room goes on by object storage, which is slower; without such a one the cluster takes no writes.
+            A node with a full disk stores no writes and is not ready; a Primary transfers leadership. If most disks are
+            full, a Primary with free space commits through object storage, which is slower. Without one, the cluster
+            accepts no writes.
           action: >-
-            See what else fills the disk. `etcdctl defrag` gives back what the database does not use. Otherwise give the node a larger
-            disk: stop it, and start it with an empty folder there.
+            Check what else is filling the disk. `etcdctl defrag` releases the database's unused space. Otherwise give
+            the node a larger disk: stop it, and start it with an empty data directory there.
           runbook: docs/troubleshooting.md#disk-full-or-quota-exceeded
 
       - alert: NetsyDiskSlow
@@ -394,13 +404,13 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: {{ $labels.instance }} needs {{ $value | humanizeDuration }} to sync a write (p99)"
+          summary: "{{ $labels.job }}: {{ $labels.instance }} takes {{ $value | humanizeDuration }} to sync a write (p99)"
           description: >-
-            Every write waits for a sync on a majority of disks. Good disks take a few milliseconds. A Primary this slow slows all
-            writes; a replica may be counted as late.
+            Every write waits for a sync on a majority of disks, which takes a few milliseconds on good ones. A slow
+            Primary slows all writes; a slow replica can make the quorum late.
           action: >-
-            See what else uses the disk, and whether a cloud volume used up its burst credit. If the node is Primary: `netsy member
-            move-primary`.
+            Check what else uses the disk, and whether a cloud volume has exhausted its burst credit. If the node is
+            Primary, run `netsy member move-primary`.
           runbook: docs/metrics.md#the-local-database
 
   - name: netsy-requests
@@ -415,10 +425,11 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: {{ $value | humanizePercentage }} of requests fail"
           description: >-
-            For causes on the side of the cluster; what clients ask wrongly does not count.
+            Counts server-side failures only, not invalid client requests.
           action: >-
-            See which other alert fires: it mostly names the cause. If none does, the dashboard shows the code: ResourceExhausted is
-            a limit or a full database, Unavailable a missing Primary or object storage, Internal a bug.
+            Another firing alert usually names the cause. Otherwise find the status code on the dashboard:
+            ResourceExhausted is a limit or a full database, Unavailable a missing Primary or an object storage outage,
+            Internal a bug.
           runbook: docs/metrics.md#requests
 
       - alert: NetsyWritesSlow
@@ -431,10 +442,10 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: writes take {{ $value | humanizeDuration }} (p99)"
           description: >-
-            As the nodes see it that clients ask, waiting included.
+            Measured on the node that receives the request, including queueing.
           action: >-
-            See on the dashboard where the time goes: local commits (NetsyDiskSlow), late replicas or the bucket
-            (NetsyWritesWaitForBucket), or writes that wait in a queue as there are too many.
+            Find where the time goes on the dashboard: local commits (NetsyDiskSlow), late replicas or the bucket
+            (NetsyWritesWaitForBucket), or queueing under too many writes.
           runbook: docs/metrics.md#writes
 
       - alert: NetsyReplicaBehind
@@ -444,10 +455,11 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: {{ $labels.node_id }} is {{ $value | humanize }} writes behind"
           description: >-
-            It does not count towards the quorum, and serializable reads there are old. A node that has just started empty is behind
-            until it has caught up.
+            The replica does not count toward the quorum, and its serializable reads are stale. A node that started
+            empty lags until it catches up.
           action: >-
-            If the figure falls, wait. If not: its disk, its processor, the network to the Primary.
+            If the lag is falling, wait. Otherwise check the replica's disk, its CPU and its network path to the
+            Primary.
           runbook: docs/metrics.md#replication
 
       - alert: NetsyWatchersBehind
@@ -455,11 +467,12 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: {{ $value }} watchers of {{ $labels.instance }} do not keep up"
+          summary: "{{ $labels.job }}: {{ $value }} watchers on {{ $labels.instance }} are lagging"
           description: >-
-            Clients that read their events too slowly. What they still need is not compacted, so that the database grows.
+            Clients are reading their events too slowly. The history they still need is not compacted, so the database
+            grows.
           action: >-
-            Find the clients by the connections of the node, and mend or restart them.
+            Identify the clients from the node's connections, and fix or restart them.
           runbook: docs/metrics.md#watches-and-leases
 
       - alert: NetsyConnectionsRefused
@@ -467,20 +480,20 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: {{ $labels.instance }} has too many connections and refuses more"
+          summary: "{{ $labels.job }}: {{ $labels.instance }} is refusing connections at its limit"
           description: >-
-            Clients cannot connect to this node; they try another if they know one.
+            Clients cannot connect to this node; they fail over if they have another endpoint.
           action: >-
-            Find the client that opens so many; each should keep one connection. Spread clients over all nodes.
+            Find the client that opens so many connections; each should keep one. Spread clients across all nodes.
           runbook: docs/metrics.md#requests
 
       - alert: NetsyHandlerPanic
         expr: increase(netsy_handler_panics_total[1h]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: a request made {{ $labels.instance }} panic"
+          summary: "{{ $labels.job }}: a request panicked on {{ $labels.instance }}"
           description: >-
-            A bug in netsy. The request failed; everything else goes on.
+            This is a bug in netsy. The request failed; other requests are unaffected.
           action: >-
             Please report it, with the lines around "panic" in the node's log.
           runbook: docs/logs.md#bugs

@@ -57,7 +57,7 @@ beside them (crates/node/src/stop.rs). Killed before that, the node would still 
 {{- /* What no schema can tell, since it depends on several values. */ -}}
 {{- define "netsy.check" -}}
 {{- $config := .Values.config -}}
-{{- $_ := required "config.cluster_id is empty: give the cluster a name of its own, like \"prod-1\"" $config.cluster_id -}}
+{{- $_ := required "config.cluster_id is empty: give the cluster a unique name, like \"prod-1\"" $config.cluster_id -}}
 {{- $_ := required "config.storage.bucket_name is empty: set the bucket the cluster keeps its data in" $config.storage.bucket_name -}}
 {{- if eq .Values.tls.source "secret" -}}
 {{- $_ := required "tls.secret.name is empty: name the Secret that holds the nodes' certificates" .Values.tls.secret.name -}}
@@ -66,7 +66,7 @@ beside them (crates/node/src/stop.rs). Killed before that, the node would still 
 {{- end -}}
 {{- $last := printf "%s-%d" (include "netsy.fullname" .) (sub (int .Values.replicas) 1) -}}
 {{- if or (gt (len $last) 32) (contains "--" $last) (not (regexMatch "^[a-z][a-z0-9-]*$" $last)) -}}
-{{- fail (printf "the pod %q could not be a node: set fullnameOverride to a name with which this is at most 32 lower-case letters, digits and single hyphens, a letter first" $last) -}}
+{{- fail (printf "the pod %q is not a valid node ID: set fullnameOverride so that the pod name has at most 32 lower-case letters, digits and single hyphens, a letter first" $last) -}}
 {{- end -}}
 {{- $quorum := int $config.replication.quorum -}}
 {{- $voters := int $config.replication.voters_max -}}
