@@ -263,14 +263,14 @@ mod tests {
     }
 
     fn election() {
-        tracing::info!(event = "primary_elected", term = 3, primary = %"n1", "a Primary is elected");
+        tracing::info!(event = "primary_elected", term = 3, primary = %"n1", "Primary elected");
     }
 
     #[test]
     fn people_read_the_text_first_and_the_name_last() {
         let text = written("info", LogFormat::Text, election);
         let (_, said) = text.split_once(" INFO netsy::logs::tests: ").expect("time, level and place come before");
-        assert_eq!(said, "a Primary is elected term=3 primary=n1 event=primary_elected\n");
+        assert_eq!(said, "Primary elected term=3 primary=n1 event=primary_elected\n");
         let text = written("info", LogFormat::Text, || tracing::info!(n = 1, "a library's"));
         assert!(text.ends_with(": a library's n=1\n"), "{text}");
     }
@@ -285,7 +285,7 @@ mod tests {
         let mut line: serde_json::Value = serde_json::from_str(text.lines().next().expect("a line")).expect("JSON");
         assert!(line["timestamp"].take().is_string());
         let known = serde_json::json!({
-            "timestamp": null, "level": "INFO", "message": "a Primary is elected", "event": "primary_elected", "term": 3,
+            "timestamp": null, "level": "INFO", "message": "Primary elected", "event": "primary_elected", "term": 3,
             "primary": "n1", "target": "netsy::logs::tests",
         });
         assert_eq!(line, known);

@@ -53,7 +53,7 @@ impl Traces {
         global::set_text_map_propagator(TraceContextPropagator::new());
         global::set_tracer_provider(provider.clone());
         trace::start();
-        tracing::info!(event = "traces_begun", because, "requests are traced");
+        tracing::info!(event = "traces_begun", because, "request tracing is enabled");
         Ok(Some(Self { provider, sending: tokio::spawn(send(spans, exporter)) }))
     }
 
@@ -88,8 +88,8 @@ fn asked_for(variable: Variables<'_>) -> anyhow::Result<Option<(&'static str, St
     if let Some((name, protocol)) = first(["OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "OTEL_EXPORTER_OTLP_PROTOCOL"]) {
         ensure!(
             protocol == "grpc",
-            "{name}={protocol}: netsy sends traces over gRPC: set it to grpc, and {because} to the collector's port for \
-             that, which is usually 4317"
+            "{name}={protocol}: netsy sends traces over gRPC: set it to grpc, and {because} to the collector's gRPC \
+             port, which is usually 4317"
         );
     }
     Ok(Some((because, endpoint)))
@@ -132,7 +132,8 @@ fn tls(variable: Variables<'_>) -> anyhow::Result<ClientTlsConfig> {
         (Some(certificate), Some(key)) => Ok(tls.identity(Identity::from_pem(certificate, key))),
         (None, None) => Ok(tls),
         _ => bail!(
-            "OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE and OTEL_EXPORTER_OTLP_CLIENT_KEY go together: set both or neither"
+            "OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE and OTEL_EXPORTER_OTLP_CLIENT_KEY require each other: set both or \
+             neither"
         ),
     }
 }
@@ -202,9 +203,9 @@ async fn send(mut spans: mpsc::Receiver<SpanData>, exporter: impl SpanExporter) 
         counter.fetch_add(count, Ordering::Relaxed);
         match &sent {
             Err(error) if !fails => {
-                tracing::warn!(event = "traces_not_sent", %error, "the collector does not take traces; they are dropped");
+                tracing::warn!(event = "traces_not_sent", %error, "trace export failed; dropping spans");
             }
-            Ok(()) if fails => tracing::info!(event = "traces_sent_again", "the collector takes traces again"),
+            Ok(()) if fails => tracing::info!(event = "traces_sent_again", "trace export recovered"),
             _ => {}
         }
         fails = sent.is_err();

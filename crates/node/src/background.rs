@@ -61,7 +61,7 @@ pub(crate) async fn leases(node: Arc<Inner>, primary: Arc<Primary>) {
             tracing::warn!(
                 event = "lease_checkpoint_failed",
                 %error,
-                "lease checkpoints were not recorded; they will be tried again"
+                "lease checkpoint failed; retrying"
             );
         }
         if let Some((lease, error, leases)) = expire_all(&node, &primary, expired, now).await {
@@ -70,7 +70,7 @@ pub(crate) async fn leases(node: Arc<Inner>, primary: Arc<Primary>) {
                 leases,
                 %lease,
                 %error,
-                "leases that ran out could not be ended yet; it will be tried again"
+                "could not revoke expired leases; retrying"
             );
         }
     }
@@ -123,7 +123,7 @@ pub(crate) async fn figures(node: Arc<Inner>) {
             tracing::warn!(
                 event = "disk_room_unreadable",
                 %error,
-                "the room on the disk of the local database could not be read"
+                "could not read the free space on the local database's disk"
             );
         }
     }
@@ -276,7 +276,7 @@ pub(crate) async fn physical_compaction(node: Arc<Inner>) {
                     tracing::error!(
                         event = "compaction_failed",
                         %reason,
-                        "compaction: rows could not be deleted; it will be tried again"
+                        "compaction: could not delete rows; retrying"
                     );
                     node.metrics.background_failures.fetch_add(1, Ordering::Relaxed);
                     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -316,13 +316,7 @@ async fn remove_through(node: &Arc<Inner>, revision: Revision, logged: LogIndex)
         }
         if step.done {
             let seconds = started.elapsed().as_secs_f64();
-            tracing::info!(
-                event = "compaction_done",
-                revision = revision.0,
-                rows,
-                seconds,
-                "compaction: rows are gone"
-            );
+            tracing::info!(event = "compaction_done", revision = revision.0, rows, seconds, "compaction: rows deleted");
             return Ok(());
         }
         if step.waiting {
@@ -348,8 +342,8 @@ pub(crate) async fn logged_through(node: &Arc<Inner>, index: LogIndex) -> Result
         }
         tokio::select! {
             () = node.stopping() => return Err("the node is stopping".to_string()),
-            changed = logged.changed() => if changed.is_err() { return Err("the node is gone".to_string()) },
-            changed = leader.changed() => if changed.is_err() { return Err("the node is gone".to_string()) },
+            changed = logged.changed() => if changed.is_err() { return Err("the node has stopped".to_string()) },
+            changed = leader.changed() => if changed.is_err() { return Err("the node has stopped".to_string()) },
         }
     }
 }
@@ -396,7 +390,7 @@ async fn delete_rows(
                     tracing::warn!(
                         event = "compaction_waits",
                         %error,
-                        "compaction: rows could not be deleted; trying again"
+                        "compaction: could not delete rows; retrying"
                     );
                     tokio::time::sleep(Duration::from_secs(1)).await;
                 }

@@ -158,7 +158,7 @@ pub(crate) async fn snapshots(node: &Arc<Inner>) -> Option<Arc<Vec<SnapshotSeen>
                         looking.chronicle.snapshots.send_replace(Some(Arc::new(found)));
                     }
                     // Whoever looks is told how the bucket is; the log has it from those that need it.
-                    Err(error) => tracing::debug!(%error, "the snapshots in the bucket could not be looked at"),
+                    Err(error) => tracing::debug!(%error, "could not list the snapshots in the bucket"),
                 },
             }
         });
@@ -188,7 +188,7 @@ async fn newest(node: &Inner) -> Result<Vec<SnapshotSeen>, ReadError> {
             }),
             Err(error @ ReadError::Store(_)) => return Err(error),
             // Cleaned up since, or damaged, which clean-up and restores tell of.
-            Err(error) => tracing::debug!(%error, index = index.0, "a snapshot cannot be shown"),
+            Err(error) => tracing::debug!(%error, index = index.0, "could not describe a snapshot"),
         }
     }
     Ok(found)

@@ -249,7 +249,7 @@ impl Inner {
     pub(crate) fn halt(self: &Arc<Self>, why: String) {
         if self.is_ended() {
             // A disk that was full until then, or a log thread that is gone, is no reason to report its data.
-            tracing::debug!(%why, "the node had ended before");
+            tracing::debug!(%why, "the node had already stopped");
         } else {
             tracing::error!(event = "halted", %why, "halted");
         }

@@ -22,11 +22,7 @@ impl Drop for FailStop {
 }
 
 fn end(part: &'static str) -> ! {
-    tracing::error!(
-        event = "fail_stop",
-        part,
-        "a bug in this node: the process ends, so that another node can take over"
-    );
+    tracing::error!(event = "fail_stop", part, "internal error: exiting so that another node can take over");
     std::process::abort();
 }
 

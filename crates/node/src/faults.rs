@@ -89,7 +89,7 @@ impl Faults {
                         event = "load_not_stored",
                         %why,
                         seconds,
-                        "local database: what is read of the object log cannot be stored; that is tried again"
+                        "local database: cannot store entries loaded from the object log; retrying"
                     );
                     return;
                 }
@@ -98,14 +98,14 @@ impl Faults {
                     of = key,
                     %why,
                     seconds,
-                    "object storage: {what} fails; it is tried again until it is mended"
+                    "object storage: {what} is failing; retrying until it succeeds"
                 );
             }
             Say::Well(lasted) if was_local => {
                 tracing::info!(
                     event = "load_stored",
                     seconds = lasted.as_secs(),
-                    "local database: what is read of the object log is stored again"
+                    "local database: storing entries loaded from the object log again"
                 );
             }
             Say::Well(lasted) => {
@@ -113,7 +113,7 @@ impl Faults {
                     event = "bucket_call_well",
                     of = subject.name,
                     seconds = lasted.as_secs(),
-                    "object storage: {what} is well again"
+                    "object storage: {what} has recovered"
                 );
             }
         }

@@ -294,14 +294,14 @@ impl State {
 }
 
 fn halt(node: &Arc<Inner>, why: &str) {
-    node.halt(format!("this node's state is not what the log says: {why}"));
+    node.halt(format!("this node's state does not match the log: {why}"));
 }
 
 fn read_back(node: &Inner, from: LogIndex, target: LogIndex) -> Result<Vec<(Position, Arc<Entry>)>, String> {
     let read = node.readers.entries_from(from, READ_BACK_BYTES).map_err(|e| e.to_string())?;
     let upto = read.partition_point(|(_, e)| e.index <= target);
     if upto == 0 {
-        return Err(format!("entry {from} is committed and said to be durable, but is not in the local database"));
+        return Err(format!("entry {from} is committed and reported durable, but is not in the local database"));
     }
     Ok(read.into_iter().take(upto).map(|(position, entry)| (position, Arc::new(entry))).collect())
 }
@@ -326,7 +326,7 @@ fn show(node: &Inner, entries: &[(Position, Arc<Entry>)]) -> Result<(), String> 
                 let applied = store.apply(entry.clone()).map_err(|e| e.to_string())?;
                 if applied.first_position != *position {
                     return Err(format!(
-                        "entry {} is at position {position}, in the state at {}",
+                        "entry {} is at position {position}, but the state has it at {}",
                         entry.index, applied.first_position
                     ));
                 }

@@ -151,7 +151,7 @@ pub(crate) fn list_ahead(node: &Arc<Inner>) {
             Ok(Some(listing)) => drop(found.send(listing)),
             Ok(None) => {}
             // The take-over makes one of its own, and says what comes of that.
-            Err(error) => tracing::debug!(%error, "the object log could not be listed ahead of a take-over"),
+            Err(error) => tracing::debug!(%error, "could not list the object log ahead of a takeover"),
         }
     });
 }
@@ -190,7 +190,7 @@ pub(crate) async fn load_log(node: &Arc<Inner>, call: CallId) -> StoreResult {
         }
         // Nothing is wrong with what it reads, nor with where it stores that.
         Err(StartError::Local(why)) if node.is_ended() => {
-            tracing::debug!(%why, "the object log is read no further");
+            tracing::debug!(%why, "stopped reading the object log");
             StoreResult::Unknown
         }
         Err(error) => {
@@ -225,7 +225,8 @@ async fn load(node: &Arc<Inner>, call: CallId, waiting: &mut Call<'_>) -> Result
             Ok(CaughtUp::NeedsSnapshot) => {}
             Ok(CaughtUp::Shorter) => {
                 return Err(StartError::Diverged(format!(
-                    "the object log ends before chunk {}, which this node knows it to have reached: is it the right bucket and storage.key_prefix?",
+                    "the object log ends before chunk {}, which this node knows was written: check the bucket and \
+                     storage.key_prefix",
                     from.seq
                 )));
             }
@@ -251,7 +252,7 @@ async fn load(node: &Arc<Inner>, call: CallId, waiting: &mut Call<'_>) -> Result
         tracing::warn!(
             event = "object_wrong_in_restore",
             %wrong,
-            "an object in the bucket is wrong; the state was restored without it"
+            "an object in the bucket is corrupt; the state was restored without it"
         );
     }
     // What takes time from here on is this node's disk.
@@ -339,7 +340,7 @@ async fn check_room(node: &Inner, manifest: &SnapshotManifest) -> Result<(), Sta
         return Ok(());
     }
     Err(StartError::Local(format!(
-        "the snapshot at entry {} takes {} MiB on the disk of {}, which has less: make room there",
+        "the snapshot at entry {} needs {} MiB on the disk of {}, which has less free: free space there",
         manifest.last_index,
         bytes.div_ceil(1 << 20),
         node.config.data_dir.display()
@@ -568,10 +569,13 @@ pub(crate) async fn create_seal(node: &Arc<Inner>, call: CallId, seq: ChunkSeq, 
     }
     let state = &node.driver.log_state;
     let Some(mut point) = *state.loaded.lock() else {
-        return StoreResult::Refused("the object log was not read before it was to be sealed".to_string());
+        return StoreResult::Refused("cannot seal the object log before reading it".to_string());
     };
     if point.seq.next() != seq {
-        return StoreResult::Refused(format!("the object log was read to chunk {}, not to before {seq}", point.seq));
+        return StoreResult::Refused(format!(
+            "the object log was read to chunk {}, which does not directly precede {seq}",
+            point.seq
+        ));
     }
     // The same bytes at every try (R3).
     let known = state.seal.lock().clone().filter(|(seal, _)| seal.meta.seq == seq && seal.meta.term == term);
@@ -767,7 +771,7 @@ mod tests {
         sink.begin(Some(&manifest), 0).await.expect("it is tried");
         node.0.driver.log_state.no_room.store(true, Ordering::Relaxed);
         let again = sink.begin(Some(&manifest), 0).await;
-        assert!(again.as_ref().is_err_and(|e| e.to_string().contains("make room")), "{again:?}");
+        assert!(again.as_ref().is_err_and(|e| e.to_string().contains("free space there")), "{again:?}");
         node.finish().await;
     }
 }

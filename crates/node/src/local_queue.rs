@@ -88,12 +88,14 @@ impl LocalQueue {
                 let count = (through.0 + 1).saturating_sub(from.0) as usize;
                 match skip.and_then(|skip| brought.entries.get(skip..skip + count)) {
                     Some(entries) => Op::Store(entries.to_vec()),
-                    None => Op::Missing(format!("entries {from} to {through} were to be stored and did not come")),
+                    None => {
+                        Op::Missing(format!("entries {from} to {through} cannot be stored: they were not received"))
+                    }
                 }
             }
             LocalOp::InstallSnapshot { index } => match brought.snapshot.take() {
                 Some(snapshot) => Op::Install(snapshot),
-                None => Op::Missing(format!("snapshot {index} was to be installed and was not read")),
+                None => Op::Missing(format!("snapshot {index} cannot be installed: it was not read")),
             },
         };
         let mut state = self.state.lock();

@@ -340,7 +340,7 @@ impl LogWork {
     /// Nothing is answered from this node's own disk meanwhile; readiness says why, and a Primary hands over.
     fn wait_for_room(&mut self, error: &localdb::Error) {
         if !std::mem::replace(&mut self.disk_full, true) {
-            tracing::error!(event = "disk_full", %error, "local database: writes wait until it can be written again");
+            tracing::error!(event = "disk_full", %error, "local database: not writable; writes are blocked until it is");
         }
         self.node.metrics.set_local_fault(Some(error.to_string()));
         self.node.engine(|engine, now| engine.handle(now, Event::DiskFull(true)));
@@ -388,7 +388,9 @@ impl LogWork {
         };
         if at != (end, end) {
             let (visible, last) = at;
-            self.node.halt(format!("a Primary whose log ends at {end} is to lead, its state at {visible} and {last}"));
+            self.node.halt(format!(
+                "cannot become Primary: the log ends at {end}, but the state is at {visible} and {last}"
+            ));
             return;
         }
         primary.begin(end);
@@ -420,7 +422,7 @@ impl LogWork {
         let end = self.db.end().index;
         if end < visible {
             // A chunk that landed committed them, and the disk never took them.
-            self.node.halt(format!("entries up to {visible} were shown, the local database ends at {end}"));
+            self.node.halt(format!("entries up to {visible} were applied, but the local database ends at {end}"));
             return;
         }
         self.node.follower.follow();
@@ -490,7 +492,7 @@ fn wait_for_others(error: &localdb::Error) {
     tracing::warn!(
         event = "database_in_use",
         %error,
-        "local database: another program uses it, and this node waits for that to end"
+        "local database: locked by another process; waiting for the lock"
     );
     std::thread::sleep(COMMIT_RETRY_PAUSE);
 }

@@ -167,7 +167,7 @@ impl ManifestStore {
                     tracing::warn!(
                         event = "object_damaged_on_way",
                         error = %of_object(key, error),
-                        "damaged on its way: whole when it was read again"
+                        "object damaged in transit; a second read was intact"
                     );
                     return Ok(Some((read, object.version)));
                 }

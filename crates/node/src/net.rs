@@ -64,7 +64,7 @@ impl Handler for Incoming {
                 event = "peer_message_unknown",
                 peer = %from.node_id,
                 %error,
-                "a message that is not understood"
+                "could not decode a peer message"
             ),
         }
     }
@@ -161,7 +161,7 @@ impl Node {
         if self.0.forwarded.set(forwarded).is_err() {
             tracing::error!(
                 event = "forwarding_set_twice",
-                "requests of other nodes were given to two servers: the first runs them"
+                "two servers registered for forwarded requests; the first handles them"
             );
         }
     }

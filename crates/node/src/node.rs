@@ -321,8 +321,8 @@ impl Node {
                 )
             }
             Some(1) => format!(
-                "a write is acknowledged once it is synced to this node's disk, and is in {bucket} within {:?}: \
-                 it survives a crash or power loss, but with the disk the last moments are lost",
+                "a write is acknowledged once it is synced to this node's disk, and is in {bucket} within {:?}: it \
+                 survives a crash or power loss, but losing the disk loses the most recent writes",
                 self.0.config.chunk_age
             ),
             Some(copies) => format!(
@@ -689,7 +689,7 @@ impl Inner {
                 tracing::warn!(
                     event = "registrations_unreadable",
                     %error,
-                    "registrations could not be read: those known are shown"
+                    "could not read node registrations; using the cached list"
                 );
                 self.registrations.lock().missed = Some(Instant::now());
             }

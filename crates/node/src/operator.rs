@@ -196,8 +196,8 @@ impl Node {
         }
         if let Some(quorum) = quorum.filter(|q| usize::try_from(*q).is_ok_and(|q| q >= voters_max)) {
             return Err(format!(
-                "quorum {quorum}: replication.voters_max, {voters_max}, must exceed a quorum of receipts: ask for fewer, \
-                 or raise that in the cluster file of all nodes first"
+                "quorum {quorum}: replication.voters_max, {voters_max}, must exceed a quorum of receipts: use a \
+                 smaller quorum, or raise voters_max in the cluster file of all nodes first"
             ));
         }
         if let Some(copies) = copies_min.filter(|copies| !(1..=100).contains(copies)) {
@@ -219,7 +219,7 @@ impl Node {
         if !self.0.registrations_now().await.iter().any(|r| r.node_id == gone)
             && !self.0.manifest_seen().is_some_and(|m| m.voters.iter().any(|v| v.node_id == gone))
         {
-            return Err(format!("there is no node {gone}: `netsy member list` shows those there are"));
+            return Err(format!("there is no node {gone}: `netsy member list` shows the members"));
         }
         if self.0.peers().is_some_and(|peers| peers.connected().iter().any(|remote| remote.node_id == gone)) {
             return Err(format!("node {gone} is running: stop it (SIGTERM), and it leaves by itself"));
@@ -253,7 +253,7 @@ impl Inner {
                 return Ok(done);
             }
             tokio::select! {
-                () = self.wait_ended() => return Err("the node has ended".to_string()),
+                () = self.wait_ended() => return Err("the node has stopped".to_string()),
                 () = tokio::time::sleep(LOOK_PAUSE) => {}
             }
         }
@@ -279,7 +279,7 @@ pub(crate) async fn end_at(node: &Inner, index: LogIndex) -> LogEnd {
         Ok(Ok(rows)) => rows.into_iter().next(),
         // Compacted, or not reached yet: its number is all that is known.
         Ok(Err(error)) => {
-            tracing::debug!(%error, index = index.0, "an entry that was asked for is not at hand");
+            tracing::debug!(%error, index = index.0, "a requested entry is unavailable");
             None
         }
         Err(_) => None,

@@ -333,7 +333,7 @@ impl Inner {
             };
             let missing = |position: &Position| Unread::Gone {
                 state: epoch.state(),
-                error: failed(format!("the row at position {position} is not there")),
+                error: failed(format!("the row at position {position} is missing")),
             };
             for (position, value) in at[from..].iter().zip(read) {
                 let value = value.ok_or_else(|| missing(position))?;

@@ -75,7 +75,7 @@ pub(crate) fn note_quorum(node: &Arc<Inner>, status: &Status) {
     match news.note(found, Instant::now()) {
         Say::Nothing => {}
         Say::Lost(text) => tracing::error!(event = "quorum_lost", "{text}"),
-        Say::Back => tracing::info!(event = "quorum_back", "the quorum is not lost any more"),
+        Say::Back => tracing::info!(event = "quorum_back", "quorum restored"),
         Say::Later(pause) => {
             let node = node.clone();
             node.clone().spawn("reports", async move {
@@ -111,10 +111,10 @@ fn quorum_lost(status: &Status) -> Option<String> {
         let other =
             status.nodes.iter().any(|n| n.node.node_id == voter.node_id && n.node.incarnation != voter.incarnation);
         let why = match (other, manifest.names(voter)) {
-            (true, true) => "runs with another database than the one that votes",
-            (true, false) => "runs with another database than the one that a recovery kept",
-            (false, true) => "does not answer",
-            (false, false) => "does not answer, and has the log that a recovery kept",
+            (true, true) => "runs with a different database than the one that holds its vote",
+            (true, false) => "runs with a different database than the one that a recovery kept",
+            (false, true) => "does not respond",
+            (false, false) => "does not respond, and has the log that a recovery kept",
         };
         // Writing into a String cannot fail.
         let _ = write!(missing, "{}{} ({why})", if missing.is_empty() { "" } else { ", " }, voter.node_id);
@@ -124,9 +124,10 @@ fn quorum_lost(status: &Status) -> Option<String> {
     }
     let all: Vec<_> = manifest.voters.iter().map(|v| v.node_id.clone()).collect();
     Some(format!(
-        "quorum lost: of the voters {} {} must answer with the database they vote with; answering: {}; missing: \
-         {missing}. What was acknowledged last may be on their disks only: start them with their data folders. If those \
-         are gone for good, `netsy recover --lost {}` tells what is lost and, once confirmed, goes on without them",
+        "quorum lost: of the voters {} {} must respond with the database that holds their vote; responding: {}; \
+         missing: {missing}. The last acknowledged writes may be only on their disks: start them with their data \
+         directories. If those are permanently lost, `netsy recover --lost {}` reports the possible data loss and, \
+         once confirmed, continues without them",
         names(&all),
         lost.needed,
         names(&lost.answered),
@@ -138,17 +139,17 @@ pub(crate) fn report(node: &Arc<Inner>, report: Report) {
     let seen = &node.driver.seen;
     match report {
         Report::BecameElector => tracing::info!(event = "elector_begun", "this node is the Elector"),
-        Report::NoElector => tracing::info!(event = "elector_ended", "this node is the Elector no more"),
+        Report::NoElector => tracing::info!(event = "elector_ended", "this node is no longer the Elector"),
         Report::ElectionBegan { term, why } => {
             node.metrics.elections.begin();
             node.chronicle.election_began(term, why);
-            tracing::info!(event = "election_begun", term = term.0, why, "an election begins");
+            tracing::info!(event = "election_begun", term = term.0, why, "election started");
         }
         Report::ElectionOver { end, promised, refused, silent } => {
             node.metrics.elections.end(end, promised, refused, silent);
         }
         Report::ElectionFailed { term, why } => {
-            tracing::info!(event = "election_failed", term = term.0, why, "an election came to nothing")
+            tracing::info!(event = "election_failed", term = term.0, why, "election failed")
         }
         Report::Elected { term, primary } => {
             node.chronicle.elected(term);
@@ -156,7 +157,7 @@ pub(crate) fn report(node: &Arc<Inner>, report: Report) {
                 event = "primary_elected",
                 term = term.0,
                 primary = %primary.node_id,
-                "a Primary is elected"
+                "Primary elected"
             );
         }
         Report::QuorumLost { .. } | Report::QuorumBack => {
@@ -165,14 +166,20 @@ pub(crate) fn report(node: &Arc<Inner>, report: Report) {
         }
         Report::QuorumLate => {
             node.metrics.late_quorums.fetch_add(1, Ordering::Relaxed);
-            tracing::warn!(event = "quorum_late", "the quorum is late: writes are acknowledged from the object log");
+            tracing::warn!(event = "quorum_late", "the quorum is late: committing writes through the object log");
         }
-        Report::QuorumInTime => tracing::info!(event = "quorum_in_time", "the quorum is in time again"),
+        Report::QuorumInTime => tracing::info!(event = "quorum_in_time", "the quorum has caught up"),
         Report::SealInHole(seq) => {
-            tracing::info!(event = "seal_in_hole", seq = seq.0, "the seal fell into a hole that clean-up left")
+            tracing::info!(
+                event = "seal_in_hole",
+                seq = seq.0,
+                "the seal was written into a gap left by garbage collection"
+            )
         }
-        Report::SealTaken(seq) => tracing::info!(event = "seal_taken", seq = seq.0, "the seal's number was taken"),
-        Report::ChangeBegan => tracing::debug!("a change of voters or quorum begins"),
+        Report::SealTaken(seq) => {
+            tracing::info!(event = "seal_taken", seq = seq.0, "the seal's sequence number was taken")
+        }
+        Report::ChangeBegan => tracing::debug!("voter or quorum change started"),
         Report::ChangeDone => {
             let status = node.ask_engine(|engine, now| engine.status(now));
             if let Some(manifest) = status.manifest {
@@ -188,16 +195,15 @@ pub(crate) fn report(node: &Arc<Inner>, report: Report) {
             crate::failpoint::hit("start.voters-changed");
         }
         Report::ChangeLost => {
-            tracing::warn!(event = "voters_change_lost", "a change of voters or quorum was cut short")
+            tracing::warn!(event = "voters_change_lost", "a voter or quorum change was interrupted")
         }
-        Report::LateSwap => tracing::info!(
-            event = "late_swap",
-            "a write of cluster.json whose outcome was open turned out to have landed"
-        ),
+        Report::LateSwap => {
+            tracing::info!(event = "late_swap", "a write of cluster.json with an unknown outcome had succeeded")
+        }
         Report::ConfigDiffers { quorum, copies_min } => tracing::warn!(
             event = "config_differs",
-            "the cluster has quorum {quorum} and copies_min {copies_min}, this node's configuration says {} and {}: \
-             the cluster's count; netsy cluster set changes them",
+            "the cluster has quorum {quorum} and copies_min {copies_min}, but this node's configuration has {} and \
+             {}: the cluster's values apply; change them with netsy cluster set",
             node.config.quorum,
             node.config.copies_min
         ),
@@ -205,34 +211,34 @@ pub(crate) fn report(node: &Arc<Inner>, report: Report) {
             event = "recovered",
             term = term.0,
             index = index.0,
-            "recovered from quorum loss: what was acknowledged after this entry, or in terms later than its own, and not \
-             uploaded is missing"
+            "recovered from quorum loss: writes acknowledged after this entry, or in later terms, are lost unless \
+             they were uploaded"
         ),
         Report::Declined(why) => {
-            tracing::warn!(event = "wish_declined", %why, "an operator's wish was declined");
+            tracing::warn!(event = "wish_declined", %why, "an operator request was rejected");
             *seen.declined.lock() = Some(why);
         }
         Report::Forgetful(peer) => {
             tracing::error!(
                 event = "peer_forgetful",
                 %peer,
-                "a node reports less than was seen of it, as a restored backup does: it sets its database aside and starts \
-                 from the bucket"
+                "a node's log went backwards, as after restoring a backup: it will quarantine its database and \
+                 restore from the bucket"
             );
         }
         Report::FarBehind(peer) => tracing::info!(
             event = "follower_far_behind",
             %peer,
-            "a replica lacks much of the log: it reads that from the bucket before it follows"
+            "a replica is far behind: it will catch up from the bucket before it replicates"
         ),
         Report::DiskHangs(true) => tracing::error!(
             event = "disk_hangs",
-            "the local disk takes seconds for one operation: this node stores nothing meanwhile"
+            "a local disk operation has stalled for seconds: this node stores nothing until it finishes"
         ),
-        Report::DiskHangs(false) => tracing::info!(event = "disk_goes_on", "the local disk has done it"),
+        Report::DiskHangs(false) => tracing::info!(event = "disk_goes_on", "the stalled disk operation finished"),
         Report::Deregistered(peer) => {
             node.metrics.elections.deregistered.fetch_add(1, Ordering::Relaxed);
-            tracing::info!(event = "node_deregistered", %peer, "a node was silent for long and is not waited for any more");
+            tracing::info!(event = "node_deregistered", %peer, "deregistered a node that stopped sending heartbeats");
         }
     }
 }

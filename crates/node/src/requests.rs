@@ -143,7 +143,8 @@ impl Node {
         let mut candidates = vec![];
         if id.0 == 0 {
             for _ in 0..LEASE_CANDIDATES {
-                let random = random_128().map_err(|e| NodeError::Storage(format!("no randomness: {e}")))?;
+                let random =
+                    random_128().map_err(|e| NodeError::Storage(format!("cannot generate random bytes: {e}")))?;
                 candidates.push(LeaseId((random as u64 >> 1) as i64));
             }
         }

@@ -29,11 +29,11 @@ pub(crate) fn show(node: &Arc<Inner>, index: LogIndex) {
 /// R4: the seal stands, and what the own log has beyond it goes up.
 pub(crate) fn start_uploads(node: &Arc<Inner>, term: Term, after: ChunkSeq, last_index: LogIndex) {
     let Some(point) = node.driver.log_state.sealed(after) else {
-        node.halt(format!("the seal of term {term} at chunk {after} is not the one that was made"));
+        node.halt(format!("the seal of term {term} at chunk {after} is not the one that was written"));
         return;
     };
     if point.last_index != last_index {
-        node.halt(format!("the seal of term {term} stands after entry {}, not after {last_index}", point.last_index));
+        node.halt(format!("the seal of term {term} follows entry {}, expected {last_index}", point.last_index));
         return;
     }
     node.saw_tail(point);
@@ -58,14 +58,14 @@ fn uploading_ended(node: &Arc<Inner>, primary: &Primary, end: UploadEnd) {
         UploadEnd::Stopped => {}
         // What it was about to upload may not be in the local log any more.
         UploadEnd::Failed(why) if primary.is_retired() => {
-            tracing::debug!(term = primary.term.0, %why, "an upload of a term that is over came to nothing");
+            tracing::debug!(term = primary.term.0, %why, "an upload from a past term failed");
         }
         UploadEnd::Deposed { by, why } => {
             tracing::warn!(
                 event = "log_taken_over",
                 term = primary.term.0,
                 %why,
-                "another process writes the object log"
+                "another process is writing the object log"
             );
             node.engine(|engine, now| engine.chunk_taken(now, primary.term, by));
         }
@@ -100,7 +100,7 @@ pub(crate) fn upload_at_once(node: &Arc<Inner>, at_once: bool) {
 /// R4 is done: once the state is at the log's end, requests are taken.
 pub(crate) fn lead(node: &Arc<Inner>, term: Term) {
     let Some(primary) = node.acting().filter(|primary| primary.term == term) else {
-        node.halt(format!("term {term} is to be led without a seal"));
+        node.halt(format!("cannot lead term {term} without a seal"));
         return;
     };
     failpoint::hit("start.tail-uploaded");
@@ -150,9 +150,9 @@ pub(crate) fn step_down(node: &Arc<Inner>, term: Term) {
     node.driver.streams.close_followers();
     if primary.leads() {
         if node.is_stopping() {
-            tracing::info!(event = "primary_ended", term = term.0, "this node is no Primary any more");
+            tracing::info!(event = "primary_ended", term = term.0, "this node is no longer Primary");
         } else {
-            tracing::warn!(event = "primary_ended", term = term.0, "this node is no Primary any more");
+            tracing::warn!(event = "primary_ended", term = term.0, "this node is no longer Primary");
         }
     }
     look(node);
@@ -185,7 +185,7 @@ pub(crate) fn compact(node: &Arc<Inner>, revision: Revision) {
             Err(error) => tracing::warn!(
                 event = "compaction_put_off",
                 %error,
-                "automatic compaction was not done; it will be tried again"
+                "automatic compaction failed; retrying"
             ),
         }
     });

@@ -40,7 +40,7 @@ impl Silence {
         // Said under the lock, so that lines are in the order of what they say.
         let mut state = self.state.lock();
         if let Some(text) = state.news(Instant::now()) {
-            tracing::warn!(event = "bucket_silent", of = self.of, "{text}; it is asked again until it answers");
+            tracing::warn!(event = "bucket_silent", of = self.of, "{text}; retrying until it responds");
         }
     }
 
@@ -100,7 +100,7 @@ impl State {
             return None;
         }
         let why = self.failed.as_ref().map(|(_, error)| format!(" ({error})")).unwrap_or_default();
-        Some(format!("object storage: no answer for {} s{why}", silent.as_secs()))
+        Some(format!("object storage: no response for {} s{why}", silent.as_secs()))
     }
 }
 
@@ -127,7 +127,7 @@ impl Call<'_> {
                     event = "bucket_answers",
                     of = self.silence.of,
                     seconds = lasted.as_secs(),
-                    "object storage: answers again"
+                    "object storage: responding again"
                 );
             }
         }
@@ -161,9 +161,9 @@ mod tests {
         state.begin(begun);
         state.begin(at(begun, 2));
         assert_eq!(state.lasts(at(begun, 4)), None);
-        assert_eq!(state.lasts(at(begun, 5)).unwrap(), "object storage: no answer for 5 s");
+        assert_eq!(state.lasts(at(begun, 5)).unwrap(), "object storage: no response for 5 s");
         state.give_up();
-        assert_eq!(state.lasts(at(begun, 7)).unwrap(), "object storage: no answer for 7 s", "the other hangs yet");
+        assert_eq!(state.lasts(at(begun, 7)).unwrap(), "object storage: no response for 7 s", "the other hangs yet");
         state.give_up();
         assert_eq!(state.lasts(at(begun, 7)), None, "nobody asks");
         state.begin(at(begun, 8));
@@ -189,7 +189,7 @@ mod tests {
         let (mut state, begun) = (State::default(), Instant::now());
         state.begin(begun);
         assert_eq!(state.news(at(begun, 4)), None);
-        assert_eq!(state.news(at(begun, 5)).unwrap(), "object storage: no answer for 5 s");
+        assert_eq!(state.news(at(begun, 5)).unwrap(), "object storage: no response for 5 s");
         assert_eq!(state.news(at(begun, 6)), None);
         state.give_up();
         // Nobody asked for a while: it is the same silence.
@@ -208,10 +208,10 @@ mod tests {
             state.failed = Some((at(begun, second + 2), format!("error {second}")));
             state.give_up();
         }
-        assert_eq!(state.lasts(at(begun, 8)).unwrap(), "object storage: no answer for 8 s (error 6)");
+        assert_eq!(state.lasts(at(begun, 8)).unwrap(), "object storage: no response for 8 s (error 6)");
         assert_eq!(state.lasts(at(begun, 13)), None, "nobody asked since");
         state.begin(at(begun, 14));
         assert_eq!(state.lasts(at(begun, 18)), None);
-        assert_eq!(state.lasts(at(begun, 19)).unwrap(), "object storage: no answer for 5 s");
+        assert_eq!(state.lasts(at(begun, 19)).unwrap(), "object storage: no response for 5 s");
     }
 }

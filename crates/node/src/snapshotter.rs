@@ -114,7 +114,7 @@ pub(crate) async fn run(node: Arc<Inner>) {
                 };
                 // Also where some could not be folded: they are read again once there are as many new ones.
                 folded_to = tail.seq;
-                wrong = wrong.or(failed.map(|e| format!("folding chunks: {e}")));
+                wrong = wrong.or(failed.map(|e| format!("merging chunks: {e}")));
                 if !segments.is_empty() {
                     failpoint::hit("segment.created");
                     node.metrics.segments.fetch_add(segments.len() as u64, Ordering::Relaxed);
@@ -134,14 +134,14 @@ pub(crate) async fn run(node: Arc<Inner>) {
         let limit = WORK_MAX + Duration::from_secs(size / SLOWEST_BYTES_PER_SECOND);
         let done = tokio::time::timeout(limit, work).await;
         let hangs = done.is_err();
-        let Err(reason) = done.unwrap_or_else(|_| Err(format!("it was not done within {limit:?}"))) else {
+        let Err(reason) = done.unwrap_or_else(|_| Err(format!("timed out after {limit:?}"))) else {
             failures = 0;
             continue;
         };
         tracing::warn!(
             event = "bucket_work_failed",
             %reason,
-            "background work on the bucket was not done; it will be tried again"
+            "a background task on the bucket failed; retrying"
         );
         node.metrics.background_failures.fetch_add(1, Ordering::Relaxed);
         pause = RETRY_PAUSE;
@@ -158,7 +158,7 @@ fn hand_back(node: &Arc<Inner>) {
     if node.leading().is_none() {
         tracing::warn!(
             event = "snapshots_handed_back",
-            "this node could not write the snapshots: another one is to, for ten minutes at least"
+            "snapshots failed; delegating them to another node for at least 10 minutes"
         );
     }
     node.engine(|engine, now| engine.handle(now, Event::SnapshotsFailed));
@@ -228,7 +228,7 @@ async fn snapshot(node: &Arc<Inner>, last: &Last) -> Result<Option<Last>, String
         (store.number(), node.compactions.at(covers.last_index))
     };
     let compact_revision = compact_revision
-        .ok_or_else(|| format!("the compaction that counts at index {} is not known any more", covers.last_index))?;
+        .ok_or_else(|| format!("the compaction revision at index {} is no longer known", covers.last_index))?;
     let spec = SnapshotSpec {
         cluster_id: node.config.cluster_id.clone(),
         node_id: node.config.node_id.clone(),
@@ -266,7 +266,7 @@ async fn snapshot(node: &Arc<Inner>, last: &Last) -> Result<Option<Last>, String
                     event = "snapshot_overtaken",
                     index = index.0,
                     other = other.0,
-                    "two nodes wrote snapshots at the same time: the next one is written whole"
+                    "two nodes wrote snapshots concurrently: the next one is written in full"
                 );
                 Ok(None)
             }
@@ -281,7 +281,7 @@ async fn snapshot(node: &Arc<Inner>, last: &Last) -> Result<Option<Last>, String
     };
     let checked = tokio::select! {
         written = write => written?,
-        () = replaced => return Err("another snapshot has taken the local database's place".to_string()),
+        () = replaced => return Err("another snapshot has replaced the local database".to_string()),
     };
     let Some(checked) = checked else { return Ok(None) };
     failpoint::hit("snapshot.manifest-written");
@@ -309,10 +309,14 @@ async fn reached(node: &Arc<Inner>, covers: LogPoint) -> Result<(), String> {
     };
     match tokio::time::timeout(REACHED_WITHIN, here).await {
         Ok(reached) => reached.map_err(|e| e.to_string())?,
-        Err(_) => return Err(format!("entry {} has not come here yet", covers.last_index)),
+        Err(_) => return Err(format!("entry {} has not reached this node yet", covers.last_index)),
     }
     let fits = node.thread.with(move |db| load_log::fits(db, &covers)).await.map_err(|gone| gone.to_string())?;
-    if fits { Ok(()) } else { Err(format!("entry {} is not of term {} here", covers.last_index, covers.last_term)) }
+    if fits {
+        Ok(())
+    } else {
+        Err(format!("entry {} does not have term {} on this node", covers.last_index, covers.last_term))
+    }
 }
 
 /// All rows below `end`, in order, as `state` names them. The log has them durably here: they are in the object log.
@@ -329,7 +333,7 @@ pub(crate) fn rows_before(
             let mut rows = read.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
             // The compaction that is to be named is the state's; that of another snapshot may have let rows go.
             if node.is_lost(state) {
-                return Err("another snapshot has taken the local database's place".to_string());
+                return Err("another snapshot has replaced the local database".to_string());
             }
             rows.truncate(rows.partition_point(|row| row.position < end));
             match rows.last() {
@@ -364,7 +368,7 @@ async fn clean_up(node: &Inner, cleaner: &mut Cleaner, newest: Option<&CheckedSn
         tracing::warn!(
             event = "object_wrong_in_cleanup",
             %wrong,
-            "clean-up: an object is wrong; what it should cover is kept"
+            "garbage collection: an object is corrupt; keeping the objects it covers"
         );
     }
     tracing::debug!(

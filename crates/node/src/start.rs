@@ -50,10 +50,10 @@ pub enum StartError {
     #[error("{0}")]
     Local(String),
     /// Work that gives way was given up, to be done at the usual priority.
-    #[error("others leave no processor time for it")]
+    #[error("starved of CPU time at low priority")]
     LeftOut,
     /// The system has no more threads.
-    #[error("no thread to restore with: {0}")]
+    #[error("cannot start a restore thread: {0}")]
     Thread(std::io::Error),
     /// Object storage did not answer or refused.
     #[error(transparent)]
@@ -80,10 +80,10 @@ pub enum StartError {
     #[error("halted: this node's log and the object log disagree on a committed entry: {0}")]
     Diverged(String),
     /// R11: the database is a restored backup.
-    #[error("the local database is older than what this node was registered with")]
+    #[error("the local database is older than this node's registration")]
     Behind,
     /// The system has no randomness to give.
-    #[error("no randomness: {0}")]
+    #[error("cannot generate random bytes: {0}")]
     Random(String),
     /// A thread or task could not be started.
     #[error("cannot start: {0}")]
@@ -249,7 +249,7 @@ impl Node {
             node = %inner.config.node_id,
             database = %inner.incarnation,
             store = %inner.bucket.describe(),
-            "this node starts"
+            "node starting"
         );
         // What the engine wants at once.
         inner.engine(|_, _| ());
@@ -323,7 +323,8 @@ pub(crate) fn engine_runs(runs: &[localdb::TermRun], end: LogIndex) -> Result<Ru
 fn check(config: &NodeConfig, found: &ClusterManifest) -> Result<(), StartError> {
     if found.cluster_id != config.cluster_id {
         return Err(StartError::Config(format!(
-            "the bucket holds cluster {:?}, the config says {:?}: use another bucket or storage.key_prefix, or correct cluster_id",
+            "the bucket holds cluster {:?}, but the config has {:?}: use another bucket or storage.key_prefix, or \
+             correct cluster_id",
             found.cluster_id, config.cluster_id
         )));
     }
@@ -350,7 +351,7 @@ async fn open_current(
                 drop(db);
                 if empty {
                     // That of a start that ended before it registered, which may happen again and again. Nobody misses it.
-                    tracing::debug!("a local database that holds nothing is made anew");
+                    tracing::debug!("recreating an empty local database");
                     let folder = config.data_dir.clone();
                     let remove = move || {
                         readers.close();
@@ -383,7 +384,7 @@ pub(crate) async fn set_aside(config: &NodeConfig, incarnation: Incarnation) -> 
     tracing::warn!(
         event = "database_set_aside",
         folder = %aside.display(),
-        "the local database is set aside, and the node starts from the bucket"
+        "quarantined the local database; restoring from the bucket"
     );
     blocking(move || localdb::LocalDb::set_aside(&folder, &aside)).await?.map_err(Into::into)
 }
@@ -402,7 +403,7 @@ async fn open(config: &NodeConfig) -> Result<(localdb::Writer, localdb::Readers,
 
 /// Runs something that blocks where it holds up nothing else.
 pub(crate) async fn blocking<T: Send + 'static>(f: impl FnOnce() -> T + Send + 'static) -> Result<T, StartError> {
-    tokio::task::spawn_blocking(f).await.map_err(|e| StartError::Local(format!("a task was broken off: {e}")))
+    tokio::task::spawn_blocking(f).await.map_err(|e| StartError::Local(format!("a task was aborted: {e}")))
 }
 
 #[cfg(test)]

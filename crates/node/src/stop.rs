@@ -49,7 +49,7 @@ impl Node {
         if tokio::time::timeout(STOP_GRACE, self.0.finish()).await.is_err() {
             tracing::warn!(
                 event = "database_not_closed",
-                "the local database could not be closed, as its disk hangs: the node ends all the same"
+                "could not close the local database because its disk has stalled; exiting anyway"
             );
         }
     }
@@ -93,7 +93,7 @@ impl Inner {
             () = self.wait_ended() => self.failure(),
             unrepaired = last_stop::guard_last_vote(self) => return Err(unrepaired),
             () = tokio::time::sleep(limit) => Some(format!(
-                "the cluster did not let this node go within {limit:?}; what object storage lacks is safe in {}",
+                "this node could not leave the cluster within {limit:?}; writes that were not uploaded are safe in {}",
                 self.config.data_dir.display()
             )),
         };
@@ -144,12 +144,12 @@ impl Inner {
             Ok(Err(error)) => tracing::warn!(
                 event = "database_end_not_noted",
                 %error,
-                "the local database could not note its state"
+                "could not record the shutdown state in the local database"
             ),
             Err(error) => tracing::warn!(
                 event = "database_end_not_noted",
                 %error,
-                "the local database could not note its state"
+                "could not record the shutdown state in the local database"
             ),
         }
     }

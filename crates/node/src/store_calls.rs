@@ -83,7 +83,7 @@ pub(crate) async fn call(node: &Arc<Inner>, what: StoreCall) -> StoreResult {
             mark_stopped(&node.manifest, &node_id, incarnation).await.map(|()| StoreResult::Done)
         }
         StoreCall::LoadLog | StoreCall::CreateSeal { .. } | StoreCall::CheckSeal { .. } => {
-            return StoreResult::Refused("a call of the log's".to_string());
+            return StoreResult::Refused("not a coordination call: it belongs to the object log".to_string());
         }
     };
     settle(&mut waiting, result.as_ref().err());
@@ -102,7 +102,7 @@ pub(crate) fn settle(waiting: &mut Call<'_>, error: Option<&StartError>) {
 pub(crate) fn failed(error: StartError) -> StoreResult {
     let retryable = error.storage_is_out() || matches!(error, StartError::Random(_));
     if retryable {
-        tracing::debug!(%error, "object storage did not answer a call");
+        tracing::debug!(%error, "an object storage request got no response");
         StoreResult::Unknown
     } else {
         StoreResult::Refused(error.to_string())
@@ -117,7 +117,7 @@ async fn read_manifest(node: &Inner) -> Result<StoreResult, StartError> {
         // Told that there is none, the Elector would make another cluster, with itself as the only voter, and could
         // lead without what the others acknowledged.
         return Err(StartError::Config(format!(
-            "object {} is gone, and this node has a cluster's data: bring the bucket's objects back, or correct \
+            "object {} is missing, but this node has a cluster's data: restore the bucket's objects, or correct \
              storage.bucket_name and storage.key_prefix",
             keys::CLUSTER
         )));
@@ -176,12 +176,12 @@ fn say_how_it_begins(beginning: Beginning) {
             event = "bootstrapped",
             entries = begun.entries,
             revision = begun.revision.0,
-            "a new cluster begins with the keys of {}",
+            "bootstrapping a new cluster from {}",
             keys::BOOTSTRAP
         ),
         Beginning::Log { file: true } => tracing::warn!(
             event = "bootstrap_not_used",
-            "the bucket holds an object log, and the cluster goes on with that one: {} is not used",
+            "the bucket already has an object log, which the cluster keeps using: {} is ignored",
             keys::BOOTSTRAP
         ),
         Beginning::Log { file: false } | Beginning::Nothing => {}
@@ -259,7 +259,7 @@ async fn runs_again(node: &Inner) -> Result<(), StartError> {
     let Some((found, version)) = node.manifest.registration(&node.config.node_id).await? else { return Ok(()) };
     let mine = (found.incarnation, found.boot) == (node.incarnation, node.boot);
     if mine && found.stopped && !leaves(node) {
-        tracing::info!(event = "registered_again", "this node was taken for gone, and registers again");
+        tracing::info!(event = "registered_again", "this node was deregistered; registering again");
         let runs = stored::Registration { stopped: false, nonce: nonce()?, ..found };
         // Lost: looked at again with the next list.
         node.manifest.swap_registration(Some(&version), &runs).await?;
@@ -278,8 +278,8 @@ fn displaced(name: &NodeId, own: Incarnation, boot: u64, found: &[stored::Regist
         false => "with another database",
     };
     Some(format!(
-        "another process was started as node {name} since, {how} (its addresses: {}): give it another --node-id, or stop \
-         one of the two for good",
+        "another process has since started as node {name}, {how} (its addresses: {}): give it another --node-id, or \
+         stop one of the two permanently",
         other.peer_urls.iter().chain(&other.client_urls).cloned().collect::<Vec<_>>().join(", ")
     ))
 }
@@ -417,6 +417,6 @@ mod tests {
         let text = why(found("a", 1, 4)).expect("told");
         assert!(text.contains("on a copy of this database (its addresses: https://h:2380)"), "{text}");
         let text = why(found("a", 2, 1)).expect("told");
-        assert!(text.contains("as node a since, with another database"), "{text}");
+        assert!(text.contains("since started as node a, with another database"), "{text}");
     }
 }

@@ -147,7 +147,7 @@ impl Inner {
                 tracing::warn!(
                     event = "stream_of_other_name",
                     peer = %from.node_id,
-                    "a stream in another process's name was refused"
+                    "refused a replication stream opened under another process's identity"
                 );
                 return;
             }
@@ -156,7 +156,7 @@ impl Inner {
                     event = "stream_refused",
                     peer = %from.node_id,
                     %error,
-                    "a stream that began badly was refused"
+                    "refused a replication stream with an invalid handshake"
                 );
                 return;
             }
@@ -242,7 +242,7 @@ async fn hear_primary(node: &Arc<Inner>, stream: StreamId, mut receiver: FrameRe
             Ok(Some(frame)) => frame,
             Ok(None) => return,
             Err(lost) => {
-                tracing::debug!(%lost, "the stream from the Primary broke");
+                tracing::debug!(%lost, "the replication stream from the Primary failed");
                 return;
             }
         };
@@ -266,7 +266,7 @@ async fn hear_primary(node: &Arc<Inner>, stream: StreamId, mut receiver: FrameRe
         let (frame, entries, log_end) = match parts {
             Ok(parts) => parts,
             Err(error) => {
-                tracing::error!(event = "primary_not_understood", %error, "the Primary sent what is not understood");
+                tracing::error!(event = "primary_not_understood", %error, "could not decode a message from the Primary");
                 return;
             }
         };
@@ -315,7 +315,7 @@ async fn hear_follower(node: &Arc<Inner>, stream: StreamId, from: &Remote, mut r
                     event = "replica_not_understood",
                     peer = %from.node_id,
                     %error,
-                    "a replica sent what is not understood"
+                    "could not decode a message from a replica"
                 );
                 return;
             }
@@ -483,7 +483,7 @@ async fn telling<T>(
             biased;
             done = &mut work => {
                 if let Err(error) = &done {
-                    tracing::warn!(event = "follower_read_failed", %error, "reading entries for a follower");
+                    tracing::warn!(event = "follower_read_failed", %error, "could not read entries for a replica");
                 }
                 return done.ok();
             }
@@ -508,7 +508,7 @@ fn read_back(node: &Inner, from: LogIndex) -> JoinHandle<Option<Arc<EntryBatch>>
             tracing::info!(
                 event = "follower_too_far_behind",
                 %error,
-                "a follower needs entries that are not here any more"
+                "a replica needs entries that this node no longer has"
             );
             None
         }

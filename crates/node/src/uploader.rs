@@ -459,7 +459,7 @@ impl Uploader {
                     landing.answered();
                     return Err(UploadEnd::Deposed {
                         by: None,
-                        why: format!("chunk {} was written and folded by another node", next.seq),
+                        why: format!("chunk {} was written and merged by another node", next.seq),
                     });
                 }
                 // Refused, too: credentials that are being changed, a clock that is wrong after a sleep.
@@ -479,10 +479,10 @@ impl Uploader {
                         tracing::error!(
                             event = "upload_refused",
                             %error,
-                            "object storage refuses what is to be uploaded; it is tried again"
+                            "object storage rejected an upload; retrying"
                         );
                     }
-                    tracing::debug!(seq = next.seq.0, %error, "object log: the chunk has not landed yet; trying again");
+                    tracing::debug!(seq = next.seq.0, %error, "object log: the chunk is not uploaded yet; retrying");
                     self.node.metrics.chunk_retries.fetch_add(1, Ordering::Relaxed);
                     landing.failed(error.to_string());
                     self.node.engine(|engine, now| engine.chunk_failed(now, self.primary.term));
@@ -503,7 +503,7 @@ impl Uploader {
             state.landed();
             state.entries.len()
         };
-        tracing::debug!(seq = next.seq.0, entries = entry_count, waiting, ?call, "chunk landed");
+        tracing::debug!(seq = next.seq.0, entries = entry_count, waiting, ?call, "chunk uploaded");
         self.gather.landed(Instant::now(), call, entry_count, waiting);
         self.node.metrics.chunk_creates.took(call);
         self.node.metrics.chunks.fetch_add(1, Ordering::Relaxed);

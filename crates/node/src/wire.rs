@@ -70,7 +70,7 @@ pub(crate) fn follow(hello: &Hello) -> peer::ReplicaFrame {
 /// The first frame of a replica.
 pub(crate) fn hello(frame: peer::ReplicaFrame) -> Result<Hello, Malformed> {
     let Some(peer::replica_frame::Kind::Follow(follow)) = frame.kind else {
-        return bad("a stream that does not begin with who follows");
+        return bad("a replication stream that does not begin with a handshake");
     };
     let runs = follow.runs.into_iter().map(|run| run_from_wire(Some(run))).collect::<Result<Vec<_>, _>>()?;
     Ok(Hello {
@@ -122,8 +122,8 @@ pub(crate) fn from_replica(frame: peer::ReplicaFrame) -> Result<ToPrimary, Malfo
             no_snapshots: alive.no_snapshots,
             building: alive.building,
         }),
-        Some(Kind::Follow(_)) => return bad("a replica presented itself twice"),
-        None => return bad("a frame of no known kind"),
+        Some(Kind::Follow(_)) => return bad("a replica sent a second handshake"),
+        None => return bad("a frame of unknown kind"),
     })
 }
 
@@ -215,7 +215,7 @@ pub(crate) fn to_replica(frame: peer::PrimaryFrame) -> Result<FromPrimary, Malfo
             };
             (ToReplica::Beat(message), vec![], from_point(beat.log_end)?)
         }
-        None => return bad("a frame of no known kind"),
+        None => return bad("a frame of unknown kind"),
     })
 }
 

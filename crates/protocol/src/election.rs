@@ -32,7 +32,7 @@ const RETRY: Millis = 200;
 const UPLOADS_LOST: Millis = 10_000;
 
 /// Why an election that gives voters up begins.
-const RECOVERS: &str = "an operator gave voters up";
+const RECOVERS: &str = "an operator declared voters lost";
 
 /// A promise, as it was answered.
 #[derive(Clone, Debug)]
@@ -145,7 +145,7 @@ impl Engine {
         if rule.election == 0 || recover.is_some() {
             asked.extend(self.nodes.values().filter(|n| !n.stopped).map(|n| n.node_id.clone()));
         }
-        self.end_election(ElectionEnd::Overtaken, "a recovery took its place");
+        self.end_election(ElectionEnd::Overtaken, "superseded by a recovery");
         self.report(Report::ElectionBegan { term, why });
         self.election = Some(Box::new(Election {
             id,
@@ -187,7 +187,9 @@ impl Engine {
         }
         if current.recover.as_ref().is_some_and(|lost| lost.contains(&promise.process.voter())) {
             // R12: nothing is given up that is there.
-            return self.decline_recovery(format!("node {from} answers with the database that votes: it is not lost"));
+            return self.decline_recovery(format!(
+                "node {from} responds with the database that holds its vote: it is not lost"
+            ));
         }
         let stopping = promise.stopping;
         current.promises.insert(from.clone(), promise);
@@ -232,8 +234,8 @@ impl Engine {
                     let left = needed.filter(|v| !lost.contains(v) && promise_of(&election.promises, v).is_none());
                     let silent: BTreeSet<_> = left.map(|v| v.node_id.to_string()).collect();
                     return self.decline_recovery(format!(
-                        "of the voters that are not given up {} did not answer within {} s: bring them back, or give \
-                         them up, too",
+                        "of the voters not declared lost, {} did not respond within {} s: restart them, or declare \
+                         them lost too",
                         silent.into_iter().collect::<Vec<_>>().join(", "),
                         GIVE_UP_RECOVER / 1_000
                     ));
@@ -245,9 +247,9 @@ impl Engine {
                         election.manifest.kept.as_ref().is_none_or(|v| promise_of(&election.promises, v).is_some());
                     let lost = !other && (answered.len() < needed || !kept);
                     let (end, why) = match (other, lost) {
-                        (true, _) => (ElectionEnd::Overtaken, "the manifest is another one by now"),
-                        (false, true) => (ElectionEnd::NoQuorum, "too few voters answered"),
-                        (false, false) => (ElectionEnd::NoQuorum, "it took too long"),
+                        (true, _) => (ElectionEnd::Overtaken, "the manifest has changed"),
+                        (false, true) => (ElectionEnd::NoQuorum, "too few voters responded"),
+                        (false, false) => (ElectionEnd::NoQuorum, "timed out"),
                     };
                     self.end_election(end, why);
                     if lost {
@@ -445,19 +447,19 @@ impl Engine {
                 // Somebody else wrote: again, from there.
                 let (recover, term) = (election.recover.take(), election.manifest.term);
                 let went_on = found.term != term;
-                self.end_election(ElectionEnd::Overtaken, "another write of the manifest came first");
+                self.end_election(ElectionEnd::Overtaken, "a concurrent manifest write won");
                 self.see_manifest(found);
                 match recover {
                     // An election without giving anybody up, or the same recovery by another node.
                     Some(_) if went_on => {
-                        self.report(Report::Declined(format!("the cluster went on after term {term}")))
+                        self.report(Report::Declined(format!("the cluster has moved past term {term}")))
                     }
                     Some(lost) => self.begin_election(RECOVERS, None, None, Some(lost)),
                     None => {}
                 }
             }
             StoreResult::Manifest(None) => {
-                self.end_election(ElectionEnd::Overtaken, "there is no manifest any more");
+                self.end_election(ElectionEnd::Overtaken, "the manifest no longer exists");
                 self.no_manifest();
             }
             _ => election.step = Step::ReadAt(now + RETRY),
@@ -526,11 +528,11 @@ impl Engine {
     /// Why these nodes are not to be given up; as far as it shows here and now: an answer while they are gives the same.
     fn why_not_recover(&self, lost: &[NodeId]) -> Option<String> {
         let Some(manifest) = &self.manifest else {
-            return Some("the manifest was not read yet".to_string());
+            return Some("the manifest has not been read yet".to_string());
         };
         if self.primary.as_ref().is_some_and(|p| p.serves()) || self.hears(manifest.term) {
             let primary = &manifest.primary.node_id;
-            return Some(format!("the cluster goes on with Primary {primary}: there is nothing to recover"));
+            return Some(format!("the cluster is running with Primary {primary}: there is nothing to recover"));
         }
         let given_up: Vec<&Voter> = manifest.waited_for().filter(|v| lost.contains(&v.node_id)).collect();
         if given_up.is_empty() {
@@ -539,14 +541,14 @@ impl Engine {
         let alive = self.peers.healthy(self.now, self.settings.silence());
         let runs = |v: &&&Voter| self.nodes.get(&v.node_id).is_some_and(|n| n.incarnation == v.incarnation);
         if given_up.contains(&&self.me.voter()) {
-            return Some("this node is among those given up".to_string());
+            return Some("this node is among those declared lost".to_string());
         }
         let there = given_up.iter().filter(|v| alive.contains(&v.node_id)).find(runs);
-        there.map(|v| format!("node {} answers with the database that votes: it is not lost", v.node_id))
+        there.map(|v| format!("node {} responds with the database that holds its vote: it is not lost", v.node_id))
     }
 
     fn decline_recovery(&mut self, why: String) {
-        self.end_election(ElectionEnd::Declined, "the recovery was declined");
+        self.end_election(ElectionEnd::Declined, "the recovery was rejected");
         self.report(Report::Declined(why));
         // Promises were asked for: a Primary that they bind is helped by an election.
         self.learn();
@@ -571,8 +573,8 @@ impl Engine {
         match reason {
             // It asks again, and goes on where that takes too long.
             HandOverReason::Planned if !writes => {}
-            HandOverReason::Planned => self.start_election("the Primary hands over", to, Some(from)),
-            HandOverReason::Refused => self.start_election("an election was left half done", None, None),
+            HandOverReason::Planned => self.start_election("the Primary is transferring leadership", to, Some(from)),
+            HandOverReason::Refused => self.start_election("an election was left incomplete", None, None),
             HandOverReason::StoreUnreachable => {
                 // Only where somebody else reaches object storage, and this node can write there.
                 let others = manifest.voters.iter().filter(|v| v.node_id != from);
@@ -586,7 +588,7 @@ impl Engine {
                 // that fail are no such outage: it may be that Primary.
                 let back = self.store_back.map(|at| self.now.saturating_sub(at));
                 if reaches && writes && self.calls_failing_since.is_none() && !fresh(back) {
-                    self.start_election("the Primary does not reach object storage", None, Some(from));
+                    self.start_election("the Primary cannot reach object storage", None, Some(from));
                 }
             }
         }

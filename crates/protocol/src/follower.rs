@@ -175,8 +175,8 @@ impl Engine {
         match frame {
             ToReplica::Refused { forgetful: true, .. } => {
                 // As another incarnation it has no vote to forget.
-                let text = "the Primary has receipts of this database for entries that it does not hold: it is a copy of an \
-                            earlier state, or its disk lost what was synced";
+                let text = "the Primary has receipts from this database for entries that it does not hold: it is a \
+                            copy of an earlier state, or its disk lost synced writes";
                 self.fail_everything();
                 self.out.push_back(Command::Rebuild(text.into()));
             }
@@ -268,7 +268,8 @@ impl Engine {
             let first = after.next();
             let term = self.log.runs().term_at(first).unwrap_or_default();
             let text = format!(
-                "entry {first} of term {term} was shown as committed (up to {visible}), and is not in the log that the cluster goes on with"
+                "entry {first} of term {term} was applied as committed (up to {visible}), but is not in the \
+                 cluster's current log"
             );
             let learned = self.manifest.as_ref();
             let recovered = self.follower.recovered.max(learned.and_then(|m| m.recovered));

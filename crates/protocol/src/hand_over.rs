@@ -104,7 +104,7 @@ impl Engine {
         let why = if !ready {
             "this node is not Primary"
         } else if self.hand_over.is_some() {
-            "a hand-over is under way"
+            "a leadership transfer is in progress"
         } else if self.successor(to.as_ref()).is_none() {
             NOT_CAUGHT_UP
         } else if !self.elector_answers() {
@@ -152,7 +152,7 @@ impl Engine {
         match &mut self.stop {
             // Perhaps another one can follow.
             Some(stop) if stopping => stop.next_try = now + NEXT_TRY,
-            _ if wished => self.report(Report::Declined("the hand-over was not done in time".into())),
+            _ if wished => self.report(Report::Declined("the leadership transfer timed out".into())),
             // Whatever made this node want it goes on to do so.
             _ => {}
         }
@@ -294,7 +294,7 @@ impl Engine {
                 "the bucket could not be verified within drain_timeout: keep the data directory".to_string()
             } else if self.primary.is_some() {
                 format!(
-                    "what is after entry {} may not be in the object log: the data folder has it",
+                    "entries after {} may not be in the object log: they are in the data directory",
                     self.primary.as_ref().map(|p| p.uploaded).unwrap_or_default()
                 )
             } else {

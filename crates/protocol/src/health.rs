@@ -21,7 +21,7 @@ const AHEAD_MAX: Millis = 1_500;
 pub(crate) const STORE_LOST: Millis = 2_000;
 
 /// Why another Primary is elected though the last one to stop still answers.
-const HAS_LEFT: &str = "the Primary has left, and others came";
+const HAS_LEFT: &str = "the Primary has left, and other nodes have joined";
 
 /// A suspicion against the Primary of a term.
 #[derive(Clone, Debug)]
@@ -221,7 +221,7 @@ impl Engine {
             return Some(("the Primary was an earlier process of this node", true, false));
         }
         if self.peers.is_down(&primary.node_id) {
-            return Some(("the connection to the Primary broke", false, true));
+            return Some(("the connection to the Primary was lost", false, true));
         }
         let heard = self.peers.reports.get(&primary.node_id);
         let stopped = self.nodes.get(&primary.node_id).is_some_and(|node| node.stopped);
@@ -229,16 +229,16 @@ impl Engine {
             return Some(("the Primary has stopped", false, true));
         }
         let Some((report, at)) = heard else {
-            return (waited > silence).then_some(("the Primary was not heard", false, true));
+            return (waited > silence).then_some(("no heartbeat from the Primary", false, true));
         };
         // One that restores is busy, and no voter can say that it hears it: another one would have to begin from the start.
         let takes_over = report.process.session == primary.session && report.leads == Some((manifest.term, false));
         let silence = if takes_over { silence.max(TAKES_OVER_WITHIN) } else { silence };
         if now.saturating_sub(*at) > silence {
-            return (waited > silence).then_some(("the Primary was not heard for too long", false, true));
+            return (waited > silence).then_some(("the Primary's heartbeat timed out", false, true));
         }
         if report.process.session != primary.session {
-            return Some(("the Primary's process is another one by now", true, false));
+            return Some(("the Primary has restarted", true, false));
         }
         if report.promised > manifest.term {
             return Some(("the Primary promised a higher term", true, false));
@@ -250,8 +250,8 @@ impl Engine {
         let store_lost = report.store_age.is_none_or(|age| age > 2 * STORE_LOST);
         match report.leads {
             Some((term, ready)) if term == manifest.term => (!ready && store_lost && waited > TAKES_OVER_WITHIN)
-                .then_some(("the Primary takes over, but does not reach object storage", true, true)),
-            _ => (waited > TAKES_OVER_WITHIN).then_some(("the Primary does not take over", true, true)),
+                .then_some(("the new Primary cannot reach object storage", true, true)),
+            _ => (waited > TAKES_OVER_WITHIN).then_some(("the elected Primary has not taken over", true, true)),
         }
     }
 

@@ -288,7 +288,7 @@ impl Engine {
         if self.lock.held {
             self.lock.held = false;
             if self.election.as_ref().is_some_and(|e| e.recover.is_none()) {
-                self.end_election(ElectionEnd::Overtaken, "this node is the Elector no more");
+                self.end_election(ElectionEnd::Overtaken, "this node is no longer the Elector");
             }
             self.quorum_lost = None;
             self.report(Report::NoElector);

@@ -227,7 +227,7 @@ impl Engine {
         let bad = quorum.is_some_and(|q| q < -1) || copies_min == Some(0);
         let Some(primary) = self.primary.as_mut().filter(|p| p.phase == Phase::Ready && !bad) else {
             let why = if bad {
-                "quorum is -1, 0 or a number of replicas, copies_min at least 1"
+                "quorum must be -1, 0 or a number of replicas, and copies_min at least 1"
             } else {
                 "this node is not Primary"
             };

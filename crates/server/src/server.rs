@@ -209,7 +209,7 @@ impl ClientListeners {
 /// Waits for an accept loop to finish.
 pub(crate) async fn join(task: JoinHandle<()>) {
     if let Err(error) = task.await {
-        tracing::error!(event = "listener_failed", panicked = error.is_panic(), "a listener's task ended badly");
+        tracing::error!(event = "listener_failed", panicked = error.is_panic(), "a listener task failed");
     }
 }
 

@@ -91,5 +91,5 @@ async fn starts_tls(stream: &Stream) -> io::Result<bool> {
 fn log_refusal(refusals: &Seldom, addr: Option<SocketAddr>, error: &io::Error) {
     let Some(not_logged) = refusals.not_logged() else { return };
     let addr = addr.map(|addr| addr.to_string()).unwrap_or_default();
-    tracing::warn!(event = "client_refused", addr, %error, not_logged, "a client was refused: TLS");
+    tracing::warn!(event = "client_refused", addr, %error, not_logged, "client TLS handshake failed");
 }

@@ -154,7 +154,7 @@ async fn storage_that_hangs_is_named_by_who_needs_it() {
     let mut kv = waits.kv().await;
     let write = tokio::spawn(async move { kv.put(put("a", "1")).await });
     let body = told(&waits, "/readyz/storage", 503).await;
-    assert!(body.starts_with("[-]storage failed: object storage: no answer for "), "{body}");
+    assert!(body.starts_with("[-]storage failed: object storage: no response for "), "{body}");
     assert_eq!(own_disk.get("/readyz/storage").await, (200, "ok\n".into()));
     own_disk.kv().await.put(put("a", "2")).await.unwrap();
     bucket.clear();
@@ -172,11 +172,11 @@ async fn storage_that_hangs_before_there_is_a_primary_is_named() {
     told(&server, "/readyz/storage", 503).await;
     let (code, body) = server.get("/health").await;
     assert_eq!(code, 503);
-    assert!(body.contains("RAFT NO LEADER: object storage: no answer for "), "{body}");
+    assert!(body.contains("RAFT NO LEADER: object storage: no response for "), "{body}");
     // So is who runs the cluster.
     let question = RemoveNodeRequest { node_id: "gone".into() };
     let refused = OperatorClient::new(server.channel().await).remove_node(question).await.unwrap_err();
-    let why = "netsy: this node knows of no Primary to do this: object storage: no answer for ";
+    let why = "netsy: this node knows of no Primary to handle the request: object storage: no response for ";
     assert!(refused.message().starts_with(why), "{refused}");
     bucket.clear();
     told(&server, "/readyz", 200).await;
@@ -278,8 +278,9 @@ async fn the_status_is_told_while_object_storage_hangs() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let trouble = status["bucket"]["trouble"].as_str().unwrap_or_else(|| panic!("{status:#}"));
-    assert!(trouble.starts_with("object storage: no answer for "), "{trouble}");
-    let said = status["trouble"].as_array().unwrap().iter().filter(|line| line.as_str().unwrap().contains("no answer"));
+    assert!(trouble.starts_with("object storage: no response for "), "{trouble}");
+    let said =
+        status["trouble"].as_array().unwrap().iter().filter(|line| line.as_str().unwrap().contains("no response"));
     assert_eq!(said.count(), 1, "{status:#}");
     assert_eq!(status["nodes"][0]["unarchived_entries"], 1);
     assert_eq!(status["bucket"]["snapshots"], Value::Null);

@@ -154,8 +154,8 @@ pub(crate) async fn member_update(
         return Err(Status::new(
             Code::FailedPrecondition,
             format!(
-                "netsy: MemberUpdate: {} tells its own addresses, {} at present: set NETSY_ADVERTISE_PEER (and \
-                 NETSY_ADVERTISE_CLIENT) and start it again",
+                "netsy: MemberUpdate: {} advertises its own addresses, currently {}: set NETSY_ADVERTISE_PEER (and \
+                 NETSY_ADVERTISE_CLIENT) and restart it",
                 member.name,
                 told.join(", ")
             ),

@@ -81,5 +81,5 @@ pub fn invalid_client_api_version() -> Status {
 
 /// The node answered another question than was asked: a bug.
 pub fn wrong_outcome(what: &'static str) -> Status {
-    Status::internal(format!("netsy: internal error: the node's answer does not fit a {what}"))
+    Status::internal(format!("netsy: internal error: the node's response does not match a {what}"))
 }

@@ -91,8 +91,8 @@ pub(crate) async fn move_leader(
         };
         let late = || Status::new(Code::Unknown, "etcdserver: request timed out, leader transfer took too long");
         let moved = until(cx.deadline, late, node.move_primary(Some(name.clone()))).await?;
-        let primary =
-            moved.map_err(|why| Status::new(Code::Unavailable, format!("netsy: the Primary stays: {why}")))?;
+        let primary = moved
+            .map_err(|why| Status::new(Code::Unavailable, format!("netsy: leadership was not transferred: {why}")))?;
         // Another one was elected. etcd waits for its target until the time is over, and says the same.
         if primary != name {
             return Err(late());

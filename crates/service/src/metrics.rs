@@ -81,23 +81,22 @@ impl Metrics {
         let registry = Registry::new();
         let labels = &["grpc_type", "grpc_service", "grpc_method"];
         let with_code = &["grpc_type", "grpc_service", "grpc_method", "grpc_code"];
-        let started = counters(&registry, "grpc_server_started_total", "Calls begun.", labels)?;
-        let handled = counters(&registry, "grpc_server_handled_total", "Calls ended, by outcome.", with_code)?;
+        let started = counters(&registry, "grpc_server_started_total", "RPCs started.", labels)?;
+        let handled = counters(&registry, "grpc_server_handled_total", "RPCs completed, by status code.", with_code)?;
         let received =
             counters(&registry, "grpc_server_msg_received_total", "Messages received from clients.", labels)?;
         let sent = counters(&registry, "grpc_server_msg_sent_total", "Messages sent to clients.", labels)?;
         let seconds = register(
             &registry,
             HistogramVec::new(
-                HistogramOpts::new("grpc_server_handling_seconds", "Time from a call's arrival to its answer.")
-                    .buckets(SECONDS.to_vec()),
+                HistogramOpts::new("grpc_server_handling_seconds", "RPC latency.").buckets(SECONDS.to_vec()),
                 labels,
             )?,
         )?;
         let requests = register(
             &registry,
             HistogramVec::new(
-                HistogramOpts::new("etcd_server_request_duration_seconds", "Time of a request, by what it asks.")
+                HistogramOpts::new("etcd_server_request_duration_seconds", "Request latency, by request type.")
                     .buckets(REQUEST_SECONDS.to_vec()),
                 &["type", "success"],
             )?,
@@ -120,11 +119,11 @@ impl Metrics {
                 }
             })
             .collect();
-        let panics = counter(&registry, "netsy_handler_panics_total", "Calls that ended in a panic, which is a bug.")?;
+        let panics = counter(&registry, "netsy_handler_panics_total", "Requests that panicked, which is a bug.")?;
         let client_api_versions = counters(
             &registry,
             "etcd_server_client_requests_total",
-            "Calls by the API version that the client names.",
+            "Requests by the client's declared API version.",
             &["type", "client_api_version"],
         )?;
         Ok(Self(Arc::new(Inner {

@@ -29,9 +29,9 @@ pub(crate) async fn move_primary(
         "" => None,
         name => Some(node_id(name)?),
     };
-    let late = || Status::new(Code::DeadlineExceeded, "netsy: the Primary did not move in time");
+    let late = || Status::new(Code::DeadlineExceeded, "netsy: leadership transfer timed out");
     let moved = until(cx.deadline, late, service.node.move_primary(to)).await?;
-    moved.map_err(|why| declined(format!("the Primary stays: {why}")))?;
+    moved.map_err(|why| declined(format!("leadership was not transferred: {why}")))?;
     view(service, cx).await
 }
 
@@ -42,7 +42,8 @@ pub(crate) async fn set_cluster(
     request: wire::SetClusterRequest,
 ) -> Result<Body, Status> {
     let copies_min = request.copies_min.map(|copies| usize::try_from(copies).unwrap_or(usize::MAX));
-    let late = || Status::new(Code::DeadlineExceeded, "netsy: the change is not done yet: it may be in a moment");
+    let late =
+        || Status::new(Code::DeadlineExceeded, "netsy: the change has not completed yet and may still take effect");
     let set = until(cx.deadline, late, service.node.set_cluster(request.quorum, copies_min)).await?;
     set.map_err(declined)?;
     view(service, cx).await

@@ -205,7 +205,7 @@ fn a_recovery_that_names_too_few_ends_by_itself() {
 fn a_primary_whose_disk_is_full_hands_over() {
     let faults = [(5_000, Fault::MoveTo { node: 1 }), (8_000, Fault::FullDisk { node: 1, length: 8_000 })];
     let finding = clean(Scenario::scripted(18, 3, -1, 18_000, &faults));
-    assert!(count(&finding, "the Primary hands over") >= 1, "{:?}", finding.counters);
+    assert!(count(&finding, "the Primary is transferring leadership") >= 1, "{:?}", finding.counters);
     let primary = finding.manifest.as_ref().map(|m| m.primary.node_id.to_string());
     assert_ne!(primary, Some("n1".to_string()));
 }
@@ -223,7 +223,7 @@ fn a_node_whose_disk_becomes_full_while_it_takes_over_is_replaced() {
         let finding = clean(Scenario::scripted(28, 3, -1, 14_000, &faults));
         let primary = finding.manifest.as_ref().map(|m| m.primary.node_id.to_string());
         assert_ne!(primary, Some("n1".to_string()), "full after {after} ms");
-        replaced += count(&finding, "the Primary does not take over")
+        replaced += count(&finding, "the elected Primary has not taken over")
             + count(&finding, "this node was elected and cannot act in that term");
     }
     assert!(replaced > 0);

@@ -112,13 +112,13 @@ async fn three_nodes_in_one_command_to_try_failover_by_hand() {
     // By hand.
     // SAFETY: kill takes two numbers; the pid is that of a node that runs.
     assert_eq!(unsafe { libc::kill(pids[usize::from(primary) - 1], libc::SIGKILL) }, 0);
-    dev.shows(&format!("dev-{primary} ended"));
+    dev.shows(&format!("dev-{primary} exited"));
     Client::connect(&url(other)).await.put("k", "2").await;
     // Without its database, too.
     dev.types(&format!("wipe {primary}"));
-    dev.shows("has no database any more");
+    dev.shows("deleted the database of");
     dev.types(&format!("start {primary}"));
-    dev.shows(&format!("dev-{primary} starts"));
+    dev.shows(&format!("dev-{primary} is starting"));
     dev.types("kill 9");
     dev.shows("there is no node dev-9");
     let mut answered = None;
@@ -141,9 +141,9 @@ async fn three_nodes_in_one_command_to_try_failover_by_hand() {
     // Nobody is left who could bring everything to the store.
     for number in 1..=3 {
         dev.types(&format!("kill {number}"));
-        dev.shows(&format!("dev-{number} ended"));
+        dev.shows(&format!("dev-{number} exited"));
     }
-    assert!(dev.interrupt("no node ran any more").success());
+    assert!(dev.interrupt("no node was running").success());
     // As with `| head`: the nodes run on where nobody reads what is said.
     let mut dev = Dev::start(folder.path(), &first);
     dev.shows("Ctrl-C stops all");

@@ -49,7 +49,7 @@ async fn the_primary_moves_on_request_and_no_write_is_lost() {
     // A voter that follows the new Primary since a moment ago may not have caught up: then it is asked again.
     let began = std::time::Instant::now();
     while let Err(refused) = client.maintenance().move_leader(request).await {
-        assert_eq!(refused.message(), "netsy: the Primary stays: no such voter has caught up");
+        assert_eq!(refused.message(), "netsy: leadership was not transferred: no such voter has caught up");
         assert!(began.elapsed() < std::time::Duration::from_secs(30), "it never caught up");
         tokio::time::sleep(std::time::Duration::from_millis(200)).await;
     }
@@ -92,7 +92,7 @@ async fn another_leader_than_the_one_asked_for_is_no_success() {
             return;
         }
         // It had not caught up, or was silent for too long.
-        assert!(refused.message().starts_with("netsy: the Primary stays: "), "{refused}");
+        assert!(refused.message().starts_with("netsy: leadership was not transferred: "), "{refused}");
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     panic!("the Primary stays");
@@ -165,7 +165,7 @@ async fn a_node_that_is_gone_is_taken_out_and_one_that_runs_is_not() {
     assert_eq!((taken.code(), taken.message()), (Code::FailedPrecondition, exists));
     for other in [vec!["http://127.0.0.1:1".to_owned()], vec![]] {
         let refused = update(id, other).await.expect_err("not its own");
-        let told = format!("n{gone} tells its own addresses, {} at present", own.join(", "));
+        let told = format!("n{gone} advertises its own addresses, currently {}", own.join(", "));
         assert!(refused.code() == Code::FailedPrecondition && refused.message().contains(&told), "{refused}");
     }
     let promoted = client.cluster().member_promote(pb::MemberPromoteRequest { id }).await.expect_err("a voter");

@@ -74,7 +74,7 @@ async fn a_cluster_that_lost_all_its_disks_goes_on_at_an_operators_word_only() {
     nodes.spawn();
     let text = halted(nodes.node(2)).await;
     assert!(text.contains("netsy recover --lost"), "{text}");
-    assert!(text.contains("another database"), "{text}");
+    assert!(text.contains("a different database"), "{text}");
     // It waits, however long: nothing but the operator ends this.
     let refused = Client::try_connect(&nodes.node(2).url()).await.expect("connect").try_get("uploaded").await;
     assert!(refused.is_err(), "{refused:?}");
@@ -127,7 +127,7 @@ async fn a_lone_node_that_acknowledged_from_its_own_disk_and_lost_it_goes_on_at_
     nodes.node(1).wipe_local_database();
     nodes.spawn();
     let text = halted(nodes.node(1)).await;
-    assert!(text.contains("netsy recover --lost n1") && text.contains("another database"), "{text}");
+    assert!(text.contains("netsy recover --lost n1") && text.contains("a different database"), "{text}");
     let plan = plan(&nodes, 1, "n1").await;
     let said = nodes.command(1, &["recover", "--lost", "n1", "--confirm", &word(&plan)]).expect("recovered");
     assert_eq!(kept(&said), 0, "{said}");
@@ -159,7 +159,7 @@ async fn a_node_that_was_given_up_and_comes_back_starts_anew() {
     nodes.kill_all();
     nodes.node(1).spawn();
     let text = halted(nodes.node(1)).await;
-    assert!(text.contains("does not answer"), "{text}");
+    assert!(text.contains("does not respond"), "{text}");
     let plan = plan(&nodes, 1, "n2,n3").await;
     let word = word(&plan);
     // What was said of two nodes is not for one of them.
@@ -212,7 +212,7 @@ async fn a_node_whose_log_a_recovery_kept_is_waited_for_until_it_is_given_up_too
     });
     nodes.spawn();
     let text = halted(nodes.node(1)).await;
-    assert!(text.contains("n4 (does not answer, and has the log that a recovery kept)"), "{text}");
+    assert!(text.contains("n4 (does not respond, and has the log that a recovery kept)"), "{text}");
     assert!(text.contains("netsy recover --lost n4"), "{text}");
     let stranger = nodes.command(1, &["recover", "--lost", "n9"]).expect_err("refused");
     assert!(stranger.contains("the last recovery kept the log of n4"), "{stranger}");

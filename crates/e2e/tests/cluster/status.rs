@@ -232,7 +232,7 @@ async fn status_in_a_terminal_is_that_of_the_node_that_is_asked() {
     assert_eq!(all, ["-", "commits", "itself"], "{seen:#}");
     let nobody = free_address();
     let refused = nodes.program(&["status", "--endpoints", &nobody]).expect_err("nobody listens");
-    assert!(refused.contains(&format!("no node answers: {nobody}: ")), "{refused}");
+    assert!(refused.contains(&format!("no node responds: {nobody}: ")), "{refused}");
     assert!(refused.contains("set --endpoints to a running node"), "{refused}");
 }
 

@@ -14,7 +14,7 @@ async fn ends_for(older: &mut Server, newer: &mut Server, how: &str) {
     let ended = older.wait_for_end(Duration::from_secs(60)).await.expect("it ends");
     assert!(!ended.success());
     let log = older.log_tail();
-    assert!(log.contains(&format!("another process was started as node n1 since, {how}")), "{log}");
+    assert!(log.contains(&format!("another process has since started as node n1, {how}")), "{log}");
     newer.client().await.try_put(put("k", "2")).await.expect("the newer one serves");
 }
 

@@ -73,7 +73,7 @@ async fn a_bucket_that_cannot_be_restored_from() {
     assert_eq!(lines(&server, name), 1, "{}", server.log_tail());
     store.put_object(&last, whole);
     server.await_ready().await;
-    assert!(server.log_tail().contains("is well again"), "{}", server.log_tail());
+    assert!(server.log_tail().contains("has recovered"), "{}", server.log_tail());
     assert_eq!(server.client().await.put("a", "2").await, at + 1);
 }
 
@@ -119,7 +119,7 @@ async fn a_manifest_that_is_gone_is_not_made_anew() {
         if restarted {
             server.spawn();
         }
-        let answer = told(&server, "cluster.json is gone").await;
+        let answer = told(&server, "cluster.json is missing, but").await;
         assert!(answer.contains("[-]storage failed: object storage: "), "{answer}");
         if !restarted {
             let recover = ["recover", "--lost", "gone", "--endpoints", server.address()];
@@ -182,12 +182,12 @@ async fn the_log_says_that_storage_is_out_and_that_it_is_back() {
     }
     // Waits for the object log.
     let write = tokio::spawn(async move { client.try_put(ops::put("a", "2")).await });
-    printed(&server, "object log", "no answer for ").await;
+    printed(&server, "object log", "no response for ").await;
     store.clear_faults();
-    printed(&server, "object log", "answers again").await;
+    printed(&server, "object log", "responding again").await;
     // It may have been told that it takes too long.
     let _ = write.await.expect("no panic");
-    for text in ["no answer for ", "answers again"] {
+    for text in ["no response for ", "responding again"] {
         let said = server.log_tail().lines().filter(|l| l.contains("object log") && l.contains(text)).count();
         assert_eq!(said, 1, "{text}: {}", server.log_tail());
     }

@@ -106,7 +106,7 @@ fn make_ca(args: CaArgs) -> anyhow::Result<String> {
     let cluster_id = match (args.cluster_id, args.config) {
         (Some(id), _) => id,
         (None, Some(path)) => config::load(&path).map_err(|e| anyhow!("{e}"))?.config.cluster_id,
-        (None, None) => bail!("give --cluster-id or --config"),
+        (None, None) => bail!("set --cluster-id or --config"),
     };
     check_name("cluster id", &cluster_id)?;
     std::fs::create_dir_all(&args.place.dir).with_context(|| format!("directory {}", args.place.dir.display()))?;
@@ -114,14 +114,13 @@ fn make_ca(args: CaArgs) -> anyhow::Result<String> {
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.subject_alt_names.push(uri(&CaIdentity { cluster_id: cluster_id.clone() }.to_string())?);
-    let key = KeyPair::generate().context("making a key")?;
+    let key = KeyPair::generate().context("generating a key")?;
     let certificate = params.self_signed(&key).context("signing")?;
     let [crt, key_path] = write_pair(&args.place.dir, "ca", &certificate.pem(), &key.serialize_pem())?;
     Ok(format!(
-        "Made a CA for the cluster {cluster_id}, valid for {days} days:\n\
+        "Created a CA for the cluster {cluster_id}, valid for {days} days:\n\
          \x20 {crt}    every node and every client gets a copy\n\
-         \x20 {key}    whoever has it can make certificates: keep it here\n\
-         \n\
+         \x20 {key}    whoever has it can issue certificates: keep it here\n\n\
          Next:  netsy certs node NODE_ID --host HOST --dir {dir}\n\
          \x20      netsy certs client NAME --dir {dir}\n\
          \x20      netsy certs operator NAME --dir {dir}",
@@ -138,7 +137,7 @@ fn make_node(args: NodeArgs) -> anyhow::Result<String> {
     let identity = Identity::peer(&ca.cluster_id, &node_id);
     let mut hosts = vec!["localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()];
     for host in args.hosts {
-        ensure!(!host.is_empty(), "--host is empty: give a name or an address");
+        ensure!(!host.is_empty(), "--host is empty: set a host name or an address");
         if !hosts.contains(&host) {
             hosts.push(host);
         }
@@ -147,9 +146,8 @@ fn make_node(args: NodeArgs) -> anyhow::Result<String> {
     let (certificate, key) = ca.issue(&identity, &hosts, usages, args.days)?;
     let [crt, key] = write_pair(&args.place.dir, &format!("node-{node_id}"), &certificate, &key)?;
     Ok(format!(
-        "Made a certificate for {identity}, valid for {days} days, for the hosts {hosts}:\n\
-         \n\
-         Set for that node (its certificate serves towards clients and towards other nodes):\n\
+        "Created a certificate for {identity}, valid for {days} days, for the hosts {hosts}:\n\n\
+         Set for that node (it uses the certificate for both clients and peers):\n\
          \x20 NETSY_TLS_CA_CERT={ca}\n\
          \x20 NETSY_TLS_SERVER_CERT={crt}\n\
          \x20 NETSY_TLS_SERVER_KEY={key}",
@@ -194,8 +192,7 @@ fn make_own(
     let name = format!("{}-{}", identity.role, args.name);
     let [crt, key] = write_pair(&args.place.dir, &name, &certificate, &key)?;
     Ok(format!(
-        "Made a certificate for {identity}, valid for {days} days:\n\
-         \n\
+        "Created a certificate for {identity}, valid for {days} days:\n\n\
          Try:  {command}",
         days = args.days,
         command = command([&ca.crt, &crt, &key].map(|path| quoted(&path.display().to_string()))),
@@ -215,12 +212,12 @@ impl Ca {
         let read = |path: &Path| {
             std::fs::read_to_string(path).map(|pem| input::trim(&pem).to_owned()).with_context(|| {
                 let dir = quoted(&dir.display().to_string());
-                format!("{}: make a CA first: netsy certs ca --cluster-id ID --dir {dir}", path.display())
+                format!("{}: create a CA first: netsy certs ca --cluster-id ID --dir {dir}", path.display())
             })
         };
         let (crt_pem, key_pem) = (read(&crt)?, read(&key)?);
-        let CaIdentity { cluster_id } =
-            ca_identity(&crt_pem).map_err(|e| anyhow!("{}: {e}: it was not made by netsy certs ca", crt.display()))?;
+        let CaIdentity { cluster_id } = ca_identity(&crt_pem)
+            .map_err(|e| anyhow!("{}: {e}: it was not created by netsy certs ca", crt.display()))?;
         let key_pair = KeyPair::from_pem(&key_pem).with_context(|| key.display().to_string())?;
         let issuer = Issuer::from_ca_cert_pem(&crt_pem, key_pair).with_context(|| crt.display().to_string())?;
         Ok(Self { cluster_id, issuer, crt: crt.canonicalize().unwrap_or(crt) })
@@ -242,7 +239,7 @@ impl Ca {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = usages;
         params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate().context("making a key")?;
+        let key = KeyPair::generate().context("generating a key")?;
         let certificate = params.signed_by(&key, &self.issuer).context("signing")?;
         Ok((certificate.pem(), key.serialize_pem()))
     }
@@ -264,7 +261,7 @@ fn host_name(host: &str) -> anyhow::Result<SanType> {
         return Ok(SanType::IpAddress(address));
     }
     let allowed = |c: char| c.is_ascii_alphanumeric() || "-._*".contains(c);
-    ensure!(host.chars().all(allowed), "--host {host:?}: give a name or an address, without scheme and port");
+    ensure!(host.chars().all(allowed), "--host {host:?}: use a host name or an address, without scheme and port");
     let name = host.try_into().map_err(|e| anyhow!("--host {host:?}: {e}"))?;
     Ok(SanType::DnsName(name))
 }
@@ -277,7 +274,7 @@ fn uri(text: &str) -> anyhow::Result<SanType> {
 fn write_pair(dir: &Path, name: &str, certificate: &str, key: &str) -> anyhow::Result<[PathBuf; 2]> {
     let paths = ["crt", "key"].map(|extension| dir.join(format!("{name}.{extension}")));
     for path in &paths {
-        ensure!(!path.exists(), "{} exists already and is not overwritten: remove it first", path.display());
+        ensure!(!path.exists(), "{} already exists and will not be overwritten: remove it first", path.display());
     }
     let [crt_path, key_path] = &paths;
     write_new(key_path, key).with_context(|| key_path.display().to_string())?;
@@ -372,7 +369,7 @@ mod tests {
                 "operator-me" => operator(&dir, "me"),
                 _ => client(&dir, "me"),
             };
-            assert!(again().unwrap_err().to_string().contains("exists already"));
+            assert!(again().unwrap_err().to_string().contains("already exists"));
             assert_eq!((std::fs::read(path("crt")).unwrap(), std::fs::read(path("key")).unwrap()), before);
         }
         // One half alone is enough of a reason.

@@ -36,7 +36,7 @@ pub fn run(command: ClusterCommand) -> anyhow::Result<()> {
     let view: ClusterView = match command {
         ClusterCommand::Show(args) => args.node.ask("Cluster", &ClusterRequest {})?,
         ClusterCommand::Set(SetArgs { quorum, copies_min, node }) => {
-            ensure!(quorum.is_some() || copies_min.is_some(), "nothing to set: give --quorum or --copies-min");
+            ensure!(quorum.is_some() || copies_min.is_some(), "nothing to set: pass --quorum or --copies-min");
             node.ask("SetCluster", &SetClusterRequest { quorum, copies_min })?
         }
     };

@@ -27,9 +27,9 @@ pub fn recover(dir: &Path) -> anyhow::Result<()> {
         }
         _ => Loss::All,
     };
-    let dir = dir.canonicalize().with_context(|| format!("folder {}", dir.display()))?;
+    let dir = dir.canonicalize().with_context(|| format!("directory {}", dir.display()))?;
     let mut folders = vec![dir.clone()];
-    for item in fs::read_dir(&dir).with_context(|| format!("folder {}", dir.display()))? {
+    for item in fs::read_dir(&dir).with_context(|| format!("directory {}", dir.display()))? {
         let path = item?.path();
         // The records of one that is tracked lie beside it, and go once they were used.
         if path.is_dir() && path.extension().is_none_or(|extension| extension != "undo") {
@@ -38,7 +38,7 @@ pub fn recover(dir: &Path) -> anyhow::Result<()> {
     }
     for folder in folders {
         crash_vfs::drop_unsynced(&folder, loss)
-            .with_context(|| format!("taking back what was not synced in {}", folder.display()))?;
+            .with_context(|| format!("discarding unsynced writes in {}", folder.display()))?;
     }
     Ok(())
 }
@@ -46,7 +46,7 @@ pub fn recover(dir: &Path) -> anyhow::Result<()> {
 /// Tracks the node's folder from now on. Returns the name of the file layer for SQLite.
 pub fn track(data_dir: &Path) -> anyhow::Result<String> {
     crash_vfs::enable(data_dir).with_context(|| format!("tracking {}", data_dir.display()))?;
-    let name = crash_vfs::register().context("registering the file layer with SQLite")?;
+    let name = crash_vfs::register().context("registering the VFS with SQLite")?;
     Ok(name.to_string())
 }
 
@@ -55,7 +55,7 @@ pub async fn open(storage: &StorageConfig) -> anyhow::Result<Buckets> {
     if storage.provider != Provider::File {
         return Ok(netsy_objects::open(storage).await?);
     }
-    ensure!(storage.extra_latency.is_zero(), "a delay of the object store cannot be had together with NETSY_CRASHFS");
+    ensure!(storage.extra_latency.is_zero(), "an object store delay cannot be combined with NETSY_CRASHFS");
     crash_vfs::enable(&storage.path).with_context(|| format!("tracking {}", storage.path.display()))?;
     Ok(netsy_objects::open_over(storage, Arc::new(CrashFs)).await?)
 }

@@ -141,19 +141,16 @@ fn print_welcome(started: &Started, data_dir: &Path) {
 fn welcome(started: &Started, data_dir: &Path) -> String {
     let Started { client, survives, .. } = started;
     format!(
-        "netsy {version}: one node for development, speaking the etcd v3 API on {client}\n\
-         \n\
+        "netsy {version}: one node for development, serving the etcd v3 API on {client}\n\n\
          \x20 object store   {store}    the permanent copy of everything\n\
-         \x20 database       {node}     delete it while netsy is stopped: it comes back from the store\n\
+         \x20 database       {node}     delete it while netsy is stopped: it is restored from the store\n\
          \x20 durability     {survives}\n\
          \x20 status         http://{client}/    in a browser; netsy status --endpoints {client} in a terminal\n\
-         \x20 health         http://{client}/health   metrics http://{client}/metrics\n\
-         \n\
+         \x20 health         http://{client}/health   metrics http://{client}/metrics\n\n\
          Try:  etcdctl --endpoints={client} put hello world\n\
          \x20     etcdctl --endpoints={client} get hello\n\
-         \x20     netsy dev --nodes 3    instead of this one: a cluster, to try failover by hand\n\
-         \n\
-         Ctrl-C stops it; the same command goes on where it was.\n",
+         \x20     netsy dev --nodes 3    instead of this one: a cluster, to try failover by hand\n\n\
+         Ctrl-C stops it; the same command resumes with the same data.\n",
         version = env!("CARGO_PKG_VERSION"),
         store = data_dir.join("store").display(),
         node = data_dir.join("node").display(),

@@ -147,14 +147,14 @@ impl Node {
 
     fn signal(&self, signal: rustix::process::Signal) -> anyhow::Result<()> {
         let pid = self.pid().and_then(|pid| i32::try_from(pid).ok()).and_then(rustix::process::Pid::from_raw);
-        let pid = pid.ok_or_else(|| anyhow!("{} does not run", self.name))?;
+        let pid = pid.ok_or_else(|| anyhow!("{} is not running", self.name))?;
         rustix::process::kill_process(pid, signal).with_context(|| format!("sending {} a signal", self.name))
     }
 
     /// How it ended, if it did since the last look.
     fn ended(&mut self) -> anyhow::Result<Option<ExitStatus>> {
         let Some(child) = &mut self.child else { return Ok(None) };
-        let ended = child.try_wait().with_context(|| format!("looking at {}", self.name))?;
+        let ended = child.try_wait().with_context(|| format!("checking {}", self.name))?;
         if ended.is_some() {
             self.child = None;
         }
@@ -209,10 +209,10 @@ async fn serve(cluster: &Cluster) -> anyhow::Result<()> {
                 for node in &mut nodes {
                     let Some(status) = node.ended()? else { continue };
                     if !welcomed && status.signal().is_none() {
-                        failed = Some(anyhow!("{} ended ({status}) before it served:\n{}", node.name, node.last_lines()));
+                        failed = Some(anyhow!("{} exited ({status}) before it was ready:\n{}", node.name, node.last_lines()));
                         stop = true;
                     } else {
-                        tell(&format!("{} ended ({status}); `start {}` starts it again", node.name, node.name));
+                        tell(&format!("{} exited ({status}); `start {}` starts it again", node.name, node.name));
                     }
                 }
                 if !welcomed && !stop {
@@ -252,46 +252,47 @@ fn all_vote(view: &ClusterView, nodes: usize, voters_max: usize) -> bool {
 /// Does what was typed.
 fn obey(nodes: &mut [Node], cluster: &Cluster, line: &str) -> anyhow::Result<()> {
     const COMMANDS: &str =
-        "kill N (kill -9), stop N (SIGTERM), start N, wipe N (its database, once it has ended), list";
+        "kill N (kill -9), stop N (SIGTERM), start N, wipe N (its database, once it has exited), list";
     let mut words = line.split_whitespace();
     let (Some(what), which) = (words.next(), words.next()) else { return Ok(()) };
-    ensure!(words.next().is_none(), "{line:?} has a word too many: {COMMANDS}");
+    ensure!(words.next().is_none(), "{line:?} has too many arguments: {COMMANDS}");
     if what == "list" {
         for node in nodes.iter() {
             match node.pid() {
                 Some(pid) => tell(&format!("{}  {}  pid {pid}", node.name, node.client)),
-                None => tell(&format!("{}  {}  does not run", node.name, node.client)),
+                None => tell(&format!("{}  {}  not running", node.name, node.client)),
             }
         }
         return Ok(());
     }
-    let which = which.ok_or_else(|| anyhow!("{line:?} is not known: {COMMANDS}"))?;
+    let which = which.ok_or_else(|| anyhow!("{line:?} is not a command: {COMMANDS}"))?;
     let name = if which.starts_with("dev-") { which.to_string() } else { format!("dev-{which}") };
     let node = nodes.iter_mut().find(|node| node.name == name).ok_or_else(|| anyhow!("there is no node {name}"))?;
     match what {
         "kill" => node.signal(rustix::process::Signal::KILL),
         "stop" => node.signal(rustix::process::Signal::TERM),
         "start" => {
-            ensure!(node.child.is_none(), "{name} runs");
+            ensure!(node.child.is_none(), "{name} is already running");
             node.start(cluster)?;
-            tell(&format!("{name} starts, pid {}", node.pid().unwrap_or_default()));
+            tell(&format!("{name} is starting, pid {}", node.pid().unwrap_or_default()));
             Ok(())
         }
         "wipe" => {
-            ensure!(node.child.is_none(), "{name} runs: kill it or stop it first");
+            ensure!(node.child.is_none(), "{name} is running: kill it or stop it first");
             match std::fs::remove_dir_all(&node.folder) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                     Err(error).with_context(|| format!("removing {}", node.folder.display()))
                 }
                 _ => {
                     tell(&format!(
-                        "{name} has no database any more: started again, it takes all from the others or the store"
+                        "deleted the database of {name}: at its next start it restores from the other nodes or the \
+                         store"
                     ));
                     Ok(())
                 }
             }
         }
-        _ => bail!("{what} is not known: {COMMANDS}"),
+        _ => bail!("{what} is not a command: {COMMANDS}"),
     }
 }
 
@@ -315,14 +316,14 @@ async fn stop_all(
             () = tokio::time::sleep(LOOK_PAUSE) => begun.elapsed() > limit,
         };
         if kill && !std::mem::replace(&mut told, true) {
-            tell("killing those that still run: what the object store lacks is in their databases");
+            tell("killing the remaining nodes: writes that were not uploaded are in their databases");
         }
         for node in nodes.iter_mut() {
             if let Some(status) = node.ended()?
                 && !status.success()
             {
                 unclean.push(format!(
-                    "{} ended with {status}; the end of {}:\n{}",
+                    "{} exited with {status}; the end of {}:\n{}",
                     node.name,
                     node.log.display(),
                     node.last_lines()
@@ -334,7 +335,7 @@ async fn stop_all(
     }
     ensure!(unclean.is_empty(), "{}", unclean.join("\n"));
     if none_runs {
-        tell("no node ran any more: what those that were killed had not uploaded is in their databases only");
+        tell("no node was running: writes that killed nodes had not uploaded are only in their databases");
     } else {
         tell("stopped: the object store has everything");
     }
@@ -344,7 +345,7 @@ async fn stop_all(
 fn welcome(cluster: &Cluster, nodes: &[Node], view: Option<&ClusterView>) {
     let endpoints: Vec<String> = nodes.iter().map(|node| node.client.to_string()).collect();
     tell(&format!(
-        "netsy {}: {} nodes for development, one cluster, speaking the etcd v3 API\n",
+        "netsy {}: {} nodes for development, one cluster, serving the etcd v3 API\n",
         env!("CARGO_PKG_VERSION"),
         nodes.len()
     ));
@@ -362,22 +363,21 @@ fn welcome(cluster: &Cluster, nodes: &[Node], view: Option<&ClusterView>) {
     tell(&format!("\n  object store  {}    the permanent copy of everything", cluster.shown.join("store").display()));
     match view {
         Some(view) => tell(&format!("  durability    {}\n  Primary       {}", view.survives, view.primary)),
-        None => tell("  not all nodes serve yet: see the logs"),
+        None => tell("  not all nodes are ready yet: see the logs"),
     }
     let example = nodes.last().and_then(Node::pid).unwrap_or_default();
     tell(&format!(
         "\n\
          Try:  etcdctl --endpoints={all} put hello world\n\
          \x20     etcdctl --endpoints={last} get hello\n\
-         \x20     netsy status --endpoints {first}    or http://{first}/ in a browser\n\
-         \n\
-         Try a failover: kill a node, the Primary or another, and go on writing:\n\
+         \x20     netsy status --endpoints {first}    or http://{first}/ in a browser\n\n\
+         Try a failover: kill a node, the Primary or another, and keep writing:\n\
          \x20     kill -9 {example}        or type `kill {count}` here\n\
-         A node that ended stays so until you type `start {count}`; `wipe {count}` before that takes its database away.\n\
-         `stop {count}` is a graceful end, `list` shows the pids. With {majority} of {count} nodes gone\n\
-         writes wait, unless the Primary is among those left: it goes on by the object store alone.\n\
-         \n\
-         Ctrl-C stops all; the same command goes on where they were.",
+         A node that exited stays down until you type `start {count}`; `wipe {count}` before that deletes its \
+         database.\n\
+         `stop {count}` is a graceful shutdown, `list` shows the pids. With {majority} of {count} nodes down\n\
+         writes wait, unless the Primary is among those left: it then commits through the object store.\n\n\
+         Ctrl-C stops all; the same command resumes with the same data.",
         all = endpoints.join(","),
         last = endpoints.last().map(String::as_str).unwrap_or_default(),
         first = endpoints.first().map(String::as_str).unwrap_or_default(),

@@ -96,7 +96,7 @@ impl Mode for NetsyMode<'_> {
                 event = "certificate_for_other_host",
                 host,
                 url = client_urls,
-                "the server certificate is not for this host: clients will refuse it"
+                "the server certificate does not cover this host: clients will reject it"
             );
         }
         let config = NodeConfig {

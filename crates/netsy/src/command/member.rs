@@ -64,7 +64,7 @@ pub fn run(command: MemberCommand) -> anyhow::Result<()> {
         MemberCommand::Remove(args) => {
             let view: ClusterView =
                 args.node.ask("RemoveNode", &RemoveNodeRequest { node_id: node_name(&args.name) })?;
-            say(&format!("{} is taken out of cluster {}\n\n{}", args.name, view.cluster_id, table(&view)))
+            say(&format!("{} was removed from cluster {}\n\n{}", args.name, view.cluster_id, table(&view)))
         }
     }
 }

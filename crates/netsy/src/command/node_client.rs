@@ -247,7 +247,7 @@ impl NodeArgs {
                 Err(_) => problems.push(format!("{endpoint}: no response within {CONNECT_MAX:?}")),
             }
         }
-        bail!("no node answers: {}; set --endpoints to a running node", problems.join("; "))
+        bail!("no node responds: {}; set --endpoints to a running node", problems.join("; "))
     }
 }
 
@@ -276,7 +276,7 @@ pub fn log_end(end: &LogEnd) -> String {
         out.push_str(&format!(", revision {}", end.revision));
     }
     if end.time_ms != 0 {
-        out.push_str(&format!(", made at {}", moment(end.time_ms)));
+        out.push_str(&format!(", created at {}", moment(end.time_ms)));
     }
     out
 }

@@ -82,13 +82,13 @@ fn forgets_what_is_not_synced() -> anyhow::Result<bool> {
         Ok(text) => match text.as_str() {
             "1" => true,
             "" | "0" => false,
-            other => bail!("NETSY_CRASHFS={other:?}: 1 or nothing"),
+            other => bail!("NETSY_CRASHFS={other:?}: set it to 1 or unset it"),
         },
     };
     if asked && !cfg!(feature = "crashfs") {
         bail!(
-            "NETSY_CRASHFS=1: this netsy was built without the file layer for tests; \
-             build it with --features crashfs, or unset the variable"
+            "NETSY_CRASHFS=1: this netsy was built without crash injection; build it with --features crashfs, or \
+             unset the variable"
         );
     }
     Ok(asked)
@@ -157,8 +157,8 @@ async fn serve<M: Mode>(
     let sockets = Sockets::listen(&launch.endpoints)?;
     let (node, sockets) = tokio::select! {
         started = start(launch, mode, sockets) => started?,
-        _ = terminate.recv() => return stopped_early("stopped by SIGTERM before it served"),
-        _ = interrupt.recv() => return stopped_early("stopped before it served"),
+        _ = terminate.recv() => return stopped_early("stopped by SIGTERM during startup"),
+        _ = interrupt.recv() => return stopped_early("stopped during startup"),
     };
     let limits = ServerConfig {
         request_bytes_max: cluster.request_bytes_max,
@@ -209,13 +209,13 @@ async fn serve<M: Mode>(
         // Nobody was answered anything, and nobody else is there to take over: as if it had not been started.
         None if announce.is_some() && !node.has_company() => {
             node.finish_in_time().await;
-            stopped_early("stopped before it served")
+            stopped_early("stopped during startup")
         }
         None => {
             let company = node.has_company();
             let how = match company {
-                true => "other nodes take over, then requests under way are finished",
-                false => "requests under way are finished, then everything is brought to object storage",
+                true => "other nodes take over, then in-flight requests finish",
+                false => "in-flight requests finish, then everything is uploaded to object storage",
             };
             tracing::info!(event = "drain_begun", "stopping: {how}");
             let drained = if company {
@@ -230,30 +230,30 @@ async fn serve<M: Mode>(
             let departed = node.depart().await;
             node.finish_in_time().await;
             if let Err(undone) = drained.and(departed) {
-                tracing::error!(event = "drain_incomplete", %undone, "the stop was not complete");
-                ensure!(M::STOP_ALWAYS_SUCCEEDS, "the stop was not complete: {undone}");
+                tracing::error!(event = "drain_incomplete", %undone, "shutdown incomplete");
+                ensure!(M::STOP_ALWAYS_SUCCEEDS, "shutdown incomplete: {undone}");
                 return Ok(Next::End);
             }
-            let what = if company { "the other nodes go on" } else { "object storage has everything" };
+            let what = if company { "the other nodes keep serving" } else { "object storage has everything" };
             tracing::info!(event = "drain_done", "stopped: {what}");
             Ok(Next::End)
         }
         Some(Ended::Stopped) => Ok(Next::End),
         Some(Ended::Rebuild(why)) => {
-            tracing::error!(event = "database_unusable", %why, "this node cannot go on with its local database");
+            tracing::error!(event = "database_unusable", %why, "this node cannot use its local database");
             server.stop().await;
             node.finish().await;
             node.set_aside().await?;
             Ok(Next::Again)
         }
         // Clients are to go elsewhere at once; what was promised is in the bucket or on disk.
-        Some(Ended::Failed(why)) => bail!("the node cannot go on: {why}"),
+        Some(Ended::Failed(why)) => bail!("the node cannot continue: {why}"),
     }
 }
 
 async fn start(launch: &Launch, mode: &impl Mode, sockets: Sockets) -> anyhow::Result<(Node, Sockets)> {
     let (buckets, sqlite_vfs) = open_storage(&launch.cluster.storage, &launch.data_dir).await?;
-    let (why, status) = watch::channel("the node opens its local database and object storage".to_owned());
+    let (why, status) = watch::channel("opening the local database and object storage".to_owned());
     let mut opening = std::pin::pin!(async {
         let Prepared { config, peers } = wait_for_storage(&why, async || mode.prepare(&buckets).await).await?;
         let config = NodeConfig { sqlite_vfs, ..config };
@@ -284,9 +284,9 @@ async fn wait_for_storage<T>(
                 tracing::warn!(
                     event = "start_waits",
                     %error,
-                    "object storage does not answer: the node waits for it, and starts then"
+                    "object storage is not responding; startup is waiting for it"
                 );
-                why.send_replace(format!("object storage does not answer: {error}"));
+                why.send_replace(format!("object storage is not responding: {error}"));
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(STORE_PAUSE_MAX);
             }

@@ -88,7 +88,7 @@ fn address(what: &str, text: &str, loopback: bool) -> anyhow::Result<SocketAddr>
         None => text.to_string(),
     };
     let mut found = full.to_socket_addrs().with_context(|| format!("{what} {text:?}: write HOST:PORT or :PORT"))?;
-    let address = found.next().ok_or_else(|| anyhow!("{what} {text:?}: the name has no address"))?;
+    let address = found.next().ok_or_else(|| anyhow!("{what} {text:?}: the name does not resolve to an address"))?;
     ensure!(
         !loopback || address.ip().is_loopback(),
         "{what} {text:?} is not a loopback address, and --insecure-loopback-only serves without TLS"

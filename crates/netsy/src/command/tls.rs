@@ -64,10 +64,7 @@ impl TlsArgs {
             let set: Vec<_> =
                 needed.iter().chain(&optional).filter(|(_, path)| path.is_some()).map(|(name, _)| *name).collect();
             if !set.is_empty() {
-                bail!(
-                    "--insecure-loopback-only serves without TLS, and {} is set: leave out one or the other",
-                    set.join(", ")
-                );
+                bail!("--insecure-loopback-only serves without TLS, and {} is set: remove one of them", set.join(", "));
             }
             return Ok(None);
         }
@@ -85,7 +82,7 @@ impl TlsArgs {
         let (client_cert, client_key) = match (&self.tls_client_cert, &self.tls_client_key) {
             (None, None) => (server_cert, server_key),
             (Some(cert), Some(key)) => (cert, key),
-            _ => bail!("NETSY_TLS_CLIENT_CERT and NETSY_TLS_CLIENT_KEY go together: set both or neither"),
+            _ => bail!("NETSY_TLS_CLIENT_CERT and NETSY_TLS_CLIENT_KEY require each other: set both or neither"),
         };
         Ok(Some(TlsFiles {
             ca_cert: ca_cert.clone(),
@@ -121,6 +118,6 @@ mod tests {
         let own = TlsArgs { tls_client_cert: some("c.crt"), tls_client_key: some("c.key"), ..all.clone() };
         assert_eq!(own.files(false).unwrap().unwrap().client_key, PathBuf::from("c.key"));
         let half = TlsArgs { tls_client_cert: some("c.crt"), ..all };
-        assert!(half.files(false).unwrap_err().to_string().contains("go together"));
+        assert!(half.files(false).unwrap_err().to_string().contains("require each other"));
     }
 }

@@ -102,7 +102,7 @@ pub fn parse(text: &str) -> Result<Loaded, Vec<String>> {
 fn read(r: &mut Reader<'_>) -> ClusterConfig {
     let cluster_id = r.text("cluster_id", "");
     if cluster_id.is_empty() {
-        r.refuse("cluster_id", "is missing: give the cluster a name of its own, like \"prod-1\"");
+        r.refuse("cluster_id", "is missing: give the cluster a unique name, like \"prod-1\"");
     } else if let Err(e) = netsy_api::ids::check_name("cluster id", &cluster_id) {
         r.refuse("cluster_id", e);
     }

@@ -113,7 +113,7 @@ fn azure_takes_a_container_and_an_account_url() {
     let section = json!({ "provider": "Azure", "endpoint": "https://127.0.0.1:10000/account", "class": "premium", "region": "x" });
     let Loaded { config, warnings, .. } = with("storage", section).unwrap();
     assert_eq!((config.storage.provider, config.storage.class.as_deref()), (Provider::Azure, Some("PREMIUM")));
-    assert!(warnings[0].starts_with("storage.region has no use"), "{warnings:?}");
+    assert!(warnings[0].starts_with("storage.region has no effect"), "{warnings:?}");
 }
 
 #[test]

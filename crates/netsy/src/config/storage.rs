@@ -35,7 +35,7 @@ pub fn read(r: &mut Reader<'_>) -> StorageConfig {
     };
     for key in unused.iter().map(|key| format!("storage.{key}")) {
         if r.ignore(&key) {
-            r.warnings.push(format!("{key} has no use with storage.provider {name:?}: remove it"));
+            r.warnings.push(format!("{key} has no effect with storage.provider {name:?}: remove it"));
         }
     }
     let mut storage = StorageConfig::new(provider);
@@ -94,7 +94,7 @@ fn read_encryption(r: &mut Reader<'_>) -> Encryption {
         }
         (_, Some(_)) => r.refuse(
             "storage.kms_key_id",
-            format!("has no use with storage.encryption {mode:?}: set that to \"customer-managed\""),
+            format!("has no effect with storage.encryption {mode:?}: set that to \"customer-managed\""),
         ),
         ("none", None) => return Encryption::None,
         (_, None) => {}

@@ -125,7 +125,7 @@ fn what_has_no_use_is_told() {
     );
     let warnings = unused.expect("valid").warnings;
     assert_eq!(warnings.len(), 2, "{warnings:?}");
-    assert!(warnings[0].starts_with("storage.bucket_name has no use with storage.provider \"file\""));
+    assert!(warnings[0].starts_with("storage.bucket_name has no effect with storage.provider \"file\""));
     assert!(warnings[1].starts_with("replication.copies_min 9 is more than replication.voters_max, 5"));
     assert_eq!(parse(MINIMAL).expect("valid").warnings, Vec::<String>::new());
     let plain = parse(
@@ -133,7 +133,7 @@ fn what_has_no_use_is_told() {
              "kms_key_id": "k" } }"#,
     );
     let warnings = plain.expect("valid").warnings;
-    assert!(warnings.iter().any(|w| w.starts_with("storage.encryption has no use with")), "{warnings:?}");
+    assert!(warnings.iter().any(|w| w.starts_with("storage.encryption has no effect with")), "{warnings:?}");
 }
 
 proptest::proptest! {

@@ -57,7 +57,7 @@ async fn check(node: &Inner, auditor: &mut Auditor, budget: ScrubBudget) -> Verd
             status.checks_intact += 1;
             if let Some(damage) = status.damage.take() {
                 status.repairs += 1;
-                tracing::info!(event = "bucket_repaired", %damage, "the bucket can be restored from again");
+                tracing::info!(event = "bucket_repaired", %damage, "the bucket is restorable again");
             }
         }
         Verdict::Damaged(error) => {

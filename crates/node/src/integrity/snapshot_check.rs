@@ -57,7 +57,7 @@ impl SnapshotCheck {
             return Err("a restore has replaced the local database".to_owned());
         }
         if digest.row_sum() != expected_row_sum {
-            let detail = "the rows that were read for a snapshot are not those that were written";
+            let detail = "the rows read for a snapshot differ from those that were written";
             node.readers.report_damage(detail);
             return Err(detail.to_owned());
         }

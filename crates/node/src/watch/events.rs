@@ -194,7 +194,7 @@ impl RevisionEvents {
             if let ValueRef::Stored(at) = event.kv.value {
                 let Some(value) = values.next().flatten() else {
                     return Err(HistoryError(format!(
-                        "the value at position {at} of revision {} is gone before it was sent to its watchers: \
+                        "the value at position {at} of revision {} was deleted before it was sent to its watchers: \
                          watch again from that revision",
                         self.committed.revision
                     )));

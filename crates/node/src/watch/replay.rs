@@ -117,7 +117,7 @@ impl Shared {
                     event = "watch_history_unreadable",
                     %error,
                     watchers = targets.len(),
-                    "history for watchers cannot be read: their streams are ended"
+                    "cannot read history for watchers; closing their streams"
                 );
                 self.fail(&targets, &error);
                 Round::Worked
@@ -207,7 +207,7 @@ impl Shared {
             let keys: Vec<(Bytes, Revision)> = some.iter().map(|(_, _, key)| key.clone()).collect();
             let previous = self.history.previous(&keys)?;
             if previous.len() != keys.len() {
-                return Err(HistoryError(format!("{} old values where {} were asked for", previous.len(), keys.len())));
+                return Err(HistoryError(format!("read {} previous values, expected {}", previous.len(), keys.len())));
             }
             for ((at, place, _), prev) in some.iter().zip(previous) {
                 // Nobody else has it yet: this does not copy.

@@ -60,7 +60,7 @@ impl Shared {
         let at: Vec<Position> = some.iter().flat_map(|events| events.stored()).collect();
         let read = match self.history.values(&at) {
             Ok(values) if values.len() != at.len() => {
-                Err(HistoryError(format!("{} values were read where {} were asked for", values.len(), at.len())))
+                Err(HistoryError(format!("read {} values, expected {}", values.len(), at.len())))
             }
             other => other,
         };
@@ -68,7 +68,7 @@ impl Shared {
             tracing::error!(
                 event = "watch_values_unreadable",
                 %error,
-                "values for watchers cannot be read: their streams are ended"
+                "cannot read values for watchers; closing their streams"
             );
         }
         let mut read = read.map(|values| values.into_iter());

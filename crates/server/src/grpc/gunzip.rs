@@ -100,7 +100,7 @@ impl Gunzip {
         self.crc.update(&self.out[from..]);
         let consumed = self.input_bytes - self.input.len();
         if consumed > self.out.len() + self.out.len() / 8 + EXCESS_BYTES {
-            return Err(damaged("it is much longer than what it comes to"));
+            return Err(damaged("the compressed data is much larger than its content"));
         }
         if inflated == Inflated::StreamEnd {
             self.read_tail()?;
@@ -257,7 +257,8 @@ mod tests {
 
     #[test]
     fn what_comes_to_nothing_is_given_up_early() {
-        let refused = "Internal: grpc: failed to decompress the message: it is much longer than what it comes to";
+        let refused =
+            "Internal: grpc: failed to decompress the message: the compressed data is much larger than its content";
         assert_eq!(unzip(zip(b"").repeat(100)).unwrap(), &b""[..]);
         assert_eq!(text(unzip(zip(b"").repeat(10_000))), refused);
         // Empty blocks of the kind that takes a table each. Bits 0, 01, 0000000: 10 for a block, 5 bytes for four of them.

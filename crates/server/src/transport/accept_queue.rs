@@ -59,7 +59,7 @@ pub(super) fn close(listeners: Listeners) -> Vec<Connection> {
 fn take_queued(mut accept: impl FnMut() -> io::Result<io::Result<(Stream, SocketAddr)>>) -> Vec<(Stream, SocketAddr)> {
     let mut waited = Vec::new();
     let cut = |error: io::Error| {
-        tracing::warn!(event = "waiting_connections_cut", %error, "connections that waited to be accepted are cut");
+        tracing::warn!(event = "waiting_connections_cut", %error, "closing connections in the accept queue");
     };
     while waited.len() < QUEUE_MAX {
         match accept() {

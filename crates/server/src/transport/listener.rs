@@ -122,14 +122,14 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
                 match accepted {
                     Ok(connection) => this.clone().admit(&mut tasks, &admission, connection),
                     Err(error) if is_per_connection(&error) => {
-                        debug!(%error, "a connection was gone before it was accepted")
+                        debug!(%error, "a connection closed before it was accepted")
                     }
                     Err(error) => {
                         if accept_failures.not_logged().is_some() {
                             warn!(
                                 event = "accept_failed",
                                 %error,
-                                "cannot accept connections: raise the limit of open files if it is that"
+                                "cannot accept connections; check the open-file limit"
                             );
                         }
                         tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -154,7 +154,7 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
             warn!(
                 event = "connections_cut",
                 connections = tasks.len(),
-                "cutting connections that did not finish within drain_timeout"
+                "closing connections that did not finish within drain_timeout"
             );
             tasks.shutdown().await;
         }
@@ -169,7 +169,7 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
             for listener in listeners.as_slice().iter().filter_map(Listener::as_tcp) {
                 match accept_queue::begin_no_more(listener) {
                     Ok(()) => filtered = true,
-                    Err(error) => debug!(%error, "connections may begin until the socket is closed"),
+                    Err(error) => debug!(%error, "new connections may arrive until the socket is closed"),
                 }
             }
             if filtered {
@@ -256,7 +256,7 @@ struct Admission {
 }
 
 fn gave_way() -> io::Error {
-    io::Error::other("a newer connection needed its place")
+    io::Error::other("evicted by a newer connection")
 }
 
 async fn draining(mut drain: watch::Receiver<bool>) {
@@ -279,7 +279,7 @@ pub(super) fn is_per_connection(error: &io::Error) -> bool {
 fn note_end(ended: Result<(), tokio::task::JoinError>) {
     if ended.is_err_and(|error| error.is_panic()) {
         // What it said is in the line of the panic itself.
-        tracing::error!(event = "connection_panicked", "a connection's task panicked; the others are not touched");
+        tracing::error!(event = "connection_panicked", "a connection task panicked; other connections are unaffected");
     }
 }
 

@@ -149,11 +149,11 @@ mod tests {
     fn a_node_that_starts_says_so() {
         let get = |path| {
             let (head, ()) = Request::get(path).body(()).unwrap().into_parts();
-            before_a_node(&head, "object storage does not answer")
+            before_a_node(&head, "object storage is not responding")
         };
         let status = get("/status");
         assert_eq!(status.status(), StatusCode::SERVICE_UNAVAILABLE);
-        assert_eq!(status.body(), r#"{"starting":"object storage does not answer"}"#);
+        assert_eq!(status.body(), r#"{"starting":"object storage is not responding"}"#);
         // The page itself is whole, and shows that.
         let page = get("/");
         assert_eq!(page.status(), StatusCode::OK);

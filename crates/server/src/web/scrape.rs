@@ -53,18 +53,22 @@ fn node(service: &Service, page: &mut Page) {
     page.gauge("etcd_server_is_learner", "Whether this node has no vote.", u8::from(service.node().is_learner()));
     let help = "Elections this process has seen.";
     page.count("etcd_server_leader_changes_seen_total", help, &service.node().metrics().leader_changes);
-    let help = "Voters that the cluster waits for, as it has lost its quorum.";
+    let help = "Voters the cluster is waiting for after losing quorum.";
     page.gauge("netsy_quorum_missing_voters", help, status.missing_voters);
     page.gauge("netsy_term", "The term of the Primary.", status.term.0);
     page.gauge("etcd_server_proposals_committed_total", "Index of the newest committed entry.", status.index.0);
     page.gauge("etcd_server_proposals_applied_total", "Index of the newest applied entry.", status.applied_index.0);
     let metrics = service.node().metrics();
     let pending = metrics.proposals_pending.load(Ordering::Relaxed);
-    page.gauge("etcd_server_proposals_pending", "Writes that are not answered yet.", pending);
+    page.gauge("etcd_server_proposals_pending", "Writes awaiting a response.", pending);
     page.count("etcd_server_proposals_failed_total", "Writes that failed.", &metrics.proposals_failed);
     page.gauge("etcd_debugging_mvcc_keys_total", "Keys in the index.", status.keys);
     page.gauge("etcd_mvcc_db_total_size_in_bytes", "Bytes of the local database.", status.db_size);
-    page.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of it in use.", status.db_size_in_use);
+    page.gauge(
+        "etcd_mvcc_db_total_size_in_use_in_bytes",
+        "Bytes of the local database that are in use.",
+        status.db_size_in_use,
+    );
     page.gauge("etcd_server_quota_backend_bytes", "Bytes past which NOSPACE is raised.", status.db_quota);
     page.gauge("etcd_debugging_mvcc_current_revision", "The store's revision.", service.node().revision().0);
     page.gauge(
@@ -78,9 +82,9 @@ fn node(service: &Service, page: &mut Page) {
         page.sample("netsy_alarm", &[("alarm", alarm_name(kind))], active);
     }
     page.gauge("netsy_ready", "Whether the node can serve.", u8::from(status.ready.is_ok()));
-    page.head("gauge", "etcd_server_version", "The etcd version that clients are told.");
+    page.head("gauge", "etcd_server_version", "The etcd version reported to clients.");
     page.sample("etcd_server_version", &[("server_version", versions::of(service.node()).server)], 1);
-    page.head("gauge", "etcd_cluster_version", "The cluster version that clients are told.");
+    page.head("gauge", "etcd_cluster_version", "The cluster version reported to clients.");
     page.sample("etcd_cluster_version", &[("cluster_version", versions::of(service.node()).cluster)], 1);
 }
 
@@ -97,7 +101,7 @@ fn states(service: &Service, figures: &Figures, page: &mut Page) {
         ("node_id", identity.node_id.as_str()),
         ("quorum_config", quorum.as_str()),
     ];
-    page.head("gauge", "netsy_info", "Who this node is, and how its cluster commits.");
+    page.head("gauge", "netsy_info", "This node's version, identity and quorum configuration.");
     page.sample("netsy_info", &labels, 1);
     let health = match figures.health {
         Health::Loading => "loading",
@@ -105,7 +109,7 @@ fn states(service: &Service, figures: &Figures, page: &mut Page) {
         Health::Degraded => "degraded",
     };
     let all = ["loading", "healthy", "degraded"];
-    page.state("netsy_state_health", "Whether the node does what it is for.", "state", &all, Some(health));
+    page.state("netsy_state_health", "The node's health state.", "state", &all, Some(health));
     let elector = if figures.elector.is_some() { "leader" } else { "follower" };
     let all = ["follower", "leader"];
     page.state("netsy_state_elector", "Whether the node is the Elector.", "state", &all, Some(elector));
@@ -116,45 +120,47 @@ fn states(service: &Service, figures: &Figures, page: &mut Page) {
         Role::HandingOver => "draining",
     };
     let all = ["replica", "starting", "active", "draining"];
-    page.state("netsy_state_primary", "How far the node is Primary.", "state", &all, Some(primary));
+    page.state(
+        "netsy_state_primary",
+        "The node's role: replica, or a starting, active or draining Primary.",
+        "state",
+        &all,
+        Some(primary),
+    );
 }
 
 fn storage(metrics: &Metrics, page: &mut Page) {
-    let help = "Time in which the log of a local commit is written and synced.";
+    let help = "Time to write and sync the WAL for one local commit.";
     page.histogram("etcd_disk_wal_fsync_duration_seconds", help, &metrics.local_syncs);
-    let help = "Time of a local commit, its sync included.";
+    let help = "Local commit latency, including the sync.";
     page.histogram("etcd_disk_backend_commit_duration_seconds", help, &metrics.local_commits);
     let help = "Bytes of the file system that holds the local database.";
     page.gauge("netsy_disk_size_bytes", help, metrics.disk_bytes.load(Ordering::Relaxed));
     let left = metrics.disk_bytes_available.load(Ordering::Relaxed);
-    page.gauge("netsy_disk_available_bytes", "Bytes of it that are left.", left);
+    page.gauge("netsy_disk_available_bytes", "Free bytes on the file system that holds the local database.", left);
     page.count("netsy_entries_total", "Entries made durable locally.", &metrics.entries);
     page.histogram(
         "netsy_chunk_create_duration_seconds",
-        "Time from a chunk's first try to its landing in the bucket.",
+        "Chunk upload latency, including retries.",
         &metrics.chunk_creates,
     );
-    page.count("netsy_chunks_total", "Chunks that landed in the bucket.", &metrics.chunks);
-    page.count("netsy_chunk_bytes_total", "Their stored bytes.", &metrics.chunk_bytes);
-    page.count(
-        "netsy_chunk_retries_total",
-        "Chunk uploads that did not land at the first try.",
-        &metrics.chunk_retries,
-    );
+    page.count("netsy_chunks_total", "Chunks uploaded.", &metrics.chunks);
+    page.count("netsy_chunk_bytes_total", "Stored bytes of uploaded chunks.", &metrics.chunk_bytes);
+    page.count("netsy_chunk_retries_total", "Chunk uploads that needed a retry.", &metrics.chunk_retries);
     page.count("netsy_segments_total", "Segments written.", &metrics.segments);
     page.count("netsy_snapshots_total", "Snapshots written.", &metrics.snapshots);
     page.count(
         "netsy_background_failures_total",
-        "Background work that failed and is tried again.",
+        "Failed background tasks; each is retried.",
         &metrics.background_failures,
     );
     page.count("netsy_rows_compacted_total", "Rows deleted by compaction.", &metrics.rows_compacted);
     let (snapshots, compactions) = (&metrics.snapshot_times, &metrics.compactions);
     for (name, help, work) in [
         ("netsy_snapshot_creation_duration_seconds", "Time to write a snapshot and read it back.", snapshots),
-        ("netsy_compaction_duration_seconds", "Time to delete what a compaction let go.", compactions),
-        ("netsy_clean_up_duration_seconds", "Time to delete objects that may go.", &metrics.clean_ups),
-        ("netsy_log_read_duration_seconds", "Time to read what was lacking of the object log.", &metrics.log_reads),
+        ("netsy_compaction_duration_seconds", "Time to delete compacted rows.", compactions),
+        ("netsy_clean_up_duration_seconds", "Duration of bucket garbage collection.", &metrics.clean_ups),
+        ("netsy_log_read_duration_seconds", "Time to load missing entries from the object log.", &metrics.log_reads),
     ] {
         page.head("histogram", name, help);
         page.buckets(name, &[("result", "success")], &work.done);
@@ -213,10 +219,10 @@ const PATHS: [&str; WritePath::ALL.len()] = ["quorum", "sync"];
 
 fn writes(metrics: &Metrics, figures: &Figures, page: &mut Page) {
     let primary = figures.primary.as_ref();
-    let help = "Entries that shared one local commit.";
+    let help = "Entries per group commit.";
     page.histogram("netsy_write_batch_entries", help, &metrics.batches);
     let now = primary.map(|primary| PATHS[primary.path as usize]);
-    page.state("netsy_primary_write_path", "What commits writes now.", "path", &PATHS, now);
+    page.state("netsy_primary_write_path", "The current commit path.", "path", &PATHS, now);
     let paths = || WritePath::ALL.into_iter().zip(PATHS).filter(move |_| primary.is_some());
     let name = "netsy_primary_write_path_switches_total";
     page.head("counter", name, "Switches to this path.");
@@ -230,7 +236,7 @@ fn writes(metrics: &Metrics, figures: &Figures, page: &mut Page) {
         page.buckets(name, &[("path", label), ("result", "failure")], &metrics.path(path).failed);
     }
     let name = "netsy_primary_late_quorums_total";
-    page.head("counter", name, "Times the quorum was late.");
+    page.head("counter", name, "Quorum timeouts that moved writes to the object log.");
     if primary.is_some() {
         page.sample(name, &[], metrics.late_quorums.load(Ordering::Relaxed));
     }
@@ -248,35 +254,35 @@ fn writes(metrics: &Metrics, figures: &Figures, page: &mut Page) {
 fn replication(metrics: &Metrics, figures: &Figures, page: &mut Page) {
     let primary = figures.primary.as_ref();
     let name = "netsy_primary_required_receipts";
-    page.gauge_if(name, "Receipts of replicas that a write needs.", primary.map(|p| p.required_receipts));
+    page.gauge_if(name, "Replica receipts that a write needs.", primary.map(|p| p.required_receipts));
     let replicas = || primary.into_iter().flat_map(|primary| &primary.replicas);
     let follow = || replicas().filter(|replica| replica.silent_for.is_some());
     let count = |count: usize| primary.map(|_| count);
-    page.gauge_if("netsy_primary_replication_streams", "Streams on which replicas follow.", count(follow().count()));
+    page.gauge_if("netsy_primary_replication_streams", "Open replication streams.", count(follow().count()));
     let healthy = follow().filter(|replica| replica.healthy);
-    page.gauge_if("netsy_primary_healthy_replicas", "Replicas that follow and answer.", count(healthy.count()));
+    page.gauge_if("netsy_primary_healthy_replicas", "Connected, responsive replicas.", count(healthy.count()));
     let receipted = follow().filter(|replica| replica.lag.is_some_and(|lag| !lag.behind));
-    let help = "Replicas that hold all that is committed.";
+    let help = "Replicas that have every committed entry.";
     page.gauge_if("netsy_primary_receipted_replicas", help, count(receipted.count()));
     let name = "netsy_primary_replica_lag_entries";
-    page.head("gauge", name, "Entries that the replica has not confirmed.");
+    page.head("gauge", name, "Entries that the replica has not acknowledged.");
     for (replica, lag) in replicas().filter_map(|replica| Some((replica, replica.lag?))) {
         page.sample(name, &[("node_id", replica.node_id.as_str())], lag.entries);
     }
     let name = "netsy_primary_replica_lag_bytes";
-    page.head("gauge", name, "Bytes that the replica has not confirmed.");
+    page.head("gauge", name, "Bytes that the replica has not acknowledged.");
     for (replica, lag) in replicas().filter_map(|replica| Some((replica, replica.lag?))) {
         page.sample(name, &[("node_id", replica.node_id.as_str())], lag.bytes);
     }
     let name = "netsy_primary_replica_receipt_age_seconds";
-    page.head("gauge", name, "Time since the replica was last heard of.");
+    page.head("gauge", name, "Time since the replica's last receipt or heartbeat.");
     for (replica, silent) in replicas().filter_map(|replica| Some((replica, replica.silent_for?))) {
         page.sample(name, &[("node_id", replica.node_id.as_str())], silent.as_secs_f64());
     }
     let age = figures.receipt_age.as_ref().map(Duration::as_secs_f64);
-    page.gauge_if("netsy_replica_receipt_age_seconds", "Time since the Primary was last told something.", age);
+    page.gauge_if("netsy_replica_receipt_age_seconds", "Time since this replica sent a receipt or heartbeat.", age);
     let name = "netsy_replica_proxy_request_duration_seconds";
-    page.head("histogram", name, "Time of requests that were passed on to the Primary.");
+    page.head("histogram", name, "Latency of requests forwarded to the Primary.");
     let passed_on = &metrics.passed_on;
     let results = [("success", &passed_on.answered), ("not_run", &passed_on.not_run), ("unknown", &passed_on.unknown)];
     for (label, took) in results.into_iter().filter(|_| age.is_some()) {
@@ -297,7 +303,7 @@ fn peers(figures: &Figures, page: &mut Page) {
         page.sample(name, &[("From", id)], peer.traffic.received());
     }
     let name = "etcd_network_peer_round_trip_time_seconds";
-    page.head("histogram", name, "Time from a ping of another node to its answer.");
+    page.head("histogram", name, "Peer round-trip time.");
     for (id, peer) in &peers {
         page.buckets(name, &[("To", id)], &peer.round_trips);
     }
@@ -326,33 +332,33 @@ fn elections(metrics: &Metrics, figures: &Figures, page: &mut Page) {
     let (elections, elector) = (&metrics.elections, figures.elector);
     let ends = || ELECTION_ENDS.into_iter().filter(move |_| elector.is_some());
     let name = "netsy_elector_primary_elections_total";
-    page.head("counter", name, "Elections of a Primary that ended.");
+    page.head("counter", name, "Finished Primary elections.");
     for (end, label) in ends() {
         page.sample(name, &[("result", label)], elections.ended(end).count());
     }
     let name = "netsy_elector_primary_election_duration_seconds";
-    page.head("histogram", name, "Time of an election.");
+    page.head("histogram", name, "Election duration.");
     for (end, label) in ends() {
         page.buckets(name, &[("result", label)], elections.ended(end));
     }
     let name = "netsy_elector_primary_election_contacts_total";
-    page.head("counter", name, "Nodes that were asked for a promise.");
+    page.head("counter", name, "Promise requests sent to nodes.");
     let contacts = [("success", &elections.promised), ("refused", &elections.refused), ("failure", &elections.silent)];
     for (label, count) in contacts.into_iter().filter(|_| elector.is_some()) {
         page.sample(name, &[("result", label)], count.load(Ordering::Relaxed));
     }
     let name = "netsy_elector_auto_deregistrations_total";
-    page.head("counter", name, "Nodes not waited for any more, as they were silent for long.");
+    page.head("counter", name, "Nodes removed after the deregistration timeout.");
     if elector.is_some() {
         page.sample(name, &[], elections.deregistered.load(Ordering::Relaxed));
     }
     let name = "netsy_elector_registered_nodes";
-    page.gauge_if(name, "Nodes that are registered and did not stop.", elector.map(|e| e.registered));
-    page.gauge_if("netsy_elector_healthy_nodes", "Registered nodes that answer.", elector.map(|e| e.healthy));
+    page.gauge_if(name, "Registered nodes that have not shut down.", elector.map(|e| e.registered));
+    page.gauge_if("netsy_elector_healthy_nodes", "Responsive registered nodes.", elector.map(|e| e.healthy));
     let degraded = elector.map(|e| e.registered - e.healthy);
-    page.gauge_if("netsy_elector_degraded_nodes", "Registered nodes that do not answer.", degraded);
+    page.gauge_if("netsy_elector_degraded_nodes", "Unresponsive registered nodes.", degraded);
     let name = "netsy_primary_take_over_duration_seconds";
-    page.head("histogram", name, "Time from a node's election to its taking requests.");
+    page.head("histogram", name, "Time from election to serving requests.");
     if figures.primary.is_some() {
         page.buckets(name, &[], &metrics.take_overs);
     }
@@ -363,8 +369,8 @@ fn object_storage(store: &StoreMetrics, page: &mut Page) {
     let kinds = || ObjectKind::ALL.into_iter().map(move |kind| (kind.label(), store.of(kind)));
     let (writes, reads, deletes): (Of, Of, Of) = (|of| &of.writes, |of| &of.reads, |of| &of.deletes);
     for (name, help, calls, ends) in [
-        ("netsy_object_storage_writes_total", "Writes of objects.", writes, CallEnd::OF_WRITES),
-        ("netsy_object_storage_reads_total", "Reads of objects and listings.", reads, CallEnd::OF_READS),
+        ("netsy_object_storage_writes_total", "Object writes.", writes, CallEnd::OF_WRITES),
+        ("netsy_object_storage_reads_total", "Object reads and lists.", reads, CallEnd::OF_READS),
         ("netsy_object_storage_deletes_total", "Objects deleted.", deletes, CallEnd::OF_DELETES),
     ] {
         page.head("counter", name, help);
@@ -376,8 +382,8 @@ fn object_storage(store: &StoreMetrics, page: &mut Page) {
     }
     // Of kinds that were asked for: buckets of all others would be most of the page.
     for (name, help, calls) in [
-        ("netsy_object_storage_write_duration_seconds", "Time of a write, however it ended.", writes),
-        ("netsy_object_storage_read_duration_seconds", "Time of a read or listing, however it ended.", reads),
+        ("netsy_object_storage_write_duration_seconds", "Write latency, including failures.", writes),
+        ("netsy_object_storage_read_duration_seconds", "Read and list latency, including failures.", reads),
     ] {
         page.head("histogram", name, help);
         for (kind, counts) in kinds().filter(|(_, counts)| calls(counts).seconds.count() > 0) {
@@ -394,7 +400,7 @@ fn object_storage(store: &StoreMetrics, page: &mut Page) {
         }
     }
     let name = "netsy_object_storage_retries_total";
-    page.head("counter", name, "Calls made again.");
+    page.head("counter", name, "Retried operations.");
     for (kind, counts) in kinds() {
         page.sample(name, &[("kind", kind)], counts.retries.load(Ordering::Relaxed));
     }
@@ -410,26 +416,30 @@ fn watches(service: &Service, page: &mut Page) {
     page.gauge("etcd_debugging_mvcc_watch_stream_total", "Open watch streams.", stats.streams);
     page.gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", stats.watchers);
     page.gauge("etcd_debugging_mvcc_slow_watcher_total", "Watchers that are behind.", stats.unsynced);
-    let help = "Events that wait to be sent to watchers.";
+    let help = "Events queued for watchers.";
     page.gauge("etcd_debugging_mvcc_pending_events_total", help, stats.pending);
-    let help = "Events handed to watchers as they happened.";
+    let help = "Events delivered to synced watchers.";
     page.counter("etcd_debugging_mvcc_events_total", help, stats.events_total);
     let lowest = service.node().oldest_watched();
-    page.gauge_if("netsy_watch_min_revision", "The lowest revision that a watch here needs.", lowest.map(|r| r.0));
+    page.gauge_if(
+        "netsy_watch_min_revision",
+        "The lowest revision that a watch on this node needs.",
+        lowest.map(|r| r.0),
+    );
 }
 
 fn leases(service: &Service, page: &mut Page) {
     let metrics = service.node().metrics();
     page.gauge("netsy_leases", "Leases.", service.node().status().leases);
-    page.count("etcd_debugging_lease_expired_total", "Leases that ran out.", &metrics.leases_expired);
-    page.count("etcd_debugging_lease_granted_total", "Leases granted here.", &metrics.leases_granted);
-    page.count("etcd_debugging_lease_revoked_total", "Leases ended here.", &metrics.leases_revoked);
-    page.count("etcd_debugging_lease_renewed_total", "Leases renewed here.", &metrics.leases_renewed);
+    page.count("etcd_debugging_lease_expired_total", "Leases expired.", &metrics.leases_expired);
+    page.count("etcd_debugging_lease_granted_total", "Leases granted by this node.", &metrics.leases_granted);
+    page.count("etcd_debugging_lease_revoked_total", "Leases revoked by this node.", &metrics.leases_revoked);
+    page.count("etcd_debugging_lease_renewed_total", "Leases renewed by this node.", &metrics.leases_renewed);
 }
 
 fn traces(page: &mut Page) {
     let name = "netsy_trace_spans_total";
-    page.head("counter", name, "Spans that ended, by what became of them.");
+    page.head("counter", name, "Finished spans, by result.");
     for (result, count) in [("success", &SPANS.sent), ("failure", &SPANS.failed), ("dropped", &SPANS.dropped)] {
         page.sample(name, &[("result", result)], count.load(Ordering::Relaxed));
     }
@@ -438,10 +448,10 @@ fn traces(page: &mut Page) {
 fn process(page: &mut Page) {
     let Some(process) = Process::read() else { return };
     page.counter("process_cpu_seconds_total", "CPU time used.", process.cpu_seconds);
-    page.gauge("process_resident_memory_bytes", "Memory in use.", process.resident_bytes);
+    page.gauge("process_resident_memory_bytes", "Resident memory.", process.resident_bytes);
     page.gauge("process_virtual_memory_bytes", "Address space in use.", process.virtual_bytes);
     page.gauge("process_open_fds", "Open files.", process.open_files);
-    page.gauge_if("process_max_fds", "Files it may have open.", process.open_files_max);
+    page.gauge_if("process_max_fds", "Open-file limit.", process.open_files_max);
     page.gauge("process_start_time_seconds", "When the process started, as Unix time.", process.started);
     page.gauge("process_threads", "Threads.", process.threads);
 }

@@ -86,7 +86,7 @@ pub(crate) fn require_operator(
         Code::PermissionDenied,
         format!(
             "netsy: {who} may not call {}, which changes the cluster: connect with an operator's certificate \
-             (netsy://{cluster}/operator/NAME, `netsy certs operator NAME` makes one) or with a node's",
+             (netsy://{cluster}/operator/NAME, `netsy certs operator NAME` creates one) or with a node's",
             rpc.method()
         ),
     ))

@@ -127,8 +127,8 @@ fn is_operators(rpc: Rpc) -> bool {
 fn no_primary(service: &Service) -> Status {
     let status = service.node.status();
     let why = status.storage_missed.or(status.quorum_lost);
-    let why = why.unwrap_or_else(|| "ask another one, or wait until `netsy status` shows one".to_owned());
-    Status::new(Code::Unavailable, format!("netsy: this node knows of no Primary to do this: {why}"))
+    let why = why.unwrap_or_else(|| "try another node, or wait until `netsy status` shows a Primary".to_owned());
+    Status::new(Code::Unavailable, format!("netsy: this node knows of no Primary to handle the request: {why}"))
 }
 
 /// A write that another node is to do, as it is counted. One that is dropped has failed.

@@ -126,12 +126,12 @@ async fn send_on(
             if passes(rpc, &status) { Passed::Again } else { Passed::Answered(Err(status)) }
         }
         Err(CallError::NotSent(reason)) => {
-            tracing::debug!(%primary, %reason, "a request was not passed on");
+            tracing::debug!(%primary, %reason, "a request was not forwarded");
             Passed::Again
         }
         Err(CallError::Unknown(Unanswered::Deadline)) => Passed::Answered(Err(timed_out())),
         Err(CallError::Unknown(reason)) => {
-            tracing::debug!(%primary, %reason, "a request that was passed on has no answer");
+            tracing::debug!(%primary, %reason, "a forwarded request got no response");
             if is_repeatable(rpc) {
                 return Passed::Again;
             }
@@ -189,12 +189,12 @@ fn with_own_header(answer: Bytes, member_id: u64, latest: Revision) -> Result<(B
     if answer.first() != Some(&HEADER_TAG) {
         return Ok((answer, None));
     }
-    let bad = |e: prost::DecodeError| Status::internal(format!("netsy: the Primary's answer cannot be read: {e}"));
+    let bad = |e: prost::DecodeError| Status::internal(format!("netsy: the Primary's response cannot be decoded: {e}"));
     let mut rest = answer.slice(1..);
     let length = prost::encoding::decode_varint(&mut rest).map_err(bad)?;
     let length = usize::try_from(length).ok().filter(|length| *length <= rest.len());
     let Some(length) = length else {
-        return Err(Status::internal("netsy: the Primary's answer is cut off"));
+        return Err(Status::internal("netsy: the Primary's response is truncated"));
     };
     let mut header = ResponseHeader::decode(rest.split_to(length)).map_err(bad)?;
     header.member_id = member_id;
