@@ -66,8 +66,8 @@ impl Node {
         let (cluster, term) = (&node.config.cluster_id, manifest.term);
         if !confirm.starts_with(&format!("{cluster}/{term}/")) {
             return Err(format!(
-                "--confirm {confirm} does not fit: this is cluster {cluster} in term {term}. Look again what would be \
-                 lost now (without --confirm): it may have gone on, or be another cluster"
+                "--confirm {confirm} does not match cluster {cluster} in term {term}: run the command without --confirm \
+                 for a current plan"
             ));
         }
         check(node, &manifest, &lost)?;
@@ -76,9 +76,8 @@ impl Node {
             // As the plan shows them.
             let shown = |v: &&Voter| format!("{} ({:08x})", v.node_id, v.incarnation.0 >> 96);
             return Err(format!(
-                "--confirm {confirm} does not fit: it is not for giving up {}. Other nodes were named when it was \
-                 printed, or one is waited for with another database since: read the plan for these first (without \
-                 --confirm)",
+                "--confirm {confirm} does not match the lost databases {}: run the command without --confirm for a \
+                 current plan",
                 databases.iter().map(shown).collect::<Vec<_>>().join(", ")
             ));
         }
@@ -86,7 +85,7 @@ impl Node {
             event = "voters_given_up",
             lost = ?lost.iter().map(NodeId::as_str).collect::<Vec<_>>(),
             term = term.0,
-            "an operator gives voters up"
+            "an operator declared voters lost"
         );
         let done = |node: &Inner| {
             let recovered = node.manifest_seen().and_then(|m| m.recovered).filter(|r| r.term > term);
@@ -95,16 +94,18 @@ impl Node {
         let recovery = async {
             node.ask(Event::Recover { lost }, done).await?;
             // What was kept is then told from this node's own log.
-            self.serving().await.map_err(|e| format!("voters were given up, and the new Primary does not answer: {e}"))
+            self.serving()
+                .await
+                .map_err(|e| format!("the voters were declared lost, but the new Primary does not respond: {e}"))
         };
         match tokio::time::timeout(RECOVERY_MAX, recovery).await {
             Ok(done) => done?,
             Err(_) => {
                 let kept = node.manifest_seen().filter(|m| m.term > term).and_then(|m| m.kept.clone());
-                let kept = kept.map(|v| format!(". It goes on with the log of {}, and not without it", v.node_id));
+                let kept = kept.map(|v| format!(". It needs the log of {}", v.node_id));
                 return Err(format!(
-                    "voters were given up, or will be, and the cluster does not serve after {RECOVERY_MAX:?}: see the \
-                     nodes' logs, and look again{}",
+                    "the recovery has started, but the cluster is not serving after {RECOVERY_MAX:?}: check the nodes' \
+                     logs{}",
                     kept.unwrap_or_default()
                 ));
             }
@@ -124,8 +125,7 @@ impl Inner {
     async fn read_manifest(&self) -> Result<Manifest, String> {
         let found = self.manifest.read().await.map_err(|e| format!("cluster.json cannot be read: {e}"))?;
         let found = found.ok_or(
-            "there is no cluster.json in the bucket: the cluster was never made, or that object was deleted: then bring \
-             it back (docs/troubleshooting.md, When the bucket is gone)",
+            "the bucket has no cluster.json: if it was deleted, put it back or restore the cluster (docs/troubleshooting.md)",
         )?;
         let manifest = store_calls::from_stored(&found);
         self.saw_manifest(&manifest);
@@ -144,8 +144,8 @@ fn check(node: &Arc<Inner>, manifest: &Manifest, lost: &[NodeId]) -> Result<(), 
     };
     if let Some(primary) = node.leader.borrow().primary.as_ref() {
         return Err(format!(
-            "the cluster goes on with Primary {primary} in term {}: there is nothing to recover. Nodes that are gone \
-             leave the voters by themselves, or by `netsy member remove`",
+            "the cluster has Primary {primary} in term {}, so there is nothing to recover: remove a lost node with \
+             `netsy member remove`",
             manifest.term
         ));
     }
@@ -154,7 +154,7 @@ fn check(node: &Arc<Inner>, manifest: &Manifest, lost: &[NodeId]) -> Result<(), 
     }
     let stranger = lost.iter().find(|name| manifest.waited_for().all(|v| v.node_id != **name));
     if let Some(stranger) = stranger {
-        return Err(format!("{stranger} is no voter: nothing depends on it. As it is, {}", names()));
+        return Err(format!("{stranger} is not a voter: {}", names()));
     }
     let connected = node.peers().map(|peers| peers.connected()).unwrap_or_default();
     let there = manifest.waited_for().filter(|v| lost.contains(&v.node_id)).find(|v| {
@@ -162,9 +162,10 @@ fn check(node: &Arc<Inner>, manifest: &Manifest, lost: &[NodeId]) -> Result<(), 
         me || connected.iter().any(|r| r.node_id == v.node_id && r.incarnation == v.incarnation)
     });
     match there {
-        Some(v) => {
-            Err(format!("node {} runs with the database that is waited for: it is not lost, leave it out", v.node_id))
-        }
+        Some(v) => Err(format!(
+            "node {} is running with its voting database, so it is not lost: remove it from --lost",
+            v.node_id
+        )),
         None => Ok(()),
     }
 }

@@ -99,9 +99,9 @@ async fn check_known(
         return Ok(());
     }
     Err(StartError::Config(format!(
-        "the local database in {} holds a cluster's data, and no node is registered with it in the bucket, which was \
-         emptied, or is that of another cluster named {:?}: correct storage.bucket_name and storage.key_prefix, or bring \
-         the bucket's objects back; to join the cluster that is there now, move the data folder away",
+        "the local database in {} has data, but is not registered in the bucket, which was emptied or holds another \
+         cluster named {:?}: correct storage.bucket_name and storage.key_prefix, or refill an emptied bucket with `netsy \
+         restore --from` this directory; to join the cluster that is there now, move the data directory away",
         config.data_dir.display(),
         config.cluster_id
     )))

@@ -138,7 +138,7 @@ async fn dial(hub: &Arc<Hub>, slot: &Arc<Slot>, address: &str) -> Result<(Arc<Li
         Stream::Unix(_) => Address::UNIX,
     };
     prepare(&stream, hub.config.keepalive_after + hub.config.keepalive_timeout).map_err(|e| greeting(e.to_string()))?;
-    let too_late = || greeting(format!("no answer within {} ms", hub.config.greeting_timeout.as_millis()));
+    let too_late = || greeting(format!("no response within {} ms", hub.config.greeting_timeout.as_millis()));
     let socket = match &hub.tls {
         None => Socket::Plain(stream),
         Some(tls) => {
@@ -231,7 +231,7 @@ impl Drop for EndOnDrop {
         if let Some(tasks) = self.tasks.take() {
             // It may be up already, and nobody have seen it yet: a node that stops gives all the same reason.
             let stopping = self.hub.stopping.borrow().clone();
-            let reason = stopping.unwrap_or_else(|| "it was not greeted, or is not to be called there any more".into());
+            let reason = stopping.unwrap_or_else(|| "the handshake failed, or the node has another address now".into());
             tasks.end(Lost::Closed(reason.into()));
         }
     }
@@ -248,7 +248,7 @@ async fn connect_unix(address: &str, socket: &Target) -> Result<Stream, DialErro
 async fn connect(address: &str, limit: Duration) -> Result<TcpStream, DialError> {
     let deadline = Instant::now() + limit;
     let failed = |error: String| DialError::Connect { address: address.to_owned(), error };
-    let silent = || failed(format!("no answer within {} ms", limit.as_millis()));
+    let silent = || failed(format!("no response within {} ms", limit.as_millis()));
     let unresolved = |error: String| DialError::Resolve { address: address.to_owned(), error };
     let resolving = tokio::net::lookup_host(host_port(address));
     let found = timeout_at(deadline, resolving).await.map_err(|_| silent())?.map_err(|e| unresolved(e.to_string()))?;
@@ -353,7 +353,7 @@ impl Opening {
         spawn_pump(tasks, session, send);
         let response = response.await.map_err(|e| greeting(e.to_string()))?;
         if response.status() != http::StatusCode::OK {
-            return Err(greeting(format!("it answered with HTTP status {}: no netsy node", response.status())));
+            return Err(greeting(format!("it returned HTTP status {}: it is not a netsy node", response.status())));
         }
         let mut inbox = Inbox::new(response.into_body(), config.message_bytes_max);
         let answer = inbox

@@ -111,8 +111,10 @@ async fn serve(hub: Arc<Hub>, connection: Connection, newcomer: Newcomer) {
     };
     let stops = hub.stopping.borrow().is_some();
     match greeted {
-        Err(_) => tracing::debug!(%addr, "a connection to the peer port did not greet in time"),
-        Ok(Err(_)) if stops => tracing::debug!(%addr, "a connection to the peer port did not greet before the end"),
+        Err(_) => tracing::debug!(%addr, "a connection to the peer port did not complete its handshake in time"),
+        Ok(Err(_)) if stops => {
+            tracing::debug!(%addr, "a connection to the peer port did not complete its handshake before shutdown")
+        }
         // In etcd mode, every new member probes this port over HTTP/1 to rule out that it is etcd's.
         Ok(Err(error)) if is_not_http2(&error) && hub.tls.as_ref().is_some_and(PeerTls::is_by_url) => {
             tracing::debug!(%addr, %error, "a connection to the peer port did not speak HTTP/2");

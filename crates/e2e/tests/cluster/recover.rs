@@ -1,6 +1,9 @@
 //! R12: a quorum that is gone for good, and `netsy recover`.
 
+use netsy_api::etcdserverpb::WatchCreateRequest;
+use netsy_api::etcdserverpb::watch_request::RequestUnion;
 use netsy_e2e::nodes::Nodes;
+use netsy_e2e::ops::watch_all;
 use netsy_e2e::{Client, Server};
 use std::time::Duration;
 
@@ -74,6 +77,10 @@ async fn a_cluster_that_lost_all_its_disks_goes_on_at_an_operators_word_only() {
     nodes.spawn();
     let text = halted(nodes.node(2)).await;
     assert!(text.contains("netsy recover --lost"), "{text}");
+    // A watcher that saw the lost writes resumes while the cluster is still down.
+    let mut resumed = Client::connect(&nodes.node(2).url()).await.watch().await;
+    let after_lost = WatchCreateRequest { start_revision: before + 6, ..watch_all() };
+    resumed.send(RequestUnion::CreateRequest(after_lost)).await;
     assert!(text.contains("a different database"), "{text}");
     // It waits, however long: nothing but the operator ends this.
     let refused = Client::try_connect(&nodes.node(2).url()).await.expect("connect").try_get("uploaded").await;
@@ -87,10 +94,10 @@ async fn a_cluster_that_lost_all_its_disks_goes_on_at_an_operators_word_only() {
     assert!(half.contains("that is not enough: n2"), "{half}");
     for wrong in ["other/1/00000000", "e2e/77/00000000"] {
         let refused = nodes.command(2, &["recover", "--lost", "n1,n2,n3", "--confirm", wrong]).expect_err("refused");
-        assert!(refused.contains("does not fit"), "{refused}");
+        assert!(refused.contains("does not match"), "{refused}");
     }
     let stranger = nodes.command(2, &["recover", "--lost", "n9", "--confirm", &word]).expect_err("refused");
-    assert!(stranger.contains("n9 is no voter"), "{stranger}");
+    assert!(stranger.contains("n9 is not a voter"), "{stranger}");
 
     let said = nodes.command(3, &["recover", "--lost", "n1,n2,n3", "--confirm", &word]).expect("recovered");
     assert!(said.contains("The cluster serves again"), "{said}");
@@ -99,7 +106,7 @@ async fn a_cluster_that_lost_all_its_disks_goes_on_at_an_operators_word_only() {
     assert!(manifest.contains("\"recovered\""), "{manifest}");
     // Twice does nothing.
     let twice = nodes.command(3, &["recover", "--lost", "n1,n2,n3", "--confirm", &word]).expect_err("refused");
-    assert!(twice.contains("does not fit"), "{twice}");
+    assert!(twice.contains("does not match"), "{twice}");
     let nothing = nodes.command(3, &["recover", "--lost", "n1"]).expect_err("nothing to recover");
     assert!(nothing.contains("there is nothing to recover"), "{nothing}");
     // What was uploaded is there, what was not is gone, and all nodes agree and take part.
@@ -111,7 +118,20 @@ async fn a_cluster_that_lost_all_its_disks_goes_on_at_an_operators_word_only() {
     }
     assert!(said.contains(&format!("entry {kept}, revision {before},")), "{said}");
     nodes.await_voters(1, 3).await;
-    nodes.node(2).client().await.put("after", "x").await;
+    let after = nodes.node(2).client().await.put("after", "x").await;
+    assert!(after > before + 1_000_000_000);
+    assert!(resumed.next().await.created);
+    assert_eq!(resumed.next().await.compact_revision, after - 1);
+
+    // The bump is not repeated, and nodes read it back from the bucket.
+    for number in 1..=3 {
+        nodes.node(number).stop().await;
+        nodes.node(number).wipe_local_database();
+    }
+    let verified = nodes.program(&["verify", &nodes.store().display().to_string()]).expect("intact");
+    assert!(verified.contains(&format!("to revision {after} ")), "{verified}");
+    nodes.start().await;
+    assert_eq!(nodes.node(1).client().await.put("after", "y").await, after + 1);
 }
 
 #[tokio::test]
@@ -164,12 +184,12 @@ async fn a_node_that_was_given_up_and_comes_back_starts_anew() {
     let word = word(&plan);
     // What was said of two nodes is not for one of them.
     let fewer = nodes.command(1, &["recover", "--lost", "n2", "--confirm", &word]).expect_err("refused");
-    assert!(fewer.contains("does not fit: it is not for giving up n2 ("), "{fewer}");
+    assert!(fewer.contains("does not match the lost databases n2 ("), "{fewer}");
     // A voter that answers after all is not given up.
     nodes.node(2).spawn();
     nodes.node(1).await_ready().await;
     let refused = nodes.command(1, &["recover", "--lost", "n2,n3", "--confirm", &word]).expect_err("n2 is back");
-    assert!(refused.contains("does not fit") || refused.contains("nothing to recover"), "{refused}");
+    assert!(refused.contains("does not match") || refused.contains("nothing to recover"), "{refused}");
     assert!(nodes.node(1).client().await.get("given-up-19").await.is_some());
     // Now for good.
     nodes.kill_all();
@@ -218,10 +238,7 @@ async fn a_node_whose_log_a_recovery_kept_is_waited_for_until_it_is_given_up_too
     assert!(stranger.contains("the last recovery kept the log of n4"), "{stranger}");
     let plan = plan(&nodes, 1, "n4").await;
     assert!(plan.contains("The last recovery kept the log of this node"), "{plan}");
-    assert!(
-        plan.lines().any(|line| line.starts_with("  n4  ") && line.ends_with("given up; does not answer")),
-        "{plan}"
-    );
+    assert!(plan.lines().any(|line| line.starts_with("  n4  ") && line.ends_with("lost; does not respond")), "{plan}");
     let said = nodes.command(2, &["recover", "--lost", "n4", "--confirm", &word(&plan)]).expect("recovered");
     assert!(said.contains("The cluster serves again"), "{said}");
     nodes.node(3).await_ready().await;

@@ -46,14 +46,14 @@ fn fate(node: &NodeView, wanted: &str, given_up: bool) -> String {
     let other = !node.database.is_empty() && node.database != wanted;
     match (given_up, node.answers) {
         (true, true) if other => {
-            format!("given up; runs with another database, {}, which does not count", short(&node.database))
+            format!("lost; now runs with a different database, {}, which has no vote", short(&node.database))
         }
-        (true, _) => "given up; does not answer".to_string(),
+        (true, _) => "lost; does not respond".to_string(),
         (false, true) if !other => match node.log_end {
-            Some(end) => format!("answers; its log ends at entry {end}"),
-            None => "answers".to_string(),
+            Some(end) => format!("responds; its log ends at entry {end}"),
+            None => "responds".to_string(),
         },
-        (false, _) => "does not answer with this database: it must, or be given up, too".to_string(),
+        (false, _) => "does not respond with this database: start it, or add it to --lost".to_string(),
     }
 }
 
@@ -79,8 +79,8 @@ fn waited_for(args: &RecoverArgs, view: &ClusterView) -> String {
     if let Some(node) = view.nodes.iter().find(|n| !n.kept_database.is_empty()) {
         let fate = fate(node, &node.kept_database, args.lost.contains(&node.node_id));
         out.push_str(&format!(
-            "\nThe last recovery kept the log of this node, and no Primary has served with it yet, so that it is \
-             waited for like a voter:\n  {}  {}  {fate}\n",
+            "\nThe last recovery kept the log of this node, and no Primary has served with it yet, so it is \
+             needed like a voter:\n  {}  {}  {fate}\n",
             node.node_id,
             short(&node.kept_database),
         ));
@@ -94,19 +94,18 @@ fn plan(args: &RecoverArgs, view: &ClusterView, answer: &RecoverResponse) -> Str
     let own = view.own_log.unwrap_or_default();
     let kept = answer.kept.unwrap_or(object_log);
     format!(
-        "\nIf {} {} given up, the cluster goes on from the longer of what is left:\n\
+        "\nIf {} {} declared lost, the cluster resumes from the longest remaining log:\n\
          \x20 object log  {} ({})\n\
          \x20 {}  {}\n\
-         \x20 and the logs of the other nodes that answer then.\n\
+         \x20 and the logs of the other nodes that respond then.\n\
          \n\
          Kept: everything up to {} at least.\n\
-         Lost: what was acknowledged after that and was on the disks given up only; how much that is nobody can tell \
-         any more. At most, all that was acknowledged between that entry and the moment the quorum was lost; if a log \
-         that is left is of an older term than those lost, also what they had of later terms. Clients have \
-         been told that those writes are done; revisions after it will be given out a second time, so watchers should list \
-         anew. A data folder that turns up later is set aside by its node, not merged.\n\
+         Lost: later writes that were only on the lost disks, although clients saw them succeed. At most, that is \
+         everything acknowledged between that entry and the loss of the quorum, including later terms if the remaining \
+         log is of an older term. At feature level 2 the revision then jumps and the history is compacted, so watchers \
+         relist. A lost data directory that returns is quarantined, not merged.\n\
          \n\
-         Nothing was done. If the disks can still be brought back, do that instead. To go on without them:\n\
+         Nothing was done. If you can bring the disks back, do that instead. To continue without them:\n\
          \n\
          \x20 netsy recover --lost {} --confirm {} {}\n",
         args.lost.join(", "),
@@ -128,9 +127,8 @@ fn done(view: &ClusterView) -> String {
     format!(
         "The cluster serves again: term {}, Primary {}.\n\
          Kept: everything up to {}.\n\
-         Lost: whatever was acknowledged after entry {} in terms before {}; if the log that was kept was of an older \
-         term than one that was lost, also what was acknowledged in the terms between. cluster.json says so, too \
-         (\"recovered\").\n",
+         Lost: writes acknowledged after entry {} in terms before {}, including any terms that the kept log lacks. \
+         cluster.json records this as \"recovered\".\n",
         view.term,
         view.primary,
         log_end(&kept),
