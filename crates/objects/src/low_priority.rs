@@ -5,7 +5,7 @@ use parking_lot::{Condvar, Mutex};
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::panic::resume_unwind;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::thread::{available_parallelism, scope};
 use std::time::{Duration, Instant};
@@ -33,6 +33,7 @@ static PLACES: LazyLock<Places> =
 static CROWD: Mutex<Crowd> = Mutex::new(Crowd { took: Duration::ZERO, worked: Duration::ZERO, until: None });
 /// How many [`Awaited`] there are.
 static AWAITED: AtomicUsize = AtomicUsize::new(0);
+static THROTTLED: AtomicBool = AtomicBool::new(true);
 
 thread_local! {
     /// Since when the thread has given way.
@@ -43,6 +44,15 @@ thread_local! {
     static STRETCH: Cell<Option<Instant>> = const { Cell::new(None) };
     /// What a thread had of a processor that works for this one, in nanoseconds.
     static HELPED: RefCell<Option<Arc<AtomicU64>>> = const { RefCell::new(None) };
+}
+
+/// Runs all work at full speed from now on. For a process that serves no requests.
+pub fn never_throttle() {
+    THROTTLED.store(false, Ordering::Relaxed);
+}
+
+pub(crate) fn is_throttled() -> bool {
+    THROTTLED.load(Ordering::Relaxed)
 }
 
 /// While there is one, others wait for what this process restores: no work that begins gives way.
@@ -67,7 +77,7 @@ impl Drop for Awaited {
 /// # Errors
 /// The system has no thread for it: the work was not begun.
 pub fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T> {
-    if AWAITED.load(Ordering::Relaxed) > 0 {
+    if AWAITED.load(Ordering::Relaxed) > 0 || !is_throttled() {
         return Ok(work());
     }
     let _place = PLACES.take();
@@ -140,7 +150,7 @@ pub(crate) fn with_rests<T>(rest: Duration, work: impl FnOnce() -> T) -> T {
             RESTS.set(self.0);
         }
     }
-    let _before = Before(RESTS.replace(Some(rest)));
+    let _before = Before(RESTS.replace(is_throttled().then_some(rest)));
     work()
 }
 

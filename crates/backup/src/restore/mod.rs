@@ -15,7 +15,6 @@ use futures::stream;
 use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, NodeId, Nonce, Position, Revision, Session, Term};
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::format::ChunkMeta;
-use netsy_objects::low_priority::Awaited;
 use netsy_objects::manifest::{ClusterManifest, PrimaryId, TermRun};
 use netsy_objects::object_log::{Created, LogPoint, NewChunk, ObjectLog};
 use netsy_objects::placeholder::{ClusterObject, Contents, Placeholder};
@@ -99,7 +98,6 @@ impl Target {
     /// Reads the source twice: its keys, then the rows to keep. After a failure, nodes refuse the prefix and another
     /// restore accepts it.
     pub async fn restore(mut self, source: &Source, options: RestoreOptions, progress: &Progress) -> Result<Restored> {
-        let _unthrottled = Awaited::begin();
         self.claim().await?;
         let state = State::read(progress, b"", async |output| source.scan(options.point, output).await).await?;
         let safe = source.unreachable_revision(state.at).await?.unwrap_or(state.at.revision);

@@ -15,6 +15,7 @@ const CLEAR_LINE: &str = "\r\x1b[K";
 
 /// Progress is shown only until `work` returns, so results are printed afterwards.
 pub fn run<T>(work: impl AsyncFnOnce(&Progress) -> anyhow::Result<T>) -> anyhow::Result<T> {
+    netsy_objects::low_priority::never_throttle();
     let runtime = tokio::runtime::Runtime::new().context("starting the runtime")?;
     let (progress, (running, finished)) = (&Progress::default(), channel::<()>());
     let result = std::thread::scope(|scope| {
