@@ -100,3 +100,13 @@ fn the_state_digest_covers_exactly_the_live_records() {
     writer.commit(&Batch { delete: &[Position(5)], ..Batch::default() }).expect("delete");
     assert_ne!(digest(&readers), before, "a live record is missing");
 }
+
+#[test]
+fn truncating_a_revision_bump_restores_the_revision_before_it() {
+    let (_directory, mut writer, _readers) = database(vec![(2, put("k", 2))]);
+    let bump = Entry::bump(LogIndex(2), Term(1), UnixMillis(0), Revision(2), Revision(900));
+    writer.commit(&Batch { entries: &[(Position(2), Arc::new(bump))], ..Batch::default() }).expect("commit");
+    assert_eq!(writer.end().revision, Revision(900));
+    writer.truncate_after(LogIndex(1)).expect("truncate");
+    assert_eq!(writer.end().revision, Revision(2));
+}

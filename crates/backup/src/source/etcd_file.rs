@@ -173,3 +173,77 @@ fn decode<M: Message + Default>(what: impl std::fmt::Display, value: Bytes) -> i
 fn ensure(condition: bool, reason: impl FnOnce() -> String) -> io::Result<()> {
     if condition { Ok(()) } else { Err(damaged(reason())) }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bolt::{FilePlan, TreePlan};
+    use crate::etcd_schema::revision_key;
+    use netsy_fuzz::Verdict;
+
+    impl Storage for Bytes {
+        fn read_at(&self, offset: u64, bytes: usize) -> io::Result<Bytes> {
+            Ok(self.slice(offset as usize..offset as usize + bytes))
+        }
+    }
+
+    /// Has a branch page, an overflow page and every bucket that is read.
+    fn file() -> Vec<u8> {
+        let put = |revision: i64| {
+            let (key, value) = ("key".into(), vec![1; if revision == 9 { 5000 } else { 100 }].into());
+            let kv =
+                KeyValue { key, value, create_revision: 2, mod_revision: revision, version: revision - 1, lease: 7 };
+            (revision_key(Revision(revision), 0), kv.encode_to_vec())
+        };
+        let named = |name: &str, value: Vec<u8>| vec![(name.as_bytes().to_vec(), value)];
+        let buckets = std::collections::BTreeMap::from([
+            ("auth", named("authEnabled", vec![1])),
+            ("authRoles", named("role", StoredRole { name: "role".into(), permissions: vec![] }.encode_to_vec())),
+            ("authUsers", named("user", StoredUser { name: "user".into(), ..Default::default() }.encode_to_vec())),
+            ("key", (2..40).map(put).collect()),
+            ("lease", named("7", StoredLease { id: 7, ttl: 60, remaining_ttl: 5 }.encode_to_vec())),
+            ("meta", named("scheduledCompactRev", revision_key(Revision(20), 0))),
+        ]);
+        let plan = |items: &Vec<(Vec<u8>, Vec<u8>)>| {
+            TreePlan::new(|add| items.iter().try_for_each(|(key, value)| add(key, value.len()))).unwrap()
+        };
+        let mut file = vec![];
+        FilePlan::new(buckets.iter().map(|(name, items)| (*name, plan(items))))
+            .write(&mut file, |name, bucket| buckets[name].iter().try_for_each(|(key, value)| bucket.push(key, value)))
+            .unwrap();
+        file
+    }
+
+    fn mutations(file: &[u8]) -> io::Result<(Revision, Vec<Mutation>)> {
+        let (bolt, mut all) = (BoltFile::open(Bytes::copy_from_slice(file), file.len() as u64)?, vec![]);
+        let revision = read(&bolt, &mut |_, _, mutation| {
+            all.push(mutation);
+            Ok(())
+        })?;
+        Ok((revision, all))
+    }
+
+    #[test]
+    fn fuzz_etcd_database() {
+        let (revision, all) = mutations(&file()).unwrap();
+        assert_eq!((revision, all.len()), (Revision(39), 2 + 3 + 38 + 1));
+        let report = netsy_fuzz::run("etcd database", &[file()], 20_000, |input| Verdict::from(&mutations(input)));
+        assert!(report.accepted > 0 && report.accepted < report.inputs);
+    }
+
+    /// Random changes rarely hit the few bytes that give a page its structure.
+    #[test]
+    fn fuzz_page_headers_and_elements() {
+        let mut refused = 0;
+        let mut file = file();
+        for at in (0..file.len()).filter(|at| at % 4096 < 128) {
+            let original = file[at];
+            for value in (0..=16).chain([0x7f, 0xff]) {
+                file[at] = value;
+                refused += usize::from(mutations(&file).is_err());
+            }
+            file[at] = original;
+        }
+        assert!(refused > 1000, "{refused}");
+    }
+}

@@ -3,6 +3,7 @@
 mod answers;
 mod archive;
 mod auth;
+mod backup;
 mod bootstrap;
 mod capacity;
 mod corruption;

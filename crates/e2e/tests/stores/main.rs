@@ -2,6 +2,7 @@
 //! fakes of S3 and Google Cloud Storage, with faults. What is written is killed, its local database wiped, and restored:
 //! every key, revision and lease must be as before.
 
+mod backup;
 mod everything;
 mod inspect;
 mod restore;

@@ -1,0 +1,79 @@
+//! Restores from a bucket of Go Netsy 1.x.
+
+use netsy_api::legacy::{FileFooter, FileHeader, Record};
+use netsy_backup::{ClusterSettings, Point, Progress, RestoreOptions, Restored, Source, State, Target, Timeline};
+use netsy_objects::StorageConfig;
+use netsy_objects::format::legacy_stream::LegacyReader;
+use prost::Message;
+use std::path::Path;
+
+fn file(records: &[Record]) -> Vec<u8> {
+    let crc = |bytes: &[u8]| crc_fast::checksum(crc_fast::CrcAlgorithm::Crc64Xz, bytes);
+    let header = FileHeader { kind: 2, compression: 1, records_count: records.len() as i64, ..Default::default() };
+    let mut file = FileHeader { crc: crc(&header.encode_to_vec()), ..header }.encode_length_delimited_to_vec();
+    for record in records {
+        file.extend(Record { crc: crc(&record.encode_to_vec()), ..record.clone() }.encode_length_delimited_to_vec());
+    }
+    let all: Vec<_> = records.iter().flat_map(Record::encode_to_vec).collect();
+    let footer = FileFooter { records_crc: crc(&all), ..Default::default() };
+    file.extend(FileFooter { crc: crc(&footer.encode_to_vec()), ..footer }.encode_length_delimited_to_vec());
+    file
+}
+
+fn records() -> Vec<Record> {
+    // Key, create revision, version and lease. Version 0 deletes.
+    let changes = [("_netsy", 1, 1, 0), ("a", 2, 1, 0), ("b", 3, 1, 0), ("a", 2, 2, 9), ("b", 3, 0, 0), ("c", 6, 1, 0)];
+    let record = |((key, create_revision, version, lease), revision): ((&'static str, _, _, _), i64)| {
+        let (key, value, deleted) = (key.into(), revision.to_string().into(), version == 0);
+        Record { revision, key, value, deleted, create_revision, version, lease, ..Default::default() }
+    };
+    changes.into_iter().zip(1..).map(record).collect()
+}
+
+async fn restore(objects: &[(&str, &[u8])]) -> netsy_backup::Result<(Restored, State)> {
+    let directory = tempfile::tempdir().unwrap();
+    let open = async |name: &Path| netsy_objects::open(&StorageConfig::file(name)).await.unwrap().data;
+    let (old, new) = (open(&directory.path().join("old")).await, open(&directory.path().join("new")).await);
+    for (key, bytes) in objects {
+        old.create(key, bytes.to_vec().into()).await.unwrap();
+    }
+    let (progress, options) = (Progress::default(), RestoreOptions { point: Point::Latest, bump_revision: None });
+    let target =
+        Target::open(new.clone(), ClusterSettings { cluster_id: "new".into(), quorum: -1, copies_min: 2 }).await?;
+    let restored = target.restore(&Source::in_bucket(old, &progress).await?, options, &progress).await?;
+    Ok((restored, Timeline::open(new, &progress).await?.state(Point::Latest, b"").await?))
+}
+
+const SNAPSHOT: &str = "snapshots/0000000000000000003.netsy";
+const CHUNK_5: &str = "chunks/0005/0000000000000000005.netsy";
+const CHUNK_6: &str = "chunks/0006/0000000000000000006.netsy";
+
+#[tokio::test]
+async fn a_snapshot_and_overlapping_chunks_give_the_current_keys() {
+    let [snapshot, fifth, sixth] = [0..3, 2..5, 5..6].map(|range| file(&records()[range]));
+    let (restored, state) = restore(&[(SNAPSHOT, &snapshot), (CHUNK_5, &fifth), (CHUNK_6, &sixth)]).await.unwrap();
+    let keys =
+        state.keys.iter().map(|(key, v)| (&key[..], v.create_revision.0, v.mod_revision.0, v.version, v.lease.0));
+    assert_eq!(keys.collect::<Vec<_>>(), [(&b"a"[..], 2, 4, 2, 0), (&b"c"[..], 6, 6, 1, 0)]);
+    assert!(state.keys[&b"a"[..]].has_value(b"4"));
+    assert_eq!((restored.source.revision.0, restored.detached_keys), (6, 1));
+    assert!(state.at.revision.0 > 1_000_000_000);
+
+    let error = async |objects: &[(&str, &[u8])]| restore(objects).await.err().unwrap().to_string();
+    assert!(
+        error(&[(SNAPSHOT, &snapshot), (CHUNK_6, &sixth)]).await.contains("revisions 4 to 5 before it are missing")
+    );
+    let truncated = error(&[(SNAPSHOT, &snapshot[..snapshot.len() - 1])]).await;
+    assert_eq!(truncated, format!("object {SNAPSHOT}: it is truncated"));
+}
+
+#[test]
+fn fuzz_go_netsy_files() {
+    let count = |input: &[u8]| {
+        let mut reader = LegacyReader::new(input)?;
+        std::iter::from_fn(|| reader.next_record().transpose()).try_fold(0, |count, record| record.map(|_| count + 1))
+    };
+    let compressed = include_bytes!("../../objects/tests/fixtures/snapshot-v0-zstd.netsy").to_vec();
+    assert_eq!(count(&compressed).unwrap(), 40);
+    netsy_fuzz::run("Go Netsy file", &[file(&records()), compressed], 5_000, |input| (&count(input)).into());
+}

@@ -1,0 +1,106 @@
+//! `netsy backup` and `netsy verify`.
+
+use super::*;
+use netsy_e2e::random::Random;
+
+fn backup(source: &Nodes, to: &Path) -> Result<String, String> {
+    run(&["backup", "--bucket", &text(source.store()), "--to", &text(to)])
+}
+
+fn bytes_in(directory: &Path) -> u64 {
+    files(directory).iter().map(|file| file.metadata().unwrap().len()).sum()
+}
+
+#[tokio::test]
+async fn a_second_backup_copies_what_changed_and_keeps_earlier_points() {
+    let (source, client) = started(1, FREQUENT_SNAPSHOTS).await;
+    let (to, mut random) = (source.folder().join("backup"), Random::new(1));
+    let mut value = || (0..512).flat_map(|_| random.number().to_le_bytes()).collect::<Vec<_>>();
+    for number in 0..300 {
+        client.put(format!("key/{number}"), value()).await;
+    }
+    let (first, earlier) = (client.revision().await, keys_at(&client, 0).await);
+    backup(&source, &to).unwrap();
+    let before = bytes_in(&to);
+    for number in [7, 150, 290] {
+        client.put(format!("key/{number}"), value()).await;
+    }
+    assert!(backup(&source, &to).unwrap().contains(&format!("reaches revision {}.", first + 3)));
+    assert!(bytes_in(&to) - before < before / 20);
+    assert!(backup(&source, &to).unwrap().contains("Copied 0 objects"));
+
+    let latest = keys_at(&client, 0).await;
+    client.put("after the backup", "").await;
+    assert!(run(&["verify", &text(&to)]).unwrap().contains("is intact: cluster e2e, 300 keys"));
+    assert!(keys_at(&restored(&to, &[]).await.1, 0).await == latest);
+    assert!(keys_at(&restored(&to, &["--at", &first.to_string()]).await.1, 0).await == earlier);
+    let refused = restore_into(&Nodes::new(1, ""), &to, &["--at", "0s ago"]).unwrap_err();
+    assert!(refused.contains("is not available"), "{refused}");
+}
+
+#[tokio::test]
+async fn a_backup_continues_from_a_snapshot_once_the_log_is_gone() {
+    let (source, client) = started(1, NO_RETENTION).await;
+    let to = source.folder().join("backup");
+    let first = client.put("key", "first").await;
+    backup(&source, &to).unwrap();
+    let next_chunk = source.store().join(format!("log/{:020}.netsy", 3));
+    client.put("key", "second").await;
+    write_until(&client, || !next_chunk.exists() && files(&source.store().join("segments")).is_empty()).await;
+    assert!(backup(&source, &to).unwrap().contains(&format!("no longer has the log after revision {first},")));
+    assert_eq!(run(&["verify", &text(&to)]).unwrap().matches("Restorable: ").count(), 2);
+    assert_eq!(restored(&to, &["--at", &first.to_string()]).await.1.get("key").await.unwrap().value, "first");
+    assert_eq!(restored(&to, &[]).await.1.get("key").await.unwrap().value, "second");
+    assert!(run(&["history", "key", "--bucket", &text(&to)]).unwrap().contains("2 changes"));
+
+    // Every object is needed for some point, except the first seal and `cluster.json`, which have their own checks.
+    for file in files(&to) {
+        let (key, bytes) = (text(file.strip_prefix(&to).unwrap()), std::fs::read(&file).unwrap());
+        flip_a_bit(&file);
+        let said = run(&["verify", &text(&to)]).unwrap_err();
+        assert!(said.contains(&key), "{key}: {said}");
+        std::fs::remove_file(&file).unwrap();
+        assert!(run(&["verify", &text(&to)]).is_err(), "{key}");
+        std::fs::write(&file, bytes).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_damaged_log_is_never_copied_and_restores_up_to_the_damage() {
+    let (mut source, client) = started(1, "").await;
+    for value in ["1", "2", "3"] {
+        client.put("key", value).await;
+    }
+    source.kill_all();
+    let key = format!("log/{:020}.netsy", 3);
+    flip_a_bit(&source.store().join(&key));
+    let to = source.folder().join("backup");
+    let target = Nodes::new(1, "");
+    for refused in [backup(&source, &to), restore_into(&target, source.store(), &[])] {
+        let refused = refused.unwrap_err();
+        assert!(refused.contains(&key) && refused.contains("to revision 2 ("), "{refused}");
+    }
+    assert!(!to.join(&key).exists());
+    assert!(run(&["verify", &text(&to)]).unwrap_err().contains("no backup into it has finished"));
+    assert!(run(&["verify", &text(source.store())]).unwrap_err().contains("latest state cannot be restored"));
+    assert!(restore_into(&target, source.store(), &["--at", "2"]).unwrap().contains("1 key"));
+}
+
+#[tokio::test]
+async fn targets_that_hold_something_else_are_refused_and_no_node_starts_on_a_backup() {
+    let ((source, client), (namesake, other)) = tokio::join!(started(1, ""), started(1, ""));
+    client.put("key", "").await;
+    other.put("other", "").await;
+    let mut on_backup = Nodes::new(1, "");
+    backup(&source, &on_backup.store()).unwrap();
+    let objects = files(&on_backup.store());
+    assert!(backup(&namesake, &on_backup.store()).unwrap_err().contains("another cluster or history"));
+    assert!(backup(&source, &namesake.store()).unwrap_err().contains("is not empty"));
+    for target in [&namesake, &on_backup] {
+        assert!(restore_into(target, source.store(), &[]).unwrap_err().contains("is not empty"));
+    }
+    on_backup.spawn();
+    assert!(!on_backup.node(1).wait_for_end(Duration::from_secs(30)).await.unwrap().success());
+    assert!(on_backup.node(1).log_tail().contains("it marks a backup"));
+    assert_eq!(files(&on_backup.store()), objects);
+}

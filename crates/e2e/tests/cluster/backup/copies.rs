@@ -1,0 +1,38 @@
+//! A bucket that was copied by hand, with the original's cluster id, node ids and peer addresses.
+
+use super::*;
+
+#[tokio::test]
+async fn nodes_on_a_copy_do_not_disturb_the_original() {
+    let (mut original, client) = started(3, "").await;
+    original.await_voters(1, 3).await;
+    client.put("key", "original").await;
+    let term = client.status().await.unwrap().raft_term;
+
+    // n1 has a copy of its namesake's database too, and so its incarnation.
+    let mut copy = Nodes::new(3, "");
+    copy_directory(&original.store(), &copy.store());
+    original.node(1).signal(libc::SIGSTOP);
+    copy_directory(&original.node(1).data_dir(), &copy.node(1).data_dir());
+    original.node(1).signal(libc::SIGCONT);
+    copy.node(1).spawn();
+    let was_refused = |original: &mut Nodes, node: &str| {
+        (1..=3).any(|number| original.node(number).log_tail().contains(&format!("process of {node} is not registered")))
+    };
+    for (number, node) in [(1, "n1"), (2, "n2")] {
+        if number > 1 {
+            copy.node(number).spawn();
+        }
+        for attempt in 0.. {
+            if was_refused(&mut original, node) {
+                break;
+            }
+            assert!(attempt < 600, "{node} did not connect:\n{}", copy.node(number).log_tail());
+            client.put("key", "original").await;
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert_eq!(client.status().await.unwrap().raft_term, term);
+    assert!(!copy.node(2).log_tail().contains("connected peer=n3"), "{}", copy.node(2).log_tail());
+}

@@ -1,0 +1,114 @@
+//! `netsy restore`, `backup`, `verify`, `history`, `diff` and `revert`.
+
+mod backups;
+mod copies;
+mod sources;
+mod time_travel;
+
+use netsy_api::etcdserverpb::{RangeRequest, WatchCreateRequest};
+use netsy_api::mvccpb::KeyValue;
+use netsy_e2e::nodes::Nodes;
+use netsy_e2e::ops::{range, watch_all};
+use netsy_e2e::{Client, Kind};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+/// A single node uploads each write before it responds.
+const FREQUENT_SNAPSHOTS: &str = r#""snapshot": { "threshold_records": 40 },"#;
+const NO_RETENTION: &str = r#""snapshot": { "threshold_records": 40, "retention": "0s" },"#;
+
+async fn started(count: usize, settings: &str) -> (Nodes, Client) {
+    let mut nodes = Nodes::new(count, settings);
+    nodes.start().await;
+    let client = nodes.node(1).client().await;
+    (nodes, client)
+}
+
+fn text(path: impl AsRef<Path>) -> String {
+    path.as_ref().display().to_string()
+}
+
+fn netsy(args: &[&str]) -> Command {
+    let mut command = Command::new(Kind::Netsy.program());
+    command.args(args);
+    command
+}
+
+/// Standard output and error.
+fn run(args: &[&str]) -> Result<String, String> {
+    let output = netsy(args).output().unwrap();
+    let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    if output.status.success() { Ok(printed) } else { Err(printed) }
+}
+
+fn cluster_file(nodes: &Nodes) -> String {
+    let path = nodes.folder().join("cluster.jsonc");
+    let config = serde_json::json!({ "cluster_id": "e2e", "storage": { "provider": "file", "path": nodes.store() } });
+    std::fs::write(&path, config.to_string()).unwrap();
+    text(path)
+}
+
+fn restore_into(nodes: &Nodes, from: impl AsRef<Path>, flags: &[&str]) -> Result<String, String> {
+    run(&[&["restore", "--from", &text(from), "--config", &cluster_file(nodes)], flags].concat())
+}
+
+async fn restored(from: impl AsRef<Path>, flags: &[&str]) -> (Nodes, Client) {
+    let mut nodes = Nodes::new(1, "");
+    restore_into(&nodes, from, flags).unwrap();
+    nodes.start().await;
+    let client = nodes.node(1).client().await;
+    (nodes, client)
+}
+
+/// Revision 0 is the current one.
+async fn keys_at(client: &Client, revision: i64) -> Vec<KeyValue> {
+    client.range(RangeRequest { revision, ..range([0], [0]) }).await.unwrap().kvs
+}
+
+async fn assert_watch_is_compacted(client: &Client, start_revision: i64) {
+    let mut watch = client.watch().await;
+    watch.add(WatchCreateRequest { start_revision, ..watch_all() }).await;
+    let response = watch.next().await;
+    assert!(response.canceled && response.compact_revision > start_revision, "{response:?}");
+}
+
+/// Sorted, without the file store's own files.
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let entries = directory.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
+    let entries = entries.filter(|path| !path.ends_with(".netsy"));
+    let mut files: Vec<_> = entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect();
+    files.sort();
+    files
+}
+
+fn manifests(store: &Path) -> Vec<PathBuf> {
+    files(&store.join("snapshots")).into_iter().filter(|path| path.ends_with("manifest.json")).collect()
+}
+
+async fn write_until(client: &Client, done: impl Fn() -> bool) {
+    for number in 0..3000 {
+        if done() {
+            return;
+        }
+        client.put(format!("filler/{}", number % 20), number.to_string()).await;
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    panic!("the bucket did not reach the expected state");
+}
+
+fn flip_a_bit(path: &Path) {
+    let mut bytes = std::fs::read(path).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    std::fs::write(path, bytes).unwrap();
+}
+
+fn copy_directory(from: &Path, to: &Path) {
+    for file in files(from) {
+        let target = to.join(file.strip_prefix(from).unwrap());
+        std::fs::create_dir_all(target.parent().unwrap()).unwrap();
+        // A running node may have deleted it since.
+        let _ = std::fs::copy(&file, target);
+    }
+}

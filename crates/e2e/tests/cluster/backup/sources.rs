@@ -1,0 +1,122 @@
+//! Restores from etcd snapshots, running members and data directories.
+
+use super::*;
+use netsy_api::etcdserverpb::{PutRequest, SnapshotRequest};
+use netsy_e2e::ops::put;
+
+async fn save_snapshot(client: &Client, path: &Path) {
+    let mut stream = client.maintenance().snapshot(SnapshotRequest::default()).await.unwrap().into_inner();
+    let mut bytes = vec![];
+    while let Some(response) = stream.message().await.unwrap() {
+        bytes.extend(response.blob);
+    }
+    std::fs::write(path, bytes).unwrap();
+}
+
+#[tokio::test]
+async fn the_snapshot_of_a_running_member_keeps_revisions_history_and_leases() {
+    let (mut source, client) = started(1, "").await;
+    let url = source.node(1).url();
+    assert_eq!(restored(&url, &[]).await.1.put("first", "").await, 2);
+    let lease = client.grant(600, 0).await;
+    for number in 0..60 {
+        let request = put(format!("key/{}", number % 25), vec![number; usize::from(number) * 500]);
+        client.try_put(PutRequest { lease: if number % 3 == 0 { lease } else { 0 }, ..request }).await.unwrap();
+    }
+    let (last, _) = client.delete("key/3").await;
+    client.compact(30, true).await.unwrap();
+
+    let mut nodes = Nodes::new(3, "");
+    assert!(restore_into(&nodes, &url, &[]).unwrap().contains("Revisions and history are unchanged"));
+    nodes.start().await;
+    let copy = nodes.node(2).client().await;
+    for revision in 30..=last {
+        assert!(keys_at(&copy, revision).await == keys_at(&client, revision).await, "revision {revision}");
+    }
+    assert_watch_is_compacted(&copy, 29).await;
+    let history = async |client: &Client| {
+        let mut watch = client.watch().await;
+        watch.add(WatchCreateRequest { start_revision: 31, prev_kv: true, ..watch_all() }).await;
+        watch.events(last as usize - 30).await
+    };
+    assert!(history(&copy).await == history(&client).await);
+    assert_eq!(copy.time_to_live(lease).await.unwrap().keys, client.time_to_live(lease).await.unwrap().keys);
+    assert_eq!(copy.put("next", "").await, last + 1);
+    nodes.await_voters(1, 3).await;
+
+    let (_nodes, bumped) = restored(&url, &["--bump-revision", "1000", "--mark-compacted"]).await;
+    assert!(keys_at(&bumped, 0).await == keys_at(&client, 0).await);
+    assert_watch_is_compacted(&bumped, last + 1).await;
+    assert_eq!(bumped.put("next", "").await, last + 1001);
+}
+
+#[tokio::test]
+async fn a_bad_snapshot_file_is_named_and_leaves_the_target_empty() {
+    let (source, client) = started(1, "").await;
+    client.put("key", vec![1; 50_000]).await;
+    let (file, target) = (source.folder().join("snapshot.db"), Nodes::new(1, ""));
+    save_snapshot(&client, &file).await;
+    let whole = std::fs::read(&file).unwrap();
+    let mut flipped = whole.clone();
+    flipped[whole.len() / 2] ^= 1;
+    let unhashed = &whole[..whole.len() - 32];
+    for (bytes, reason) in [
+        (&[][..], "not an etcd snapshot"),
+        (&whole[..whole.len() / 2], "truncated"),
+        (&flipped, "does not match its SHA-256"),
+        (unhashed, "--skip-hash-check"),
+    ] {
+        std::fs::write(&file, bytes).unwrap();
+        let refused = restore_into(&target, &file, &[]).unwrap_err();
+        assert!(refused.contains("snapshot.db") && refused.contains(reason), "{refused}");
+    }
+    assert!(restore_into(&target, &file, &["--skip-hash-check", "--at", "2"]).unwrap_err().contains("leave out --at"));
+    assert_eq!(files(&target.store()), [PathBuf::new(); 0]);
+    assert!(restore_into(&target, &file, &["--skip-hash-check"]).unwrap().contains("1 key "));
+}
+
+#[tokio::test]
+async fn a_stopped_nodes_data_directory_replaces_an_emptied_bucket() {
+    let (mut source, client) = started(1, "").await;
+    client.put("deleted", "").await;
+    client.put("key", "value").await;
+    let (last, _) = client.delete("deleted").await;
+    let (keys, directory) = (keys_at(&client, 0).await, source.node(1).data_dir().join("node"));
+    assert!(restore_into(&Nodes::new(1, ""), &directory, &[]).unwrap_err().contains("in use"));
+    source.kill_all();
+    std::fs::remove_dir_all(source.store()).unwrap();
+    restore_into(&source, &directory, &[]).unwrap();
+
+    // The old database belongs to the old history.
+    source.spawn();
+    assert!(!source.node(1).wait_for_end(Duration::from_secs(30)).await.unwrap().success());
+    source.node(1).wipe_local_database();
+    source.start().await;
+    let client = source.node(1).client().await;
+    assert_eq!(keys_at(&client, 0).await, keys);
+    assert_watch_is_compacted(&client, last + 1).await;
+}
+
+#[tokio::test]
+async fn a_killed_restore_starts_no_cluster_and_can_be_run_again() {
+    let (source, client) = started(1, "").await;
+    client.put("key", "value").await;
+    let (mut target, keys) = (Nodes::new(1, ""), keys_at(&client, 0).await);
+    let args = ["restore", "--from", &text(source.store()), "--config", &cluster_file(&target)];
+    // The placeholder, the part, the snapshot's manifest and the seal.
+    for objects in 1..=4 {
+        let mut restore = netsy(&args).env("NETSY_TEST_STORE_LATENCY", "200ms").spawn().unwrap();
+        while files(&target.store()).len() != objects {
+            assert!(restore.try_wait().unwrap().is_none());
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        restore.kill().unwrap();
+        restore.wait().unwrap();
+        target.spawn();
+        assert!(!target.node(1).wait_for_end(Duration::from_secs(30)).await.unwrap().success());
+        assert!(target.node(1).log_tail().contains("it marks an unfinished restore"));
+    }
+    run(&args).unwrap();
+    target.start().await;
+    assert_eq!(keys_at(&target.node(1).client().await, 0).await, keys);
+}

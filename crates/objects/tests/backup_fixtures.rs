@@ -1,0 +1,73 @@
+//! A revision bump and a backup's placeholder as this version writes them, which later versions must read.
+//!
+//! `cargo test -p netsy-objects --test backup_fixtures -- --ignored` writes the fixtures. Do that only under new names.
+
+use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Nonce, Position, Revision, Session, Term, UnixMillis};
+use netsy_api::log::{Entry, Mutation};
+use netsy_mvcc::{Store, StoreConfig};
+use netsy_objects::format::{ChunkMeta, FormatError, decode_chunk, encode_chunk};
+use netsy_objects::manifest::{ClusterManifest, JsonObject};
+use netsy_objects::object_log::LogPoint;
+use netsy_objects::placeholder::{BackupState, Contents, Placeholder};
+use std::sync::Arc;
+
+const CHUNK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/chunk-v2-bump.netsy");
+const PLACEHOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/backup-v3.json");
+const TIME: UnixMillis = UnixMillis(1_700_000_000_000);
+
+/// A compaction to revision 1, then a bump that claims to follow `from`.
+fn entries(from: i64) -> [Arc<Entry>; 2] {
+    let (revision, mutations) = (Revision(1), vec![Mutation::Compact { revision: Revision(1) }]);
+    let compaction = Entry { index: LogIndex(1), term: Term(1), time: TIME, revision, mutations };
+    [compaction, Entry::bump(LogIndex(2), Term(1), TIME, Revision(from), Revision(900))].map(Arc::new)
+}
+
+fn chunk(entries: &[Arc<Entry>]) -> Result<Vec<u8>, FormatError> {
+    let meta = ChunkMeta {
+        cluster_id: "fixture".into(),
+        node_id: NodeId::new("n1").unwrap(),
+        session: Session(1),
+        seq: ChunkSeq(1),
+        term: Term(1),
+        first_index: LogIndex(1),
+        last_index: LogIndex(2),
+        first_position: Position(1),
+        last_position: Position(3),
+        created_at: TIME,
+    };
+    Ok(encode_chunk(&meta, entries)?.bytes.into())
+}
+
+fn placeholder() -> Placeholder {
+    let (end, stretches) = (LogPoint { seq: ChunkSeq(9), ..LogPoint::START }, vec![(ChunkSeq(0), ChunkSeq(9))]);
+    let state = Some(BackupState { end, taken_at: TIME, stretches, log_bytes: 1000 });
+    Placeholder::new("fixture", Nonce(1), Contents::Backup { origin: Some("0123456789abcdef".into()), state })
+}
+
+#[test]
+#[ignore = "writes the fixtures"]
+fn write_fixtures() {
+    std::fs::write(CHUNK, chunk(&entries(1)).unwrap()).unwrap();
+    std::fs::write(PLACEHOLDER, placeholder().to_json().unwrap()).unwrap();
+}
+
+#[test]
+fn a_bump_raises_the_revision_compacts_and_can_be_rolled_back() {
+    let [compaction, bump] = decode_chunk(&std::fs::read(CHUNK).unwrap().into()).unwrap().entries.try_into().unwrap();
+    let mut store = Store::new(StoreConfig::default());
+    store.apply(compaction).unwrap();
+    store.apply(bump.clone()).unwrap();
+    store.rollback(LogIndex(1)).unwrap();
+    assert_eq!(store.head_revision(), Revision(1));
+    assert!(store.apply(entries(2)[1].clone()).is_err() && chunk(&entries(2)).is_err());
+    store.apply(bump).unwrap();
+    store.set_visible(LogIndex(2));
+    assert_eq!((store.visible_revision(), store.compact_revision()), (Revision(900), Revision(900)));
+}
+
+#[test]
+fn a_placeholder_is_read_but_never_as_a_manifest() {
+    let json = std::fs::read(PLACEHOLDER).unwrap();
+    assert_eq!(Placeholder::from_json(&json).unwrap(), placeholder());
+    assert!(ClusterManifest::from_json(&json).unwrap_err().to_string().contains("it marks a backup"));
+}
