@@ -80,15 +80,19 @@ impl KeySpace {
 /// Incompressible values of one length, cut from one random pool at changing places.
 #[derive(Clone)]
 pub struct Values {
-    pool: Vec<u8>,
+    pool: std::sync::Arc<[u8]>,
     bytes: usize,
 }
 
 impl Values {
     const SPREAD: usize = 4096;
+    /// From this size on, values would overlap so much that a whole snapshot part compresses to almost nothing.
+    const LARGE_BYTES: usize = 4096;
+    const LARGE_SPREAD: usize = 64 << 20;
 
     pub fn new(bytes: usize, rng: &mut Rng) -> Values {
-        let pool = (0..bytes + Self::SPREAD).map(|_| rng.next() as u8).collect();
+        let spread = if bytes < Self::LARGE_BYTES { Self::SPREAD } else { Self::LARGE_SPREAD };
+        let pool = (0..bytes + spread).map(|_| rng.next() as u8).collect();
         Values { pool, bytes }
     }
 
@@ -97,7 +101,7 @@ impl Values {
     }
 
     pub fn value(&self, rng: &mut Rng) -> &[u8] {
-        let at = rng.below(Self::SPREAD);
+        let at = rng.below(self.pool.len() - self.bytes);
         &self.pool[at..at + self.bytes]
     }
 }
