@@ -152,6 +152,7 @@ pub(crate) async fn snapshots(node: &Arc<Inner>) -> Option<Arc<Vec<SnapshotSeen>
         due
     };
     if due {
+        let mut told = chronicle.snapshots.subscribe();
         let looking = node.clone();
         node.spawn("a look at the snapshots", async move {
             tokio::select! {
@@ -165,9 +166,8 @@ pub(crate) async fn snapshots(node: &Arc<Inner>) -> Option<Arc<Vec<SnapshotSeen>
                 },
             }
         });
-        let mut told = chronicle.snapshots.subscribe();
         // Too late: whoever looks next sees it.
-        let _ = tokio::time::timeout(FIRST_LOOK_MAX, told.wait_for(Option::is_some)).await;
+        let _ = tokio::time::timeout(FIRST_LOOK_MAX, told.changed()).await;
     }
     chronicle.snapshots.borrow().clone()
 }

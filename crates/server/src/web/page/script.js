@@ -269,8 +269,8 @@ function show(status) {
     rowHead(moment(seen.at_ms)),
     number(count(seen.term)),
     cell(seen.primary),
-    number(seen.without_primary_seconds === 0 ? "none" : span(seen.without_primary_seconds)),
-    cell(seen.why ?? unknown()),
+    number(seen.without_primary_seconds === null ? "–" : span(seen.without_primary_seconds)),
+    cell(seen.why ?? "–"),
   ])), "None since this node started.");
   rows("snapshots", (bucket.snapshots ?? []).map((made) => element("tr", [
     rowHead(moment(made.at_ms)),
