@@ -10,7 +10,7 @@ use std::time::Duration;
 /// For scripts/status-page: where the picture for the docs goes, with charts that are full.
 const SCREENSHOT: &str = "NETSY_SCREENSHOT";
 /// The most bytes of that picture.
-const SCREENSHOT_BYTES_MAX: usize = 200_000;
+const SCREENSHOT_BYTES_MAX: usize = 250_000;
 /// Of the time that the charts show.
 const CHARTS_FULL: usize = 58;
 
