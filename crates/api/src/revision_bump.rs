@@ -12,7 +12,8 @@ const REVISIONS_PER_MILLISECOND: i64 = 1_000;
 const MARGIN: i64 = 1_000_000_000;
 
 /// A revision that a cluster cannot have reached by `now` if it was at `revision` at `then`. It grows with time, so a
-/// second restore of one backup also passes the revisions of the first.
+/// second restore of one backup also passes the revisions of the first. It may fall short of a history that was bumped
+/// twice since `then`, by one margin for each further bump.
 pub fn unreachable_revision(revision: Revision, then: UnixMillis, now: UnixMillis) -> Revision {
     let elapsed = now.0.saturating_sub(then.0).max(0);
     Revision(revision.0.saturating_add(MARGIN).saturating_add(elapsed.saturating_mul(REVISIONS_PER_MILLISECOND)))

@@ -36,15 +36,20 @@ pub struct Copied {
     pub revision: Revision,
     /// The source no longer had the log after this revision, where the previous run had ended.
     pub gap_after: Option<Revision>,
+    /// The source's log has a gap, and the points before this revision were not copied.
+    pub skipped_before: Option<Revision>,
+    /// The backup had lost objects that its latest state needs, and the source's history was copied again.
+    pub repaired: bool,
 }
 
 /// Extends the backup in `target`, or starts one if that is empty. The first run copies all retained history.
 pub async fn backup(source: &Timeline, target: Arc<dyn Bucket>) -> Result<Copied> {
-    let mut run = Run { source, target, present: HashSet::new(), copied: Copied::default() };
+    let mut run = Run { source, target, present: HashSet::new(), read_back: HashSet::new(), copied: Copied::default() };
     let seal = first_seal(source).await?;
-    let origin = seal.map(|(_, checksum)| format!("{checksum:016x}"));
+    let origin = seal.map(|(_, checksum)| hex(checksum));
     let (origin, previous, version) = run.claim(origin).await?;
     run.present = list_all(&*run.target, "", None).await?.into_iter().map(|object| object.key).collect();
+    run.copied.repaired = previous.is_some() && !run.is_complete().await?;
     source.progress.begin("copying");
     // So that a backup of this backup has the same origin.
     run.copy(seal.map(|(seq, _)| keys::chunk(seq))).await?;
@@ -54,7 +59,9 @@ pub async fn backup(source: &Timeline, target: Arc<dyn Bucket>) -> Result<Copied
             Err(Error::Read(error)) => error,
             done => break done?,
         };
-        if let ReadError::Bad { key, .. } = &error {
+        if let ReadError::Bad { key, .. } = &error
+            && run.read_back.contains(key)
+        {
             delete_all(&*run.target, std::slice::from_ref(key)).await?;
             run.present.remove(key);
             // The copy may be damaged and the original intact.
@@ -83,11 +90,17 @@ async fn first_seal(source: &Timeline) -> Result<Option<(ChunkSeq, u64)>> {
     Ok(None)
 }
 
+fn hex(checksum: u64) -> String {
+    format!("{checksum:016x}")
+}
+
 struct Run<'a> {
     source: &'a Timeline,
     target: Arc<dyn Bucket>,
     /// The keys in the target.
     present: HashSet<String>,
+    /// The keys that this run adds or relies on. Only these may be deleted from the target as damaged.
+    read_back: HashSet<String>,
     copied: Copied,
 }
 
@@ -110,6 +123,27 @@ impl Run<'_> {
                 Ok((origin, None, version))
             }
         }
+    }
+
+    /// Whether the target lists every object of its latest state.
+    async fn is_complete(&self) -> Result<bool> {
+        let catalog = Timeline::open(self.target.clone(), &self.source.progress).await?.catalog().await?;
+        let has_parts =
+            |base: &Base| base.iter().flat_map(|base| &base.parts).all(|part| self.present.contains(&part.key));
+        Ok(catalog.bases.iter().any(|base| has_parts(base) && catalog.plan(start_of(base).seq).gap.is_none()))
+    }
+
+    /// Fails if the source's log is shorter than the backup's, or has another chunk where that ends.
+    async fn check_history(&self, catalog: &Catalog, previous: &BackupState) -> Result<()> {
+        let end = previous.end.seq;
+        let mut differs = catalog.end < end;
+        if let Some(object) = catalog.plan(ChunkSeq(end.0.saturating_sub(1))).objects.first()
+            && let Some(expected) = &previous.end_checksum
+        {
+            let piece = self.source.read(*object).await?;
+            differs |= piece.chunks.iter().any(|chunk| chunk.seq == end && hex(chunk.checksum) != *expected);
+        }
+        if differs { Err(self.other_history()) } else { Ok(()) }
     }
 
     fn other_history(&self) -> Error {
@@ -137,11 +171,11 @@ impl Run<'_> {
     async fn extend(&mut self, previous: Option<&BackupState>) -> Result<BackupState> {
         let taken_at = self.source.backup.as_ref().map_or_else(now, |backup| backup.taken_at);
         let catalog = self.source.catalog().await?;
-        if previous.is_some_and(|previous| catalog.end < previous.end.seq) {
-            return Err(self.other_history());
+        if let Some(previous) = previous {
+            self.check_history(&catalog, previous).await?;
         }
         let (mut state, plan) = match previous.map(|previous| (previous, catalog.plan(previous.end.seq))) {
-            Some((previous, plan)) if plan.gap.is_none() => (previous.clone(), plan),
+            Some((previous, plan)) if plan.gap.is_none() && !self.copied.repaired => (previous.clone(), plan),
             _ => self.begin_stretch(&catalog, previous).await?,
         };
         state.taken_at = taken_at;
@@ -150,6 +184,7 @@ impl Run<'_> {
         let mut pieces = ObjectLog::new(self.target.clone(), self.source.cluster_id()).read(plan.objects);
         while let Some(piece) = pieces.try_next().await? {
             state.end.follow(&piece)?;
+            state.end_checksum = piece.chunks.last().map(|chunk| hex(chunk.checksum));
         }
         if let Some((_, last)) = state.stretches.last_mut() {
             *last = state.end.seq;
@@ -180,16 +215,19 @@ impl Run<'_> {
             });
         };
         let end = start_of(base);
-        if previous.is_some_and(|previous| end.last_index < previous.end.last_index) {
+        let before_gap = previous.map(|previous| previous.end).filter(|previous| previous.seq < end.seq);
+        if before_gap.is_some_and(|previous| end.last_index < previous.last_index) {
             return Err(self.other_history());
         }
         if let Some(snapshot) = base {
             self.copy_snapshot(snapshot).await?;
         }
-        self.copied.gap_after = previous.map(|previous| previous.end.revision);
+        self.copied.gap_after = before_gap.map(|previous| previous.revision);
+        let skips_points = previous.is_none() && catalog.bases.first() != Some(base);
+        self.copied.skipped_before = skips_points.then_some(end.revision);
         let mut stretches = previous.map(|previous| previous.stretches.clone()).unwrap_or_default();
         stretches.push((end.seq, end.seq));
-        Ok((BackupState { end, taken_at: now(), stretches, log_bytes: 0 }, plan))
+        Ok((BackupState { end, end_checksum: None, taken_at: now(), stretches, log_bytes: 0 }, plan))
     }
 
     async fn copy_snapshot(&mut self, snapshot: &SnapshotManifest) -> Result<()> {
@@ -203,6 +241,8 @@ impl Run<'_> {
 
     /// Skips objects that are present: reading back checks them too.
     async fn copy(&mut self, keys: impl IntoIterator<Item = String>) -> Result<()> {
+        let keys: Vec<_> = keys.into_iter().collect();
+        self.read_back.extend(keys.iter().cloned());
         let missing: Vec<_> = keys.into_iter().filter(|key| !self.present.contains(key)).collect();
         let (source, target) = (self.source.log.bucket(), &self.target);
         let copy = async |key: String| {

@@ -28,7 +28,7 @@ pub enum Error {
         reason: String,
     },
     /// The source cannot give the state at this point.
-    #[error("{point} is not available in {name}{}; {}", listed(". Damage: ", damage), available(ranges))]
+    #[error("{point} is not available in {name}{}; {}", listed(". Damage: ", damage), available(*point, ranges))]
     Unavailable {
         /// The source's URL.
         name: String,
@@ -64,6 +64,13 @@ fn listed(title: &str, items: &[impl Display]) -> String {
     if items.is_empty() { String::new() } else { format!("{title}{}", items.join(", and ")) }
 }
 
-fn available(ranges: &[Range]) -> String {
-    if ranges.is_empty() { "no point is available".to_owned() } else { listed("choose a point from ", ranges) }
+fn available(point: Point, ranges: &[Range]) -> String {
+    let is_within = |range: &Range| matches!(point, Point::Revision(revision) if (range.first.revision..range.last.revision).contains(&revision));
+    match ranges {
+        [] => "no point is available".to_owned(),
+        _ if ranges.iter().any(is_within) => {
+            listed("a recovery or an import skipped that revision: choose another, or a time, from ", ranges)
+        }
+        _ => listed("choose a point from ", ranges),
+    }
 }

@@ -1,9 +1,9 @@
 //! Proves that a bucket or backup restores, by replaying all of it through the state machine.
 
 use crate::error::{Error, Result};
-use crate::point::Range;
+use crate::point::{Point, Range};
 use crate::replica::Replica;
-use crate::scan::scan;
+use crate::scan::{Output, scan};
 use crate::timeline::{Replayed, Timeline, start_of};
 use futures::StreamExt;
 use netsy_api::ids::ChunkSeq;
@@ -26,16 +26,33 @@ pub struct Verified {
 pub async fn verify(timeline: &Timeline) -> Result<Verified> {
     check_parts(timeline).await?;
     timeline.progress.begin("replaying");
-    let mut replica = Replica::new();
-    let consume = async |batch| replica.take(batch).map_err(|error| Error::unusable(timeline.name(), error));
-    let stretches = scan(&timeline.progress, async |output| timeline.replay_all(&output).await, consume).await?;
-    replica.finish_load().map_err(|error| Error::unusable(timeline.name(), error))?;
+    let (stretches, keys) = load(timeline, async |output| timeline.replay_all(&output).await).await?;
     let gaps = gaps(timeline, &stretches).await?;
+    let latest = stretches.last().filter(|(_, last)| last.gap.is_none());
+    if let Some((start, last)) = latest
+        && timeline.catalog().await?.bases.last().is_some_and(|newest| start_of(newest).seq > *start)
+    {
+        timeline.progress.begin("loading the newest snapshot");
+        let point = Point::Revision(last.range.last.revision);
+        let (_, found) = load(timeline, async |output| timeline.scan(point, &output).await).await?;
+        if found != keys {
+            let reason = format!("at {point}, its newest snapshot gives {found} keys and its log {keys}");
+            return Err(Error::unusable(timeline.name(), reason));
+        }
+    }
     Ok(Verified {
         ranges: stretches.iter().map(|(_, stretch)| stretch.range).collect(),
-        keys: stretches.last().filter(|(_, last)| last.gap.is_none()).map(|_| replica.key_count()),
+        keys: latest.map(|_| keys),
         damage: timeline.damage().into_iter().chain(gaps).collect(),
     })
+}
+
+/// Runs a scan through the state machine. Also returns the number of keys at its end.
+async fn load<T>(timeline: &Timeline, produce: impl AsyncFnOnce(Output) -> Result<T>) -> Result<(T, usize)> {
+    let (mut replica, rejected) = (Replica::new(), |error| Error::unusable(timeline.name(), error));
+    let produced = scan(&timeline.progress, produce, async |batch| replica.take(batch).map_err(rejected)).await?;
+    replica.finish_load().map_err(rejected)?;
+    Ok((produced, replica.key_count()))
 }
 
 /// Reads each part once, and continues past damaged ones.

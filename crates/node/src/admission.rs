@@ -29,7 +29,7 @@ impl Admission {
         if !known.is_some_and(names_it) {
             match tokio::time::timeout(READ_TIMEOUT, node.manifest.registration(&remote.node_id)).await {
                 Ok(Ok(Some((registration, _)))) if names_it(&registration) => {}
-                Ok(Ok(_)) => {
+                Ok(Ok(Some(_))) => {
                     return Err(format!(
                         "this process of {} is not registered in {}, the bucket of {}: it uses another bucket or a \
                          copy, or a newer process has replaced it",
@@ -38,7 +38,7 @@ impl Admission {
                         node.config.node_id
                     ));
                 }
-                Ok(Err(_)) | Err(_) => return without_bucket(node, known, remote),
+                Ok(Ok(None) | Err(_)) | Err(_) => return without_registration(node, known, remote),
             }
         }
         self.0.lock().insert(remote.node_id.clone(), remote.session);
@@ -46,15 +46,21 @@ impl Admission {
     }
 }
 
-/// A voter that restarted must be able to rejoin a node that cannot reach the bucket.
-fn without_bucket(node: &Inner, known: Option<&Registration>, remote: &Remote) -> Result<(), String> {
+/// A known database must be able to rejoin while the bucket is unreachable or has lost its registration.
+fn without_registration(node: &Inner, known: Option<&Registration>, remote: &Remote) -> Result<(), String> {
     let connected = node.peers().map(|peers| peers.connected()).unwrap_or_default();
     let has_namesake = connected.iter().any(|other| other.node_id == remote.node_id && other.session != remote.session);
-    if known.is_some_and(|known| known.incarnation == remote.incarnation) && !has_namesake {
+    let in_manifest = node.manifest_seen().is_some_and(|manifest| {
+        manifest.primary.session == remote.session
+            || manifest.waited_for().any(|voter| voter.incarnation == remote.incarnation)
+    });
+    if (in_manifest || known.is_some_and(|known| known.incarnation == remote.incarnation)) && !has_namesake {
         return Ok(());
     }
     Err(format!(
-        "{} cannot read the bucket to check that this process of {} is registered",
-        node.config.node_id, remote.node_id
+        "{} cannot read a registration of {} in {}: that node uses another bucket, or the bucket is unavailable",
+        node.config.node_id,
+        remote.node_id,
+        node.bucket.describe()
     ))
 }

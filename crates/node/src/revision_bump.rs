@@ -26,9 +26,13 @@ impl LogWork {
             return None;
         }
         let now = unix_millis();
-        // If compaction has removed the last row, the margin alone applies.
-        let last = self.node.readers.rows_after(Position(end.position.0.saturating_sub(1)), 1, 1).unwrap_or_default();
-        Some(unreachable_revision(end.revision, last.first().map_or(now, |row| row.time), now))
+        // Compaction may have removed the last rows. An earlier row's time only makes the bump larger.
+        let row_within = |distance: u64| {
+            let after = Position(end.position.0.saturating_sub(distance));
+            self.node.readers.rows_after(after, 1, 1).ok()?.pop()
+        };
+        let last = (0..u64::BITS).find_map(|power| row_within(1 << power));
+        Some(unreachable_revision(end.revision, last.map_or(now, |row| row.time), now))
     }
 }
 

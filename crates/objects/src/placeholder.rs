@@ -45,6 +45,8 @@ pub enum Contents {
 pub struct BackupState {
     /// Objects beyond this point belong to a run that has not finished.
     pub end: LogPoint,
+    /// The checksum of the chunk at `end`, which tells the source from a copy that has diverged.
+    pub end_checksum: Option<String>,
     /// When the last run listed its source.
     pub taken_at: UnixMillis,
     /// The stretches of the log that it holds: the chunk after which each begins, and its last one. A new one begins

@@ -40,7 +40,13 @@ fn chunk(entries: &[Arc<Entry>]) -> Result<Vec<u8>, FormatError> {
 
 fn placeholder() -> Placeholder {
     let (end, stretches) = (LogPoint { seq: ChunkSeq(9), ..LogPoint::START }, vec![(ChunkSeq(0), ChunkSeq(9))]);
-    let state = Some(BackupState { end, taken_at: TIME, stretches, log_bytes: 1000 });
+    let state = Some(BackupState {
+        end,
+        end_checksum: Some("fedcba9876543210".into()),
+        taken_at: TIME,
+        stretches,
+        log_bytes: 1000,
+    });
     Placeholder::new("fixture", Nonce(1), Contents::Backup { origin: Some("0123456789abcdef".into()), state })
 }
 

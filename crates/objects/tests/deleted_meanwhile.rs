@@ -254,7 +254,7 @@ async fn everything_that_newer_snapshots_cover_while_it_is_read() {
     }
 }
 
-/// As docs/backup.md has a bucket copied while it is written to: first the log, then the segments.
+/// A bucket that is copied by hand while it is written to: first the log, then the segments.
 #[tokio::test]
 async fn a_copy_whose_segments_are_newer_than_its_log() {
     let mut w = written(6).await;

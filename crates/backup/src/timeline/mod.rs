@@ -46,7 +46,10 @@ impl Timeline {
                 Contents::Backup { .. } => return unusable("no backup into it has finished: run `netsy backup` again"),
                 Contents::UnfinishedRestore => return unusable("a restore into it has not finished: run it again"),
             },
-            Ok(None) => (cluster_of_log(&bucket).await?, None),
+            Ok(None) => {
+                damage.push(ReadError::Missing { key: keys::CLUSTER.to_owned() });
+                (cluster_of_log(&bucket).await?, None)
+            }
             Err(error @ ReadError::Bad { .. }) => match cluster_of_log(&bucket).await? {
                 None => return Err(error.into()),
                 cluster_id => {
@@ -119,7 +122,7 @@ impl Timeline {
         Ok(ranges)
     }
 
-    async fn read(&self, object: Source) -> Result<LogPiece, ReadError> {
+    pub(crate) async fn read(&self, object: Source) -> Result<LogPiece, ReadError> {
         self.log.read(vec![object]).next().await.unwrap_or_else(|| Err(ReadError::Missing { key: object.key() }))
     }
 

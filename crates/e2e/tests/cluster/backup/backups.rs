@@ -53,7 +53,6 @@ async fn a_backup_continues_from_a_snapshot_once_the_log_is_gone() {
     assert_eq!(restored(&to, &[]).await.1.get("key").await.unwrap().value, "second");
     assert!(run(&["history", "key", "--bucket", &text(&to)]).unwrap().contains("2 changes"));
 
-    // Every object is needed for some point, except the first seal and `cluster.json`, which have their own checks.
     for file in files(&to) {
         let (key, bytes) = (text(file.strip_prefix(&to).unwrap()), std::fs::read(&file).unwrap());
         flip_a_bit(&file);
@@ -63,6 +62,43 @@ async fn a_backup_continues_from_a_snapshot_once_the_log_is_gone() {
         assert!(run(&["verify", &text(&to)]).is_err(), "{key}");
         std::fs::write(&file, bytes).unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_backup_that_lost_objects_is_reported_and_repaired() {
+    let (source, client) = started(1, "").await;
+    let to = source.folder().join("backup");
+    for value in ["1", "2", "3"] {
+        client.put("key", value).await;
+    }
+    backup(&source, &to).unwrap();
+    std::fs::remove_file(to.join(format!("log/{:020}.netsy", 3))).unwrap();
+    assert!(backup(&source, &to).unwrap().contains("the backup had lost objects"));
+    assert!(run(&["verify", &text(&to)]).unwrap().contains("is intact"));
+    std::fs::remove_file(to.join("cluster.json")).unwrap();
+    assert!(run(&["verify", &text(&to)]).unwrap_err().contains("cluster.json is missing"));
+    for mistyped in ["s3:/bucket/prefix", "GS:bucket", "missing.jsonc"] {
+        assert!(backup(&source, Path::new(mistyped)).unwrap_err().contains("neither a URL nor an existing file"));
+    }
+}
+
+#[tokio::test]
+async fn a_copy_that_has_diverged_neither_extends_the_backup_nor_serves_a_revert() {
+    let (mut original, client) = started(1, "").await;
+    client.put("key", "common").await;
+    original.node(1).stop().await;
+    let mut copy = Nodes::new(1, "");
+    copy_directory(&original.store(), &copy.store());
+    tokio::join!(original.start(), copy.start());
+    copy.node(1).client().await.put("key", "copy").await;
+    for value in ["first", "second"] {
+        original.node(1).client().await.put("key", value).await;
+    }
+    let to = copy.folder().join("backup");
+    backup(&copy, &to).unwrap();
+    assert!(backup(&original, &to).unwrap_err().contains("another cluster or history"));
+    let revert = ["revert", "--prefix=", "--to", "0s ago", "--yes", "--bucket", &text(copy.store())];
+    assert!(original.command(1, &revert).unwrap_err().contains("ends at revision 3"));
 }
 
 #[tokio::test]

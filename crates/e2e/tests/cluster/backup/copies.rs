@@ -36,3 +36,16 @@ async fn nodes_on_a_copy_do_not_disturb_the_original() {
     assert_eq!(client.status().await.unwrap().raft_term, term);
     assert!(!copy.node(2).log_tail().contains("connected peer=n3"), "{}", copy.node(2).log_tail());
 }
+
+#[tokio::test]
+async fn a_primary_whose_registration_is_missing_is_still_admitted() {
+    let (mut nodes, client) = started(3, "").await;
+    nodes.await_voters(1, 3).await;
+    client.put("key", "value").await;
+    let primary = nodes.primary().await;
+    std::fs::remove_file(nodes.store().join(format!("nodes/n{primary}.json"))).unwrap();
+    let replica = nodes.node(primary % 3 + 1);
+    replica.kill();
+    replica.start_again().await;
+    assert!(replica.client().await.get("key").await.is_some());
+}

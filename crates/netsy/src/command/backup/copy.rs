@@ -31,6 +31,18 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<()> {
              snapshot and lacks the points in between: back up more often than snapshot.retention"
         ));
     }
+    if let Some(revision) = copied.skipped_before {
+        logs::on_stderr(&format!(
+            "warning: the source's log has a gap, so the backup starts at revision {revision}: `netsy verify` lists the \
+             earlier points"
+        ));
+    }
+    if copied.repaired {
+        logs::on_stderr(
+            "warning: the backup had lost objects, and its latest state was copied again: check it for lifecycle rules, \
+             and run `netsy verify` for the earlier points",
+        );
+    }
     let (objects, bytes) = (count(copied.objects, "object"), size(copied.bytes));
     say(&format!("Copied {objects} ({bytes}). The backup in {target} reaches revision {}.\n", copied.revision))
 }

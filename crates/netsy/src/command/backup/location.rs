@@ -59,6 +59,12 @@ pub fn parse(location: &str) -> anyhow::Result<StorageConfig> {
         Some(path) if path.as_os_str().is_empty() => bail!("the location is empty: {FORMS}"),
         Some(path) if path.is_file() => return Ok(cluster_file(path)?.storage),
         Some(path) => {
+            // A backup would otherwise succeed, into a new local directory.
+            let lower = location.to_ascii_lowercase();
+            let is_url =
+                ["s3:", "gs:", "az:", "file:"].iter().any(|scheme| lower.starts_with(scheme)) && !lower.contains("://");
+            let is_mistyped = is_url || lower.ends_with(".json") || lower.ends_with(".jsonc");
+            ensure!(!is_mistyped || path.exists(), "{location:?} is neither a URL nor an existing file: {FORMS}");
             logs::config_warnings(input::path_warning("the path", path).as_slice());
             return Ok(StorageConfig::file(path));
         }

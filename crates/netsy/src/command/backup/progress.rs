@@ -25,7 +25,8 @@ pub fn run<T>(work: impl AsyncFnOnce(&Progress) -> anyhow::Result<T>) -> anyhow:
             while finished.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
                 let (step, bytes) = progress.current();
                 let step = if step.is_empty() { "opening" } else { step };
-                let line = format!("{step}: {}, {} s", size(bytes), started.elapsed().as_secs());
+                let done = if bytes == 0 { String::new() } else { format!("{}, ", size(bytes)) };
+                let line = format!("{step}: {done}{} s", started.elapsed().as_secs());
                 if is_terminal {
                     let _ = write!(std::io::stderr(), "{CLEAR_LINE}{line}");
                 } else {

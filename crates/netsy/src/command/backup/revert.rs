@@ -47,10 +47,19 @@ pub fn run(args: &RevertArgs) -> anyhow::Result<()> {
         let at = earlier.at;
         let plan = Plan::make(&args.node.connect().await?, prefix, earlier, progress).await?;
         ensure!(
-            plan.cluster_id == netsy_node::Identity::etcd_cluster_id(timeline.cluster_id()),
+            plan.cluster.cluster_id == netsy_node::Identity::etcd_cluster_id(timeline.cluster_id()),
             "{} holds cluster {}, and the endpoint belongs to another: correct --endpoints or the bucket",
             timeline.name(),
             timeline.cluster_id()
+        );
+        // Otherwise writes from before the point that the bucket lacks would be undone.
+        let is_end = timeline.ranges().await?.last().is_some_and(|range| range.last.revision == at.revision);
+        ensure!(
+            matches!(args.to, Point::Revision(_)) || !is_end || plan.cluster.revision <= at.revision.0,
+            "{} ends at {at}, and the cluster is at revision {}: wait for the upload, correct the bucket, or give --to \
+             as a revision",
+            timeline.name(),
+            plan.cluster.revision
         );
         let values = Values::fetch(&timeline, at, plan.steps.iter().flat_map(|step| &step.wanted)).await?;
         progress::warn_of_damage(&timeline);

@@ -2,7 +2,9 @@
 
 use crate::command::node_connection::{Connected, TooLong};
 use anyhow::Context;
-use netsy_api::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse};
+use netsy_api::etcdserverpb::{
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse, ResponseHeader,
+};
 use netsy_api::mvccpb::KeyValue;
 use netsy_backup::{Progress, State, Version};
 use std::collections::{BTreeSet, HashSet};
@@ -23,8 +25,8 @@ pub struct Plan {
     pub steps: Vec<Step>,
     /// Keys whose earlier value was attached to a lease that has ended. Put back, it would never expire.
     pub skipped: Vec<Step>,
-    /// etcd's id of the running cluster.
-    pub cluster_id: u64,
+    /// The running cluster's id and revision.
+    pub cluster: ResponseHeader,
 }
 
 impl Plan {
@@ -38,7 +40,7 @@ impl Plan {
                 steps.push(Step { key: kv.key[..].into(), mod_revision: kv.mod_revision, wanted });
             }
         };
-        let cluster_id = for_each_key(node, prefix, compare).await?;
+        let cluster = for_each_key(node, prefix, compare).await?;
         steps.extend(earlier.into_iter().map(|(key, wanted)| Step { key, mod_revision: 0, wanted: Some(wanted) }));
         steps.sort_by(|a, b| a.key.cmp(&b.key));
         let lease_of = |step: &Step| step.wanted.map_or(0, |wanted| wanted.lease.0);
@@ -49,12 +51,16 @@ impl Plan {
             ended.extend((lease.ttl < 0).then_some(id));
         }
         let (skipped, steps) = steps.into_iter().partition(|step| ended.contains(&lease_of(step)));
-        Ok(Self { steps, skipped, cluster_id })
+        Ok(Self { steps, skipped, cluster })
     }
 }
 
-/// Pages may be of different revisions, since each write has its own guard. Returns the cluster's id.
-async fn for_each_key(node: &Connected, prefix: &[u8], mut visit: impl FnMut(KeyValue)) -> anyhow::Result<u64> {
+/// Pages may be of different revisions, since each write has its own guard. Returns the last header.
+async fn for_each_key(
+    node: &Connected,
+    prefix: &[u8],
+    mut visit: impl FnMut(KeyValue),
+) -> anyhow::Result<ResponseHeader> {
     let key = if prefix.is_empty() { vec![0] } else { prefix.to_vec() };
     let mut request = RangeRequest {
         key: key.into(),
@@ -74,7 +80,7 @@ async fn for_each_key(node: &Connected, prefix: &[u8], mut visit: impl FnMut(Key
         page.kvs.into_iter().for_each(&mut visit);
         match next {
             Some(next) => request.key = next.into(),
-            None => return Ok(page.header.context("the response has no header")?.cluster_id),
+            None => return page.header.context("the response has no header"),
         }
     }
 }
