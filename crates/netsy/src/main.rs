@@ -24,7 +24,6 @@ struct Cli {
 }
 
 #[derive(Subcommand)]
-#[expect(clippy::large_enum_variant, reason = "made once")]
 enum Command {
     /// Start a local development node or cluster (one directory, loopback only).
     Dev(command::dev::DevArgs),

@@ -56,8 +56,10 @@ pub(crate) fn start(node: &Arc<Inner>, listen: PeerListen) -> Result<Peers, nets
 
 impl Handler for Incoming {
     fn admit(&self, remote: &Remote) -> BoxFuture<'static, Result<(), String>> {
-        let (node, admission, remote) = (self.0.upgrade(), self.1.clone(), remote.clone());
-        async move { admission.check(&*node.ok_or("the node has stopped")?, &remote).await }.boxed()
+        // Without a node, nothing that arrives has an effect.
+        let Some(node) = self.0.upgrade() else { return std::future::ready(Ok(())).boxed() };
+        let (admission, remote) = (self.1.clone(), remote.clone());
+        async move { admission.check(&node, &remote).await }.boxed()
     }
 
     fn engine(&self, from: &Arc<Remote>, message: Bytes) {

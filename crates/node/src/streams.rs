@@ -616,6 +616,11 @@ mod tests {
             incarnation: me.incarnation,
             session: me.session,
         };
+        let mut registration = node.0.manifest.registrations().await.expect("listed").remove(0);
+        (registration.node_id, registration.incarnation) = (me.node_id.clone(), me.incarnation);
+        registration.stopped = true;
+        registration.set_session(me.session);
+        node.0.manifest.swap_registration(None, &registration).await.expect("registered");
         let loopback = "127.0.0.1:0".parse().expect("an address");
         let nobody = Arc::new(Incoming(Weak::new(), Arc::default()));
         let peers = Peers::start(PeerConfig::default(), local, loopback, None, nobody).await.expect("a port");

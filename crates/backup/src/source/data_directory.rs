@@ -16,7 +16,7 @@ pub struct DataDirectory {
     readers: Readers,
     revision: Revision,
     /// Keeps the directory locked.
-    _writer: Writer,
+    _writer: Box<Writer>,
 }
 
 impl DataDirectory {
@@ -34,7 +34,7 @@ impl DataDirectory {
         if writer.end().index.0 == 0 {
             return Err(Error::unusable(name, "its database is empty: use the data directory of another node"));
         }
-        Ok(Self { name, readers, revision: writer.end().revision, _writer: writer })
+        Ok(Self { name, readers, revision: writer.end().revision, _writer: Box::new(writer) })
     }
 
     pub(super) async fn scan(&self, output: Output) -> Result<Moment> {

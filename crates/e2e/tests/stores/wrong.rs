@@ -124,7 +124,7 @@ async fn a_manifest_that_is_gone_is_not_made_anew() {
         if !restarted {
             let recover = ["recover", "--lost", "gone", "--endpoints", server.address()];
             let refused = server.command(&recover).expect_err("nothing says who votes");
-            assert!(refused.contains("or that object was deleted: then bring it back"), "{refused}");
+            assert!(refused.contains("if it was deleted, put it back"), "{refused}");
         }
         called(&store, &Calls::new(Op::Get, &key), 2).await;
         assert!(store.object(&key).is_none(), "another cluster was made; it printed:\n{}", server.log_tail());

@@ -71,7 +71,7 @@ async fn a_bad_snapshot_file_is_named_and_leaves_the_target_empty() {
         assert!(refused.contains("snapshot.db") && refused.contains(reason), "{refused}");
     }
     assert!(restore_into(&target, &file, &["--skip-hash-check", "--at", "2"]).unwrap_err().contains("leave out --at"));
-    assert_eq!(files(&target.store()), [PathBuf::new(); 0]);
+    assert_eq!(files(&target.store()), Vec::<PathBuf>::new());
     assert!(restore_into(&target, &file, &["--skip-hash-check"]).unwrap().contains("1 key "));
 }
 
