@@ -207,7 +207,8 @@ async fn serve<M: Mode>(
             Ok(Next::Again)
         }
         // Nobody was answered anything, and nobody else is there to take over: as if it had not been started.
-        None if announce.is_some() && !node.has_company() => {
+        // A Primary may have served a client just before the announcement, so it drains.
+        None if announce.is_some() && !node.has_company() && !node.is_primary() => {
             node.finish_in_time().await;
             stopped_early("stopped during startup")
         }
