@@ -145,12 +145,12 @@ async fn long_lists_of_keys_that_nobody_reads_take_bounded_memory() {
         kv.txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap();
     }
     let list_bytes = TXNS * KEYS_PER_TXN * KEY_BYTES;
-    let clients = (384 << 20) / list_bytes;
+    let clients = (768 << 20) / list_bytes;
     let (held, refused, most) = answers_unread(&running, clients, list()).await;
     println!("{} lists unread, {refused} refused, {} MiB more at most", held.len(), most >> 20);
-    // None need be refused: the node may drop stalled responses in time to make room.
-    assert!(!held.is_empty());
-    assert!(most < 340 << 20, "{} MiB for {clients} lists of {} MiB", most >> 20, list_bytes >> 20);
+    assert!(!held.is_empty() && refused > 0);
+    // Resident memory varies with load, so the limit lies well between the pool, 256 MiB, and what was requested.
+    assert!(most < 480 << 20, "{} MiB for {clients} lists of {} MiB", most >> 20, list_bytes >> 20);
     // A short list is not counted.
     let mut few = all();
     few.limit = 2;
