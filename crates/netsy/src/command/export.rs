@@ -1,13 +1,12 @@
 //! `netsy export`: the keys of a running etcd or netsy, as what a new cluster begins with.
 
 use super::node_client::{NodeArgs, say};
-use super::node_connection::{Connected, TooLong};
+use super::node_connection::Connected;
+use super::range_pages::RangePages;
 use crate::logs::on_stderr;
 use anyhow::{Context, ensure};
 use clap::Args;
-use netsy_api::etcdserverpb::{
-    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse, range_request,
-};
+use netsy_api::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse};
 use netsy_api::ids::{LeaseId, LogIndex, Revision, UnixMillis};
 use netsy_api::log::{Entry, Mutation};
 use netsy_api::mvccpb::KeyValue;
@@ -21,8 +20,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Keys asked for at a time, unless they are large.
-const KEYS_MAX: i64 = 1000;
 /// An entry of the new log ends with the key that reaches this, in bytes, …
 const ENTRY_BYTES: usize = 1 << 20;
 /// … or this number.
@@ -129,30 +126,14 @@ fn is_compacted(error: &anyhow::Error) -> bool {
 async fn keys_of_now(
     ask: &impl AsyncFn(RangeRequest) -> anyhow::Result<RangeResponse>,
 ) -> anyhow::Result<(Vec<KeyValue>, i64)> {
-    let (mut kvs, mut bytes, mut revision, mut limit) = (Vec::new(), 0, 0, KEYS_MAX);
-    let mut from = vec![0];
+    let (mut kvs, mut bytes, mut revision) = (Vec::new(), 0, 0);
+    let mut pages = RangePages::new(vec![0], vec![0]);
     let mut told = Instant::now();
-    loop {
-        let request = RangeRequest {
-            key: from.clone().into(),
-            range_end: vec![0].into(),
-            limit,
-            revision,
-            sort_order: range_request::SortOrder::None as i32,
-            ..RangeRequest::default()
-        };
-        let answer = match ask(request).await {
-            Err(error) if limit > 1 && error.chain().any(|cause| cause.is::<TooLong>()) => {
-                limit /= 2;
-                continue;
-            }
-            answer => answer?,
-        };
+    while let Some(answer) = pages.next(ask).await? {
         if revision == 0 {
             revision = answer.header.as_ref().context("the response has no revision")?.revision;
+            pages.pin(revision);
         }
-        let Some(last) = answer.kvs.last() else { break };
-        from = [&last.key[..], &[0]].concat();
         bytes += answer.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>();
         // Not once all is read, which would take several times the memory.
         ensure!(
@@ -162,11 +143,7 @@ async fn keys_of_now(
             BODY_BYTES_MAX >> 30
         );
         kvs.extend(answer.kvs);
-        if !answer.more {
-            break;
-        }
-        limit = (limit * 2).min(KEYS_MAX);
-        if told.elapsed() >= PROGRESS_EVERY {
+        if answer.more && told.elapsed() >= PROGRESS_EVERY {
             told = Instant::now();
             on_stderr(&format!("{} keys so far", kvs.len()));
         }

@@ -16,6 +16,7 @@ mod login;
 pub mod member;
 mod node_client;
 mod node_connection;
+mod range_pages;
 pub mod recover;
 pub mod run_node;
 pub mod server;

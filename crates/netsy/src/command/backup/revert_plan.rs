@@ -1,6 +1,7 @@
 //! Compares a running cluster's keys with an earlier state.
 
-use crate::command::node_connection::{Connected, TooLong};
+use crate::command::node_connection::Connected;
+use crate::command::range_pages::RangePages;
 use anyhow::Context;
 use netsy_api::etcdserverpb::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse, ResponseHeader,
@@ -8,8 +9,6 @@ use netsy_api::etcdserverpb::{
 use netsy_api::mvccpb::KeyValue;
 use netsy_backup::{Progress, State, Version};
 use std::collections::{BTreeSet, HashSet};
-
-const PAGE_KEYS_MAX: i64 = 1000;
 
 /// One write.
 pub struct Step {
@@ -62,27 +61,13 @@ async fn for_each_key(
     mut visit: impl FnMut(KeyValue),
 ) -> anyhow::Result<ResponseHeader> {
     let key = if prefix.is_empty() { vec![0] } else { prefix.to_vec() };
-    let mut request = RangeRequest {
-        key: key.into(),
-        range_end: prefix_end(prefix).into(),
-        limit: PAGE_KEYS_MAX,
-        ..Default::default()
-    };
-    loop {
-        let page: RangeResponse = match node.ask("/etcdserverpb.KV/Range", &request).await {
-            Err(error) if request.limit > 1 && error.chain().any(|cause| cause.is::<TooLong>()) => {
-                request.limit /= 2;
-                continue;
-            }
-            page => page?,
-        };
-        let next = page.kvs.last().filter(|_| page.more).map(|last| [&last.key[..], &[0]].concat());
+    let send = async |request: RangeRequest| node.ask::<RangeResponse>("/etcdserverpb.KV/Range", &request).await;
+    let (mut pages, mut header) = (RangePages::new(key, prefix_end(prefix)), None);
+    while let Some(page) = pages.next(&send).await? {
         page.kvs.into_iter().for_each(&mut visit);
-        match next {
-            Some(next) => request.key = next.into(),
-            None => return page.header.context("the response has no header"),
-        }
+        header = page.header;
     }
+    header.context("the response has no header")
 }
 
 /// A zero byte means no end.

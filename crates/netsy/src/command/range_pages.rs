@@ -1,0 +1,48 @@
+//! Reads a key range from a running cluster, in pages that fit a response.
+
+use super::node_connection::TooLong;
+use netsy_api::etcdserverpb::{RangeRequest, RangeResponse};
+
+/// Pages shrink while their keys and values are too large.
+const PAGE_KEYS_MAX: i64 = 1000;
+
+pub struct RangePages {
+    /// `None` after the last page.
+    next: Option<RangeRequest>,
+}
+
+impl RangePages {
+    pub fn new(key: Vec<u8>, range_end: Vec<u8>) -> Self {
+        let (key, range_end) = (key.into(), range_end.into());
+        Self { next: Some(RangeRequest { key, range_end, limit: PAGE_KEYS_MAX, ..RangeRequest::default() }) }
+    }
+
+    /// Reads the remaining pages at this revision instead of the latest.
+    pub fn pin(&mut self, revision: i64) {
+        if let Some(request) = &mut self.next {
+            request.revision = revision;
+        }
+    }
+
+    /// The first page is returned even if it is empty.
+    pub async fn next(
+        &mut self,
+        send: &impl AsyncFn(RangeRequest) -> anyhow::Result<RangeResponse>,
+    ) -> anyhow::Result<Option<RangeResponse>> {
+        let Some(mut request) = self.next.take() else { return Ok(None) };
+        let page = loop {
+            match send(request.clone()).await {
+                Err(error) if request.limit > 1 && error.chain().any(|cause| cause.is::<TooLong>()) => {
+                    request.limit /= 2
+                }
+                page => break page?,
+            }
+        };
+        self.next = page.kvs.last().filter(|_| page.more).map(|last| RangeRequest {
+            key: [&last.key[..], &[0]].concat().into(),
+            limit: (request.limit * 2).min(PAGE_KEYS_MAX),
+            ..request
+        });
+        Ok(Some(page))
+    }
+}
