@@ -3,9 +3,9 @@
 use super::node_client::quoted;
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
+use netsy_objects::StorageConfig;
 use netsy_objects::format::FILE_BYTES_MAX;
 use netsy_objects::inspect::{InspectFormat, inspect};
-use netsy_objects::{Provider, StorageConfig};
 use std::fs::File;
 use std::io::{Read, Write};
 
@@ -60,11 +60,8 @@ fn read_path(path: &str) -> anyhow::Result<Vec<u8>> {
 }
 
 fn read_object(url: &str, scheme: &str, rest: &str) -> anyhow::Result<Vec<u8>> {
-    let provider = match scheme.to_ascii_lowercase().as_str() {
-        "s3" => Provider::S3,
-        "gs" => Provider::Gcs,
-        "az" => Provider::Azure,
-        _ => bail!("{url}: unknown scheme {scheme:?}: use s3, gs, az or file"),
+    let Some(provider) = crate::config::cloud_provider(scheme) else {
+        bail!("{url}: unknown scheme {scheme:?}: use s3, gs, az or file")
     };
     let (bucket, key) = rest
         .split_once('/')

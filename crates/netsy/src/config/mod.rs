@@ -8,6 +8,7 @@ mod storage;
 pub mod values;
 
 pub use reader::{Effective, Source};
+pub use storage::cloud_provider;
 
 use netsy_objects::{Provider, StorageConfig};
 use reader::Reader;

@@ -21,6 +21,13 @@ pub fn scheme(provider: Provider) -> &'static str {
     }
 }
 
+/// The cloud provider whose URLs have this scheme, in either case.
+pub fn cloud_provider(name: &str) -> Option<Provider> {
+    [Provider::S3, Provider::Gcs, Provider::Azure]
+        .into_iter()
+        .find(|provider| name.eq_ignore_ascii_case(scheme(*provider)))
+}
+
 pub fn read(r: &mut Reader<'_>) -> StorageConfig {
     let earlier_problems = r.problems.len();
     let name = r.one_of("storage.provider", "s3", &["s3", "gcs", "azure", "file"]);

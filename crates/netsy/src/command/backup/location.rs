@@ -5,7 +5,7 @@ use crate::{input, logs};
 use anyhow::{anyhow, bail, ensure};
 use clap::Args;
 use netsy_backup::{Progress, Timeline};
-use netsy_objects::{Bucket, Provider, StorageConfig};
+use netsy_objects::{Bucket, StorageConfig};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -76,12 +76,7 @@ pub fn parse(location: &str) -> anyhow::Result<StorageConfig> {
         "the URL has a user name, query or fragment: set credentials in the provider's variables, and {FORMS}"
     );
     let (scheme, rest) = location.split_once("://").unwrap_or_default();
-    let provider = match scheme.to_ascii_lowercase().as_str() {
-        "s3" => Provider::S3,
-        "gs" => Provider::Gcs,
-        "az" => Provider::Azure,
-        _ => bail!("{location:?} is not a storage URL: {FORMS}"),
-    };
+    let Some(provider) = config::cloud_provider(scheme) else { bail!("{location:?} is not a storage URL: {FORMS}") };
     let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
     ensure!(!bucket.is_empty(), "{location:?} names no bucket: {FORMS}");
     Ok(StorageConfig {
