@@ -2,6 +2,7 @@
 
 use netsy_api::ids::{Revision, UnixMillis};
 use netsy_api::log::Entry;
+use netsy_objects::manifest::SnapshotManifest;
 use std::fmt;
 
 /// Selects the state after the last entry at or before it.
@@ -47,6 +48,10 @@ pub struct Moment {
 impl Moment {
     pub(crate) fn of(entry: &Entry) -> Self {
         Self { revision: entry.revision, time: entry.time }
+    }
+
+    pub(crate) fn of_snapshot(snapshot: &SnapshotManifest) -> Self {
+        Self { revision: snapshot.revision, time: snapshot.created_at }
     }
 }
 

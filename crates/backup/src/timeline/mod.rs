@@ -106,7 +106,7 @@ impl Timeline {
             let plan = catalog.plan(start);
             reached = Some(plan.last);
             let first = match (base, plan.objects.first()) {
-                (Some(snapshot), _) => Moment { revision: snapshot.revision, time: snapshot.created_at },
+                (Some(snapshot), _) => Moment::of_snapshot(snapshot),
                 (None, Some(object)) => beginning(&self.read(*object).await?),
                 (None, None) => continue,
             };

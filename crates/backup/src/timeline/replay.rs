@@ -27,10 +27,7 @@ impl Timeline {
         let mut blocked: Option<(ChunkSeq, Option<ReadError>)> = None;
         loop {
             let catalog = self.catalog().await?;
-            let precedes = |base: &&Base| {
-                base.as_ref()
-                    .is_none_or(|base| point.includes(Moment { revision: base.revision, time: base.created_at }))
-            };
+            let precedes = |base: &&Base| base.as_ref().is_none_or(|base| point.includes(Moment::of_snapshot(base)));
             let base = catalog.bases.iter().rfind(precedes).cloned();
             // After a gap, only a snapshot that has appeared since can help.
             let is_new = |base: &Base| blocked.as_ref().is_none_or(|(tried, _)| start_of(base).seq > *tried);
@@ -82,7 +79,7 @@ impl Timeline {
         output.send(Batch::Begin(base.clone())).await?;
         let mut first = Moment::default();
         if let Some(snapshot) = base {
-            first = Moment { revision: snapshot.revision, time: snapshot.created_at };
+            first = Moment::of_snapshot(snapshot);
             let mut parts = load_snapshot(self.log.bucket().clone(), snapshot);
             while let Some(rows) = parts.next().await {
                 match rows {
