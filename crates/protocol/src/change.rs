@@ -3,10 +3,11 @@
 use crate::command::{Command, Report, StoreCall};
 use crate::commit::Electorate;
 use crate::config::Millis;
-use crate::engine::{Engine, Purpose};
+use crate::engine::Engine;
 use crate::event::StoreResult;
 use crate::manifest::Manifest;
 use crate::mutant::mutant;
+use crate::outbox::Purpose;
 use crate::primary::Phase;
 use netsy_api::ids::{LogIndex, Nonce};
 
@@ -91,7 +92,7 @@ impl Engine {
         {
             tracker.begin_joint(electorate);
         }
-        self.report(Report::ChangeBegan);
+        self.outbox.report(Report::ChangeBegan);
         self.update_upload_mode();
         self.change_may_go_on();
         true
@@ -126,7 +127,7 @@ impl Engine {
         let nonce = change.new.nonce;
         let expected = if blind { self.manifest.as_ref().map(|m| m.nonce) } else { Some(change.from) };
         let what = StoreCall::SwapManifest { expected, manifest: Box::new(change.new.clone()) };
-        self.store(Purpose::ChangeSwap(nonce), what);
+        self.outbox.store(Purpose::ChangeSwap(nonce), what);
     }
 
     fn change_of(&mut self, nonce: Nonce) -> Option<&mut Change> {
@@ -152,7 +153,7 @@ impl Engine {
     fn read_change(&mut self, nonce: Nonce) {
         if let Some(change) = self.change_of(nonce) {
             change.step = Step::Swapping;
-            self.store(Purpose::ChangeRead(nonce), StoreCall::ReadManifest);
+            self.outbox.store(Purpose::ChangeRead(nonce), StoreCall::ReadManifest);
         }
     }
 
@@ -173,7 +174,7 @@ impl Engine {
             }
             StoreResult::Manifest(Some(found)) => {
                 // Somebody else wrote: ours can never land any more.
-                self.report(Report::ChangeLost);
+                self.outbox.report(Report::ChangeLost);
                 let (term, same) = (found.term, self.primary.as_ref().is_some_and(|p| p.term == found.term));
                 self.see_manifest(found.clone());
                 if let Some(primary) = self.primary.as_mut().filter(|p| p.term == term && same) {
@@ -192,9 +193,9 @@ impl Engine {
             return;
         };
         if change.unclear {
-            self.report(Report::LateSwap);
+            self.outbox.report(Report::LateSwap);
         }
-        self.report(Report::ChangeDone);
+        self.outbox.report(Report::ChangeDone);
         if let Some(primary) = &mut self.primary {
             primary.manifest = change.new.clone();
             let now = self.now;
@@ -226,7 +227,7 @@ impl Engine {
 
     /// Gives a change up that was not sent, or that the broken variant takes for failed.
     fn cancel_change(&mut self) {
-        self.report(Report::ChangeLost);
+        self.outbox.report(Report::ChangeLost);
         let Some(primary) = &mut self.primary else { return };
         primary.change = None;
         let committed = primary.tracker.as_mut().and_then(|tracker| tracker.cancel_joint());
@@ -249,7 +250,7 @@ impl Engine {
                 let only_object_log = change.new.rule().only_object_log();
                 if !change.flushed && (only_object_log || waited >= timeout) {
                     change.flushed = true;
-                    self.out.push_back(Command::Flush(target));
+                    self.outbox.push(Command::Flush(target));
                 }
                 if waited >= WAITS_MAX && self.stop.is_none() {
                     self.cancel_change();

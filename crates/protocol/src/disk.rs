@@ -68,11 +68,11 @@ impl Engine {
         let hangs = self.disk.waits.is_some_and(|(_, since)| now.saturating_sub(since) >= HANGS_MAX);
         if self.disk.hangs.is_some() && self.disk.hangs != waits {
             self.disk.hangs = None;
-            self.report(Report::DiskHangs(false));
+            self.outbox.report(Report::DiskHangs(false));
         }
         if hangs && self.disk.hangs.is_none() {
             self.disk.hangs = waits;
-            self.report(Report::DiskHangs(true));
+            self.outbox.report(Report::DiskHangs(true));
         }
         let Some(primary) = self.primary.as_ref().filter(|_| full || hangs) else { return };
         if primary.phase != Phase::Ready {

@@ -2,11 +2,12 @@
 
 use crate::command::{Command, ElectionEnd, Report, StoreCall};
 use crate::config::Millis;
-use crate::engine::{Engine, Purpose};
+use crate::engine::Engine;
 use crate::event::StoreResult;
 use crate::manifest::{Manifest, ProcessId, Recovered};
 use crate::message::{HandOverReason, Message};
 use crate::mutant::mutant;
+use crate::outbox::Purpose;
 use crate::quorum::Voter;
 use crate::reconcile::Run;
 use crate::status::QuorumLost;
@@ -106,12 +107,12 @@ impl Engine {
             kept: None,
         };
         let what = StoreCall::SwapManifest { expected: None, manifest: Box::new(manifest.clone()) };
-        self.store(Purpose::FirstManifest(Box::new(manifest)), what);
+        self.outbox.store(Purpose::FirstManifest(Box::new(manifest)), what);
     }
 
     /// Whether the first manifest is being written here.
     pub(crate) fn is_making(&self) -> bool {
-        self.is_calling(|p| matches!(p, Purpose::FirstManifest(_)))
+        self.outbox.in_flight(|p| matches!(p, Purpose::FirstManifest(_)))
     }
 
     pub(crate) fn on_first_manifest(&mut self, manifest: Manifest, result: StoreResult) {
@@ -146,7 +147,7 @@ impl Engine {
             asked.extend(self.nodes.values().filter(|n| !n.stopped).map(|n| n.node_id.clone()));
         }
         self.end_election(ElectionEnd::Overtaken, "superseded by a recovery");
-        self.report(Report::ElectionBegan { term, why });
+        self.outbox.report(Report::ElectionBegan { term, why });
         self.election = Some(Box::new(Election {
             id,
             term,
@@ -173,9 +174,9 @@ impl Engine {
         let (promised, refused) = (election.promises.len(), election.refused.len());
         let answered = |n: &&NodeId| election.promises.contains_key(*n) || election.refused.contains(*n);
         let silent = election.asked.iter().filter(|n| !answered(n)).count();
-        self.report(Report::ElectionOver { end, promised, refused, silent });
+        self.outbox.report(Report::ElectionOver { end, promised, refused, silent });
         if end != ElectionEnd::Won {
-            self.report(Report::ElectionFailed { term: election.term, why });
+            self.outbox.report(Report::ElectionFailed { term: election.term, why });
         }
         Some(election)
     }
@@ -264,7 +265,7 @@ impl Engine {
                     let open: Vec<NodeId> =
                         election.asked.iter().filter(|n| !election.promises.contains_key(*n)).cloned().collect();
                     for node in open {
-                        self.send(&node, Message::PromiseAsk { election: id, term });
+                        self.outbox.send(&node, Message::PromiseAsk { election: id, term });
                     }
                 }
                 self.elect();
@@ -409,7 +410,7 @@ impl Engine {
         let Some(new) = election.new.clone() else { return };
         election.step = Step::Swapping;
         let (id, expected) = (election.id, Some(election.manifest.nonce));
-        self.store(Purpose::ElectionSwap(id), StoreCall::SwapManifest { expected, manifest: Box::new(new) });
+        self.outbox.store(Purpose::ElectionSwap(id), StoreCall::SwapManifest { expected, manifest: Box::new(new) });
     }
 
     pub(crate) fn on_election_swap(&mut self, id: u64, result: StoreResult) {
@@ -426,7 +427,7 @@ impl Engine {
         if let Some(election) = &mut self.election {
             election.step = Step::Swapping;
             let id = election.id;
-            self.store(Purpose::ElectionRead(id), StoreCall::ReadManifest);
+            self.outbox.store(Purpose::ElectionRead(id), StoreCall::ReadManifest);
         }
     }
 
@@ -452,7 +453,7 @@ impl Engine {
                 match recover {
                     // An election without giving anybody up, or the same recovery by another node.
                     Some(_) if went_on => {
-                        self.report(Report::Declined(format!("the cluster has moved past term {term}")))
+                        self.outbox.report(Report::Declined(format!("the cluster has moved past term {term}")))
                     }
                     Some(lost) => self.begin_election(RECOVERS, None, None, Some(lost)),
                     None => {}
@@ -470,22 +471,22 @@ impl Engine {
         let Some(election) = self.end_election(ElectionEnd::Won, "") else { return };
         let Some(new) = election.new else { return };
         if election.unclear {
-            self.report(Report::LateSwap);
+            self.outbox.report(Report::LateSwap);
         }
         let (term, primary) = (new.term, new.primary.clone());
-        self.report(Report::Elected { term, primary: primary.clone() });
+        self.outbox.report(Report::Elected { term, primary: primary.clone() });
         if let (Some(recovered), true) = (new.recovered, election.recover.is_some()) {
-            self.report(Report::Recovered { term: recovered.term, index: recovered.index });
+            self.outbox.report(Report::Recovered { term: recovered.term, index: recovered.index });
         }
         self.found_quorum();
         self.peers.elected(self.now);
         self.see_manifest(new);
         // The winner first.
-        self.send(&primary.node_id, Message::Elected { term, primary: primary.clone() });
+        self.outbox.send(&primary.node_id, Message::Elected { term, primary: primary.clone() });
         let others: Vec<NodeId> = self.nodes.values().filter(|n| !n.stopped).map(|n| n.node_id.clone()).collect();
         for node in others.iter().filter(|n| **n != primary.node_id) {
             if *node != self.me.node_id {
-                self.send(node, Message::Elected { term, primary: primary.clone() });
+                self.outbox.send(node, Message::Elected { term, primary: primary.clone() });
             }
         }
     }
@@ -503,20 +504,20 @@ impl Engine {
             if mutant!(self, RecoverByTimer) {
                 self.on_recover(missing.clone());
             }
-            self.report(Report::QuorumLost { needed, answered, missing });
+            self.outbox.report(Report::QuorumLost { needed, answered, missing });
         }
     }
 
     fn found_quorum(&mut self) {
         if self.quorum_lost.take().is_some() {
-            self.report(Report::QuorumBack);
+            self.outbox.report(Report::QuorumBack);
         }
     }
 
     /// An operator says that these voters are gone for good. Whichever node is told does it: two at once do no harm.
     pub(crate) fn on_recover(&mut self, lost: Vec<NodeId>) {
         match self.why_not_recover(&lost) {
-            Some(why) if !mutant!(self, RecoverByTimer) => self.report(Report::Declined(why)),
+            Some(why) if !mutant!(self, RecoverByTimer) => self.outbox.report(Report::Declined(why)),
             _ => {
                 let voters = self.manifest.iter().flat_map(|m| m.waited_for());
                 let lost = voters.filter(|v| lost.contains(&v.node_id)).cloned().collect();
@@ -549,7 +550,7 @@ impl Engine {
 
     fn decline_recovery(&mut self, why: String) {
         self.end_election(ElectionEnd::Declined, "the recovery was rejected");
-        self.report(Report::Declined(why));
+        self.outbox.report(Report::Declined(why));
         // Promises were asked for: a Primary that they bind is helped by an election.
         self.learn();
     }
@@ -569,7 +570,7 @@ impl Engine {
         }
         // This node has to swap. Where it cannot write, promises would bind the Primary, and nobody could follow it.
         let fresh = |age: Option<u64>| age.is_some_and(|age| age <= crate::health::STORE_LOST);
-        let writes = fresh(self.store_written.map(|at| self.now.saturating_sub(at)));
+        let writes = self.store.wrote_recently(self.now);
         match reason {
             // It asks again, and goes on where that takes too long.
             HandOverReason::Planned if !writes => {}
@@ -579,15 +580,14 @@ impl Engine {
                 // Only where somebody else reaches object storage, and this node can write there.
                 let others = manifest.voters.iter().filter(|v| v.node_id != from);
                 let reaches = others.into_iter().any(|v| {
-                    v.node_id == self.me.node_id && fresh(self.store_age())
+                    v.node_id == self.me.node_id && fresh(self.store.age(self.now))
                         || self.peers.report_of(&v.node_id).is_some_and(|(report, at)| {
                             fresh(report.store_age) && self.now.saturating_sub(*at) <= self.settings.silence()
                         })
                 });
                 // Where it was out for all, it may answer here first, and the Primary a moment later. Uploads of this node
                 // that fail are no such outage: it may be that Primary.
-                let back = self.store_back.map(|at| self.now.saturating_sub(at));
-                if reaches && writes && self.calls_failing_since.is_none() && !fresh(back) {
+                if reaches && writes && self.store.is_stable(self.now) {
                     self.start_election("the Primary cannot reach object storage", None, Some(from));
                 }
             }
@@ -609,7 +609,7 @@ impl Engine {
         // Where a quorum commits it goes on: the next Primary has to upload the same before it serves, and may fail, too.
         let waits = primary.tracker.as_ref().is_some_and(|tracker| tracker.only_object_log());
         // Uploads that fail, and one slow call beside them, are no bucket out of reach.
-        let failing_since = if waits { self.store_failing_since } else { self.calls_failing_since };
+        let failing_since = if waits { self.store.failing_since() } else { self.store.calls_failing_since() };
         let failing = lasts(failing_since, crate::health::STORE_LOST)
             || waits && lasts(primary.uploads_failing_since, UPLOADS_LOST);
         let refused = primary.refused_since.is_some_and(|at| now.saturating_sub(at) >= interval);
@@ -622,7 +622,7 @@ impl Engine {
         };
         primary.next_wish = now + interval;
         let term = primary.term;
-        self.send(&elector, Message::HandOver { term, to: None, reason });
+        self.outbox.send(&elector, Message::HandOver { term, to: None, reason });
     }
 
     /// Somebody promised a higher term, or knows of one.
@@ -645,7 +645,7 @@ impl Engine {
 
     pub(crate) fn close_all(&mut self) {
         self.ended = true;
-        self.out.push_back(Command::ReadsFailed { through: self.reads.last });
+        self.outbox.push(Command::ReadsFailed { through: self.reads.last });
     }
 }
 

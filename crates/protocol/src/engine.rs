@@ -8,7 +8,7 @@
 //! and `health` (section 4), `hand_over` (planned moves, graceful stops), `disk`,
 //! `snapshots` (who makes them), `watch_floor`.
 
-use crate::command::{Command, LocalOp, Report, StoreCall};
+use crate::command::{Command, Report, StoreCall};
 use crate::config::{Millis, RegisteredNode, Settings, Start};
 use crate::disk::Disk;
 use crate::election::Election;
@@ -18,15 +18,17 @@ use crate::hand_over::{HandOver, Stop};
 use crate::health::Peers;
 use crate::local_log::LocalLog;
 use crate::lock::Lock;
-use crate::manifest::{ElectorLock, Manifest, ProcessId};
+use crate::manifest::{Manifest, ProcessId};
 use crate::message::{Message, Receipt, ToPrimary};
 use crate::mutant::mutant;
+use crate::outbox::{Outbox, Purpose};
 use crate::primary::Primary;
 use crate::random::Random;
-use crate::read::{ReadId, ReadStart, ReadTicket};
+use crate::read::{ReadStart, ReadTicket};
 use crate::reads::ReplicaReads;
-use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Nonce, Revision, Term};
-use std::collections::{BTreeMap, VecDeque};
+use crate::store_health::StoreHealth;
+use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Revision, Term};
+use std::collections::BTreeMap;
 
 /// Between two readings of the registrations: by the Elector, by others, and after one that failed.
 const NODES_ELECTOR: Millis = 10_000;
@@ -52,31 +54,6 @@ pub enum Creating {
 #[error("no entry may be created in term {0} any more")]
 pub struct NotPrimary(pub Term);
 
-/// Why an object-store call was made; comes back with its answer.
-#[derive(Clone, Debug)]
-pub(crate) enum Purpose {
-    Learn,
-    ReadProof {
-        term: Term,
-        covers: ReadId,
-        sent: Millis,
-    },
-    ChangeSwap(Nonce),
-    ChangeRead(Nonce),
-    FirstManifest(Box<Manifest>),
-    ElectionSwap(u64),
-    ElectionRead(u64),
-    LockRead,
-    LockSwap(Box<ElectorLock>),
-    Nodes,
-    /// For a replica, or the take-over of a term.
-    Load(Option<Term>),
-    Seal(Term),
-    CheckSeal(Term, ChunkSeq),
-    MarkSelf,
-    MarkOther,
-}
-
 /// See the module.
 pub struct Engine {
     pub(crate) me: ProcessId,
@@ -85,31 +62,15 @@ pub struct Engine {
     pub(crate) settings: Settings,
     pub(crate) now: Millis,
     pub(crate) random: Random,
-    pub(crate) out: VecDeque<Command>,
-    /// Messages to this node itself.
-    inbox: VecDeque<Message>,
     pub(crate) log: LocalLog,
     /// An earlier process of this database that had waited for all leases before, in its last term (R9).
     pub(crate) led: Option<netsy_api::ids::Session>,
-    pub(crate) calls: BTreeMap<CallId, Purpose>,
-    last_call: CallId,
-    last_stream: StreamId,
     /// The newest manifest that was read or written here.
     pub(crate) manifest: Option<Manifest>,
     /// When it was last known to be the newest, or that there is none.
     pub(crate) manifest_at: Millis,
     /// A first manifest that this process wrote was not answered: it may land yet.
     pub(crate) may_have_made: bool,
-    /// When object storage last answered.
-    pub(crate) store_ok: Option<Millis>,
-    /// When something was last written there: an Elector renews its lock every second.
-    pub(crate) store_written: Option<Millis>,
-    /// Calls in a row that got no answer, and since when.
-    pub(crate) store_failing_since: Option<Millis>,
-    /// The same of this engine's own calls alone, without uploads.
-    pub(crate) calls_failing_since: Option<Millis>,
-    /// When it last answered again after that.
-    pub(crate) store_back: Option<Millis>,
     /// The greatest term this process acted in, or stepped down from.
     pub(crate) last_led: Term,
     pub(crate) nodes: BTreeMap<NodeId, RegisteredNode>,
@@ -148,6 +109,8 @@ pub struct Engine {
     /// The greatest term that this node met in the object log above its own: newer than the manifest where that was made anew.
     pub(crate) logged_term: Term,
     pub(crate) next_nodes: Millis,
+    pub(crate) outbox: Outbox,
+    pub(crate) store: StoreHealth,
     #[cfg(feature = "mutants")]
     pub(crate) mutant: Option<crate::mutant::Mutant>,
 }
@@ -186,6 +149,7 @@ impl Engine {
                 address: address.clone(),
             },
         );
+        let outbox = Outbox::new(me.node_id.clone());
         Self {
             me,
             cluster_id,
@@ -193,21 +157,11 @@ impl Engine {
             settings,
             now,
             random,
-            out: VecDeque::new(),
-            inbox: VecDeque::new(),
             log: LocalLog::new(stored),
             led,
-            calls: BTreeMap::new(),
-            last_call: CallId(0),
-            last_stream: StreamId(0),
             manifest: None,
             manifest_at: 0,
             may_have_made: false,
-            store_ok: None,
-            store_written: None,
-            store_failing_since: None,
-            calls_failing_since: None,
-            store_back: None,
             last_led: Term(0),
             nodes: known,
             held_learners: Default::default(),
@@ -236,6 +190,8 @@ impl Engine {
             learned_of: Term(0),
             logged_term: Term(0),
             next_nodes: now,
+            outbox,
+            store: StoreHealth::default(),
             #[cfg(feature = "mutants")]
             mutant: None,
         }
@@ -246,7 +202,7 @@ impl Engine {
             self.tell_nodes();
         }
         self.tick();
-        self.drain_inbox();
+        self.drain_loopback();
     }
 
     /// Takes in what happened.
@@ -286,22 +242,19 @@ impl Engine {
             Event::CompactWanted(revision) => self.on_compact_wanted(revision),
             Event::SnapshotsFailed => self.on_snapshots_failed(),
         }
-        self.drain_inbox();
+        self.drain_loopback();
     }
 
-    fn drain_inbox(&mut self) {
-        while let Some(message) = self.inbox.pop_front() {
+    fn drain_loopback(&mut self) {
+        while let Some(message) = self.outbox.next_loopback() {
             let me = self.me.node_id.clone();
             self.on_message(me, message);
-        }
-        if self.ended {
-            self.inbox.clear();
         }
     }
 
     /// The next thing to do.
     pub fn next_command(&mut self) -> Option<Command> {
-        self.out.pop_front()
+        self.outbox.next_command()
     }
 
     fn on_message(&mut self, from: NodeId, message: Message) {
@@ -345,9 +298,9 @@ impl Engine {
             // A probe of object storage, too: who reaches it is asked when a Primary does not (section 4).
             self.learn();
         }
-        if self.now >= self.next_nodes && !self.is_calling(|p| matches!(p, Purpose::Nodes)) {
+        if self.now >= self.next_nodes && !self.outbox.in_flight(|p| matches!(p, Purpose::Nodes)) {
             self.next_nodes = self.now + if self.lock.held { NODES_ELECTOR } else { NODES };
-            self.store(Purpose::Nodes, StoreCall::ListNodes);
+            self.outbox.store(Purpose::Nodes, StoreCall::ListNodes);
         }
         self.tick_lock();
         self.tick_election();
@@ -365,56 +318,15 @@ impl Engine {
 
     // ---- what all parts use ----
 
-    pub(crate) fn send(&mut self, to: &NodeId, message: Message) {
-        if *to == self.me.node_id {
-            self.inbox.push_back(message);
-        } else {
-            self.out.push_back(Command::Send { to: to.clone(), message });
-        }
-    }
-
-    pub(crate) fn report(&mut self, report: Report) {
-        self.out.push_back(Command::Report(report));
-    }
-
-    pub(crate) fn local(&mut self, (seq, op): (LocalSeq, LocalOp)) -> LocalSeq {
-        self.out.push_back(Command::Local { seq, op });
-        seq
-    }
-
-    pub(crate) fn store(&mut self, purpose: Purpose, what: StoreCall) -> CallId {
-        self.last_call = CallId(self.last_call.0 + 1);
-        let call = self.last_call;
-        self.calls.insert(call, purpose);
-        self.out.push_back(Command::Store { call, what });
-        call
-    }
-
-    /// Nobody waits for this call any more, and its answer says nothing.
-    pub(crate) fn abandon(&mut self, call: CallId) {
-        if self.calls.remove(&call).is_some() {
-            self.out.push_back(Command::Abandon(call));
-        }
-    }
-
-    pub(crate) fn is_calling(&self, which: impl Fn(&Purpose) -> bool) -> bool {
-        self.calls.values().any(which)
-    }
-
-    pub(crate) fn next_stream(&mut self) -> StreamId {
-        self.last_stream = StreamId(self.last_stream.0 + 1);
-        self.last_stream
-    }
-
     /// Reads the manifest soon, to learn of terms. One read at a time, unless it seems to hang.
     pub(crate) fn learn(&mut self) {
         self.next_learn = self.now + if self.manifest.is_none() { READ_HANGS } else { 2_000 };
-        if self.now >= self.learn_sent + READ_HANGS || !self.is_calling(|p| matches!(p, Purpose::Learn)) {
+        if self.now >= self.learn_sent + READ_HANGS || !self.outbox.in_flight(|p| matches!(p, Purpose::Learn)) {
             self.learn_sent = self.now;
             if let Some(term) = self.learn_again.take() {
                 self.learned_of = self.learned_of.max(term);
             }
-            self.store(Purpose::Learn, StoreCall::ReadManifest);
+            self.outbox.store(Purpose::Learn, StoreCall::ReadManifest);
         }
     }
 
@@ -440,39 +352,25 @@ impl Engine {
         }
     }
 
-    /// Milliseconds since object storage last answered.
-    pub(crate) fn store_age(&self) -> Option<u64> {
-        self.store_ok.map(|at| self.now.saturating_sub(at))
-    }
-
     pub(crate) fn halt(&mut self, reason: String) {
         self.fail_everything();
-        self.out.push_back(Command::Halt(reason));
+        self.outbox.push(Command::Halt(reason));
     }
 
     pub(crate) fn fail_everything(&mut self) {
         if let Some(primary) = self.primary.take() {
             self.abandon_take_over();
-            self.out.push_back(Command::StepDown { term: primary.term, shown: self.log.visible() });
+            self.outbox.push(Command::StepDown { term: primary.term, shown: self.log.visible() });
         }
-        self.out.push_back(Command::ReadsFailed { through: self.reads.last });
+        self.outbox.push(Command::ReadsFailed { through: self.reads.last });
         self.ended = true;
     }
 
     // ---- object-store answers ----
 
     fn on_store(&mut self, call: CallId, result: StoreResult) {
-        let Some(purpose) = self.calls.remove(&call) else { return };
-        match &result {
-            StoreResult::Unknown | StoreResult::Refused(_) => {
-                self.store_failing_since.get_or_insert(self.now);
-                self.calls_failing_since.get_or_insert(self.now);
-            }
-            _ => self.store_works(),
-        }
-        if result == StoreResult::Done {
-            self.store_written = Some(self.now);
-        }
+        let Some(purpose) = self.outbox.complete(call) else { return };
+        self.store.record(self.now, &result);
         match purpose {
             Purpose::Learn => {
                 self.on_manifest_read(&result);
@@ -504,14 +402,6 @@ impl Engine {
         }
     }
 
-    pub(crate) fn store_works(&mut self) {
-        self.store_ok = Some(self.now);
-        self.store_failing_since = None;
-        if self.calls_failing_since.take().is_some() {
-            self.store_back = Some(self.now);
-        }
-    }
-
     fn on_manifest_read(&mut self, result: &StoreResult) {
         match result {
             StoreResult::Manifest(Some(manifest)) => self.see_manifest(manifest.clone()),
@@ -532,7 +422,7 @@ impl Engine {
         if is_new {
             let differs = manifest.quorum != self.settings.quorum || manifest.copies_min != self.settings.copies_min;
             if differs && !self.told_config_differs {
-                self.report(Report::ConfigDiffers { quorum: manifest.quorum, copies_min: manifest.copies_min });
+                self.outbox.report(Report::ConfigDiffers { quorum: manifest.quorum, copies_min: manifest.copies_min });
             }
             self.told_config_differs = differs;
         }
@@ -610,7 +500,7 @@ impl Engine {
 
     /// Tells the nodes that are known: otherwise that is done when something of them changes.
     pub fn tell_nodes(&mut self) {
-        self.out.push_back(Command::Nodes(self.nodes.values().cloned().collect()));
+        self.outbox.push(Command::Nodes(self.nodes.values().cloned().collect()));
     }
 
     /// Whether the writer may create entries in `term`. Asked before a batch is evaluated.
@@ -646,7 +536,7 @@ impl Engine {
         self.now = self.now.max(now);
         if !self.ended {
             self.on_local_done(seq);
-            self.drain_inbox();
+            self.drain_loopback();
         }
     }
 
@@ -655,7 +545,7 @@ impl Engine {
         self.now = self.now.max(now);
         if !self.ended {
             self.on_receipt(stream, receipt);
-            self.drain_inbox();
+            self.drain_loopback();
         }
     }
 
@@ -677,9 +567,9 @@ impl Engine {
     pub fn chunk_landed(&mut self, now: Millis, term: Term, seq: ChunkSeq, last: LogIndex) {
         self.now = self.now.max(now);
         if !self.ended {
-            self.store_works();
+            self.store.record_success(self.now);
             self.on_chunk_landed(term, seq, last);
-            self.drain_inbox();
+            self.drain_loopback();
         }
     }
 
@@ -690,14 +580,14 @@ impl Engine {
         if !self.ended && self.primary.as_ref().is_some_and(|p| p.term == term) {
             self.step_down();
             self.learn_of(by.unwrap_or(term));
-            self.drain_inbox();
+            self.drain_loopback();
         }
     }
 
     /// A chunk of `term` did not land; it will be tried again.
     pub fn chunk_failed(&mut self, now: Millis, term: Term) {
         self.now = self.now.max(now);
-        self.store_failing_since.get_or_insert(self.now);
+        self.store.record_upload_failure(self.now);
         if let Some(primary) = self.primary.as_mut().filter(|p| p.term == term) {
             primary.uploads_failing_since.get_or_insert(self.now);
         }
@@ -710,7 +600,7 @@ impl Engine {
             return ReadStart::NoPrimary;
         }
         let start = self.on_read_begin();
-        self.drain_inbox();
+        self.drain_loopback();
         start
     }
 

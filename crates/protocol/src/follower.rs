@@ -2,11 +2,12 @@
 
 use crate::command::{Command, StoreCall};
 use crate::config::Millis;
-use crate::engine::{Engine, Purpose};
+use crate::engine::Engine;
 use crate::event::{CallId, LogPiece, StoreResult, StreamId};
 use crate::manifest::{Manifest, ProcessId, Recovered};
 use crate::message::{Alive, Append, Beat, Hello, Message, Receipt, ToPrimary, ToReplica, Welcome};
 use crate::mutant::mutant;
+use crate::outbox::Purpose;
 use crate::reconcile::{Run, Runs, with_object_log};
 use netsy_api::ids::{LogIndex, Revision, Term};
 use std::ops::RangeInclusive;
@@ -75,15 +76,15 @@ impl Engine {
     /// A higher term is promised or known: what comes from a lower one is not accepted any more.
     pub(crate) fn leave_old_primary(&mut self, term: Term) {
         if let Some(stream) = self.follower.stream.take_if(|s| s.term < term) {
-            self.out.push_back(Command::CloseStream(stream.id));
+            self.outbox.push(Command::CloseStream(stream.id));
             let exists = self.follower.target.as_ref().is_some_and(|(known, _)| *known >= term);
-            self.send(&stream.primary.node_id, Message::HigherTerm { term, exists });
+            self.outbox.send(&stream.primary.node_id, Message::HigherTerm { term, exists });
         }
     }
 
     fn close_stream(&mut self, pause: Millis) {
         if let Some(stream) = self.follower.stream.take() {
-            self.out.push_back(Command::CloseStream(stream.id));
+            self.outbox.push(Command::CloseStream(stream.id));
         }
         self.follower.retry_at = self.now + pause;
     }
@@ -95,7 +96,7 @@ impl Engine {
             self.close_stream(RETRY);
         }
         if self.follower.load_wanted && self.follower.load.is_none() && self.follower.stream.is_none() {
-            self.follower.load = Some(self.store(Purpose::Load(None), StoreCall::LoadLog));
+            self.follower.load = Some(self.outbox.store(Purpose::Load(None), StoreCall::LoadLog));
         }
         self.follow();
         if self.follower.stream.as_ref().is_some_and(|s| s.welcomed) && self.now >= self.follower.next_alive {
@@ -113,7 +114,7 @@ impl Engine {
             no_snapshots: self.no_snapshots(),
             building: self.building,
         };
-        self.out.push_back(Command::ToPrimary { stream: stream.id, frame: ToPrimary::Alive(alive) });
+        self.outbox.push(Command::ToPrimary { stream: stream.id, frame: ToPrimary::Alive(alive) });
     }
 
     /// The state is still being built from a snapshot, or is built. Receipts tell of what is durable only.
@@ -135,7 +136,7 @@ impl Engine {
         if primary.node_id == self.me.node_id || below {
             return;
         }
-        let id = self.next_stream();
+        let id = self.outbox.next_stream();
         let hello = Hello {
             process: self.me.clone(),
             term,
@@ -143,12 +144,12 @@ impl Engine {
             promised: self.log.promised(),
             runs: self.log.runs().clone(),
             stopping: self.stop.is_some(),
-            may_load: !self.follower.loaded && self.stop.is_none() && self.store_failing_since.is_none(),
+            may_load: !self.follower.loaded && self.stop.is_none() && !self.store.is_failing(),
             building: self.building,
         };
         self.follower.stream =
             Some(Stream { id, term, primary: primary.clone(), welcomed: false, last_heard: self.now });
-        self.out.push_back(Command::Follow { stream: id, primary: primary.node_id, hello: Box::new(hello) });
+        self.outbox.push(Command::Follow { stream: id, primary: primary.node_id, hello: Box::new(hello) });
     }
 
     pub(crate) fn on_stream_closed(&mut self, stream: StreamId) {
@@ -178,7 +179,7 @@ impl Engine {
                 let text = "the Primary has receipts from this database for entries that it does not hold: it is a \
                             copy of an earlier state, or its disk lost synced writes";
                 self.fail_everything();
-                self.out.push_back(Command::Rebuild(text.into()));
+                self.outbox.push(Command::Rebuild(text.into()));
             }
             ToReplica::Refused { higher, .. } => {
                 let known = current.term;
@@ -282,7 +283,7 @@ impl Engine {
             if recovered.is_some_and(|recovered| term < recovered.term) && !mutant!(self, HaltOnRecovered) {
                 // R12: an operator gave it up.
                 self.fail_everything();
-                self.out.push_back(Command::Rebuild(text));
+                self.outbox.push(Command::Rebuild(text));
             } else {
                 self.follower.lost_commits = Some(first..=visible);
                 self.halt(text);
@@ -290,7 +291,7 @@ impl Engine {
             return false;
         }
         let op = self.log.truncate(after);
-        self.local(op);
+        self.outbox.local(op);
         self.follower.verified = self.follower.verified.min(after);
         true
     }
@@ -315,7 +316,7 @@ impl Engine {
         if let Some(from) = merge.store_from {
             match self.log.store(from, &append.runs) {
                 Ok(op) => {
-                    self.local(op);
+                    self.outbox.local(op);
                 }
                 Err(_) => return self.close_stream(RETRY),
             }
@@ -355,7 +356,7 @@ impl Engine {
 
     pub(crate) fn show(&mut self, index: LogIndex) {
         if self.log.show(index) {
-            self.out.push_back(Command::Show(index));
+            self.outbox.push(Command::Show(index));
             self.reads_visible();
         }
     }
@@ -374,7 +375,7 @@ impl Engine {
             let receipt = Receipt { term: stream.term, incarnation: self.me.incarnation, held };
             self.follower.receipted = held;
             let (stream, frame) = (stream.id, ToPrimary::Receipt(receipt));
-            self.out.push_back(Command::ToPrimary { stream, frame });
+            self.outbox.push(Command::ToPrimary { stream, frame });
         }
     }
 
@@ -382,8 +383,8 @@ impl Engine {
 
     /// A part of the object log was read, by a replica or by a Primary-to-be.
     pub(crate) fn on_log_piece(&mut self, call: CallId, piece: LogPiece) {
-        self.store_works();
-        let taking_over = match self.calls.get(&call) {
+        self.store.record_success(self.now);
+        let taking_over = match self.outbox.purpose(call) {
             Some(Purpose::Load(term)) => *term,
             Some(Purpose::Seal(term)) => Some(*term),
             _ => return,
@@ -393,7 +394,7 @@ impl Engine {
             None => self.follower.load == Some(call) && self.primary.is_none(),
         };
         if !wanted || self.follower.refused == Some(call) {
-            self.out.push_back(Command::Abandon(call));
+            self.outbox.push(Command::Abandon(call));
             return;
         }
         let chunk_term = match &piece {
@@ -404,7 +405,7 @@ impl Engine {
         match taking_over {
             // R4: a chunk of a higher term, or a snapshot that covers one.
             Some(_) if self.is_outrun_by(chunk_term) && !mutant!(self, SealAfterHigherTerm) => {
-                self.out.push_back(Command::Abandon(call));
+                self.outbox.push(Command::Abandon(call));
                 return self.outrun(chunk_term);
             }
             Some(_) => {}
@@ -420,7 +421,7 @@ impl Engine {
             // Parts that were read already may come before the call is broken off. What stands before them is named by
             // this log, where the refused ones are missing.
             self.follower.refused = Some(call);
-            self.out.push_back(Command::Abandon(call));
+            self.outbox.push(Command::Abandon(call));
         } else if mutant!(self, ReplicaAheadOfPrimary) && taking_over.is_none() {
             let end = self.log.end().last_index;
             self.show(end);
@@ -444,7 +445,7 @@ impl Engine {
         let Some(from) = merge.store_from else { return true };
         match self.log.store(from, runs) {
             Ok(op) => {
-                self.local(op);
+                self.outbox.local(op);
                 true
             }
             Err(_) => false,
@@ -461,7 +462,7 @@ impl Engine {
         }
         let op = self.log.install(runs, met.common);
         self.follower.verified = self.follower.verified.min(met.common);
-        self.local(op);
+        self.outbox.local(op);
         true
     }
 
@@ -481,10 +482,10 @@ impl Engine {
     /// A process that becomes Primary follows nobody.
     pub(crate) fn stop_following(&mut self) {
         if let Some(stream) = self.follower.stream.take() {
-            self.out.push_back(Command::CloseStream(stream.id));
+            self.outbox.push(Command::CloseStream(stream.id));
         }
         if let Some(call) = self.follower.load.take() {
-            self.abandon(call);
+            self.outbox.abandon(call);
         }
         self.follower.load_wanted = false;
     }
@@ -510,7 +511,7 @@ impl Engine {
             if news && !self.has_left() {
                 // The term exists by the Elector's word, which it gives once its swap is certain; and the LIST is but a
                 // guess of the log's end: the seal and the LIST after it decide (R4).
-                self.out.push_back(Command::ListAhead);
+                self.outbox.push(Command::ListAhead);
             }
         }
     }
@@ -520,7 +521,7 @@ impl Engine {
         if floor > self.watch_floor
             && let Some(floor) = floor
         {
-            self.out.push_back(Command::RefuseWatchesBelow(floor));
+            self.outbox.push(Command::RefuseWatchesBelow(floor));
         }
     }
 }

@@ -2,10 +2,11 @@
 
 use crate::command::{Command, NO_ELECTOR, NOT_CAUGHT_UP, Report, StoreCall};
 use crate::config::Millis;
-use crate::engine::{Engine, Purpose};
+use crate::engine::Engine;
 use crate::event::{Event, StoreResult};
 use crate::manifest::ProcessId;
 use crate::message::{HandOverReason, Message};
+use crate::outbox::Purpose;
 use crate::primary::Phase;
 use crate::read::ReadLease;
 use netsy_api::ids::{LogIndex, NodeId, Term};
@@ -116,7 +117,7 @@ impl Engine {
             }
             return;
         };
-        self.report(Report::Declined(why.into()));
+        self.outbox.report(Report::Declined(why.into()));
     }
 
     pub(crate) fn start_hand_over(&mut self, to: Option<&NodeId>, stopping: bool) {
@@ -152,7 +153,7 @@ impl Engine {
         match &mut self.stop {
             // Perhaps another one can follow.
             Some(stop) if stopping => stop.next_try = now + NEXT_TRY,
-            _ if wished => self.report(Report::Declined("the leadership transfer timed out".into())),
+            _ if wished => self.outbox.report(Report::Declined("the leadership transfer timed out".into())),
             // Whatever made this node want it goes on to do so.
             _ => {}
         }
@@ -161,7 +162,7 @@ impl Engine {
     pub(crate) fn hand_over_may_go_on(&mut self) {
         let (now, end) = (self.now, self.log.end().last_index);
         let committed = self.committed();
-        let failing = self.store_failing_since.is_some();
+        let failing = self.store.is_failing();
         let Some(hand_over) = &mut self.hand_over else { return };
         let Some(primary) = &mut self.primary else { return };
         let held = primary.streams.values().filter(|r| r.process.node_id == hand_over.to).map(|r| r.held).max();
@@ -208,7 +209,7 @@ impl Engine {
                 let (term, to) = (primary.term, Some(hand_over.to.clone()));
                 if let Some(elector) = self.lock.elector().cloned() {
                     let reason = HandOverReason::Planned;
-                    self.send(&elector, Message::HandOver { term, to, reason });
+                    self.outbox.send(&elector, Message::HandOver { term, to, reason });
                 }
             }
         }
@@ -327,7 +328,7 @@ impl Engine {
         }
         self.learn();
         if let Some((_, primary)) = self.follower.target.clone() {
-            self.send(&primary.node_id, Message::Leave { process: self.me.clone() });
+            self.outbox.send(&primary.node_id, Message::Leave { process: self.me.clone() });
         }
     }
 
@@ -378,7 +379,7 @@ impl Engine {
             let stopping: Vec<ProcessId> =
                 primary.streams.values().filter(|r| r.stopping).map(|r| r.process.clone()).collect();
             for process in stopping {
-                self.send(&process.node_id.clone(), Message::Left { process });
+                self.outbox.send(&process.node_id.clone(), Message::Left { process });
             }
             return self.leave_done();
         }
@@ -418,7 +419,7 @@ impl Engine {
     fn leave_done(&mut self) {
         if let Some(stop) = self.stop.as_mut().filter(|stop| !stop.left) {
             stop.left = true;
-            self.out.push_back(Command::Left);
+            self.outbox.push(Command::Left);
         }
     }
 
@@ -451,7 +452,7 @@ impl Engine {
         // It elects no more, and object storage may take long: another Elector is needed now.
         self.resign();
         let (node_id, incarnation) = (self.me.node_id.clone(), self.me.incarnation);
-        self.store(Purpose::MarkSelf, StoreCall::MarkStopped { node_id, incarnation });
+        self.outbox.store(Purpose::MarkSelf, StoreCall::MarkStopped { node_id, incarnation });
     }
 
     pub(crate) fn on_marked_self(&mut self, result: StoreResult) {
@@ -468,9 +469,9 @@ impl Engine {
         self.resign();
         if let Some(primary) = self.primary.take() {
             self.abandon_take_over();
-            self.out.push_back(Command::StepDown { term: primary.term, shown: self.log.visible() });
+            self.outbox.push(Command::StepDown { term: primary.term, shown: self.log.visible() });
         }
         self.close_all();
-        self.out.push_back(Command::Stopped { undone });
+        self.outbox.push(Command::Stopped { undone });
     }
 }

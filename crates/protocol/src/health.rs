@@ -2,8 +2,9 @@
 
 use crate::command::{Report, StoreCall};
 use crate::config::{Millis, RegisteredNode};
-use crate::engine::{Engine, Purpose};
+use crate::engine::Engine;
 use crate::message::{Message, NodeReport};
+use crate::outbox::Purpose;
 use crate::quorum::Voter;
 use netsy_api::ids::{Incarnation, NodeId, Term};
 use std::collections::{BTreeMap, BTreeSet};
@@ -115,7 +116,7 @@ impl Engine {
             end: self.log.durable_end(),
             leads: self.primary.as_ref().map(|p| (p.term, p.serves())),
             hears: self.follower.target.as_ref().map(|(term, _)| *term).filter(|term| self.hears(*term)),
-            store_age: self.store_age(),
+            store_age: self.store.age(self.now),
             stopping: self.stop.is_some(),
         }
     }
@@ -124,7 +125,7 @@ impl Engine {
     pub(crate) fn tell_elector(&mut self) {
         if let Some(elector) = self.lock.elector().filter(|e| **e != self.me.node_id).cloned() {
             let report = self.my_report();
-            self.send(&elector, Message::Report(report));
+            self.outbox.send(&elector, Message::Report(report));
         }
     }
 
@@ -176,9 +177,9 @@ impl Engine {
     pub(crate) fn on_hears_ask(&mut self, from: NodeId, query: u64, term: Term) {
         let leads = self.primary.as_ref().is_some_and(|p| p.term == term && p.serves()) && !self.is_bound();
         let hears = self.hears(term) || leads;
-        let primary_store_age = if leads { self.store_age() } else { self.told_store_age() };
+        let primary_store_age = if leads { self.store.age(self.now) } else { self.told_store_age() };
         let incarnation = self.me.incarnation;
-        self.send(&from, Message::Hears { query, incarnation, hears, primary_store_age });
+        self.outbox.send(&from, Message::Hears { query, incarnation, hears, primary_store_age });
     }
 
     pub(crate) fn on_hears(
@@ -302,7 +303,7 @@ impl Engine {
         self.peers.query += 1;
         let query = self.peers.query;
         for node in &asked {
-            self.send(node, Message::HearsAsk { query, term });
+            self.outbox.send(node, Message::HearsAsk { query, term });
         }
         let (since, ask_at) = (self.now, self.now + HEARS_WAIT);
         self.peers.suspicion =
@@ -378,7 +379,7 @@ impl Engine {
         suspicion.ask_at = now + HEARS_WAIT;
         let (query, term) = (suspicion.query, suspicion.term);
         for node in open {
-            self.send(node, Message::HearsAsk { query, term });
+            self.outbox.send(node, Message::HearsAsk { query, term });
         }
     }
 
@@ -408,8 +409,8 @@ impl Engine {
             if let Some(node) = self.nodes.get_mut(&node_id) {
                 node.stopped = true;
             }
-            self.report(Report::Deregistered(node_id.clone()));
-            self.store(Purpose::MarkOther, StoreCall::MarkStopped { node_id, incarnation });
+            self.outbox.report(Report::Deregistered(node_id.clone()));
+            self.outbox.store(Purpose::MarkOther, StoreCall::MarkStopped { node_id, incarnation });
         }
     }
 }

@@ -30,6 +30,7 @@ pub mod mutant;
 #[cfg(not(feature = "mutants"))]
 mod mutant;
 mod mutant_support;
+mod outbox;
 mod primary;
 mod promise;
 pub mod quorum;
@@ -39,6 +40,7 @@ mod reads;
 pub mod reconcile;
 mod snapshots;
 pub mod status;
+mod store_health;
 mod streams;
 mod take_over;
 mod voter_plan;

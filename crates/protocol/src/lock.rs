@@ -2,10 +2,11 @@
 
 use crate::command::{ElectionEnd, Report, StoreCall};
 use crate::config::Millis;
-use crate::engine::{Engine, Purpose};
+use crate::engine::Engine;
 use crate::event::StoreResult;
 use crate::manifest::{ElectorLock, ProcessId};
 use crate::message::{ElectorBeat, Message};
+use crate::outbox::Purpose;
 use netsy_api::ids::{NodeId, Nonce, Session};
 use std::collections::BTreeSet;
 
@@ -134,7 +135,7 @@ impl Engine {
 
     pub(crate) fn tick_lock(&mut self) {
         let now = self.now;
-        let swapping = self.is_calling(|p| matches!(p, Purpose::LockSwap(_)));
+        let swapping = self.outbox.in_flight(|p| matches!(p, Purpose::LockSwap(_)));
         if self.lock.held {
             if now.saturating_sub(self.lock.renewed_done) > self.settings.leader_timeout {
                 return self.lose_lock();
@@ -150,10 +151,10 @@ impl Engine {
             }
             return;
         }
-        if now >= self.lock.next_read && !self.is_calling(|p| matches!(p, Purpose::LockRead)) {
+        if now >= self.lock.next_read && !self.outbox.in_flight(|p| matches!(p, Purpose::LockRead)) {
             let missed = self.lock.missed_since.is_some() || self.lock.known.is_none();
             self.lock.next_read = now + if missed { READ_MISSED } else { READ };
-            self.store(Purpose::LockRead, StoreCall::ReadLock);
+            self.outbox.store(Purpose::LockRead, StoreCall::ReadLock);
         }
         if !swapping && self.may_take_lock() && now >= self.lock.take_at {
             self.swap_lock();
@@ -202,7 +203,7 @@ impl Engine {
             let query = self.lock.query;
             for node in &others {
                 if *node != self.me.node_id {
-                    self.send(node, Message::ElectorGoneAsk { query, session: lock.session });
+                    self.outbox.send(node, Message::ElectorGoneAsk { query, session: lock.session });
                 }
             }
         }
@@ -228,7 +229,7 @@ impl Engine {
         self.lock.swap_nonce = Some(lock.nonce);
         let expected = self.lock.known.as_ref().map(|lock| lock.nonce);
         let what = StoreCall::SwapLock { expected, lock: Box::new(lock.clone()) };
-        self.store(Purpose::LockSwap(Box::new(lock)), what);
+        self.outbox.store(Purpose::LockSwap(Box::new(lock)), what);
     }
 
     /// Renews the lock now: before a Primary is deposed (section 4).
@@ -246,12 +247,12 @@ impl Engine {
             if result != StoreResult::Lost {
                 self.lock.take_at = self.now + TAKE_AGAIN;
             }
-            if !self.is_calling(|p| matches!(p, Purpose::LockRead)) {
-                self.store(Purpose::LockRead, StoreCall::ReadLock);
+            if !self.outbox.in_flight(|p| matches!(p, Purpose::LockRead)) {
+                self.outbox.store(Purpose::LockRead, StoreCall::ReadLock);
             }
             return;
         }
-        self.lock.overtaken = self.is_calling(|p| matches!(p, Purpose::LockRead));
+        self.lock.overtaken = self.outbox.in_flight(|p| matches!(p, Purpose::LockRead));
         self.lock.known = Some(lock);
         self.hold_lock(true);
     }
@@ -274,10 +275,10 @@ impl Engine {
             self.lock.missed_since = None;
             self.lock.gone.clear();
             self.peers.forget_suspicion();
-            self.report(Report::BecameElector);
+            self.outbox.report(Report::BecameElector);
             self.learn();
-            if !self.is_calling(|p| matches!(p, Purpose::Nodes)) {
-                self.store(Purpose::Nodes, StoreCall::ListNodes);
+            if !self.outbox.in_flight(|p| matches!(p, Purpose::Nodes)) {
+                self.outbox.store(Purpose::Nodes, StoreCall::ListNodes);
             }
             self.beat_nodes();
         }
@@ -291,14 +292,14 @@ impl Engine {
                 self.end_election(ElectionEnd::Overtaken, "this node is no longer the Elector");
             }
             self.quorum_lost = None;
-            self.report(Report::NoElector);
+            self.outbox.report(Report::NoElector);
         }
     }
 
     pub(crate) fn on_lock_read(&mut self, result: StoreResult) {
         if std::mem::take(&mut self.lock.overtaken) {
             // By the old lock this node would give up what it has just taken. Another read tells.
-            self.store(Purpose::LockRead, StoreCall::ReadLock);
+            self.outbox.store(Purpose::LockRead, StoreCall::ReadLock);
             return;
         }
         match result {
@@ -360,7 +361,7 @@ impl Engine {
         let nodes: Vec<NodeId> = self.nodes.values().filter(|n| !n.stopped).map(|n| n.node_id.clone()).collect();
         for node in &nodes {
             if *node != self.me.node_id {
-                self.send(node, Message::Beat(beat.clone()));
+                self.outbox.send(node, Message::Beat(beat.clone()));
             }
         }
     }
@@ -397,12 +398,12 @@ impl Engine {
             self.on_elected(term, primary);
         }
         let report = self.my_report();
-        self.send(&from, Message::Report(report));
+        self.outbox.send(&from, Message::Report(report));
     }
 
     pub(crate) fn on_elector_gone_ask(&mut self, from: NodeId, query: u64, session: Session) {
         let gone = self.elector_is_gone(session);
-        self.send(&from, Message::ElectorGone { query, gone });
+        self.outbox.send(&from, Message::ElectorGone { query, gone });
     }
 
     pub(crate) fn on_elector_gone(&mut self, from: NodeId, query: u64, gone: bool) {
@@ -432,7 +433,7 @@ impl Engine {
         let nodes: Vec<NodeId> = self.peers.healthy(self.now, self.settings.silence());
         for node in &nodes {
             if *node != self.me.node_id {
-                self.send(node, Message::ElectorResigns { session });
+                self.outbox.send(node, Message::ElectorResigns { session });
             }
         }
     }

@@ -266,7 +266,7 @@ impl Engine {
         }
         self.drop_silent_replicas();
         let timeout = self.settings.quorum_timeout;
-        let failing = self.store_failing_since.is_some();
+        let failing = self.store.is_failing();
         let Some(primary) = &mut self.primary else { return };
         if now >= primary.next_end {
             primary.next_end = now + self.settings.heartbeat_interval / 5;
@@ -282,7 +282,7 @@ impl Engine {
             let again = primary.in_time_at.is_some_and(|at| now.saturating_sub(at) < LATE_AGAIN);
             let longer = if again { primary.in_time_wait.saturating_mul(2).min(IN_TIME_WAIT_MAX) } else { 0 };
             primary.in_time_wait = longer.max(timeout);
-            self.report(Report::QuorumLate);
+            self.outbox.report(Report::QuorumLate);
         } else if primary.late && counts.is_none() && primary.change.is_none() {
             // Copies count no more, by the manifest: there is no quorum that could come back, and a Primary that does
             // not reach the bucket has to be replaced.
@@ -297,7 +297,7 @@ impl Engine {
             } else if now.saturating_sub(*primary.in_time_since.get_or_insert(now)) >= wait {
                 primary.late = false;
                 primary.in_time_at = Some(now);
-                self.report(Report::QuorumInTime);
+                self.outbox.report(Report::QuorumInTime);
             }
         }
         self.update_upload_mode();
@@ -311,7 +311,7 @@ impl Engine {
         let at_once = primary.late || tracker.only_object_log();
         if primary.upload_at_once != Some(at_once) {
             primary.upload_at_once = Some(at_once);
-            self.out.push_back(Command::UploadAtOnce(at_once));
+            self.outbox.push(Command::UploadAtOnce(at_once));
         }
     }
 }

@@ -29,9 +29,9 @@ impl Engine {
         }
         let op = self.log.promise(term);
         if mutant!(self, PromiseNotDurable) {
-            self.local((op.0, crate::command::LocalOp::Promise(Term(0))));
+            self.outbox.local((op.0, crate::command::LocalOp::Promise(Term(0))));
         } else {
-            self.local(op);
+            self.outbox.local(op);
         }
         self.leave_old_primary(term);
         if let Some(primary) = &mut self.primary
@@ -58,7 +58,7 @@ impl Engine {
         // Granted again for the same term: a lost answer must not block the election for ever.
         if term < self.log.promised() || mutant!(self, PromiseOnce) && term == self.log.promised() {
             let promised = self.log.promised();
-            return self.send(&from, Message::PromiseRefused { election, promised });
+            return self.outbox.send(&from, Message::PromiseRefused { election, promised });
         }
         let early = mutant!(self, PromiseBeforeSync).then(|| self.log.durable_end());
         self.raise_promise(term);
@@ -87,10 +87,10 @@ impl Engine {
                 process: self.me.clone(),
                 end: answer.early.unwrap_or_else(|| self.log.durable_end()),
                 stopping: self.stop.is_some(),
-                store_age: self.store_age(),
+                store_age: self.store.age(self.now),
                 building: self.building,
             };
-            self.send(&answer.to, message);
+            self.outbox.send(&answer.to, message);
         }
     }
 

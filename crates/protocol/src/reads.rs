@@ -4,10 +4,11 @@
 
 use crate::command::{Command, StoreCall};
 use crate::config::Millis;
-use crate::engine::{Engine, Purpose, READ_HANGS};
+use crate::engine::{Engine, READ_HANGS};
 use crate::event::StoreResult;
 use crate::message::Message;
 use crate::mutant::mutant;
+use crate::outbox::Purpose;
 use crate::primary::Phase;
 use crate::quorum::Voter;
 use crate::read::{ReadId, ReadProof, ReadStart, ReadTicket};
@@ -174,7 +175,7 @@ impl Engine {
         confirmed.insert(me);
         primary.round = Some(Round { number, covers, sent: now, confirmed });
         for node in self.round_voters() {
-            self.send(&node, Message::Confirm { term, round: number });
+            self.outbox.send(&node, Message::Confirm { term, round: number });
         }
         self.round_may_end();
     }
@@ -191,7 +192,7 @@ impl Engine {
         round.sent = now;
         let number = round.number;
         for node in self.round_voters() {
-            self.send(&node, Message::Confirm { term, round: number });
+            self.outbox.send(&node, Message::Confirm { term, round: number });
         }
     }
 
@@ -247,8 +248,8 @@ impl Engine {
         let Some(primary) = &self.primary else { return };
         let term = primary.term;
         // One at a time, unless the newest seems to hang.
-        if !self.is_calling(|p| matches!(p, Purpose::ReadProof { sent, .. } if now < *sent + READ_HANGS)) {
-            self.store(Purpose::ReadProof { term, covers, sent: now }, StoreCall::ReadManifest);
+        if !self.outbox.in_flight(|p| matches!(p, Purpose::ReadProof { sent, .. } if now < *sent + READ_HANGS)) {
+            self.outbox.store(Purpose::ReadProof { term, covers, sent: now }, StoreCall::ReadManifest);
         }
     }
 
@@ -292,7 +293,7 @@ impl Engine {
                 !done
             });
             for (node, id) in answers {
-                self.send(&node, Message::ReadIndex { id, term, index });
+                self.outbox.send(&node, Message::ReadIndex { id, term, index });
             }
             self.grant(covers, index, Term(0));
         }
@@ -306,7 +307,7 @@ impl Engine {
         let may_lease = !self.settings_forbid_lease();
         let ready = self.primary.as_ref().is_some_and(|p| p.phase == Phase::Ready || early) && !bound;
         if !ready {
-            return self.send(&from, Message::ReadIndexRefused { id });
+            return self.outbox.send(&from, Message::ReadIndexRefused { id });
         }
         let committed = self.committed();
         let me = self.me.voter();
@@ -317,7 +318,7 @@ impl Engine {
         if own || leased {
             primary.lease_renewed_for_use |= leased;
             let term = primary.term;
-            return self.send(&from, Message::ReadIndex { id, term, index: committed });
+            return self.outbox.send(&from, Message::ReadIndex { id, term, index: committed });
         }
         // A repeated question keeps its place.
         if primary.remote_reads.get(&from).is_some_and(|ask| (ask.session, ask.id) == (session, id)) {
@@ -334,10 +335,10 @@ impl Engine {
         let promised = self.log.promised();
         if promised > term && !mutant!(self, ConfirmBelowPromise) {
             let exists = self.follower.target.as_ref().is_some_and(|(known, _)| *known >= promised);
-            return self.send(&from, Message::HigherTerm { term: promised, exists });
+            return self.outbox.send(&from, Message::HigherTerm { term: promised, exists });
         }
         let incarnation = self.me.incarnation;
-        self.send(&from, Message::Confirmed { term, round, incarnation });
+        self.outbox.send(&from, Message::Confirmed { term, round, incarnation });
     }
 
     // ---- on a replica ----
@@ -368,7 +369,7 @@ impl Engine {
             }
         };
         self.reads.asked = Some(asked);
-        self.send(&primary.node_id, Message::ReadIndexAsk { id: asked.id, session: self.me.session });
+        self.outbox.send(&primary.node_id, Message::ReadIndexAsk { id: asked.id, session: self.me.session });
     }
 
     pub(crate) fn on_read_index(&mut self, id: u64, index: LogIndex, term: Term) {
@@ -416,7 +417,7 @@ impl Engine {
         let Some(Grant { through, index, .. }) = self.reads.granted.drain(..=last).next_back() else { return };
         if through > self.reads.served {
             self.reads.served = through;
-            self.out.push_back(Command::ReadsReady { through, index });
+            self.outbox.push(Command::ReadsReady { through, index });
         }
     }
 

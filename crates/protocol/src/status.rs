@@ -156,7 +156,7 @@ impl Engine {
             nodes: nodes.collect(),
             stopping: self.stop.is_some(),
             building: self.building,
-            store_age: self.store_ok.map(|at| now.saturating_sub(at)),
+            store_age: self.store.age(now),
         }
     }
 }

@@ -34,7 +34,7 @@ impl Engine {
         let higher = self.follower.target.as_ref().map(|(term, _)| *term).filter(|term| *term > hello.term);
         let early = mutant!(self, ServeBeforeSeal);
         let Some(primary) = &mut self.primary else {
-            self.out.push_back(refuse(higher));
+            self.outbox.push(refuse(higher));
             return;
         };
         let mine = primary.term == hello.term && self.me.session == hello.session;
@@ -43,7 +43,7 @@ impl Engine {
             if hello.promised > primary.term && mine {
                 primary.refused_since.get_or_insert(self.now);
             }
-            self.out.push_back(refuse(higher));
+            self.outbox.push(refuse(higher));
             return;
         }
         // R4: a Primary serves followers only once its log is settled.
@@ -66,7 +66,7 @@ impl Engine {
     fn is_far_behind(&self, hello: &Hello, common: LogIndex) -> bool {
         let there = self.primary.as_ref().map_or(LogIndex(0), |p| p.uploaded);
         let bytes = there.0.saturating_sub(common.0).saturating_mul(self.entry_bytes);
-        hello.may_load && self.store_failing_since.is_none() && bytes > self.settings.stream_bytes_max
+        hello.may_load && !self.store.is_failing() && bytes > self.settings.stream_bytes_max
     }
 
     fn welcome(&mut self, stream: StreamId, hello: Hello) {
@@ -82,8 +82,8 @@ impl Engine {
         let seen = primary.tracker.as_ref().and_then(|t| t.held_by(&voter)).unwrap_or_default();
         if common < seen && !mutant!(self, IgnoreIncarnation) {
             let frame = ToReplica::Refused { higher: None, forgetful: true };
-            self.out.push_back(Command::ToReplica { stream, frame });
-            self.report(Report::Forgetful(hello.process.node_id));
+            self.outbox.push(Command::ToReplica { stream, frame });
+            self.outbox.report(Report::Forgetful(hello.process.node_id));
             return;
         }
         // One stream per node: an older one is over.
@@ -95,13 +95,13 @@ impl Engine {
             .collect();
         for id in old {
             primary.streams.remove(&id);
-            self.out.push_back(Command::CloseStream(id));
+            self.outbox.push(Command::CloseStream(id));
         }
         primary.voter_heard.insert(voter.clone(), now);
         if gone || far_behind {
-            self.out.push_back(Command::ToReplica { stream, frame: ToReplica::LoadObjectLog });
+            self.outbox.push(Command::ToReplica { stream, frame: ToReplica::LoadObjectLog });
             if far_behind {
-                self.report(Report::FarBehind(hello.process.node_id));
+                self.outbox.report(Report::FarBehind(hello.process.node_id));
             }
             return;
         }
@@ -130,9 +130,9 @@ impl Engine {
                 building: hello.building,
             },
         );
-        self.out.push_back(Command::ToReplica { stream, frame: ToReplica::Welcome(welcome) });
+        self.outbox.push(Command::ToReplica { stream, frame: ToReplica::Welcome(welcome) });
         let beat = self.beat(stream);
-        self.out.push_back(Command::ToReplica { stream, frame: ToReplica::Beat(beat) });
+        self.outbox.push(Command::ToReplica { stream, frame: ToReplica::Beat(beat) });
     }
 
     /// The Primary's sign of life on a stream as of now: for the driver, where the commit index moved and there is nothing
@@ -141,7 +141,7 @@ impl Engine {
         Beat {
             term: self.primary.as_ref().map(|p| p.term).unwrap_or_default(),
             commit: self.committed(),
-            store_age: self.store_age(),
+            store_age: self.store.age(self.now),
             watch_floor: self.primary.as_ref().and_then(|p| p.floor_announced),
             snapshots: self.primary.as_ref().is_some_and(|p| p.snapshots_on(stream)),
         }
@@ -152,7 +152,7 @@ impl Engine {
         let streams: Vec<StreamId> = self.primary.iter().flat_map(|p| p.streams.keys().copied()).collect();
         for stream in streams {
             let beat = self.beat(stream);
-            self.out.push_back(Command::ToReplica { stream, frame: ToReplica::Beat(beat) });
+            self.outbox.push(Command::ToReplica { stream, frame: ToReplica::Beat(beat) });
         }
     }
 
@@ -167,7 +167,7 @@ impl Engine {
             .collect();
         for stream in silent {
             primary.streams.remove(&stream);
-            self.out.push_back(Command::CloseStream(stream));
+            self.outbox.push(Command::CloseStream(stream));
         }
     }
 

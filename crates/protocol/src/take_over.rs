@@ -2,10 +2,11 @@
 
 use crate::command::{Command, Report, StoreCall};
 use crate::config::Millis;
-use crate::engine::{Engine, Purpose};
-use crate::event::{CallId, StoreResult};
+use crate::engine::Engine;
+use crate::event::StoreResult;
 use crate::message::Message;
 use crate::mutant::mutant;
+use crate::outbox::Purpose;
 use crate::primary::{Phase, Primary};
 use crate::read::ReadLease;
 use crate::reconcile::Run;
@@ -67,7 +68,7 @@ impl Engine {
         let Some(primary) = &mut self.primary else { return };
         let term = primary.term;
         primary.phase = Phase::Loading;
-        self.store(Purpose::Load(Some(term)), StoreCall::LoadLog);
+        self.outbox.store(Purpose::Load(Some(term)), StoreCall::LoadLog);
     }
 
     pub(crate) fn on_loaded(&mut self, term: Option<Term>, result: StoreResult) {
@@ -142,7 +143,7 @@ impl Engine {
             primary.phase = Phase::Sealing;
             primary.seal_tried = true;
         }
-        self.store(Purpose::Seal(term), StoreCall::CreateSeal { seq, term });
+        self.outbox.store(Purpose::Seal(term), StoreCall::CreateSeal { seq, term });
     }
 
     pub(crate) fn on_seal(&mut self, term: Term, result: StoreResult) {
@@ -162,10 +163,10 @@ impl Engine {
                 primary.seal_losses += 1;
                 let previous = primary.manifest.previous.clone();
                 let tell = primary.seal_losses >= SEAL_LOSSES_TOLD && !untold;
-                self.report(Report::SealTaken(other.seq));
+                self.outbox.report(Report::SealTaken(other.seq));
                 if let Some(previous) = previous.filter(|_| tell) {
                     // The old Primary goes on unaware; as long as it does, this one may lose the race for ever.
-                    self.send(&previous.node_id, Message::HigherTerm { term, exists: true });
+                    self.outbox.send(&previous.node_id, Message::HigherTerm { term, exists: true });
                 }
                 self.create_seal();
             }
@@ -185,7 +186,7 @@ impl Engine {
             return self.sealed();
         }
         primary.phase = Phase::CheckingSeal;
-        self.store(Purpose::CheckSeal(term, seq), StoreCall::CheckSeal { seq });
+        self.outbox.store(Purpose::CheckSeal(term, seq), StoreCall::CheckSeal { seq });
     }
 
     pub(crate) fn on_check_seal(&mut self, term: Term, seq: ChunkSeq, result: StoreResult) {
@@ -196,11 +197,11 @@ impl Engine {
             StoreResult::AnythingAfter(false) => self.sealed(),
             StoreResult::AnythingAfter(true) => {
                 // It fell into a hole that clean-up left, and counts for nothing.
-                self.report(Report::SealInHole(seq));
+                self.outbox.report(Report::SealInHole(seq));
                 self.load_object_log();
             }
             _ => {
-                self.store(Purpose::CheckSeal(term, seq), StoreCall::CheckSeal { seq });
+                self.outbox.store(Purpose::CheckSeal(term, seq), StoreCall::CheckSeal { seq });
             }
         }
     }
@@ -211,9 +212,9 @@ impl Engine {
         let Some(primary) = &mut self.primary else { return };
         let (term, after, last_index) = (primary.term, primary.seq, primary.uploaded);
         primary.phase = Phase::Tail { through: end };
-        self.out.push_back(Command::StartUploads { term, after, last_index });
+        self.outbox.push(Command::StartUploads { term, after, last_index });
         if last_index < end {
-            self.out.push_back(Command::Flush(end));
+            self.outbox.push(Command::Flush(end));
         }
         self.tail_landed();
     }
@@ -246,10 +247,10 @@ impl Engine {
         #[cfg(feature = "mutants")]
         self.weaken_commits();
         let op = self.log.led(self.me.session, term);
-        self.local(op);
+        self.outbox.local(op);
         let committed = self.committed();
         self.show(committed);
-        self.out.push_back(Command::Lead { term });
+        self.outbox.push(Command::Lead { term });
         self.own_copy();
         self.answer_waiting_hellos();
         self.update_upload_mode();
@@ -289,9 +290,7 @@ impl Engine {
     /// What a take-over still reads or creates is not wanted any more: it must not get in the way of what this node reads as
     /// a replica.
     pub(crate) fn abandon_take_over(&mut self) {
-        let open = |purpose: &Purpose| matches!(purpose, Purpose::Load(Some(_)) | Purpose::Seal(_));
-        let calls: Vec<CallId> = self.calls.iter().filter(|(_, p)| open(p)).map(|(call, _)| *call).collect();
-        calls.into_iter().for_each(|call| self.abandon(call));
+        self.outbox.abandon_all(|purpose| matches!(purpose, Purpose::Load(Some(_)) | Purpose::Seal(_)));
     }
 
     /// This term is over for this process.
@@ -300,11 +299,11 @@ impl Engine {
         self.abandon_take_over();
         let (term, shown) = (primary.term, self.log.visible());
         for stream in primary.streams.keys().chain(primary.waiting_hellos.keys()) {
-            self.out.push_back(Command::CloseStream(*stream));
+            self.outbox.push(Command::CloseStream(*stream));
         }
-        self.out.push_back(Command::StepDown { term, shown });
+        self.outbox.push(Command::StepDown { term, shown });
         for (asker, ask) in &primary.remote_reads {
-            self.send(asker, Message::ReadIndexRefused { id: ask.id });
+            self.outbox.send(asker, Message::ReadIndexRefused { id: ask.id });
         }
         self.hand_over_ended(term);
         self.follower.verified = self.log.visible();

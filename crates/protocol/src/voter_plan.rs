@@ -2,9 +2,10 @@
 
 use crate::command::{Command, Report, StoreCall};
 use crate::config::Millis;
-use crate::engine::{Engine, Purpose};
+use crate::engine::Engine;
 use crate::manifest::{ProcessId, Recovered, usual_member_id};
 use crate::message::Message;
+use crate::outbox::Purpose;
 use crate::primary::{Phase, Primary};
 use crate::quorum::{QuorumRule, Voter};
 use crate::streams::Replica;
@@ -231,7 +232,7 @@ impl Engine {
             } else {
                 "this node is not Primary"
             };
-            return self.report(Report::Declined(why.into()));
+            return self.outbox.report(Report::Declined(why.into()));
         };
         primary.wanted.quorum = quorum.or(primary.wanted.quorum);
         primary.wanted.copies_min = copies_min.or(primary.wanted.copies_min);
@@ -264,11 +265,13 @@ impl Engine {
     pub(crate) fn on_remove_node(&mut self, node: NodeId) {
         let now = self.now;
         let Some(primary) = self.primary.as_mut().filter(|p| p.phase == Phase::Ready) else {
-            return self.report(Report::Declined("this node is not Primary".into()));
+            return self.outbox.report(Report::Declined("this node is not Primary".into()));
         };
         let running = node == self.me.node_id || primary.streams.values().any(|r| r.process.node_id == node);
         if running {
-            return self.report(Report::Declined(format!("node {node} is running: stop it, it leaves by itself")));
+            return self
+                .outbox
+                .report(Report::Declined(format!("node {node} is running: stop it, it leaves by itself")));
         }
         if !primary.removing.contains(&node) {
             primary.removing.push(node.clone());
@@ -276,7 +279,7 @@ impl Engine {
         primary.next_plan = now;
         if let Some(known) = self.nodes.get(&node) {
             let incarnation = known.incarnation;
-            self.store(Purpose::MarkOther, StoreCall::MarkStopped { node_id: node, incarnation });
+            self.outbox.store(Purpose::MarkOther, StoreCall::MarkStopped { node_id: node, incarnation });
         }
         self.plan_voters();
     }
@@ -324,11 +327,11 @@ impl Engine {
             return;
         }
         primary.leaving.retain(|v| *v != voter);
-        self.send(&process.node_id.clone(), Message::Left { process: process.clone() });
+        self.outbox.send(&process.node_id.clone(), Message::Left { process: process.clone() });
     }
 
     pub(crate) fn flush_all(&mut self) {
         let end = self.log.end().last_index;
-        self.out.push_back(Command::Flush(end));
+        self.outbox.push(Command::Flush(end));
     }
 }

@@ -35,7 +35,7 @@ impl Engine {
         let floor = floor.max(primary.floor_announced.unwrap_or(floor));
         primary.floor = Some(FloorRound { floor, begun: now, own: None });
         primary.floor_announced = Some(floor);
-        self.out.push_back(Command::RefuseWatchesBelow(floor));
+        self.outbox.push(Command::RefuseWatchesBelow(floor));
         self.beat_replicas();
     }
 
@@ -72,7 +72,7 @@ impl Engine {
             agreed = lower(agreed, replica.watch_lowest);
         }
         primary.floor = None;
-        self.out.push_back(Command::Compact(agreed));
+        self.outbox.push(Command::Compact(agreed));
     }
 
     pub(crate) fn tick_watch_floor(&mut self) {

@@ -1,0 +1,76 @@
+//! Whether this node can reach object storage (section 4). Only liveness depends on it.
+
+use crate::config::Millis;
+use crate::event::StoreResult;
+use crate::health::STORE_LOST;
+
+#[derive(Default)]
+pub(crate) struct StoreHealth {
+    last_success: Option<Millis>,
+    /// Recent on a healthy Elector, which renews its lock every second.
+    last_write: Option<Millis>,
+    failing_since: Option<Millis>,
+    calls_failing_since: Option<Millis>,
+    /// When `calls_failing_since` was last cleared.
+    recovered_at: Option<Millis>,
+}
+
+impl StoreHealth {
+    /// Records the result of one of the engine's own calls.
+    pub(crate) fn record(&mut self, now: Millis, result: &StoreResult) {
+        match result {
+            StoreResult::Unknown | StoreResult::Refused(_) => {
+                self.failing_since.get_or_insert(now);
+                self.calls_failing_since.get_or_insert(now);
+            }
+            _ => self.record_success(now),
+        }
+        if *result == StoreResult::Done {
+            self.last_write = Some(now);
+        }
+    }
+
+    pub(crate) fn record_success(&mut self, now: Millis) {
+        self.last_success = Some(now);
+        self.failing_since = None;
+        if self.calls_failing_since.take().is_some() {
+            self.recovered_at = Some(now);
+        }
+    }
+
+    pub(crate) fn record_upload_failure(&mut self, now: Millis) {
+        self.failing_since.get_or_insert(now);
+    }
+
+    /// Time since the last successful response, if there was one.
+    pub(crate) fn age(&self, now: Millis) -> Option<Millis> {
+        self.last_success.map(|at| now.saturating_sub(at))
+    }
+
+    pub(crate) fn is_failing(&self) -> bool {
+        self.failing_since.is_some()
+    }
+
+    /// The first failure of a call or an upload since the last success.
+    pub(crate) fn failing_since(&self) -> Option<Millis> {
+        self.failing_since
+    }
+
+    /// Like [`failing_since`](Self::failing_since), but ignores uploads.
+    pub(crate) fn calls_failing_since(&self) -> Option<Millis> {
+        self.calls_failing_since
+    }
+
+    pub(crate) fn wrote_recently(&self, now: Millis) -> bool {
+        is_recent(self.last_write, now)
+    }
+
+    /// Whether the engine's own calls succeed, and did not just recover from an outage.
+    pub(crate) fn is_stable(&self, now: Millis) -> bool {
+        self.calls_failing_since.is_none() && !is_recent(self.recovered_at, now)
+    }
+}
+
+fn is_recent(at: Option<Millis>, now: Millis) -> bool {
+    at.is_some_and(|at| now.saturating_sub(at) <= STORE_LOST)
+}
