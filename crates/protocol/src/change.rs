@@ -125,7 +125,7 @@ impl Engine {
         let Some(change) = self.primary.as_mut().and_then(|p| p.change.as_mut()) else { return };
         change.step = Step::Swapping;
         let nonce = change.new.nonce;
-        let expected = if blind { self.manifest.as_ref().map(|m| m.nonce) } else { Some(change.from) };
+        let expected = if blind { self.manifest.latest().map(|m| m.nonce) } else { Some(change.from) };
         let what = StoreCall::SwapManifest { expected, manifest: Box::new(change.new.clone()) };
         self.outbox.store(Purpose::ChangeSwap(nonce), what);
     }
@@ -176,7 +176,7 @@ impl Engine {
                 // Somebody else wrote: ours can never land any more.
                 self.outbox.report(Report::ChangeLost);
                 let (term, same) = (found.term, self.primary.as_ref().is_some_and(|p| p.term == found.term));
-                self.see_manifest(found.clone());
+                self.observe_manifest(found.clone());
                 if let Some(primary) = self.primary.as_mut().filter(|p| p.term == term && same) {
                     primary.manifest = found.clone();
                     let electorate = self.electorate(&found);
@@ -203,7 +203,7 @@ impl Engine {
                 primary.voter_heard.entry(voter.clone()).or_insert(now);
             }
         }
-        self.see_manifest(change.new.clone());
+        self.observe_manifest(change.new.clone());
         let electorate = self.electorate(&change.new);
         self.settle(electorate);
         self.answer_leavers();

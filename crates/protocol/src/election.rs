@@ -83,7 +83,7 @@ impl Engine {
 
     /// There is no manifest: the Elector makes the cluster.
     pub(crate) fn no_manifest(&mut self) {
-        (self.manifest, self.manifest_at) = (None, self.now);
+        self.manifest.set_absent(self.now);
         if !self.lock.held || self.is_making() || self.stop.is_some() {
             return;
         }
@@ -116,11 +116,11 @@ impl Engine {
     }
 
     pub(crate) fn on_first_manifest(&mut self, manifest: Manifest, result: StoreResult) {
-        self.may_have_made |= result == StoreResult::Unknown;
+        self.manifest.creation_in_doubt |= result == StoreResult::Unknown;
         if result == StoreResult::Done {
-            self.see_manifest(manifest);
+            self.observe_manifest(manifest);
         } else {
-            self.learn();
+            self.manifest.refresh(self.now, &mut self.outbox);
         }
     }
 
@@ -137,14 +137,14 @@ impl Engine {
         avoid: Option<NodeId>,
         recover: Option<BTreeSet<Voter>>,
     ) {
-        let Some(manifest) = self.manifest.clone() else { return };
+        let Some(manifest) = self.manifest.latest().cloned() else { return };
         // R1: no term comes twice, though the manifest was made anew beside an old log.
-        let term = manifest.term.next().max(self.log.promised()).max(self.logged_term.next());
+        let term = manifest.term.next().max(self.log.promised()).max(self.manifest.logged_term.next());
         let id = self.random.next();
         let rule = manifest.rule();
         let mut asked: BTreeSet<NodeId> = manifest.waited_for().map(|v| v.node_id.clone()).collect();
         if rule.election == 0 || recover.is_some() {
-            asked.extend(self.nodes.values().filter(|n| !n.stopped).map(|n| n.node_id.clone()));
+            asked.extend(self.nodes.running().cloned());
         }
         self.end_election(ElectionEnd::Overtaken, "superseded by a recovery");
         self.outbox.report(Report::ElectionBegan { term, why });
@@ -195,7 +195,7 @@ impl Engine {
         let stopping = promise.stopping;
         current.promises.insert(from.clone(), promise);
         if !stopping {
-            self.runs_again(&from);
+            self.nodes.mark_running(&from, &mut self.outbox);
         }
         self.elect();
     }
@@ -212,7 +212,7 @@ impl Engine {
             self.end_election(ElectionEnd::Overtaken, "a node has promised a later term");
             self.peers.quiet(until);
             self.raise_promise(promised);
-            self.learn();
+            self.manifest.refresh(self.now, &mut self.outbox);
         } else {
             current.term = promised;
             current.promises.clear();
@@ -222,7 +222,7 @@ impl Engine {
 
     pub(crate) fn tick_election(&mut self) {
         let now = self.now;
-        let newer = self.manifest.as_ref().map(|m| m.nonce);
+        let newer = self.manifest.latest().map(|m| m.nonce);
         let Some(election) = &mut self.election else { return };
         match election.step {
             Step::Asking => {
@@ -256,7 +256,7 @@ impl Engine {
                     if lost {
                         self.lose_quorum(needed, answered);
                     }
-                    self.learn();
+                    self.manifest.refresh(self.now, &mut self.outbox);
                     return;
                 }
                 if now >= election.ask_at {
@@ -435,7 +435,7 @@ impl Engine {
         let now = self.now;
         let Some(election) = self.election.as_mut().filter(|e| e.id == id) else {
             if let StoreResult::Manifest(Some(found)) = result {
-                self.see_manifest(found);
+                self.observe_manifest(found);
             }
             return;
         };
@@ -449,7 +449,7 @@ impl Engine {
                 let (recover, term) = (election.recover.take(), election.manifest.term);
                 let went_on = found.term != term;
                 self.end_election(ElectionEnd::Overtaken, "a concurrent manifest write won");
-                self.see_manifest(found);
+                self.observe_manifest(found);
                 match recover {
                     // An election without giving anybody up, or the same recovery by another node.
                     Some(_) if went_on => {
@@ -480,11 +480,10 @@ impl Engine {
         }
         self.found_quorum();
         self.peers.elected(self.now);
-        self.see_manifest(new);
+        self.observe_manifest(new);
         // The winner first.
         self.outbox.send(&primary.node_id, Message::Elected { term, primary: primary.clone() });
-        let others: Vec<NodeId> = self.nodes.values().filter(|n| !n.stopped).map(|n| n.node_id.clone()).collect();
-        for node in others.iter().filter(|n| **n != primary.node_id) {
+        for node in self.nodes.running().filter(|n| **n != primary.node_id) {
             if *node != self.me.node_id {
                 self.outbox.send(node, Message::Elected { term, primary: primary.clone() });
             }
@@ -494,7 +493,7 @@ impl Engine {
     // ---- R12 ----
 
     pub(crate) fn lose_quorum(&mut self, needed: usize, answered: Vec<NodeId>) {
-        let Some(manifest) = &self.manifest else { return };
+        let Some(manifest) = self.manifest.latest() else { return };
         let asked: BTreeSet<&NodeId> = manifest.waited_for().map(|v| &v.node_id).collect();
         let missing: Vec<NodeId> = asked.into_iter().filter(|n| !answered.contains(n)).cloned().collect();
         let lost = QuorumLost { needed, answered, missing };
@@ -519,7 +518,7 @@ impl Engine {
         match self.why_not_recover(&lost) {
             Some(why) if !mutant!(self, RecoverByTimer) => self.outbox.report(Report::Declined(why)),
             _ => {
-                let voters = self.manifest.iter().flat_map(|m| m.waited_for());
+                let voters = self.manifest.latest().into_iter().flat_map(|m| m.waited_for());
                 let lost = voters.filter(|v| lost.contains(&v.node_id)).cloned().collect();
                 self.begin_election(RECOVERS, None, None, Some(lost));
             }
@@ -528,7 +527,7 @@ impl Engine {
 
     /// Why these nodes are not to be given up; as far as it shows here and now: an answer while they are gives the same.
     fn why_not_recover(&self, lost: &[NodeId]) -> Option<String> {
-        let Some(manifest) = &self.manifest else {
+        let Some(manifest) = self.manifest.latest() else {
             return Some("the manifest has not been read yet".to_string());
         };
         if self.primary.as_ref().is_some_and(|p| p.serves()) || self.hears(manifest.term) {
@@ -552,7 +551,7 @@ impl Engine {
         self.end_election(ElectionEnd::Declined, "the recovery was rejected");
         self.outbox.report(Report::Declined(why));
         // Promises were asked for: a Primary that they bind is helped by an election.
-        self.learn();
+        self.manifest.refresh(self.now, &mut self.outbox);
     }
 
     // ---- wishes of the Primary ----
@@ -561,9 +560,9 @@ impl Engine {
         if !self.lock.held || self.election.is_some() || self.is_finishing() {
             return;
         }
-        let Some(manifest) = &self.manifest else { return };
+        let Some(manifest) = self.manifest.latest() else { return };
         if manifest.term < term {
-            return self.learn_of(term);
+            return self.manifest.refresh_for(self.now, term, &mut self.outbox);
         }
         if manifest.term != term || manifest.primary.node_id != from {
             return;
@@ -633,13 +632,13 @@ impl Engine {
             if exists {
                 // No further chunk until the manifest tells.
                 primary.doubted_until = now + pause;
-                self.learn_of(term);
+                self.manifest.refresh_for(self.now, term, &mut self.outbox);
             } else {
                 primary.refused_since.get_or_insert(now);
-                self.learn();
+                self.manifest.refresh(self.now, &mut self.outbox);
             }
         } else if exists && self.follower.target.as_ref().is_none_or(|(known, _)| *known < term) {
-            self.learn_of(term);
+            self.manifest.refresh_for(self.now, term, &mut self.outbox);
         }
     }
 
@@ -673,7 +672,7 @@ mod tests {
             nodes: vec![],
         };
         let mut engine = Engine::new(1_000, start);
-        engine.manifest = Some(Manifest {
+        let manifest = Manifest {
             cluster_id: "c".into(),
             term: Term(1),
             primary: process("gone"),
@@ -688,7 +687,8 @@ mod tests {
             members: BTreeMap::new(),
             recovered: None,
             kept: None,
-        });
+        };
+        engine.manifest.update(engine.now, manifest, &engine.settings, &mut engine.outbox);
         engine.start_election("a test", None, None);
         let (id, term) = engine.election.as_ref().map(|e| (e.id, e.term)).expect("it began");
         for (name, last, building) in promises {

@@ -8,8 +8,8 @@
 //! and `health` (section 4), `hand_over` (planned moves, graceful stops), `disk`,
 //! `snapshots` (who makes them), `watch_floor`.
 
-use crate::command::{Command, Report, StoreCall};
-use crate::config::{Millis, RegisteredNode, Settings, Start};
+use crate::command::Command;
+use crate::config::{Millis, Settings, Start};
 use crate::disk::Disk;
 use crate::election::Election;
 use crate::event::{CallId, Event, LocalSeq, StoreResult, StreamId};
@@ -19,6 +19,7 @@ use crate::health::Peers;
 use crate::local_log::LocalLog;
 use crate::lock::Lock;
 use crate::manifest::{Manifest, ProcessId};
+use crate::manifest_view::ManifestView;
 use crate::message::{Message, Receipt, ToPrimary};
 use crate::mutant::mutant;
 use crate::outbox::{Outbox, Purpose};
@@ -26,16 +27,9 @@ use crate::primary::Primary;
 use crate::random::Random;
 use crate::read::{ReadStart, ReadTicket};
 use crate::reads::ReplicaReads;
+use crate::registry::Registry;
 use crate::store_health::StoreHealth;
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Revision, Term};
-use std::collections::BTreeMap;
-
-/// Between two readings of the registrations: by the Elector, by others, and after one that failed.
-const NODES_ELECTOR: Millis = 10_000;
-const NODES: Millis = 30_000;
-const NODES_AGAIN: Millis = 1_000;
-/// A read of the manifest that was not answered in this time may hang: another one is begun beside it.
-pub(crate) const READ_HANGS: Millis = 500;
 
 /// Whether the writer may create entries now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,17 +59,8 @@ pub struct Engine {
     pub(crate) log: LocalLog,
     /// An earlier process of this database that had waited for all leases before, in its last term (R9).
     pub(crate) led: Option<netsy_api::ids::Session>,
-    /// The newest manifest that was read or written here.
-    pub(crate) manifest: Option<Manifest>,
-    /// When it was last known to be the newest, or that there is none.
-    pub(crate) manifest_at: Millis,
-    /// A first manifest that this process wrote was not answered: it may land yet.
-    pub(crate) may_have_made: bool,
     /// The greatest term this process acted in, or stepped down from.
     pub(crate) last_led: Term,
-    pub(crate) nodes: BTreeMap<NodeId, RegisteredNode>,
-    /// Replicas that get no vote when they catch up.
-    pub(crate) held_learners: std::collections::BTreeSet<NodeId>,
     pub(crate) promise_answers: Vec<crate::promise::PromiseAnswer>,
     pub(crate) follower: Follower,
     pub(crate) primary: Option<Box<Primary>>,
@@ -98,19 +83,10 @@ pub struct Engine {
     pub(crate) building: bool,
     /// Nothing is done any more.
     pub(crate) ended: bool,
-    told_config_differs: bool,
-    next_learn: Millis,
-    /// When the newest read to learn of terms began.
-    learn_sent: Millis,
-    /// A term that word came of while the manifest was being read: it may have been written after that read.
-    learn_again: Option<Term>,
-    /// The greatest term by others' word that a read begun since was to tell of.
-    learned_of: Term,
-    /// The greatest term that this node met in the object log above its own: newer than the manifest where that was made anew.
-    pub(crate) logged_term: Term,
-    pub(crate) next_nodes: Millis,
     pub(crate) outbox: Outbox,
     pub(crate) store: StoreHealth,
+    pub(crate) manifest: ManifestView,
+    pub(crate) nodes: Registry,
     #[cfg(feature = "mutants")]
     pub(crate) mutant: Option<crate::mutant::Mutant>,
 }
@@ -139,16 +115,7 @@ impl Engine {
         let led = stored.led.filter(|(_, term)| *term == stored.promised).map(|(session, _)| session);
         let mut random = Random::new(seed);
         let reads = ReplicaReads::new(random.next() >> 1);
-        let mut known: BTreeMap<NodeId, RegisteredNode> = nodes.into_iter().map(|n| (n.node_id.clone(), n)).collect();
-        known.insert(
-            me.node_id.clone(),
-            RegisteredNode {
-                node_id: me.node_id.clone(),
-                incarnation: me.incarnation,
-                stopped: false,
-                address: address.clone(),
-            },
-        );
+        let nodes = Registry::new(now, &me, &address, nodes);
         let outbox = Outbox::new(me.node_id.clone());
         Self {
             me,
@@ -159,12 +126,7 @@ impl Engine {
             random,
             log: LocalLog::new(stored),
             led,
-            manifest: None,
-            manifest_at: 0,
-            may_have_made: false,
             last_led: Term(0),
-            nodes: known,
-            held_learners: Default::default(),
             promise_answers: vec![],
             follower: Follower::default(),
             primary: None,
@@ -183,22 +145,17 @@ impl Engine {
             no_snapshots_until: 0,
             building: false,
             ended: false,
-            told_config_differs: false,
-            next_learn: now,
-            learn_sent: now,
-            learn_again: None,
-            learned_of: Term(0),
-            logged_term: Term(0),
-            next_nodes: now,
             outbox,
             store: StoreHealth::default(),
+            manifest: ManifestView::new(now),
+            nodes,
             #[cfg(feature = "mutants")]
             mutant: None,
         }
     }
 
     fn begin(&mut self) {
-        if self.nodes.len() > 1 {
+        if self.nodes.has_peers() {
             self.tell_nodes();
         }
         self.tick();
@@ -216,7 +173,7 @@ impl Engine {
             Event::Message { from, message } => self.on_message(from, message),
             Event::PeerUp(node) => {
                 self.peers.up(&node);
-                self.look_up(&node);
+                self.nodes.look_up(self.now, &node);
             }
             Event::PeerDown(node) => self.on_peer_down(node),
             Event::LocalDone(seq) => self.on_local_done(seq),
@@ -277,7 +234,7 @@ impl Engine {
             Message::Elected { term, primary } => {
                 // Just now; what an old manifest says tells nothing of who runs.
                 if self.follower.target.as_ref().is_none_or(|(known, _)| *known < term) {
-                    self.runs_again(&primary.node_id);
+                    self.nodes.mark_running(&primary.node_id, &mut self.outbox);
                 }
                 self.on_elected(term, primary);
             }
@@ -294,14 +251,8 @@ impl Engine {
     }
 
     fn tick(&mut self) {
-        if self.now >= self.next_learn {
-            // A probe of object storage, too: who reaches it is asked when a Primary does not (section 4).
-            self.learn();
-        }
-        if self.now >= self.next_nodes && !self.outbox.in_flight(|p| matches!(p, Purpose::Nodes)) {
-            self.next_nodes = self.now + if self.lock.held { NODES_ELECTOR } else { NODES };
-            self.outbox.store(Purpose::Nodes, StoreCall::ListNodes);
-        }
+        self.manifest.tick(self.now, &mut self.outbox);
+        self.nodes.tick(self.now, self.lock.held, &mut self.outbox);
         self.tick_lock();
         self.tick_election();
         self.tick_health();
@@ -317,40 +268,6 @@ impl Engine {
     }
 
     // ---- what all parts use ----
-
-    /// Reads the manifest soon, to learn of terms. One read at a time, unless it seems to hang.
-    pub(crate) fn learn(&mut self) {
-        self.next_learn = self.now + if self.manifest.is_none() { READ_HANGS } else { 2_000 };
-        if self.now >= self.learn_sent + READ_HANGS || !self.outbox.in_flight(|p| matches!(p, Purpose::Learn)) {
-            self.learn_sent = self.now;
-            if let Some(term) = self.learn_again.take() {
-                self.learned_of = self.learned_of.max(term);
-            }
-            self.outbox.store(Purpose::Learn, StoreCall::ReadManifest);
-        }
-    }
-
-    /// The same at the word of a term that exists: a read that began before that word may not tell of it, and another
-    /// one follows at once. One for each term: what that one does not tell, a third would not either.
-    pub(crate) fn learn_of(&mut self, term: Term) {
-        if term > self.learned_of {
-            self.learn_again = self.learn_again.max(Some(term));
-        }
-        self.learn();
-        if self.manifest.as_ref().is_none_or(|manifest| manifest.term < term) {
-            // Somebody may wait for this node to lead.
-            self.next_learn = self.now + READ_HANGS;
-        }
-    }
-
-    fn learn_once_more(&mut self) {
-        let Some(term) = self.learn_again else { return };
-        if self.manifest.as_ref().is_none_or(|manifest| manifest.term < term) {
-            self.learn();
-        } else {
-            self.learn_again = None;
-        }
-    }
 
     pub(crate) fn halt(&mut self, reason: String) {
         self.fail_everything();
@@ -374,7 +291,7 @@ impl Engine {
         match purpose {
             Purpose::Learn => {
                 self.on_manifest_read(&result);
-                self.learn_once_more();
+                self.manifest.refresh_if_behind(self.now, &mut self.outbox);
             }
             Purpose::ReadProof { term, covers, sent } => {
                 self.on_manifest_read(&result);
@@ -387,13 +304,7 @@ impl Engine {
             Purpose::ElectionRead(election) => self.on_election_read(election, result),
             Purpose::LockRead => self.on_lock_read(result),
             Purpose::LockSwap(lock) => self.on_lock_swap(*lock, result),
-            Purpose::Nodes => {
-                match result {
-                    StoreResult::Nodes(nodes) => self.learn_nodes(nodes),
-                    // An Elector sends no beats to a node that it does not know, and hears nothing of it.
-                    _ => self.next_nodes = self.next_nodes.min(self.now + NODES_AGAIN),
-                }
-            }
+            Purpose::Nodes => self.nodes.on_listed(self.now, result, &mut self.outbox),
             Purpose::Load(term) => self.on_loaded(term, result),
             Purpose::Seal(term) => self.on_seal(term, result),
             Purpose::CheckSeal(term, seq) => self.on_check_seal(term, seq, result),
@@ -402,105 +313,11 @@ impl Engine {
         }
     }
 
-    fn on_manifest_read(&mut self, result: &StoreResult) {
-        match result {
-            StoreResult::Manifest(Some(manifest)) => self.see_manifest(manifest.clone()),
-            StoreResult::Manifest(None) => self.no_manifest(),
-            _ => self.next_learn = self.next_learn.min(self.now + 300),
-        }
-    }
-
-    /// A manifest that this node read, or wrote with a certain outcome (R1).
-    pub(crate) fn see_manifest(&mut self, manifest: Manifest) {
-        if let Some(known) = &self.manifest
-            && known.config_version > manifest.config_version
-        {
-            return; // Read before one that is known by now.
-        }
-        self.manifest_at = self.now;
-        let is_new = self.manifest.as_ref().is_none_or(|known| known.nonce != manifest.nonce);
-        if is_new {
-            let differs = manifest.quorum != self.settings.quorum || manifest.copies_min != self.settings.copies_min;
-            if differs && !self.told_config_differs {
-                self.outbox.report(Report::ConfigDiffers { quorum: manifest.quorum, copies_min: manifest.copies_min });
-            }
-            self.told_config_differs = differs;
-        }
-        let (term, primary) = (manifest.term, manifest.primary.clone());
-        self.manifest = Some(manifest);
-        if self.primary.as_ref().is_some_and(|p| p.term < term) {
-            self.step_down();
-        }
-        if let Some(primary) = self.primary.as_mut().filter(|p| p.term == term) {
-            primary.doubted_until = 0;
-        }
-        let mine = primary == self.me
-            || mutant!(self, ResumeTerm) && primary.node_id == self.me.node_id && self.last_led == Term(0);
-        if mine && self.primary.is_none() && term > self.last_led {
-            // R2: a term below the promise is over before it began.
-            if self.log.promised() <= term {
-                self.take_over();
-            }
-        }
-        self.target(term, primary);
-    }
-
-    /// There is a Primary of `term`, by what a manifest or another node says.
-    pub(crate) fn target(&mut self, term: Term, primary: ProcessId) {
-        let newer = self.follower.target.as_ref().is_none_or(|(known, _)| *known < term);
-        if newer {
-            // A term exists only if a swap of the manifest wrote it (R1): this process is deposed, also where it cannot
-            // read that itself, as it does not reach object storage.
-            if self.primary.as_ref().is_some_and(|p| p.term < term) && primary != self.me {
-                self.step_down();
-            }
-            self.look_up(&primary.node_id);
-            self.follower.target = Some((term, primary));
-            // The back-off built up against the old Primary must not delay following the new one.
-            (self.follower.retry_at, self.follower.pause) = (self.now, 0);
-            self.leave_old_primary(term);
-            self.tick_follower();
-        }
-    }
-
-    /// A node that is not known cannot be called or followed. It registered before it spoke, or was elected: the
-    /// registrations are read now.
-    fn look_up(&mut self, node: &NodeId) {
-        if *node != self.me.node_id && !self.nodes.contains_key(node) {
-            self.next_nodes = self.now;
-        }
-    }
-
-    /// A node was known to have stopped, and is there: it may be called again.
-    pub(crate) fn runs_again(&mut self, node: &NodeId) {
-        if let Some(known) = self.nodes.get_mut(node).filter(|known| known.stopped) {
-            known.stopped = false;
-            self.tell_nodes();
-        }
-    }
-
-    pub(crate) fn learn_nodes(&mut self, nodes: Vec<RegisteredNode>) {
-        let mut changed = false;
-        for node in nodes {
-            if node.node_id == self.me.node_id {
-                continue;
-            }
-            let known = self.nodes.get(&node.node_id);
-            if known != Some(&node) {
-                changed = true;
-                self.nodes.insert(node.node_id.clone(), node);
-            }
-        }
-        if changed {
-            self.tell_nodes();
-        }
-    }
-
     // ---- the direct methods ----
 
     /// Tells the nodes that are known: otherwise that is done when something of them changes.
     pub fn tell_nodes(&mut self) {
-        self.outbox.push(Command::Nodes(self.nodes.values().cloned().collect()));
+        self.nodes.publish(&mut self.outbox);
     }
 
     /// Whether the writer may create entries in `term`. Asked before a batch is evaluated.
@@ -579,7 +396,7 @@ impl Engine {
         self.now = self.now.max(now);
         if !self.ended && self.primary.as_ref().is_some_and(|p| p.term == term) {
             self.step_down();
-            self.learn_of(by.unwrap_or(term));
+            self.manifest.refresh_for(self.now, by.unwrap_or(term), &mut self.outbox);
             self.drain_loopback();
         }
     }
@@ -659,6 +476,6 @@ impl Engine {
 
     /// The newest manifest that was read or written here.
     pub fn manifest(&self) -> Option<&Manifest> {
-        self.manifest.as_ref()
+        self.manifest.latest()
     }
 }

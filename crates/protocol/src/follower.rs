@@ -186,7 +186,7 @@ impl Engine {
                 self.close_stream(0);
                 self.back_off();
                 if let Some(higher) = higher.filter(|higher| *higher > known) {
-                    self.learn_of(higher);
+                    self.manifest.refresh_for(self.now, higher, &mut self.outbox);
                 }
             }
             ToReplica::LoadObjectLog => {
@@ -272,12 +272,12 @@ impl Engine {
                 "entry {first} of term {term} was applied as committed (up to {visible}), but is not in the \
                  cluster's current log"
             );
-            let learned = self.manifest.as_ref();
+            let learned = self.manifest.latest();
             let recovered = self.follower.recovered.max(learned.and_then(|m| m.recovered));
             let welcomed = self.follower.stream.as_ref().is_some_and(|s| s.term >= told);
             if !welcomed && learned.is_none_or(|m| m.term < told) && !mutant!(self, HaltUnlearned) {
                 // R12: the object log alone does not say whether an operator gave this up.
-                self.learn_of(told);
+                self.manifest.refresh_for(self.now, told, &mut self.outbox);
                 return false;
             }
             if recovered.is_some_and(|recovered| term < recovered.term) && !mutant!(self, HaltOnRecovered) {
@@ -496,18 +496,18 @@ impl Engine {
         // This process is deposed: whoever waits here is to go to the new Primary now, not once the manifest is read.
         if self.primary.as_ref().is_some_and(|p| p.term < term) {
             self.step_down();
-            self.learn_of(term);
+            self.manifest.refresh_for(self.now, term, &mut self.outbox);
         }
-        self.target(term, primary);
+        self.observe_primary(term, primary);
         if mine
             && mutant!(self, ActsUnread)
-            && let Some(known) = self.manifest.clone()
+            && let Some(known) = self.manifest.latest().cloned()
         {
-            self.see_manifest(Manifest { term, primary: self.me.clone(), ..known });
+            self.observe_manifest(Manifest { term, primary: self.me.clone(), ..known });
         }
         // R1: it acts only once it read that itself.
-        if mine && self.last_led < term && self.manifest.as_ref().is_none_or(|m| m.term < term) {
-            self.learn_of(term);
+        if mine && self.last_led < term && self.manifest.is_behind(term) {
+            self.manifest.refresh_for(self.now, term, &mut self.outbox);
             if news && !self.has_left() {
                 // The term exists by the Elector's word, which it gives once its swap is certain; and the LIST is but a
                 // guess of the log's end: the seal and the LIST after it decide (R4).

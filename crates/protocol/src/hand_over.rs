@@ -270,7 +270,7 @@ impl Engine {
         });
         self.tell_elector();
         self.send_alive();
-        self.learn();
+        self.manifest.refresh(self.now, &mut self.outbox);
         self.tick_stop();
     }
 
@@ -282,7 +282,7 @@ impl Engine {
             // Requests are being finished, which has a time limit of its own; and the cluster may end meanwhile.
             if now >= stop.repeat_at {
                 stop.repeat_at = now + REPEAT;
-                self.learn();
+                self.manifest.refresh(self.now, &mut self.outbox);
             }
             return;
         }
@@ -318,15 +318,15 @@ impl Engine {
         let since = stop.since;
         // The manifest as of after the stop began: it may have been rewritten by a Primary that is gone by now.
         // R12: nor is there an election without the log that a recovery kept, which need not be a voter's.
-        let needed = match &self.manifest {
+        let needed = match self.manifest.latest() {
             Some(manifest) => manifest.waited_for().any(|v| *v == me) || manifest.primary == self.me,
             // There is no cluster yet: nobody needs it, unless it is making one.
-            None => self.log.end().last_index > LogIndex(0) || self.may_have_made || self.is_making(),
+            None => self.log.end().last_index > LogIndex(0) || self.manifest.creation_in_doubt || self.is_making(),
         };
-        if self.manifest_at > since && !needed {
+        if self.manifest.confirmed_after(since) && !needed {
             return self.leave_done();
         }
-        self.learn();
+        self.manifest.refresh(self.now, &mut self.outbox);
         if let Some((_, primary)) = self.follower.target.clone() {
             self.outbox.send(&primary.node_id, Message::Leave { process: self.me.clone() });
         }

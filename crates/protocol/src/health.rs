@@ -154,7 +154,7 @@ impl Engine {
                 stopped: report.stopping && known.is_some_and(|n| n.stopped),
                 address: report.address.clone(),
             };
-            self.learn_nodes(vec![node]);
+            self.nodes.merge(vec![node], &mut self.outbox);
             if self.lock.held {
                 self.beat_nodes();
             }
@@ -199,7 +199,7 @@ impl Engine {
     /// What there is against the Primary that the manifest names: why, whether that is certain, and whether another
     /// node should follow it.
     fn against_primary(&self) -> Option<(&'static str, bool, bool)> {
-        let manifest = self.manifest.as_ref()?;
+        let manifest = self.manifest.latest()?;
         let primary = &manifest.primary;
         let (now, silence) = (self.now, self.settings.silence());
         let since = self.peers.elected_at.max(self.lock.since).max(self.peers.hears_since);
@@ -225,7 +225,7 @@ impl Engine {
             return Some(("the connection to the Primary was lost", false, true));
         }
         let heard = self.peers.reports.get(&primary.node_id);
-        let stopped = self.nodes.get(&primary.node_id).is_some_and(|node| node.stopped);
+        let stopped = self.nodes.is_stopped(&primary.node_id);
         if stopped && heard.is_none_or(|(_, at)| now.saturating_sub(*at) > silence) {
             return Some(("the Primary has stopped", false, true));
         }
@@ -272,7 +272,7 @@ impl Engine {
         if self.election.is_some() || self.is_finishing() || self.now < self.peers.quiet_until {
             return;
         }
-        let Some(manifest) = &self.manifest else { return };
+        let Some(manifest) = self.manifest.latest() else { return };
         let term = manifest.term;
         let (now, silence) = (self.now, self.settings.silence());
         let ahead = self.peers.reports.iter().any(|(node, (report, at))| {
@@ -293,7 +293,7 @@ impl Engine {
     }
 
     fn suspect(&mut self, term: Term, why: &'static str, certain: bool, avoid: bool) {
-        let Some(manifest) = &self.manifest else { return };
+        let Some(manifest) = self.manifest.latest() else { return };
         let primary = manifest.primary.node_id.clone();
         let asked: BTreeSet<NodeId> = manifest
             .waited_for()
@@ -313,7 +313,7 @@ impl Engine {
 
     /// Decides on a suspicion once the voters answered and the lock was renewed after it arose.
     fn judge(&mut self) {
-        let Some(manifest) = &self.manifest else { return };
+        let Some(manifest) = self.manifest.latest() else { return };
         let Some(suspicion) = &self.peers.suspicion else { return };
         let waited = self.now.saturating_sub(suspicion.since);
         let open = suspicion.asked.iter().filter(|n| !suspicion.answers.contains_key(*n) && !self.peers.is_down(n));
@@ -390,13 +390,13 @@ impl Engine {
             return;
         }
         self.peers.next_deregister = self.now + 1_000;
-        let Some(manifest) = &self.manifest else { return };
+        let Some(manifest) = self.manifest.latest() else { return };
         let hears_since = self.lock.since.max(self.peers.hears_since);
         // One that stopped and runs again has its time from then on.
         let runs = |node: &NodeId| self.nodes.get(node).is_some_and(|known| !known.stopped);
         self.peers.first_seen.retain(|node, _| runs(node));
         let mut gone = vec![];
-        for node in self.nodes.values().filter(|n| !n.stopped && n.node_id != self.me.node_id) {
+        for node in self.nodes.iter().filter(|n| !n.stopped && n.node_id != self.me.node_id) {
             let seen = self.peers.reports.get(&node.node_id).map(|(_, at)| *at);
             let first = *self.peers.first_seen.entry(node.node_id.clone()).or_insert(self.now);
             let silent = self.now.saturating_sub(seen.unwrap_or(first).max(first).max(hears_since));
@@ -406,9 +406,7 @@ impl Engine {
             }
         }
         for (node_id, incarnation) in gone {
-            if let Some(node) = self.nodes.get_mut(&node_id) {
-                node.stopped = true;
-            }
+            self.nodes.mark_stopped(&node_id);
             self.outbox.report(Report::Deregistered(node_id.clone()));
             self.outbox.store(Purpose::MarkOther, StoreCall::MarkStopped { node_id, incarnation });
         }

@@ -24,6 +24,7 @@ mod health;
 mod local_log;
 mod lock;
 pub mod manifest;
+mod manifest_view;
 pub mod message;
 #[cfg(feature = "mutants")]
 pub mod mutant;
@@ -38,6 +39,7 @@ mod random;
 pub mod read;
 mod reads;
 pub mod reconcile;
+mod registry;
 mod snapshots;
 pub mod status;
 mod store_health;

@@ -168,7 +168,7 @@ impl Engine {
         let now = self.now;
         let Some(lock) = self.lock.known.clone() else { return self.lock.absent };
         // At once: an earlier process of this node, one that stopped gracefully, one that resigned.
-        let stopped = self.nodes.get(&lock.node_id).is_some_and(|node| node.stopped);
+        let stopped = self.nodes.is_stopped(&lock.node_id);
         if lock.node_id == self.me.node_id || stopped || self.lock.resigned == Some(lock.session) {
             return true;
         }
@@ -179,7 +179,7 @@ impl Engine {
         }
         if self.lock.missed_since.is_none() {
             // Who has stopped lately is not asked, and counts no more.
-            self.next_nodes = now;
+            self.nodes.refresh_soon(now);
         }
         let since = *self.lock.missed_since.get_or_insert(now);
         self.lock.next_read = self.lock.next_read.min(now + READ_MISSED);
@@ -188,12 +188,7 @@ impl Engine {
             return true;
         }
         // The other registered nodes, this one among them.
-        let others: Vec<NodeId> = self
-            .nodes
-            .values()
-            .filter(|n| !n.stopped && n.node_id != lock.node_id)
-            .map(|n| n.node_id.clone())
-            .collect();
+        let others: Vec<NodeId> = self.nodes.running().filter(|n| **n != lock.node_id).cloned().collect();
         if others.len() <= 1 {
             return stood_still >= STOOD_STILL;
         }
@@ -276,7 +271,7 @@ impl Engine {
             self.lock.gone.clear();
             self.peers.forget_suspicion();
             self.outbox.report(Report::BecameElector);
-            self.learn();
+            self.manifest.refresh(self.now, &mut self.outbox);
             if !self.outbox.in_flight(|p| matches!(p, Purpose::Nodes)) {
                 self.outbox.store(Purpose::Nodes, StoreCall::ListNodes);
             }
@@ -354,12 +349,11 @@ impl Engine {
             elector: self.me.clone(),
             address: self.address.clone(),
             counter: self.lock.known.as_ref().map_or(0, |lock| lock.counter),
-            primary: self.manifest.as_ref().map(|m| (m.term, m.primary.clone())),
-            nodes: self.nodes.values().cloned().collect(),
+            primary: self.manifest.latest().map(|m| (m.term, m.primary.clone())),
+            nodes: self.nodes.iter().cloned().collect(),
             quorum_lost: self.quorum_lost.clone(),
         };
-        let nodes: Vec<NodeId> = self.nodes.values().filter(|n| !n.stopped).map(|n| n.node_id.clone()).collect();
-        for node in &nodes {
+        for node in self.nodes.running() {
             if *node != self.me.node_id {
                 self.outbox.send(node, Message::Beat(beat.clone()));
             }
@@ -393,7 +387,7 @@ impl Engine {
             self.lock.next_read = self.now;
         }
         self.quorum_lost = beat.quorum_lost;
-        self.learn_nodes(beat.nodes);
+        self.nodes.merge(beat.nodes, &mut self.outbox);
         if let Some((term, primary)) = beat.primary {
             self.on_elected(term, primary);
         }

@@ -4,8 +4,9 @@
 
 use crate::command::{Command, StoreCall};
 use crate::config::Millis;
-use crate::engine::{Engine, READ_HANGS};
+use crate::engine::Engine;
 use crate::event::StoreResult;
+use crate::manifest_view::READ_STALLED;
 use crate::message::Message;
 use crate::mutant::mutant;
 use crate::outbox::Purpose;
@@ -248,7 +249,7 @@ impl Engine {
         let Some(primary) = &self.primary else { return };
         let term = primary.term;
         // One at a time, unless the newest seems to hang.
-        if !self.outbox.in_flight(|p| matches!(p, Purpose::ReadProof { sent, .. } if now < *sent + READ_HANGS)) {
+        if !self.outbox.in_flight(|p| matches!(p, Purpose::ReadProof { sent, .. } if now < *sent + READ_STALLED)) {
             self.outbox.store(Purpose::ReadProof { term, covers, sent: now }, StoreCall::ReadManifest);
         }
     }

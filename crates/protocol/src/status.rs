@@ -118,7 +118,7 @@ impl Engine {
             Some(_) => Role::Primary,
         };
         let tracker = self.primary.as_ref().and_then(|p| p.tracker.as_ref());
-        let nodes = self.nodes.values().map(|node| {
+        let nodes = self.nodes.iter().map(|node| {
             let voter = Voter { node_id: node.node_id.clone(), incarnation: node.incarnation };
             let streams = self.primary.iter().flat_map(|p| p.streams.values());
             let heard = streams.filter(|r| r.process.node_id == node.node_id).map(|r| r.last_heard).max();
@@ -128,7 +128,7 @@ impl Engine {
                     || silent_for.is_some_and(|silent| silent <= silence)
                     || healthy.contains(&node.node_id),
                 silent_for,
-                voter: self.manifest.as_ref().is_some_and(|m| m.names(&voter)),
+                voter: self.manifest.latest().is_some_and(|m| m.names(&voter)),
                 reported: self.peers.report_of(&node.node_id).and_then(|(report, at)| {
                     (now.saturating_sub(*at) <= silence && report.process.incarnation == node.incarnation)
                         .then_some(report.end)
@@ -145,7 +145,7 @@ impl Engine {
             primary_ready: self.serving_primary().is_some(),
             elector: self.lock.elector().cloned(),
             is_elector: self.lock.held,
-            manifest: self.manifest.clone(),
+            manifest: self.manifest.latest().cloned(),
             changing: self.primary.as_ref().is_some_and(|p| p.change.is_some()),
             quorum_late: self.primary.as_ref().is_some_and(|p| p.late),
             quorum_lost: self.quorum_lost.clone(),

@@ -20,7 +20,7 @@ const SEAL_LOSSES_TOLD: u32 = 1;
 impl Engine {
     /// A manifest that this process read names its own session: R4 begins.
     pub(crate) fn take_over(&mut self) {
-        let Some(manifest) = self.manifest.clone() else { return };
+        let Some(manifest) = self.manifest.latest().cloned() else { return };
         if self.ended || self.has_left() {
             return;
         }
@@ -106,9 +106,9 @@ impl Engine {
 
     /// Steps down for the next election to take a later term than the object log has.
     pub(crate) fn outrun(&mut self, term: Term) {
-        self.logged_term = self.logged_term.max(term);
+        self.manifest.logged_term = self.manifest.logged_term.max(term);
         self.step_down();
-        self.learn_of(term);
+        self.manifest.refresh_for(self.now, term, &mut self.outbox);
     }
 
     /// R12: what a recovery gave up does not come back, though the one node that has it is the next Primary: entries

@@ -197,7 +197,7 @@ impl Engine {
                 let voter = replica.process.voter();
                 let known = voters.iter().any(|v| v.node_id == **node);
                 let leaving = primary.leaving.contains(&voter) || primary.removing.contains(*node);
-                let held = self.held_learners.contains(*node);
+                let held = self.nodes.is_held_learner(node);
                 if !known && !replica.stopping && !leaving && !held && voters.len() < limit {
                     voters.push(voter);
                 }
@@ -250,11 +250,7 @@ impl Engine {
 
     /// Sets whether `node` stays a learner after it has caught up. This only delays a promotion: a voter keeps its vote.
     pub fn hold_learner(&mut self, node: &NodeId, held: bool) {
-        if held {
-            self.held_learners.insert(node.clone());
-        } else {
-            self.held_learners.remove(node);
-        }
+        self.nodes.hold_learner(node, held);
     }
 
     /// How much of the log `node` holds durably, if it follows this Primary. Unlike the commit tracker, this covers learners.

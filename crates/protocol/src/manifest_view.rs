@@ -1,0 +1,168 @@
+//! This node's view of the manifest, and how it learns of new terms (R1).
+
+use crate::command::{Report, StoreCall};
+use crate::config::{Millis, Settings};
+use crate::engine::Engine;
+use crate::event::StoreResult;
+use crate::manifest::{Manifest, ProcessId};
+use crate::mutant::mutant;
+use crate::outbox::{Outbox, Purpose};
+use netsy_api::ids::Term;
+
+/// A manifest read without a response after this long may have stalled, so another may start alongside it.
+pub(crate) const READ_STALLED: Millis = 500;
+const REFRESH_INTERVAL: Millis = 2_000;
+const REFRESH_RETRY: Millis = 300;
+
+#[derive(Default)]
+pub(crate) struct ManifestView {
+    latest: Option<Manifest>,
+    /// When `latest`, or the absence of a manifest, was last confirmed.
+    confirmed_at: Millis,
+    config_differs: bool,
+    next_refresh: Millis,
+    refresh_sent: Millis,
+    /// A term that was reported after the read in flight started, and that this read may therefore miss.
+    pending_term: Option<Term>,
+    /// The greatest reported term for which a read has started since the report.
+    refreshed_term: Term,
+    /// This process wrote a first manifest with an unknown outcome. The write may still take effect.
+    pub(crate) creation_in_doubt: bool,
+    /// The greatest term in the object log that deposed this process. It can exceed the term of a recreated manifest.
+    pub(crate) logged_term: Term,
+}
+
+impl ManifestView {
+    pub(crate) fn new(now: Millis) -> Self {
+        Self { next_refresh: now, refresh_sent: now, ..Self::default() }
+    }
+
+    /// The newest manifest that this process read or wrote.
+    pub(crate) fn latest(&self) -> Option<&Manifest> {
+        self.latest.as_ref()
+    }
+
+    pub(crate) fn is_behind(&self, term: Term) -> bool {
+        self.latest.as_ref().is_none_or(|manifest| manifest.term < term)
+    }
+
+    pub(crate) fn confirmed_after(&self, time: Millis) -> bool {
+        self.confirmed_at > time
+    }
+
+    pub(crate) fn set_absent(&mut self, now: Millis) {
+        (self.latest, self.confirmed_at) = (None, now);
+    }
+
+    /// Adopts `manifest`. Returns false, and changes nothing, if a newer one is already known.
+    pub(crate) fn update(&mut self, now: Millis, manifest: Manifest, settings: &Settings, outbox: &mut Outbox) -> bool {
+        if self.latest.as_ref().is_some_and(|known| known.config_version > manifest.config_version) {
+            return false;
+        }
+        self.confirmed_at = now;
+        if self.latest.as_ref().is_none_or(|known| known.nonce != manifest.nonce) {
+            let differs = manifest.quorum != settings.quorum || manifest.copies_min != settings.copies_min;
+            if differs && !self.config_differs {
+                outbox.report(Report::ConfigDiffers { quorum: manifest.quorum, copies_min: manifest.copies_min });
+            }
+            self.config_differs = differs;
+        }
+        self.latest = Some(manifest);
+        true
+    }
+
+    /// The periodic read also probes object storage: a Primary that cannot reach it yields to a node that can (section 4).
+    pub(crate) fn tick(&mut self, now: Millis, outbox: &mut Outbox) {
+        if now >= self.next_refresh {
+            self.refresh(now, outbox);
+        }
+    }
+
+    /// Reads the manifest, unless a read is in flight and has not stalled.
+    pub(crate) fn refresh(&mut self, now: Millis, outbox: &mut Outbox) {
+        self.next_refresh = now + if self.latest.is_none() { READ_STALLED } else { REFRESH_INTERVAL };
+        if now >= self.refresh_sent + READ_STALLED || !outbox.in_flight(|p| matches!(p, Purpose::Learn)) {
+            self.refresh_sent = now;
+            if let Some(term) = self.pending_term.take() {
+                self.refreshed_term = self.refreshed_term.max(term);
+            }
+            outbox.store(Purpose::Learn, StoreCall::ReadManifest);
+        }
+    }
+
+    /// Refreshes after a report that `term` exists. A read already in flight may miss that term, so a second read
+    /// follows it at once. That happens once per term, because a third read would show no more than the second.
+    pub(crate) fn refresh_for(&mut self, now: Millis, term: Term, outbox: &mut Outbox) {
+        if term > self.refreshed_term {
+            self.pending_term = self.pending_term.max(Some(term));
+        }
+        self.refresh(now, outbox);
+        if self.is_behind(term) {
+            // The cluster may be waiting for this node to lead.
+            self.next_refresh = now + READ_STALLED;
+        }
+    }
+
+    /// Starts the second read of [`refresh_for`](Self::refresh_for) if the first one missed the term.
+    pub(crate) fn refresh_if_behind(&mut self, now: Millis, outbox: &mut Outbox) {
+        let Some(term) = self.pending_term else { return };
+        if self.is_behind(term) {
+            self.refresh(now, outbox);
+        } else {
+            self.pending_term = None;
+        }
+    }
+
+    fn retry_soon(&mut self, now: Millis) {
+        self.next_refresh = self.next_refresh.min(now + REFRESH_RETRY);
+    }
+}
+
+impl Engine {
+    pub(crate) fn on_manifest_read(&mut self, result: &StoreResult) {
+        match result {
+            StoreResult::Manifest(Some(manifest)) => self.observe_manifest(manifest.clone()),
+            StoreResult::Manifest(None) => self.no_manifest(),
+            _ => self.manifest.retry_soon(self.now),
+        }
+    }
+
+    /// Acts on a manifest that this process read, or wrote with a certain outcome (R1).
+    pub(crate) fn observe_manifest(&mut self, manifest: Manifest) {
+        let (term, primary) = (manifest.term, manifest.primary.clone());
+        if !self.manifest.update(self.now, manifest, &self.settings, &mut self.outbox) {
+            return;
+        }
+        if self.primary.as_ref().is_some_and(|p| p.term < term) {
+            self.step_down();
+        }
+        if let Some(primary) = self.primary.as_mut().filter(|p| p.term == term) {
+            primary.doubted_until = 0;
+        }
+        let mine = primary == self.me
+            || mutant!(self, ResumeTerm) && primary.node_id == self.me.node_id && self.last_led == Term(0);
+        // R2: a term below the promise must not start.
+        if mine && self.primary.is_none() && term > self.last_led && self.log.promised() <= term {
+            self.take_over();
+        }
+        self.observe_primary(term, primary);
+    }
+
+    /// Follows the Primary of `term`, as a manifest or a peer reports it, if that term is the newest known.
+    pub(crate) fn observe_primary(&mut self, term: Term, primary: ProcessId) {
+        let newer = self.follower.target.as_ref().is_none_or(|(known, _)| *known < term);
+        if newer {
+            // A term exists only if a swap of the manifest wrote it (R1). So this process is deposed even if it cannot
+            // reach object storage to read that itself.
+            if self.primary.as_ref().is_some_and(|p| p.term < term) && primary != self.me {
+                self.step_down();
+            }
+            self.nodes.look_up(self.now, &primary.node_id);
+            self.follower.target = Some((term, primary));
+            // The back-off built up against the old Primary must not delay following the new one.
+            (self.follower.retry_at, self.follower.pause) = (self.now, 0);
+            self.leave_old_primary(term);
+            self.tick_follower();
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! The nodes that this node knows, from their registrations (R11) and from its peers.
+
+use crate::command::{Command, StoreCall};
+use crate::config::{Millis, RegisteredNode};
+use crate::event::StoreResult;
+use crate::manifest::ProcessId;
+use crate::outbox::{Outbox, Purpose};
+use netsy_api::ids::NodeId;
+use std::collections::{BTreeMap, BTreeSet};
+
+const REFRESH_INTERVAL: Millis = 30_000;
+const REFRESH_INTERVAL_ELECTOR: Millis = 10_000;
+const REFRESH_RETRY: Millis = 1_000;
+
+pub(crate) struct Registry {
+    me: NodeId,
+    /// Always includes this node.
+    nodes: BTreeMap<NodeId, RegisteredNode>,
+    /// Learners that are not promoted when they catch up.
+    held_learners: BTreeSet<NodeId>,
+    next_refresh: Millis,
+}
+
+impl Registry {
+    pub(crate) fn new(now: Millis, me: &ProcessId, address: &str, registered: Vec<RegisteredNode>) -> Self {
+        let (node_id, incarnation) = (me.node_id.clone(), me.incarnation);
+        let own = RegisteredNode { node_id, incarnation, stopped: false, address: address.to_string() };
+        let mut nodes: BTreeMap<_, _> = registered.into_iter().map(|n| (n.node_id.clone(), n)).collect();
+        nodes.insert(me.node_id.clone(), own);
+        Self { me: me.node_id.clone(), nodes, held_learners: BTreeSet::new(), next_refresh: now }
+    }
+
+    pub(crate) fn get(&self, node: &NodeId) -> Option<&RegisteredNode> {
+        self.nodes.get(node)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &RegisteredNode> {
+        self.nodes.values()
+    }
+
+    /// The nodes that are not marked as stopped, including this one.
+    pub(crate) fn running(&self) -> impl Iterator<Item = &NodeId> {
+        self.iter().filter(|node| !node.stopped).map(|node| &node.node_id)
+    }
+
+    pub(crate) fn is_stopped(&self, node: &NodeId) -> bool {
+        self.get(node).is_some_and(|node| node.stopped)
+    }
+
+    pub(crate) fn has_peers(&self) -> bool {
+        self.nodes.len() > 1
+    }
+
+    /// Reports all nodes to the driver, which connects to them.
+    pub(crate) fn publish(&self, outbox: &mut Outbox) {
+        outbox.push(Command::Nodes(self.iter().cloned().collect()));
+    }
+
+    /// Adds or replaces the entries of other nodes.
+    pub(crate) fn merge(&mut self, nodes: Vec<RegisteredNode>, outbox: &mut Outbox) {
+        let mut changed = false;
+        for node in nodes {
+            if node.node_id != self.me && self.get(&node.node_id) != Some(&node) {
+                changed = true;
+                self.nodes.insert(node.node_id.clone(), node);
+            }
+        }
+        if changed {
+            self.publish(outbox);
+        }
+    }
+
+    pub(crate) fn mark_running(&mut self, node: &NodeId, outbox: &mut Outbox) {
+        if let Some(known) = self.nodes.get_mut(node).filter(|known| known.stopped) {
+            known.stopped = false;
+            self.publish(outbox);
+        }
+    }
+
+    pub(crate) fn mark_stopped(&mut self, node: &NodeId) {
+        if let Some(known) = self.nodes.get_mut(node) {
+            known.stopped = true;
+        }
+    }
+
+    pub(crate) fn hold_learner(&mut self, node: &NodeId, held: bool) {
+        if held {
+            self.held_learners.insert(node.clone());
+        } else {
+            self.held_learners.remove(node);
+        }
+    }
+
+    pub(crate) fn is_held_learner(&self, node: &NodeId) -> bool {
+        self.held_learners.contains(node)
+    }
+
+    /// Finds the address of an unknown node. A node registers before it connects or is elected, so a refresh shows it.
+    pub(crate) fn look_up(&mut self, now: Millis, node: &NodeId) {
+        if !self.nodes.contains_key(node) {
+            self.refresh_soon(now);
+        }
+    }
+
+    /// Makes the next tick list the registrations.
+    pub(crate) fn refresh_soon(&mut self, now: Millis) {
+        self.next_refresh = now;
+    }
+
+    pub(crate) fn tick(&mut self, now: Millis, is_elector: bool, outbox: &mut Outbox) {
+        if now >= self.next_refresh && !outbox.in_flight(|p| matches!(p, Purpose::Nodes)) {
+            self.next_refresh = now + if is_elector { REFRESH_INTERVAL_ELECTOR } else { REFRESH_INTERVAL };
+            outbox.store(Purpose::Nodes, StoreCall::ListNodes);
+        }
+    }
+
+    pub(crate) fn on_listed(&mut self, now: Millis, result: StoreResult, outbox: &mut Outbox) {
+        match result {
+            StoreResult::Nodes(nodes) => self.merge(nodes, outbox),
+            // An Elector sends no heartbeats to a node that it does not know, and so gets no reports from it.
+            _ => self.next_refresh = self.next_refresh.min(now + REFRESH_RETRY),
+        }
+    }
+}
