@@ -240,7 +240,7 @@ impl Engine {
     pub(crate) fn tick_change(&mut self) {
         self.plan_voters();
         let now = self.now;
-        let timeout = self.settings.quorum_timeout;
+        let timeout = self.config.settings.quorum_timeout;
         let Some(primary) = &mut self.primary else { return };
         let Some(change) = &mut primary.change else { return };
         let (target, nonce) = (change.target, change.new.nonce);
@@ -252,7 +252,7 @@ impl Engine {
                     change.flushed = true;
                     self.outbox.push(Command::Flush(target));
                 }
-                if waited >= WAITS_MAX && self.stop.is_none() {
+                if waited >= WAITS_MAX && !self.lifecycle.is_stopping() {
                     self.cancel_change();
                 } else {
                     self.change_may_go_on();

@@ -96,6 +96,20 @@ pub struct Start {
     pub nodes: Vec<RegisteredNode>,
 }
 
+/// The part of [`Start`] that never changes.
+pub(crate) struct Config {
+    pub(crate) me: ProcessId,
+    pub(crate) cluster_id: String,
+    pub(crate) address: String,
+    pub(crate) settings: Settings,
+}
+
+impl Config {
+    pub(crate) fn silence(&self) -> Millis {
+        self.settings.silence()
+    }
+}
+
 /// What the rules need of a registration (R11).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegisteredNode {

@@ -55,7 +55,7 @@ impl Engine {
     pub(crate) fn tick_disk(&mut self) {
         let now = self.now;
         let unseen = now.saturating_sub(std::mem::replace(&mut self.disk.ticked, now));
-        if unseen > STOOD_STILL.max(self.settings.heartbeat_interval)
+        if unseen > STOOD_STILL.max(self.config.settings.heartbeat_interval)
             && let Some((_, since)) = &mut self.disk.waits
         {
             *since = since.saturating_add(unseen).min(now);
@@ -85,7 +85,7 @@ impl Engine {
             }
             return;
         }
-        if primary.change.is_some() || self.hand_over.is_some() || self.stop.is_some() || self.is_bound() {
+        if primary.change.is_some() || self.lifecycle.is_stepping_down() || self.is_bound() {
             return;
         }
         // Tried again after as long.

@@ -1,13 +1,13 @@
 //! Electing a Primary (R6), making the first manifest (R1), and giving lost voters up (R12).
 
-use crate::command::{Command, ElectionEnd, Report, StoreCall};
+use crate::command::{ElectionEnd, Report, StoreCall};
 use crate::config::Millis;
 use crate::engine::Engine;
 use crate::event::StoreResult;
 use crate::manifest::{Manifest, ProcessId, Recovered};
 use crate::message::{HandOverReason, Message};
 use crate::mutant::mutant;
-use crate::outbox::Purpose;
+use crate::outbox::{Outbox, Purpose};
 use crate::quorum::Voter;
 use crate::reconcile::Run;
 use crate::status::QuorumLost;
@@ -73,6 +73,19 @@ pub(crate) struct Election {
     pub(crate) recover: Option<BTreeSet<Voter>>,
 }
 
+impl Election {
+    /// Reports the outcome with its tally, and `why` if nobody was elected.
+    pub(crate) fn report_end(&self, end: ElectionEnd, why: &'static str, outbox: &mut Outbox) {
+        let (promised, refused) = (self.promises.len(), self.refused.len());
+        let responded = |n: &&NodeId| self.promises.contains_key(*n) || self.refused.contains(*n);
+        let silent = self.asked.iter().filter(|n| !responded(n)).count();
+        outbox.report(Report::ElectionOver { end, promised, refused, silent });
+        if end != ElectionEnd::Won {
+            outbox.report(Report::ElectionFailed { term: self.term, why });
+        }
+    }
+}
+
 /// R11: what this database promised; that of another one of the same node does not count.
 fn promise_of<'a>(promises: &'a BTreeMap<NodeId, Promise>, voter: &Voter) -> Option<&'a Promise> {
     promises.get(&voter.node_id).filter(|promise| promise.process.voter() == *voter)
@@ -84,25 +97,25 @@ impl Engine {
     /// There is no manifest: the Elector makes the cluster.
     pub(crate) fn no_manifest(&mut self) {
         self.manifest.set_absent(self.now);
-        if !self.lock.held || self.is_making() || self.stop.is_some() {
+        if !self.failover.lock.held || self.is_making() || self.lifecycle.is_stopping() {
             return;
         }
         let term = Term(1);
         self.raise_promise(term);
-        let member = crate::manifest::usual_member_id(&self.cluster_id, &self.me.node_id);
+        let member = crate::manifest::usual_member_id(&self.config.cluster_id, &self.config.me.node_id);
         let manifest = Manifest {
-            cluster_id: self.cluster_id.clone(),
+            cluster_id: self.config.cluster_id.clone(),
             term,
-            primary: self.me.clone(),
+            primary: self.config.me.clone(),
             previous: None,
             released: None,
-            voters: vec![self.me.voter()],
-            quorum: self.settings.quorum,
-            copies_min: self.settings.copies_min.max(1),
-            read_lease: Some(self.settings.read_lease),
+            voters: vec![self.config.me.voter()],
+            quorum: self.config.settings.quorum,
+            copies_min: self.config.settings.copies_min.max(1),
+            read_lease: Some(self.config.settings.read_lease),
             config_version: 1,
             nonce: self.random.nonce(),
-            members: BTreeMap::from([(self.me.node_id.clone(), member)]),
+            members: BTreeMap::from([(self.config.me.node_id.clone(), member)]),
             recovered: None,
             kept: None,
         };
@@ -146,9 +159,9 @@ impl Engine {
         if rule.election == 0 || recover.is_some() {
             asked.extend(self.nodes.running().cloned());
         }
-        self.end_election(ElectionEnd::Overtaken, "superseded by a recovery");
+        self.failover.end_election(ElectionEnd::Overtaken, "superseded by a recovery", &mut self.outbox);
         self.outbox.report(Report::ElectionBegan { term, why });
-        self.election = Some(Box::new(Election {
+        self.failover.election = Some(Box::new(Election {
             id,
             term,
             manifest,
@@ -168,21 +181,10 @@ impl Engine {
         self.tick_election();
     }
 
-    /// There is none any more; says how the one there was ended, and why nobody was elected.
-    pub(crate) fn end_election(&mut self, end: ElectionEnd, why: &'static str) -> Option<Box<Election>> {
-        let election = self.election.take()?;
-        let (promised, refused) = (election.promises.len(), election.refused.len());
-        let answered = |n: &&NodeId| election.promises.contains_key(*n) || election.refused.contains(*n);
-        let silent = election.asked.iter().filter(|n| !answered(n)).count();
-        self.outbox.report(Report::ElectionOver { end, promised, refused, silent });
-        if end != ElectionEnd::Won {
-            self.outbox.report(Report::ElectionFailed { term: election.term, why });
-        }
-        Some(election)
-    }
-
     pub(crate) fn on_promised(&mut self, from: NodeId, election: u64, term: Term, promise: Promise) {
-        let Some(current) = self.election.as_mut().filter(|e| e.id == election && e.term == term) else { return };
+        let Some(current) = self.failover.election.as_mut().filter(|e| e.id == election && e.term == term) else {
+            return;
+        };
         if promise.process.node_id != from || current.step != Step::Asking {
             return;
         }
@@ -201,7 +203,7 @@ impl Engine {
     }
 
     pub(crate) fn on_promise_refused(&mut self, from: NodeId, election: u64, promised: Term) {
-        let Some(current) = self.election.as_mut().filter(|e| e.id == election) else { return };
+        let Some(current) = self.failover.election.as_mut().filter(|e| e.id == election) else { return };
         if current.step != Step::Asking || promised <= current.term {
             return;
         }
@@ -209,8 +211,8 @@ impl Engine {
         // Somebody else's election is ahead: once more, from the manifest as it is by then, with a term that is free.
         if current.recover.is_none() {
             let until = self.now + RETRY + self.random.below(RETRY);
-            self.end_election(ElectionEnd::Overtaken, "a node has promised a later term");
-            self.peers.quiet(until);
+            self.failover.end_election(ElectionEnd::Overtaken, "a node has promised a later term", &mut self.outbox);
+            self.failover.peers.quiet(until);
             self.raise_promise(promised);
             self.manifest.refresh(self.now, &mut self.outbox);
         } else {
@@ -223,7 +225,7 @@ impl Engine {
     pub(crate) fn tick_election(&mut self) {
         let now = self.now;
         let newer = self.manifest.latest().map(|m| m.nonce);
-        let Some(election) = &mut self.election else { return };
+        let Some(election) = &mut self.failover.election else { return };
         match election.step {
             Step::Asking => {
                 let other = newer.is_some_and(|nonce| nonce != election.manifest.nonce);
@@ -252,7 +254,7 @@ impl Engine {
                         (false, true) => (ElectionEnd::NoQuorum, "too few voters responded"),
                         (false, false) => (ElectionEnd::NoQuorum, "timed out"),
                     };
-                    self.end_election(end, why);
+                    self.failover.end_election(end, why, &mut self.outbox);
                     if lost {
                         self.lose_quorum(needed, answered);
                     }
@@ -283,8 +285,8 @@ impl Engine {
         let by_name = mutant!(self, IgnoreIncarnation);
         let (comes_back, forgets_kept) = (mutant!(self, GivenUpComesBack), mutant!(self, KeptForgotten));
         let (release_stays, nobody_elects) = (mutant!(self, ReleasedLeaseUsed), mutant!(self, NobodyElects));
-        let me = self.me.node_id.clone();
-        let Some(election) = &mut self.election else { return };
+        let me = self.config.me.node_id.clone();
+        let Some(election) = &mut self.failover.election else { return };
         if election.step != Step::Asking {
             return;
         }
@@ -325,10 +327,9 @@ impl Engine {
             None if everybody => GRACE_ALL,
             None => GRACE,
         };
-        let open = election
-            .asked
-            .iter()
-            .any(|n| !election.promises.contains_key(n) && !election.refused.contains(n) && !self.peers.is_down(n));
+        let open = election.asked.iter().any(|n| {
+            !election.promises.contains_key(n) && !election.refused.contains(n) && !self.failover.peers.is_down(n)
+        });
         if open && now.saturating_sub(since) < grace {
             return;
         }
@@ -395,18 +396,18 @@ impl Engine {
     fn swap_election(&mut self, mut new: Manifest) {
         new.nonce = self.random.nonce();
         if mutant!(self, ElectionWritesQuorum) {
-            new.quorum = self.settings.quorum;
+            new.quorum = self.config.settings.quorum;
         }
         if mutant!(self, AbaEtag) {
             new.nonce = crate::mutant_support::content_nonce(&new);
         }
-        let Some(election) = &mut self.election else { return };
+        let Some(election) = &mut self.failover.election else { return };
         election.new = Some(new);
         self.repeat_election_swap();
     }
 
     fn repeat_election_swap(&mut self) {
-        let Some(election) = &mut self.election else { return };
+        let Some(election) = &mut self.failover.election else { return };
         let Some(new) = election.new.clone() else { return };
         election.step = Step::Swapping;
         let (id, expected) = (election.id, Some(election.manifest.nonce));
@@ -414,7 +415,7 @@ impl Engine {
     }
 
     pub(crate) fn on_election_swap(&mut self, id: u64, result: StoreResult) {
-        let Some(election) = self.election.as_mut().filter(|e| e.id == id) else { return };
+        let Some(election) = self.failover.election.as_mut().filter(|e| e.id == id) else { return };
         if result == StoreResult::Done {
             return self.elected();
         }
@@ -424,7 +425,7 @@ impl Engine {
     }
 
     fn read_election(&mut self) {
-        if let Some(election) = &mut self.election {
+        if let Some(election) = &mut self.failover.election {
             election.step = Step::Swapping;
             let id = election.id;
             self.outbox.store(Purpose::ElectionRead(id), StoreCall::ReadManifest);
@@ -433,7 +434,7 @@ impl Engine {
 
     pub(crate) fn on_election_read(&mut self, id: u64, result: StoreResult) {
         let now = self.now;
-        let Some(election) = self.election.as_mut().filter(|e| e.id == id) else {
+        let Some(election) = self.failover.election.as_mut().filter(|e| e.id == id) else {
             if let StoreResult::Manifest(Some(found)) = result {
                 self.observe_manifest(found);
             }
@@ -448,7 +449,7 @@ impl Engine {
                 // Somebody else wrote: again, from there.
                 let (recover, term) = (election.recover.take(), election.manifest.term);
                 let went_on = found.term != term;
-                self.end_election(ElectionEnd::Overtaken, "a concurrent manifest write won");
+                self.failover.end_election(ElectionEnd::Overtaken, "a concurrent manifest write won", &mut self.outbox);
                 self.observe_manifest(found);
                 match recover {
                     // An election without giving anybody up, or the same recovery by another node.
@@ -460,7 +461,7 @@ impl Engine {
                 }
             }
             StoreResult::Manifest(None) => {
-                self.end_election(ElectionEnd::Overtaken, "the manifest no longer exists");
+                self.failover.end_election(ElectionEnd::Overtaken, "the manifest no longer exists", &mut self.outbox);
                 self.no_manifest();
             }
             _ => election.step = Step::ReadAt(now + RETRY),
@@ -468,7 +469,7 @@ impl Engine {
     }
 
     fn elected(&mut self) {
-        let Some(election) = self.end_election(ElectionEnd::Won, "") else { return };
+        let Some(election) = self.failover.end_election(ElectionEnd::Won, "", &mut self.outbox) else { return };
         let Some(new) = election.new else { return };
         if election.unclear {
             self.outbox.report(Report::LateSwap);
@@ -478,13 +479,13 @@ impl Engine {
         if let (Some(recovered), true) = (new.recovered, election.recover.is_some()) {
             self.outbox.report(Report::Recovered { term: recovered.term, index: recovered.index });
         }
-        self.found_quorum();
-        self.peers.elected(self.now);
+        self.failover.regain_quorum(&mut self.outbox);
+        self.failover.peers.elected(self.now);
         self.observe_manifest(new);
         // The winner first.
         self.outbox.send(&primary.node_id, Message::Elected { term, primary: primary.clone() });
         for node in self.nodes.running().filter(|n| **n != primary.node_id) {
-            if *node != self.me.node_id {
+            if *node != self.config.me.node_id {
                 self.outbox.send(node, Message::Elected { term, primary: primary.clone() });
             }
         }
@@ -497,19 +498,13 @@ impl Engine {
         let asked: BTreeSet<&NodeId> = manifest.waited_for().map(|v| &v.node_id).collect();
         let missing: Vec<NodeId> = asked.into_iter().filter(|n| !answered.contains(n)).cloned().collect();
         let lost = QuorumLost { needed, answered, missing };
-        if self.quorum_lost.as_ref() != Some(&lost) {
-            self.quorum_lost = Some(lost.clone());
+        if self.failover.quorum_lost.as_ref() != Some(&lost) {
+            self.failover.quorum_lost = Some(lost.clone());
             let QuorumLost { needed, answered, missing } = lost;
             if mutant!(self, RecoverByTimer) {
                 self.on_recover(missing.clone());
             }
             self.outbox.report(Report::QuorumLost { needed, answered, missing });
-        }
-    }
-
-    fn found_quorum(&mut self) {
-        if self.quorum_lost.take().is_some() {
-            self.outbox.report(Report::QuorumBack);
         }
     }
 
@@ -538,9 +533,9 @@ impl Engine {
         if given_up.is_empty() {
             return Some("none of the nodes named is a voter".to_string());
         }
-        let alive = self.peers.healthy(self.now, self.settings.silence());
+        let alive = self.failover.peers.healthy(self.now, self.config.silence());
         let runs = |v: &&&Voter| self.nodes.get(&v.node_id).is_some_and(|n| n.incarnation == v.incarnation);
-        if given_up.contains(&&self.me.voter()) {
+        if given_up.contains(&&self.config.me.voter()) {
             return Some("this node is among those declared lost".to_string());
         }
         let there = given_up.iter().filter(|v| alive.contains(&v.node_id)).find(runs);
@@ -548,7 +543,7 @@ impl Engine {
     }
 
     fn decline_recovery(&mut self, why: String) {
-        self.end_election(ElectionEnd::Declined, "the recovery was rejected");
+        self.failover.end_election(ElectionEnd::Declined, "the recovery was rejected", &mut self.outbox);
         self.outbox.report(Report::Declined(why));
         // Promises were asked for: a Primary that they bind is helped by an election.
         self.manifest.refresh(self.now, &mut self.outbox);
@@ -557,7 +552,7 @@ impl Engine {
     // ---- wishes of the Primary ----
 
     pub(crate) fn on_hand_over_wish(&mut self, from: NodeId, term: Term, to: Option<NodeId>, reason: HandOverReason) {
-        if !self.lock.held || self.election.is_some() || self.is_finishing() {
+        if !self.failover.lock.held || self.failover.election.is_some() || self.lifecycle.is_finishing() {
             return;
         }
         let Some(manifest) = self.manifest.latest() else { return };
@@ -579,9 +574,9 @@ impl Engine {
                 // Only where somebody else reaches object storage, and this node can write there.
                 let others = manifest.voters.iter().filter(|v| v.node_id != from);
                 let reaches = others.into_iter().any(|v| {
-                    v.node_id == self.me.node_id && fresh(self.store.age(self.now))
-                        || self.peers.report_of(&v.node_id).is_some_and(|(report, at)| {
-                            fresh(report.store_age) && self.now.saturating_sub(*at) <= self.settings.silence()
+                    v.node_id == self.config.me.node_id && fresh(self.store.age(self.now))
+                        || self.failover.peers.report_of(&v.node_id).is_some_and(|(report, at)| {
+                            fresh(report.store_age) && self.now.saturating_sub(*at) <= self.config.silence()
                         })
                 });
                 // Where it was out for all, it may answer here first, and the Primary a moment later. Uploads of this node
@@ -598,9 +593,9 @@ impl Engine {
         let now = self.now;
         let bound = self.is_bound();
         let (left, kept) = (mutant!(self, HalfElectionLeft), mutant!(self, StoreLossKept));
-        let interval = self.settings.heartbeat_interval;
+        let interval = self.config.settings.heartbeat_interval;
         let lasts = |since: Option<Millis>, least| since.is_some_and(|at| now.saturating_sub(at) >= least);
-        let Some(elector) = self.lock.elector().cloned() else { return };
+        let Some(elector) = self.failover.lock.elector().cloned() else { return };
         let Some(primary) = &mut self.primary else { return };
         if now < primary.next_wish {
             return;
@@ -640,11 +635,6 @@ impl Engine {
         } else if exists && self.follower.target.as_ref().is_none_or(|(known, _)| *known < term) {
             self.manifest.refresh_for(self.now, term, &mut self.outbox);
         }
-    }
-
-    pub(crate) fn close_all(&mut self) {
-        self.ended = true;
-        self.outbox.push(Command::ReadsFailed { through: self.reads.last });
     }
 }
 
@@ -688,15 +678,15 @@ mod tests {
             recovered: None,
             kept: None,
         };
-        engine.manifest.update(engine.now, manifest, &engine.settings, &mut engine.outbox);
+        engine.manifest.update(engine.now, manifest, &engine.config.settings, &mut engine.outbox);
         engine.start_election("a test", None, None);
-        let (id, term) = engine.election.as_ref().map(|e| (e.id, e.term)).expect("it began");
+        let (id, term) = engine.failover.election.as_ref().map(|e| (e.id, e.term)).expect("it began");
         for (name, last, building) in promises {
             let (process, end) = (process(name), Run { term: Term(1), last_index: LogIndex(last) });
             let promise = Promise { process, end, stopping: false, store_age: Some(1), building };
             engine.on_promised(NodeId::new(name).expect("valid"), id, term, promise);
         }
-        let new = engine.election.and_then(|election| election.new).expect("all promised");
+        let new = engine.failover.election.and_then(|election| election.new).expect("all promised");
         new.primary.node_id.to_string()
     }
 

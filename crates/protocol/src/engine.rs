@@ -3,22 +3,21 @@
 //! A driver calls [`Engine::handle`] and the direct methods below, each time followed by taking all commands with
 //! [`Engine::next_command`]. How it must carry them out: `docs/decisions/0006-protocol-engine.md`.
 //!
-//! What each part does stands in its own file: `promise` (R2), `take_over` (R4), `primary` (R5, R8), `streams` (R7 as
-//! the Primary), `follower` (R7, R8 as a replica), `reads` (R9), `change` and `voter_plan` (R10), `election` (R6, R12), `lock`
-//! and `health` (section 4), `hand_over` (planned moves, graceful stops), `disk`,
-//! `snapshots` (who makes them), `watch_floor`.
+//! [`Engine`] is a set of sub-states. Logic that stays within one of them is a method of that sub-state and borrows what
+//! else it needs. Handlers that span several are `impl Engine` blocks in the file of their rule: `manifest_view` (R1),
+//! `promise` (R2), `take_over` (R4), `primary` (R5, R8), `election` (R6, R12), `streams` and `follower` (R7, R8), `reads`
+//! (R9), `change` and `voter_plan` (R10), `lock`, `health`, `hand_over` and `disk` (section 4), `snapshots` and
+//! `watch_floor`.
 
 use crate::command::Command;
-use crate::config::{Millis, Settings, Start};
+use crate::config::{Config, Millis, Start};
 use crate::disk::Disk;
-use crate::election::Election;
 use crate::event::{CallId, Event, LocalSeq, StoreResult, StreamId};
+use crate::failover::Failover;
 use crate::follower::Follower;
-use crate::hand_over::{HandOver, Stop};
-use crate::health::Peers;
+use crate::lifecycle::Lifecycle;
 use crate::local_log::LocalLog;
-use crate::lock::Lock;
-use crate::manifest::{Manifest, ProcessId};
+use crate::manifest::Manifest;
 use crate::manifest_view::ManifestView;
 use crate::message::{Message, Receipt, ToPrimary};
 use crate::mutant::mutant;
@@ -29,7 +28,8 @@ use crate::read::{ReadStart, ReadTicket};
 use crate::reads::ReplicaReads;
 use crate::registry::Registry;
 use crate::store_health::StoreHealth;
-use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Revision, Term};
+use crate::watch_floor::WatchFloor;
+use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Term};
 
 /// Whether the writer may create entries now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,43 +50,21 @@ pub struct NotPrimary(pub Term);
 
 /// See the module.
 pub struct Engine {
-    pub(crate) me: ProcessId,
-    pub(crate) cluster_id: String,
-    pub(crate) address: String,
-    pub(crate) settings: Settings,
+    pub(crate) config: Config,
     pub(crate) now: Millis,
     pub(crate) random: Random,
-    pub(crate) log: LocalLog,
-    /// An earlier process of this database that had waited for all leases before, in its last term (R9).
-    pub(crate) led: Option<netsy_api::ids::Session>,
-    /// The greatest term this process acted in, or stepped down from.
-    pub(crate) last_led: Term,
-    pub(crate) promise_answers: Vec<crate::promise::PromiseAnswer>,
-    pub(crate) follower: Follower,
-    pub(crate) primary: Option<Box<Primary>>,
-    pub(crate) entries_from: LogIndex,
-    /// Of an entry, on average; 0: not known, and no replica counts as far behind.
-    pub(crate) entry_bytes: u64,
-    pub(crate) reads: ReplicaReads,
-    pub(crate) lock: Lock,
-    pub(crate) peers: Peers,
-    pub(crate) election: Option<Box<Election>>,
-    pub(crate) quorum_lost: Option<crate::status::QuorumLost>,
-    pub(crate) hand_over: Option<HandOver>,
-    pub(crate) stop: Option<Stop>,
-    pub(crate) disk: Disk,
-    pub(crate) watch_lowest: Option<Revision>,
-    pub(crate) watch_floor: Option<Revision>,
-    /// Until then another node is to make the snapshots, if there is one.
-    pub(crate) no_snapshots_until: Millis,
-    /// This node's state is still being built from a snapshot.
-    pub(crate) building: bool,
-    /// Nothing is done any more.
-    pub(crate) ended: bool,
     pub(crate) outbox: Outbox,
+    pub(crate) lifecycle: Lifecycle,
+    pub(crate) log: LocalLog,
+    pub(crate) disk: Disk,
     pub(crate) store: StoreHealth,
     pub(crate) manifest: ManifestView,
     pub(crate) nodes: Registry,
+    pub(crate) failover: Failover,
+    pub(crate) follower: Follower,
+    pub(crate) primary: Option<Box<Primary>>,
+    pub(crate) reads: ReplicaReads,
+    pub(crate) watches: WatchFloor,
     #[cfg(feature = "mutants")]
     pub(crate) mutant: Option<crate::mutant::Mutant>,
 }
@@ -110,45 +88,24 @@ impl Engine {
 
     fn with(now: Millis, start: Start) -> Self {
         let Start { cluster_id, me, address, settings, stored, seed, nodes } = start;
-        // R9: a process that promised more after it led may have been elected again, and have ended before it had
-        // waited for the leases since. Nobody is elected without a promise.
-        let led = stored.led.filter(|(_, term)| *term == stored.promised).map(|(session, _)| session);
         let mut random = Random::new(seed);
         let reads = ReplicaReads::new(random.next() >> 1);
-        let nodes = Registry::new(now, &me, &address, nodes);
-        let outbox = Outbox::new(me.node_id.clone());
         Self {
-            me,
-            cluster_id,
-            address,
-            settings,
             now,
             random,
+            outbox: Outbox::new(me.node_id.clone()),
+            lifecycle: Lifecycle::new(&stored),
             log: LocalLog::new(stored),
-            led,
-            last_led: Term(0),
-            promise_answers: vec![],
-            follower: Follower::default(),
-            primary: None,
-            entries_from: LogIndex(1),
-            entry_bytes: 0,
-            reads,
-            lock: Lock::new(now),
-            peers: Peers::new(now),
-            election: None,
-            quorum_lost: None,
-            hand_over: None,
-            stop: None,
             disk: Disk::default(),
-            watch_lowest: None,
-            watch_floor: None,
-            no_snapshots_until: 0,
-            building: false,
-            ended: false,
-            outbox,
             store: StoreHealth::default(),
             manifest: ManifestView::new(now),
-            nodes,
+            nodes: Registry::new(now, &me, &address, nodes),
+            failover: Failover::new(now),
+            follower: Follower::default(),
+            primary: None,
+            reads,
+            watches: WatchFloor::default(),
+            config: Config { me, cluster_id, address, settings },
             #[cfg(feature = "mutants")]
             mutant: None,
         }
@@ -165,14 +122,14 @@ impl Engine {
     /// Takes in what happened.
     pub fn handle(&mut self, now: Millis, event: Event) {
         self.now = self.now.max(now);
-        if self.ended {
+        if self.lifecycle.ended {
             return;
         }
         match event {
             Event::Tick => self.tick(),
             Event::Message { from, message } => self.on_message(from, message),
             Event::PeerUp(node) => {
-                self.peers.up(&node);
+                self.failover.peers.up(&node);
                 self.nodes.look_up(self.now, &node);
             }
             Event::PeerDown(node) => self.on_peer_down(node),
@@ -194,7 +151,7 @@ impl Engine {
             Event::DiskFull(full) => self.on_disk_full(full),
             Event::DiskTask(task) => self.on_disk_task(task),
             Event::Building(building) => self.on_building(building),
-            Event::WatchLowest(lowest) => self.watch_lowest = lowest,
+            Event::WatchLowest(lowest) => self.watches.set_lowest(lowest),
             Event::WatchFloorSet { floor, lowest } => self.on_watch_floor_set(floor, lowest),
             Event::CompactWanted(revision) => self.on_compact_wanted(revision),
             Event::SnapshotsFailed => self.on_snapshots_failed(),
@@ -204,7 +161,7 @@ impl Engine {
 
     fn drain_loopback(&mut self) {
         while let Some(message) = self.outbox.next_loopback() {
-            let me = self.me.node_id.clone();
+            let me = self.config.me.node_id.clone();
             self.on_message(me, message);
         }
     }
@@ -252,7 +209,7 @@ impl Engine {
 
     fn tick(&mut self) {
         self.manifest.tick(self.now, &mut self.outbox);
-        self.nodes.tick(self.now, self.lock.held, &mut self.outbox);
+        self.nodes.tick(self.now, self.failover.lock.held, &mut self.outbox);
         self.tick_lock();
         self.tick_election();
         self.tick_health();
@@ -265,22 +222,6 @@ impl Engine {
         self.tick_stop();
         self.tick_reads();
         self.tick_watch_floor();
-    }
-
-    // ---- what all parts use ----
-
-    pub(crate) fn halt(&mut self, reason: String) {
-        self.fail_everything();
-        self.outbox.push(Command::Halt(reason));
-    }
-
-    pub(crate) fn fail_everything(&mut self) {
-        if let Some(primary) = self.primary.take() {
-            self.abandon_take_over();
-            self.outbox.push(Command::StepDown { term: primary.term, shown: self.log.visible() });
-        }
-        self.outbox.push(Command::ReadsFailed { through: self.reads.last });
-        self.ended = true;
     }
 
     // ---- object-store answers ----
@@ -324,12 +265,11 @@ impl Engine {
     pub fn may_create(&self, term: Term) -> Creating {
         match &self.primary {
             Some(primary) if primary.term == term && primary.serves() => {
-                if self.is_bound() || self.has_left() {
+                if self.is_bound() || self.lifecycle.has_left() {
                     return Creating::No;
                 }
                 let paused = mutant!(self, LeaseWaitForWritesOnly) && self.now < primary.lease_wait_until
-                    || self.hand_over.as_ref().is_some_and(|h| h.paused)
-                    || self.stop.as_ref().is_some_and(|stop| stop.paused);
+                    || self.lifecycle.writes_paused();
                 if paused { Creating::Paused } else { Creating::Yes }
             }
             _ => Creating::No,
@@ -351,7 +291,7 @@ impl Engine {
     /// All local operations up to this one are durable: the same as `Event::LocalDone`.
     pub fn local_done(&mut self, now: Millis, seq: LocalSeq) {
         self.now = self.now.max(now);
-        if !self.ended {
+        if !self.lifecycle.ended {
             self.on_local_done(seq);
             self.drain_loopback();
         }
@@ -360,7 +300,7 @@ impl Engine {
     /// A receipt came up a stream: the same as `Event::FromReplica` with one.
     pub fn receipt(&mut self, now: Millis, stream: StreamId, receipt: Receipt) {
         self.now = self.now.max(now);
-        if !self.ended {
+        if !self.lifecycle.ended {
             self.on_receipt(stream, receipt);
             self.drain_loopback();
         }
@@ -383,7 +323,7 @@ impl Engine {
     /// A chunk of `term` landed.
     pub fn chunk_landed(&mut self, now: Millis, term: Term, seq: ChunkSeq, last: LogIndex) {
         self.now = self.now.max(now);
-        if !self.ended {
+        if !self.lifecycle.ended {
             self.store.record_success(self.now);
             self.on_chunk_landed(term, seq, last);
             self.drain_loopback();
@@ -394,7 +334,7 @@ impl Engine {
     /// by now: this term is over (R3).
     pub fn chunk_taken(&mut self, now: Millis, term: Term, by: Option<Term>) {
         self.now = self.now.max(now);
-        if !self.ended && self.primary.as_ref().is_some_and(|p| p.term == term) {
+        if !self.lifecycle.ended && self.primary.as_ref().is_some_and(|p| p.term == term) {
             self.step_down();
             self.manifest.refresh_for(self.now, by.unwrap_or(term), &mut self.outbox);
             self.drain_loopback();
@@ -413,7 +353,7 @@ impl Engine {
     /// A linearizable read arrived (R9).
     pub fn read_begin(&mut self, now: Millis) -> ReadStart {
         self.now = self.now.max(now);
-        if self.ended {
+        if self.lifecycle.ended {
             return ReadStart::NoPrimary;
         }
         let start = self.on_read_begin();
@@ -433,12 +373,12 @@ impl Engine {
 
     /// Entries before this one are not at hand for followers any more.
     pub fn set_entries_from(&mut self, first: LogIndex) {
-        self.entries_from = first;
+        self.log.entries_from = first;
     }
 
     /// What an entry takes on average, in bytes: by that a Primary tells how much a replica lacks.
     pub fn set_entry_bytes(&mut self, bytes: u64) {
-        self.entry_bytes = bytes;
+        self.log.entry_bytes = bytes;
     }
 
     /// Greatest index known to be committed here: as the Primary, or as its replica.

@@ -9,7 +9,7 @@ use crate::message::{Alive, Append, Beat, Hello, Message, Receipt, ToPrimary, To
 use crate::mutant::mutant;
 use crate::outbox::Purpose;
 use crate::reconcile::{Run, Runs, with_object_log};
-use netsy_api::ids::{LogIndex, Revision, Term};
+use netsy_api::ids::{LogIndex, Term};
 use std::ops::RangeInclusive;
 
 /// Pause before a stream that broke is opened again.
@@ -48,6 +48,10 @@ pub(crate) struct Follower {
     pub(crate) primary_store: Option<(u64, Millis)>,
     /// The Primary wants this node to make the snapshots.
     pub(crate) snapshots: bool,
+    /// After a failed snapshot, this node delegates snapshots until then.
+    pub(crate) no_snapshots_until: Millis,
+    /// The in-memory state is still being built from an installed snapshot.
+    pub(crate) building: bool,
     next_alive: Millis,
     load: Option<CallId>,
     /// The load of which a part was refused: what is read after that part does not follow this log.
@@ -68,8 +72,8 @@ impl Engine {
     /// Whether this node hears the Primary of `term` now.
     pub(crate) fn hears(&self, term: Term) -> bool {
         self.follower.stream.as_ref().is_some_and(|s| {
-            let broken = self.peers.is_down(&s.primary.node_id);
-            s.welcomed && s.term == term && !broken && self.now.saturating_sub(s.last_heard) <= self.settings.silence()
+            let broken = self.failover.peers.is_down(&s.primary.node_id);
+            s.welcomed && s.term == term && !broken && self.now.saturating_sub(s.last_heard) <= self.config.silence()
         })
     }
 
@@ -91,7 +95,7 @@ impl Engine {
 
     pub(crate) fn tick_follower(&mut self) {
         if let Some(stream) = &self.follower.stream
-            && self.now.saturating_sub(stream.last_heard) > self.settings.silence()
+            && self.now.saturating_sub(stream.last_heard) > self.config.silence()
         {
             self.close_stream(RETRY);
         }
@@ -105,21 +109,21 @@ impl Engine {
     }
 
     pub(crate) fn send_alive(&mut self) {
-        self.follower.next_alive = self.now + self.settings.heartbeat_interval;
+        self.follower.next_alive = self.now + self.config.settings.heartbeat_interval;
         let Some(stream) = self.follower.stream.as_ref().filter(|s| s.welcomed) else { return };
         let alive = Alive {
-            watch_lowest: self.watch_lowest,
-            watch_floor: self.watch_floor,
-            stopping: self.stop.is_some(),
+            watch_lowest: self.watches.lowest(),
+            watch_floor: self.watches.floor(),
+            stopping: self.lifecycle.is_stopping(),
             no_snapshots: self.no_snapshots(),
-            building: self.building,
+            building: self.follower.building,
         };
         self.outbox.push(Command::ToPrimary { stream: stream.id, frame: ToPrimary::Alive(alive) });
     }
 
     /// The state is still being built from a snapshot, or is built. Receipts tell of what is durable only.
     pub(crate) fn on_building(&mut self, building: bool) {
-        if std::mem::replace(&mut self.building, building) != building {
+        if std::mem::replace(&mut self.follower.building, building) != building {
             self.send_alive();
         }
     }
@@ -133,19 +137,19 @@ impl Engine {
             || self.now < self.follower.retry_at;
         let Some((term, primary)) = self.follower.target.clone().filter(|_| !busy) else { return };
         let below = term < self.log.promised() && !mutant!(self, AcceptBelowPromise);
-        if primary.node_id == self.me.node_id || below {
+        if primary.node_id == self.config.me.node_id || below {
             return;
         }
         let id = self.outbox.next_stream();
         let hello = Hello {
-            process: self.me.clone(),
+            process: self.config.me.clone(),
             term,
             session: primary.session,
             promised: self.log.promised(),
             runs: self.log.runs().clone(),
-            stopping: self.stop.is_some(),
-            may_load: !self.follower.loaded && self.stop.is_none() && !self.store.is_failing(),
-            building: self.building,
+            stopping: self.lifecycle.is_stopping(),
+            may_load: !self.follower.loaded && !self.lifecycle.is_stopping() && !self.store.is_failing(),
+            building: self.follower.building,
         };
         self.follower.stream =
             Some(Stream { id, term, primary: primary.clone(), welcomed: false, last_heard: self.now });
@@ -178,7 +182,7 @@ impl Engine {
                 // As another incarnation it has no vote to forget.
                 let text = "the Primary has receipts from this database for entries that it does not hold: it is a \
                             copy of an earlier state, or its disk lost synced writes";
-                self.fail_everything();
+                self.terminate();
                 self.outbox.push(Command::Rebuild(text.into()));
             }
             ToReplica::Refused { higher, .. } => {
@@ -248,7 +252,7 @@ impl Engine {
         if let Some(stream) = &mut self.follower.stream {
             stream.welcomed = true;
         }
-        self.peers.up(&stream.primary.node_id);
+        self.failover.peers.up(&stream.primary.node_id);
         self.follower.verified = common;
         self.follower.verified_term = term;
         self.follower.told_commit = commit;
@@ -282,7 +286,7 @@ impl Engine {
             }
             if recovered.is_some_and(|recovered| term < recovered.term) && !mutant!(self, HaltOnRecovered) {
                 // R12: an operator gave it up.
-                self.fail_everything();
+                self.terminate();
                 self.outbox.push(Command::Rebuild(text));
             } else {
                 self.follower.lost_commits = Some(first..=visible);
@@ -343,7 +347,7 @@ impl Engine {
         self.follower.snapshots = beat.snapshots;
         self.follower.primary_store = beat.store_age.map(|age| (age, self.now));
         self.show_told();
-        self.on_announced_floor(beat.watch_floor);
+        self.watches.on_announced(beat.watch_floor, &mut self.outbox);
     }
 
     /// R8: what the Primary says is committed, as far as it is verified, and durable here.
@@ -372,7 +376,7 @@ impl Engine {
         };
         let kept = self.log.promised() <= stream.term || mutant!(self, AcceptBelowPromise);
         if held > self.follower.receipted && kept {
-            let receipt = Receipt { term: stream.term, incarnation: self.me.incarnation, held };
+            let receipt = Receipt { term: stream.term, incarnation: self.config.me.incarnation, held };
             self.follower.receipted = held;
             let (stream, frame) = (stream.id, ToPrimary::Receipt(receipt));
             self.outbox.push(Command::ToPrimary { stream, frame });
@@ -491,7 +495,7 @@ impl Engine {
     }
 
     pub(crate) fn on_elected(&mut self, term: Term, primary: ProcessId) {
-        let mine = primary == self.me;
+        let mine = primary == self.config.me;
         let news = self.follower.target.as_ref().is_none_or(|(known, _)| *known < term);
         // This process is deposed: whoever waits here is to go to the new Primary now, not once the manifest is read.
         if self.primary.as_ref().is_some_and(|p| p.term < term) {
@@ -503,25 +507,16 @@ impl Engine {
             && mutant!(self, ActsUnread)
             && let Some(known) = self.manifest.latest().cloned()
         {
-            self.observe_manifest(Manifest { term, primary: self.me.clone(), ..known });
+            self.observe_manifest(Manifest { term, primary: self.config.me.clone(), ..known });
         }
         // R1: it acts only once it read that itself.
-        if mine && self.last_led < term && self.manifest.is_behind(term) {
+        if mine && self.lifecycle.last_led < term && self.manifest.is_behind(term) {
             self.manifest.refresh_for(self.now, term, &mut self.outbox);
-            if news && !self.has_left() {
+            if news && !self.lifecycle.has_left() {
                 // The term exists by the Elector's word, which it gives once its swap is certain; and the LIST is but a
                 // guess of the log's end: the seal and the LIST after it decide (R4).
                 self.outbox.push(Command::ListAhead);
             }
-        }
-    }
-
-    /// A floor was announced: no watch begins below it here, then the Primary is told.
-    fn on_announced_floor(&mut self, floor: Option<Revision>) {
-        if floor > self.watch_floor
-            && let Some(floor) = floor
-        {
-            self.outbox.push(Command::RefuseWatchesBelow(floor));
         }
     }
 }

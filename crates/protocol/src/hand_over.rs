@@ -56,9 +56,9 @@ pub(crate) struct Stop {
     since: Millis,
     pub(crate) paused: bool,
     /// It is no voter any more and may end.
-    left: bool,
+    pub(crate) left: bool,
     /// No request is under way any more.
-    finishing: bool,
+    pub(crate) finishing: bool,
     flushed: Option<LogIndex>,
     repeat_at: Millis,
     /// No hand-over is tried before this.
@@ -81,7 +81,7 @@ impl Engine {
     /// whose state is still being built only if there is no other: writes would wait for that.
     fn successor(&self, wished: Option<&NodeId>) -> Option<NodeId> {
         let primary = self.primary.as_ref()?;
-        let silence = self.settings.silence();
+        let silence = self.config.silence();
         primary
             .streams
             .values()
@@ -99,20 +99,20 @@ impl Engine {
 
     pub(crate) fn on_move_primary(&mut self, to: Option<NodeId>) {
         let ready = self.primary.as_ref().is_some_and(|p| p.phase == Phase::Ready);
-        if to.as_ref() == Some(&self.me.node_id) && ready {
+        if to.as_ref() == Some(&self.config.me.node_id) && ready {
             return; // It is there already.
         }
         let why = if !ready {
             "this node is not Primary"
-        } else if self.hand_over.is_some() {
+        } else if self.lifecycle.hand_over.is_some() {
             "a leadership transfer is in progress"
         } else if self.successor(to.as_ref()).is_none() {
             NOT_CAUGHT_UP
-        } else if !self.elector_answers() {
+        } else if !self.failover.has_elector(self.now, &self.config) {
             NO_ELECTOR
         } else {
             self.start_hand_over(to.as_ref(), false);
-            if let Some(hand_over) = &mut self.hand_over {
+            if let Some(hand_over) = &mut self.lifecycle.hand_over {
                 hand_over.wished = true;
             }
             return;
@@ -123,7 +123,7 @@ impl Engine {
     pub(crate) fn start_hand_over(&mut self, to: Option<&NodeId>, stopping: bool) {
         let Some(to) = self.successor(to) else { return };
         let end = self.log.end().last_index;
-        self.hand_over = Some(HandOver {
+        self.lifecycle.hand_over = Some(HandOver {
             to,
             wished: false,
             stopping,
@@ -139,18 +139,18 @@ impl Engine {
 
     pub(crate) fn tick_hand_over(&mut self) {
         let now = self.now;
-        let Some(hand_over) = &self.hand_over else { return };
+        let Some(hand_over) = &self.lifecycle.hand_over else { return };
         let paused = hand_over.paused && now.saturating_sub(hand_over.paused_at) >= PAUSE_MAX;
         if !paused && now.saturating_sub(hand_over.since) < MOVE_MAX {
             return self.hand_over_may_go_on();
         }
         // Writes go on here, unless this node promised another term meanwhile: then it is replaced anyway.
         let (stopping, wished) = (hand_over.stopping, hand_over.wished);
-        self.hand_over = None;
+        self.lifecycle.hand_over = None;
         if let Some(primary) = &mut self.primary {
-            primary.lease = ReadLease::new(self.settings.read_lease);
+            primary.lease = ReadLease::new(self.config.settings.read_lease);
         }
-        match &mut self.stop {
+        match &mut self.lifecycle.stop {
             // Perhaps another one can follow.
             Some(stop) if stopping => stop.next_try = now + NEXT_TRY,
             _ if wished => self.outbox.report(Report::Declined("the leadership transfer timed out".into())),
@@ -163,7 +163,7 @@ impl Engine {
         let (now, end) = (self.now, self.log.end().last_index);
         let committed = self.committed();
         let failing = self.store.is_failing();
-        let Some(hand_over) = &mut self.hand_over else { return };
+        let Some(hand_over) = &mut self.lifecycle.hand_over else { return };
         let Some(primary) = &mut self.primary else { return };
         let held = primary.streams.values().filter(|r| r.process.node_id == hand_over.to).map(|r| r.held).max();
         match hand_over.step {
@@ -184,11 +184,11 @@ impl Engine {
                 if !settled || primary.uploaded < end && !over {
                     return;
                 }
-                let leased = primary.manifest.rule().election == 0 && self.settings.read_lease > 0;
-                if leased && primary.manifest.released != Some(self.me.session) {
+                let leased = primary.manifest.rule().election == 0 && self.config.settings.read_lease > 0;
+                if leased && primary.manifest.released != Some(self.config.me.session) {
                     hand_over.step = Step::Releasing;
                     primary.lease = ReadLease::new(0);
-                    let session = self.me.session;
+                    let session = self.config.me.session;
                     self.begin_change(|m| m.released = Some(session));
                 } else {
                     hand_over.step = Step::Asked;
@@ -196,7 +196,7 @@ impl Engine {
                 }
             }
             Step::Releasing => {
-                if primary.manifest.released == Some(self.me.session) {
+                if primary.manifest.released == Some(self.config.me.session) {
                     hand_over.step = Step::Asked;
                     self.hand_over_may_go_on();
                 }
@@ -207,7 +207,7 @@ impl Engine {
                 }
                 hand_over.repeat_at = now + REPEAT;
                 let (term, to) = (primary.term, Some(hand_over.to.clone()));
-                if let Some(elector) = self.lock.elector().cloned() {
+                if let Some(elector) = self.failover.lock.elector().cloned() {
                     let reason = HandOverReason::Planned;
                     self.outbox.send(&elector, Message::HandOver { term, to, reason });
                 }
@@ -217,8 +217,8 @@ impl Engine {
 
     /// This process is no Primary any more: whatever was planned is done.
     pub(crate) fn hand_over_ended(&mut self, _term: Term) {
-        self.hand_over = None;
-        if let Some(stop) = &mut self.stop {
+        self.lifecycle.hand_over = None;
+        if let Some(stop) = &mut self.lifecycle.stop {
             stop.paused = false;
             stop.flushed = None;
         }
@@ -229,7 +229,7 @@ impl Engine {
     /// Like [`Event::Stop`], but the last Primary keeps its vote until [`bucket_checked`](Self::bucket_checked).
     pub fn stop_with_bucket_check(&mut self, now: Millis) {
         self.now = self.now.max(now);
-        if !self.ended {
+        if !self.lifecycle.ended {
             self.begin_stop(BucketCheck::Required);
         }
         self.handle(now, Event::Tick);
@@ -238,12 +238,14 @@ impl Engine {
     /// The term of this Primary, if its stop is waiting for a check of the bucket.
     pub fn bucket_check_requested(&self) -> Option<Term> {
         let term = self.primary.as_ref()?.term;
-        (self.stop.as_ref()?.bucket_check == BucketCheck::Requested(term)).then_some(term)
+        (self.lifecycle.stop.as_ref()?.bucket_check == BucketCheck::Requested(term)).then_some(term)
     }
 
     /// The check requested in `term` found that the bucket can be restored from.
     pub fn bucket_checked(&mut self, now: Millis, term: Term) {
-        if let Some(stop) = self.stop.as_mut().filter(|stop| stop.bucket_check == BucketCheck::Requested(term)) {
+        if let Some(stop) =
+            self.lifecycle.stop.as_mut().filter(|stop| stop.bucket_check == BucketCheck::Requested(term))
+        {
             stop.bucket_check = BucketCheck::Passed(term);
         }
         self.handle(now, Event::Tick);
@@ -254,10 +256,10 @@ impl Engine {
     }
 
     fn begin_stop(&mut self, bucket_check: BucketCheck) {
-        if self.stop.is_some() {
+        if self.lifecycle.is_stopping() {
             return;
         }
-        self.stop = Some(Stop {
+        self.lifecycle.stop = Some(Stop {
             since: self.now,
             paused: false,
             left: false,
@@ -276,7 +278,7 @@ impl Engine {
 
     pub(crate) fn tick_stop(&mut self) {
         let now = self.now;
-        let Some(stop) = &mut self.stop else { return };
+        let Some(stop) = &mut self.lifecycle.stop else { return };
         let waited = now.saturating_sub(stop.since);
         if stop.left && !stop.finishing {
             // Requests are being finished, which has a time limit of its own; and the cluster may end meanwhile.
@@ -286,7 +288,7 @@ impl Engine {
             }
             return;
         }
-        if waited >= self.settings.drain_timeout {
+        if waited >= self.config.settings.drain_timeout {
             let undone = if stop.left {
                 "the registration is not marked as stopped".to_string()
             } else if self.bucket_check_requested().is_some()
@@ -309,8 +311,8 @@ impl Engine {
         if self.primary.is_some() {
             return self.stop_as_primary(waited);
         }
-        let me = self.me.voter();
-        let Some(stop) = &mut self.stop else { return };
+        let me = self.config.me.voter();
+        let Some(stop) = &mut self.lifecycle.stop else { return };
         if now < stop.repeat_at {
             return;
         }
@@ -319,7 +321,7 @@ impl Engine {
         // The manifest as of after the stop began: it may have been rewritten by a Primary that is gone by now.
         // R12: nor is there an election without the log that a recovery kept, which need not be a voter's.
         let needed = match self.manifest.latest() {
-            Some(manifest) => manifest.waited_for().any(|v| *v == me) || manifest.primary == self.me,
+            Some(manifest) => manifest.waited_for().any(|v| *v == me) || manifest.primary == self.config.me,
             // There is no cluster yet: nobody needs it, unless it is making one.
             None => self.log.end().last_index > LogIndex(0) || self.manifest.creation_in_doubt || self.is_making(),
         };
@@ -328,14 +330,14 @@ impl Engine {
         }
         self.manifest.refresh(self.now, &mut self.outbox);
         if let Some((_, primary)) = self.follower.target.clone() {
-            self.outbox.send(&primary.node_id, Message::Leave { process: self.me.clone() });
+            self.outbox.send(&primary.node_id, Message::Leave { process: self.config.me.clone() });
         }
     }
 
     fn stop_as_primary(&mut self, waited: Millis) {
         let end = self.log.end().last_index;
         let committed = self.committed();
-        let silence = self.settings.silence();
+        let silence = self.config.silence();
         let Some(primary) = &self.primary else { return };
         let needed = primary.manifest.rule().election > 0 || primary.manifest.kept.is_some();
         if !primary.serves() && !needed && waited >= CATCH_UP_MAX {
@@ -343,12 +345,13 @@ impl Engine {
             self.step_down();
             return self.leave_done();
         }
-        if primary.phase != Phase::Ready || self.hand_over.is_some() || self.is_bound() {
+        if primary.phase != Phase::Ready || self.lifecycle.hand_over.is_some() || self.is_bound() {
             return;
         }
-        if self.successor(None).is_some() && self.stop.as_ref().is_some_and(|s| !s.paused) {
+        if self.successor(None).is_some() && self.lifecycle.stop.as_ref().is_some_and(|s| !s.paused) {
             // A stop cannot be done without an Elector and object storage: until then writes go on.
-            let may = self.stop.as_ref().is_some_and(|s| self.now >= s.next_try) && self.elector_answers();
+            let may = self.lifecycle.stop.as_ref().is_some_and(|s| self.now >= s.next_try)
+                && self.failover.has_elector(self.now, &self.config);
             if may {
                 self.start_hand_over(None, true);
             }
@@ -357,7 +360,7 @@ impl Engine {
         let Some(primary) = &mut self.primary else { return };
         let others = primary.streams.values().any(|r| !r.stopping && self.now.saturating_sub(r.last_heard) <= silence);
         // Once writes have paused for good here, who came since is elected when this node has left.
-        let paused = self.stop.as_ref().is_some_and(|stop| stop.paused);
+        let paused = self.lifecycle.stop.as_ref().is_some_and(|stop| stop.paused);
         if others && !paused && waited < CATCH_UP_MAX {
             return;
         }
@@ -366,7 +369,7 @@ impl Engine {
             return;
         }
         // The check comes before writes pause, because a repair appends to the log.
-        if let Some(stop) = &mut self.stop
+        if let Some(stop) = &mut self.lifecycle.stop
             && ![BucketCheck::Disabled, BucketCheck::Passed(primary.term)].contains(&stop.bucket_check)
         {
             let requested = BucketCheck::Requested(primary.term);
@@ -375,7 +378,7 @@ impl Engine {
             }
             return;
         }
-        if primary.manifest.voters.is_empty() && primary.manifest.released == Some(self.me.session) {
+        if primary.manifest.voters.is_empty() && primary.manifest.released == Some(self.config.me.session) {
             let stopping: Vec<ProcessId> =
                 primary.streams.values().filter(|r| r.stopping).map(|r| r.process.clone()).collect();
             for process in stopping {
@@ -384,13 +387,13 @@ impl Engine {
             return self.leave_done();
         }
         let uploaded = primary.uploaded;
-        let Some(stop) = &mut self.stop else { return };
+        let Some(stop) = &mut self.lifecycle.stop else { return };
         stop.paused = true;
         if stop.flushed != Some(end) {
             stop.flushed = Some(end);
             self.flush_all();
         } else if uploaded >= end && committed >= end {
-            let session = self.me.session;
+            let session = self.config.me.session;
             primary.lease = ReadLease::new(0);
             self.begin_change(|m| {
                 m.voters.clear();
@@ -400,24 +403,19 @@ impl Engine {
     }
 
     pub(crate) fn stop_may_go_on(&mut self) {
-        if self.stop.is_some() && !self.ended {
+        if self.lifecycle.is_stopping() && !self.lifecycle.ended {
             self.tick_stop();
         }
     }
 
     pub(crate) fn on_left(&mut self, process: ProcessId) {
-        if process == self.me && self.stop.is_some() {
+        if process == self.config.me && self.lifecycle.is_stopping() {
             self.leave_done();
         }
     }
 
-    /// Whether this process stops and is needed no more.
-    pub(crate) fn has_left(&self) -> bool {
-        self.stop.as_ref().is_some_and(|stop| stop.left)
-    }
-
     fn leave_done(&mut self) {
-        if let Some(stop) = self.stop.as_mut().filter(|stop| !stop.left) {
+        if let Some(stop) = self.lifecycle.stop.as_mut().filter(|stop| !stop.left) {
             stop.left = true;
             self.outbox.push(Command::Left);
         }
@@ -425,33 +423,28 @@ impl Engine {
 
     pub(crate) fn on_finish(&mut self) {
         let now = self.now;
-        if let Some(stop) = self.stop.as_mut().filter(|stop| stop.left && !stop.finishing) {
+        if let Some(stop) = self.lifecycle.stop.as_mut().filter(|stop| stop.left && !stop.finishing) {
             (stop.finishing, stop.since, stop.repeat_at) = (true, now, now);
             self.mark_stopped();
         }
     }
 
-    /// Whether this process has only to say goodbye.
-    pub(crate) fn is_finishing(&self) -> bool {
-        self.stop.as_ref().is_some_and(|stop| stop.finishing)
-    }
-
     fn mark_stopped(&mut self) {
         // An election that its Elector leaves half done binds who promised: writes wait until the next one has done it.
-        if self.election.as_ref().is_some_and(|election| election.recover.is_none()) {
+        if self.failover.has_regular_election() {
             return;
         }
         let now = self.now;
-        let Some(stop) = self.stop.as_mut().filter(|s| !s.marking && now >= s.repeat_at) else {
-            if let Some(stop) = self.stop.as_mut().filter(|s| !s.marking) {
+        let Some(stop) = self.lifecycle.stop.as_mut().filter(|s| !s.marking && now >= s.repeat_at) else {
+            if let Some(stop) = self.lifecycle.stop.as_mut().filter(|s| !s.marking) {
                 stop.repeat_at = stop.repeat_at.min(now + REPEAT);
             }
             return;
         };
         stop.marking = true;
         // It elects no more, and object storage may take long: another Elector is needed now.
-        self.resign();
-        let (node_id, incarnation) = (self.me.node_id.clone(), self.me.incarnation);
+        self.failover.resign(self.now, &self.config, &mut self.outbox);
+        let (node_id, incarnation) = (self.config.me.node_id.clone(), self.config.me.incarnation);
         self.outbox.store(Purpose::MarkSelf, StoreCall::MarkStopped { node_id, incarnation });
     }
 
@@ -460,18 +453,14 @@ impl Engine {
             return self.stopped(String::new());
         }
         let again = self.now + REPEAT;
-        if let Some(stop) = &mut self.stop {
+        if let Some(stop) = &mut self.lifecycle.stop {
             (stop.marking, stop.repeat_at) = (false, again);
         }
     }
 
     fn stopped(&mut self, undone: String) {
-        self.resign();
-        if let Some(primary) = self.primary.take() {
-            self.abandon_take_over();
-            self.outbox.push(Command::StepDown { term: primary.term, shown: self.log.visible() });
-        }
-        self.close_all();
+        self.failover.resign(self.now, &self.config, &mut self.outbox);
+        self.terminate();
         self.outbox.push(Command::Stopped { undone });
     }
 }

@@ -110,27 +110,27 @@ impl Peers {
 impl Engine {
     pub(crate) fn my_report(&self) -> NodeReport {
         NodeReport {
-            process: self.me.clone(),
-            address: self.address.clone(),
+            process: self.config.me.clone(),
+            address: self.config.address.clone(),
             promised: self.log.promised(),
             end: self.log.durable_end(),
             leads: self.primary.as_ref().map(|p| (p.term, p.serves())),
             hears: self.follower.target.as_ref().map(|(term, _)| *term).filter(|term| self.hears(*term)),
             store_age: self.store.age(self.now),
-            stopping: self.stop.is_some(),
+            stopping: self.lifecycle.is_stopping(),
         }
     }
 
     /// Tells the Elector what changed here, or that this node is there.
     pub(crate) fn tell_elector(&mut self) {
-        if let Some(elector) = self.lock.elector().filter(|e| **e != self.me.node_id).cloned() {
+        if let Some(elector) = self.failover.lock.elector().filter(|e| **e != self.config.me.node_id).cloned() {
             let report = self.my_report();
             self.outbox.send(&elector, Message::Report(report));
         }
     }
 
     pub(crate) fn on_peer_down(&mut self, node: NodeId) {
-        self.peers.down.insert(node);
+        self.failover.peers.down.insert(node);
         self.tick_lock();
         self.tick_health();
     }
@@ -139,7 +139,7 @@ impl Engine {
         if report.process.node_id != from {
             return; // A node speaks for itself only.
         }
-        self.peers.up(&from);
+        self.failover.peers.up(&from);
         let known = self.nodes.get(&from);
         // One that was stopped and runs again may have kept database and address.
         let same = known.is_some_and(|n| {
@@ -155,16 +155,18 @@ impl Engine {
                 address: report.address.clone(),
             };
             self.nodes.merge(vec![node], &mut self.outbox);
-            if self.lock.held {
+            if self.failover.lock.held {
                 self.beat_nodes();
             }
         }
-        if self.quorum_lost.as_ref().is_some_and(|lost| lost.missing.contains(&from)) && self.lock.held {
+        if self.failover.quorum_lost.as_ref().is_some_and(|lost| lost.missing.contains(&from))
+            && self.failover.lock.held
+        {
             // One that was missed is back: perhaps it is enough.
-            self.peers.quiet(self.now);
+            self.failover.peers.quiet(self.now);
         }
-        self.peers.reports.insert(from, (report, self.now));
-        if self.lock.held {
+        self.failover.peers.reports.insert(from, (report, self.now));
+        if self.failover.lock.held {
             self.tick_health();
         }
     }
@@ -178,7 +180,7 @@ impl Engine {
         let leads = self.primary.as_ref().is_some_and(|p| p.term == term && p.serves()) && !self.is_bound();
         let hears = self.hears(term) || leads;
         let primary_store_age = if leads { self.store.age(self.now) } else { self.told_store_age() };
-        let incarnation = self.me.incarnation;
+        let incarnation = self.config.me.incarnation;
         self.outbox.send(&from, Message::Hears { query, incarnation, hears, primary_store_age });
     }
 
@@ -190,7 +192,7 @@ impl Engine {
         hears: bool,
         primary_store_age: Option<u64>,
     ) {
-        if let Some(suspicion) = self.peers.suspicion.as_mut().filter(|s| s.query == query) {
+        if let Some(suspicion) = self.failover.peers.suspicion.as_mut().filter(|s| s.query == query) {
             suspicion.answers.insert(from, (incarnation, hears, primary_store_age));
             self.tick_health();
         }
@@ -201,16 +203,16 @@ impl Engine {
     fn against_primary(&self) -> Option<(&'static str, bool, bool)> {
         let manifest = self.manifest.latest()?;
         let primary = &manifest.primary;
-        let (now, silence) = (self.now, self.settings.silence());
-        let since = self.peers.elected_at.max(self.lock.since).max(self.peers.hears_since);
+        let (now, silence) = (self.now, self.config.silence());
+        let since = self.failover.peers.elected_at.max(self.failover.lock.since).max(self.failover.peers.hears_since);
         let waited = now.saturating_sub(since);
         // It stopped as the last one, and takes no writes any more; but its last requests may take long.
         let has_left =
             manifest.voters.is_empty() && manifest.released == Some(primary.session) && self.somebody_stays();
-        if self.peers.ahead_since.is_some_and(|at| now.saturating_sub(at) >= AHEAD_MAX) {
+        if self.failover.peers.ahead_since.is_some_and(|at| now.saturating_sub(at) >= AHEAD_MAX) {
             return Some(("a node promised a higher term and cannot follow", true, false));
         }
-        if *primary == self.me {
+        if *primary == self.config.me {
             return match &self.primary {
                 Some(_) if has_left => Some((HAS_LEFT, true, true)),
                 Some(p) if p.term == manifest.term && !self.is_bound() => None,
@@ -218,13 +220,13 @@ impl Engine {
                 None => Some(("this node was elected and cannot act in that term", true, false)),
             };
         }
-        if primary.node_id == self.me.node_id {
+        if primary.node_id == self.config.me.node_id {
             return Some(("the Primary was an earlier process of this node", true, false));
         }
-        if self.peers.is_down(&primary.node_id) {
+        if self.failover.peers.is_down(&primary.node_id) {
             return Some(("the connection to the Primary was lost", false, true));
         }
-        let heard = self.peers.reports.get(&primary.node_id);
+        let heard = self.failover.peers.reports.get(&primary.node_id);
         let stopped = self.nodes.is_stopped(&primary.node_id);
         if stopped && heard.is_none_or(|(_, at)| now.saturating_sub(*at) > silence) {
             return Some(("the Primary has stopped", false, true));
@@ -258,34 +260,37 @@ impl Engine {
 
     /// Whether anybody is there who is not about to stop, as far as this node hears.
     fn somebody_stays(&self) -> bool {
-        let stays = |node: &NodeId| self.peers.report_of(node).is_some_and(|(report, _)| !report.stopping);
-        self.stop.is_none() || self.peers.healthy(self.now, self.settings.silence()).iter().any(stays)
+        let stays = |node: &NodeId| self.failover.peers.report_of(node).is_some_and(|(report, _)| !report.stopping);
+        !self.lifecycle.is_stopping() || self.failover.peers.healthy(self.now, self.config.silence()).iter().any(stays)
     }
 
     pub(crate) fn tick_health(&mut self) {
-        self.peers.listen(self.now, self.settings.silence());
-        if !self.lock.held || self.ended {
+        self.failover.peers.listen(self.now, self.config.silence());
+        if !self.failover.lock.held || self.lifecycle.ended {
             return;
         }
         self.deregister();
         // Who is about to resign begins nothing that it could not end.
-        if self.election.is_some() || self.is_finishing() || self.now < self.peers.quiet_until {
+        if self.failover.election.is_some()
+            || self.lifecycle.is_finishing()
+            || self.now < self.failover.peers.quiet_until
+        {
             return;
         }
         let Some(manifest) = self.manifest.latest() else { return };
         let term = manifest.term;
-        let (now, silence) = (self.now, self.settings.silence());
-        let ahead = self.peers.reports.iter().any(|(node, (report, at))| {
-            !self.peers.is_down(node) && now.saturating_sub(*at) <= silence && report.promised > term
+        let (now, silence) = (self.now, self.config.silence());
+        let ahead = self.failover.peers.reports.iter().any(|(node, (report, at))| {
+            !self.failover.peers.is_down(node) && now.saturating_sub(*at) <= silence && report.promised > term
         }) || self.log.promised() > term;
-        self.peers.ahead_since = if ahead { self.peers.ahead_since.or(Some(now)) } else { None };
+        self.failover.peers.ahead_since = if ahead { self.failover.peers.ahead_since.or(Some(now)) } else { None };
         let Some((why, certain, avoid)) = self.against_primary() else {
-            self.peers.suspicion = None;
-            self.peers.spared = 0;
-            self.quorum_lost = None;
+            self.failover.peers.suspicion = None;
+            self.failover.peers.spared = 0;
+            self.failover.quorum_lost = None;
             return;
         };
-        let stale = self.peers.suspicion.as_ref().is_none_or(|s| s.term != term || s.certain != certain);
+        let stale = self.failover.peers.suspicion.as_ref().is_none_or(|s| s.term != term || s.certain != certain);
         if stale {
             self.suspect(term, why, certain, avoid);
         }
@@ -298,15 +303,15 @@ impl Engine {
         let asked: BTreeSet<NodeId> = manifest
             .waited_for()
             .map(|v| v.node_id.clone())
-            .filter(|n| *n != self.me.node_id && !self.peers.is_down(n) && (*n != primary || certain))
+            .filter(|n| *n != self.config.me.node_id && !self.failover.peers.is_down(n) && (*n != primary || certain))
             .collect();
-        self.peers.query += 1;
-        let query = self.peers.query;
+        self.failover.peers.query += 1;
+        let query = self.failover.peers.query;
         for node in &asked {
             self.outbox.send(node, Message::HearsAsk { query, term });
         }
         let (since, ask_at) = (self.now, self.now + HEARS_WAIT);
-        self.peers.suspicion =
+        self.failover.peers.suspicion =
             Some(Suspicion { term, since, ask_at, why, query, asked, answers: BTreeMap::new(), certain, avoid });
         self.renew_lock();
     }
@@ -314,16 +319,17 @@ impl Engine {
     /// Decides on a suspicion once the voters answered and the lock was renewed after it arose.
     fn judge(&mut self) {
         let Some(manifest) = self.manifest.latest() else { return };
-        let Some(suspicion) = &self.peers.suspicion else { return };
+        let Some(suspicion) = &self.failover.peers.suspicion else { return };
         let waited = self.now.saturating_sub(suspicion.since);
-        let open = suspicion.asked.iter().filter(|n| !suspicion.answers.contains_key(*n) && !self.peers.is_down(n));
+        let open =
+            suspicion.asked.iter().filter(|n| !suspicion.answers.contains_key(*n) && !self.failover.peers.is_down(n));
         let open: Vec<NodeId> = open.cloned().collect();
         let all = open.is_empty();
-        if !all && waited < HEARS_WAIT || !self.lock.written_since(suspicion.since) {
+        if !all && waited < HEARS_WAIT || !self.failover.lock.written_since(suspicion.since) {
             return;
         }
         let rule = manifest.rule();
-        let me = self.me.voter();
+        let me = self.config.me.voter();
         let mine = manifest.names(&me);
         let named = |node: &NodeId, incarnation: Incarnation| {
             manifest.voters.iter().any(|v| v.node_id == *node && v.incarnation == incarnation)
@@ -331,7 +337,7 @@ impl Engine {
         let voters = || suspicion.answers.iter().filter(|(node, (incarnation, ..))| named(node, *incarnation));
         let hear =
             voters().filter(|(_, (_, hears, _))| *hears).count() + usize::from(mine && self.hears(suspicion.term));
-        let fresh = self.settings.silence().saturating_mul(2).max(STORE_LOST);
+        let fresh = self.config.silence().saturating_mul(2).max(STORE_LOST);
         let own = self.told_store_age();
         let reaches = voters().map(|(_, (_, _, age))| *age).chain([own]).flatten().any(|age| age <= fresh);
         let spared = !suspicion.certain && hear >= rule.commit.unwrap_or(1) && reaches;
@@ -342,10 +348,10 @@ impl Engine {
         let answered: Vec<NodeId> = voters().map(|(n, _)| n.clone()).chain(mine.then(|| me.node_id.clone())).collect();
         if spared || over {
             // Only this node lost it, or nobody needs it.
-            self.peers.suspicion = None;
-            let pause = SPARED_FIRST << self.peers.spared.min(8);
-            self.peers.spared += 1;
-            self.peers.quiet_until = self.now + pause.min(self.settings.heartbeat_interval);
+            self.failover.peers.suspicion = None;
+            let pause = SPARED_FIRST << self.failover.peers.spared.min(8);
+            self.failover.peers.spared += 1;
+            self.failover.peers.quiet_until = self.now + pause.min(self.config.settings.heartbeat_interval);
             return;
         }
         // R12: whose log a recovery kept.
@@ -353,26 +359,26 @@ impl Engine {
             *v == me || suspicion.answers.get(&v.node_id).is_some_and(|(incarnation, ..)| *incarnation == v.incarnation)
         };
         let too_few = answer < rule.election || !manifest.kept.as_ref().is_none_or(keeps);
-        if too_few && !all && waited < self.settings.silence() {
+        if too_few && !all && waited < self.config.silence() {
             // Busy ones are late: nothing is lost before they had their time.
             return self.ask_again(&open);
         }
         if too_few {
             // R12: nothing would come of an election but promises that bind those who are there.
             self.lose_quorum(rule.election, answered);
-            self.peers.suspicion = None;
-            self.peers.quiet_until = self.now + self.settings.heartbeat_interval;
+            self.failover.peers.suspicion = None;
+            self.failover.peers.quiet_until = self.now + self.config.settings.heartbeat_interval;
             return;
         }
         // Where nothing speaks against the Primary's node, it goes on in the next term.
         let prefer = avoid.is_none().then(|| manifest.primary.node_id.clone());
-        self.peers.suspicion = None;
+        self.failover.peers.suspicion = None;
         self.start_election(why, prefer, avoid);
     }
 
     fn ask_again(&mut self, open: &[NodeId]) {
         let now = self.now;
-        let Some(suspicion) = self.peers.suspicion.as_mut() else { return };
+        let Some(suspicion) = self.failover.peers.suspicion.as_mut() else { return };
         if now < suspicion.ask_at {
             return;
         }
@@ -385,20 +391,20 @@ impl Engine {
 
     /// Nodes that were silent for very long and vote no more are taken out of the registrations that count.
     fn deregister(&mut self) {
-        let timeout = self.settings.deregistration_timeout;
-        if timeout == 0 || self.now < self.peers.next_deregister {
+        let timeout = self.config.settings.deregistration_timeout;
+        if timeout == 0 || self.now < self.failover.peers.next_deregister {
             return;
         }
-        self.peers.next_deregister = self.now + 1_000;
+        self.failover.peers.next_deregister = self.now + 1_000;
         let Some(manifest) = self.manifest.latest() else { return };
-        let hears_since = self.lock.since.max(self.peers.hears_since);
+        let hears_since = self.failover.lock.since.max(self.failover.peers.hears_since);
         // One that stopped and runs again has its time from then on.
         let runs = |node: &NodeId| self.nodes.get(node).is_some_and(|known| !known.stopped);
-        self.peers.first_seen.retain(|node, _| runs(node));
+        self.failover.peers.first_seen.retain(|node, _| runs(node));
         let mut gone = vec![];
-        for node in self.nodes.iter().filter(|n| !n.stopped && n.node_id != self.me.node_id) {
-            let seen = self.peers.reports.get(&node.node_id).map(|(_, at)| *at);
-            let first = *self.peers.first_seen.entry(node.node_id.clone()).or_insert(self.now);
+        for node in self.nodes.iter().filter(|n| !n.stopped && n.node_id != self.config.me.node_id) {
+            let seen = self.failover.peers.reports.get(&node.node_id).map(|(_, at)| *at);
+            let first = *self.failover.peers.first_seen.entry(node.node_id.clone()).or_insert(self.now);
             let silent = self.now.saturating_sub(seen.unwrap_or(first).max(first).max(hears_since));
             let votes = manifest.voters.iter().any(|v| v.node_id == node.node_id);
             if silent >= timeout && !votes {

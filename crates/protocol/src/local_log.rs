@@ -30,6 +30,10 @@ pub(crate) struct LocalLog {
     last_seq: LocalSeq,
     done_seq: LocalSeq,
     pending: VecDeque<(LocalSeq, Pending)>,
+    /// The first entry that can still be streamed to a replica.
+    pub(crate) entries_from: LogIndex,
+    /// The average size of an entry. While it is 0 (unknown), no replica counts as far behind.
+    pub(crate) entry_bytes: u64,
 }
 
 /// What is to be done to take over entries of somebody else's log.
@@ -54,6 +58,8 @@ impl LocalLog {
             last_seq: LocalSeq(0),
             done_seq: LocalSeq(0),
             pending: VecDeque::new(),
+            entries_from: LogIndex(1),
+            entry_bytes: 0,
         }
     }
 

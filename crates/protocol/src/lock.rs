@@ -1,9 +1,10 @@
 //! The elector lock (section 4): who watches the nodes and elects. Two at once do no harm.
 
-use crate::command::{ElectionEnd, Report, StoreCall};
-use crate::config::Millis;
+use crate::command::{Report, StoreCall};
+use crate::config::{Config, Millis};
 use crate::engine::Engine;
 use crate::event::StoreResult;
+use crate::failover::Failover;
 use crate::manifest::{ElectorLock, ProcessId};
 use crate::message::{ElectorBeat, Message};
 use crate::outbox::Purpose;
@@ -103,88 +104,85 @@ impl Lock {
     }
 }
 
-impl Engine {
-    /// Whether the Elector of that session is gone, for all this node can see.
-    fn elector_is_gone(&self, session: Session) -> bool {
-        if self.lock.held && session == self.me.session {
+impl Failover {
+    /// Whether the Elector with `session` appears to be gone.
+    fn elector_is_gone(&self, now: Millis, session: Session, config: &Config) -> bool {
+        if self.lock.held && session == config.me.session {
             return false;
         }
-        let silence = self.settings.silence();
+        let is_lost = |node: &NodeId, at: Millis| self.peers.is_down(node) || now.saturating_sub(at) > config.silence();
         match &self.lock.heard {
-            Some((process, _, at)) if process.session == session => {
-                self.peers.is_down(&process.node_id) || self.now.saturating_sub(*at) > silence
-            }
+            Some((process, _, at)) if process.session == session => is_lost(&process.node_id, *at),
             _ => {
-                // Never heard: it counts as gone once it had time to make itself known.
+                // Without a heartbeat so far, the timeout runs from the last change of the lock.
                 let known = self.lock.known.as_ref().filter(|lock| lock.session == session);
-                known.is_none_or(|lock| {
-                    self.peers.is_down(&lock.node_id) || self.now.saturating_sub(self.lock.moved_at) > silence
-                })
+                known.is_none_or(|lock| is_lost(&lock.node_id, self.lock.moved_at))
             }
         }
     }
 
-    /// Whether there is an Elector that would hear a wish.
-    pub(crate) fn elector_answers(&self) -> bool {
-        let silence = self.settings.silence();
-        let hears = |(process, _, at): &(ProcessId, u64, Millis)| {
-            !self.peers.is_down(&process.node_id) && self.now.saturating_sub(*at) <= silence
+    /// Whether there is an Elector to receive a leadership transfer request.
+    pub(crate) fn has_elector(&self, now: Millis, config: &Config) -> bool {
+        let is_alive = |(process, _, at): &(ProcessId, u64, Millis)| {
+            !self.peers.is_down(&process.node_id) && now.saturating_sub(*at) <= config.silence()
         };
-        self.lock.held || self.lock.heard.as_ref().is_some_and(hears)
+        self.lock.held || self.lock.heard.as_ref().is_some_and(is_alive)
     }
+}
 
+impl Engine {
     pub(crate) fn tick_lock(&mut self) {
         let now = self.now;
         let swapping = self.outbox.in_flight(|p| matches!(p, Purpose::LockSwap(_)));
-        if self.lock.held {
-            if now.saturating_sub(self.lock.renewed_done) > self.settings.leader_timeout {
-                return self.lose_lock();
+        if self.failover.lock.held {
+            if now.saturating_sub(self.failover.lock.renewed_done) > self.config.settings.leader_timeout {
+                return self.failover.lose_lock(&mut self.outbox);
             }
-            if self.is_finishing() && self.election.is_none() {
+            if self.lifecycle.is_finishing() && self.failover.election.is_none() {
                 return; // It has resigned: whoever did not hear that misses it.
             }
-            if now >= self.lock.next_renew && !swapping {
+            if now >= self.failover.lock.next_renew && !swapping {
                 self.swap_lock();
             }
-            if now >= self.lock.next_beat {
+            if now >= self.failover.lock.next_beat {
                 self.beat_nodes();
             }
             return;
         }
-        if now >= self.lock.next_read && !self.outbox.in_flight(|p| matches!(p, Purpose::LockRead)) {
-            let missed = self.lock.missed_since.is_some() || self.lock.known.is_none();
-            self.lock.next_read = now + if missed { READ_MISSED } else { READ };
+        if now >= self.failover.lock.next_read && !self.outbox.in_flight(|p| matches!(p, Purpose::LockRead)) {
+            let missed = self.failover.lock.missed_since.is_some() || self.failover.lock.known.is_none();
+            self.failover.lock.next_read = now + if missed { READ_MISSED } else { READ };
             self.outbox.store(Purpose::LockRead, StoreCall::ReadLock);
         }
-        if !swapping && self.may_take_lock() && now >= self.lock.take_at {
+        if !swapping && self.may_take_lock() && now >= self.failover.lock.take_at {
             self.swap_lock();
         }
     }
 
     fn may_take_lock(&mut self) -> bool {
-        if self.is_finishing() {
+        if self.lifecycle.is_finishing() {
             return false; // It would elect nobody.
         }
         let now = self.now;
-        let Some(lock) = self.lock.known.clone() else { return self.lock.absent };
+        let Some(lock) = self.failover.lock.known.clone() else { return self.failover.lock.absent };
         // At once: an earlier process of this node, one that stopped gracefully, one that resigned.
         let stopped = self.nodes.is_stopped(&lock.node_id);
-        if lock.node_id == self.me.node_id || stopped || self.lock.resigned == Some(lock.session) {
+        if lock.node_id == self.config.me.node_id || stopped || self.failover.lock.resigned == Some(lock.session) {
             return true;
         }
-        if !self.elector_is_gone(lock.session) {
-            self.lock.missed_since = None;
-            self.lock.gone.clear();
+        if !self.failover.elector_is_gone(self.now, lock.session, &self.config) {
+            self.failover.lock.missed_since = None;
+            self.failover.lock.gone.clear();
             return false;
         }
-        if self.lock.missed_since.is_none() {
+        if self.failover.lock.missed_since.is_none() {
             // Who has stopped lately is not asked, and counts no more.
             self.nodes.refresh_soon(now);
         }
-        let since = *self.lock.missed_since.get_or_insert(now);
-        self.lock.next_read = self.lock.next_read.min(now + READ_MISSED);
-        let stood_still = self.lock.read_at.saturating_sub(self.lock.moved_at);
-        if stood_still >= self.settings.leader_timeout {
+        let since = *self.failover.lock.missed_since.get_or_insert(now);
+        self.failover.lock.next_read = self.failover.lock.next_read.min(now + READ_MISSED);
+        let stood_still = self.failover.lock.read_at.saturating_sub(self.failover.lock.moved_at);
+        if stood_still >= self.config.settings.leader_timeout {
             return true;
         }
         // The other registered nodes, this one among them.
@@ -192,45 +190,45 @@ impl Engine {
         if others.len() <= 1 {
             return stood_still >= STOOD_STILL;
         }
-        if self.lock.query_at == 0 || now.saturating_sub(self.lock.query_at) >= ASK_AGAIN {
-            self.lock.query_at = now;
-            self.lock.query += 1;
-            let query = self.lock.query;
+        if self.failover.lock.query_at == 0 || now.saturating_sub(self.failover.lock.query_at) >= ASK_AGAIN {
+            self.failover.lock.query_at = now;
+            self.failover.lock.query += 1;
+            let query = self.failover.lock.query;
             for node in &others {
-                if *node != self.me.node_id {
+                if *node != self.config.me.node_id {
                     self.outbox.send(node, Message::ElectorGoneAsk { query, session: lock.session });
                 }
             }
         }
-        let agree = 1 + others.iter().filter(|n| self.lock.gone.contains(*n)).count();
+        let agree = 1 + others.iter().filter(|n| self.failover.lock.gone.contains(*n)).count();
         // One goes first: by name, the Primary and who is stopping last.
         let primary = self.follower.target.as_ref().map(|(_, p)| &p.node_id);
-        let last = |n: &NodeId| primary == Some(n) || *n == self.me.node_id && self.stop.is_some();
-        let mine = (last(&self.me.node_id), &self.me.node_id);
-        let before = others.iter().filter(|n| !self.peers.is_down(n) && (last(n), *n) < mine).count() as u64;
+        let last = |n: &NodeId| primary == Some(n) || *n == self.config.me.node_id && self.lifecycle.is_stopping();
+        let mine = (last(&self.config.me.node_id), &self.config.me.node_id);
+        let before = others.iter().filter(|n| !self.failover.peers.is_down(n) && (last(n), *n) < mine).count() as u64;
         agree * 2 > others.len() && now.saturating_sub(since) >= before * RANK
     }
 
     fn swap_lock(&mut self) {
-        self.lock.swap_sent = self.now;
-        self.lock.next_renew = self.now + RENEW;
+        self.failover.lock.swap_sent = self.now;
+        self.failover.lock.next_renew = self.now + RENEW;
         let lock = ElectorLock {
-            node_id: self.me.node_id.clone(),
-            session: self.me.session,
-            address: self.address.clone(),
-            counter: self.lock.known.as_ref().map_or(0, |lock| lock.counter) + 1,
+            node_id: self.config.me.node_id.clone(),
+            session: self.config.me.session,
+            address: self.config.address.clone(),
+            counter: self.failover.lock.known.as_ref().map_or(0, |lock| lock.counter) + 1,
             nonce: self.random.nonce(),
         };
-        self.lock.swap_nonce = Some(lock.nonce);
-        let expected = self.lock.known.as_ref().map(|lock| lock.nonce);
+        self.failover.lock.swap_nonce = Some(lock.nonce);
+        let expected = self.failover.lock.known.as_ref().map(|lock| lock.nonce);
         let what = StoreCall::SwapLock { expected, lock: Box::new(lock.clone()) };
         self.outbox.store(Purpose::LockSwap(Box::new(lock)), what);
     }
 
     /// Renews the lock now: before a Primary is deposed (section 4).
     pub(crate) fn renew_lock(&mut self) {
-        if !self.lock.written_since(self.now) {
-            self.lock.next_renew = self.now;
+        if !self.failover.lock.written_since(self.now) {
+            self.failover.lock.next_renew = self.now;
             self.tick_lock();
         }
     }
@@ -238,38 +236,38 @@ impl Engine {
     pub(crate) fn on_lock_swap(&mut self, lock: ElectorLock, result: StoreResult) {
         if result != StoreResult::Done {
             // Lost, or unknown: a read tells.
-            self.lock.next_read = self.now;
+            self.failover.lock.next_read = self.now;
             if result != StoreResult::Lost {
-                self.lock.take_at = self.now + TAKE_AGAIN;
+                self.failover.lock.take_at = self.now + TAKE_AGAIN;
             }
             if !self.outbox.in_flight(|p| matches!(p, Purpose::LockRead)) {
                 self.outbox.store(Purpose::LockRead, StoreCall::ReadLock);
             }
             return;
         }
-        self.lock.overtaken = self.outbox.in_flight(|p| matches!(p, Purpose::LockRead));
-        self.lock.known = Some(lock);
+        self.failover.lock.overtaken = self.outbox.in_flight(|p| matches!(p, Purpose::LockRead));
+        self.failover.lock.known = Some(lock);
         self.hold_lock(true);
     }
 
     /// The lock names this process; `renewed`: by what the last swap wrote.
     fn hold_lock(&mut self, renewed: bool) {
         if renewed {
-            self.lock.renewed = Some(self.lock.swap_sent);
-            self.lock.renewed_done = self.now;
+            self.failover.lock.renewed = Some(self.failover.lock.swap_sent);
+            self.failover.lock.renewed_done = self.now;
             // Pace from the response, or one late write would get all later ones throttled. The upper bound keeps the
             // counter moving on a slow store.
-            let sent = self.lock.swap_sent;
-            let longest = STOOD_STILL.min(self.settings.leader_timeout / 2).max(RENEW);
-            self.lock.next_renew = (self.now + WRITE_INTERVAL).clamp(sent + RENEW, sent + longest);
+            let sent = self.failover.lock.swap_sent;
+            let longest = STOOD_STILL.min(self.config.settings.leader_timeout / 2).max(RENEW);
+            self.failover.lock.next_renew = (self.now + WRITE_INTERVAL).clamp(sent + RENEW, sent + longest);
         }
-        self.lock.moved_at = self.now;
-        if !self.lock.held {
-            self.lock.held = true;
-            self.lock.since = self.now;
-            self.lock.missed_since = None;
-            self.lock.gone.clear();
-            self.peers.forget_suspicion();
+        self.failover.lock.moved_at = self.now;
+        if !self.failover.lock.held {
+            self.failover.lock.held = true;
+            self.failover.lock.since = self.now;
+            self.failover.lock.missed_since = None;
+            self.failover.lock.gone.clear();
+            self.failover.peers.forget_suspicion();
             self.outbox.report(Report::BecameElector);
             self.manifest.refresh(self.now, &mut self.outbox);
             if !self.outbox.in_flight(|p| matches!(p, Purpose::Nodes)) {
@@ -280,52 +278,45 @@ impl Engine {
         self.tick_health();
     }
 
-    fn lose_lock(&mut self) {
-        if self.lock.held {
-            self.lock.held = false;
-            if self.election.as_ref().is_some_and(|e| e.recover.is_none()) {
-                self.end_election(ElectionEnd::Overtaken, "this node is no longer the Elector");
-            }
-            self.quorum_lost = None;
-            self.outbox.report(Report::NoElector);
-        }
-    }
-
     pub(crate) fn on_lock_read(&mut self, result: StoreResult) {
-        if std::mem::take(&mut self.lock.overtaken) {
+        if std::mem::take(&mut self.failover.lock.overtaken) {
             // By the old lock this node would give up what it has just taken. Another read tells.
             self.outbox.store(Purpose::LockRead, StoreCall::ReadLock);
             return;
         }
         match result {
             StoreResult::Lock(Some(lock)) => {
-                self.lock.read_at = self.now;
-                self.lock.absent = false;
-                let mine = lock.session == self.me.session;
-                let moved =
-                    self.lock.known.as_ref().is_none_or(|k| (k.session, k.counter) != (lock.session, lock.counter));
+                self.failover.lock.read_at = self.now;
+                self.failover.lock.absent = false;
+                let mine = lock.session == self.config.me.session;
+                let moved = self
+                    .failover
+                    .lock
+                    .known
+                    .as_ref()
+                    .is_none_or(|k| (k.session, k.counter) != (lock.session, lock.counter));
                 if moved {
-                    self.lock.moved_at = self.now;
+                    self.failover.lock.moved_at = self.now;
                 }
-                let other = self.lock.known.as_ref().is_none_or(|k| k.session != lock.session);
+                let other = self.failover.lock.known.as_ref().is_none_or(|k| k.session != lock.session);
                 if other {
-                    self.lock.missed_since = None;
-                    self.lock.gone.clear();
+                    self.failover.lock.missed_since = None;
+                    self.failover.lock.gone.clear();
                 }
                 // A swap that failed leaves the lock as it was: who cannot write could not finish an election.
-                let renewed = self.lock.swap_nonce == Some(lock.nonce);
-                self.lock.known = Some(lock);
-                if mine && !renewed && !self.lock.held {
+                let renewed = self.failover.lock.swap_nonce == Some(lock.nonce);
+                self.failover.lock.known = Some(lock);
+                if mine && !renewed && !self.failover.lock.held {
                     // It was given up, as it could not be renewed: only a swap that succeeds takes it back.
                     self.tick_lock();
                 } else if mine {
                     if moved && !renewed {
                         // It was to be swapped from what is not there any more: from this, it may succeed.
-                        self.lock.next_renew = self.now;
+                        self.failover.lock.next_renew = self.now;
                     }
                     self.hold_lock(renewed);
                 } else {
-                    self.lose_lock();
+                    self.failover.lose_lock(&mut self.outbox);
                     if other {
                         self.tell_elector();
                     }
@@ -333,28 +324,28 @@ impl Engine {
                 }
             }
             StoreResult::Lock(None) => {
-                self.lock.read_at = self.now;
-                self.lock.absent = true;
-                self.lock.known = None;
-                self.lose_lock();
+                self.failover.lock.read_at = self.now;
+                self.failover.lock.absent = true;
+                self.failover.lock.known = None;
+                self.failover.lose_lock(&mut self.outbox);
                 self.tick_lock();
             }
-            _ => self.lock.next_read = self.lock.next_read.min(self.now + READ_MISSED),
+            _ => self.failover.lock.next_read = self.failover.lock.next_read.min(self.now + READ_MISSED),
         }
     }
 
     pub(crate) fn beat_nodes(&mut self) {
-        self.lock.next_beat = self.now + self.settings.heartbeat_interval;
+        self.failover.lock.next_beat = self.now + self.config.settings.heartbeat_interval;
         let beat = ElectorBeat {
-            elector: self.me.clone(),
-            address: self.address.clone(),
-            counter: self.lock.known.as_ref().map_or(0, |lock| lock.counter),
+            elector: self.config.me.clone(),
+            address: self.config.address.clone(),
+            counter: self.failover.lock.known.as_ref().map_or(0, |lock| lock.counter),
             primary: self.manifest.latest().map(|m| (m.term, m.primary.clone())),
             nodes: self.nodes.iter().cloned().collect(),
-            quorum_lost: self.quorum_lost.clone(),
+            quorum_lost: self.failover.quorum_lost.clone(),
         };
         for node in self.nodes.running() {
-            if *node != self.me.node_id {
+            if *node != self.config.me.node_id {
                 self.outbox.send(node, Message::Beat(beat.clone()));
             }
         }
@@ -364,29 +355,30 @@ impl Engine {
         if beat.elector.node_id != from {
             return;
         }
-        let mine = self.lock.known.as_ref().filter(|_| self.lock.held).map(|lock| lock.counter);
+        let mine = self.failover.lock.known.as_ref().filter(|_| self.failover.lock.held).map(|lock| lock.counter);
         if mine.is_some_and(|mine| beat.counter > mine) {
             // Somebody took it over: a read makes sure.
-            self.lock.next_read = self.now;
-            self.lose_lock();
+            self.failover.lock.next_read = self.now;
+            self.failover.lose_lock(&mut self.outbox);
         }
-        let older = self.lock.heard.as_ref().is_some_and(|(process, counter, at)| {
+        let older = self.failover.lock.heard.as_ref().is_some_and(|(process, counter, at)| {
             *counter > beat.counter
                 && process.session != beat.elector.session
-                && self.now.saturating_sub(*at) <= self.settings.silence()
+                && self.now.saturating_sub(*at) <= self.config.silence()
         });
         if older || mine.is_some_and(|mine| beat.counter <= mine) {
             return;
         }
-        self.peers.up(&from);
-        let changed = self.lock.heard.as_ref().is_none_or(|(process, ..)| process.session != beat.elector.session);
-        self.lock.heard = Some((beat.elector, beat.counter, self.now));
-        self.lock.missed_since = None;
-        self.lock.gone.clear();
+        self.failover.peers.up(&from);
+        let changed =
+            self.failover.lock.heard.as_ref().is_none_or(|(process, ..)| process.session != beat.elector.session);
+        self.failover.lock.heard = Some((beat.elector, beat.counter, self.now));
+        self.failover.lock.missed_since = None;
+        self.failover.lock.gone.clear();
         if changed {
-            self.lock.next_read = self.now;
+            self.failover.lock.next_read = self.now;
         }
-        self.quorum_lost = beat.quorum_lost;
+        self.failover.quorum_lost = beat.quorum_lost;
         self.nodes.merge(beat.nodes, &mut self.outbox);
         if let Some((term, primary)) = beat.primary {
             self.on_elected(term, primary);
@@ -396,16 +388,16 @@ impl Engine {
     }
 
     pub(crate) fn on_elector_gone_ask(&mut self, from: NodeId, query: u64, session: Session) {
-        let gone = self.elector_is_gone(session);
+        let gone = self.failover.elector_is_gone(self.now, session, &self.config);
         self.outbox.send(&from, Message::ElectorGone { query, gone });
     }
 
     pub(crate) fn on_elector_gone(&mut self, from: NodeId, query: u64, gone: bool) {
-        if query == self.lock.query {
+        if query == self.failover.lock.query {
             if gone {
-                self.lock.gone.insert(from);
+                self.failover.lock.gone.insert(from);
             } else {
-                self.lock.gone.remove(&from);
+                self.failover.lock.gone.remove(&from);
                 // It is there, and this node hears nothing of it: it may count this one as stopped.
                 self.tell_elector();
             }
@@ -414,21 +406,7 @@ impl Engine {
     }
 
     pub(crate) fn on_elector_resigns(&mut self, session: Session) {
-        self.lock.resigned = Some(session);
+        self.failover.lock.resigned = Some(session);
         self.tick_lock();
-    }
-
-    /// A holder that stops lets another node take over at once.
-    pub(crate) fn resign(&mut self) {
-        if !self.lock.held {
-            return;
-        }
-        let session = self.me.session;
-        let nodes: Vec<NodeId> = self.peers.healthy(self.now, self.settings.silence());
-        for node in &nodes {
-            if *node != self.me.node_id {
-                self.outbox.send(node, Message::ElectorResigns { session });
-            }
-        }
     }
 }

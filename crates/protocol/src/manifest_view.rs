@@ -130,7 +130,7 @@ impl Engine {
     /// Acts on a manifest that this process read, or wrote with a certain outcome (R1).
     pub(crate) fn observe_manifest(&mut self, manifest: Manifest) {
         let (term, primary) = (manifest.term, manifest.primary.clone());
-        if !self.manifest.update(self.now, manifest, &self.settings, &mut self.outbox) {
+        if !self.manifest.update(self.now, manifest, &self.config.settings, &mut self.outbox) {
             return;
         }
         if self.primary.as_ref().is_some_and(|p| p.term < term) {
@@ -139,10 +139,12 @@ impl Engine {
         if let Some(primary) = self.primary.as_mut().filter(|p| p.term == term) {
             primary.doubted_until = 0;
         }
-        let mine = primary == self.me
-            || mutant!(self, ResumeTerm) && primary.node_id == self.me.node_id && self.last_led == Term(0);
+        let mine = primary == self.config.me
+            || mutant!(self, ResumeTerm)
+                && primary.node_id == self.config.me.node_id
+                && self.lifecycle.last_led == Term(0);
         // R2: a term below the promise must not start.
-        if mine && self.primary.is_none() && term > self.last_led && self.log.promised() <= term {
+        if mine && self.primary.is_none() && term > self.lifecycle.last_led && self.log.promised() <= term {
             self.take_over();
         }
         self.observe_primary(term, primary);
@@ -154,7 +156,7 @@ impl Engine {
         if newer {
             // A term exists only if a swap of the manifest wrote it (R1). So this process is deposed even if it cannot
             // reach object storage to read that itself.
-            if self.primary.as_ref().is_some_and(|p| p.term < term) && primary != self.me {
+            if self.primary.as_ref().is_some_and(|p| p.term < term) && primary != self.config.me {
                 self.step_down();
             }
             self.nodes.look_up(self.now, &primary.node_id);

@@ -189,7 +189,7 @@ impl Engine {
         let mut rule = manifest.rule();
         #[cfg(feature = "mutants")]
         if mutant!(self, CommitQuorumMinusOne)
-            || mutant!(self, PrimaryAlwaysCounts) && !manifest.names(&self.me.voter())
+            || mutant!(self, PrimaryAlwaysCounts) && !manifest.names(&self.config.me.voter())
         {
             rule.commit = rule.commit.map(|quorum| (quorum - 1).max(1));
         }
@@ -222,7 +222,7 @@ impl Engine {
     /// reported, since it accepts nothing more.
     pub(crate) fn own_copy(&mut self) {
         let durable = self.log.durable();
-        let me = self.me.voter();
+        let me = self.config.me.voter();
         let Some(primary) = self.primary.as_mut() else { return };
         let Some(tracker) = &mut primary.tracker else { return };
         if let Some(committed) = tracker.held(&me, durable) {
@@ -261,15 +261,15 @@ impl Engine {
             return;
         }
         if now >= primary.next_beat {
-            primary.next_beat = now + self.settings.heartbeat_interval;
+            primary.next_beat = now + self.config.settings.heartbeat_interval;
             self.beat_replicas();
         }
         self.drop_silent_replicas();
-        let timeout = self.settings.quorum_timeout;
+        let timeout = self.config.settings.quorum_timeout;
         let failing = self.store.is_failing();
         let Some(primary) = &mut self.primary else { return };
         if now >= primary.next_end {
-            primary.next_end = now + self.settings.heartbeat_interval / 5;
+            primary.next_end = now + self.config.settings.heartbeat_interval / 5;
             primary.end_before = std::mem::replace(&mut primary.end_noted, end);
         }
         // R8: the write goes to the object log and is never taken back.

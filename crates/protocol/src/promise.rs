@@ -52,7 +52,7 @@ impl Engine {
 
     pub(crate) fn on_promise_ask(&mut self, from: NodeId, election: u64, term: Term) {
         // One that has left is no voter, and cannot act in a term: it takes part in no election.
-        if self.has_left() {
+        if self.lifecycle.has_left() {
             return;
         }
         // Granted again for the same term: a lost answer must not block the election for ever.
@@ -62,18 +62,24 @@ impl Engine {
         }
         let early = mutant!(self, PromiseBeforeSync).then(|| self.log.durable_end());
         self.raise_promise(term);
-        self.promise_answers.retain(|a| a.to != from || a.election != election);
-        if self.promise_answers.len() >= ANSWERS_MAX {
-            self.promise_answers.remove(0);
+        self.failover.promise_answers.retain(|a| a.to != from || a.election != election);
+        if self.failover.promise_answers.len() >= ANSWERS_MAX {
+            self.failover.promise_answers.remove(0);
         }
-        self.promise_answers.push(PromiseAnswer { after: self.log.last_seq(), to: from, election, term, early });
+        self.failover.promise_answers.push(PromiseAnswer {
+            after: self.log.last_seq(),
+            to: from,
+            election,
+            term,
+            early,
+        });
         self.answer_promises();
     }
 
     pub(crate) fn answer_promises(&mut self) {
         let done = self.log.done_seq();
         let mut ready = vec![];
-        self.promise_answers.retain(|answer| {
+        self.failover.promise_answers.retain(|answer| {
             let durable = answer.after <= done || answer.early.is_some();
             if durable {
                 ready.push(answer.clone());
@@ -84,11 +90,11 @@ impl Engine {
             let message = Message::Promised {
                 election: answer.election,
                 term: answer.term,
-                process: self.me.clone(),
+                process: self.config.me.clone(),
                 end: answer.early.unwrap_or_else(|| self.log.durable_end()),
-                stopping: self.stop.is_some(),
+                stopping: self.lifecycle.is_stopping(),
                 store_age: self.store.age(self.now),
-                building: self.building,
+                building: self.follower.building,
             };
             self.outbox.send(&answer.to, message);
         }

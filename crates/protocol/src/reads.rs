@@ -87,7 +87,7 @@ impl Engine {
     pub(crate) fn on_read_begin(&mut self) -> ReadStart {
         let now = self.now;
         let bound = self.is_bound();
-        let me = self.me.voter();
+        let me = self.config.me.voter();
         let unchecked = mutant!(self, NoReadCheck);
         let early = mutant!(self, ReadBeforeReady)
             || mutant!(self, LeaseWaitForWritesOnly)
@@ -166,7 +166,7 @@ impl Engine {
 
     fn send_round(&mut self) {
         let (now, covers) = (self.now, self.reads.last);
-        let me = self.me.voter();
+        let me = self.config.me.voter();
         let Some(primary) = &mut self.primary else { return };
         primary.last_round += 1;
         let number = primary.last_round;
@@ -203,7 +203,7 @@ impl Engine {
         let voters = tracker
             .into_iter()
             .flat_map(|t| t.current().voters.iter().chain(t.joint().into_iter().flat_map(|j| &j.voters)));
-        let nodes: BTreeSet<&NodeId> = voters.map(|v| &v.node_id).filter(|n| **n != self.me.node_id).collect();
+        let nodes: BTreeSet<&NodeId> = voters.map(|v| &v.node_id).filter(|n| **n != self.config.me.node_id).collect();
         nodes.into_iter().cloned().collect()
     }
 
@@ -259,7 +259,7 @@ impl Engine {
         let bound = self.is_bound();
         let may_lease = !self.settings_forbid_lease();
         let late = mutant!(self, LeaseFromAnswer);
-        let me = self.me.session;
+        let me = self.config.me.session;
         let Some(primary) = self.primary.as_mut().filter(|p| p.term == term) else { return };
         if let StoreResult::Manifest(Some(found)) = result
             && found.term == term
@@ -311,7 +311,7 @@ impl Engine {
             return self.outbox.send(&from, Message::ReadIndexRefused { id });
         }
         let committed = self.committed();
-        let me = self.me.voter();
+        let me = self.config.me.voter();
         let Some(primary) = &mut self.primary else { return };
         let proof = ReadProof::needed(primary.manifest.rule(), &primary.manifest.voters, &me);
         let own = proof == ReadProof::Own && primary.change.is_none();
@@ -338,7 +338,7 @@ impl Engine {
             let exists = self.follower.target.as_ref().is_some_and(|(known, _)| *known >= promised);
             return self.outbox.send(&from, Message::HigherTerm { term: promised, exists });
         }
-        let incarnation = self.me.incarnation;
+        let incarnation = self.config.me.incarnation;
         self.outbox.send(&from, Message::Confirmed { term, round, incarnation });
     }
 
@@ -353,7 +353,7 @@ impl Engine {
             return;
         }
         let Some((_, primary)) = self.follower.target.clone() else { return };
-        if primary.node_id == self.me.node_id {
+        if primary.node_id == self.config.me.node_id {
             return;
         }
         let asked = match self.reads.asked {
@@ -370,7 +370,7 @@ impl Engine {
             }
         };
         self.reads.asked = Some(asked);
-        self.outbox.send(&primary.node_id, Message::ReadIndexAsk { id: asked.id, session: self.me.session });
+        self.outbox.send(&primary.node_id, Message::ReadIndexAsk { id: asked.id, session: self.config.me.session });
     }
 
     pub(crate) fn on_read_index(&mut self, id: u64, index: LogIndex, term: Term) {
@@ -428,7 +428,7 @@ impl Engine {
             return self.ask_read_index();
         }
         self.reads.asked = None;
-        let me = self.me.voter();
+        let me = self.config.me.voter();
         let may_lease = !self.settings_forbid_lease();
         let Some(primary) = &mut self.primary else { return };
         let proof = ReadProof::needed(primary.manifest.rule(), &primary.manifest.voters, &me);

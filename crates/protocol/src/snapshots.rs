@@ -42,17 +42,17 @@ impl Engine {
 
     /// Whether this node failed to make them lately.
     pub(crate) fn no_snapshots(&self) -> bool {
-        self.now < self.no_snapshots_until
+        self.now < self.follower.no_snapshots_until
     }
 
     /// A replica hands the task back. A Primary has nobody to hand it to: it had it for want of a replica that is fit.
     pub(crate) fn on_snapshots_failed(&mut self) {
-        self.no_snapshots_until = self.now + FAILED_PAUSE;
+        self.follower.no_snapshots_until = self.now + FAILED_PAUSE;
         self.send_alive();
     }
 
     pub(crate) fn choose_snapshot_maker(&mut self) {
-        let (now, silence) = (self.now, self.settings.silence());
+        let (now, silence) = (self.now, self.config.silence());
         let Some(primary) = &mut self.primary else { return };
         let here = |node: &NodeId| {
             let replica = primary.streams.values().find(|r| r.process.node_id == *node)?;

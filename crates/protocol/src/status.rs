@@ -109,12 +109,12 @@ impl Engine {
 
     /// What this node knows.
     pub fn status(&self, now: Millis) -> Status {
-        let silence = self.settings.silence();
-        let healthy = self.peers.healthy(now.max(self.now), silence);
+        let silence = self.config.silence();
+        let healthy = self.failover.peers.healthy(now.max(self.now), silence);
         let role = match &self.primary {
             None => Role::Replica,
             Some(primary) if !primary.serves() => Role::TakingOver,
-            Some(_) if self.hand_over.is_some() || self.stop.is_some() => Role::HandingOver,
+            Some(_) if self.lifecycle.is_stepping_down() => Role::HandingOver,
             Some(_) => Role::Primary,
         };
         let tracker = self.primary.as_ref().and_then(|p| p.tracker.as_ref());
@@ -124,12 +124,12 @@ impl Engine {
             let heard = streams.filter(|r| r.process.node_id == node.node_id).map(|r| r.last_heard).max();
             let silent_for = heard.map(|at| now.saturating_sub(at));
             NodeStatus {
-                healthy: node.node_id == self.me.node_id
+                healthy: node.node_id == self.config.me.node_id
                     || silent_for.is_some_and(|silent| silent <= silence)
                     || healthy.contains(&node.node_id),
                 silent_for,
                 voter: self.manifest.latest().is_some_and(|m| m.names(&voter)),
-                reported: self.peers.report_of(&node.node_id).and_then(|(report, at)| {
+                reported: self.failover.peers.report_of(&node.node_id).and_then(|(report, at)| {
                     (now.saturating_sub(*at) <= silence && report.process.incarnation == node.incarnation)
                         .then_some(report.end)
                 }),
@@ -143,19 +143,19 @@ impl Engine {
             promised: self.log.promised(),
             primary: self.follower.target.clone(),
             primary_ready: self.serving_primary().is_some(),
-            elector: self.lock.elector().cloned(),
-            is_elector: self.lock.held,
+            elector: self.failover.lock.elector().cloned(),
+            is_elector: self.failover.lock.held,
             manifest: self.manifest.latest().cloned(),
             changing: self.primary.as_ref().is_some_and(|p| p.change.is_some()),
             quorum_late: self.primary.as_ref().is_some_and(|p| p.late),
-            quorum_lost: self.quorum_lost.clone(),
+            quorum_lost: self.failover.quorum_lost.clone(),
             committed: self.committed(),
             visible: self.log.visible(),
             end: self.log.end().last_index,
             in_object_log: self.primary.as_ref().map_or(LogIndex(0), |p| p.uploaded),
             nodes: nodes.collect(),
-            stopping: self.stop.is_some(),
-            building: self.building,
+            stopping: self.lifecycle.is_stopping(),
+            building: self.follower.building,
             store_age: self.store.age(now),
         }
     }

@@ -37,7 +37,7 @@ impl Engine {
             self.outbox.push(refuse(higher));
             return;
         };
-        let mine = primary.term == hello.term && self.me.session == hello.session;
+        let mine = primary.term == hello.term && self.config.me.session == hello.session;
         let full = primary.streams.len() + primary.waiting_hellos.len() >= STREAMS_MAX;
         if !mine || hello.promised > primary.term || full {
             if hello.promised > primary.term && mine {
@@ -65,15 +65,15 @@ impl Engine {
     /// much of its own log for others has slow writes.
     fn is_far_behind(&self, hello: &Hello, common: LogIndex) -> bool {
         let there = self.primary.as_ref().map_or(LogIndex(0), |p| p.uploaded);
-        let bytes = there.0.saturating_sub(common.0).saturating_mul(self.entry_bytes);
-        hello.may_load && !self.store.is_failing() && bytes > self.settings.stream_bytes_max
+        let bytes = there.0.saturating_sub(common.0).saturating_mul(self.log.entry_bytes);
+        hello.may_load && !self.store.is_failing() && bytes > self.config.settings.stream_bytes_max
     }
 
     fn welcome(&mut self, stream: StreamId, hello: Hello) {
         let now = self.now;
         let end = self.log.end();
         let common = with_object_log(&hello.runs, self.log.runs()).common;
-        let gone = common.next() < self.entries_from;
+        let gone = common.next() < self.log.entries_from;
         let far_behind = !gone && self.is_far_behind(&hello, common);
         let committed = self.committed();
         let Some(primary) = &mut self.primary else { return };
@@ -111,7 +111,7 @@ impl Engine {
         }
         let welcome = Welcome {
             term: primary.term,
-            session: self.me.session,
+            session: self.config.me.session,
             common,
             end,
             commit: committed,
@@ -157,7 +157,7 @@ impl Engine {
     }
 
     pub(crate) fn drop_silent_replicas(&mut self) {
-        let (now, silence) = (self.now, self.settings.silence() * 2);
+        let (now, silence) = (self.now, self.config.silence() * 2);
         let Some(primary) = &mut self.primary else { return };
         let silent: Vec<StreamId> = primary
             .streams
@@ -226,7 +226,7 @@ impl Engine {
         } else if self.primary.as_ref().is_some_and(|p| p.change.is_some()) {
             self.change_may_go_on();
         }
-        if self.hand_over.is_some() {
+        if self.lifecycle.hand_over.is_some() {
             self.hand_over_may_go_on();
         }
     }

@@ -21,14 +21,14 @@ impl Engine {
     /// A manifest that this process read names its own session: R4 begins.
     pub(crate) fn take_over(&mut self) {
         let Some(manifest) = self.manifest.latest().cloned() else { return };
-        if self.ended || self.has_left() {
+        if self.lifecycle.ended || self.lifecycle.has_left() {
             return;
         }
         let term = manifest.term;
         self.raise_promise(term);
         self.stop_following();
-        self.last_led = term;
-        let mut primary = Primary::new(manifest, self.now, self.settings.read_lease);
+        self.lifecycle.last_led = term;
+        let mut primary = Primary::new(manifest, self.now, self.config.settings.read_lease);
         primary.lease_wait_until = self.lease_wait(&primary);
         self.primary = Some(Box::new(primary));
         self.load_object_log();
@@ -50,12 +50,12 @@ impl Engine {
             // exclusively) that had itself waited for all leases before.
             Some(previous) => {
                 manifest.released == Some(previous.session)
-                    || self.led == Some(previous.session)
-                    || mutant!(self, SameNodeSkipsLeaseWait) && previous.incarnation == self.me.incarnation
+                    || self.lifecycle.lease_waited_by == Some(previous.session)
+                    || mutant!(self, SameNodeSkipsLeaseWait) && previous.incarnation == self.config.me.incarnation
             }
         };
         // As long as those before may have taken one, whatever this node's own setting.
-        let own = self.settings.read_lease;
+        let own = self.config.settings.read_lease;
         let longest = manifest.read_lease.filter(|_| !mutant!(self, LeaseWaitByOwnSetting)).unwrap_or(own);
         if over { 0 } else { self.now + ReadLease::takeover_wait_ms(longest) }
     }
@@ -246,7 +246,7 @@ impl Engine {
         primary.begin_commits(end);
         #[cfg(feature = "mutants")]
         self.weaken_commits();
-        let op = self.log.led(self.me.session, term);
+        let op = self.log.led(self.config.me.session, term);
         self.outbox.local(op);
         let committed = self.committed();
         self.show(committed);

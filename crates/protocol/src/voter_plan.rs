@@ -51,13 +51,13 @@ impl Engine {
     fn voters_limit(&self, quorum: i32) -> usize {
         let unbounded = crate::mutant::mutant!(self, StaticQuorumUnbounded);
         let fixed = usize::try_from(quorum).ok().filter(|n| *n > 0 && !unbounded).map(|n| 2 * n + 1);
-        self.settings.voters_max.max(1).min(fixed.unwrap_or(usize::MAX))
+        self.config.settings.voters_max.max(1).min(fixed.unwrap_or(usize::MAX))
     }
 
     pub(crate) fn plan_voters(&mut self) {
         let now = self.now;
         let bound = self.is_bound();
-        let silence = self.settings.silence();
+        let silence = self.config.silence();
         let Some(primary) = &mut self.primary else { return };
         if primary.phase == Phase::Ready {
             primary.listen(now, silence);
@@ -67,7 +67,7 @@ impl Engine {
             return;
         }
         primary.next_plan = now + PLAN_PAUSE;
-        if self.hand_over.is_some() || self.stop.as_ref().is_some_and(|stop| stop.paused) {
+        if self.lifecycle.hand_over.is_some() || self.lifecycle.stop.as_ref().is_some_and(|stop| stop.paused) {
             return; // One thing at a time.
         }
         let Some(primary) = &self.primary else { return };
@@ -77,7 +77,7 @@ impl Engine {
         let copies = wanted.copies_min.unwrap_or(manifest.copies_min);
         let numbers = (quorum, copies) != (manifest.quorum, manifest.copies_min);
         // Leases of those before are over: from here on this node's setting counts.
-        let read_lease = Some(self.settings.read_lease);
+        let read_lease = Some(self.config.settings.read_lease);
         let other_lease = manifest.read_lease != read_lease;
         if !numbers && let Some(primary) = &mut self.primary {
             primary.wanted = Default::default();
@@ -85,8 +85,8 @@ impl Engine {
         let plan = self.plan();
         // A hand-over that came to nothing, or an earlier term of this process, gave the read lease up: taken back
         // here, before there is one again (R9).
-        let me = self.me.session;
-        let lease_back = self.stop.is_none()
+        let me = self.config.me.session;
+        let lease_back = !self.lifecycle.is_stopping()
             && !crate::mutant::mutant!(self, ReleasedLeaseUsed)
             && self
                 .primary
@@ -108,7 +108,7 @@ impl Engine {
                 }
             }
         }
-        let cluster_id = self.cluster_id.clone();
+        let cluster_id = self.config.cluster_id.clone();
         let kept = crate::mutant::mutant!(self, ReleasedLeaseUsed);
         self.begin_change(|m| {
             (m.quorum, m.copies_min, m.read_lease) = (quorum, copies, read_lease);
@@ -141,13 +141,13 @@ impl Engine {
     fn plan(&self) -> Option<Plan> {
         let primary = self.primary.as_ref()?;
         let manifest = &primary.manifest;
-        let (now, silence) = (self.now, self.settings.silence());
+        let (now, silence) = (self.now, self.config.silence());
         let quorum = primary.wanted.quorum.unwrap_or(manifest.quorum);
         let copies_min = primary.wanted.copies_min.unwrap_or(manifest.copies_min);
         let limit = self.voters_limit(quorum);
-        let me = self.me.voter();
+        let me = self.config.me.voter();
         let caught_up = primary.caught_up(now, silence);
-        let timeout = self.settings.deregistration_timeout;
+        let timeout = self.config.settings.deregistration_timeout;
         let heard = |v: &Voter| primary.voter_heard.get(v).copied().unwrap_or(primary.since);
         let dead = |v: &Voter| *v != me && timeout > 0 && now.saturating_sub(heard(v)) >= timeout;
         let lately =
@@ -263,7 +263,7 @@ impl Engine {
         let Some(primary) = self.primary.as_mut().filter(|p| p.phase == Phase::Ready) else {
             return self.outbox.report(Report::Declined("this node is not Primary".into()));
         };
-        let running = node == self.me.node_id || primary.streams.values().any(|r| r.process.node_id == node);
+        let running = node == self.config.me.node_id || primary.streams.values().any(|r| r.process.node_id == node);
         if running {
             return self
                 .outbox

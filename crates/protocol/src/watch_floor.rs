@@ -4,9 +4,49 @@
 use crate::command::Command;
 use crate::config::Millis;
 use crate::engine::Engine;
+use crate::outbox::Outbox;
 use crate::primary::Phase;
 use crate::quorum::Voter;
 use netsy_api::ids::Revision;
+
+/// This node's own watches, as the driver reports them.
+#[derive(Default)]
+pub(crate) struct WatchFloor {
+    lowest: Option<Revision>,
+    floor: Option<Revision>,
+}
+
+impl WatchFloor {
+    /// The lowest revision that a watch on this node needs.
+    pub(crate) fn lowest(&self) -> Option<Revision> {
+        self.lowest
+    }
+
+    /// The revision below which this node refuses new watches.
+    pub(crate) fn floor(&self) -> Option<Revision> {
+        self.floor
+    }
+
+    pub(crate) fn set_lowest(&mut self, lowest: Option<Revision>) {
+        self.lowest = lowest;
+    }
+
+    /// Has the driver enforce the Primary's floor. The floor is reported back only once it is in force.
+    pub(crate) fn on_announced(&self, floor: Option<Revision>, outbox: &mut Outbox) {
+        if floor > self.floor
+            && let Some(floor) = floor
+        {
+            outbox.push(Command::RefuseWatchesBelow(floor));
+        }
+    }
+
+    fn on_floor_set(&mut self, floor: Revision, lowest: Option<Revision>) {
+        // Responses can be reordered, and one for an earlier floor misses watches that started before the later floor.
+        if self.floor <= Some(floor) {
+            (self.floor, self.lowest) = (Some(floor), lowest);
+        }
+    }
+}
 
 /// A floor on its way.
 #[derive(Clone, Copy, Debug)]
@@ -24,8 +64,8 @@ fn lower(wanted: Revision, lowest: Option<Revision>) -> Revision {
 
 impl Engine {
     pub(crate) fn on_compact_wanted(&mut self, wanted: Revision) {
-        let (now, silence) = (self.now, self.settings.silence());
-        let own = self.watch_lowest;
+        let (now, silence) = (self.now, self.config.silence());
+        let own = self.watches.lowest();
         let Some(primary) = self.primary.as_mut().filter(|p| p.phase == Phase::Ready && p.floor.is_none()) else {
             return;
         };
@@ -40,11 +80,7 @@ impl Engine {
     }
 
     pub(crate) fn on_watch_floor_set(&mut self, floor: Revision, lowest: Option<Revision>) {
-        // Answers may overtake each other: one to an earlier floor does not know of watches that began before the later one.
-        if self.watch_floor <= Some(floor) {
-            self.watch_floor = Some(floor);
-            self.watch_lowest = lowest;
-        }
+        self.watches.on_floor_set(floor, lowest);
         if let Some(round) = self.primary.as_mut().and_then(|p| p.floor.as_mut()).filter(|r| r.floor == floor) {
             round.own = Some(lowest);
         }
@@ -54,11 +90,11 @@ impl Engine {
 
     /// Compacts once everybody that is heard answered with the floor in force.
     pub(crate) fn floor_may_go_on(&mut self) {
-        let (now, silence) = (self.now, self.settings.silence());
+        let (now, silence) = (self.now, self.config.silence());
         let Some(primary) = &mut self.primary else { return };
         let Some(FloorRound { floor, begun, own: Some(own) }) = primary.floor else { return };
         // A node whose stream has just broken off may be there with all its watches: it has a moment to come back.
-        let me = self.me.voter();
+        let me = self.config.me.voter();
         let mut heard = primary.voter_heard.iter().filter(|(_, at)| now.saturating_sub(**at) <= silence);
         let is_away = |voter: &Voter| *voter != me && !primary.streams.values().any(|r| r.process.voter() == *voter);
         if now.saturating_sub(begun) <= silence && heard.any(|(voter, _)| is_away(voter)) {

@@ -1,0 +1,76 @@
+//! The state of failure detection and elections (R6, section 4), on the Elector and on the nodes that it monitors.
+//!
+//! `lock`, `health`, `election` and `promise` have the handlers of the parts.
+
+use crate::command::{ElectionEnd, Report};
+use crate::config::{Config, Millis};
+use crate::election::Election;
+use crate::health::Peers;
+use crate::lock::Lock;
+use crate::message::Message;
+use crate::outbox::Outbox;
+use crate::promise::PromiseAnswer;
+use crate::status::QuorumLost;
+
+pub(crate) struct Failover {
+    pub(crate) lock: Lock,
+    pub(crate) peers: Peers,
+    /// The election or recovery (R12) that this node is running.
+    pub(crate) election: Option<Box<Election>>,
+    pub(crate) quorum_lost: Option<QuorumLost>,
+    /// This node's responses to Electors, each waiting until its promise is durable (R2).
+    pub(crate) promise_answers: Vec<PromiseAnswer>,
+}
+
+impl Failover {
+    pub(crate) fn new(now: Millis) -> Self {
+        let (lock, peers) = (Lock::new(now), Peers::new(now));
+        Self { lock, peers, election: None, quorum_lost: None, promise_answers: vec![] }
+    }
+
+    /// Whether this node is running an election other than a recovery, which needs no lock.
+    pub(crate) fn has_regular_election(&self) -> bool {
+        self.election.as_ref().is_some_and(|election| election.recover.is_none())
+    }
+
+    /// Ends the current election, if any, and returns it.
+    pub(crate) fn end_election(
+        &mut self,
+        end: ElectionEnd,
+        why: &'static str,
+        outbox: &mut Outbox,
+    ) -> Option<Box<Election>> {
+        let election = self.election.take()?;
+        election.report_end(end, why, outbox);
+        Some(election)
+    }
+
+    pub(crate) fn regain_quorum(&mut self, outbox: &mut Outbox) {
+        if self.quorum_lost.take().is_some() {
+            outbox.report(Report::QuorumBack);
+        }
+    }
+
+    pub(crate) fn lose_lock(&mut self, outbox: &mut Outbox) {
+        if self.lock.held {
+            self.lock.held = false;
+            if self.has_regular_election() {
+                self.end_election(ElectionEnd::Overtaken, "this node is no longer the Elector", outbox);
+            }
+            self.quorum_lost = None;
+            outbox.report(Report::NoElector);
+        }
+    }
+
+    /// Lets another node take the lock immediately when its holder shuts down.
+    pub(crate) fn resign(&self, now: Millis, config: &Config, outbox: &mut Outbox) {
+        if !self.lock.held {
+            return;
+        }
+        for node in self.peers.healthy(now, config.silence()) {
+            if node != config.me.node_id {
+                outbox.send(&node, Message::ElectorResigns { session: config.me.session });
+            }
+        }
+    }
+}

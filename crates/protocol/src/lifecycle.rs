@@ -1,0 +1,70 @@
+//! Where this process is in its life: the terms it led, a leadership transfer or shutdown in progress, and its exit.
+//!
+//! `hand_over` has the handlers of transfers and shutdowns.
+
+use crate::command::Command;
+use crate::config::Stored;
+use crate::engine::Engine;
+use crate::hand_over::{HandOver, Stop};
+use netsy_api::ids::{Session, Term};
+
+#[derive(Default)]
+pub(crate) struct Lifecycle {
+    /// An earlier process of this database that waited out all previous read leases in its last term (R9).
+    pub(crate) lease_waited_by: Option<Session>,
+    /// The greatest term that this process led or stepped down from.
+    pub(crate) last_led: Term,
+    pub(crate) hand_over: Option<HandOver>,
+    pub(crate) stop: Option<Stop>,
+    /// The engine ignores all further events.
+    pub(crate) ended: bool,
+}
+
+impl Lifecycle {
+    pub(crate) fn new(stored: &Stored) -> Self {
+        // R9: a process that promised a later term after it led may have been elected again, and may have exited before
+        // it waited out the leases taken since. No process is elected without a promise.
+        let lease_waited_by = stored.led.filter(|(_, term)| *term == stored.promised).map(|(session, _)| session);
+        Self { lease_waited_by, ..Self::default() }
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stop.is_some()
+    }
+
+    /// Whether a leadership transfer or a shutdown is in progress.
+    pub(crate) fn is_stepping_down(&self) -> bool {
+        self.hand_over.is_some() || self.stop.is_some()
+    }
+
+    pub(crate) fn writes_paused(&self) -> bool {
+        self.hand_over.as_ref().is_some_and(|h| h.paused) || self.stop.as_ref().is_some_and(|stop| stop.paused)
+    }
+
+    /// Whether this process is shutting down and the cluster no longer needs it.
+    pub(crate) fn has_left(&self) -> bool {
+        self.stop.as_ref().is_some_and(|stop| stop.left)
+    }
+
+    /// Whether this process has drained its requests and only has to mark its registration as stopped.
+    pub(crate) fn is_finishing(&self) -> bool {
+        self.stop.as_ref().is_some_and(|stop| stop.finishing)
+    }
+}
+
+impl Engine {
+    pub(crate) fn halt(&mut self, reason: String) {
+        self.terminate();
+        self.outbox.push(Command::Halt(reason));
+    }
+
+    /// Fails all pending writes and reads, and ends the engine. The caller then issues the command that gives the reason.
+    pub(crate) fn terminate(&mut self) {
+        if let Some(primary) = self.primary.take() {
+            self.abandon_take_over();
+            self.outbox.push(Command::StepDown { term: primary.term, shown: self.log.visible() });
+        }
+        self.outbox.push(Command::ReadsFailed { through: self.reads.last });
+        self.lifecycle.ended = true;
+    }
+}
