@@ -2,7 +2,6 @@
 
 import json
 import os
-import ssl
 import subprocess
 
 from .processes import Process, free_port
@@ -14,20 +13,17 @@ SETTINGS = {
     "limits": {"db_bytes_max": "16 MiB"},
     "compaction_interval": "2s",
     "compaction_retention": "1s",
-    "snapshot": {"threshold_records": 500},
+    "snapshot": {"threshold_records": 100},
 }
 
 
 def certificates(program, folder):
-    """A CA's folder with a certificate for each node, and what the load's client shows."""
+    """A CA's folder with a certificate for each node, and etcdctl's TLS options."""
     made = folder / "certs"
     nodes = [["node", name, "--host", "127.0.0.1"] for name in NAMES]
     for command in (["ca", "--cluster-id", SETTINGS["cluster_id"]], *nodes, ["client", "load"]):
         subprocess.run([program, "certs", *command, "--dir", str(made)], check=True, capture_output=True)
-    tls = ssl.create_default_context(cafile=made / "ca.crt")
-    tls.load_cert_chain(made / "client-load.crt", made / "client-load.key")
-    tls.set_alpn_protocols(["h2"])
-    return made, tls
+    return made, [f"--cacert={made}/ca.crt", f"--cert={made}/client-load.crt", f"--key={made}/client-load.key"]
 
 
 class Node:

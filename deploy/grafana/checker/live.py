@@ -24,12 +24,11 @@ RANGE_MIN_S = 5
 FIRES_WITHIN_S = 120
 OVER_WITHIN_S = 120
 READY_WITHIN_S = 120
-REFUSED_WITHIN_S = 30
 # A node that starts knows no Primary for a moment, and three seconds count as minutes here.
 STARTING = {"NetsyNodeNotReady"}
 CLONE_NEWNS = 0x00020000
 DISK_MIB = 256
-FILL_BYTES = 12_000
+FILL_BYTES = 240_000
 
 
 def faster(rules):
@@ -53,30 +52,27 @@ def small_disk(folder):
     return at
 
 
-def refused(node, tls):
+def refused(node, client):
     """A write that waits until the node gives it up."""
-    client = Client(node.client, tls)
-    client.socket.settimeout(REFUSED_WITHIN_S)
     try:
-        client.put(b"refused", b"")
+        client.run(node.client, "put", "refused", "x")
     except Refused:
         return
-    finally:
-        client.close()
     raise AssertionError(f"{node.name} took a write without a quorum")
 
 
 class Live:
     """The checks are its methods that begin with `check_`, in their order; each gives what is wrong."""
 
-    def __init__(self, here, netsy):
+    def __init__(self, here, netsy, tools):
         self.here = here
         self.dashboard = Dashboard(here / "netsy-dashboard.json")
         self.folder = Path(tempfile.mkdtemp(prefix="netsy-grafana-"))
         self.disk = small_disk(self.folder)
-        self.store = Store()
+        self.store = Store(tools, self.folder)
         self.cluster = Cluster(netsy, self.folder, self.store.config(), self.disk)
-        self.load = Load([node.client for node in self.cluster.nodes], self.cluster.tls)
+        self.client = Client([str(tools / "bin/etcdctl"), *self.cluster.tls])
+        self.load = Load(self.client, [node.client for node in self.cluster.nodes])
         self.prometheus = None
         self.begun, self.provoked = time.time(), set()
 
@@ -91,7 +87,7 @@ class Live:
         if self.prometheus:
             self.prometheus.stop()
         self.cluster.stop()
-        self.store.close()
+        self.store.process.kill()
         if self.disk:
             subprocess.run(["umount", str(self.disk)], check=True)
         if keep:
@@ -113,11 +109,12 @@ class Live:
         return [node for node in self.cluster.nodes if node is not primary]
 
     def is_well(self):
-        """All nodes run and serve, the Primary hears of the others, and no alert fires."""
+        """All nodes run and serve, the Primary hears of the others, and no alert is firing or pending."""
         for node in self.cluster.nodes:
             node.process.must_run()
         full = self.prometheus.query("sum(netsy_ready) == 3 and max(netsy_primary_healthy_replicas) == 2")
-        return bool(full) and not self.firing()
+        # A pending alert could fire during the next check, which would be blamed for it.
+        return bool(full) and not self.prometheus.ask("alerts")["alerts"]
 
     def provoke(self, expected, mend, tolerated=()):
         """Waits for alerts, mends what is broken, and waits until they are over. `expected` are those that must fire, as
@@ -144,7 +141,7 @@ class Live:
             seen.update(self.firing())
             return self.is_well()
 
-        over = wait_until("the cluster is well and no alert fires", OVER_WITHIN_S, is_over)
+        over = wait_until("the cluster is well and no alert is firing or pending", OVER_WITHIN_S, is_over)
         print(f"  {', '.join(sorted({name for name, _ in expected}))}: after {took:.0f} s; over {over:.0f} s after it was mended", flush=True)
         self.provoked |= {name for name, _ in seen}
         wrong = {alert for alert in seen - expected if alert[0] not in tolerated}
@@ -175,7 +172,7 @@ class Live:
         def mend():
             try:
                 # Also so that there is a call that failed.
-                refused(last, self.cluster.tls)
+                refused(last, self.client)
             finally:
                 first.process.start()
                 primary.process.start()
@@ -196,11 +193,8 @@ class Live:
         yield from self.provoke([("NetsyClusterDown", None)], mend, tolerated)
 
     def check_bucket_away(self):
-        def mend():
-            self.store.away = False
-
-        self.store.away = True
-        yield from self.provoke([("NetsyBucketDown", None), ("NetsyUnarchived", None)], mend, {"NetsyBackgroundWorkFails"})
+        self.store.pause()
+        yield from self.provoke([("NetsyBucketDown", None), ("NetsyUnarchived", None)], self.store.resume, {"NetsyBackgroundWorkFails"})
 
     def check_disk_nearly_full(self):
         if not self.disk:
@@ -214,17 +208,15 @@ class Live:
         yield from self.provoke([("NetsyDiskNearlyFull", self.cluster.nodes[-1])], ballast.unlink)
 
     def check_database_nearly_full(self):
-        client = Client(self.primary().client, self.cluster.tls)
+        address = self.primary().client
         written = 0
         while not self.prometheus.query("min(etcd_mvcc_db_total_size_in_use_in_bytes / etcd_server_quota_backend_bytes) > 0.87"):
-            for _ in range(20):
-                client.put(b"fill/%06d" % written, bytes(FILL_BYTES))
-                written += 1
+            self.client.run(address, "put", f"fill/{written:06}", stdin="x" * FILL_BYTES)
+            written += 1
             # The database is measured now and then.
             time.sleep(0.5)
         expected = [("NetsyDatabaseNearlyFull", node) for node in self.cluster.nodes]
-        yield from self.provoke(expected, lambda: client.delete(b"fill/", b"fill0"))
-        client.close()
+        yield from self.provoke(expected, lambda: self.client.run(address, "del", "--prefix", "fill/"))
 
     def check_every_series_was_there(self):
         """With the labels that are asked for; last, as some are there only once something went wrong."""

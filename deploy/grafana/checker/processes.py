@@ -52,6 +52,10 @@ class Process:
             lines = self.log.read_text(errors="replace").splitlines()[-LOG_LINES:]
             raise AssertionError("\n  ".join([f"{self.name} does not run; the end of its log:", *lines]))
 
+    def send_signal(self, number: int) -> None:
+        self.must_run()
+        self.child.send_signal(number)
+
     def kill(self):
         """SIGKILL."""
         if self.child is not None:
