@@ -2,7 +2,8 @@
 # Installs pinned test tools into .tools (or NETSY_TOOLS), links them into its bin directory, and prints the directory.
 # Tools that are already installed cost nothing.
 #
-# Usage: scripts/tools.sh TOOL...      seaweedfs, rclone, etcdctl, helm, ruff, shellcheck: from conda-forge (micromamba, mamba or conda)
+# Usage: scripts/tools.sh TOOL...      cargo-deny, cargo-machete, etcdctl, helm, mypy, rclone, ruff, seaweedfs, shellcheck:
+#                                        from conda-forge (micromamba, mamba or conda)
 #                                      moto: from PyPI (Python 3.10 with venv); azurite: from npm; s3s: built by cargo
 #                                      etcd37: built by Go into etcd37/bin, beside the source of etcd's tests in etcd37/tests
 #        scripts/tools.sh              moto, rclone, seaweedfs and s3s
@@ -100,16 +101,20 @@ flock 9
 for tool; do
   case "$tool" in
   azurite) azurite 3.35.0 ;;
+  cargo-deny) conda_forge cargo-deny 0.19.0 cargo-deny ;;
+  cargo-machete) conda_forge cargo-machete 0.9.1 cargo-machete ;;
   etcd37) etcd37 3.7.3 h1:zQEpHCKe1ZGEL67G4B/dvNXH7hZcP0BQM90ltrwecR4= ;;
   etcdctl) conda_forge etcd 3.4.16 etcdctl ;;
   helm) conda_forge kubernetes-helm 4.2.0 helm ;;
   moto) moto ;;
+  mypy) conda_forge mypy 2.3.0 mypy ;;
   rclone) conda_forge rclone 1.73.3 rclone ;;
   ruff) conda_forge ruff 0.16.9 ruff ;;
   s3s) s3s 0.14.1 ;;
   seaweedfs) conda_forge seaweedfs 4.18 weed ;;
   shellcheck) conda_forge shellcheck 0.11.0 shellcheck ;;
-  *) fail "unknown tool '$tool': choose from azurite, etcd37, etcdctl, helm, moto, rclone, ruff, s3s, seaweedfs, shellcheck" ;;
+  *) fail "unknown tool '$tool': choose from azurite, cargo-deny, cargo-machete, etcd37, etcdctl, helm, moto, mypy, rclone, ruff, s3s,\
+ seaweedfs, shellcheck" ;;
   esac >&2
 done
 echo "$tools"
