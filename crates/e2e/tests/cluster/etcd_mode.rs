@@ -127,6 +127,13 @@ async fn operator_commands_authenticate_with_a_password() {
         run(&["--user=root", "--password=secret"]).unwrap();
     }
     server.command(&["status", &endpoint, "--user=root:secret"]).unwrap();
+
+    server.options_mut().env.push(("ETCDCTL_PASSWORD".into(), "stale".into()));
+    let set = |login: &[&str]| server.command(&[&["cluster", "set", "--copies-min=1", &endpoint][..], login].concat());
+    set(&["--user=root:secret"]).expect("the flag overrides the variable");
+    assert!(set(&["--user=root"]).unwrap_err().contains("authentication failed"));
+    let refused = set(&["--user=root:secret", "--password=other"]).unwrap_err();
+    assert!(refused.contains("--user \"root:…\""), "{refused}");
 }
 
 #[tokio::test]

@@ -162,6 +162,20 @@ async fn commands_fall_back_to_the_variables_of_etcds_client() {
     assert!(netsy(&["member", "list"], &tls).1.contains("no.pem"));
     assert!(netsy(&["member", "list"], &tls[..3]).1.contains("ETCDCTL_KEY"));
     assert!(netsy(&["member", "list", "--endpoints", server.address()], &tls).0);
+    let ca_flag = netsy(&["member", "list", "--cacert=other.pem"], &tls[..3]);
+    assert!(ca_flag.1.contains("ETCDCTL_KEY"), "a CA flag leaves the key pair to the variables: {ca_flag:?}");
+}
+
+#[tokio::test]
+async fn status_on_the_health_port_does_not_log_in() {
+    if Kind::under_test() == Kind::Etcd {
+        return;
+    }
+    let server = Server::start_with(options(&cluster_file("store"), &[])).await;
+    for user in ["root:secret", "root"] {
+        let (succeeded, output) = netsy(&["status", "--endpoints", server.health_address()], &[("ETCDCTL_USER", user)]);
+        assert!(succeeded && output.contains("reported by n1") && !output.contains("secret"), "{output}");
+    }
 }
 
 #[test]

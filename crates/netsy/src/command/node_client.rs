@@ -12,6 +12,7 @@ use netsy_api::operator::{ClusterView, LogEnd};
 use netsy_peer::net::{Socket, Stream, Target, Url};
 use netsy_peer::tls::{KeyPairFiles, OperatorTls};
 use prost::Message;
+use std::ffi::OsString;
 use std::io::Write;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -25,7 +26,6 @@ const GET_MAX: Duration = Duration::from_secs(10);
 pub const RECOVER: &str = "Recover";
 const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
-const ETCDCTL_TLS: [&str; 3] = ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"];
 
 /// Which node is asked, and who asks.
 #[derive(Args, Clone, Debug, Default)]
@@ -43,7 +43,8 @@ pub struct NodeArgs {
     /// Private key of --cert. Defaults to ETCDCTL_KEY.
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
-    /// Use TLS without verifying the node, as for a member started with --auto-tls.
+    /// Use TLS without verifying the node, as for a member started with --auto-tls. Defaults to
+    /// ETCDCTL_INSECURE_SKIP_TLS_VERIFY.
     #[arg(long, conflicts_with = "cacert")]
     insecure_skip_tls_verify: bool,
     #[command(flatten)]
@@ -84,35 +85,45 @@ impl NodeArgs {
         input::items(&self.endpoints)
     }
 
-    /// CA, certificate and key: from the flags, or else from etcdctl's variables.
     fn tls_files(&self) -> anyhow::Result<Option<TlsFiles>> {
-        let own = self.cert.clone().zip(self.key.clone()).map(|(cert, key)| KeyPairFiles { cert, key });
-        if self.cacert.is_some() || self.insecure_skip_tls_verify {
-            return Ok(Some(TlsFiles { ca: self.cacert.clone(), own }));
-        }
-        ensure!(
-            own.is_none(),
-            "--cert is set and --cacert is not: set it to the CA that signed the nodes' certificates"
-        );
+        self.tls_files_with(|name| std::env::var_os(name))
+    }
+
+    /// Resolves the CA and the key pair separately: from the flags, or else from etcdctl's variables.
+    fn tls_files_with(&self, variable: impl Fn(&str) -> Option<OsString>) -> anyhow::Result<Option<TlsFiles>> {
+        let path = |name: &str| variable(name).map(PathBuf::from);
+        let endpoints = self.endpoints();
+        let is_tls = |scheme: &str| ["https", "unixs"].iter().any(|tls| scheme.eq_ignore_ascii_case(tls));
+        let has_tls_scheme = endpoints.iter().filter_map(|url| url.split_once("://")).any(|(scheme, _)| is_tls(scheme));
+        let wants_tls = has_tls_scheme || self.cacert.is_some() || self.cert.is_some() || self.insecure_skip_tls_verify;
         // Credentials exported for another cluster must not turn on TLS for `--endpoints HOST:PORT`.
-        let may_use_tls = |endpoint: &String| match endpoint.split_once("://") {
-            Some((scheme, _)) => ["https", "unixs"].iter().any(|tls| scheme.eq_ignore_ascii_case(tls)),
-            None => self.endpoints.is_empty(),
-        };
-        if !self.endpoints().iter().any(may_use_tls) {
+        let variables_decide = self.endpoints.is_empty() && endpoints.iter().any(|url| !url.contains("://"));
+        if !wants_tls && !variables_decide {
             return Ok(None);
         }
-        match ETCDCTL_TLS.map(|name| std::env::var_os(name).map(PathBuf::from)) {
-            [Some(ca), Some(cert), Some(key)] => {
-                Ok(Some(TlsFiles { ca: Some(ca), own: Some(KeyPairFiles { cert, key }) }))
-            }
-            [Some(ca), None, None] => Ok(Some(TlsFiles { ca: Some(ca), own: None })),
-            [None, None, None] => Ok(None),
-            _ => bail!(
-                "only some of {} are set: set all three, or pass --cacert, --cert and --key",
-                ETCDCTL_TLS.join(", ")
-            ),
+        let pair = match &self.cert {
+            Some(cert) => (Some(cert.clone()), self.key.clone()),
+            None => (path("ETCDCTL_CERT"), path("ETCDCTL_KEY")),
+        };
+        let own = match pair {
+            (Some(cert), Some(key)) => Some(KeyPairFiles { cert, key }),
+            (None, None) => None,
+            _ => bail!("only one of ETCDCTL_CERT and ETCDCTL_KEY is set: set both, or pass --cert and --key"),
+        };
+        let ca = self.cacert.clone().or_else(|| path("ETCDCTL_CACERT"));
+        let skip_variable = variable("ETCDCTL_INSECURE_SKIP_TLS_VERIFY")
+            .is_some_and(|value| value.to_str().and_then(input::boolean) == Some(true));
+        if self.insecure_skip_tls_verify || (skip_variable && self.cacert.is_none()) {
+            // The variable alone does not turn on TLS.
+            let uses_tls = wants_tls || ca.is_some() || own.is_some();
+            return Ok(uses_tls.then_some(TlsFiles { ca: None, own }));
         }
+        ensure!(
+            ca.is_some() || own.is_none(),
+            "a client certificate is set without a CA: set --cacert or ETCDCTL_CACERT to the CA that signed the \
+             nodes' certificates"
+        );
+        Ok(ca.map(|ca| TlsFiles { ca: Some(ca), own }))
     }
 
     /// Asks the first node that answers a greeting. A question that was put is not put to another.
@@ -137,22 +148,22 @@ impl NodeArgs {
     pub fn as_options(&self) -> String {
         let mut out = format!("--endpoints {}", quoted(&self.endpoints().join(",")));
         if let Ok(Some(TlsFiles { ca, own })) = self.tls_files() {
+            if ca.is_none() {
+                out.push_str(" --insecure-skip-tls-verify");
+            }
             let (cert, key) = own.map(|own| (own.cert, own.key)).unzip();
             for (name, path) in [("--cacert", ca), ("--cert", cert), ("--key", key)] {
                 out.extend(path.map(|path| format!(" {name} {}", quoted(&path.display().to_string()))));
             }
         }
-        if self.insecure_skip_tls_verify {
-            out.push_str(" --insecure-skip-tls-verify");
-        }
-        out.extend(self.login.name().map(|name| format!(" --user {}", quoted(name))));
+        out.extend(self.login.user_flag().map(|name| format!(" --user {}", quoted(&name))));
         out
     }
 
-    /// What the first node that answers a greeting says to a GET; with the endpoint. On its client port or its health
-    /// port: both speak HTTP.
+    /// Sends a GET to the first node that responds, and returns its endpoint and response. Does not log in: the status
+    /// needs no user, and the health port has no Auth service.
     pub async fn get(&self, path: &str) -> anyhow::Result<(String, StatusCode, Bytes)> {
-        let node = self.connect().await?;
+        let node = self.connect_anonymously().await?;
         let endpoint = node.endpoint.clone();
         let asked = async {
             let request = Request::get(node.url(path)).body(()).context("invalid endpoint")?;
@@ -189,7 +200,10 @@ impl NodeArgs {
             }
             // Like etcdctl, so that one environment works before and after `auth enable`.
             Err(error) if error.root_cause().to_string() == AUTH_NOT_ENABLED => {}
-            Err(error) => return Err(error.context(format!("--user {:?}", login.name))),
+            Err(error) => {
+                let name = self.login.redacted_name().unwrap_or_default();
+                return Err(error.context(format!("--user {name:?}")));
+            }
         }
         Ok(node)
     }
@@ -439,6 +453,48 @@ mod tests {
         ];
         assert_eq!(node.as_options(), options.join(" "));
         assert_eq!(quoted(""), "''");
+    }
+
+    /// The CA and certificate that a command uses, with `-` for none.
+    fn resolved(node: &NodeArgs, variables: &[(&str, &str)]) -> String {
+        let variable = |name: &str| variables.iter().find(|pair| pair.0 == name).map(|pair| OsString::from(pair.1));
+        let name = |path: Option<PathBuf>| path.map_or_else(|| "-".to_owned(), |path| path.display().to_string());
+        match node.tls_files_with(variable) {
+            Ok(Some(TlsFiles { ca, own })) => format!("{} {}", name(ca), name(own.map(|own| own.cert))),
+            Ok(None) => "no TLS".to_owned(),
+            Err(error) => error.to_string(),
+        }
+    }
+
+    fn endpoint(url: &str) -> NodeArgs {
+        NodeArgs { endpoints: vec![url.to_owned()], ..NodeArgs::default() }
+    }
+
+    #[test]
+    fn the_ca_and_the_key_pair_each_fall_back_to_their_own_variables() {
+        let all = [("ETCDCTL_CACERT", "env-ca"), ("ETCDCTL_CERT", "env-cert"), ("ETCDCTL_KEY", "env-key")];
+        let ca = NodeArgs { cacert: Some("ca".into()), ..endpoint("n1:2379") };
+        let pair = NodeArgs { cert: Some("cert".into()), key: Some("key".into()), ..endpoint("n1:2379") };
+        let unverified = NodeArgs { insecure_skip_tls_verify: true, ..endpoint("n1:2379") };
+        assert_eq!(resolved(&ca, &all), "ca env-cert");
+        assert_eq!(resolved(&pair, &all), "env-ca cert");
+        assert_eq!(resolved(&pair, &all[..2]), "env-ca cert");
+        assert_eq!(resolved(&unverified, &all), "- env-cert");
+        assert_eq!(resolved(&endpoint("https://n1:2379"), &all), "env-ca env-cert");
+        assert_eq!(resolved(&endpoint("n1:2379"), &all), "no TLS");
+        assert!(resolved(&ca, &all[..2]).contains("ETCDCTL_KEY"));
+        assert!(resolved(&pair, &[]).contains("set --cacert or ETCDCTL_CACERT"));
+    }
+
+    #[test]
+    fn the_variable_that_skips_verification_yields_to_the_ca_flag_and_does_not_turn_on_tls() {
+        let skip = |value: &'static str| [("ETCDCTL_INSECURE_SKIP_TLS_VERIFY", value), ("ETCDCTL_CACERT", "env-ca")];
+        let https = endpoint("https://n1:2379");
+        assert_eq!(resolved(&https, &skip("true")), "- -");
+        assert_eq!(resolved(&https, &skip("true")[..1]), "- -");
+        assert_eq!(resolved(&https, &skip("false")), "env-ca -");
+        assert_eq!(resolved(&NodeArgs { cacert: Some("ca".into()), ..https }, &skip("true")), "ca -");
+        assert_eq!(resolved(&endpoint("n1:2379"), &skip("true")), "no TLS");
     }
 
     #[test]
