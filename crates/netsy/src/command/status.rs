@@ -1,5 +1,6 @@
 //! `netsy status`: what the status page shows, in a terminal. Any node tells it, on its client port or its health port.
 
+use super::backup::output::escaped;
 use super::node_client::{NodeArgs, moment, say};
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
@@ -245,9 +246,10 @@ fn prefixes(response: anyhow::Result<PrefixesResponse>) -> String {
         Err(error) => format!("  unavailable (needs the client port and permission to read every key): {error:#}\n"),
         Ok(response) if response.prefixes.is_empty() => "  none: no key has a prefix that ends in /\n".to_owned(),
         Ok(response) => {
-            let rows = response.prefixes.iter().map(|usage| {
-                vec![format!("  {}", usage.keys), usage.versions.to_string(), usage.prefix.escape_ascii().to_string()]
-            });
+            let rows = response
+                .prefixes
+                .iter()
+                .map(|usage| vec![format!("  {}", usage.keys), usage.versions.to_string(), escaped(&usage.prefix)]);
             aligned(std::iter::once(["  KEYS", "VERSIONS", "PREFIX"].map(str::to_owned).into()).chain(rows).collect())
         }
     };
@@ -355,6 +357,12 @@ mod tests {
     fn prefixes_cannot_control_the_terminal() {
         let usage = PrefixUsage { prefix: b"\x1b[2J\n\xff/"[..].into(), keys: 3, versions: 12 };
         let shown = prefixes(Ok(PrefixesResponse { prefixes: vec![usage] }));
-        assert_eq!(shown, "\nlargest prefixes\n  KEYS  VERSIONS  PREFIX\n  3     12        \\x1b[2J\\n\\xff/\n");
+        assert_eq!(shown, "\nlargest prefixes\n  KEYS  VERSIONS  PREFIX\n  3     12        \\u{1b}[2J\\n\\xff/\n");
+    }
+
+    #[test]
+    fn prefixes_in_utf8_stay_readable() {
+        let usage = PrefixUsage { prefix: "/données/".as_bytes().into(), keys: 1, versions: 1 };
+        assert!(prefixes(Ok(PrefixesResponse { prefixes: vec![usage] })).ends_with("  /données/\n"));
     }
 }

@@ -4,7 +4,7 @@ pub mod copy;
 pub mod diff;
 pub mod history;
 mod location;
-mod output;
+pub(super) mod output;
 mod point;
 mod progress;
 pub mod restore;

@@ -8,11 +8,15 @@ use std::io;
 /// Of a longer value, people see only the start.
 const SHOWN_BYTES_MAX: usize = 120;
 
-/// Quoted, with control characters and invalid UTF-8 escaped.
+/// Escapes control characters, quotes and invalid UTF-8.
+pub fn escaped(bytes: &[u8]) -> String {
+    let chunks = bytes.utf8_chunks();
+    chunks.map(|chunk| format!("{}{}", chunk.valid().escape_debug(), chunk.invalid().escape_ascii())).collect()
+}
+
+/// Quoted and escaped.
 pub fn text(bytes: &[u8]) -> String {
-    let escaped =
-        bytes.utf8_chunks().map(|chunk| format!("{}{}", chunk.valid().escape_debug(), chunk.invalid().escape_ascii()));
-    format!("\"{}\"", escaped.collect::<String>())
+    format!("\"{}\"", escaped(bytes))
 }
 
 pub fn value(value: &[u8], lease: i64) -> String {
