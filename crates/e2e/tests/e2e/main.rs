@@ -15,6 +15,7 @@ mod locks;
 mod mismatch_kv;
 mod mismatch_rest;
 mod mismatch_watch;
+mod release_archive;
 mod restart;
 mod settings;
 mod watch;
