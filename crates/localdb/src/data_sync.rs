@@ -141,7 +141,7 @@ unsafe extern "C" fn sync(file: *mut ffi::sqlite3_file, _flags: c_int) -> c_int 
             && let Some(directory) = path(journal).parent()
         {
             // Like SQLite, ignore errors: some file systems cannot sync a directory.
-            let _ = File::open(directory).and_then(|directory| sync_data(&directory));
+            let _ = File::open(directory).and_then(|directory| sync_directory(&directory));
         }
     }
     ffi::SQLITE_OK
@@ -149,8 +149,15 @@ unsafe extern "C" fn sync(file: *mut ffi::sqlite3_file, _flags: c_int) -> c_int 
 
 fn sync_data(file: &File) -> io::Result<()> {
     #[cfg(test)]
-    tests::SYNCED.with_borrow_mut(|synced| synced.extend(file.metadata().map(|metadata| metadata.ino())));
+    tests::record("fdatasync", file);
     file.sync_data()
+}
+
+/// Uses `fsync`, as a default SQLite build does: a new directory entry is metadata.
+fn sync_directory(directory: &File) -> io::Result<()> {
+    #[cfg(test)]
+    tests::record("fsync", directory);
+    directory.sync_all()
 }
 
 /// # Safety
@@ -170,10 +177,16 @@ unsafe fn path<'a>(name: *const c_char) -> &'a Path {
 #[cfg(test)]
 mod tests {
     use std::cell::RefCell;
+    use std::fs::File;
+    use std::os::unix::fs::MetadataExt;
 
     thread_local! {
-        /// The inodes that this thread synced through the VFS.
-        pub(super) static SYNCED: RefCell<Vec<u64>> = const { RefCell::new(vec![]) };
+        /// The system call and inode of each sync that this thread made through the VFS.
+        static SYNCED: RefCell<Vec<(&'static str, u64)>> = const { RefCell::new(vec![]) };
+    }
+
+    pub(super) fn record(call: &'static str, file: &File) {
+        SYNCED.with_borrow_mut(|synced| synced.extend(file.metadata().map(|metadata| (call, metadata.ino()))));
     }
 
     #[cfg(target_os = "linux")]
@@ -196,7 +209,7 @@ mod tests {
             SYNCED.take();
             for value in 0..3 {
                 writer.set_note("next", &[value]).expect("commit");
-                assert_eq!(SYNCED.take(), [inode(directory.path().join("db.sqlite3-wal"))]);
+                assert_eq!(SYNCED.take(), [("fdatasync", inode(directory.path().join("db.sqlite3-wal")))]);
             }
         }
 
@@ -206,10 +219,10 @@ mod tests {
             let path = directory.path().join("db");
             let conn = connection::open(&path, None, Role::Writer).expect("open");
             conn.execute_batch("CREATE TABLE t (x)").expect("commit");
-            let (synced, wal) = (SYNCED.take(), inode(directory.path().join("db-wal")));
-            assert!(synced.ends_with(&[wal, inode(directory.path()), wal]), "{synced:?}");
+            let (synced, wal) = (SYNCED.take(), ("fdatasync", inode(directory.path().join("db-wal"))));
+            assert!(synced.ends_with(&[wal, ("fsync", inode(directory.path())), wal]), "{synced:?}");
             connection::sync_database(&conn).expect("sync");
-            assert_eq!(SYNCED.take(), [inode(&path)]);
+            assert_eq!(SYNCED.take(), [("fdatasync", inode(&path))]);
         }
 
         #[test]
