@@ -91,19 +91,19 @@ impl Store {
         let loaded = self.head;
         if end.last_index < loaded.index || end.last_term < loaded.term {
             return wrong(format!(
-                "entry {} of term {}, but are said to end at entry {} of term {}",
+                "entry {} of term {}, but the recorded end is entry {} of term {}",
                 loaded.index, loaded.term, end.last_index, end.last_term
             ));
         }
         if end.next_position <= self.loaded || end.revision < loaded.revision {
             return wrong(format!(
-                "row {} of revision {}, but are said to end before row {} at revision {}",
+                "row {} of revision {}, but the recorded end is before row {} at revision {}",
                 self.loaded, loaded.revision, end.next_position, end.revision
             ));
         }
         if end.compact_revision < loaded.compact || end.compact_revision > end.revision {
             return wrong(format!(
-                "compaction {}, but compaction {} of revision {} is named",
+                "compaction {}, but the recorded end has compaction {} at revision {}",
                 loaded.compact, end.compact_revision, end.revision
             ));
         }

@@ -97,7 +97,7 @@ fn note_end(ended: Result<(), tokio::task::JoinError>) {
         // What it said is in the line of the panic itself.
         tracing::error!(
             event = "peer_task_panicked",
-            "a peer connection's task panicked; the others are not touched: please report this"
+            "a peer connection's task panicked; other connections are unaffected: please report this"
         );
     }
 }
@@ -107,7 +107,7 @@ async fn serve(hub: Arc<Hub>, connection: Connection, newcomer: Newcomer) {
     let deadline = Instant::now() + hub.config.greeting_timeout;
     let greeted = tokio::select! {
         greeted = timeout_at(deadline, greet(&hub, connection)) => greeted,
-        () = newcomer.dismissed() => Ok(Err(io::Error::other("a newer one needed its place"))),
+        () = newcomer.dismissed() => Ok(Err(io::Error::other("evicted by a newer connection"))),
     };
     let stops = hub.stopping.borrow().is_some();
     match greeted {
@@ -194,7 +194,7 @@ async fn drive(hub: Arc<Hub>, (wire, h2, identity): Greeted, addr: SocketAddr, d
         async move {
             tokio::time::sleep_until(deadline).await;
             if accepting.state.lock().link.is_none() {
-                accepting.tasks.end(Lost::Closed("no Hello came in time".into()));
+                accepting.tasks.end(Lost::Closed("timed out waiting for Hello".into()));
             }
         }
     }));
@@ -202,7 +202,7 @@ async fn drive(hub: Arc<Hub>, (wire, h2, identity): Greeted, addr: SocketAddr, d
         biased;
         ended = AssertUnwindSafe(driver.run(|_| ())).catch_unwind() => ended,
         // Without a farewell, which takes time.
-        () = accepting.newcomer.dismissed() => Ok(gave_way()),
+        () = accepting.newcomer.dismissed() => Ok(evicted()),
     };
     let lost = match ended {
         Ok(lost) => lost,
@@ -231,8 +231,8 @@ async fn drive(hub: Arc<Hub>, (wire, h2, identity): Greeted, addr: SocketAddr, d
     }
 }
 
-fn gave_way() -> Lost {
-    Lost::Closed("a newer one needed its place before it had said Hello".into())
+fn evicted() -> Lost {
+    Lost::Closed("evicted by a newer connection before its Hello".into())
 }
 
 /// One accepted connection.
@@ -339,7 +339,7 @@ impl Accepting {
         let first = match timeout_at(self.deadline, inbox.next::<SessionFrame>()).await {
             Ok(Ok(Some(SessionFrame { kind: Some(session_frame::Kind::Hello(hello)) }))) => Some(hello),
             Ok(Err(lost @ Lost::Broken(_))) => return self.tasks.end(lost),
-            Err(_) => return self.tasks.end(Lost::Closed("no Hello came in time".into())),
+            Err(_) => return self.tasks.end(Lost::Closed("timed out waiting for Hello".into())),
             Ok(_) => None,
         };
         let judged = match first {
@@ -358,12 +358,12 @@ impl Accepting {
             tracing::warn!(
                 event = "peer_names_full",
                 peer = %remote.node_id,
-                "another node was refused: too many names are known"
+                "refused a peer: too many node IDs are known"
             );
             return self.tasks.end(Lost::Closed("too many nodes".into()));
         };
         if !self.newcomer.stays() {
-            return self.tasks.end(gave_way());
+            return self.tasks.end(evicted());
         }
         let remote = Arc::new(remote);
         // An error means that the connection is over, which its driver notices.
@@ -395,7 +395,7 @@ impl Accepting {
 
     fn refuse(&self, refusal: Refusal) {
         match refusal.kind() {
-            refusal::Kind::Stopping => tracing::debug!(addr = %self.addr, "another node is told that this one stops"),
+            refusal::Kind::Stopping => tracing::debug!(addr = %self.addr, "refused a peer connection during shutdown"),
             _ => tracing::warn!(
                 event = "peer_refused",
                 addr = %self.addr,

@@ -1,11 +1,11 @@
 # What has to be set: image.repository, config.cluster_id, config.storage.bucket_name, and where certificates come from
-# (tls). Everything else has a default under which no acknowledged write is lost when any one pod goes with its disk, or
-# when all pods are stopped at once. Values that do not exist or do not fit are refused (values.schema.json).
+# (tls). Everything else has a default under which no acknowledged write is lost when any one pod is lost with its disk, or
+# when all pods are stopped at once. Unknown or invalid values are rejected (values.schema.json).
 
 # Nodes of the cluster. An odd number: an even one needs one more node for a majority and survives no more losses.
 replicas: 3
 
-# The name of everything the chart makes, instead of one made from the release's. Pods are called after it, and a pod's
+# The name of everything the chart creates, instead of one derived from the release's. Pods are named after it, and a pod's
 # name is its node id: at most 32 characters with the pod's number.
 fullnameOverride: ""
 
@@ -24,12 +24,12 @@ config:
     # s3, gcs or azure.
     provider: s3
     bucket_name: ""
-  # `quorum` and `copies_min` count when the cluster is created; later `netsy cluster set` changes them.
+  # `quorum` and `copies_min` apply when the cluster is created; later `netsy cluster set` changes them.
   replication:
     quorum: -1
     copies_min: 2
     voters_max: 5
-  # The time a pod is given to stop is made from this.
+  # The pods' termination grace period is derived from this.
   drain_timeout: 30s
 
 log:
@@ -96,15 +96,15 @@ extraVolumes: []
 extraVolumeMounts: []
 
 persistence:
-  # Off: the database is on the machine's own disk and goes with the pod. One pod's loss still loses nothing, as the
-  # others have what it had. Losing a majority at once, without a stop, then loses up to the last second of writes.
+  # Off: the database is on the machine's local disk and is deleted with the pod. Losing one pod still loses no data,
+  # as the others have copies. Losing a majority at once, without a shutdown, loses up to the last second of writes.
   enabled: true
-  # More than twice limits.db_bytes_max (8 GiB), as a node that starts anew loads the new database beside the old one.
+  # More than twice limits.db_bytes_max (8 GiB), as a node that rebuilds loads the new database beside the old one.
   size: 20Gi
   # By default the cluster's own.
   storageClass: ""
 
-# A request and no limit on memory: a node that is killed for want of it is one less for the quorum.
+# A memory request but no limit: an OOM kill costs the quorum a voter.
 resources:
   requests:
     cpu: 250m
@@ -129,18 +129,17 @@ priorityClassName: ""
 nodeSelector: {}
 tolerations: []
 affinity: {}
-# Instead of the default: never so many pods on one machine that its loss takes the majority, and over zones as far as
-# that can be had.
+# Replaces the default, which keeps a majority of pods off any one machine and spreads them across zones where possible.
 topologySpreadConstraints: []
 
-# For Prometheus' operator.
+# For the Prometheus Operator.
 serviceMonitor:
   enabled: false
   interval: 30s
   # What the operator selects monitors by.
   labels: {}
 
-# Lets only the nodes themselves reach the port for nodes.
+# Lets only the nodes themselves reach the peer port.
 networkPolicy:
   enabled: false
   # Who may reach the client port, as `from` of a NetworkPolicy: by default whoever has a certificate.

@@ -160,7 +160,7 @@ async fn open(origin: Origin, args: &RestoreArgs, progress: &Progress) -> anyhow
 /// Saves etcd's snapshot in an unnamed file, because a bbolt file cannot be read front to back.
 async fn download(etcd: &NodeArgs, progress: &Progress) -> anyhow::Result<File> {
     let no_space =
-        || format!("{}: set TMPDIR to a directory with room for the snapshot", std::env::temp_dir().display());
+        || format!("{}: set TMPDIR to a directory with free space for the snapshot", std::env::temp_dir().display());
     let (member, mut file) = (etcd.connect().await?, tempfile::tempfile().with_context(no_space)?);
     progress.begin("downloading the snapshot");
     let save = |response: SnapshotResponse| {
