@@ -52,7 +52,7 @@ groups:
             This node quarantined its database, which holds them, and rejoined.
           action: >-
             Follow lost-commits-*.txt in the node's data directory to recover the writes. Delete that file to clear the alert.
-          runbook: docs/logs.md#local-database
+          runbook: docs/troubleshooting.md#committed-writes-were-lost
 
       - alert: NetsyNoPrimary
         expr: >-
@@ -95,7 +95,7 @@ groups:
           summary: "{{ $labels.job }}: {{ $labels.instance }} is not responding"
           description: >-
             Prometheus cannot reach the node. The others keep serving while they have a quorum; after
-            `elector.deregistration_timeout` they no longer count its vote.
+            `elector.deregistration_timeout` (off in etcd mode) they no longer count its vote.
           action: >-
             Check whether the process is running, and read the end of its log. Restart it; if its disk is lost, use an
             empty data directory, and it restores from its peers or the bucket. To retire it, run `netsy member remove
@@ -115,8 +115,8 @@ groups:
             object storage; if the Primary fails, they may stop. A two-node cluster is always in this state, as is a
             three-node cluster with `quorum` 2.
           action: >-
-            Restart the missing node, or start another with the cluster file: it joins, catches up and becomes a voter.
-            `netsy member list` shows the members.
+            Restart the missing node, or start another with the cluster file (in etcd mode, after `etcdctl member add`):
+            it joins, catches up and becomes a voter. `netsy member list` shows the members.
           runbook: docs/operations.md#resize
 
       - alert: NetsyNodeNotReady
@@ -206,7 +206,8 @@ groups:
           description: >-
             No write to the bucket has succeeded for two minutes, and some failed. With a quorum the cluster keeps
             serving, but new writes are only on the nodes' disks, no node can start, and writes that need the bucket
-            (`quorum` 0, or a late quorum) block.
+            (`quorum` 0, or a late quorum) block. There is no failover meanwhile: if the Primary fails, writes stop until
+            the store recovers.
           action: >-
             The Primary logs the store's response. If there is none, check the store's status page, the network and DNS.
             If it is a rejection, check the credentials and the bucket's policy, encryption key and quota. Do not
@@ -225,7 +226,7 @@ groups:
           action: >-
             Keep the nodes running and keep their disks. In the Primary's log, `bucket_damaged` names the object and
             `bucket_repair_failed` says what blocks the repair.
-          runbook: docs/logs.md#bucket
+          runbook: docs/backup.md#automatic-bucket-checks
 
       - alert: NetsyBucketRepaired
         # Not increase(): a repair at startup can precede the first scrape.
