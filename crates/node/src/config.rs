@@ -4,6 +4,9 @@ use netsy_api::ids::NodeId;
 use std::path::PathBuf;
 use std::time::Duration;
 
+/// How long a request may wait for its answer: etcd's 5 s plus twice its election timeout.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+
 /// Settings of one node and its cluster (config.md).
 #[derive(Clone, Debug)]
 pub struct NodeConfig {

@@ -1,89 +1,78 @@
-//! A running node: it drives the protocol, owns the tasks and threads, and answers what the server asks.
+//! A running node: drives the protocol engine, owns the tasks and threads, and executes requests.
 //!
-//! Not here: etcd's messages and texts beyond what the state machine itself speaks (`netsy-server`), SQL
-//! (`netsy-localdb`), object keys (`netsy-objects`).
+//! Each module imports only those above it in this table; `tests/layers.rs` checks that.
 //!
-//! Start reading at [`Node`]; the way of a write is `writer`, `publisher`, `uploader`.
+//! | module | responsibility |
+//! |---|---|
+//! | `config` | Settings |
+//! | `error` | Errors |
+//! | `host` | Tasks, clocks, randomness and shutdown signals |
+//! | `telemetry` | Metrics, traces and the bucket's health |
+//! | `watch` | The watch hub |
+//! | `log` | The local log's progress and its readers |
+//! | `cluster` | The manifest, registrations and peer connections |
+//! | `apply` | The applied state, and applying entries on a replica |
+//! | `write` | The log thread, group commit and the Primary's per-term buffers |
+//! | `replication` | Replication streams |
+//! | `archive` | Uploads to the object log, and loading from it |
+//! | `driver` | Sole owner of the engine and the role; executes the engine's commands |
+//! | `read` | Reads and the response budget |
+//! | `propose` | Admits a write and waits for its commit |
+//! | `lease` | Lease grants, renewals and expiry |
+//! | `compaction` | Automatic compaction and row deletion |
+//! | `integrity` | Scrubs and state digests |
+//! | `snapshot` | Snapshots, garbage collection, bucket checks and repair |
+//! | `api` | [`Node`] and its methods |
+//! | `lifecycle` | Startup, wiring, incoming peer traffic and shutdown |
+//!
+//! A component above `driver` reports to it through a trait of its own, such as `write::LogEvents`.
 
-mod admission;
+mod api;
+mod apply;
 mod archive;
-mod auth;
-mod background;
-mod chronicle;
-mod clock;
-mod compactions;
+mod cluster;
+mod compaction;
 mod config;
-mod disk;
 mod driver;
 mod error;
-pub mod export;
-mod fail_stop;
-pub mod failpoint;
-mod faults;
-mod feature_level;
-pub mod figures;
-mod follower;
-mod former_vote;
-mod gather;
-mod history;
+mod host;
 mod integrity;
-mod load;
-mod load_log;
-mod local_queue;
-mod log_thread;
-mod manifest_store;
-pub mod membership;
-pub mod metrics;
-mod net;
-mod node;
-pub mod open_files;
-mod operator;
-mod overview;
-mod primary;
-mod publisher;
-mod quota;
-mod read_again;
-mod read_wait;
-mod reads;
-mod recover;
-mod register;
-mod report_files;
-mod reports;
-mod requests;
-mod response_budget;
-mod revision_bump;
-mod roles;
-mod shared;
-mod silence;
-mod snapshotter;
-mod start;
-mod stop;
-mod store_calls;
-mod streams;
+mod lease;
+mod lifecycle;
+mod log;
+mod propose;
+mod read;
+mod replication;
+mod snapshot;
+mod telemetry;
 #[cfg(test)]
 mod test_nodes;
-pub mod trace;
-mod uploader;
 pub mod watch;
-mod window;
-mod wire;
-mod write_time;
-mod writer;
+mod write;
 
-pub use archive::ArchiveStatus;
-pub use chronicle::{ElectionSeen, SnapshotSeen};
-pub use config::NodeConfig;
-pub use error::{NodeError, Unavailable};
+pub use api::forward::Forwarded;
+pub use api::maintenance::HashKvResult;
+pub use api::members::MemberInfo;
+pub use api::operator::{ClusterView, LogEnd, NodeView, RecoveredView};
+pub use api::recover::RecoveryPlan;
+pub use api::status::overview::{BucketView, KnownBy, Overview, Progress, Restorable};
+pub use api::status::snapshots::SnapshotSeen;
+pub use api::status::{NodeStatus, figures};
+pub use api::{Node, export, membership};
+pub use cluster::identity::Identity;
+pub use config::{NodeConfig, REQUEST_TIMEOUT};
+pub use error::{Ended, ManifestStoreError, NodeError, StartError, Unavailable};
+pub use host::{failpoint, open_files};
 pub use integrity::IntegrityStatus;
-pub use manifest_store::ManifestStoreError;
-pub use metrics::Metrics;
-pub use net::{Forwarded, PeerListen};
-pub use node::{Ended, Identity, Node, REQUEST_TIMEOUT, WAITING_BYTES_MAX};
-pub use operator::{ClusterView, LogEnd, NodeView, RecoveredView};
-pub use overview::{BucketView, KnownBy, Overview, Progress, Restorable};
-pub use reads::{KEYS_PER_STEP, RangePages};
-pub use recover::RecoveryPlan;
-pub use requests::{HashKvResult, LeaseInfo, MemberInfo, NodeStatus};
-pub use response_budget::{Reservation, ResponseBudget};
-pub use start::{Opened, StartError};
-pub use writer::Written;
+pub use lease::LeaseInfo;
+pub use lifecycle::open::Opened;
+pub use lifecycle::peer_handler::PeerListen;
+pub use propose::WAITING_BYTES_MAX;
+pub use read::KEYS_PER_STEP;
+pub use read::budget::{Reservation, ResponseBudget};
+pub use read::pages::RangePages;
+pub use snapshot::check::ArchiveStatus;
+pub use telemetry::elections::ElectionSeen;
+pub use telemetry::metrics::Metrics;
+pub use telemetry::{metrics, trace};
+pub use write::proposal::Written;

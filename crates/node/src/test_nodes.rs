@@ -1,10 +1,10 @@
 //! Nodes for tests, in the test's own process.
 
+use crate::api::Node;
 use crate::config::NodeConfig;
 use crate::config::tests::config;
-use crate::log_thread::Gone;
-use crate::net::PeerListen;
-use crate::node::Node;
+use crate::error::LogStopped;
+use crate::lifecycle::peer_handler::PeerListen;
 use netsy_api::ids::NodeId;
 use netsy_localdb as localdb;
 use netsy_objects::Buckets;
@@ -41,7 +41,7 @@ pub(crate) async fn member(folder: &Path, name: &str, buckets: Buckets, adjust: 
 /// A node's disk that hangs: its log thread waits for it.
 pub(crate) struct HungDisk {
     mended: mpsc::Sender<()>,
-    hanging: JoinHandle<Result<(), Gone>>,
+    hanging: JoinHandle<Result<(), LogStopped>>,
 }
 
 impl HungDisk {
@@ -49,7 +49,7 @@ impl HungDisk {
     pub(crate) async fn of(node: &Node) -> Self {
         let (began, begins) = oneshot::channel();
         let (mended, hangs) = mpsc::channel();
-        let thread = node.0.thread.clone();
+        let thread = node.0.log_thread.clone();
         let hang = move |_: &mut localdb::Writer| {
             let _ = began.send(());
             // An error: the sender is dropped.

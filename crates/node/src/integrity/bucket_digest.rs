@@ -1,7 +1,6 @@
 //! The state digest of what a restore from the bucket would produce.
 
-use crate::background;
-use crate::node::Inner;
+use crate::integrity::Integrity;
 use async_trait::async_trait;
 use netsy_api::ids::Position;
 use netsy_api::log::{Entry, Row};
@@ -23,20 +22,23 @@ pub(super) struct BucketDigest {
     pub(super) trusted: bool,
 }
 
-/// Reads the newest snapshot and the log after it. `Ok(None)` if the bucket is damaged; an error is transient.
-pub(super) async fn read(node: &Arc<Inner>, point: DigestPoint) -> Result<Option<BucketDigest>, String> {
-    let uploaded = tokio::time::timeout(UPLOAD_TIMEOUT, background::logged_through(node, point.index)).await;
-    uploaded.map_err(|_| format!("entry {} is not uploaded yet", point.index))??;
-    let mut sink = DigestSink { point, digest: StateDigest::new(point), next: Position(1) };
-    match restore(&node.log, &mut sink).await {
-        Ok(restored) => {
-            let trusted = restored.snapshot.is_none_or(|snapshot| {
-                snapshot.schema_version >= CHECKSUMMED_SCHEMA_VERSION || snapshot.node_id == node.config.node_id
-            });
-            Ok((restored.end.last_index >= point.index).then(|| BucketDigest { digest: sink.digest.finish(), trusted }))
+impl Integrity {
+    /// Reads the newest snapshot and the log after it. `Ok(None)` if the bucket is damaged; an error is transient.
+    pub(super) async fn bucket_digest(&self, point: DigestPoint) -> Result<Option<BucketDigest>, String> {
+        let uploaded = tokio::time::timeout(UPLOAD_TIMEOUT, self.driver.wait_uploaded(point.index)).await;
+        uploaded.map_err(|_| format!("entry {} is not uploaded yet", point.index))??;
+        let mut sink = DigestSink { point, digest: StateDigest::new(point), next: Position(1) };
+        match restore(&self.object_log, &mut sink).await {
+            Ok(restored) => {
+                let trusted = restored.snapshot.is_none_or(|snapshot| {
+                    snapshot.schema_version >= CHECKSUMMED_SCHEMA_VERSION || snapshot.node_id == self.node_id
+                });
+                Ok((restored.end.last_index >= point.index)
+                    .then(|| BucketDigest { digest: sink.digest.finish(), trusted }))
+            }
+            Err(RestoreError::Read(error)) if !matches!(error, ReadError::Store(_)) => Ok(None),
+            Err(error) => Err(error.to_string()),
         }
-        Err(RestoreError::Read(error)) if !matches!(error, ReadError::Store(_)) => Ok(None),
-        Err(error) => Err(error.to_string()),
     }
 }
 

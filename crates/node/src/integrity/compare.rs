@@ -2,12 +2,10 @@
 //!
 //! A routine comparison asks one node. A difference is put to all nodes and the bucket. Each node judges only itself.
 
-use super::bucket_digest::{self, BucketDigest};
-use super::digest;
-use crate::archive;
-use crate::node::Inner;
+use super::bucket_digest::BucketDigest;
+use crate::integrity::Integrity;
 use netsy_localdb::DigestPoint;
-use std::sync::Arc;
+use std::future::Future;
 use std::time::{Duration, Instant};
 
 /// The interval starts short, because the database may have changed while the node was down, and then doubles.
@@ -32,104 +30,124 @@ pub(super) enum Verdict {
     Damaged,
 }
 
-pub(super) async fn run(node: Arc<Inner>) {
-    let (mut interval, mut scan_time) = (INTERVAL_MIN, Duration::ZERO);
-    loop {
-        tokio::time::sleep(interval.max(scan_time * INTERVAL_FACTOR)).await;
-        if node.leader.borrow().primary.is_none() {
-            continue;
-        }
-        interval = (interval * 2).min(INTERVAL_MAX);
-        match round(&node, &mut scan_time).await {
-            // If the bucket is the wrong one, a node that rebuilds from it would be wrong again.
-            Ok(Verdict::ConfirmedByMajority) if node.leads() => archive::repair::repair_or_log(&node).await,
-            Ok(_) => {}
-            Err(reason) => {
-                node.integrity.status.lock().digests_skipped += 1;
-                tracing::debug!(%reason, "state digests were not compared");
+impl Integrity {
+    /// Compares periodically. Calls `repair` on the Primary if the bucket may be the source that is wrong.
+    pub(crate) async fn compare<F: Future<Output = ()>>(&self, repair: impl Fn() -> F) {
+        let (mut interval, mut scan_time) = (INTERVAL_MIN, Duration::ZERO);
+        loop {
+            tokio::time::sleep(interval.max(scan_time * INTERVAL_FACTOR)).await;
+            if self.driver.role().leader().is_none() {
+                continue;
+            }
+            interval = (interval * 2).min(INTERVAL_MAX);
+            match self.round(&mut scan_time).await {
+                // If the bucket is the wrong one, a node that rebuilds from it would be wrong again.
+                Ok(Verdict::ConfirmedByMajority) if self.driver.role().is_primary() => repair().await,
+                Ok(_) => {}
+                Err(reason) => {
+                    self.findings.status.lock().digests_skipped += 1;
+                    tracing::debug!(%reason, "state digests were not compared");
+                }
             }
         }
     }
-}
 
-async fn round(node: &Arc<Inner>, scan_time: &mut Duration) -> Result<Verdict, String> {
-    if !has_company(node) && !needs_every_source(node, None).await? {
-        return Err("no other node is connected".to_owned());
-    }
-    // Wait for a snapshot in progress, so that neither the point nor the scan time includes it.
-    drop(node.snapshot_rows_stay.lock().await);
-    let point = {
-        let store = node.store.read();
-        DigestPoint {
-            index: store.visible_index(),
-            revision: store.visible_revision(),
-            compact_revision: store.compact_revision(),
+    async fn round(&self, scan_time: &mut Duration) -> Result<Verdict, String> {
+        if !self.peers.any_connected() && !self.needs_every_source(None).await? {
+            return Err("no other node is connected".to_owned());
         }
-    };
-    let timed = async {
-        let started = Instant::now();
-        let own = digest::local(node, point).await;
-        *scan_time = started.elapsed().min(SCAN_TIME_MAX);
-        own
-    };
-    let (own, first) = tokio::join!(timed, digest::any_remote(node, point));
-    judge(node, point, own.ok_or("the local digest is unavailable")?, first).await
-}
-
-/// Judges `own`, given the `first` digest from another node, and acts on the verdict. An error is transient.
-pub(super) async fn judge(
-    node: &Arc<Inner>,
-    point: DigestPoint,
-    own: u64,
-    first: Option<u64>,
-) -> Result<Verdict, String> {
-    let (verdict, digests) = if first.is_some_and(|first| first != own) || needs_every_source(node, first).await? {
-        ask_every_source(node, point, own, first).await?
-    } else {
-        (if first.is_some() { Verdict::Confirmed } else { Verdict::Unconfirmed }, String::new())
-    };
-    record(node, verdict, digests);
-    if matches!(verdict, Verdict::Confirmed | Verdict::ConfirmedByMajority) {
-        let confirmed = node.thread.with(|db| db.confirm_migration()).await.map_err(|gone| gone.to_string())?;
-        confirmed.map_err(|error| error.to_string())?;
+        // Wait for a snapshot in progress, so that neither the point nor the scan time includes it.
+        drop(self.local.deletions_during_scan.lock().await);
+        let point = {
+            let store = self.state.store.read();
+            DigestPoint {
+                index: store.visible_index(),
+                revision: store.visible_revision(),
+                compact_revision: store.compact_revision(),
+            }
+        };
+        let timed = async {
+            let started = Instant::now();
+            let own = self.local_digest(point).await;
+            *scan_time = started.elapsed().min(SCAN_TIME_MAX);
+            own
+        };
+        let (own, first) = tokio::join!(timed, self.any_remote_digest(point));
+        self.judge(point, own.ok_or("the local digest is unavailable")?, first).await
     }
-    Ok(verdict)
-}
 
-/// Whether a mismatch is open, or only the bucket can confirm a migrated database.
-async fn needs_every_source(node: &Inner, first: Option<u64>) -> Result<bool, String> {
-    if node.integrity.status.lock().mismatch.is_some() {
-        return Ok(true);
+    /// Judges `own`, given the `first` digest from another node, and acts on the verdict. An error is transient.
+    pub(super) async fn judge(&self, point: DigestPoint, own: u64, first: Option<u64>) -> Result<Verdict, String> {
+        let (verdict, digests) = if first.is_some_and(|first| first != own) || self.needs_every_source(first).await? {
+            self.ask_every_source(point, own, first).await?
+        } else {
+            (if first.is_some() { Verdict::Confirmed } else { Verdict::Unconfirmed }, String::new())
+        };
+        self.record(verdict, digests);
+        if matches!(verdict, Verdict::Confirmed | Verdict::ConfirmedByMajority) {
+            let confirmed = self.log_thread.with(|db| db.confirm_migration()).await.map_err(|gone| gone.to_string())?;
+            confirmed.map_err(|error| error.to_string())?;
+        }
+        Ok(verdict)
     }
-    Ok(first.is_none()
-        && node.thread.with(|db| db.is_migration_unconfirmed()).await.map_err(|gone| gone.to_string())?)
-}
 
-/// Also returns the digests as text.
-async fn ask_every_source(
-    node: &Arc<Inner>,
-    point: DigestPoint,
-    own: u64,
-    first: Option<u64>,
-) -> Result<(Verdict, String), String> {
-    let witnesses = digest::witnesses(node);
-    let requests = futures::future::join_all(witnesses.iter().map(|witness| digest::remote(node, witness, point)));
-    let (responses, bucket) = tokio::join!(requests, bucket_digest::read(node, point));
-    let mut named: Vec<_> = witnesses.iter().zip(responses).filter_map(|(id, d)| Some((id.as_str(), d?))).collect();
-    if named.is_empty() {
-        // It has compacted past the point since its first response.
-        named.extend(first.map(|first| ("another node", first)));
+    /// Whether a mismatch is open, or only the bucket can confirm a migrated database.
+    async fn needs_every_source(&self, first: Option<u64>) -> Result<bool, String> {
+        if self.findings.status.lock().mismatch.is_some() {
+            return Ok(true);
+        }
+        Ok(first.is_none()
+            && self.log_thread.with(|db| db.is_migration_unconfirmed()).await.map_err(|gone| gone.to_string())?)
     }
-    let nodes: Vec<_> = named.iter().map(|(_, digest)| *digest).collect();
-    let bucket = if nodes.is_empty() { bucket? } else { bucket.unwrap_or(None) };
-    named.extend(bucket.map(|bucket| ("the bucket", bucket.digest)));
-    let others: String = named.iter().map(|(name, digest)| format!(", {name} has {digest:016x}")).collect();
-    let digests = format!("at revision {} this node has {own:016x}{others}", point.revision);
-    Ok((verdict(own, &nodes, bucket), digests))
-}
 
-fn has_company(node: &Arc<Inner>) -> bool {
-    crate::Node(node.clone()).has_company()
+    /// Also returns the digests as text.
+    async fn ask_every_source(
+        &self,
+        point: DigestPoint,
+        own: u64,
+        first: Option<u64>,
+    ) -> Result<(Verdict, String), String> {
+        let witnesses = self.witnesses();
+        let requests = futures::future::join_all(witnesses.iter().map(|witness| self.remote_digest(witness, point)));
+        let (responses, bucket) = tokio::join!(requests, self.bucket_digest(point));
+        let mut named: Vec<_> = witnesses.iter().zip(responses).filter_map(|(id, d)| Some((id.as_str(), d?))).collect();
+        if named.is_empty() {
+            // It has compacted past the point since its first response.
+            named.extend(first.map(|first| ("another node", first)));
+        }
+        let nodes: Vec<_> = named.iter().map(|(_, digest)| *digest).collect();
+        let bucket = if nodes.is_empty() { bucket? } else { bucket.unwrap_or(None) };
+        named.extend(bucket.map(|bucket| ("the bucket", bucket.digest)));
+        let others: String = named.iter().map(|(name, digest)| format!(", {name} has {digest:016x}")).collect();
+        let digests = format!("at revision {} this node has {own:016x}{others}", point.revision);
+        Ok((verdict(own, &nodes, bucket), digests))
+    }
+
+    fn record(&self, verdict: Verdict, digests: String) {
+        if !matches!(verdict, Verdict::Confirmed | Verdict::Unconfirmed) {
+            tracing::error!(event = "digest_mismatch", ?verdict, %digests, "state digests differ");
+        }
+        if verdict == Verdict::Damaged {
+            self.local.readers.report_damage(&format!("its state digest is wrong: {digests}"));
+        }
+        let has_company = self.peers.any_connected();
+        let mut status = self.findings.status.lock();
+        match verdict {
+            Verdict::Unconfirmed => {
+                status.digests_skipped += 1;
+                // The last node beside a damaged bucket must be able to repair it.
+                status.mismatch.take_if(|_| !has_company && self.local.readers.damage().is_none());
+            }
+            Verdict::Confirmed | Verdict::ConfirmedByMajority => {
+                status.digests_matched += 1;
+                status.mismatch = None;
+            }
+            Verdict::Undecided | Verdict::Damaged => {
+                status.digests_mismatched += 1;
+                status.mismatch = Some(digests);
+            }
+        }
+    }
 }
 
 fn verdict(own: u64, nodes: &[u64], bucket: Option<BucketDigest>) -> Verdict {
@@ -146,32 +164,6 @@ fn verdict(own: u64, nodes: &[u64], bucket: Option<BucketDigest>) -> Verdict {
         // With no other node to ask, a trusted bucket outweighs this disk.
         Some(rival) if rival > agreeing || (nodes.is_empty() && rival > 0) => Verdict::Damaged,
         Some(_) => Verdict::Undecided,
-    }
-}
-
-fn record(node: &Arc<Inner>, verdict: Verdict, digests: String) {
-    if !matches!(verdict, Verdict::Confirmed | Verdict::Unconfirmed) {
-        tracing::error!(event = "digest_mismatch", ?verdict, %digests, "state digests differ");
-    }
-    if verdict == Verdict::Damaged {
-        node.readers.report_damage(&format!("its state digest is wrong: {digests}"));
-    }
-    let has_company = has_company(node);
-    let mut status = node.integrity.status.lock();
-    match verdict {
-        Verdict::Unconfirmed => {
-            status.digests_skipped += 1;
-            // The last node beside a damaged bucket must be able to repair it.
-            status.mismatch.take_if(|_| !has_company && node.readers.damage().is_none());
-        }
-        Verdict::Confirmed | Verdict::ConfirmedByMajority => {
-            status.digests_matched += 1;
-            status.mismatch = None;
-        }
-        Verdict::Undecided | Verdict::Damaged => {
-            status.digests_mismatched += 1;
-            status.mismatch = Some(digests);
-        }
     }
 }
 

@@ -1,21 +1,32 @@
 //! Finds damage to the local database that no request has met yet, and recovers from it. See docs/integrity.md.
 //!
 //! `scrub` reads cold rows, `compare` checks the state digest against other sources, and `snapshot_check` does so before a
-//! snapshot is published. Damage from any source is recorded by `localdb`; `rebuild` decides what follows.
+//! snapshot is published. Damage from any source is recorded by `localdb`; `lifecycle::rebuild` decides what follows.
 
 mod bucket_digest;
 mod compare;
 pub(crate) mod digest;
-pub(crate) mod rebuild;
 mod scrub;
 pub(crate) mod snapshot_check;
 #[cfg(test)]
 mod tests;
 
-use crate::node::{Inner, Node};
+use crate::apply::AppliedState;
+use crate::cluster::peers::PeerLinks;
+use crate::driver::Driver;
+use crate::host::Host;
+use crate::host::report_files::{ReportFiles, ReportNames};
+use crate::log::LocalLog;
+use crate::write::LogThread;
+use netsy_api::ids::NodeId;
+use netsy_objects::object_log::ObjectLog;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+pub(crate) const DAMAGE_REPORTS: ReportFiles = ReportFiles("damaged-");
+/// Outlives the node, which a rebuild replaces.
+pub(crate) static REBUILDS: AtomicU64 = AtomicU64::new(0);
 
 /// What a node knows about the integrity of its local database.
 #[derive(Clone, Debug, Default)]
@@ -53,29 +64,29 @@ impl IntegrityStatus {
     }
 }
 
-/// The state of this module in a running node.
-#[derive(Default)]
 pub(crate) struct Integrity {
+    pub(crate) host: Arc<Host>,
+    pub(crate) state: Arc<AppliedState>,
+    pub(crate) local: Arc<LocalLog>,
+    pub(crate) log_thread: Arc<LogThread>,
+    pub(crate) object_log: ObjectLog,
+    pub(crate) peers: Arc<PeerLinks>,
+    pub(crate) driver: Arc<Driver>,
+    pub(crate) node_id: NodeId,
+    pub(crate) damage_reports: ReportNames,
+    pub(crate) findings: Findings,
+}
+
+#[derive(Default)]
+pub(crate) struct Findings {
     status: Mutex<IntegrityStatus>,
     /// Rotates the node that is asked for its digest first.
     next_witness: AtomicUsize,
 }
 
-/// Starts the background checks.
-pub(crate) fn start(node: &Arc<Inner>) {
-    node.spawn_until_stop("scrub", scrub::run(node.clone()));
-    node.spawn_until_stop("digest comparison", compare::run(node.clone()));
-    let reports =
-        rebuild::REPORTS.watch(node.clone(), |node, reports| node.integrity.status.lock().damage_reports = reports);
-    node.spawn("damage reports", reports);
-}
-
-impl Node {
-    /// The results of scrubs and digest comparisons, and reports of damage. Does no I/O.
-    pub fn integrity_status(&self) -> IntegrityStatus {
-        IntegrityStatus {
-            rebuilds: rebuild::REBUILDS.load(Ordering::Relaxed),
-            ..self.0.integrity.status.lock().clone()
-        }
+impl Integrity {
+    pub(crate) fn status(&self) -> IntegrityStatus {
+        let (rebuilds, damage_reports) = (REBUILDS.load(Ordering::Relaxed), self.damage_reports.lock().clone());
+        IntegrityStatus { rebuilds, damage_reports, ..self.findings.status.lock().clone() }
     }
 }

@@ -1,19 +1,20 @@
 //! Verifies the rows of a snapshot before its manifest is written.
 
-use super::{bucket_digest, compare, digest};
-use crate::node::Inner;
-use crate::shared::StateNumber;
-use crate::start::blocking;
+use super::bucket_digest;
+use crate::apply::store::Generation;
+use crate::host::blocking;
+use crate::integrity::Integrity;
+use futures::Stream;
 use futures::future::RemoteHandle;
-use futures::{FutureExt, Stream, TryStreamExt};
+use futures::{FutureExt, TryStreamExt};
 use netsy_api::ids::Position;
 use netsy_api::log::Row;
 use netsy_localdb::{DigestPoint, StateDigest};
 use std::sync::Arc;
 
 pub(crate) struct SnapshotCheck {
-    node: Arc<Inner>,
-    state: StateNumber,
+    integrity: Arc<Integrity>,
+    state: Generation,
     digest: StateDigest,
     /// The sum of the rows' checksums, from the total that the writer keeps in memory.
     expected_row_sum: u64,
@@ -24,18 +25,18 @@ pub(crate) struct SnapshotCheck {
 impl SnapshotCheck {
     /// For the rows of `state` before `end`. The caller keeps them from being deleted until all are read.
     pub(crate) async fn begin(
-        node: &Arc<Inner>,
-        state: StateNumber,
+        integrity: &Arc<Integrity>,
+        state: Generation,
         point: DigestPoint,
         end: Position,
     ) -> Result<Self, String> {
-        let requester = node.clone();
-        let (request, remote) = async move { digest::any_remote(&requester, point).await }.remote_handle();
-        node.spawn("digest request", request);
-        let readers = node.readers.clone();
+        let requester = integrity.clone();
+        let (request, remote) = async move { requester.any_remote_digest(point).await }.remote_handle();
+        integrity.host.spawn("digest request", request);
+        let readers = integrity.local.readers.clone();
         let sum = blocking(move || readers.row_digest_before(end)).await.map_err(|error| error.to_string())?;
         let expected_row_sum = sum.map_err(|error| error.to_string())?;
-        Ok(Self { node: node.clone(), state, digest: StateDigest::new(point), expected_row_sum, remote })
+        Ok(Self { integrity: integrity.clone(), state, digest: StateDigest::new(point), expected_row_sum, remote })
     }
 
     /// Yields `rows`, followed by an error if they must not be published.
@@ -52,17 +53,17 @@ impl SnapshotCheck {
     }
 
     async fn finish(self) -> Result<(), String> {
-        let Self { node, state, digest, expected_row_sum, remote } = self;
-        if node.is_lost(state) {
+        let Self { integrity, state, digest, expected_row_sum, remote } = self;
+        if integrity.state.store.is_replaced(state) {
             return Err("a restore has replaced the local database".to_owned());
         }
         if digest.row_sum() != expected_row_sum {
             let detail = "the rows read for a snapshot differ from those that were written";
-            node.readers.report_damage(detail);
+            integrity.local.readers.report_damage(detail);
             return Err(detail.to_owned());
         }
-        compare::judge(&node, digest.point(), digest.finish(), remote.await).await?;
-        if node.integrity.status.lock().mismatch.is_some() {
+        integrity.judge(digest.point(), digest.finish(), remote.await).await?;
+        if integrity.findings.status.lock().mismatch.is_some() {
             return Err("this node's state digest differs from another source's".to_owned());
         }
         Ok(())

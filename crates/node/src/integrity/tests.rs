@@ -1,7 +1,6 @@
 //! Wrong values that pass their checksums, as after the migration of a database that was already damaged.
 
-use super::scrub;
-use crate::Node;
+use crate::api::Node;
 use crate::test_nodes::{alone, buckets, eventually, member};
 use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use netsy_api::ids::LeaseId;
@@ -22,7 +21,7 @@ async fn balance(node: &Node) -> ValueRef {
 async fn stop(node: Node) {
     node.drain().await.and(node.depart().await).expect("a graceful stop");
     node.finish().await;
-    node.0.readers.close();
+    node.0.local.readers.close();
 }
 
 fn execute(directory: &Path, sql: &str) {
@@ -41,11 +40,11 @@ async fn the_scrub_finds_a_value_that_nobody_reads() {
     let folder = tempfile::tempdir().expect("folder");
     let node = alone(folder.path(), |_| ()).await;
     put(&node, "account", "1000").await;
-    node.0.wait_held_locally(node.0.shown_index()).await.expect("stored");
-    scrub::pass(&node.0).await.expect("intact");
+    node.0.local.wait_durable(node.0.state.applied_index()).await.expect("stored");
+    node.0.integrity.scrub_pass().await.expect("intact");
     assert!(node.integrity_status().scrub_bytes >= "account1000".len() as u64);
     execute(&node.config().data_dir, "UPDATE rows SET value = CAST('9000' AS BLOB)");
-    scrub::pass(&node.0).await.expect_err("damaged");
+    node.0.integrity.scrub_pass().await.expect_err("damaged");
     assert!(node.damage().is_some_and(|damage| damage.contains("checksum mismatch")));
     node.finish().await;
 }
@@ -59,7 +58,7 @@ async fn a_lone_node_confirms_a_migration_against_the_bucket() {
     revert_to_schema_1(&folder.path().join("node"), "1000");
     let node = alone(folder.path(), |_| ()).await;
     eventually("a match", || node.integrity_status().digests_matched > 0).await;
-    assert!(!node.0.thread.with(|db| db.is_migration_unconfirmed()).await.expect("log thread"));
+    assert!(!node.0.log_thread.with(|db| db.is_migration_unconfirmed()).await.expect("log thread"));
     assert_eq!(node.damage(), None);
     node.finish().await;
 }
@@ -73,7 +72,7 @@ async fn a_lone_node_does_not_archive_a_value_that_the_bucket_contradicts() {
     revert_to_schema_1(&folder.path().join("node"), "9000");
     let node = alone(folder.path(), |config| config.snapshot_records = 1).await;
     eventually("damage", || node.damage().is_some()).await;
-    assert!(newest_snapshot(&*node.0.bucket, "c").await.expect("bucket").is_none());
+    assert!(newest_snapshot(&**node.0.object_log.bucket(), "c").await.expect("bucket").is_none());
     node.close_damaged().await.expect("close");
     let node = alone(folder.path(), |_| ()).await;
     assert_eq!(balance(&node).await, ValueRef::Here("1000".into()));

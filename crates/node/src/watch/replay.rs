@@ -6,7 +6,7 @@ use super::history::HistoryError;
 use super::hub::Shared;
 use super::item::{Replayed, StreamEnd, WatchItem};
 use super::state::{Phase, State, Wanted, Watcher};
-use crate::fail_stop::FailStop;
+use crate::host::fail_stop::FailStop;
 use bytes::Bytes;
 use netsy_api::ids::Revision;
 use netsy_mvcc::watch_match::Matcher;

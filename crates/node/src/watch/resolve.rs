@@ -3,7 +3,7 @@
 use super::events::RevisionEvents;
 use super::history::HistoryError;
 use super::hub::Shared;
-use crate::fail_stop::FailStop;
+use crate::host::fail_stop::FailStop;
 use netsy_api::ids::Position;
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;

@@ -1,0 +1,139 @@
+//! A consistent view of the whole state, for copying it while writes and compactions continue.
+
+use crate::api::Node;
+use crate::apply::store::Generation;
+use crate::error::NodeError;
+use crate::host::clock::boot_millis;
+use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term};
+use netsy_api::log::{Mutation, RowMeta};
+use netsy_localdb::{RowWhat, ScanOptions};
+use netsy_mvcc::auth::AuthState;
+use netsy_mvcc::{LeaseInfo, Pin};
+use std::io;
+use std::sync::Arc;
+
+/// Rows and bytes per read of the database.
+const STEP_ROWS: usize = 4096;
+const STEP_BYTES: usize = 4 << 20;
+
+/// The state at one applied index. History that it needs is not deleted until it is dropped.
+#[non_exhaustive]
+pub struct StateExport {
+    /// The last entry that it includes.
+    pub index: LogIndex,
+    /// The node's term.
+    pub term: Term,
+    /// The store's revision.
+    pub revision: Revision,
+    /// -1 if nothing was compacted.
+    pub compact_revision: Revision,
+    /// In no particular order.
+    pub leases: Vec<(LeaseId, LeaseInfo)>,
+    /// Users and roles.
+    pub auth: Arc<AuthState>,
+    node: Node,
+    state: Generation,
+    _pin: Pin,
+}
+
+/// A put or a delete; never [`RowWhat::Other`].
+pub type KeyChange<'a> = RowMeta<RowWhat<'a>>;
+
+/// Lets a scan fail with either its own error or its callback's.
+struct ScanError(io::Error);
+
+impl From<netsy_localdb::Error> for ScanError {
+    fn from(error: netsy_localdb::Error) -> Self {
+        Self(io::Error::other(error))
+    }
+}
+
+impl Node {
+    /// Pins the applied state.
+    pub async fn export_state(&self) -> Result<StateExport, NodeError> {
+        let export = {
+            let (store, now) = (self.0.state.store.read(), boot_millis());
+            StateExport {
+                index: store.visible_index(),
+                term: self.term(),
+                revision: store.visible_revision(),
+                compact_revision: store.compact_revision(),
+                leases: store.leases().into_iter().filter_map(|id| Some((id, store.lease(id, now)?))).collect(),
+                auth: store.auth().clone(),
+                node: self.clone(),
+                state: store.generation(),
+                _pin: store.pin(store.compact_revision())?,
+            }
+        };
+        // What is applied may still be on its way to the local database.
+        self.0.local.wait_durable(export.index).await?;
+        Ok(export)
+    }
+}
+
+impl StateExport {
+    /// Visits the readable history in log order, without reading values. Blocks.
+    pub fn for_each_key(&self, mut visit: impl FnMut(KeyChange<'_>) -> io::Result<()>) -> io::Result<()> {
+        let options = ScanOptions { threads: 1, ..ScanOptions::default() };
+        let scanned = self
+            .node
+            .0
+            .local
+            .readers
+            .scan(options, |row| if self.includes(&row) { visit(row).map_err(ScanError) } else { Ok(()) });
+        scanned.map_err(|ScanError(error)| error)?;
+        self.check_not_replaced()
+    }
+
+    /// Visits the same changes with their values. Blocks, but holds no lock or connection while `visit` runs.
+    pub fn for_each_value(&self, mut visit: impl FnMut(KeyChange<'_>) -> io::Result<()>) -> io::Result<()> {
+        let mut after = Position(0);
+        loop {
+            let rows = self.node.0.local.readers.rows_after(after, STEP_ROWS, STEP_BYTES).map_err(io::Error::other)?;
+            for row in &rows {
+                let what = match &row.mutation {
+                    other if !other.is_key_change() => continue,
+                    &Mutation::Put { ref key, ref value, create_revision, version, lease } => RowWhat::Put {
+                        key,
+                        create_revision,
+                        version,
+                        lease,
+                        value_bytes: value.len() as u32,
+                        value: Some(value),
+                    },
+                    Mutation::Delete { key } => RowWhat::Delete { key },
+                    _ => continue,
+                };
+                let netsy_api::log::Row { position, index, term, time, revision, sub, .. } = *row;
+                let change = RowMeta { position, index, term, time, revision, sub, what };
+                if self.includes(&change) {
+                    visit(change)?;
+                }
+            }
+            match rows.last() {
+                Some(last) if last.index <= self.index => after = last.position,
+                _ => return self.check_not_replaced(),
+            }
+        }
+    }
+
+    /// Independent of how far physical compaction has come. A tombstone at the compaction revision stays readable.
+    fn includes(&self, row: &KeyChange<'_>) -> bool {
+        match row.what {
+            _ if row.index > self.index => false,
+            RowWhat::Other(_) => false,
+            _ if row.revision >= self.compact_revision => true,
+            RowWhat::Put { key, .. } => {
+                self.node.0.state.store.read().is_live_at(key, row.position, self.compact_revision)
+            }
+            RowWhat::Delete { .. } => false,
+        }
+    }
+
+    fn check_not_replaced(&self) -> io::Result<()> {
+        if self.node.0.state.store.is_replaced(self.state) {
+            return Err(io::Error::other("this node restored its database from the bucket meanwhile: try again"));
+        }
+        Ok(())
+    }
+}

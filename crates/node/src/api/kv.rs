@@ -1,0 +1,123 @@
+//! Reads and writes.
+
+use crate::api::Node;
+use crate::error::NodeError;
+use crate::read::budget::{Reservation, ResponseBudget};
+use crate::read::linearized;
+use crate::read::pages::RangePages;
+use crate::telemetry::trace;
+use crate::write::proposal::{Change, Written};
+use bytes::Bytes;
+use netsy_api::etcdserverpb::{RangeRequest, TxnRequest};
+use netsy_api::ids::Revision;
+use netsy_mvcc::auth::{AuthError, Caller};
+use netsy_mvcc::{RangeResult, ResultEstimate, TxnResult, WriteRequest};
+use std::future::Future;
+use std::sync::Arc;
+
+impl Node {
+    /// Has a write done; returns once it is committed. An `Unavailable` error other than `TooManyRequests` and
+    /// `NotPrimary` leaves its outcome unknown.
+    pub async fn write(&self, request: WriteRequest) -> Result<Written, NodeError> {
+        self.write_reserved(request, &mut Reservation::default()).await
+    }
+
+    /// Like [`Self::write`]. `reservation` starts empty and covers the result afterwards.
+    pub async fn write_reserved(
+        &self,
+        request: WriteRequest,
+        reservation: &mut Reservation,
+    ) -> Result<Written, NodeError> {
+        self.0.proposer.propose(Caller::Node, Change::Write(request), reservation).await
+    }
+
+    /// Like [`Self::write_reserved`], if `caller` has permission when the write is evaluated. The inner error is a refusal.
+    pub fn write_for(
+        &self,
+        caller: Caller,
+        request: WriteRequest,
+        reservation: &mut Reservation,
+    ) -> impl Future<Output = Result<Result<Written, AuthError>, NodeError>> {
+        futures::TryFutureExt::map_ok(
+            self.0.proposer.propose(caller, Change::Write(request), reservation),
+            Written::permitted,
+        )
+    }
+
+    /// A linearizable point: afterwards the visible state includes all that was committed at the call.
+    pub async fn read_index(&self) -> Result<(), NodeError> {
+        self.0.driver.read_index().await
+    }
+
+    /// Range, linearizable unless asked otherwise; all values are filled in.
+    pub async fn range(&self, request: &RangeRequest) -> Result<RangeResult, NodeError> {
+        Ok(self.range_reserved(request, request.serializable).await?.0)
+    }
+
+    /// A range, and the reservation to keep until it is sent. `serializable` overrides the request's flag.
+    pub async fn range_reserved(
+        &self,
+        request: &RangeRequest,
+        serializable: bool,
+    ) -> Result<(RangeResult, Reservation), NodeError> {
+        linearized(&self.0.driver, serializable, || self.0.reader.range(request)).await
+    }
+
+    /// Range of what this node shows. After [`read_index`](Self::read_index) it is linearizable, too, and may take as long as
+    /// it likes: no proof has to last until its end.
+    pub async fn range_shown(&self, request: &RangeRequest) -> Result<RangeResult, NodeError> {
+        Ok(self.0.reader.range(request).await?.0)
+    }
+
+    /// Range in slices of one revision; the first step is linearizable unless asked otherwise.
+    pub async fn range_pages(&self, request: RangeRequest, first_keys: usize) -> Result<RangePages, NodeError> {
+        let begin = || std::future::ready(RangePages::begin(&self.0.reader, &request, first_keys));
+        linearized(&self.0.driver, request.serializable, begin).await
+    }
+
+    /// A transaction that only reads ([`netsy_mvcc::is_read_only`]), and the revision it read at.
+    pub async fn read_txn(&self, request: &TxnRequest) -> Result<(TxnResult, Revision), NodeError> {
+        Ok(self.read_txn_reserved(request, netsy_mvcc::all_serializable(request)).await?.0)
+    }
+
+    /// The same of what this node shows: see [`range_shown`](Self::range_shown).
+    pub async fn read_txn_shown(&self, request: &TxnRequest) -> Result<(TxnResult, Revision), NodeError> {
+        Ok(self.0.reader.txn(request).await?.0)
+    }
+
+    /// A read-only transaction, and the reservation to keep until it is sent. `serializable` overrides the request's flags.
+    pub async fn read_txn_reserved(
+        &self,
+        request: &TxnRequest,
+        serializable: bool,
+    ) -> Result<((TxnResult, Revision), Reservation), NodeError> {
+        linearized(&self.0.driver, serializable, || self.0.reader.txn(request)).await
+    }
+
+    /// The memory budget of this node's responses.
+    pub fn response_budget(&self) -> &Arc<ResponseBudget> {
+        &self.0.reader.budget
+    }
+
+    /// Reserves `bytes`, then calls `copy`. The returned buffer keeps the reservation. Fails like
+    /// [`ResponseBudget::resize`].
+    pub async fn held_copy(&self, bytes: usize, copy: impl FnOnce() -> Bytes) -> Result<Bytes, NodeError> {
+        let mut reservation = Reservation::default();
+        self.0.reader.budget.resize(&mut reservation, bytes).await?;
+        Ok(reservation.attach(copy()))
+    }
+
+    /// Completes an estimate against the current state and returns it, in bytes.
+    pub async fn estimate_result(&self, estimate: ResultEstimate) -> usize {
+        self.0.reader.estimate_result(estimate).await
+    }
+
+    /// Waits until this node has applied `revision`, so that a forwarded response is not ahead of its reads.
+    pub async fn wait_revision(&self, revision: Revision) -> Result<(), NodeError> {
+        if self.revision() >= revision {
+            return Ok(());
+        }
+        let _span = trace::part("catch up");
+        self.0.state.wait_revision(revision).await
+    }
+}

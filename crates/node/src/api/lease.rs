@@ -1,0 +1,52 @@
+//! Leases.
+
+use crate::api::Node;
+use crate::error::NodeError;
+use crate::lease::LeaseInfo;
+use crate::write::proposal::Written;
+use bytes::Bytes;
+use netsy_api::ids::LeaseId;
+use netsy_mvcc::auth::{AuthError, Caller};
+
+impl Node {
+    /// Grants a lease; `id` 0: one is chosen.
+    pub async fn lease_grant(&self, id: LeaseId, ttl_seconds: i64) -> Result<Written, NodeError> {
+        self.0.leases.grant(Caller::Node, id, ttl_seconds).await
+    }
+
+    /// Like [`Self::lease_grant`], for an authenticated `caller`. The inner error is a refusal.
+    pub async fn lease_grant_for(
+        &self,
+        caller: Caller,
+        id: LeaseId,
+        ttl_seconds: i64,
+    ) -> Result<Result<Written, AuthError>, NodeError> {
+        self.0.leases.grant(caller, id, ttl_seconds).await.map(Written::permitted)
+    }
+
+    /// The keys that are attached to a lease in the applied state.
+    pub fn lease_keys(&self, id: LeaseId) -> Vec<Bytes> {
+        self.0.state.store.read().lease_keys(id)
+    }
+
+    /// The keys that are attached to any lease.
+    pub fn leased_keys(&self) -> Vec<Bytes> {
+        let leases = self.0.state.store.read().leases();
+        leases.into_iter().flat_map(|id| self.lease_keys(id)).collect()
+    }
+
+    /// All leases, those that end first first.
+    pub async fn leases(&self) -> Result<Vec<LeaseId>, NodeError> {
+        Ok(self.0.state.store.read().leases())
+    }
+
+    /// Renews a lease. Returns its TTL in seconds, or `None` if it does not exist.
+    pub async fn lease_keep_alive(&self, id: LeaseId) -> Result<Option<i64>, NodeError> {
+        self.0.leases.keep_alive(id).await
+    }
+
+    /// A lease's remaining time, and its keys if requested.
+    pub async fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Result<Option<LeaseInfo>, NodeError> {
+        self.0.leases.time_to_live(id, keys).await
+    }
+}

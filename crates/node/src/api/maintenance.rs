@@ -1,0 +1,123 @@
+//! Defragmentation, hashes and the size of key prefixes.
+
+use crate::api::Node;
+use crate::apply::store::Generation;
+use crate::error::NodeError;
+use crate::read::KEYS_PER_STEP;
+use netsy_api::ids::{Position, Revision};
+use netsy_mvcc::{HashKv, PrefixScan, PrefixUsage};
+use std::time::Duration;
+
+/// Pages given back in one step of a defragmentation.
+const VACUUM_PAGES: u32 = 64;
+/// Pause between two steps, so that writes go on.
+const VACUUM_PAUSE: Duration = Duration::from_millis(2);
+/// Rows and bytes read at a time for a hash.
+const HASH_ROWS: usize = 4096;
+const HASH_BYTES: usize = 4 << 20;
+
+/// What HashKV shows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HashKvResult {
+    /// The hash.
+    pub hash: u32,
+    /// The lowest readable revision when it was taken.
+    pub compact_revision: Revision,
+    /// The revision it is of.
+    pub hash_revision: Revision,
+}
+
+impl Node {
+    /// Waits until the rows that the compaction at `revision` released are deleted from the local database.
+    pub async fn compact_wait(&self, revision: Revision) -> Result<(), NodeError> {
+        self.0.row_deleter.wait(revision).await
+    }
+
+    /// Gives unused space of the local database back, in steps between which requests go on.
+    pub async fn defragment(&self) -> Result<(), NodeError> {
+        loop {
+            let step = self.0.log_thread.with(|db| db.vacuum_step(VACUUM_PAGES)).await?;
+            let step = step.map_err(|e| NodeError::Storage(e.to_string()))?;
+            if step.freed_pages == 0 || step.left_pages == 0 {
+                self.0.local.measure_size().await;
+                return Ok(());
+            }
+            tokio::time::sleep(VACUUM_PAUSE).await;
+        }
+    }
+
+    /// A hash of the newest state's keys; equal on nodes with equal state and equal compaction.
+    pub async fn hash(&self) -> Result<u32, NodeError> {
+        Ok(self.hash_kv(Revision(0)).await?.hash)
+    }
+
+    /// A hash of all keys up to `revision` (0: the newest), whatever is physically deleted by now.
+    pub async fn hash_kv(&self, revision: Revision) -> Result<HashKvResult, NodeError> {
+        loop {
+            let (hash, state) = self.hash_kv_once(revision).await?;
+            if !self.0.state.store.is_replaced(state) {
+                return Ok(hash);
+            }
+            self.0.state.wait_installed().await?;
+        }
+    }
+
+    /// A hash, and the state that it is of, if rows and state belonged together all the time.
+    async fn hash_kv_once(&self, revision: Revision) -> Result<(HashKvResult, Generation), NodeError> {
+        let _rows_stay = self.0.local.deletions.lock().await;
+        let (mut hasher, last, state) = {
+            let store = self.0.state.store.read();
+            let hasher = HashKv::new(&store, revision)?;
+            (hasher, store.visible_index(), store.generation())
+        };
+        // What is visible may still be on its way to the local database.
+        self.0.local.wait_durable(last).await?;
+        let (compact_revision, hash_revision) = (hasher.compact_revision(), hasher.revision());
+        let (readers, store) = (self.0.local.readers.clone(), self.0.state.store.clone());
+        let hashed = tokio::task::spawn_blocking(move || {
+            let mut after = Position(0);
+            loop {
+                let rows = readers.rows_after(after, HASH_ROWS, HASH_BYTES)?;
+                let Some(end) = rows.last() else {
+                    return Ok::<u32, netsy_localdb::Error>(hasher.finish());
+                };
+                after = end.position;
+                hasher.rows(&store.read(), &rows);
+            }
+        });
+        let failed = |e: String| NodeError::Storage(e);
+        let hash = hashed.await.map_err(|e| failed(e.to_string()))?.map_err(|e| failed(e.to_string()))?;
+        Ok((HashKvResult { hash, compact_revision, hash_revision }, state))
+    }
+
+    /// Scans the whole index, and releases its lock between steps. The caller must check that the client may read every key.
+    pub async fn largest_prefixes(&self) -> Vec<PrefixUsage> {
+        let mut scan = PrefixScan::default();
+        loop {
+            let done = scan.step(&self.0.state.store.read(), KEYS_PER_STEP);
+            if done {
+                return scan.finish();
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::error::Unavailable;
+    use crate::test_nodes::alone;
+    #[tokio::test]
+    async fn who_waits_for_what_the_disk_does_not_take_is_told_of_the_nodes_end() {
+        let folder = tempfile::tempdir().expect("folder");
+        let node = alone(folder.path(), |_| ()).await;
+        // As a hash does of what was committed by object storage before the own database had it.
+        let mut stored = Box::pin(node.0.local.wait_durable(node.0.state.applied_index().next()));
+        assert!(futures::poll!(&mut stored).is_pending());
+        node.0.driver.halt("a disk that fails".into());
+        let stored = tokio::time::timeout(Duration::from_secs(5), stored).await.expect("it does not wait any more");
+        assert_eq!(stored, Err(Unavailable::Stopped.into()));
+        node.finish().await;
+    }
+}

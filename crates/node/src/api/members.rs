@@ -1,0 +1,180 @@
+//! The list of members.
+
+use crate::api::Node;
+use netsy_api::ids::{Incarnation, NodeId};
+use netsy_protocol::manifest::Manifest;
+use netsy_protocol::quorum::Voter;
+use std::time::Duration;
+
+/// Registrations older than this are read anew for a list of members.
+const MEMBERS_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// A member of the cluster, as MemberList shows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemberInfo {
+    /// etcd's member id.
+    pub id: u64,
+    /// The node's name.
+    pub name: String,
+    /// URLs for other nodes.
+    pub peer_urls: Vec<String>,
+    /// URLs for clients.
+    pub client_urls: Vec<String>,
+    /// Whether it has no vote.
+    pub learner: bool,
+}
+
+/// Whether a database has no vote where others have one. The last node of a cluster to stop leaves nobody a vote, and
+/// the next Primary serves before it has given itself the first.
+fn is_learner(manifest: Option<&Manifest>, node_id: &NodeId, incarnation: Incarnation) -> bool {
+    let database = Voter { node_id: node_id.clone(), incarnation };
+    manifest.is_some_and(|m| !m.voters.is_empty() && !m.names(&database))
+}
+
+impl Node {
+    /// The members: voters, running nodes, and nodes in etcd mode until they are removed.
+    pub async fn members(&self) -> Vec<MemberInfo> {
+        self.members_as_of(MEMBERS_AGE_MAX).await
+    }
+
+    /// Like [`Self::members`], read from the bucket now if that responds.
+    pub async fn members_now(&self) -> Vec<MemberInfo> {
+        self.members_as_of(Duration::ZERO).await
+    }
+
+    async fn members_as_of(&self, age_max: Duration) -> Vec<MemberInfo> {
+        let node = &self.0;
+        let mut found = node.driver.registrations(age_max).await;
+        let manifest = node.registry.manifest();
+        let voters = manifest.iter().flat_map(|m| &m.voters);
+        if !age_max.is_zero() && voters.clone().any(|voter| found.iter().all(|r| r.node_id != voter.node_id)) {
+            // It registered, and was given its vote, since they were read.
+            found = node.driver.registrations(Duration::ZERO).await;
+        }
+        let votes = |name: &NodeId| manifest.as_ref().is_none_or(|m| m.voters.iter().any(|v| v.node_id == *name));
+        let mut members: Vec<MemberInfo> = found
+            .iter()
+            .filter_map(|r| {
+                let (listed, name, learner) = match r.membership() {
+                    Some(member) => (!member.removed, member.name, member.learner),
+                    None => (
+                        !r.stopped || (manifest.is_some() && votes(&r.node_id)),
+                        r.node_id.to_string(),
+                        is_learner(manifest.as_deref(), &r.node_id, r.incarnation),
+                    ),
+                };
+                let (peer_urls, client_urls) = (r.peer_urls.clone(), r.client_urls.clone());
+                listed.then(|| MemberInfo {
+                    id: node.registry.member_id(&r.node_id),
+                    name,
+                    peer_urls,
+                    client_urls,
+                    learner,
+                })
+            })
+            .collect();
+        if members.is_empty() {
+            let me = &node.registry.identity;
+            members.push(MemberInfo {
+                id: me.member_id(),
+                name: me.node_id.as_str().to_string(),
+                peer_urls: me.peer_urls.clone(),
+                client_urls: me.client_urls.clone(),
+                learner: false,
+            });
+        }
+        members.sort_by_key(|member| member.id);
+        members
+    }
+
+    /// The member with this id.
+    pub async fn member(&self, id: u64) -> Option<MemberInfo> {
+        let wanted = |member: &MemberInfo| member.id == id;
+        let known = self.members().await.into_iter().find(wanted);
+        if known.is_some() {
+            return known;
+        }
+        // It may have registered since: another node may have listed it already.
+        self.members_as_of(Duration::ZERO).await.into_iter().find(wanted)
+    }
+
+    /// Whether this node has no vote. A vote that belongs to its former database does not count (R11).
+    pub fn is_learner(&self) -> bool {
+        let registry = &self.0.registry;
+        is_learner(registry.manifest().as_deref(), &registry.me.node_id, registry.me.incarnation)
+    }
+
+    /// The Primary's member id for clients; 0 if none is known or this node is stopping.
+    pub fn leader_member_id(&self) -> u64 {
+        let leader = self.0.driver.role().leader().filter(|_| !self.0.host.is_stopping());
+        leader.map_or(0, |primary| self.0.registry.member_id(&primary))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_nodes::{alone, buckets};
+    use netsy_objects::fault::{BucketFault, BucketOp, FaultBucket};
+    use std::sync::Arc;
+    use std::time::Instant;
+    /// Longer than a hundred lists take.
+    const HANGS: Duration = Duration::from_secs(5);
+
+    #[tokio::test]
+    async fn members_are_listed_from_memory_while_object_storage_hangs() {
+        let folder = tempfile::tempdir().expect("folder");
+        let mut buckets = buckets(folder.path()).await;
+        let bucket = Arc::new(FaultBucket::new(buckets.control));
+        buckets.control = bucket.clone();
+        let node = Node::start(crate::config::tests::config(&folder.path().join("node")), buckets, None).await;
+        let node = node.expect("starts");
+        node.serving().await.expect("serves");
+        let known = node.members_as_of(Duration::ZERO).await;
+        assert_eq!(known.len(), 1);
+        bucket.inject(BucketOp::List, netsy_objects::keys::NODES, 0, u64::MAX, BucketFault::Hang(HANGS));
+        let began = Instant::now();
+        for _ in 0..100 {
+            assert_eq!(node.members_as_of(Duration::ZERO).await, known);
+        }
+        // One of them waited, and not to the end.
+        assert!(began.elapsed() < HANGS / 2, "{:?}", began.elapsed());
+        bucket.clear();
+        node.finish().await;
+    }
+
+    #[tokio::test]
+    async fn where_nobody_votes_nobody_is_a_learner() {
+        let folder = tempfile::tempdir().expect("folder");
+        let node = alone(folder.path(), |_| ()).await;
+        // As the last node to stop leaves it. No change that is under way is newer.
+        let mut manifest = Manifest::clone(&node.0.registry.manifest().expect("it serves"));
+        manifest.voters.clear();
+        manifest.config_version += 1_000;
+        node.0.registry.observe_manifest(&manifest);
+        assert!(!node.is_learner());
+        let members = node.members().await;
+        assert_eq!(members.iter().map(|member| member.learner).collect::<Vec<_>>(), [false]);
+        node.finish().await;
+    }
+
+    #[tokio::test]
+    async fn a_member_that_registered_since_the_list_was_read_is_found() {
+        let folder = tempfile::tempdir().expect("folder");
+        let node = alone(folder.path(), |_| ()).await;
+        let me = node.identity();
+        let mut other = node.0.driver.registrations(Duration::ZERO).await.first().cloned().expect("its own");
+        other.node_id = NodeId::new("other").expect("a name");
+        // One that votes is listed, however old the list is.
+        node.0.driver.observe_registrations(vec![other.clone()]);
+        let names = |members: Vec<MemberInfo>| members.into_iter().map(|member| member.name).collect::<Vec<_>>();
+        assert_eq!(names(node.members().await), [me.node_id.as_str()]);
+        // One that does not is looked for when it is asked for.
+        node.0.registry.store.swap_registration(None, &other).await.expect("registered");
+        assert_eq!(names(node.members().await), [me.node_id.as_str()], "read a moment ago");
+        let found = node.member(node.0.registry.member_id(&other.node_id)).await.expect("registered since");
+        assert_eq!(found.name, "other");
+        assert!(node.member(0).await.is_none());
+        node.finish().await;
+    }
+}

@@ -1,0 +1,210 @@
+//! MemberAdd, MemberPromote, MemberUpdate and MemberRemove, on the Primary.
+
+use super::{amend, node_id_like, reserve, share_a_url};
+use crate::api::Node;
+use crate::error::StartError;
+use crate::host::random::random_128;
+use netsy_api::ids::NodeId;
+use netsy_objects::manifest::Registration;
+use netsy_objects::member::Membership;
+use netsy_peer::net::Url;
+use std::time::Duration;
+
+/// How long a response waits for the voters to follow a change that is already durable.
+const VOTERS_TIMEOUT: Duration = Duration::from_secs(3);
+/// A strict check counts a member as healthy once it has been connected this long.
+const HEALTHY_AFTER: Duration = Duration::from_secs(4);
+const RECEIPT_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Why a membership change was refused. The texts are etcd's.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum MemberError {
+    #[error("etcdserver: member not found")]
+    NotFound,
+    #[error("etcdserver: given member URLs are invalid")]
+    InvalidUrls,
+    #[error("etcdserver: Peer URLs already exists")]
+    UrlsExist,
+    #[error("etcdserver: can only promote a learner member")]
+    NotLearner,
+    #[error("etcdserver: can only promote a learner member which is in sync with leader")]
+    LearnerBehind,
+    /// No running member that may vote would remain.
+    #[error("etcdserver: re-configuration failed due to not enough started members")]
+    LastMember,
+    /// Too few of the voting members would be healthy after the change.
+    #[error("etcdserver: unhealthy cluster")]
+    Unhealthy,
+    #[error("netsy: cannot raise copies_min to 2 for a second member: {0}")]
+    CopiesMin(String),
+    /// The bucket failed; the change may have been made.
+    #[error("netsy: cannot change the membership: {0}")]
+    Storage(#[from] StartError),
+}
+
+/// The registrations of the members that were not removed.
+struct Members(Vec<Registration>);
+
+impl Members {
+    fn check_urls(&self, urls: &[String], except: Option<&NodeId>) -> Result<(), MemberError> {
+        if urls.is_empty() || !urls.iter().all(|url| url.parse::<Url>().is_ok()) {
+            return Err(MemberError::InvalidUrls);
+        }
+        let taken = self.0.iter().any(|r| Some(&r.node_id) != except && share_a_url(&r.peer_urls, urls));
+        if taken { Err(MemberError::UrlsExist) } else { Ok(()) }
+    }
+
+    fn get(&self, node_id: &NodeId) -> Result<Membership, MemberError> {
+        self.0.iter().find(|r| r.node_id == *node_id).and_then(Registration::membership).ok_or(MemberError::NotFound)
+    }
+}
+
+impl Node {
+    /// Adds a member that will start with these peer URLs. Returns its member id. `strict` is etcd's
+    /// `--strict-reconfig-check`.
+    pub async fn add_member(&self, peer_urls: &[String], learner: bool, strict: bool) -> Result<u64, MemberError> {
+        let node = &self.0;
+        let _one_at_a_time = node.membership_change.lock().await;
+        let members = self.read_members().await?;
+        members.check_urls(peer_urls, None)?;
+        let (voting, healthy) = self.count_voting(&members, None);
+        if strict && voting > 1 && healthy * 2 <= voting + 1 {
+            return Err(MemberError::Unhealthy);
+        }
+        if !learner && voting == 1 {
+            self.require_second_copy().await?;
+        }
+        let url = peer_urls.first().and_then(|url| url.parse::<Url>().ok());
+        let node_id =
+            node_id_like(url.as_ref().map_or("", Url::server_name), random_128().map_err(StartError::from)? as u32)?;
+        let member = Membership { learner, ..Membership::default() };
+        reserve(&node.registry.store, &node.config.cluster_id, &node_id, peer_urls, &member).await?;
+        self.changed("added", &node_id).await;
+        Ok(node.registry.member_id(&node_id))
+    }
+
+    /// Lets a learner that has caught up become a voter.
+    pub async fn promote_member(&self, node_id: &NodeId) -> Result<(), MemberError> {
+        let node = &self.0;
+        let _one_at_a_time = node.membership_change.lock().await;
+        let members = self.read_members().await?;
+        if !members.get(node_id)?.learner {
+            return Err(MemberError::NotLearner);
+        }
+        // etcd's rule: it has 90 % of the log. The receipt of a learner that has just started may still be on its way.
+        let committed = node.driver.committed();
+        let held = || node.driver.held_by_replica(node_id);
+        let in_sync = || *node_id == node.config.node_id || held().is_some_and(|held| held.0 * 10 >= committed.0 * 9);
+        wait_until(RECEIPT_TIMEOUT, || in_sync() || !self.is_connected(node_id)).await;
+        if !in_sync() {
+            return Err(MemberError::LearnerBehind);
+        }
+        if self.count_voting(&members, None).0 == 1 {
+            self.require_second_copy().await?;
+        }
+        amend(&node.registry.store, node_id, |member, _| member.learner = false).await?;
+        self.changed("promoted", node_id).await;
+        self.wait_for_vote(node_id, true).await;
+        Ok(())
+    }
+
+    /// Sets the URLs at which the other nodes reach a member.
+    pub async fn update_member(&self, node_id: &NodeId, peer_urls: &[String]) -> Result<(), MemberError> {
+        let _one_at_a_time = self.0.membership_change.lock().await;
+        let members = self.read_members().await?;
+        members.get(node_id)?;
+        members.check_urls(peer_urls, Some(node_id))?;
+        amend(&self.0.registry.store, node_id, |member, urls| {
+            (member.peer_urls_updated, *urls) = (true, peer_urls.to_vec())
+        })
+        .await?;
+        self.changed("updated", node_id).await;
+        Ok(())
+    }
+
+    /// Removes a member for good. One that is running stops by itself; the Primary first transfers leadership.
+    pub async fn remove_member(&self, node_id: &NodeId, strict: bool) -> Result<(), MemberError> {
+        let node = &self.0;
+        let _one_at_a_time = node.membership_change.lock().await;
+        let members = self.read_members().await?;
+        let member = members.get(node_id)?;
+        let is_self = *node_id == node.config.node_id;
+        let can_lead = |r: &Registration| self.is_connected(&r.node_id) && r.membership().is_none_or(|m| !m.learner);
+        if is_self && !members.0.iter().any(can_lead) {
+            return Err(MemberError::LastMember);
+        }
+        let (voting, healthy) = self.count_voting(&members, Some(node_id));
+        if strict && !member.learner && (is_self || self.is_connected(node_id)) && healthy * 2 <= voting {
+            return Err(MemberError::Unhealthy);
+        }
+        amend(&node.registry.store, node_id, |member, _| member.removed = true).await?;
+        self.changed("removed", node_id).await;
+        if is_self {
+            return Ok(());
+        }
+        if !self.is_connected(node_id)
+            && let Ok(Err(reason)) = tokio::time::timeout(VOTERS_TIMEOUT, self.remove_node(node_id.clone())).await
+        {
+            tracing::debug!(%node_id, reason, "the removal of a voter will be retried");
+        }
+        self.wait_for_vote(node_id, false).await;
+        Ok(())
+    }
+
+    /// Whether the node with this id runs in etcd mode, according to the registrations last read.
+    pub fn is_etcd_member(&self, node_id: &NodeId) -> bool {
+        self.0.registry.registrations().iter().any(|r| r.node_id == *node_id && r.membership().is_some())
+    }
+
+    async fn read_members(&self) -> Result<Members, StartError> {
+        let mut registrations = self.0.registry.store.registrations().await?;
+        registrations.retain(|r| r.membership().map_or(!r.stopped, |member| !member.removed));
+        Ok(Members(registrations))
+    }
+
+    /// A single member acknowledges from its own disk. A cluster that has grown must not, also when the others have stopped.
+    /// This precedes the change, so that a retry cannot skip it.
+    async fn require_second_copy(&self) -> Result<(), MemberError> {
+        if self.0.registry.manifest().is_some_and(|manifest| manifest.copies_min > 1) {
+            return Ok(());
+        }
+        self.set_cluster(None, Some(2)).await.map_err(MemberError::CopiesMin)
+    }
+
+    /// Counts the members that are not learners, and the healthy ones among them.
+    fn count_voting(&self, members: &Members, except: Option<&NodeId>) -> (usize, usize) {
+        let voting =
+            members.0.iter().filter(|r| Some(&r.node_id) != except && r.membership().is_none_or(|m| !m.learner));
+
+        let is_healthy = |r: &&Registration| {
+            r.node_id == self.0.config.node_id
+                || self.0.peers.connected_for(&r.node_id).is_some_and(|time| time >= HEALTHY_AFTER)
+        };
+        (voting.clone().count(), voting.filter(is_healthy).count())
+    }
+
+    fn is_connected(&self, node_id: &NodeId) -> bool {
+        self.0.peers.get().and_then(|peers| peers.peer(node_id)?.remote()).is_some()
+    }
+
+    async fn changed(&self, change: &'static str, node_id: &NodeId) {
+        let member = format!("{:x}", self.0.registry.member_id(node_id));
+        tracing::info!(event = "membership_changed", change, node = %node_id, member, "the membership has changed");
+        self.announce_membership().await;
+    }
+
+    async fn wait_for_vote(&self, node_id: &NodeId, wanted: bool) {
+        let votes =
+            || self.0.registry.manifest().is_some_and(|m| m.voters.iter().any(|voter| voter.node_id == *node_id));
+        wait_until(VOTERS_TIMEOUT, || votes() == wanted).await;
+    }
+}
+
+async fn wait_until(timeout: Duration, condition: impl Fn() -> bool) {
+    let deadline = tokio::time::Instant::now() + timeout;
+    while !condition() && tokio::time::Instant::now() < deadline {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

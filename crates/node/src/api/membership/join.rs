@@ -1,0 +1,146 @@
+//! Finds the node id of a process that starts with etcd's flags.
+
+use super::{amend, node_id_like, reserve, share_a_url};
+use crate::cluster::identity::fnv1a;
+use crate::cluster::manifest_store::ManifestStore;
+use crate::error::StartError;
+use netsy_api::ids::NodeId;
+use netsy_objects::Buckets;
+use netsy_objects::manifest::Registration;
+use netsy_objects::member::Membership;
+use netsy_peer::net::{Stream, Url};
+use std::time::Duration;
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What etcd's flags say about a member.
+#[derive(Clone, Debug)]
+pub struct Join {
+    /// The cluster's name.
+    pub cluster_id: String,
+    /// `--name`.
+    pub name: String,
+    /// `--initial-advertise-peer-urls`.
+    pub peer_urls: Vec<String>,
+    /// `--initial-cluster`: names and peer URLs.
+    pub initial_cluster: Vec<(String, Vec<String>)>,
+    /// `--initial-cluster-state=existing`.
+    pub existing: bool,
+    /// The data directory holds a local database.
+    pub has_data: bool,
+}
+
+/// The settings that the node must start with.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Joined {
+    /// Stays the same until the member is removed.
+    pub node_id: NodeId,
+    /// Those of the flags, unless MemberUpdate has set others.
+    pub peer_urls: Vec<String>,
+}
+
+/// The name of the cluster that the bucket holds, or that its first nodes are creating.
+pub async fn cluster_id(buckets: &Buckets) -> Result<Option<String>, StartError> {
+    let store = ManifestStore::new(buckets.control.clone());
+    Ok(match store.read().await? {
+        Some(manifest) => Some(manifest.cluster_id),
+        None => store.registrations().await?.pop().map(|registration| registration.cluster_id),
+    })
+}
+
+impl Join {
+    /// Finds or creates the member's registration. Fails if the member was removed, or was never added to an existing
+    /// cluster. Idempotent.
+    pub async fn resolve(&self, buckets: &Buckets) -> Result<Joined, StartError> {
+        let store = ManifestStore::new(buckets.control.clone());
+        let manifest = store.read().await?;
+        let own = Joined { node_id: node_id_of(&self.name)?, peer_urls: self.peer_urls.clone() };
+        // Opening the node reports the mismatch. Nothing may be written to another cluster's bucket.
+        if manifest.as_ref().is_some_and(|manifest| manifest.cluster_id != self.cluster_id) {
+            return Ok(own);
+        }
+        let (removed, members): (Vec<_>, Vec<_>) =
+            store.registrations().await?.into_iter().partition(|r| r.membership().is_some_and(|member| member.removed));
+        let has_name = |r: &&Registration| r.membership().map_or(r.node_id == own.node_id, |m| m.name == self.name);
+        let has_url = |r: &&Registration| share_a_url(&r.peer_urls, &self.peer_urls);
+        let (by_name, by_url) = (members.iter().find(has_name), members.iter().find(has_url));
+        // A database belongs to its name. Without one, the name may be reused from a member that is gone, as after the loss
+        // of every machine.
+        if let Some(found) = if self.has_data { by_name.or(by_url) } else { by_url.or(by_name) } {
+            if !self.has_data && by_url.is_none() && is_listening(&found.peer_urls).await {
+                return Err(StartError::Config(format!(
+                    "--name {:?} belongs to the member that runs at {}: choose another name, and add it with `etcdctl member add`",
+                    self.name,
+                    found.peer_urls.join(",")
+                )));
+            }
+            return self.resume(&store, found).await;
+        }
+        if removed.iter().any(|r| has_name(&r) || r.node_id == own.node_id) {
+            return Err(StartError::Config(format!(
+                "member {:?}: the member has been permanently removed from the cluster: to join again, run `etcdctl member \
+                 add`, empty the data directory and start with --initial-cluster-state=existing",
+                self.name
+            )));
+        }
+        if self.has_data {
+            // Registering refuses a database that this bucket does not know.
+            return Ok(own);
+        }
+        let listed: Vec<_> = members.iter().filter_map(Registration::membership).map(|member| member.name).collect();
+        let has_members = !listed.is_empty() || members.iter().any(|r| !r.stopped);
+        if self.existing || (manifest.is_some() && has_members) {
+            return Err(StartError::Config(format!(
+                "the bucket holds cluster {:?}, and none of its members has the peer URL {:?}: to join it, run `etcdctl member \
+                 add` first; to replace a member that is gone, use its name ({listed:?}); for a new cluster, use another \
+                 NETSY_STORAGE_URL",
+                self.cluster_id,
+                self.peer_urls.join(",")
+            )));
+        }
+        let initial = [(self.name.clone(), self.peer_urls.clone())].into_iter().chain(self.initial_cluster.clone());
+        for (name, peer_urls) in initial.filter(|(_, urls)| members.iter().all(|r| !share_a_url(&r.peer_urls, urls))) {
+            let node_id = node_id_of(&name)?;
+            reserve(&store, &self.cluster_id, &node_id, &peer_urls, &Membership { name, ..Default::default() }).await?;
+        }
+        Ok(own)
+    }
+
+    async fn resume(&self, store: &ManifestStore, found: &Registration) -> Result<Joined, StartError> {
+        amend(store, &found.node_id, |member, _| member.name.clone_from(&self.name)).await?;
+        let updated = self.has_data && found.membership().is_some_and(|member| member.peer_urls_updated);
+        if updated && found.peer_urls != self.peer_urls {
+            tracing::warn!(
+                event = "peer_urls_updated",
+                peer_urls = found.peer_urls.join(","),
+                "advertising the peer URLs that MemberUpdate set instead of --initial-advertise-peer-urls"
+            );
+        }
+        let peer_urls = if updated { &found.peer_urls } else { &self.peer_urls };
+        Ok(Joined { node_id: found.node_id.clone(), peer_urls: peer_urls.clone() })
+    }
+}
+
+async fn is_listening(peer_urls: &[String]) -> bool {
+    let Some(url) = peer_urls.first().and_then(|url| url.parse::<Url>().ok()) else { return false };
+    matches!(tokio::time::timeout(PROBE_TIMEOUT, Stream::connect(url.target())).await, Ok(Ok(_)))
+}
+
+/// The name itself if it is a valid node id. Otherwise a hash keeps similar names apart.
+fn node_id_of(name: &str) -> Result<NodeId, StartError> {
+    NodeId::new(name).or_else(|_| node_id_like(name, fnv1a(name.as_bytes()) as u32))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_name_has_its_own_node_id() {
+        let long = "Ab-".repeat(100);
+        let names = ["cp1", "CP1", "Cp1", "", "--", "é", "TestKV/put-test-0", &long];
+        let ids: std::collections::BTreeSet<_> = names.iter().map(|name| node_id_of(name).expect("an id")).collect();
+        assert_eq!(ids.len(), names.len());
+        assert_eq!(node_id_of("cp1.example.org").expect("an id").as_str(), "cp1.example.org");
+    }
+}

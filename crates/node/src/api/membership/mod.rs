@@ -1,0 +1,121 @@
+//! etcd's membership operations for nodes in etcd mode.
+//!
+//! Each such node has a [`Membership`] in its registration. MemberAdd writes the registration before the node exists, under
+//! a new node id, and the node finds it by its peer URL. Votes are still the engine's business: a member gets one when it has
+//! caught up, unless it is a learner, and gives it up when it stops.
+
+mod change;
+mod join;
+
+use crate::api::Node;
+use crate::cluster::manifest_store::{ManifestStore, Swapped};
+use crate::error::StartError;
+use crate::host::random::nonce;
+use bytes::Bytes;
+use netsy_api::ids::{NODE_ID_CHARS_MAX, NodeId};
+use netsy_objects::feature_level::FeatureLevel;
+use netsy_objects::manifest::{Registration, SCHEMA_VERSION};
+use netsy_objects::member::{Membership, UNSTARTED};
+use std::time::Duration;
+
+pub use change::MemberError;
+pub use join::{Join, Joined, cluster_id};
+
+/// The path of the request that makes a node read the registrations again.
+pub(crate) const REFRESH_PATH: &str = "/netsy.peer.Membership/Refresh";
+/// A node that misses the request learns of the change at its next periodic read.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Node {
+    /// Resolves once MemberRemove has removed this member. It should then stop gracefully.
+    pub async fn removed(&self) {
+        self.0.registry.removed().await;
+    }
+
+    /// Whether this node runs in etcd mode.
+    pub fn has_membership(&self) -> bool {
+        self.0.registry.membership().is_some()
+    }
+
+    /// Whether MemberList shows this node as a learner.
+    pub fn is_listed_as_learner(&self) -> bool {
+        self.0.registry.membership().map_or_else(|| self.is_learner(), |member| member.learner)
+    }
+
+    /// The node with this member id, among the registrations last read.
+    pub fn node_of_member(&self, id: u64) -> Option<NodeId> {
+        let known = self.0.registry.registrations();
+        known.iter().map(|r| &r.node_id).find(|node_id| self.0.registry.member_id(node_id) == id).cloned()
+    }
+
+    /// Makes this node and all connected ones read the registrations again.
+    async fn announce_membership(&self) {
+        self.0.driver.refresh_registrations().await;
+        let (peers, connected) = (&self.0.peers, self.0.peers.connected());
+        let requests = connected.iter().map(|to| peers.call(&to.node_id, REFRESH_PATH, Bytes::new(), REFRESH_TIMEOUT));
+        futures::future::join_all(requests).await;
+    }
+}
+
+/// Registers a member that has not started, unless the node id is already registered.
+async fn reserve(
+    store: &ManifestStore,
+    cluster_id: &str,
+    node_id: &NodeId,
+    peer_urls: &[String],
+    member: &Membership,
+) -> Result<(), StartError> {
+    let mut registration = Registration {
+        schema_version: SCHEMA_VERSION,
+        cluster_id: cluster_id.to_owned(),
+        node_id: node_id.clone(),
+        incarnation: UNSTARTED,
+        boot: 1,
+        stopped: true,
+        client_urls: vec![],
+        peer_urls: peer_urls.to_vec(),
+        version: String::new(),
+        nonce: nonce()?,
+        extra: Default::default(),
+    };
+    registration.set_membership(member);
+    registration.set_feature_level_max(FeatureLevel::MAX);
+    while store.registration(node_id).await?.is_none() {
+        store.swap_registration(None, &registration).await?;
+    }
+    Ok(())
+}
+
+/// Changes a node's membership and peer URLs by compare-and-swap.
+async fn amend(
+    store: &ManifestStore,
+    node_id: &NodeId,
+    change: impl Fn(&mut Membership, &mut Vec<String>),
+) -> Result<(), StartError> {
+    while let Some((found, version)) = store.registration(node_id).await? {
+        let (mut member, mut changed) = (found.membership().unwrap_or_default(), found.clone());
+        change(&mut member, &mut changed.peer_urls);
+        changed.set_membership(&member);
+        if changed == found {
+            break;
+        }
+        changed.nonce = nonce()?;
+        if let Swapped::Mine(_) = store.swap_registration(Some(&version), &changed).await? {
+            break;
+        }
+    }
+    Ok(())
+}
+
+fn share_a_url(some: &[String], others: &[String]) -> bool {
+    some.iter().any(|url| others.iter().any(|other| url.trim_end_matches('/') == other.trim_end_matches('/')))
+}
+
+/// A node id that resembles `text` and ends with `suffix` in hexadecimal.
+fn node_id_like(text: &str, suffix: u32) -> Result<NodeId, StartError> {
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+    let mut stem = words.collect::<Vec<_>>().join("-").to_ascii_lowercase();
+    stem.truncate(NODE_ID_CHARS_MAX - "-00000000".len());
+    let name = format!("{}-{suffix:08x}", stem.trim_end_matches('-'));
+    NodeId::new(name.trim_start_matches('-')).map_err(|error| StartError::Config(error.to_string()))
+}

@@ -1,0 +1,172 @@
+//! [`Node`], the handle through which a program uses a running node. Its methods are grouped into files by subject.
+
+mod auth;
+pub mod export;
+pub(crate) mod forward;
+mod kv;
+mod lease;
+pub(crate) mod maintenance;
+pub(crate) mod members;
+pub mod membership;
+pub(crate) mod operator;
+pub(crate) mod recover;
+pub(crate) mod status;
+
+use crate::api::forward::Forwarded;
+use crate::api::status::StatusCache;
+use crate::apply::AppliedState;
+use crate::cluster::Registry;
+use crate::cluster::identity::Identity;
+use crate::cluster::peers::PeerLinks;
+use crate::compaction::deletion::RowDeleter;
+use crate::config::NodeConfig;
+use crate::driver::Driver;
+use crate::error::{Ended, NodeError, Unavailable};
+use crate::host::Host;
+use crate::integrity::{Integrity, IntegrityStatus};
+use crate::lease::Leases;
+use crate::log::LocalLog;
+use crate::propose::Proposer;
+use crate::read::Reader;
+use crate::replication::Streams;
+use crate::snapshot::check::{ArchiveStatus, BucketChecker};
+use crate::telemetry::BucketHealth;
+use crate::telemetry::metrics::Metrics;
+use crate::watch::WatchHub;
+use crate::write::LogThread;
+use netsy_api::ids::{Revision, Term};
+use netsy_objects::feature_level::FeatureLevel;
+use netsy_objects::object_log::ObjectLog;
+use std::sync::{Arc, OnceLock};
+
+/// A handle on a running node; clones share it.
+#[derive(Clone)]
+pub struct Node(pub(crate) Arc<Components>);
+
+/// The components that [`Node`]'s methods call. None of them can reach this struct.
+pub(crate) struct Components {
+    pub(crate) config: Arc<NodeConfig>,
+    pub(crate) host: Arc<Host>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) health: Arc<BucketHealth>,
+    pub(crate) local: Arc<LocalLog>,
+    pub(crate) object_log: ObjectLog,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) peers: Arc<PeerLinks>,
+    pub(crate) state: Arc<AppliedState>,
+    pub(crate) log_thread: Arc<LogThread>,
+    pub(crate) streams: Arc<Streams>,
+    pub(crate) driver: Arc<Driver>,
+    pub(crate) reader: Arc<Reader>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) leases: Arc<Leases>,
+    pub(crate) row_deleter: Arc<RowDeleter>,
+    pub(crate) integrity: Arc<Integrity>,
+    pub(crate) bucket_checker: Arc<BucketChecker>,
+    pub(crate) status_cache: StatusCache,
+    pub(crate) forwarded: OnceLock<Arc<dyn Forwarded>>,
+    /// Held during a membership change, so that its checks stay valid.
+    pub(crate) membership_change: tokio::sync::Mutex<()>,
+}
+
+impl Node {
+    /// Waits until the node has ended, and returns the reason.
+    pub async fn ended(&self) -> Ended {
+        self.0.host.wait_ended().await;
+        self.0.host.ended().unwrap_or(Ended::Stopped)
+    }
+
+    /// Waits until this node serves linearizable reads: it is Primary, or follows one and is up to date.
+    pub async fn serving(&self) -> Result<(), NodeError> {
+        self.read_index().await?;
+        // Responses name the term and the leader, which the role takes from the engine a moment later.
+        tokio::select! {
+            () = self.0.driver.role().wait_leader(Option::is_some) => Ok(()),
+            () = self.0.host.wait_ended() => Err(Unavailable::Stopped.into()),
+        }
+    }
+
+    /// What an acknowledged write survives, in one line; `None`: not known yet.
+    pub fn survives(&self) -> Option<String> {
+        let manifest = self.0.registry.manifest()?;
+        let bucket = self.0.object_log.bucket().describe();
+        Some(match manifest.rule().commit {
+            None => {
+                format!(
+                    "a write is acknowledged once it is in {bucket}: it survives the loss of this node and its disk"
+                )
+            }
+            Some(1) => format!(
+                "a write is acknowledged once it is synced to this node's disk, and is in {bucket} within {:?}: it \
+                 survives a crash or power loss, but losing the disk loses the most recent writes",
+                self.0.config.chunk_age
+            ),
+            Some(copies) => format!(
+                "a write is acknowledged once {copies} of {} nodes have synced it to their disks, and is in {bucket} \
+                 within {:?}",
+                manifest.voters.len(),
+                self.0.config.chunk_age
+            ),
+        })
+    }
+
+    /// Who it is.
+    pub fn identity(&self) -> &Identity {
+        &self.0.registry.identity
+    }
+
+    /// The newest term it knows to have a Primary.
+    pub fn term(&self) -> Term {
+        self.0.driver.role().term()
+    }
+
+    /// The visible revision.
+    pub fn revision(&self) -> Revision {
+        self.0.state.revision()
+    }
+
+    /// The lowest readable revision.
+    pub fn compact_revision(&self) -> Revision {
+        self.0.state.compact_revision()
+    }
+
+    /// Where watchers are served from.
+    pub fn watch_hub(&self) -> &WatchHub {
+        &self.0.state.hub
+    }
+
+    /// The lowest revision that watches here still need: automatic compaction stays below it.
+    pub fn oldest_watched(&self) -> Option<Revision> {
+        self.0.state.oldest_watched()
+    }
+
+    /// Counters and gauges.
+    pub fn metrics(&self) -> &Metrics {
+        &self.0.metrics
+    }
+
+    /// The settings it runs with.
+    pub fn config(&self) -> &NodeConfig {
+        &self.0.config
+    }
+
+    /// The cluster's feature level, as far as this node knows.
+    pub fn feature_level(&self) -> FeatureLevel {
+        self.0.registry.store.feature_level()
+    }
+
+    /// The highest feature level that this node accepts.
+    pub fn feature_level_max(&self) -> FeatureLevel {
+        self.0.registry.store.feature_level_max
+    }
+
+    /// The results of scrubs and digest comparisons, and reports of damage. Does no I/O.
+    pub fn integrity_status(&self) -> IntegrityStatus {
+        self.0.integrity.status()
+    }
+
+    /// The results of bucket checks, and reports of lost commits. Does no I/O.
+    pub fn archive_status(&self) -> ArchiveStatus {
+        self.0.bucket_checker.status()
+    }
+}

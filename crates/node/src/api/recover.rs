@@ -1,0 +1,233 @@
+//! Going on after quorum loss, at an operator's word (R12).
+
+use crate::api::operator::{ClusterView, LogEnd, end_at};
+use crate::api::{Components, Node};
+use crate::cluster::convert::from_stored;
+use crate::cluster::identity::fnv1a;
+use crate::driver::requests::OperatorRequest;
+use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Term};
+use netsy_objects::object_log::ObjectLog;
+use netsy_objects::read::ReadError;
+use netsy_protocol::manifest::Manifest;
+use netsy_protocol::quorum::Voter;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// A recovery is waited for this long; it may go on afterwards.
+const RECOVERY_MAX: Duration = Duration::from_secs(60);
+/// Chunks looked through, backwards, for the newest entry.
+const CHUNKS_LOOKED_AT: u64 = 64;
+
+/// What giving voters up would do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RecoveryPlan {
+    /// The cluster as it is.
+    pub view: ClusterView,
+    /// How far the object log goes.
+    pub object_log: LogEnd,
+    /// What the cluster goes on from at least, by the object log and this node's own.
+    pub kept: LogEnd,
+    /// To be given to [`Node::recover`].
+    pub confirm: String,
+}
+
+/// What an operator confirms: that this cluster, as it is in this term, gives these databases up. One word for one
+/// recovery: said again, to another cluster or with other nodes, it does not fit.
+fn word(cluster_id: &str, term: Term, lost: &BTreeSet<&Voter>) -> String {
+    let databases: Vec<String> = lost.iter().map(|v| format!("{}/{}", v.node_id, v.incarnation)).collect();
+    let sum = fnv1a(databases.join(",").as_bytes()) & u64::from(u32::MAX);
+    format!("{cluster_id}/{term}/{sum:08x}")
+}
+
+/// The databases that are given up with these nodes.
+fn given_up<'a>(manifest: &'a Manifest, lost: &[NodeId]) -> BTreeSet<&'a Voter> {
+    manifest.waited_for().filter(|v| lost.contains(&v.node_id)).collect()
+}
+
+impl Node {
+    /// Says what giving the databases up that these nodes vote with would lose. Does nothing.
+    pub async fn plan_recovery(&self, lost: &[NodeId]) -> Result<RecoveryPlan, String> {
+        let node = &self.0;
+        let manifest = node.read_manifest().await?;
+        check(node, &manifest, lost)?;
+        let (object_log, term) =
+            end_of(&node.object_log).await.map_err(|e| format!("the object log cannot be read: {e}"))?;
+        let confirm = word(&node.config.cluster_id, manifest.term, &given_up(&manifest, lost));
+        let view = self.cluster_view().await;
+        let own_term = node.driver.term_at(object_log.index);
+        let kept = longer(object_log, term, view.own_log, own_term);
+        Ok(RecoveryPlan { view, object_log, kept, confirm })
+    }
+
+    /// Gives the databases up that these nodes vote with; `confirm` is what the plan said. Returns once the cluster
+    /// serves again, or says why it does not.
+    pub async fn recover(&self, lost: Vec<NodeId>, confirm: &str) -> Result<ClusterView, String> {
+        let node = &self.0;
+        let manifest = node.read_manifest().await?;
+        let (cluster, term) = (&node.config.cluster_id, manifest.term);
+        if !confirm.starts_with(&format!("{cluster}/{term}/")) {
+            return Err(format!(
+                "--confirm {confirm} does not match cluster {cluster} in term {term}: run the command without --confirm \
+                 for a current plan"
+            ));
+        }
+        check(node, &manifest, &lost)?;
+        let databases = given_up(&manifest, &lost);
+        if confirm != word(cluster, term, &databases) {
+            // As the plan shows them.
+            let shown = |v: &&Voter| format!("{} ({:08x})", v.node_id, v.incarnation.0 >> 96);
+            return Err(format!(
+                "--confirm {confirm} does not match the lost databases {}: run the command without --confirm for a \
+                 current plan",
+                databases.iter().map(shown).collect::<Vec<_>>().join(", ")
+            ));
+        }
+        tracing::warn!(
+            event = "voters_given_up",
+            lost = ?lost.iter().map(NodeId::as_str).collect::<Vec<_>>(),
+            term = term.0,
+            "an operator declared voters lost"
+        );
+        let done = || {
+            let recovered = node.registry.manifest().and_then(|m| m.recovered).filter(|r| r.term > term);
+            (recovered.is_some() && node.driver.role().has_leader()).then_some(())
+        };
+        let recovery = async {
+            node.driver.operate(OperatorRequest::Recover { lost }, done).await?;
+            // What was kept is then told from this node's own log.
+            self.serving()
+                .await
+                .map_err(|e| format!("the voters were declared lost, but the new Primary does not respond: {e}"))
+        };
+        match tokio::time::timeout(RECOVERY_MAX, recovery).await {
+            Ok(done) => done?,
+            Err(_) => {
+                let kept = node.registry.manifest().filter(|m| m.term > term).and_then(|m| m.kept.clone());
+                let kept = kept.map(|v| format!(". It needs the log of {}", v.node_id));
+                return Err(format!(
+                    "the recovery has started, but the cluster is not serving after {RECOVERY_MAX:?}: check the nodes' \
+                     logs{}",
+                    kept.unwrap_or_default()
+                ));
+            }
+        }
+        let mut view = self.cluster_view().await;
+        if let Some(recovered) = &mut view.recovered {
+            // The manifest may yet name the end of the log that was elected, which the object log may have replaced (R4).
+            let index = node.driver.log_before(recovered.term);
+            recovered.kept = end_at(node, index).await;
+        }
+        Ok(view)
+    }
+}
+
+impl Components {
+    /// The manifest as it is now.
+    async fn read_manifest(&self) -> Result<Manifest, String> {
+        let found = self.registry.store.read().await.map_err(|e| format!("cluster.json cannot be read: {e}"))?;
+        let found = found.ok_or(
+            "the bucket has no cluster.json: if it was deleted, put it back or restore the cluster (docs/troubleshooting.md)",
+        )?;
+        let manifest = from_stored(&found);
+        self.registry.observe_manifest(&manifest);
+        Ok(manifest)
+    }
+}
+
+/// Whether these nodes can be given up, as far as this node knows; the engine looks at the rest.
+fn check(node: &Components, manifest: &Manifest, lost: &[NodeId]) -> Result<(), String> {
+    let names = || {
+        let voters = manifest.voters.iter().map(|v| v.node_id.as_str()).collect::<Vec<_>>().join(", ");
+        // It is waited for all the same.
+        let kept = manifest.waited_for().find(|v| !manifest.names(v));
+        let kept = kept.map(|v| format!(", and the last recovery kept the log of {}", v.node_id));
+        format!("the voters are {voters}{}", kept.unwrap_or_default())
+    };
+    if let Some(primary) = node.driver.role().leader().as_ref() {
+        return Err(format!(
+            "the cluster has Primary {primary} in term {}, so there is nothing to recover: remove a lost node with \
+             `netsy member remove`",
+            manifest.term
+        ));
+    }
+    if lost.is_empty() {
+        return Err(format!("no node is named: {}", names()));
+    }
+    let stranger = lost.iter().find(|name| manifest.waited_for().all(|v| v.node_id != **name));
+    if let Some(stranger) = stranger {
+        return Err(format!("{stranger} is not a voter: {}", names()));
+    }
+    let connected = node.peers.connected();
+    let there = manifest.waited_for().filter(|v| lost.contains(&v.node_id)).find(|v| {
+        let me = v.node_id == node.config.node_id && v.incarnation == node.registry.me.incarnation;
+        me || connected.iter().any(|r| r.node_id == v.node_id && r.incarnation == v.incarnation)
+    });
+    match there {
+        Some(v) => Err(format!(
+            "node {} is running with its voting database, so it is not lost: remove it from --lost",
+            v.node_id
+        )),
+        None => Ok(()),
+    }
+}
+
+/// The longer one of the object log and a node's own, which has an entry of `own_term` where the object log ends with one of
+/// `term`. An own log that differs there is cut to what the object log has, however long it is (R7).
+fn longer(object_log: LogEnd, term: Option<Term>, own: LogEnd, own_term: Option<Term>) -> LogEnd {
+    let same = object_log.index == LogIndex(0) || own_term.is_some() && own_term == term;
+    if same && own.index > object_log.index { own } else { object_log }
+}
+
+/// How far the object log goes, when its last entry was made, and in which term, if that is at hand.
+async fn end_of(log: &ObjectLog) -> Result<(LogEnd, Option<Term>), ReadError> {
+    let newest = log.list(ChunkSeq(0)).await?.end();
+    let mut end = LogEnd::default();
+    let mut term = None;
+    for seq in (1..=newest.0).rev().take(usize::try_from(CHUNKS_LOOKED_AT).unwrap_or(usize::MAX)) {
+        // A hole: what is before the newest chunk may be folded by now.
+        let Some(chunk) = log.read_chunk(ChunkSeq(seq)).await? else { break };
+        if seq == newest.0 {
+            end.index = LogIndex(chunk.meta.last_index.0);
+        }
+        if let Some(last) = chunk.entries.last() {
+            (end.revision, end.time) = (Some(last.revision), Some(last.time));
+            term = Some(last.term);
+            break;
+        }
+    }
+    Ok((end, term))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use netsy_api::ids::Incarnation;
+
+    #[test]
+    fn a_log_that_the_object_log_contradicts_keeps_nothing() {
+        let end = |index| LogEnd { index: LogIndex(index), ..LogEnd::default() };
+        let of = |object_log, term, own, own_term: Option<u64>| {
+            longer(end(object_log), Some(Term(term)), end(own), own_term.map(Term)).index.0
+        };
+        assert_eq!(of(90, 2, 100, Some(2)), 100, "it goes on from the object log");
+        assert_eq!(of(90, 2, 80, None), 90, "it is behind");
+        assert_eq!(of(90, 2, 100, Some(1)), 90, "a Primary that was cut off went on alone");
+        assert_eq!(longer(end(0), None, end(7), Some(Term(0))), end(7), "nothing was uploaded yet");
+    }
+
+    #[test]
+    fn what_is_confirmed_is_for_the_databases_that_the_plan_named() {
+        let voter = |name: &str, database| Voter {
+            node_id: NodeId::new(name).expect("a name"),
+            incarnation: Incarnation(database),
+        };
+        let (a, b, c, b_anew) = (voter("a", 1), voter("b", 2), voter("c", 3), voter("b", 4));
+        let said = |lost: &[&Voter]| word("dev", Term(7), &lost.iter().copied().collect());
+        let planned = said(&[&a, &b]);
+        assert!(planned.starts_with("dev/7/") && planned.len() == "dev/7/".len() + 8, "{planned}");
+        assert_eq!(planned, said(&[&b, &a]), "in whatever order they are named");
+        for other in [&[&a][..], &[&a, &b, &c], &[&a, &c], &[&a, &b_anew]] {
+            assert_ne!(planned, said(other), "{other:?}");
+        }
+    }
+}

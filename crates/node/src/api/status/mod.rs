@@ -1,0 +1,108 @@
+//! What a node reports about itself and its cluster.
+
+pub mod figures;
+pub(crate) mod overview;
+pub(crate) mod primary_view;
+pub(crate) mod snapshots;
+
+use crate::api::Node;
+use netsy_api::ids::{LogIndex, Term};
+use netsy_api::log::AlarmKind;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+/// What Status and health checks show.
+#[derive(Clone, Debug)]
+pub struct NodeStatus {
+    /// Bytes of the local database's file.
+    pub db_size: u64,
+    /// Bytes of it in use.
+    pub db_size_in_use: u64,
+    /// `limits.db_bytes_max`.
+    pub db_quota: u64,
+    /// The Primary's member id; 0: none.
+    pub leader_member_id: u64,
+    /// Index of the newest entry known to be committed.
+    pub index: LogIndex,
+    /// Index up to which state is shown.
+    pub applied_index: LogIndex,
+    /// The term.
+    pub term: Term,
+    /// Active alarms, by member.
+    pub alarms: Vec<(u64, AlarmKind)>,
+    /// Keys in the index, deleted ones that are not yet compacted away included.
+    pub keys: u64,
+    /// Leases.
+    pub leases: u64,
+    /// Why it does not serve as it should, if so.
+    pub ready: Result<(), String>,
+    /// That object storage does not answer, where this node cannot work without it, or that this node cannot store what it
+    /// reads there.
+    pub storage_missed: Option<String>,
+    /// R12: why there is no Primary and will be none, and what to do.
+    pub quorum_lost: Option<String>,
+    /// R12: how many voters the cluster waits for.
+    pub missing_voters: usize,
+}
+
+/// Bounds the work that status requests cause: the health port is unauthenticated.
+pub(crate) struct StatusCache {
+    started: Instant,
+    /// Held while an overview reads the database.
+    reading: tokio::sync::Mutex<()>,
+    primary_view: primary_view::Cache,
+    snapshots: snapshots::SnapshotList,
+}
+
+impl StatusCache {
+    pub(crate) fn new() -> Self {
+        Self {
+            started: Instant::now(),
+            reading: Default::default(),
+            primary_view: Default::default(),
+            snapshots: Default::default(),
+        }
+    }
+}
+
+impl Node {
+    /// What Status shows.
+    pub fn status(&self) -> NodeStatus {
+        let node = &self.0;
+        let metrics = &node.metrics;
+        let fault = metrics.local_fault().map(|e| format!("local database: {e}"));
+        let storage_missed = self.storage_missed();
+        let fault = fault.or_else(|| storage_missed.clone());
+        let lost = node.driver.quorum_lost();
+        let fault = fault.or_else(|| lost.as_ref().map(|(text, _)| text.clone()));
+        let stopping = node.host.is_stopping();
+        let committed = node.driver.committed();
+        let store = node.state.store.read();
+        NodeStatus {
+            db_size: metrics.db_bytes.load(Ordering::Relaxed),
+            db_size_in_use: metrics.db_bytes_in_use.load(Ordering::Relaxed),
+            db_quota: node.config.db_bytes_max,
+            leader_member_id: self.leader_member_id(),
+            index: committed.max(store.visible_index()),
+            applied_index: store.visible_index(),
+            term: self.term(),
+            alarms: store.alarms(),
+            keys: store.key_count() as u64,
+            leases: store.lease_count() as u64,
+            ready: if stopping { Err("the node is stopping".into()) } else { fault.map_or(Ok(()), Err) },
+            missing_voters: lost.as_ref().map_or(0, |(_, missing)| *missing),
+            storage_missed,
+            quorum_lost: lost.map(|(text, _)| text),
+        }
+    }
+
+    /// The bucket's failure, if this node needs the bucket now: to commit writes or for an election. A damaged object is
+    /// reported by every node that needs it.
+    fn storage_missed(&self) -> Option<String> {
+        let (role, health) = (self.0.driver.role(), &self.0.health);
+        let (primary, leaderless) = (role.primary(), !role.has_leader());
+        let fault = health.faults.lasts(primary.is_some() || leaderless);
+        let needed = primary.map_or(leaderless, |primary| primary.uploads.is_immediate());
+        fault.or_else(|| if needed { health.outage() } else { None })
+    }
+}

@@ -1,0 +1,210 @@
+//! The cluster at a glance, as far as this node knows it: for the status page and `netsy status`.
+//!
+//! Asked for every few seconds by whoever watches, most of all when something is wrong: it waits for the Primary and for
+//! object storage a moment at most.
+
+use super::primary_view::PrimaryView;
+use crate::api::operator::{ClusterView, end_at};
+use crate::api::status::snapshots::SnapshotSeen;
+use crate::api::{Components, Node};
+use crate::host::clock::unix_millis;
+use crate::telemetry::elections::ElectionSeen;
+use netsy_api::ids::{LogIndex, NodeId, Revision};
+use netsy_objects::manifest::Registration;
+use netsy_objects::snapshot::HistoryStart;
+use netsy_protocol::status::Status;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Cached registrations that contradict the peer connections are read again at this age.
+const SUSPECT_REGISTRATIONS_AGE_MAX: Duration = Duration::from_secs(2);
+
+/// How this node knows how far another one is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KnownBy {
+    /// It is this node.
+    Itself,
+    /// This node is the Primary, and gets its receipts.
+    Receipts,
+    /// It is the Primary: whatever is committed is in its log.
+    Commits,
+    /// The Elector heard it lately: it may be further by now.
+    Report,
+    /// The Primary reported it to this node.
+    Primary,
+}
+
+/// How far a node is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Progress {
+    /// The last entry that it holds.
+    pub held: LogIndex,
+    /// How that is known.
+    pub known_by: KnownBy,
+    /// Committed entries that it does not hold; `None`: no Primary is heard that would tell what is committed.
+    pub lag: Option<u64>,
+    /// Entries that it holds and the bucket does not, as far as known here.
+    pub unarchived: u64,
+    /// The age of the oldest of them, by the clocks of this node and of the Primary that made it; zero: there is none;
+    /// `None`: this node does not have that entry.
+    pub unarchived_age: Option<Duration>,
+}
+
+/// The revisions that the bucket can restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Restorable {
+    /// The oldest.
+    pub from: HistoryStart,
+    /// The last one uploaded.
+    pub to: Revision,
+}
+
+impl Restorable {
+    /// Known only on the Primary.
+    pub(super) fn of(node: &Components) -> Option<Self> {
+        node.bucket_checker.status().history_start.map(|from| Self { from, to: node.local.uploaded().revision })
+    }
+}
+
+/// Object storage as this node finds it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BucketView {
+    /// Time since it last answered this node; it is asked every two seconds at the least. `None`: never.
+    pub answered: Option<Duration>,
+    /// What is wrong.
+    pub trouble: Option<String>,
+    /// The last entry in it, as far as known here.
+    pub last_index: LogIndex,
+    /// The revision there.
+    pub revision: Revision,
+    /// The newest snapshots, the newest first; `None`: the bucket has not said yet.
+    pub snapshots: Option<Arc<Vec<SnapshotSeen>>>,
+    /// By the Primary's last bucket check.
+    pub restorable: Option<Restorable>,
+    /// The unrepaired damage that the Primary's check found.
+    pub damage: Option<String>,
+}
+
+/// See the module.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Overview {
+    /// Roles, settings, nodes.
+    pub cluster: ClusterView,
+    /// How far each of its nodes is, in their order; `None`: not known here.
+    pub progress: Vec<Option<Progress>>,
+    /// The last committed entry that this node knows of.
+    pub committed: LogIndex,
+    /// Whether writes take the object log, as the quorum is late (R8), according to the Primary.
+    pub quorum_late: Option<bool>,
+    /// The last elections that this process saw, the newest first.
+    pub elections: Vec<ElectionSeen>,
+    /// Object storage.
+    pub bucket: BucketView,
+    /// Keys that exist on this node.
+    pub keys: u64,
+}
+
+impl Node {
+    /// The cluster at a glance.
+    pub async fn overview(&self) -> Overview {
+        let node = &self.0;
+        let (snapshots, primary) = tokio::join!(super::snapshots::snapshots(node), PrimaryView::fetch(node));
+        let primary = primary.as_ref();
+        let _looking = node.status_cache.reading.lock().await;
+        let registrations = current_registrations(node).await;
+        let status = node.driver.status();
+        let cluster = self.view_of(&registrations, &status).await;
+        let names: Vec<&NodeId> = cluster.nodes.iter().map(|view| &view.node_id).collect();
+        let mut progress = progress_of(node, &status, cluster.primary.as_ref(), &names).await;
+        for (name, progress) in names.into_iter().zip(&mut progress).filter(|(name, _)| **name != cluster.seen_by) {
+            *progress = primary.and_then(|view| view.progress(name)).or(*progress);
+        }
+        let mut elections = node.driver.elections();
+        for seen in elections.iter_mut().filter(|seen| seen.why.is_none()) {
+            seen.why = primary.and_then(|view| view.election_cause(seen.term));
+        }
+        let (logged, health) = (node.local.uploaded(), &node.health);
+        let keys = node.state.store.read().live_key_count() as u64;
+        Overview {
+            progress,
+            committed: status.committed,
+            quorum_late: node
+                .driver
+                .role()
+                .primary()
+                .map(|_| status.quorum_late)
+                .or(primary.map(PrimaryView::quorum_late)),
+            elections,
+            bucket: BucketView {
+                answered: status.store_age.map(Duration::from_millis),
+                trouble: health.faults.of_bucket().or_else(|| health.outage()),
+                last_index: logged.last_index,
+                revision: logged.revision,
+                snapshots,
+                restorable: Restorable::of(node).or_else(|| primary?.restorable()),
+                damage: node.bucket_checker.status().damage.or_else(|| primary?.bucket_damage()),
+            },
+            keys,
+            cluster,
+        }
+    }
+
+    /// How long this process has run as this node.
+    pub fn uptime(&self) -> Duration {
+        self.0.status_cache.started.elapsed()
+    }
+}
+
+/// The progress of each of `names`, as far as this node knows it without a request.
+pub(super) async fn progress_of(
+    node: &Components,
+    status: &Status,
+    primary: Option<&NodeId>,
+    names: &[&NodeId],
+) -> Vec<Option<Progress>> {
+    let logged = node.local.uploaded();
+    let own_end = node.local.durable_index();
+    let oldest = match own_end > logged.last_index {
+        true => end_at(node, logged.last_index.next()).await.time,
+        false => None,
+    };
+    let age = oldest.map(|made| Duration::from_millis(unix_millis().0.saturating_sub(made.0).max(0) as u64));
+    let progress = names.iter().map(|name| {
+        let (held, known_by) = held(node, status, primary, name)?;
+        let unarchived = held.0.saturating_sub(logged.last_index.0);
+        Some(Progress {
+            held,
+            known_by,
+            lag: primary.is_some().then(|| status.committed.0.saturating_sub(held.0)),
+            unarchived,
+            unarchived_age: if unarchived == 0 { Some(Duration::ZERO) } else { age },
+        })
+    });
+    progress.collect()
+}
+
+/// Returns the cached registrations, refreshed if a peer appears to have started or stopped since they were read.
+async fn current_registrations(node: &Arc<Components>) -> Arc<Vec<Registration>> {
+    let cached = node.registry.registrations();
+    let running = cached.iter().filter(|r| !r.stopped && r.node_id != node.config.node_id);
+    let registered: BTreeMap<_, _> = running.map(|r| (&r.node_id, r.incarnation)).collect();
+    let remotes = node.peers.connected();
+    let connected: BTreeMap<_, _> = remotes.iter().map(|remote| (&remote.node_id, remote.incarnation)).collect();
+    if registered == connected { cached } else { node.driver.registrations(SUSPECT_REGISTRATIONS_AGE_MAX).await }
+}
+
+/// The last entry that a node holds, if this one knows.
+fn held(node: &Components, status: &Status, primary: Option<&NodeId>, name: &NodeId) -> Option<(LogIndex, KnownBy)> {
+    if *name == node.config.node_id {
+        return Some((node.local.durable_index(), KnownBy::Itself));
+    }
+    let known = status.nodes.iter().find(|known| known.node.node_id == *name);
+    if let Some(held) = known.and_then(|known| known.held) {
+        return Some((held, KnownBy::Receipts));
+    }
+    if primary == Some(name) {
+        return Some((status.committed, KnownBy::Commits));
+    }
+    known.and_then(|known| known.reported).map(|end| (end.last_index, KnownBy::Report))
+}

@@ -1,0 +1,426 @@
+//! Applies entries on a replica, once the engine reports them as committed and durable (R8).
+//!
+//! Recent entries are kept in memory; others are read back from the local database. A dedicated thread applies them, so that
+//! receipts never wait for readers. A few small entries are applied by the caller, which is faster than waking the thread.
+
+use crate::apply::AppliedState;
+use crate::apply::load::load_snapshot;
+use crate::host::fail_stop::FailStop;
+use crate::host::failpoint;
+use crate::log::LocalLog;
+use crate::log::entries::entry_cost;
+use netsy_api::ids::{LogIndex, Position};
+use netsy_api::log::{Entry, Mutation};
+use netsy_localdb as localdb;
+use netsy_mvcc::Event;
+use netsy_mvcc::StoreConfig;
+use netsy_objects::low_priority::Awaited;
+use parking_lot::{Condvar, Mutex};
+use std::collections::VecDeque;
+use std::sync::Arc;
+/// Bytes of keys and values kept in memory for becoming visible; what does not fit is read back.
+const PENDING_BYTES_MAX: usize = 64 << 20;
+/// Entries applied before the state's lock is given to readers for a moment.
+const LOCKED_ENTRIES_MAX: usize = 64;
+/// Bytes of entries read back at a time.
+const READ_BACK_BYTES: usize = 4 << 20;
+/// The most changes that are applied where their commit is heard: receipts wait meanwhile.
+const INLINE_MUTATIONS_MAX: usize = 8;
+/// The most that these take in memory, in bytes.
+const INLINE_BYTES_MAX: usize = 16 << 10;
+/// With more watchers the thread does it all: each may have to be told.
+const INLINE_WATCHERS_MAX: usize = 128;
+
+/// What the [`Applier`] needs from the driver.
+pub(crate) trait ApplyEvents: Sync {
+    /// Whether this node has won an election, so that the cluster is waiting for it.
+    fn is_elected(&self) -> bool;
+    /// [`AppliedState::is_building`] may have changed.
+    fn building_changed(&self);
+    fn halt(&self, why: String);
+}
+
+/// Idle while the node is Primary.
+pub(crate) struct Applier {
+    state: Arc<AppliedState>,
+    local: Arc<LocalLog>,
+    config: StoreConfig,
+    queue: Mutex<Queue>,
+    wake: Condvar,
+}
+
+#[derive(Default)]
+struct Queue {
+    /// The newest durable entries that are not applied yet, consecutive.
+    pending: VecDeque<(Position, Arc<Entry>)>,
+    bytes: usize,
+    /// Everything up to this index is to be applied.
+    target: LogIndex,
+    /// The end of the installed snapshot. The database has no entries before it, so the state must be loaded again.
+    snapshot: Option<localdb::LogEnd>,
+    /// A step is in progress. Steps run one at a time, so that entries are applied in order.
+    applying: bool,
+    /// The node is Primary, and its publisher applies entries.
+    leading: bool,
+    stopped: bool,
+}
+
+enum Step {
+    Apply(Vec<(Position, Arc<Entry>)>),
+    ReadBack { from: LogIndex, target: LogIndex },
+    Load(localdb::LogEnd),
+}
+
+impl Applier {
+    pub(crate) fn new(state: Arc<AppliedState>, local: Arc<LocalLog>, config: StoreConfig) -> Self {
+        let queue = Mutex::new(Queue { target: state.applied_index(), ..Queue::default() });
+        Self { state, local, config, queue, wake: Condvar::new() }
+    }
+
+    /// Keeps durable entries in memory until they are applied.
+    pub(crate) fn keep(&self, entries: Vec<(Position, Arc<Entry>)>) {
+        let mut queue = self.queue.lock();
+        if queue.leading {
+            return;
+        }
+        for (position, entry) in entries {
+            if queue.pending.back().is_some_and(|(_, last)| entry.index != last.index.next()) {
+                queue.clear();
+            }
+            queue.bytes += entry_cost(&entry);
+            queue.pending.push_back((position, entry));
+        }
+        while queue.bytes > PENDING_BYTES_MAX && queue.pending.len() > 1 {
+            queue.pop_front();
+        }
+    }
+
+    /// Drops the entries after `last`, which the log no longer has.
+    pub(crate) fn truncate(&self, last: LogIndex) {
+        let mut queue = self.queue.lock();
+        while let Some((_, entry)) = queue.pending.pop_back_if(|(_, entry)| entry.index > last) {
+            queue.bytes -= entry_cost(&entry);
+        }
+    }
+
+    /// Call it before the snapshot that ends at `end` replaces the database.
+    pub(crate) fn installing(&self, end: localdb::LogEnd) {
+        let mut queue = self.queue.lock();
+        self.state.store.set_installed(end.index);
+        queue.snapshot = Some(end);
+        queue.clear();
+    }
+
+    /// Leaves applying to the Primary's publisher.
+    pub(crate) fn suspend(&self) {
+        let mut queue = self.queue.lock();
+        queue.leading = true;
+        queue.clear();
+    }
+
+    pub(crate) fn resume(&self) {
+        self.queue.lock().leading = false;
+        self.wake.notify_all();
+    }
+
+    /// Ends the thread.
+    pub(crate) fn stop(&self) {
+        self.queue.lock().stopped = true;
+        self.wake.notify_all();
+    }
+
+    /// The index through which entries will be applied.
+    pub(crate) fn target(&self) -> LogIndex {
+        self.queue.lock().target
+    }
+
+    /// Applies durable entries through `index`: before returning if they are few, otherwise on the thread.
+    pub(crate) fn apply_through(&self, index: LogIndex, driver: &dyn ApplyEvents) {
+        // The caller must not wait for readers.
+        let may_inline = !self.state.store.is_locked() && self.state.hub.watchers() <= INLINE_WATCHERS_MAX;
+        let few = {
+            let mut queue = self.queue.lock();
+            if index <= queue.target {
+                return;
+            }
+            queue.target = index;
+            let few = if may_inline { queue.take_few(self.state.applied_index().next()) } else { None };
+            queue.applying |= few.is_some();
+            few
+        };
+        match few {
+            Some(entries) => self.execute(Step::Apply(entries), driver),
+            None => {
+                self.wake.notify_all();
+            }
+        }
+    }
+
+    /// Blocks until the node ends.
+    pub(crate) fn run(&self, driver: &dyn ApplyEvents) {
+        let _fail_stop = FailStop("showing");
+        let mut queue = self.queue.lock();
+        while !queue.stopped {
+            match queue.next_step(self.state.applied_index().next()) {
+                Some(step) => parking_lot::MutexGuard::unlocked(&mut queue, || self.execute(step, driver)),
+                None => self.wake.wait(&mut queue),
+            }
+        }
+    }
+
+    fn execute(&self, step: Step, driver: &dyn ApplyEvents) {
+        let result = match step {
+            Step::Apply(entries) => self.apply(&entries),
+            Step::ReadBack { from, target } => match self.read_back(from, target) {
+                Ok(entries) => self.apply(&entries),
+                // A snapshot has replaced these entries in the meantime.
+                Err(_) if self.state.store.installed() >= from => Ok(()),
+                Err(why) => Err(why),
+            },
+            Step::Load(end) => self.load(end, driver),
+        };
+        if let Err(why) = result {
+            // `applying` stays set, so nothing is applied after the failure.
+            return driver.halt(format!("this node's state does not match the log: {why}"));
+        }
+        let more = {
+            let mut queue = self.queue.lock();
+            queue.applying = false;
+            queue.target > self.state.applied_index()
+        };
+        if more {
+            self.wake.notify_all();
+        }
+    }
+
+    fn load(&self, end: localdb::LogEnd, driver: &dyn ApplyEvents) -> Result<(), String> {
+        let loaded = {
+            let _awaited = driver.is_elected().then(Awaited::begin);
+            // The previous state's compaction must not delete rows that this one is reading.
+            let _no_deletions = self.local.deletions.blocking_lock();
+            load_snapshot(end, &self.local.readers, self.config)
+        };
+        // If another snapshot was installed during the load, the rows were a mix of both.
+        if self.state.store.installed() == end.index {
+            self.state.replace(loaded.map_err(|error| error.to_string())?);
+            driver.building_changed();
+        }
+        Ok(())
+    }
+
+    fn read_back(&self, from: LogIndex, target: LogIndex) -> Result<Vec<(Position, Arc<Entry>)>, String> {
+        let read = self.local.readers.entries_from(from, READ_BACK_BYTES).map_err(|e| e.to_string())?;
+        let upto = read.partition_point(|(_, e)| e.index <= target);
+        if upto == 0 {
+            return Err(format!("entry {from} is committed and reported durable, but is not in the local database"));
+        }
+        Ok(read.into_iter().take(upto).map(|(position, entry)| (position, Arc::new(entry))).collect())
+    }
+
+    fn apply(&self, entries: &[(Position, Arc<Entry>)]) -> Result<(), String> {
+        for entries in entries.chunks(LOCKED_ENTRIES_MAX) {
+            let mut events: Vec<Vec<Event>> = Vec::with_capacity(entries.len());
+            let Some((_, last)) = entries.last() else { continue };
+            let index = last.index;
+            let compacted = {
+                let mut store = self.state.store.write();
+                for (position, entry) in entries {
+                    if let [.., Mutation::Compact { revision }] = entry.mutations[..] {
+                        self.state.compactions.push(entry.index, revision);
+                    }
+                    let applied = store.apply(entry.clone()).map_err(|e| e.to_string())?;
+                    if applied.first_position != *position {
+                        return Err(format!(
+                            "entry {} is at position {position}, but the state has it at {}",
+                            entry.index, applied.first_position
+                        ));
+                    }
+                    events.push(applied.events);
+                }
+                store.set_visible(index);
+                // All of it is in the local database already.
+                let end = Position(store.next_position().0 - 1);
+                store.written_through(end);
+                store.compact_revision()
+            };
+            events.retain(|events| !events.is_empty());
+            if !events.is_empty() {
+                self.state.hub.publish(events);
+            }
+            self.state.publish(index, compacted);
+            failpoint::hit("follow.shown");
+        }
+        Ok(())
+    }
+}
+
+impl Queue {
+    fn clear(&mut self) {
+        self.pending.clear();
+        self.bytes = 0;
+    }
+
+    fn pop_front(&mut self) {
+        if let Some((_, entry)) = self.pending.pop_front() {
+            self.bytes -= entry_cost(&entry);
+        }
+    }
+
+    /// The installed snapshot, if it covers entry `index`.
+    fn snapshot_covering(&self, index: LogIndex) -> Option<localdb::LogEnd> {
+        self.snapshot.filter(|end| index <= end.index)
+    }
+
+    /// Claims the step that continues at entry `next`, if one is due.
+    fn next_step(&mut self, next: LogIndex) -> Option<Step> {
+        if self.applying || self.leading || self.target < next {
+            return None;
+        }
+        let step = match self.snapshot_covering(next) {
+            Some(end) => (self.target >= end.index).then_some(Step::Load(end))?,
+            None if self.starts_at(next) => Step::Apply(self.take()),
+            None => Step::ReadBack { from: next, target: self.target },
+        };
+        self.applying = true;
+        Some(step)
+    }
+
+    /// Takes the entries from `next` to the target if they are few, in memory, and no step is in progress.
+    fn take_few(&mut self, next: LogIndex) -> Option<Vec<(Position, Arc<Entry>)>> {
+        if self.applying
+            || self.leading
+            || self.stopped
+            || self.snapshot_covering(next).is_some()
+            || !self.starts_at(next)
+        {
+            return None;
+        }
+        let (mut mutations, mut bytes) = (0, 0);
+        for (_, entry) in self.pending.iter().take_while(|(_, entry)| entry.index <= self.target) {
+            mutations += entry.mutations.len();
+            bytes += entry_cost(entry);
+            if mutations > INLINE_MUTATIONS_MAX || bytes > INLINE_BYTES_MAX {
+                return None;
+            }
+        }
+        Some(self.take())
+    }
+
+    /// Drops the entries before `next`, and returns whether that one is in memory.
+    fn starts_at(&mut self, next: LogIndex) -> bool {
+        while self.pending.front().is_some_and(|(_, entry)| entry.index < next) {
+            self.pop_front();
+        }
+        self.pending.front().is_some_and(|(_, entry)| entry.index == next)
+    }
+
+    /// Takes the entries through the target.
+    fn take(&mut self) -> Vec<(Position, Arc<Entry>)> {
+        let count = self.pending.partition_point(|(_, entry)| entry.index <= self.target);
+        let taken: Vec<_> = self.pending.drain(..count).collect();
+        self.bytes -= taken.iter().map(|(_, entry)| entry_cost(entry)).sum::<usize>();
+        taken
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_nodes::{buckets, member};
+    use futures::future::join_all;
+    use netsy_api::etcdserverpb::PutRequest;
+    use netsy_api::ids::{Revision, Term, UnixMillis};
+    use netsy_mvcc::WriteRequest;
+    use std::time::Duration;
+
+    fn put(key: String, bytes: usize) -> WriteRequest {
+        WriteRequest::Put(PutRequest { key: key.into(), value: vec![b'v'; bytes].into(), ..PutRequest::default() })
+    }
+
+    #[test]
+    fn only_a_little_is_taken_at_once() {
+        let entry = |index: u64, mutations: usize| {
+            let mutations = vec![Mutation::Delete { key: "k".into() }; mutations];
+            let (term, time, revision) = (Term(1), UnixMillis(0), Revision(index as i64));
+            (Position(index), Arc::new(Entry { index: LogIndex(index), term, time, revision, mutations }))
+        };
+        let state = |target| {
+            let pending = VecDeque::from([entry(4, 1), entry(5, 1), entry(6, 1), entry(7, INLINE_MUTATIONS_MAX)]);
+            let bytes = pending.iter().map(|(_, e)| entry_cost(e)).sum();
+            Queue { pending, bytes, target: LogIndex(target), ..Queue::default() }
+        };
+        let taken = |state: &mut Queue, next| {
+            let taken = state.take_few(LogIndex(next));
+            taken.map(|entries| entries.iter().map(|(_, e)| e.index.0).collect::<Vec<_>>())
+        };
+        let mut little = state(6);
+        assert_eq!(taken(&mut little, 5), Some(vec![5, 6]));
+        assert_eq!(little.bytes, entry_cost(&entry(7, INLINE_MUTATIONS_MAX).1), "what is left");
+        assert_eq!(taken(&mut state(7), 5), None, "too much");
+        assert_eq!(taken(&mut state(7), 7), Some(vec![7]));
+        assert_eq!(taken(&mut state(6), 3), None, "not at hand");
+        assert_eq!(
+            taken(
+                &mut Queue {
+                    snapshot: Some(localdb::LogEnd { index: LogIndex(5), ..localdb::LogEnd::EMPTY }),
+                    ..state(6)
+                },
+                5
+            ),
+            None,
+            "within a snapshot"
+        );
+        assert_eq!(taken(&mut Queue { applying: true, ..state(6) }, 5), None, "somebody is at it");
+        assert_eq!(taken(&mut Queue { leading: true, ..state(6) }, 5), None, "the publisher shows it");
+    }
+
+    #[tokio::test]
+    async fn a_little_is_shown_without_the_thread() {
+        let folder = tempfile::tempdir().expect("folder");
+        let a = member(folder.path(), "a", buckets(folder.path()).await, |_| ()).await;
+        let b = member(folder.path(), "b", buckets(folder.path()).await, |_| ()).await;
+        a.write(put("k".into(), 1)).await.expect("a write");
+        b.0.state.wait_applied(a.0.state.applied_index()).await.expect("it has come");
+        // The thread ends, and the node goes on.
+        b.0.driver.applier().stop();
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        b.0.driver.applier().queue.lock().stopped = false;
+        let mut shown = false;
+        for _ in 0..5 {
+            a.write(put("k".into(), 1)).await.expect("a write");
+            shown = tokio::time::timeout(Duration::from_secs(2), b.0.state.wait_applied(a.0.state.applied_index()))
+                .await
+                .is_ok();
+            if shown {
+                break;
+            }
+            // Somebody read the state just then, which leaves it to the thread: the next write has both shown.
+        }
+        assert!(shown);
+        for node in [b, a] {
+            node.finish().await;
+        }
+    }
+
+    #[tokio::test]
+    async fn little_and_much_are_shown_in_order() {
+        let folder = tempfile::tempdir().expect("folder");
+        let a = member(folder.path(), "a", buckets(folder.path()).await, |_| ()).await;
+        let b = member(folder.path(), "b", buckets(folder.path()).await, |_| ()).await;
+        for round in 0..20 {
+            // One alone, many at once, and a long one.
+            for (count, bytes) in [(1, 1), (5 * INLINE_MUTATIONS_MAX, 1), (1, 2 * INLINE_BYTES_MAX)] {
+                let writes = (0..count).map(|number| a.write(put(format!("k{}", (round + number) % 9), bytes)));
+                for written in join_all(writes).await {
+                    written.expect("a write");
+                }
+            }
+        }
+        b.0.state.wait_applied(a.0.state.applied_index()).await.expect("it has come");
+        let hash = a.hash_kv(Revision(0)).await.expect("a hash");
+        assert_eq!(b.hash_kv(Revision(0)).await.expect("a hash"), hash);
+        for node in [b, a] {
+            node.finish().await;
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! The auth state that requests are checked against, and how a change takes effect on every node.
+//!
+//! A node checks permissions against a state that was current at most [`STALENESS_MS_MAX`] before the request, and a change
+//! is acknowledged only when it is older than that. See docs/decisions/0021-auth.md.
+
+use crate::host::clock::boot_millis;
+use netsy_mvcc::auth::AuthState;
+use parking_lot::RwLock;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+/// Part of the protocol between nodes: all must use the same value.
+pub(crate) const STALENESS_MS_MAX: u64 = 50;
+/// Covers the clock's resolution, and clocks that run at different rates.
+pub(crate) const MARGIN_MS: u64 = 10;
+
+/// The store's visible auth state, readable without the store's lock.
+#[derive(Default)]
+pub(crate) struct AppliedAuth {
+    state: RwLock<Arc<AuthState>>,
+    enabled: AtomicBool,
+    generation: AtomicU64,
+    /// By [`boot_millis`].
+    current_until: AtomicU64,
+}
+
+impl AppliedAuth {
+    pub(crate) fn publish(&self, state: &Arc<AuthState>) {
+        *self.state.write() = state.clone();
+        self.enabled.store(state.is_enabled(), Ordering::Release);
+        self.generation.fetch_add(1, Ordering::AcqRel);
+    }
+
+    pub(crate) fn state(&self) -> Arc<AuthState> {
+        self.state.read().clone()
+    }
+
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.enabled.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn is_current(&self) -> bool {
+        boot_millis() < self.current_until.load(Ordering::Acquire)
+    }
+
+    /// Records that the state includes every change acknowledged before `at`, by [`boot_millis`].
+    pub(crate) fn confirmed(&self, at: u64) {
+        self.current_until.fetch_max(at + STALENESS_MS_MAX, Ordering::AcqRel);
+    }
+}

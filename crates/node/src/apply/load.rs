@@ -1,0 +1,138 @@
+//! Builds the state machine from the local database.
+
+use crate::config::NodeConfig;
+use crate::error::StartError;
+use crate::host::blocking;
+use crate::log::entries::before_entry;
+use netsy_api::ids::{LogIndex, Position};
+use netsy_localdb as localdb;
+use netsy_localdb::{RowMeta, RowWhat, ScanOptions};
+use netsy_mvcc::{LoadEnd, Store, StoreConfig};
+use netsy_objects::low_priority::{at_low_priority, give_way, gives_way_alike, is_left_out};
+use std::time::Instant;
+
+/// Threads that read the database while this one builds the index.
+const SCAN_THREADS: usize = 2;
+/// After so many rows it looks whether others leave it any processor time.
+const ASKS_EVERY_ROWS: u64 = 1_024;
+/// What a row costs beside its value, for guessing how many of the newest values fit into memory.
+const ROW_OVERHEAD_BYTES: u64 = 64;
+
+/// Loads what the database holds of visible state (R8).
+pub(crate) async fn load(
+    db: localdb::Writer,
+    readers: localdb::Readers,
+    config: &NodeConfig,
+) -> Result<(localdb::Writer, Store), StartError> {
+    let config = store_config(config);
+    blocking(move || {
+        let store = load_rows(applied_end(&db, &readers)?, &readers, config)?;
+        Ok((db, store))
+    })
+    .await?
+}
+
+pub(crate) fn store_config(config: &NodeConfig) -> StoreConfig {
+    StoreConfig {
+        value_cache_bytes_max: config.value_cache_bytes_max,
+        txn_ops_max: config.txn_ops_max,
+        ..StoreConfig::default()
+    }
+}
+
+/// Loads the state of an installed snapshot that ends at `end`, at low priority.
+pub(crate) fn load_snapshot(
+    end: localdb::LogEnd,
+    readers: &localdb::Readers,
+    config: StoreConfig,
+) -> Result<Store, StartError> {
+    let load = || load_rows(end, readers, config);
+    match at_low_priority(load).map_err(StartError::Thread)? {
+        // It was starved, so retry at normal priority.
+        Err(StartError::LeftOut) => load(),
+        loaded => loaded,
+    }
+}
+
+/// The end of what may be shown: a restart resumes there (R8).
+fn applied_end(db: &localdb::Writer, readers: &localdb::Readers) -> Result<localdb::LogEnd, StartError> {
+    let progress = db.progress();
+    // Rows are compacted away only where they are visible; a snapshot is of committed entries.
+    end_at(db, readers, progress.visible_index.max(progress.partial_through))
+}
+
+/// What the log's end would be if `visible` were the last entry.
+fn end_at(db: &localdb::Writer, readers: &localdb::Readers, visible: LogIndex) -> Result<localdb::LogEnd, StartError> {
+    let end = db.end();
+    if visible >= end.index {
+        return Ok(end);
+    }
+    let next = readers.entries_from(visible.next(), 1)?;
+    let Some((first, entry)) = next.first() else {
+        return Err(StartError::Local(format!("local database: entry {} is missing", visible.next())));
+    };
+    let (next_position, revision) = before_entry(*first, entry);
+    Ok(localdb::LogEnd {
+        index: visible,
+        term: db.term_at(visible).unwrap_or_default(),
+        position: Position(next_position.0 - 1),
+        revision,
+    })
+}
+
+fn load_rows(end: localdb::LogEnd, readers: &localdb::Readers, config: StoreConfig) -> Result<Store, StartError> {
+    let started = Instant::now();
+    let mut store = Store::new(config);
+    // The newest rows are the likeliest to be read: about as many values as memory is meant for.
+    let rows = end.position.0.max(1);
+    let average = (readers.in_use_bytes()? / rows).max(ROW_OVERHEAD_BYTES);
+    let values = config.value_cache_bytes_max as u64 / average;
+    let alike = gives_way_alike();
+    let options = ScanOptions {
+        threads: if alike.is_some() { 1 } else { SCAN_THREADS },
+        values_after: Some(Position(end.position.0.saturating_sub(values))),
+        after_row: alike.as_ref().map(|alike| alike as &(dyn Fn() + Sync)),
+        ..ScanOptions::default()
+    };
+    let mut seen = 0_u64;
+    let scanned = readers.scan(options, |row| {
+        seen += 1;
+        give_way();
+        if seen.is_multiple_of(ASKS_EVERY_ROWS) && is_left_out() {
+            return Err(StartError::LeftOut);
+        }
+        if row.index > end.index { Ok(()) } else { take(&mut store, row) }
+    })?;
+    store
+        .finish_load(LoadEnd {
+            last_index: end.index,
+            last_term: end.term,
+            next_position: end.position.next(),
+            revision: end.revision,
+            // The newest compaction's row is never deleted.
+            compact_revision: store.compact_revision(),
+        })
+        .map_err(|e| StartError::Local(format!("local database: {e}")))?;
+    tracing::info!(
+        event = "index_built",
+        rows = scanned.rows,
+        keys = store.key_count(),
+        revision = end.revision.0,
+        seconds = started.elapsed().as_secs_f64(),
+        "index built from the local database"
+    );
+    Ok(store)
+}
+
+fn take(store: &mut Store, row: RowMeta<'_>) -> Result<(), StartError> {
+    let (what, value) = match row.what {
+        RowWhat::Put { key, create_revision, version, lease, value, .. } => {
+            let value = value.map(bytes::Bytes::copy_from_slice);
+            (netsy_mvcc::RowWhat::Put { key, create_revision, version, lease }, value)
+        }
+        RowWhat::Delete { key } => (netsy_mvcc::RowWhat::Delete { key }, None),
+        RowWhat::Other(mutation) => (netsy_mvcc::RowWhat::Other(mutation), None),
+    };
+    let meta = row.with(what);
+    store.load_row(meta, value).map_err(|e| StartError::Local(format!("local database, row {}: {e}", row.position)))
+}

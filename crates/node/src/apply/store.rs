@@ -1,0 +1,144 @@
+//! The state machine as readers and the writer share it.
+
+use crate::apply::auth::AppliedAuth;
+use netsy_api::ids::LogIndex;
+use netsy_mvcc::Store;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// The state machine under its lock. Nobody holds the lock across an await or a disk access of unknown length.
+#[derive(Clone)]
+pub(crate) struct SharedStore {
+    lock: Arc<RwLock<LockedStore>>,
+    auth: Arc<AppliedAuth>,
+    /// The last index of the newest snapshot that replaces the local database; 0 if there was none.
+    installed: Arc<AtomicU64>,
+}
+
+pub(crate) struct LockedStore {
+    store: Store,
+    epoch: ReadEpoch,
+    auth: Arc<AppliedAuth>,
+}
+
+/// Held by a reader that still has to fetch values by position: rows found in the index before it was taken
+/// are not deleted from the local database until it is dropped. A snapshot may take the database's place all the same.
+#[derive(Clone)]
+pub(crate) struct ReadEpoch {
+    held: Arc<()>,
+    state: Generation,
+}
+
+impl ReadEpoch {
+    /// The state in whose index the rows were found.
+    pub(crate) fn state(&self) -> Generation {
+        self.state
+    }
+}
+
+/// Another for each state that took the place of the one before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Generation(u64);
+
+impl LockedStore {
+    /// To be taken under the same lock as the positions it protects.
+    pub(crate) fn epoch(&self) -> ReadEpoch {
+        self.epoch.clone()
+    }
+
+    /// Which state this is.
+    pub(crate) fn generation(&self) -> Generation {
+        self.epoch.state
+    }
+
+    /// Puts another state in its place; returns the one before.
+    pub(crate) fn replace(&mut self, store: Store) -> Store {
+        self.epoch.state.0 += 1;
+        self.auth.publish(store.auth());
+        std::mem::replace(&mut self.store, store)
+    }
+
+    /// Applies entries up to `index`. The auth state is published under the same lock, so no reader or watcher sees
+    /// data that is newer than its permissions.
+    pub(crate) fn set_visible(&mut self, index: LogIndex) {
+        let before = Arc::clone(self.store.auth());
+        self.store.set_visible(index);
+        if !Arc::ptr_eq(&before, self.store.auth()) {
+            self.auth.publish(self.store.auth());
+        }
+    }
+}
+
+impl Deref for LockedStore {
+    type Target = Store;
+    fn deref(&self) -> &Store {
+        &self.store
+    }
+}
+
+impl DerefMut for LockedStore {
+    fn deref_mut(&mut self) -> &mut Store {
+        &mut self.store
+    }
+}
+
+impl SharedStore {
+    pub(crate) fn new(store: Store) -> Self {
+        let auth = Arc::new(AppliedAuth::default());
+        auth.publish(store.auth());
+        let epoch = ReadEpoch { held: Arc::new(()), state: Generation(0) };
+        Self {
+            lock: Arc::new(RwLock::new(LockedStore { store, epoch, auth: auth.clone() })),
+            auth,
+            installed: Arc::default(),
+        }
+    }
+
+    pub(crate) fn auth(&self) -> &AppliedAuth {
+        &self.auth
+    }
+
+    pub(crate) fn read(&self) -> RwLockReadGuard<'_, LockedStore> {
+        self.lock.read()
+    }
+
+    pub(crate) fn write(&self) -> RwLockWriteGuard<'_, LockedStore> {
+        self.lock.write()
+    }
+
+    /// Call it before the snapshot that ends at `index` replaces the local database.
+    pub(super) fn set_installed(&self, index: LogIndex) {
+        self.installed.store(index.0, Ordering::SeqCst);
+    }
+
+    pub(crate) fn installed(&self) -> LogIndex {
+        LogIndex(self.installed.load(Ordering::SeqCst))
+    }
+
+    /// False from the installation of a snapshot until it is applied.
+    pub(crate) fn matches_database(&self) -> bool {
+        let installed = self.installed();
+        self.read().visible_index() >= installed
+    }
+
+    /// Whether rows that `generation` refers to may be gone, because a snapshot has replaced the database.
+    pub(crate) fn is_replaced(&self, generation: Generation) -> bool {
+        !self.matches_database() || self.read().generation() != generation
+    }
+
+    /// Whether somebody reads or writes at this moment.
+    pub(crate) fn is_locked(&self) -> bool {
+        self.lock.is_locked()
+    }
+
+    /// Waits until no reader is left that may hold positions taken from the index before this call.
+    pub(crate) async fn readers_passed(&self) {
+        let old = std::mem::replace(&mut self.lock.write().epoch.held, Arc::new(()));
+        while Arc::strong_count(&old) > 1 {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    }
+}

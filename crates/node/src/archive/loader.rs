@@ -1,0 +1,250 @@
+//! Loads what the local database lacks of the object log (R4, R7).
+//!
+//! Each part is offered to the engine, which decides what is stored and what is truncated.
+
+use super::restore_sink::{Covers, EngineSink};
+use crate::cluster::Registry;
+use crate::cluster::convert::failed_call;
+use crate::error::StartError;
+use crate::host::{Host, failpoint};
+use crate::log::LocalLog;
+use crate::log::progress::{contains, known_point};
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::outage::Call;
+use crate::telemetry::{BucketHealth, settle};
+use crate::write::LogThread;
+use crate::write::queue::Payload;
+use netsy_api::ids::{ChunkSeq, LogIndex, Term};
+use netsy_objects::low_priority::Awaited;
+use netsy_objects::object_log::{LogListing, LogPoint, NewChunk, ObjectLog};
+use netsy_objects::restore::{CaughtUp, catch_up, listed_after, restore};
+use netsy_protocol::event::{CallId, ChunkFact, LocalSeq, LogPiece, StoreResult};
+use parking_lot::Mutex;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
+/// Pauses before what was refused is loaded again. Somebody has to mend it, and each try reads everything before it.
+const REFUSED_PAUSE: Duration = Duration::from_millis(100);
+const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// A LIST that was begun ahead longer ago tells of what was, and is not used.
+const AHEAD_AGE_MAX: Duration = Duration::from_secs(1);
+/// One that is not there so long after the take-over began may hang, and a new one is begun.
+const AHEAD_WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// What the [`Loader`] needs from the driver.
+pub(crate) trait LoadEvents: Sync {
+    /// Whether this node has won an election, so that the cluster is waiting for it.
+    fn is_elected(&self) -> bool;
+    /// The term of an entry that the engine has accepted, durable or not.
+    fn term_at(&self, index: LogIndex) -> Option<Term>;
+    /// Offers a part of the log. Returns the last local operation that results from it.
+    fn offer(&self, call: CallId, piece: LogPiece, payload: Payload) -> Option<LocalSeq>;
+    fn halt(&self, why: String);
+}
+
+pub(crate) struct Loader {
+    pub(crate) host: Arc<Host>,
+    pub(crate) object_log: ObjectLog,
+    pub(crate) local: Arc<LocalLog>,
+    pub(crate) log_thread: Arc<LogThread>,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) health: Arc<BucketHealth>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) data_dir: PathBuf,
+    pub(crate) progress: LoadProgress,
+}
+
+/// Where the object log was last seen to end, and the seal put there.
+#[derive(Default)]
+pub(crate) struct LoadProgress {
+    pub(super) loaded: Mutex<Option<LogPoint>>,
+    pub(super) seal: Mutex<Option<(NewChunk, LogPoint)>>,
+    /// How long loading waits since it was refused.
+    pause: Mutex<Duration>,
+    /// The last snapshot that was read did not fit on the disk.
+    pub(super) no_room: AtomicBool,
+    /// What the last load that failed was refused by is this node's own database, and not the bucket.
+    refused_here: AtomicBool,
+    ahead: Mutex<Option<Ahead>>,
+}
+
+/// A LIST that began before the take-over that it is for.
+struct Ahead {
+    begun: Instant,
+    /// With the chunk that it begins after.
+    listing: oneshot::Receiver<(ChunkSeq, LogListing)>,
+}
+
+impl LoadProgress {
+    /// How long to wait before a load that came to `result` is said to be over.
+    pub(crate) fn pause_after(&self, result: &StoreResult) -> Duration {
+        let mut pause = self.pause.lock();
+        let refused = matches!(result, StoreResult::Refused(_));
+        *pause = if refused { (*pause * 2).clamp(REFUSED_PAUSE, REFUSED_PAUSE_MAX) } else { Duration::ZERO };
+        *pause
+    }
+
+    /// Whether a load that was refused was so by this node's own database.
+    pub(crate) fn is_refused_here(&self) -> bool {
+        self.refused_here.load(Ordering::Relaxed)
+    }
+
+    /// The place after the seal `seq`, if that is what was sealed last.
+    pub(crate) fn sealed(&self, seq: ChunkSeq) -> Option<LogPoint> {
+        self.seal.lock().as_ref().map(|(_, after)| *after).filter(|after| after.seq == seq)
+    }
+}
+
+impl Loader {
+    /// The newest point known, in memory or in the database, up to which the own log is the object log.
+    pub(super) async fn newest_known_point(&self) -> Result<Option<LogPoint>, StartError> {
+        let (tail, readers) = (self.local.uploaded(), self.local.readers.clone());
+        self.log_thread
+            .with(move |db| {
+                let noted = known_point(db, &readers)?;
+                let tail = (tail.seq.0 > 0 && contains(db, &tail)).then_some(tail);
+                Ok(noted.into_iter().chain(tail).max_by_key(|point| point.seq))
+            })
+            .await?
+    }
+
+    /// Begins the first LIST of a take-over that is likely to follow (decision 0012).
+    pub(crate) fn list_ahead(self: &Arc<Self>) {
+        let (found, listing) = oneshot::channel();
+        *self.progress.ahead.lock() = Some(Ahead { begun: Instant::now(), listing });
+        let lister = self.clone();
+        self.host.spawn("the LIST of a take-over", async move {
+            let list = async {
+                let Some(from) = lister.newest_known_point().await? else { return Ok(None) };
+                let after = listed_after(from.seq);
+                Ok(Some((after, lister.object_log.list_chunks(after).await?)))
+            };
+            let listed: Result<_, StartError> = list.await;
+            match listed {
+                // An error: the take-over did not wait for it.
+                Ok(Some(listing)) => drop(found.send(listing)),
+                Ok(None) => {}
+                // The take-over makes one of its own, and says what comes of that.
+                Err(error) => tracing::debug!(%error, "could not list the object log ahead of a takeover"),
+            }
+        });
+    }
+
+    /// What the LIST that was begun ahead came to, if it is of any use.
+    async fn listed_ahead(&self, from: ChunkSeq) -> Option<LogListing> {
+        let ahead = self.progress.ahead.lock().take()?;
+        if ahead.begun.elapsed() > AHEAD_AGE_MAX {
+            return None;
+        }
+        let (after, listing) = tokio::time::timeout(AHEAD_WAIT_MAX, ahead.listing).await.ok()?.ok()?;
+        Some(listing).filter(|_| after <= listed_after(from))
+    }
+
+    /// Reads what the local database lacks of the object log.
+    pub(crate) async fn load_log(&self, driver: &dyn LoadEvents, call: CallId) -> StoreResult {
+        let _awaited = driver.is_elected().then(Awaited::begin);
+        let mut waiting = self.health.log.call();
+        let began = Instant::now();
+        let loaded = self.load(driver, call, &mut waiting).await;
+        self.metrics.log_reads.ended(began, &loaded);
+        settle(&mut waiting, loaded.as_ref().err());
+        let state = &self.progress;
+        match loaded {
+            Ok(point) => {
+                state.no_room.store(false, Ordering::Relaxed);
+                *state.loaded.lock() = Some(point);
+                self.local.observe_uploaded(point);
+                failpoint::hit("start.adopted");
+                StoreResult::Loaded((point.seq.0 > 0).then(|| fact(&point)))
+            }
+            // Nothing is wrong with what it reads, nor with where it stores that.
+            Err(StartError::Local(why)) if self.host.is_ended() => {
+                tracing::debug!(%why, "stopped reading the object log");
+                StoreResult::Unknown
+            }
+            Err(error) => {
+                let here = matches!(error, StartError::Database(_) | StartError::Local(_) | StartError::Thread(_));
+                state.refused_here.store(here, Ordering::Relaxed);
+                match &error {
+                    StartError::Diverged(why) => driver.halt(why.clone()),
+                    StartError::Database(error) if error.is_disk_full() => state.no_room.store(true, Ordering::Relaxed),
+                    _ => {}
+                }
+                failed_call(error)
+            }
+        }
+    }
+
+    async fn load(
+        &self,
+        driver: &dyn LoadEvents,
+        call: CallId,
+        waiting: &mut Call<'_>,
+    ) -> Result<LogPoint, StartError> {
+        // An empty database begins with the newest snapshot.
+        let from = self.newest_known_point().await?.filter(|from| from.seq.0 > 0);
+        if let Some(from) = from {
+            let mut sink = EngineSink::new(self, driver, call, waiting);
+            let listed = self.listed_ahead(from.seq).await;
+            // A snapshot is a place to go on from only where both logs are known to be the same.
+            match catch_up(&self.object_log, from, from.last_index, listed, &mut sink).await {
+                Ok(CaughtUp::End(point)) => {
+                    sink.stored().await?;
+                    return Ok(point);
+                }
+                Ok(CaughtUp::NeedsSnapshot) => {}
+                Ok(CaughtUp::Shorter) => {
+                    return Err(StartError::Diverged(format!(
+                        "the object log ends before chunk {}, which this node knows was written: check the bucket and \
+                     storage.key_prefix",
+                        from.seq
+                    )));
+                }
+                Err(error) => return Err(sink.unwrap(error)),
+            }
+        }
+        let started = Instant::now();
+        let mut sink = EngineSink::new(self, driver, call, waiting);
+        let restored = match restore(&self.object_log, &mut sink).await {
+            Ok(restored) => restored,
+            Err(error) => {
+                // What was read of the log counts: the next try goes on from there.
+                if sink.error.is_none()
+                    && sink.building.as_ref().is_some_and(|building| matches!(building.covers, Covers::Log(_)))
+                {
+                    sink.install().await?;
+                    sink.stored().await?;
+                }
+                return Err(sink.unwrap(error));
+            }
+        };
+        for wrong in &restored.passed_over {
+            tracing::warn!(
+                event = "object_wrong_in_restore",
+                %wrong,
+                "an object in the bucket is corrupt; the state was restored without it"
+            );
+        }
+        // What takes time from here on is this node's disk.
+        sink.waiting.answered();
+        sink.install().await?;
+        sink.stored().await?;
+        if sink.rows + sink.entries > 0 {
+            tracing::info!(
+                event = "restore_done",
+                rows = sink.rows,
+                entries = sink.entries,
+                seconds = started.elapsed().as_secs_f64(),
+                "restored from the bucket"
+            );
+        }
+        failpoint::hit("restore.loaded");
+        Ok(restored.end)
+    }
+}
+
+pub(super) fn fact(point: &LogPoint) -> ChunkFact {
+    ChunkFact { seq: point.seq, term: point.term, last_index: point.last_index }
+}

@@ -1,0 +1,95 @@
+//! Seals the object log, which fences earlier Primaries (R4).
+
+use super::loader::fact;
+use super::restore_sink::EngineSink;
+use crate::archive::chunk::ChunkWriter;
+use crate::archive::loader::{LoadEvents, Loader};
+use crate::cluster::convert::failed_call;
+use crate::error::StartError;
+use crate::host::failpoint;
+use crate::telemetry::settle;
+use netsy_api::ids::{ChunkSeq, Term};
+use netsy_objects::keys;
+use netsy_objects::log_reader::LogPiece as ReadPiece;
+use netsy_objects::object_log::{Created, NewChunk};
+use netsy_protocol::event::{CallId, StoreResult};
+
+impl Loader {
+    /// R4: creates the seal at the number after the log's end.
+    pub(crate) async fn create_seal(
+        &self,
+        driver: &dyn LoadEvents,
+        call: CallId,
+        seq: ChunkSeq,
+        term: Term,
+    ) -> StoreResult {
+        // What the take-over lets go of the own log is out of the database before any of that is uploaded (R12).
+        if self.log_thread.with(|_| ()).await.is_err() {
+            return StoreResult::Unknown;
+        }
+        let state = &self.progress;
+        let Some(mut point) = *state.loaded.lock() else {
+            return StoreResult::Refused("cannot seal the object log before reading it".to_string());
+        };
+        if point.seq.next() != seq {
+            return StoreResult::Refused(format!(
+                "the object log was read to chunk {}, which does not directly precede {seq}",
+                point.seq
+            ));
+        }
+        // The same bytes at every try (R3).
+        let known = state.seal.lock().clone().filter(|(seal, _)| seal.meta.seq == seq && seal.meta.term == term);
+        let (seal, after) = match known {
+            Some(known) => known,
+            None => {
+                let writer = ChunkWriter::new(&self.registry, term);
+                let seal = match NewChunk::encode(writer.meta_after(&point), &[]) {
+                    Ok(seal) => seal,
+                    Err(error) => return StoreResult::Refused(error.to_string()),
+                };
+                let made = (seal, writer.point_after(&point, &[]));
+                *state.seal.lock() = Some(made.clone());
+                made
+            }
+        };
+        let mut waiting = self.health.log.call();
+        let created = self.object_log.create(&seal).await.map_err(StartError::from);
+        settle(&mut waiting, created.as_ref().err());
+        match created {
+            Ok(Created::Landed) => {
+                failpoint::hit("start.sealed");
+                StoreResult::Sealed(fact(&after))
+            }
+            Ok(Created::CleanedUp) => StoreResult::SealCleanedUp,
+            Ok(Created::Taken(chunk)) => {
+                let piece = ReadPiece::from_chunk(keys::chunk(chunk.meta.seq), *chunk);
+                let taken = async {
+                    let skip = point.follow(&piece)?;
+                    let entries = piece.entries.get(skip..).unwrap_or_default();
+                    let mut sink = EngineSink::new(self, driver, call, &mut waiting);
+                    sink.entries(entries, &piece.chunks, &point).await?;
+                    sink.stored().await
+                };
+                match taken.await {
+                    Ok(()) => {
+                        *state.loaded.lock() = Some(point);
+                        StoreResult::SealTaken(fact(&point))
+                    }
+                    Err(error) => failed_call(error),
+                }
+            }
+            Err(error) => failed_call(error),
+        }
+    }
+
+    /// The second LIST of R4.
+    pub(crate) async fn check_seal(&self, seq: ChunkSeq) -> StoreResult {
+        let mut waiting = self.health.log.call();
+        let found = self.object_log.anything_after(seq).await.map_err(StartError::from);
+        settle(&mut waiting, found.as_ref().err());
+        match found {
+            Ok(found) => StoreResult::AnythingAfter(found),
+            Err(error) => failed_call(error),
+        }
+    }
+}

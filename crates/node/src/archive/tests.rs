@@ -1,0 +1,149 @@
+use super::restore_sink::{BUILT_FROM_BYTES, EngineSink};
+use crate::archive::chunk::ChunkWriter;
+use crate::archive::loader::LoadEvents;
+use crate::test_nodes::{alone, buckets, member};
+use netsy_api::etcdserverpb::PutRequest;
+use netsy_api::ids::{ChunkSeq, LogIndex, Position, Revision, Term, UnixMillis};
+use netsy_mvcc::WriteRequest;
+use netsy_objects::manifest::{SnapshotManifest, SnapshotPart};
+use netsy_objects::object_log::{Created, LogPoint, NewChunk};
+use netsy_objects::restore::RestoreSink;
+use netsy_protocol::event::{CallId, StoreResult};
+use std::sync::atomic::Ordering;
+
+#[tokio::test]
+async fn the_object_log_is_read_no_further_once_the_node_ended() {
+    let folder = tempfile::tempdir().expect("folder");
+    let node = alone(folder.path(), |_| ()).await;
+    node.finish().await;
+    let mut waiting = node.0.health.log.call();
+    let mut sink = EngineSink::new(node.0.driver.loader(), &*node.0.driver, CallId(0), &mut waiting);
+    let taken = sink.entries(&[], &[], &LogPoint::START).await;
+    assert!(taken.is_err(), "{taken:?}");
+    let loaded = node.0.driver.loader().load_log(&*node.0.driver, CallId(0)).await;
+    assert!(matches!(loaded, StoreResult::Unknown), "{loaded:?}: that is no fault to tell of");
+}
+
+#[tokio::test]
+async fn what_was_read_of_the_log_is_not_read_again() {
+    let folder = tempfile::tempdir().expect("folder");
+    let node = alone(folder.path(), |_| ()).await;
+    let end = LogPoint { seq: node.0.local.uploaded().seq.next(), ..node.0.local.uploaded() };
+    let mut waiting = node.0.health.log.call();
+    let mut sink = EngineSink::new(node.0.driver.loader(), &*node.0.driver, CallId(0), &mut waiting);
+    RestoreSink::entries(&mut sink, &[], &[], &end).await.expect("taken");
+    assert_eq!(
+        node.0.driver.loader().newest_known_point().await.expect("a point"),
+        Some(end),
+        "this try was broken off"
+    );
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn what_a_primary_restores_is_awaited() {
+    let folder = tempfile::tempdir().expect("folder");
+    let a = member(folder.path(), "a", buckets(folder.path()).await, |_| ()).await;
+    let b = member(folder.path(), "b", buckets(folder.path()).await, |_| ()).await;
+    assert!(LoadEvents::is_elected(&*a.0.driver));
+    assert!(!LoadEvents::is_elected(&*b.0.driver), "it follows");
+    b.finish().await;
+    a.finish().await;
+}
+
+/// R4: it may be another seal that fell into a hole.
+#[tokio::test]
+async fn what_has_the_seals_number_is_not_known_to_be_of_the_log() {
+    let folder = tempfile::tempdir().expect("folder");
+    let node = alone(folder.path(), |_| ()).await;
+    let (tail, term) = (node.0.local.uploaded(), node.term().next());
+    let other = NewChunk::encode(ChunkWriter::new(&node.0.registry, term).meta_after(&tail), &[]).expect("a seal");
+    assert!(matches!(node.0.object_log.create(&other).await, Ok(Created::Landed)));
+    *node.0.driver.loader().progress.loaded.lock() = Some(tail);
+    let sealed = node.0.driver.loader().create_seal(&*node.0.driver, CallId(0), tail.seq.next(), term.next()).await;
+    assert!(matches!(sealed, StoreResult::SealTaken(_)), "{sealed:?}");
+    assert_eq!(node.0.local.uploaded(), tail, "the LIST after the seal tells");
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn a_long_log_without_a_snapshot_is_built_beside_the_database() {
+    let folder = tempfile::tempdir().expect("folder");
+    let node = alone(folder.path(), |_| ()).await;
+    {
+        let mut waiting = node.0.health.log.call();
+        let mut sink = EngineSink::new(node.0.driver.loader(), &*node.0.driver, CallId(0), &mut waiting);
+        sink.begin(None, BUILT_FROM_BYTES - 1).await.expect("it begins");
+        assert!(sink.building.is_none(), "not for a little");
+        sink.begin(None, BUILT_FROM_BYTES).await.expect("it begins");
+        assert!(sink.building.is_some());
+        node.0.driver.loader().progress.no_room.store(true, Ordering::Relaxed);
+        sink.begin(None, BUILT_FROM_BYTES).await.expect("it begins");
+        assert!(sink.building.is_none(), "it did not fit: each try would read all of it again");
+    }
+    let mut noise = 1_u64;
+    // Nothing that packs well.
+    let value: Vec<u8> = std::iter::repeat_with(|| {
+        noise = noise.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
+        (noise >> 56) as u8
+    })
+    .take(BUILT_FROM_BYTES as usize)
+    .collect();
+    let put = |key| WriteRequest::Put(PutRequest { key, value: value.clone().into(), ..PutRequest::default() });
+    for key in ["a", "b"] {
+        node.write(put(key.into())).await.expect("a write");
+    }
+    let end = node.0.state.store.read().last_index();
+    node.finish().await;
+    let again = tempfile::tempdir().expect("folder");
+    std::fs::rename(folder.path().join("store"), again.path().join("store")).expect("the bucket alone");
+    let node = alone(again.path(), |_| ()).await;
+    let partial = node.0.log_thread.with(|db| db.progress().partial_through).await.expect("the log thread");
+    assert_eq!(partial, LogIndex(0), "all of its entries are whole");
+    assert!(node.0.state.store.read().last_index() >= end);
+    assert_eq!(node.0.state.store.read().key_count(), 2);
+    assert!(node.write(put("a".into())).await.is_ok());
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn a_snapshot_that_did_not_fit_is_not_read_before_there_is_room() {
+    let folder = tempfile::tempdir().expect("folder");
+    let node = alone(folder.path(), |_| ()).await;
+    let part = SnapshotPart {
+        key: String::new(),
+        sha256: String::new(),
+        bytes: 1,
+        first_position: Position(1),
+        last_position: Position(1),
+        rows: 1,
+        rows_crc: 0,
+        rows_bytes: u64::MAX,
+    };
+    let manifest = SnapshotManifest {
+        schema_version: 1,
+        cluster_id: "c".into(),
+        seq: ChunkSeq(1 << 40),
+        term: Term(1 << 40),
+        last_index: LogIndex(1 << 40),
+        runs: vec![],
+        next_position: Position(2),
+        revision: Revision(2),
+        compact_revision: Revision(0),
+        state_digest: 0,
+        rows: 1,
+        base: None,
+        node_id: node.0.config.node_id.clone(),
+        session: node.0.registry.me.session,
+        created_at: UnixMillis(0),
+        version: String::new(),
+        parts: vec![part],
+    };
+    let mut waiting = node.0.health.log.call();
+    let mut sink = EngineSink::new(node.0.driver.loader(), &*node.0.driver, CallId(0), &mut waiting);
+    sink.begin(Some(&manifest), 0).await.expect("it is tried");
+    node.0.driver.loader().progress.no_room.store(true, Ordering::Relaxed);
+    let again = sink.begin(Some(&manifest), 0).await;
+    assert!(again.as_ref().is_err_and(|e| e.to_string().contains("free space there")), "{again:?}");
+    node.finish().await;
+}

@@ -1,0 +1,255 @@
+//! Puts committed and to-be-committed entries into the object log, one chunk at a time (R3, R5 b).
+//!
+//! Where only the object log commits, everything that arrives while one chunk is on its way, and shortly after
+//! ([`ChunkBatching`]), goes into the next one, so that throughput grows with load and latency stays near one call.
+//! Elsewhere a chunk leaves when enough has gathered or the oldest entry is old enough.
+
+use crate::archive::batching::ChunkBatching;
+use crate::archive::chunk::ChunkWriter;
+use crate::cluster::Registry;
+use crate::cluster::peers::PeerLinks;
+use crate::host::failpoint;
+use crate::log::LocalLog;
+use crate::log::entries::entry_cost;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::trace::Span;
+use crate::telemetry::{BucketHealth, trace};
+use crate::write::LogThread;
+use crate::write::primary::Primary;
+use crate::write::upload_buffer::{CHUNK_BYTES_MAX, Due};
+use netsy_api::ids::{LogIndex, Position, Term};
+use netsy_api::log::Entry;
+use netsy_objects::object_log::{Created, LogPoint, NewChunk, ObjectLog};
+use netsy_objects::read::ReadError;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+/// A chunk of more is encoded off the async threads, in bytes of keys and values.
+const ENCODE_INLINE_BYTES: usize = 64 << 10;
+/// Pause before it is asked again whether a chunk may be begun.
+const GATE_PAUSE: Duration = Duration::from_millis(5);
+/// Pause before a chunk that did not land is tried again.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// A Primary that can acknowledge nothing, as its uploads are refused, makes room for another node after this.
+const REFUSED_MAX: Duration = Duration::from_secs(30);
+/// How often it is said that a chunk is refused.
+const REFUSED_SAID_EVERY: Duration = Duration::from_secs(60);
+
+/// What the [`Uploader`] needs from the driver.
+pub(crate) trait UploadEvents: Sync {
+    /// R2: false once a higher term is promised.
+    fn may_start_chunk(&self, term: Term) -> bool;
+    /// An attempt failed and will be retried.
+    fn chunk_failed(&self, term: Term);
+    fn chunk_uploaded(&self, term: Term, end: &LogPoint);
+}
+
+pub(crate) struct Uploader {
+    pub(crate) object_log: ObjectLog,
+    pub(crate) local: Arc<LocalLog>,
+    pub(crate) log_thread: Arc<LogThread>,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) peers: Arc<PeerLinks>,
+    pub(crate) health: Arc<BucketHealth>,
+    pub(crate) metrics: Arc<Metrics>,
+    /// A chunk is due when its oldest entry has this age.
+    pub(crate) age_max: Duration,
+}
+
+/// Why uploading ended.
+#[derive(Debug)]
+pub(crate) enum UploadEnd {
+    /// It was told to.
+    Stopped,
+    /// Another process wrote the next chunk (R3): in this term, or, if that is known, in another.
+    Deposed { by: Option<Term>, why: String },
+    /// Repeating will not help: permissions, a damaged local database.
+    Failed(String),
+}
+
+impl Uploader {
+    /// Uploads the entries of one term.
+    pub(crate) async fn run(&self, primary: &Primary, driver: &dyn UploadEvents) -> UploadEnd {
+        let mut batching = ChunkBatching::default();
+        loop {
+            let entries = match self.next_entries(primary, &batching).await {
+                Ok(Some(entries)) => entries,
+                Ok(None) => continue,
+                Err(end) => return end,
+            };
+            if let Err(end) = self.upload(primary, entries, &mut batching, driver).await {
+                primary.uploads.stop();
+                return end;
+            }
+        }
+    }
+
+    /// Waits until a chunk is due and takes its entries out of the buffer, or reads them back.
+    async fn next_entries(
+        &self,
+        primary: &Primary,
+        batching: &ChunkBatching,
+    ) -> Result<Option<Vec<(Position, Arc<Entry>)>>, UploadEnd> {
+        if primary.uploads.is_stopped() {
+            return Err(UploadEnd::Stopped);
+        }
+        let delay = |now, waiting, arrived| batching.wait(now, waiting, self.log_thread.queued(), arrived);
+        match primary.uploads.next_chunk(self.local.uploaded().last_index, self.age_max, delay) {
+            Due::Entries(entries) => return Ok(Some(entries)),
+            Due::Stored(from) => return self.read_back(primary, from).await,
+            Due::Nothing => primary.uploads.changed().await,
+            Due::After(pause) => {
+                // Either more came or the oldest is old enough now: both are looked at again.
+                let _ = tokio::time::timeout(pause, primary.uploads.changed()).await;
+            }
+        }
+        Ok(None)
+    }
+
+    async fn read_back(
+        &self,
+        primary: &Primary,
+        from: LogIndex,
+    ) -> Result<Option<Vec<(Position, Arc<Entry>)>>, UploadEnd> {
+        let readers = self.local.readers.clone();
+        let read = tokio::task::spawn_blocking(move || readers.entries_from(from, CHUNK_BYTES_MAX))
+            .await
+            .map_err(|e| UploadEnd::Failed(format!("reading entries from {from}: {e}")))?
+            .map_err(|e| UploadEnd::Failed(format!("reading entries from {from}: {e}")))?;
+        if read.is_empty() {
+            // The writer handed them over and is about to commit them.
+            tokio::time::sleep(Duration::from_millis(5)).await;
+            return Ok(None);
+        }
+        Ok(Some(primary.uploads.begin_stored(read)))
+    }
+
+    async fn upload(
+        &self,
+        primary: &Primary,
+        entries: Vec<(Position, Arc<Entry>)>,
+        batching: &mut ChunkBatching,
+        driver: &dyn UploadEvents,
+    ) -> Result<(), UploadEnd> {
+        let tail = self.local.uploaded();
+        let Some((first_position, _)) = entries.first() else {
+            return Ok(());
+        };
+        if *first_position != tail.next_position {
+            return Err(UploadEnd::Failed(format!(
+                "the chunk after {} would begin at position {first_position}, not {}",
+                tail.seq, tail.next_position
+            )));
+        }
+        let entries: Vec<Arc<Entry>> = entries.into_iter().map(|(_, entry)| entry).collect();
+        let entry_count = entries.len();
+        let writer = ChunkWriter::new(&self.registry, primary.term);
+        let next = writer.point_after(&tail, &entries);
+        let meta = writer.meta_after(&tail);
+        let encoded = if entries.iter().map(|entry| entry_cost(entry)).sum::<usize>() <= ENCODE_INLINE_BYTES {
+            NewChunk::encode(meta, &entries)
+        } else {
+            tokio::task::spawn_blocking(move || NewChunk::encode(meta, &entries))
+                .await
+                .map_err(|e| UploadEnd::Failed(e.to_string()))?
+        };
+        let chunk = encoded.map_err(|e| UploadEnd::Failed(format!("chunk {}: {e}", next.seq)))?;
+        failpoint::hit("upload.chunk-encoded");
+        let started = Instant::now();
+        let size = chunk.file.bytes.len() as u64;
+        // R2: none is begun once a higher term is promised.
+        while !driver.may_start_chunk(primary.term) {
+            if primary.uploads.is_stopped() {
+                return Err(UploadEnd::Stopped);
+            }
+            tokio::time::sleep(GATE_PAUSE).await;
+        }
+        let mut landing = self.health.log.call();
+        let uploads = self.traced(primary, &next, entry_count, size);
+        let (mut refused, mut refused_since) = (None::<Instant>, None::<Instant>);
+        loop {
+            failpoint::hit("upload.before-create");
+            // The same bytes each time, whatever came of the try before (R3).
+            match self.object_log.create(&chunk).await {
+                Ok(Created::Landed) => break,
+                Ok(Created::Taken(other)) => {
+                    landing.answered();
+                    return Err(UploadEnd::Deposed {
+                        by: Some(other.meta.term),
+                        why: format!(
+                            "chunk {} was written by {} in term {}",
+                            next.seq, other.meta.node_id, other.meta.term
+                        ),
+                    });
+                }
+                // Only who knows of a later chunk deletes one: somebody else went on from here.
+                Ok(Created::CleanedUp) => {
+                    landing.answered();
+                    return Err(UploadEnd::Deposed {
+                        by: None,
+                        why: format!("chunk {} was written and merged by another node", next.seq),
+                    });
+                }
+                // Refused, too: credentials that are being changed, a clock that is wrong after a sleep.
+                Err(ReadError::Store(error)) => {
+                    let alone = !self.peers.any_connected();
+                    if error.is_retryable() {
+                        refused_since = None;
+                    }
+                    let lasts = !error.is_retryable()
+                        && refused_since.get_or_insert_with(Instant::now).elapsed() >= REFUSED_MAX;
+                    if lasts && !alone && primary.uploads.is_immediate() {
+                        // Nothing is acknowledged without the bucket, and another node may be let in.
+                        return Err(UploadEnd::Failed(error.to_string()));
+                    }
+                    if !error.is_retryable() && refused.is_none_or(|at| at.elapsed() >= REFUSED_SAID_EVERY) {
+                        refused = Some(Instant::now());
+                        tracing::error!(
+                            event = "upload_refused",
+                            %error,
+                            "object storage rejected an upload; retrying"
+                        );
+                    }
+                    tracing::debug!(seq = next.seq.0, %error, "object log: the chunk is not uploaded yet; retrying");
+                    self.metrics.chunk_retries.fetch_add(1, Ordering::Relaxed);
+                    landing.failed(error.to_string());
+                    driver.chunk_failed(primary.term);
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+                Err(error) => return Err(UploadEnd::Failed(error.to_string())),
+            }
+            if primary.uploads.is_stopped() {
+                return Err(UploadEnd::Stopped);
+            }
+        }
+        landing.answered();
+        drop(uploads);
+        failpoint::hit("upload.after-create");
+        let call = started.elapsed();
+        let waiting = primary.uploads.chunk_uploaded();
+        tracing::debug!(seq = next.seq.0, entries = entry_count, waiting, ?call, "chunk uploaded");
+        batching.landed(Instant::now(), call, entry_count, waiting);
+        self.metrics.chunk_creates.took(call);
+        self.metrics.chunks.fetch_add(1, Ordering::Relaxed);
+        self.metrics.chunk_bytes.fetch_add(size, Ordering::Relaxed);
+        self.local.observe_uploaded(next);
+        driver.chunk_uploaded(primary.term, &next);
+        failpoint::hit("upload.landed");
+        Ok(())
+    }
+
+    /// For each traced write that waits for this chunk, its upload.
+    fn traced(&self, primary: &Primary, chunk: &LogPoint, entries: usize, bytes: u64) -> Vec<Span> {
+        // Where a quorum commits nobody waits for the object log.
+        if !trace::is_on() || !primary.uploads.is_immediate() {
+            return vec![];
+        }
+        let upload = |write: Span| {
+            let chunk = ("netsy.chunk", (chunk.seq.0 as i64).into());
+            let (entries, bytes) = ((entries as i64).into(), (bytes as i64).into());
+            write.part("upload", [chunk, ("netsy.entries", entries), ("netsy.bytes", bytes)])
+        };
+        primary.publisher.traced(chunk.last_index).into_iter().map(upload).collect()
+    }
+}

@@ -1,0 +1,337 @@
+//! Executes the engine's requests for the manifest, the elector lock and registrations (R1, R10, R11).
+
+use crate::cluster::Registry;
+use crate::cluster::convert::to_stored;
+use crate::cluster::convert::{from_stored, registered};
+use crate::cluster::manifest_store::{ManifestStore, Swapped};
+use crate::cluster::peers::PeerLinks;
+use crate::error::StartError;
+use crate::host::random::nonce;
+use crate::telemetry::{BucketHealth, settle};
+use netsy_api::ids::{Incarnation, NodeId, Nonce};
+use netsy_objects::bootstrap::Beginning;
+use netsy_objects::manifest::Registration;
+use netsy_objects::object_log::ObjectLog;
+use netsy_objects::{Version, bootstrap, keys, manifest as stored};
+use netsy_protocol::command::StoreCall;
+use netsy_protocol::event::StoreResult;
+use netsy_protocol::manifest::{ElectorLock, Manifest};
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::sync::Arc;
+/// Versions remembered; the engine swaps from what it read or wrote last.
+const REMEMBERED_MAX: usize = 8;
+
+/// What [`ControlCalls`] needs from the driver.
+pub(crate) trait ControlEvents: Sync {
+    /// Whether the local log has any entry.
+    fn has_entries(&self) -> bool;
+    /// Whether this node is stopping, or draining before a stop.
+    fn is_leaving(&self) -> bool;
+    fn registrations_read(&self, found: Vec<Registration>);
+    /// Another process has registered under this node's name.
+    fn displaced(&self, why: String);
+}
+
+/// Objects that were read or written, by nonce: with what to swap from, and what this program does not know of them.
+pub(crate) struct Remembered<T>(Mutex<VecDeque<(Nonce, T, Version)>>);
+
+impl<T> Default for Remembered<T> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<T: Clone> Remembered<T> {
+    fn put(&self, nonce: Nonce, object: T, version: Version) {
+        let mut all = self.0.lock();
+        all.retain(|(known, _, _)| *known != nonce);
+        all.push_back((nonce, object, version));
+        if all.len() > REMEMBERED_MAX {
+            all.pop_front();
+        }
+    }
+
+    fn get(&self, nonce: Nonce) -> Option<(T, Version)> {
+        self.0.lock().iter().find(|(known, _, _)| *known == nonce).map(|(_, o, v)| (o.clone(), v.clone()))
+    }
+}
+
+pub(crate) struct ControlCalls {
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) object_log: ObjectLog,
+    pub(crate) peers: Arc<PeerLinks>,
+    pub(crate) health: Arc<BucketHealth>,
+    pub(crate) manifests: Remembered<stored::ClusterManifest>,
+    pub(crate) locks: Remembered<stored::ElectorLock>,
+}
+
+impl ControlCalls {
+    /// Makes one of the small calls.
+    pub(crate) async fn call(&self, what: StoreCall, driver: &dyn ControlEvents) -> StoreResult {
+        let mut waiting = self.health.control.call();
+        let result = match what {
+            StoreCall::ReadManifest => self.read_manifest(driver).await,
+            StoreCall::SwapManifest { expected, manifest } => self.swap_manifest(expected, *manifest).await,
+            StoreCall::ReadLock => self.read_lock().await,
+            StoreCall::SwapLock { expected, lock } => self.swap_lock(expected, *lock).await,
+            StoreCall::ListNodes => self.list_nodes(driver).await,
+            StoreCall::MarkStopped { node_id, incarnation } => {
+                mark_stopped(&self.registry.store, &node_id, incarnation).await.map(|()| StoreResult::Done)
+            }
+            StoreCall::LoadLog | StoreCall::CreateSeal { .. } | StoreCall::CheckSeal { .. } => {
+                return StoreResult::Refused("not a coordination call: it belongs to the object log".to_string());
+            }
+        };
+        settle(&mut waiting, result.as_ref().err());
+        result.unwrap_or_else(crate::cluster::convert::failed_call)
+    }
+
+    async fn read_manifest(&self, driver: &dyn ControlEvents) -> Result<StoreResult, StartError> {
+        // As of before the read: a cluster may be made while it is under way.
+        let made = self.registry.manifest().is_some() || driver.has_entries();
+        let found = self.registry.store.read_versioned().await?;
+        if found.is_none() && made {
+            // Told that there is none, the Elector would make another cluster, with itself as the only voter, and could
+            // lead without what the others acknowledged.
+            return Err(StartError::Config(format!(
+                "object {} is missing, but this node has a cluster's data: restore the bucket's objects, or correct \
+             storage.bucket_name and storage.key_prefix",
+                keys::CLUSTER
+            )));
+        }
+        Ok(StoreResult::Manifest(found.map(|(manifest, version)| {
+            let known = from_stored(&manifest);
+            self.registry.observe_manifest(&known);
+            self.manifests.put(manifest.nonce, manifest, version);
+            known
+        })))
+    }
+
+    async fn swap_manifest(&self, expected: Option<Nonce>, wanted: Manifest) -> Result<StoreResult, StartError> {
+        let beginning = match expected {
+            Some(_) => None,
+            None => match bootstrap::begin(&self.object_log).await {
+                Ok(beginning) => Some(beginning),
+                Err(error) => match self.registry.store.read().await {
+                    // Another node made the cluster meanwhile: what became of the file since does not matter.
+                    Ok(Some(_)) => return Ok(StoreResult::Lost),
+                    _ => return Err(error.into()),
+                },
+            },
+        };
+        let remembered = &self.manifests;
+        let before = match expected {
+            None => None,
+            Some(nonce) => match remembered.get(nonce) {
+                Some(found) => Some(found),
+                // Not remembered: what is there tells.
+                None => match self.registry.store.read_versioned().await? {
+                    Some((manifest, version)) if manifest.nonce == nonce => Some((manifest, version)),
+                    _ => return Ok(StoreResult::Lost),
+                },
+            },
+        };
+        let extra = before.as_ref().map(|(manifest, _)| manifest.extra.clone()).unwrap_or_default();
+        let next = to_stored(&wanted, extra);
+        Ok(match self.registry.store.swap(before.as_ref().map(|(_, version)| version), &next).await? {
+            Swapped::Mine(version) => {
+                self.registry.observe_manifest(&wanted);
+                remembered.put(next.nonce, next, version);
+                if let Some(beginning) = beginning {
+                    say_how_it_begins(beginning);
+                }
+                StoreResult::Done
+            }
+            Swapped::Lost => StoreResult::Lost,
+        })
+    }
+
+    async fn read_lock(&self) -> Result<StoreResult, StartError> {
+        let found = self.registry.store.read_lock().await?;
+        Ok(StoreResult::Lock(found.map(|(lock, version)| {
+            let known = ElectorLock {
+                node_id: lock.node_id.clone(),
+                session: lock.session,
+                address: lock.address.clone(),
+                counter: lock.counter,
+                nonce: lock.nonce,
+            };
+            self.locks.put(lock.nonce, lock, version);
+            known
+        })))
+    }
+
+    async fn swap_lock(&self, expected: Option<Nonce>, wanted: ElectorLock) -> Result<StoreResult, StartError> {
+        let remembered = &self.locks;
+        let before = match expected {
+            None => None,
+            Some(nonce) => match remembered.get(nonce) {
+                Some(found) => Some(found),
+                None => match self.registry.store.read_lock().await? {
+                    Some((lock, version)) if lock.nonce == nonce => Some((lock, version)),
+                    _ => return Ok(StoreResult::Lost),
+                },
+            },
+        };
+        let next = stored::ElectorLock {
+            schema_version: stored::SCHEMA_VERSION,
+            cluster_id: self.registry.identity.cluster_name.clone(),
+            node_id: wanted.node_id,
+            session: wanted.session,
+            address: wanted.address,
+            counter: wanted.counter,
+            nonce: wanted.nonce,
+            extra: before.as_ref().map(|(lock, _)| lock.extra.clone()).unwrap_or_default(),
+        };
+        Ok(match self.registry.store.swap_lock(before.as_ref().map(|(_, version)| version), &next).await? {
+            Swapped::Mine(version) => {
+                remembered.put(next.nonce, next, version);
+                StoreResult::Done
+            }
+            Swapped::Lost => StoreResult::Lost,
+        })
+    }
+
+    async fn list_nodes(&self, driver: &dyn ControlEvents) -> Result<StoreResult, StartError> {
+        let found = self.registry.store.registrations().await?;
+        if let Some(why) =
+            displaced(&self.registry.me.node_id, self.registry.me.incarnation, self.registry.boot, &found)
+        {
+            driver.displaced(why);
+        }
+        let nodes = found.iter().map(registered).collect();
+        let own = found.iter().find(|r| r.node_id == self.registry.me.node_id);
+        // Not while it is cut off from all others: they would take it out again.
+        let heard = self.peers.any_connected();
+        if own.is_some_and(|own| own.stopped) && heard && !driver.is_leaving() {
+            self.runs_again(driver).await?;
+        }
+        driver.registrations_read(found);
+        Ok(StoreResult::Nodes(nodes))
+    }
+
+    /// This node was taken out of the cluster while it was away, and is there: its registration says so again, as at a start.
+    async fn runs_again(&self, driver: &dyn ControlEvents) -> Result<(), StartError> {
+        let Some((found, version)) = self.registry.store.registration(&self.registry.me.node_id).await? else {
+            return Ok(());
+        };
+        let mine = (found.incarnation, found.boot) == (self.registry.me.incarnation, self.registry.boot);
+        if mine && found.stopped && !driver.is_leaving() {
+            tracing::info!(event = "registered_again", "this node was deregistered; registering again");
+            let runs = stored::Registration { stopped: false, nonce: nonce()?, ..found };
+            // Lost: looked at again with the next list.
+            self.registry.store.swap_registration(Some(&version), &runs).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Once the cluster is made: before, it may come otherwise.
+fn say_how_it_begins(beginning: Beginning) {
+    match beginning {
+        Beginning::Keys(begun) => tracing::info!(
+            event = "bootstrapped",
+            entries = begun.entries,
+            revision = begun.revision.0,
+            "bootstrapping a new cluster from {}",
+            keys::BOOTSTRAP
+        ),
+        Beginning::Log { file: true } => tracing::warn!(
+            event = "bootstrap_not_used",
+            "the bucket already has an object log, which the cluster keeps using: {} is ignored",
+            keys::BOOTSTRAP
+        ),
+        Beginning::Log { file: false } | Beginning::Nothing => {}
+    }
+}
+
+/// Whether another process has registered under this node's name since this one did (R11: the newer registration is the
+/// node): two that go on would take the lock and the Primary's place from each other for ever, and on copies of one
+/// database they would vote twice.
+fn displaced(name: &NodeId, own: Incarnation, boot: u64, found: &[stored::Registration]) -> Option<String> {
+    let other = found.iter().find(|r| r.node_id == *name)?;
+    let how = match other.incarnation == own {
+        true if other.boot > boot => "on a copy of this database",
+        true => return None,
+        false => "with another database",
+    };
+    Some(format!(
+        "another process has since started as node {name}, {how} (its addresses: {}): give it another --node-id, or \
+         stop one of the two permanently",
+        other.peer_urls.iter().chain(&other.client_urls).cloned().collect::<Vec<_>>().join(", ")
+    ))
+}
+
+/// Marks a registration as stopped. It keeps its nonce, by which a process whose own it is knows it again.
+pub(crate) async fn mark_stopped(
+    store: &ManifestStore,
+    node_id: &NodeId,
+    incarnation: Incarnation,
+) -> Result<(), StartError> {
+    while let Some((found, version)) = store.registration(node_id).await? {
+        if found.incarnation != incarnation || found.stopped {
+            break;
+        }
+        let stopped = stored::Registration { stopped: true, ..found };
+        if let Swapped::Mine(_) = store.swap_registration(Some(&version), &stopped).await? {
+            break;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::Node;
+    use netsy_objects::calls::{CallEnd, ObjectKind};
+    use std::time::Duration;
+
+    #[tokio::test]
+    async fn what_a_cluster_cannot_begin_with_is_not_read_all_the_time() {
+        let folder = tempfile::tempdir().expect("folder");
+        let buckets = crate::test_nodes::buckets(folder.path()).await;
+        std::fs::create_dir_all(folder.path().join("store")).expect("the store's folder");
+        let file = folder.path().join("store").join(keys::BOOTSTRAP);
+        std::fs::write(&file, "no such file").expect("put there");
+        let metrics = buckets.metrics.clone();
+        let reads = || metrics.of(ObjectKind::Other).reads.ended(CallEnd::Success);
+        let config = crate::config::tests::config(&folder.path().join("node"));
+        let node = Node::start(config, buckets, None).await.expect("starts");
+        let before = reads();
+        while reads() == before {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert!(reads() - before <= 8, "{} reads in a second", reads() - before);
+        std::fs::remove_file(&file).expect("removed");
+        node.serving().await.expect("serves");
+        node.finish().await;
+    }
+
+    #[test]
+    fn the_newer_registration_of_a_name_is_the_node() {
+        let name = |name| NodeId::new(name).expect("valid");
+        let found = |node, incarnation, boot| stored::Registration {
+            schema_version: stored::SCHEMA_VERSION,
+            cluster_id: "c".into(),
+            node_id: name(node),
+            incarnation: Incarnation(incarnation),
+            boot,
+            stopped: false,
+            client_urls: vec![],
+            peer_urls: vec!["https://h:2380".into()],
+            version: String::new(),
+            nonce: Nonce(1),
+            extra: Default::default(),
+        };
+        let why = |other| displaced(&name("a"), Incarnation(1), 3, &[found("b", 9, 9), other]);
+        assert_eq!(why(found("a", 1, 3)), None);
+        assert_eq!(why(found("c", 2, 4)), None, "not registered any more");
+        let text = why(found("a", 1, 4)).expect("told");
+        assert!(text.contains("on a copy of this database (its addresses: https://h:2380)"), "{text}");
+        let text = why(found("a", 2, 1)).expect("told");
+        assert!(text.contains("since started as node a, with another database"), "{text}");
+    }
+}

@@ -1,0 +1,198 @@
+//! Reading and swapping `cluster.json` and registrations (R1, R11).
+
+use crate::error::ManifestStoreError;
+use bytes::Bytes;
+use netsy_api::ids::{NodeId, Session};
+use netsy_objects::feature_level::FeatureLevel;
+use netsy_objects::manifest::{ClusterManifest, ElectorLock, JsonObject, ManifestError, Registration};
+use netsy_objects::settle::{Settled, create_settled, swap_settled};
+use netsy_objects::{Bucket, Version, keys};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+/// Registrations listed at a time.
+const LIST_MAX: usize = 1000;
+
+/// How a swap ended.
+#[derive(Debug)]
+pub(crate) enum Swapped {
+    /// Ours is in place.
+    Mine(Version),
+    /// Another write came first: read again.
+    Lost,
+}
+
+/// The small objects that are written by compare-and-swap only.
+pub(crate) struct ManifestStore {
+    bucket: Arc<dyn Bucket>,
+    /// The highest level that this node accepts.
+    pub(crate) feature_level_max: FeatureLevel,
+    /// The highest level of any manifest read or written.
+    level_seen: AtomicU32,
+    /// The level for the next manifest that this node writes.
+    level_approved: AtomicU32,
+    /// The level for the first manifest, if this node creates the cluster.
+    pub(crate) initial_feature_level: FeatureLevel,
+    /// The process that registers through this store.
+    pub(crate) session: Session,
+}
+
+impl ManifestStore {
+    pub(crate) fn new(bucket: Arc<dyn Bucket>) -> Self {
+        let min = || AtomicU32::new(FeatureLevel::MIN.0);
+        Self {
+            bucket,
+            feature_level_max: FeatureLevel::MAX,
+            level_seen: min(),
+            level_approved: min(),
+            initial_feature_level: FeatureLevel::MIN,
+            session: Session(0),
+        }
+    }
+
+    /// The cluster's level, which decides the format of everything that this node writes.
+    pub(crate) fn feature_level(&self) -> FeatureLevel {
+        FeatureLevel(self.level_seen.load(Ordering::Relaxed))
+    }
+
+    /// Every member accepts `level`: until the next call, a write of the manifest raises the cluster to it.
+    pub(crate) fn approve_feature_level(&self, level: FeatureLevel) {
+        self.level_approved.store(level.0, Ordering::Relaxed);
+    }
+
+    fn saw(&self, manifest: &ClusterManifest) {
+        self.level_seen.fetch_max(manifest.feature_level().0, Ordering::Relaxed);
+    }
+
+    /// The manifest; `None` where no cluster was ever made.
+    pub(crate) async fn read(&self) -> Result<Option<ClusterManifest>, ManifestStoreError> {
+        Ok(self.read_versioned().await?.map(|(manifest, _)| manifest))
+    }
+
+    pub(crate) async fn read_versioned(&self) -> Result<Option<(ClusterManifest, Version)>, ManifestStoreError> {
+        Ok(self.get(keys::CLUSTER).await?.inspect(|(manifest, _)| self.saw(manifest)))
+    }
+
+    pub(crate) async fn registration(
+        &self,
+        node: &NodeId,
+    ) -> Result<Option<(Registration, Version)>, ManifestStoreError> {
+        self.get(&keys::node(node)).await
+    }
+
+    /// Writes `manifest` where `expected` stands (`None`: where there is none).
+    pub(crate) async fn swap(
+        &self,
+        expected: Option<&Version>,
+        manifest: &ClusterManifest,
+    ) -> Result<Swapped, ManifestStoreError> {
+        let approved = FeatureLevel(self.level_approved.load(Ordering::Relaxed));
+        let mut manifest = manifest.clone();
+        manifest
+            .raise_feature_level(self.feature_level().max(expected.map_or(self.initial_feature_level, |_| approved)));
+        let is_mine = |found: &ClusterManifest| {
+            // An earlier attempt at this write may have carried a higher level.
+            self.saw(found);
+            found.nonce == manifest.nonce
+        };
+        let swapped = self.put(keys::CLUSTER, expected, &manifest, is_mine).await?;
+        if matches!(swapped, Swapped::Mine(_)) {
+            self.saw(&manifest);
+        }
+        Ok(swapped)
+    }
+
+    pub(crate) async fn swap_registration(
+        &self,
+        expected: Option<&Version>,
+        registration: &Registration,
+    ) -> Result<Swapped, ManifestStoreError> {
+        // One that is marked as stopped has the nonce of the one before.
+        let (nonce, stopped) = (registration.nonce, registration.stopped);
+        let key = keys::node(&registration.node_id);
+        let registration =
+            Registration { schema_version: self.feature_level().schema_version(), ..registration.clone() };
+        self.put(&key, expected, &registration, move |r: &Registration| (r.nonce, r.stopped) == (nonce, stopped)).await
+    }
+
+    pub(crate) async fn read_lock(&self) -> Result<Option<(ElectorLock, Version)>, ManifestStoreError> {
+        self.get(keys::ELECTOR).await
+    }
+
+    pub(crate) async fn swap_lock(
+        &self,
+        expected: Option<&Version>,
+        lock: &ElectorLock,
+    ) -> Result<Swapped, ManifestStoreError> {
+        let nonce = lock.nonce;
+        let lock = ElectorLock { schema_version: self.feature_level().schema_version(), ..lock.clone() };
+        self.put(keys::ELECTOR, expected, &lock, move |l: &ElectorLock| l.nonce == nonce).await
+    }
+
+    /// All registrations; one that is deleted meanwhile is left out.
+    pub(crate) async fn registrations(&self) -> Result<Vec<Registration>, ManifestStoreError> {
+        let mut found = Vec::new();
+        let mut after: Option<String> = None;
+        loop {
+            let listed = self.bucket.list(keys::NODES, after.as_deref(), LIST_MAX).await?;
+            for object in &listed {
+                let Some(node) = keys::parse_node(&object.key) else { continue };
+                if let Some((registration, _)) = self.registration(&node).await? {
+                    found.push(registration);
+                }
+            }
+            match listed.last() {
+                Some(last) if listed.len() >= LIST_MAX => after = Some(last.key.clone()),
+                _ => return Ok(found),
+            }
+        }
+    }
+
+    async fn get<T: JsonObject>(&self, key: &str) -> Result<Option<(T, Version)>, ManifestStoreError> {
+        // A second time where it cannot be read: it may have been damaged on its way.
+        let mut before: Option<ManifestError> = None;
+        loop {
+            let Some(object) = self.bucket.get(key).await? else { return Ok(None) };
+            match (T::from_json(&object.bytes), before) {
+                (Ok(read), None) => return Ok(Some((read, object.version))),
+                (Ok(read), Some(error)) => {
+                    tracing::warn!(
+                        event = "object_damaged_on_way",
+                        error = %of_object(key, error),
+                        "object damaged in transit; a second read was intact"
+                    );
+                    return Ok(Some((read, object.version)));
+                }
+                (Err(error), None) => before = Some(error),
+                (Err(error), Some(_)) => return Err(of_object(key, error).into()),
+            }
+        }
+    }
+
+    async fn put<T: JsonObject>(
+        &self,
+        key: &str,
+        expected: Option<&Version>,
+        object: &T,
+        same: impl Fn(&T) -> bool + Send + Sync,
+    ) -> Result<Swapped, ManifestStoreError> {
+        let bytes = Bytes::from(object.to_json()?);
+        let is_mine = |found: &[u8]| T::from_json(found).is_ok_and(|found| same(&found));
+        let settled = match expected {
+            None => create_settled(&*self.bucket, key, bytes, &is_mine).await?,
+            Some(_) => swap_settled(&*self.bucket, key, expected, bytes, &is_mine).await?,
+        };
+        Ok(match settled {
+            Settled::Mine(version) => Swapped::Mine(version),
+            Settled::Theirs(_) | Settled::Missing => Swapped::Lost,
+        })
+    }
+}
+
+/// What is wrong with it, and which object it is.
+fn of_object(key: &str, error: ManifestError) -> ManifestError {
+    match error {
+        ManifestError::Invalid(why) => ManifestError::Invalid(format!("object {key}: {why}")),
+        ManifestError::Unsupported(why) => ManifestError::Unsupported(format!("object {key}: {why}")),
+    }
+}

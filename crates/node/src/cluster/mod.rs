@@ -1,0 +1,115 @@
+//! This node's view of the cluster: the manifest, the registrations and the peer connections.
+
+pub(crate) mod control;
+pub(crate) mod convert;
+pub(crate) mod identity;
+pub(crate) mod manifest_store;
+pub(crate) mod peers;
+
+use crate::cluster::identity::Identity;
+use crate::cluster::manifest_store::ManifestStore;
+use crate::config::NodeConfig;
+use netsy_api::ids::NodeId;
+use netsy_objects::manifest::Registration;
+use netsy_objects::member::Membership;
+use netsy_protocol::manifest::{Manifest, ProcessId, usual_member_id};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
+
+/// After a slow or failed read, the cached registrations are used for this long without another attempt.
+const READ_RETRY_PAUSE: Duration = Duration::from_secs(10);
+
+/// Identifies this process, and caches the newest manifest and registrations that it has read.
+pub(crate) struct Registry {
+    /// R1, R11.
+    pub(crate) me: ProcessId,
+    /// How often this database has been started.
+    pub(crate) boot: u64,
+    pub(crate) identity: Identity,
+    pub(crate) store: ManifestStore,
+    manifest: Mutex<Option<Arc<Manifest>>>,
+    registrations: Mutex<Registrations>,
+    /// Turns true when MemberRemove has removed this node.
+    removed: watch::Sender<bool>,
+}
+
+#[derive(Default)]
+struct Registrations {
+    known: Arc<Vec<Registration>>,
+    read_at: Option<Instant>,
+    failed_at: Option<Instant>,
+}
+
+impl Registry {
+    pub(crate) fn new(config: &NodeConfig, me: ProcessId, boot: u64, store: ManifestStore) -> Self {
+        Self {
+            me,
+            boot,
+            identity: Identity::new(config),
+            store,
+            manifest: Mutex::default(),
+            registrations: Mutex::default(),
+            removed: watch::Sender::default(),
+        }
+    }
+
+    /// The newest manifest observed.
+    pub(crate) fn manifest(&self) -> Option<Arc<Manifest>> {
+        self.manifest.lock().clone()
+    }
+
+    pub(crate) fn observe_manifest(&self, manifest: &Manifest) {
+        let mut newest = self.manifest.lock();
+        if newest.as_ref().is_none_or(|known| known.config_version < manifest.config_version) {
+            if let Some(id) = manifest.members.get(&self.me.node_id) {
+                self.identity.set_member_id(*id);
+            }
+            *newest = Some(Arc::new(manifest.clone()));
+        }
+    }
+
+    /// A node's member id: the manifest's, or the one that it will get.
+    pub(crate) fn member_id(&self, node_id: &NodeId) -> u64 {
+        let known = self.manifest().and_then(|manifest| manifest.members.get(node_id).copied());
+        known.unwrap_or_else(|| usual_member_id(&self.identity.cluster_name, node_id))
+    }
+
+    /// The registrations last read. The engine reads them at least every 30 seconds.
+    pub(crate) fn registrations(&self) -> Arc<Vec<Registration>> {
+        self.registrations.lock().known.clone()
+    }
+
+    /// This node's membership, if it runs in etcd mode.
+    pub(crate) fn membership(&self) -> Option<Membership> {
+        self.registrations().iter().find(|r| r.node_id == self.me.node_id)?.membership()
+    }
+
+    pub(crate) fn set_registrations(&self, found: Vec<Registration>) {
+        *self.registrations.lock() =
+            Registrations { known: Arc::new(found), read_at: Some(Instant::now()), failed_at: None };
+        if self.membership().is_some_and(|member| member.removed) {
+            self.removed.send_replace(true);
+        }
+    }
+
+    /// Whether the registrations are older than `age_max`, and no read has failed recently.
+    pub(crate) fn should_read_registrations(&self, age_max: Duration) -> bool {
+        let Registrations { read_at, failed_at, .. } = *self.registrations.lock();
+        read_at.is_none_or(|at| at.elapsed() >= age_max) && failed_at.is_none_or(|at| at.elapsed() >= READ_RETRY_PAUSE)
+    }
+
+    /// Records that a read failed or timed out, unless another one has succeeded since it `began`.
+    pub(crate) fn registrations_unavailable(&self, began: Instant) {
+        let mut cached = self.registrations.lock();
+        if cached.read_at.is_none_or(|at| at < began) {
+            cached.failed_at = Some(Instant::now());
+        }
+    }
+
+    pub(crate) async fn removed(&self) {
+        // The sender lives as long as `self`.
+        let _ = self.removed.subscribe().wait_for(|removed| *removed).await;
+    }
+}

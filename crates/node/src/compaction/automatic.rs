@@ -1,0 +1,135 @@
+//! Compacts periodically, at a revision that the watches of every node allow.
+
+use crate::apply::AppliedState;
+use crate::driver::Driver;
+use crate::error::NodeError;
+use crate::propose::Proposer;
+use netsy_api::ids::Revision;
+use netsy_mvcc::WriteRequest;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+pub(crate) struct AutoCompactor {
+    pub(crate) state: Arc<AppliedState>,
+    pub(crate) driver: Arc<Driver>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) interval: Duration,
+    pub(crate) retention: Duration,
+}
+
+impl AutoCompactor {
+    pub(crate) async fn run(self) {
+        // `apply` subscribes before `request` can cause an agreement.
+        tokio::join!(biased; self.apply(), self.request());
+    }
+
+    /// Compacts by itself every `compaction_interval`, keeping `compaction_retention` and what live watches need, while this
+    /// node is Primary. Revisions are noted before that, too: else nothing would ever be compacted where no Primary stays for as long
+    /// as the retention.
+    async fn request(&self) {
+        let (interval, retention) = (self.interval, self.retention);
+        if interval.is_zero() {
+            return;
+        }
+        // Samples often enough that the retention is kept to within a tenth.
+        let pause = (interval.min(retention.max(Duration::from_secs(1))) / 10).max(Duration::from_millis(100));
+        let mut samples: VecDeque<(Instant, Revision)> = VecDeque::new();
+        let (mut led, mut next) = (None, Instant::now());
+        loop {
+            tokio::time::sleep(pause).await;
+            samples.push_back((Instant::now(), self.state.revision()));
+            // Of those that are old enough the newest counts.
+            while samples.get(1).is_some_and(|(at, _)| at.elapsed() >= retention) {
+                samples.pop_front();
+            }
+            let leads = self.driver.role().primary().map(|primary| primary.term);
+            if leads != led {
+                // The other nodes, whose watches count, have time to follow a new Primary.
+                (led, next) = (leads, Instant::now() + interval);
+            }
+            if leads.is_none() || Instant::now() < next {
+                continue;
+            }
+            next = Instant::now() + interval;
+            let Some(&(_, target)) = samples.front().filter(|(at, _)| at.elapsed() >= retention) else { continue };
+            if target <= self.state.compact_revision() || target.0 <= 1 {
+                continue;
+            }
+            // Once no node's watches need what lies below it, the engine says so.
+            self.driver.request_compaction(target);
+        }
+    }
+
+    /// Proposes each compaction that every node has agreed to.
+    async fn apply(&self) {
+        let mut agreed = self.driver.watch_agreed_compaction();
+        while agreed.changed().await.is_ok() {
+            let revision = *agreed.borrow_and_update();
+            if revision <= self.state.compact_revision() {
+                continue;
+            }
+            match self.proposer.submit(WriteRequest::Compact { revision }).await {
+                Ok(_) => tracing::info!(event = "compaction_automatic", revision = revision.0, "automatic compaction"),
+                // A client has compacted further in the meantime.
+                Err(NodeError::Mvcc(_)) => {}
+                Err(error) => {
+                    tracing::warn!(event = "compaction_put_off", %error, "automatic compaction failed; retrying")
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_nodes::alone;
+    use netsy_api::etcdserverpb::PutRequest;
+    #[tokio::test]
+    async fn what_is_younger_than_the_retention_is_not_compacted() {
+        let folder = tempfile::tempdir().expect("folder");
+        let retention = Duration::from_secs(1);
+        let often = |config: &mut crate::NodeConfig| {
+            (config.copies_min, config.compaction_retention) = (1, retention);
+            config.compaction_interval = Duration::from_millis(100);
+        };
+        let node = alone(folder.path(), often).await;
+        let (mut begun, started) = (Vec::new(), Instant::now());
+        let mut compactions = std::collections::BTreeSet::new();
+        while compactions.len() < 3 {
+            assert!(started.elapsed() < Duration::from_secs(60), "compacted to {compactions:?}");
+            let at = Instant::now();
+            let put = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
+            begun.push((node.write(WriteRequest::Put(put)).await.expect("a write").revision, at));
+            let compacted = node.compact_revision();
+            if let Some((_, at)) = begun.iter().find(|(revision, _)| *revision == compacted) {
+                assert!(at.elapsed() >= retention, "{compacted} is gone after {:?}", at.elapsed());
+                compactions.insert(compacted);
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        node.finish().await;
+    }
+
+    #[tokio::test]
+    async fn what_is_old_is_compacted_though_no_primary_stays_for_long() {
+        let folder = tempfile::tempdir().expect("folder");
+        let often = |config: &mut crate::NodeConfig| {
+            (config.copies_min, config.compaction_retention) = (1, Duration::from_secs(3));
+            config.compaction_interval = Duration::from_millis(100);
+        };
+        let node = alone(folder.path(), often).await;
+        let began = Instant::now();
+        while node.compact_revision() < Revision(2) {
+            assert!(began.elapsed() < Duration::from_secs(60), "nothing is compacted");
+            let put = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
+            node.write(WriteRequest::Put(put)).await.expect("a write");
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            let term = node.term();
+            node.0.driver.depose(term);
+            node.serving().await.expect("serves again");
+        }
+        node.finish().await;
+    }
+}

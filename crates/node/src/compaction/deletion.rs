@@ -1,0 +1,234 @@
+//! Removes compacted history, first from the index and then from the local database.
+
+use crate::apply::AppliedState;
+use crate::apply::store::Generation;
+use crate::driver::Driver;
+use crate::error::NodeError;
+use crate::host::{Host, failpoint};
+use crate::log::LocalLog;
+use crate::telemetry::metrics::Metrics;
+use crate::write::LogThread;
+use netsy_api::ids::{LogIndex, Position, Revision};
+use netsy_localdb as localdb;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
+
+/// Keys of the index looked at under one lock by a compaction.
+const COMPACT_KEYS_PER_STEP: usize = 1024;
+/// Rows deleted in one commit, so that writes wait little for it: how many at first, and at most.
+const DELETE_ROWS: (usize, usize) = (50, 500);
+/// A delete that takes longer is followed by a smaller one: each row may be a read of a slow disk, and one that took 4 s would
+/// look like a disk that hangs.
+const DELETE_TIME: Duration = Duration::from_millis(500);
+/// Pause while a long read needs what is to be removed.
+const PIN_PAUSE: Duration = Duration::from_millis(20);
+/// Pause between two deletes.
+const DELETE_PAUSE: Duration = Duration::from_millis(2);
+
+pub(crate) struct RowDeleter {
+    pub(crate) host: Arc<Host>,
+    pub(crate) state: Arc<AppliedState>,
+    pub(crate) local: Arc<LocalLog>,
+    pub(crate) log_thread: Arc<LogThread>,
+    pub(crate) driver: Arc<Driver>,
+    pub(crate) metrics: Arc<Metrics>,
+    /// The newest compaction whose rows are deleted.
+    pub(crate) compacted: watch::Sender<Revision>,
+}
+
+impl RowDeleter {
+    /// Waits until the rows of the compaction at `revision` are deleted.
+    pub(crate) async fn wait(&self, revision: Revision) -> Result<(), NodeError> {
+        Ok(self.host.wait_for(&self.compacted, |done| *done >= revision).await?)
+    }
+
+    /// Removes what compactions let go, first from the index, then from the database.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let mut shown = self.state.watch_compact_revision();
+        loop {
+            let (wanted, visible) = {
+                let store = self.state.store.read();
+                (store.compact_revision(), store.visible_index())
+            };
+            if wanted > *self.compacted.borrow() {
+                let began = Instant::now();
+                let removed = self.remove_through(wanted, visible).await;
+                if removed.is_ok() || !self.host.is_stopping() {
+                    self.metrics.compactions.ended(began, &removed);
+                }
+                match removed {
+                    Ok(()) => {
+                        // Whoever waits for the space may want to use it.
+                        self.local.measure_size().await;
+                        self.compacted.send_replace(wanted);
+                    }
+                    Err(reason) => {
+                        if self.host.is_stopping() {
+                            return;
+                        }
+                        tracing::error!(
+                            event = "compaction_failed",
+                            %reason,
+                            "compaction: could not delete rows; retrying"
+                        );
+                        self.metrics.background_failures.fetch_add(1, Ordering::Relaxed);
+                        tokio::time::sleep(Duration::from_secs(1)).await;
+                    }
+                }
+                continue;
+            }
+            tokio::select! {
+                () = self.host.stopping() => return,
+                changed = shown.changed() => if changed.is_err() { return },
+            }
+        }
+    }
+
+    /// Removes what the compaction at `revision` let go, which is visible at the entry `logged`.
+    async fn remove_through(&self, revision: Revision, logged: LogIndex) -> Result<(), String> {
+        let (started, mut rows, mut at_once) = (Instant::now(), 0, DELETE_ROWS.0);
+        // Rows go only once the object log has them: a restore then needs none of them from here.
+        self.driver.wait_uploaded(logged).await?;
+        failpoint::hit("compaction.logged");
+        loop {
+            // The state is that of the local database, whose place a snapshot may have taken.
+            self.state.wait_applied(self.state.store.installed()).await.map_err(|e| e.to_string())?;
+            // Not beyond: what a later compaction lets go, or a later entry, may not be in the object log yet.
+            let (step, state) = {
+                let mut store = self.state.store.write();
+                (store.compact_index(COMPACT_KEYS_PER_STEP, revision, logged), store.generation())
+            };
+            failpoint::hit("compaction.index-step");
+            if !step.removed.is_empty() {
+                let removed = step.removed.len();
+                self.state.store.readers_passed().await;
+                if !self.delete_rows(state, step.removed, &mut at_once, logged).await? {
+                    continue; // With the new state.
+                }
+                rows += removed;
+            }
+            if step.done {
+                let seconds = started.elapsed().as_secs_f64();
+                tracing::info!(
+                    event = "compaction_done",
+                    revision = revision.0,
+                    rows,
+                    seconds,
+                    "compaction: rows deleted"
+                );
+                return Ok(());
+            }
+            if step.waiting {
+                // A long read still needs them.
+                tokio::time::sleep(PIN_PAUSE).await;
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Deletes rows that are out of the index of `state`. False: a snapshot has taken the local database's place, and its own
+    /// state's compaction does it.
+    async fn delete_rows(
+        &self,
+        state: Generation,
+        rows: Vec<Position>,
+        at_once: &mut usize,
+        visible: LogIndex,
+    ) -> Result<bool, String> {
+        // Not while a snapshot, a hash or a new state reads them.
+        let _snapshot_rows_stay = self.local.deletions_during_scan.lock().await;
+        let _rows_stay = self.local.deletions.lock().await;
+        let mut rest = &rows[..];
+        while !rest.is_empty() {
+            let (rows, later) = rest.split_at(rest.len().min(*at_once));
+            rest = later;
+            failpoint::hit("compaction.before-delete");
+            loop {
+                let (delete, store) = (rows.to_vec(), self.state.store.clone());
+                let deleted = self.log_thread.with(move |db| {
+                    // Asked on the thread that installs snapshots. One may still have older rows of the same keys, which are
+                    // gone here: without these, they would count again.
+                    if store.is_replaced(state) {
+                        return Ok(None);
+                    }
+                    let started = Instant::now();
+                    // What it lets go is visible: a restart must not go back behind it (R8).
+                    let batch =
+                        localdb::Batch { delete: &delete, visible_index: Some(visible), ..localdb::Batch::default() };
+                    db.commit(&batch).map(|()| Some(started.elapsed()))
+                });
+                match deleted.await {
+                    Ok(Ok(Some(took))) => {
+                        *at_once = next_delete(*at_once, took);
+                        break;
+                    }
+                    Ok(Ok(None)) => return Ok(false),
+                    Ok(Err(error)) if error.may_pass() => {
+                        // They are out of the index already, so they must go: nothing else would take them away.
+                        tracing::warn!(
+                            event = "compaction_waits",
+                            %error,
+                            "compaction: could not delete rows; retrying"
+                        );
+                        tokio::time::sleep(Duration::from_secs(1)).await;
+                    }
+                    Ok(Err(error)) => {
+                        self.driver.halt(format!("local database: {error}"));
+                        return Err(error.to_string());
+                    }
+                    Err(gone) => return Err(gone.to_string()),
+                }
+            }
+            failpoint::hit("compaction.after-delete");
+            self.metrics.rows_compacted.fetch_add(rows.len() as u64, Ordering::Relaxed);
+            tokio::time::sleep(DELETE_PAUSE).await;
+        }
+        Ok(true)
+    }
+}
+
+/// How many rows the next delete may have, after one of up to `rows` that took so long.
+fn next_delete(rows: usize, took: Duration) -> usize {
+    if took > DELETE_TIME { (rows / 2).max(1) } else { (rows * 2).min(DELETE_ROWS.1) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_nodes::alone;
+    #[test]
+    fn deletes_stay_far_below_what_a_hanging_disk_takes() {
+        // Of a disk that reads a hundred pages a second, and of one that does so at once.
+        for (per_row, most) in [(10, 100), (0, 500)] {
+            let (mut rows, mut largest) = (DELETE_ROWS.0, 0);
+            for _ in 0..20 {
+                let took = Duration::from_millis(per_row * rows as u64);
+                assert!(took <= Duration::from_secs(1), "{rows} rows took {took:?}");
+                largest = largest.max(rows);
+                rows = next_delete(rows, took);
+            }
+            assert_eq!(largest, most);
+        }
+        assert_eq!((0..20).fold(500, |rows, _| next_delete(rows, Duration::from_secs(2))), 1, "never none");
+    }
+
+    #[tokio::test]
+    async fn a_hash_does_not_wait_for_a_snapshot() {
+        let folder = tempfile::tempdir().expect("folder");
+        let node = alone(folder.path(), |_| ()).await;
+        let hash = node.hash().await.expect("a hash");
+        // As while the bucket takes nothing; and a compaction waits for it.
+        let snapshot = node.0.local.deletions_during_scan.lock().await;
+        let state = node.0.state.store.read().generation();
+        let mut at_once = DELETE_ROWS.0;
+        let mut compaction = Box::pin(node.0.row_deleter.delete_rows(state, vec![], &mut at_once, LogIndex(0)));
+        assert!(futures::poll!(&mut compaction).is_pending());
+        let again = tokio::time::timeout(Duration::from_secs(30), node.hash()).await;
+        assert_eq!(again.expect("it waits for the snapshot"), Ok(hash));
+        drop(snapshot);
+        compaction.await.expect("there is nothing to delete");
+        node.finish().await;
+    }
+}

@@ -1,0 +1,199 @@
+//! Inputs from the components that the driver runs.
+
+use super::Output;
+use crate::apply::applier::ApplyEvents;
+use crate::archive::loader::LoadEvents;
+use crate::archive::uploader::{UploadEnd, UploadEvents};
+use crate::cluster::control::ControlEvents;
+use crate::driver::Driver;
+use crate::error::{Ended, Unavailable};
+use crate::replication::StreamEvents;
+use crate::write::LogEvents;
+use crate::write::primary::Primary;
+use crate::write::queue::Payload;
+use netsy_api::ids::{LogIndex, Term};
+use netsy_api::log::Entry;
+use netsy_objects::manifest::Registration;
+use netsy_objects::object_log::LogPoint;
+use netsy_protocol::engine::Creating;
+use netsy_protocol::engine::NotPrimary;
+use netsy_protocol::event::{CallId, Event, LocalSeq, LogPiece, StreamId};
+use netsy_protocol::message::Beat;
+use netsy_protocol::message::{Hello, ToPrimary, ToReplica};
+use std::sync::Arc;
+
+impl LogEvents for Driver {
+    fn may_create(&self, term: Term) -> Creating {
+        self.query(|engine, _| engine.may_create(term))
+    }
+
+    fn appended(&self, term: Term, last: LogIndex) -> Result<LocalSeq, NotPrimary> {
+        self.step(|engine, now| engine.appended(now, term, last))
+    }
+
+    fn durable(&self, seq: LocalSeq) {
+        self.step(|engine, now| engine.local_done(now, seq));
+    }
+
+    fn first_entry_changed(&self, index: LogIndex) {
+        self.step(|engine, _| engine.set_entries_from(index));
+    }
+
+    fn installing(&self) {
+        self.building_changed();
+    }
+
+    fn disk_full(&self, full: bool) {
+        self.handle(Event::DiskFull(full));
+    }
+
+    fn leading(&self, primary: Arc<Primary>) {
+        self.handle(Event::Leading(primary.term));
+        self.emit(Output::Leading(primary));
+    }
+
+    fn halt(&self, why: String) {
+        Driver::halt(self, why);
+    }
+}
+
+impl ApplyEvents for Driver {
+    fn is_elected(&self) -> bool {
+        self.query(|engine, now| engine.elected_for(now)).is_some()
+    }
+
+    fn building_changed(&self) {
+        // The Primary may be about to compact, so it first learns what watches will need.
+        let needs = self.watch_needs();
+        self.step(|engine, now| {
+            self.report_watch_needs(&needs, engine, now);
+            // Read under the engine's lock: one snapshot may be installed while another is applied.
+            engine.handle(now, Event::Building(self.context.state.is_building()));
+        });
+    }
+
+    fn halt(&self, why: String) {
+        Driver::halt(self, why);
+    }
+}
+
+impl StreamEvents for Driver {
+    fn accepted(&self, stream: StreamId, hello: Hello, entry_bytes: u64) {
+        self.step(|engine, now| {
+            engine.set_entry_bytes(entry_bytes);
+            engine.handle(now, Event::StreamHello { stream, hello: Box::new(hello) });
+        });
+    }
+
+    fn closed(&self, stream: StreamId) {
+        self.handle(Event::StreamClosed(stream));
+        self.emit(Output::RefreshRole);
+    }
+
+    fn heard(&self, stream: StreamId) {
+        self.step(|engine, now| engine.heard(now, stream));
+    }
+
+    fn primary_frame(&self, stream: StreamId, frame: ToReplica, entries: Vec<Arc<Entry>>) {
+        let changes_leader = matches!(frame, ToReplica::Welcome(_) | ToReplica::Refused { .. });
+        let payload = Payload { entries, snapshot: None };
+        self.step_with(payload, |engine, now| engine.handle(now, Event::FromPrimary { stream, frame }));
+        if changes_leader {
+            self.emit(Output::RefreshRole);
+        }
+    }
+
+    fn replica_frame(&self, stream: StreamId, frame: ToPrimary) {
+        match frame {
+            ToPrimary::Receipt(receipt) => self.step(|engine, now| engine.receipt(now, stream, receipt)),
+            frame => self.handle(Event::FromReplica { stream, frame }),
+        }
+    }
+
+    fn heartbeat(&self, stream: StreamId) -> Beat {
+        self.query(|engine, _| engine.beat(stream))
+    }
+
+    fn term_at(&self, index: LogIndex) -> Option<Term> {
+        Driver::term_at(self, index)
+    }
+
+    fn acting(&self) -> Option<Arc<Primary>> {
+        self.role.acting()
+    }
+}
+
+impl UploadEvents for Driver {
+    fn may_start_chunk(&self, term: Term) -> bool {
+        self.query(|engine, _| engine.may_start_chunk(term))
+    }
+
+    fn chunk_failed(&self, term: Term) {
+        self.step(|engine, now| engine.chunk_failed(now, term));
+    }
+
+    fn chunk_uploaded(&self, term: Term, end: &LogPoint) {
+        self.step(|engine, now| engine.chunk_landed(now, term, end.seq, end.last_index));
+    }
+}
+
+impl LoadEvents for Driver {
+    fn is_elected(&self) -> bool {
+        ApplyEvents::is_elected(self)
+    }
+
+    fn term_at(&self, index: LogIndex) -> Option<Term> {
+        Driver::term_at(self, index)
+    }
+
+    fn offer(&self, call: CallId, piece: LogPiece, payload: Payload) -> Option<LocalSeq> {
+        self.step_with(payload, |engine, now| engine.handle(now, Event::LogPiece { call, piece })).1
+    }
+
+    fn halt(&self, why: String) {
+        Driver::halt(self, why);
+    }
+}
+
+impl ControlEvents for Driver {
+    fn has_entries(&self) -> bool {
+        self.status().end > LogIndex(0)
+    }
+
+    fn is_leaving(&self) -> bool {
+        self.context.host.is_stopping() || self.status().stopping
+    }
+
+    fn registrations_read(&self, found: Vec<Registration>) {
+        self.observe_registrations(found);
+    }
+
+    fn displaced(&self, why: String) {
+        self.end(Unavailable::LeaderChanged, Ended::Failed(why));
+    }
+}
+
+impl Driver {
+    pub(super) fn uploads_ended(&self, primary: &Primary, end: UploadEnd) {
+        match end {
+            UploadEnd::Stopped => {}
+            // What it was about to upload may not be in the local log any more.
+            UploadEnd::Failed(why) if primary.is_retired() => {
+                tracing::debug!(term = primary.term.0, %why, "an upload from a past term failed");
+            }
+            UploadEnd::Deposed { by, why } => {
+                tracing::warn!(
+                    event = "log_taken_over",
+                    term = primary.term.0,
+                    %why,
+                    "another process is writing the object log"
+                );
+                self.step(|engine, now| engine.chunk_taken(now, primary.term, by));
+            }
+            UploadEnd::Failed(why) => {
+                tracing::error!(event = "log_not_writable", %why, "this node cannot write the object log");
+                self.end(Unavailable::LeaderChanged, Ended::Failed(why));
+            }
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! Owns the protocol engine and the node's role. See docs/decisions/0006-protocol-engine.md.
+//!
+//! Inputs arrive from many threads, through `events` and `requests`, and take the engine's lock. Under that lock, operations on
+//! the local database go to the log thread's queue, and everything else goes to one output queue. One caller at a time drains
+//! it, so outputs take effect in order, and only they change the role. No output blocks.
+
+mod bucket_calls;
+mod commands;
+mod events;
+pub(crate) mod lost_commits;
+mod quorum_loss;
+pub(crate) mod read_index;
+mod registrations;
+mod reports;
+pub(crate) mod requests;
+pub(crate) mod role;
+#[cfg(test)]
+mod tests;
+mod ticks;
+mod waiting_reads;
+
+use crate::apply::AppliedState;
+use crate::apply::applier::Applier;
+use crate::archive::loader::Loader;
+use crate::archive::uploader::Uploader;
+use crate::cluster::Registry;
+use crate::cluster::control::ControlCalls;
+use crate::cluster::peers::PeerLinks;
+use crate::config::NodeConfig;
+use crate::driver::waiting_reads::WaitingReads;
+use crate::error::{Ended, Unavailable};
+use crate::host::Host;
+use crate::host::clock::boot_millis;
+use crate::host::fail_stop::FailStop;
+use crate::log::LocalLog;
+use crate::replication::Streams;
+use crate::telemetry::BucketHealth;
+use crate::telemetry::elections::Elections;
+use crate::telemetry::metrics::Metrics;
+use crate::write::LogThread;
+use crate::write::primary::Primary;
+use crate::write::queue::{Payload, QueueItem};
+use netsy_api::ids::{Revision, Term};
+use netsy_localdb::CommitMark;
+use netsy_protocol::command::Command;
+use netsy_protocol::engine::Engine;
+use netsy_protocol::event::{CallId, Event, LocalSeq};
+use parking_lot::Mutex;
+use quorum_loss::QuorumLoss;
+use role::Role;
+use std::collections::{BTreeMap, VecDeque};
+use std::future::Future;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Weak};
+use ticks::Timer;
+use tokio::sync::{oneshot, watch};
+
+/// The components on which the driver executes the engine's commands.
+pub(crate) struct Workers {
+    pub(crate) applier: Arc<Applier>,
+    pub(crate) log_thread: Arc<LogThread>,
+    pub(crate) streams: Arc<Streams>,
+    pub(crate) uploader: Uploader,
+    pub(crate) loader: Arc<Loader>,
+    pub(crate) control: ControlCalls,
+    pub(crate) peers: Arc<PeerLinks>,
+}
+
+/// What the driver shares with the rest of the node.
+pub(crate) struct Context {
+    pub(crate) config: Arc<NodeConfig>,
+    pub(crate) host: Arc<Host>,
+    pub(crate) state: Arc<AppliedState>,
+    pub(crate) local: Arc<LocalLog>,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) health: Arc<BucketHealth>,
+    pub(crate) metrics: Arc<Metrics>,
+}
+
+pub(crate) struct Driver {
+    /// For the tasks that the driver spawns.
+    this: Weak<Self>,
+    engine: Mutex<Engine>,
+    outputs: Mutex<Outputs>,
+    role: Role,
+    timer: Timer,
+    reads: WaitingReads,
+    commit_mark: Mutex<CommitMark>,
+    /// Cancels bucket requests that the engine may abandon.
+    cancellations: Mutex<BTreeMap<CallId, oneshot::Sender<()>>>,
+    /// Counts the watch floors that have come into force.
+    watch_floors: AtomicU64,
+    notices: Notices,
+    workers: Workers,
+    context: Context,
+}
+
+enum Output {
+    Engine(Command),
+    /// The log thread accepts proposals for this term.
+    Leading(Arc<Primary>),
+    /// Takes the term and the Primary from the engine's status.
+    RefreshRole,
+}
+
+#[derive(Default)]
+struct Outputs {
+    queue: VecDeque<Output>,
+    draining: bool,
+}
+
+/// What the engine has announced, kept for those who wait for it or report it.
+#[derive(Default)]
+struct Notices {
+    /// The cluster no longer needs this node, which only finishes its requests.
+    left: watch::Sender<bool>,
+    /// Set at the end of a graceful stop, to what it left undone.
+    stopped: watch::Sender<Option<String>>,
+    /// The newest compaction that every node has agreed to.
+    agreed_compaction: watch::Sender<Revision>,
+    /// Why the last operator request was rejected.
+    rejection: Mutex<Option<String>>,
+    /// Held during an operator request, so that a rejection belongs to it.
+    operator: tokio::sync::Mutex<()>,
+    quorum: Mutex<QuorumLoss>,
+    elections: Mutex<Elections>,
+}
+
+impl Driver {
+    /// `term` is that of the log's last entry. Nothing happens before [`start`](Self::start).
+    pub(crate) fn new(
+        engine: Engine,
+        term: Term,
+        commit_mark: CommitMark,
+        workers: Workers,
+        context: Context,
+    ) -> Arc<Self> {
+        Arc::new_cyclic(|this| Self {
+            this: this.clone(),
+            engine: Mutex::new(engine),
+            outputs: Mutex::default(),
+            role: Role::new(term),
+            timer: Timer::default(),
+            reads: WaitingReads::default(),
+            commit_mark: Mutex::new(commit_mark),
+            cancellations: Mutex::default(),
+            watch_floors: AtomicU64::new(0),
+            notices: Notices::default(),
+            workers,
+            context,
+        })
+    }
+
+    /// Executes the engine's first commands, and starts its ticks.
+    pub(crate) fn start(&self) {
+        self.step(|_, _| ());
+        self.spawn("ticks", |driver| async move { driver.run_ticks().await });
+    }
+
+    pub(crate) fn role(&self) -> &Role {
+        &self.role
+    }
+
+    /// Ends the node with an error, because continuing could lose committed state.
+    pub(crate) fn halt(&self, why: String) {
+        if self.context.host.is_ended() {
+            // After the end, a full disk or a missing log thread says nothing about the data.
+            tracing::debug!(%why, "the node had already stopped");
+        } else {
+            tracing::error!(event = "halted", %why, "halted");
+        }
+        self.end(Unavailable::LeaderChanged, Ended::Failed(format!("halted: {why}")));
+    }
+
+    /// Ends the node. Waiting writes fail with `reason`.
+    pub(crate) fn end(&self, reason: Unavailable, ended: Ended) {
+        self.context.host.begin_stop();
+        if let Some(primary) = self.role.acting() {
+            primary.end(reason);
+        }
+        self.context.state.hub.stop();
+        self.workers.applier.stop();
+        self.context.host.set_ended(ended);
+        self.reads.end();
+    }
+
+    fn spawn<F: Future<Output = ()> + Send + 'static>(&self, name: &'static str, task: impl FnOnce(Arc<Self>) -> F) {
+        if let Some(this) = self.this.upgrade() {
+            self.context.host.spawn(name, task(this));
+        }
+    }
+
+    /// Reads from the engine.
+    fn query<T>(&self, query: impl FnOnce(&Engine, u64) -> T) -> T {
+        query(&self.engine.lock(), boot_millis())
+    }
+
+    fn handle(&self, event: Event) {
+        self.step(|engine, now| engine.handle(now, event));
+    }
+
+    /// Calls the engine, and executes the resulting commands.
+    fn step<T>(&self, input: impl FnOnce(&mut Engine, u64) -> T) -> T {
+        self.step_with(Payload::default(), input).0
+    }
+
+    /// Like [`step`](Self::step), with the data that the input refers to. Also returns the last local operation that results.
+    fn step_with<T>(&self, mut payload: Payload, input: impl FnOnce(&mut Engine, u64) -> T) -> (T, Option<LocalSeq>) {
+        let _fail_stop = FailStop("engine");
+        let log_thread = &self.workers.log_thread;
+        let (mut wake, mut last_local) = (false, None);
+        let (result, has_outputs) = {
+            let mut engine = self.engine.lock();
+            let result = input(&mut engine, boot_millis());
+            let mut outputs = None;
+            while let Some(command) = engine.next_command() {
+                match command {
+                    Command::Local { seq, op } => {
+                        wake |= log_thread.queue.push(seq, op, &mut payload);
+                        last_local = Some(seq);
+                        continue;
+                    }
+                    // The log thread rolls the state back, in order with its other operations.
+                    Command::StepDown { term, shown } => {
+                        wake |= log_thread.queue.push_item(QueueItem::StepDown { term, applied: shown });
+                    }
+                    _ => {}
+                }
+                outputs.get_or_insert_with(|| self.outputs.lock()).queue.push_back(Output::Engine(command));
+            }
+            (result, outputs.is_some())
+        };
+        if wake {
+            log_thread.wake();
+        }
+        if has_outputs {
+            self.drain();
+        }
+        (result, last_local)
+    }
+
+    /// Executes `output` after those that are already queued.
+    fn emit(&self, output: Output) {
+        let _fail_stop = FailStop("engine");
+        self.outputs.lock().queue.push_back(output);
+        self.drain();
+    }
+
+    /// Executes the queued outputs, unless another caller is doing so.
+    fn drain(&self) {
+        loop {
+            let batch = {
+                let mut outputs = self.outputs.lock();
+                if outputs.draining || outputs.queue.is_empty() {
+                    return;
+                }
+                outputs.draining = true;
+                std::mem::take(&mut outputs.queue)
+            };
+            for output in batch {
+                match output {
+                    Output::Engine(command) => self.execute(command),
+                    Output::Leading(primary) => self.begin_serving(&primary),
+                    Output::RefreshRole => self.refresh_role(),
+                }
+            }
+            self.outputs.lock().draining = false;
+        }
+    }
+}

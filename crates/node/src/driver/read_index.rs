@@ -1,0 +1,115 @@
+//! Leadership confirmation for linearizable reads (R9).
+
+use crate::driver::waiting_reads::ReadOutcome;
+use crate::driver::{Context, Driver};
+use crate::error::{NodeError, Unavailable};
+use crate::telemetry::trace;
+use crate::write::primary::Primary;
+use netsy_api::ids::{LogIndex, Term};
+use netsy_protocol::read::{ReadStart, ReadTicket};
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// How often a read is retried when its lease expires before it finishes.
+pub(crate) const READ_TRIES_MAX: usize = 16;
+/// The pause before a read that found no Primary tries again.
+const NO_PRIMARY_PAUSE: Duration = Duration::from_millis(20);
+
+/// Admits a linearizable read. One that a lease admitted must be validated afterwards.
+#[derive(Clone, Copy)]
+pub(crate) struct ReadPermit(Option<ReadTicket>);
+
+impl Driver {
+    /// Waits for a Primary and a read index, and until that index is applied.
+    pub(crate) async fn begin_read(&self) -> Result<ReadPermit, NodeError> {
+        let _span = trace::part("confirm read");
+        let Context { host, state, .. } = &self.context;
+        let mut leader = self.role.watch_leader();
+        loop {
+            leader.mark_unchanged();
+            let start = self.step(|engine, now| match engine.read_begin(now) {
+                ReadStart::Now(ticket) => Ok(Start::Leased(ticket, engine.committed())),
+                // Registered under the engine's lock, so that the read cannot be released before it waits.
+                ReadStart::Wait(id) => self.reads.wait(id).map(Start::Waiting),
+                ReadStart::NoPrimary => Ok(Start::NoPrimary),
+            })?;
+            match start {
+                Start::Leased(ticket, committed) => {
+                    // A replica may apply a committed entry before the Primary does.
+                    state.wait_applied(committed).await?;
+                    return Ok(ReadPermit(Some(ticket)));
+                }
+                Start::Waiting(outcome) => {
+                    if let ReadOutcome::Ready(index) = outcome.await.map_err(|_| Unavailable::Stopped)? {
+                        state.wait_applied(index).await?;
+                        return Ok(ReadPermit(None));
+                    }
+                }
+                Start::NoPrimary => {}
+            }
+            if host.is_ended() || self.has_stopped() {
+                return Err(Unavailable::Stopped.into());
+            }
+            let _ = tokio::time::timeout(NO_PRIMARY_PAUSE, leader.changed()).await;
+        }
+    }
+
+    /// Whether what was read since `permit` was issued may be returned. If not, read again.
+    pub(crate) fn is_valid(&self, permit: ReadPermit) -> bool {
+        permit.0.is_none_or(|ticket| self.query(|engine, now| engine.read_end(now, ticket)))
+    }
+
+    /// Returns once the applied state includes everything that was committed at the call.
+    pub(crate) async fn read_index(&self) -> Result<(), NodeError> {
+        for _ in 0..READ_TRIES_MAX {
+            if self.is_valid(self.begin_read().await?) {
+                return Ok(());
+            }
+        }
+        Err(Unavailable::TimedOut.into())
+    }
+
+    /// Confirms that `primary` still leads. A request that it evaluated without creating an entry is a read and needs this.
+    /// `NotPrimary` means that the request had no effect and can be forwarded.
+    pub(crate) async fn confirm_leadership(&self, primary: &Primary) -> Result<(), NodeError> {
+        for _ in 0..READ_TRIES_MAX {
+            if !self.role.is_current(primary) {
+                return Err(Unavailable::NotPrimary.into());
+            }
+            let permit = tokio::select! {
+                biased;
+                permit = self.begin_read() => permit?,
+                // Otherwise it would wait, like a read on a replica, for the next Primary.
+                why = self.term_ended(primary) => return Err(why.into()),
+            };
+            // The confirmation must be this term's, not a later one's.
+            if self.is_valid(permit) && self.role.is_current(primary) {
+                return Ok(());
+            }
+        }
+        Err(Unavailable::TimedOut.into())
+    }
+
+    /// Whether the engine still leads `term`. The role follows it with a delay.
+    pub(crate) fn leads_term(&self, term: Term) -> bool {
+        self.is_valid(ReadPermit(Some(ReadTicket::Own(term))))
+    }
+
+    /// Resolves when the term ends, with the error for requests that it did not start.
+    pub(crate) async fn term_ended(&self, primary: &Primary) -> Unavailable {
+        primary.ended().await;
+        // A node that ends as Primary cannot forward them.
+        if self.context.host.is_stopping() && self.role.is_primary() {
+            Unavailable::Stopped
+        } else {
+            Unavailable::NotPrimary
+        }
+    }
+}
+
+enum Start {
+    /// With the commit index.
+    Leased(ReadTicket, LogIndex),
+    Waiting(oneshot::Receiver<ReadOutcome>),
+    NoPrimary,
+}

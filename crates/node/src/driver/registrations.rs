@@ -1,0 +1,52 @@
+//! Reads registrations outside the engine's schedule, and tells it which members must not get a vote.
+
+use crate::driver::Driver;
+use netsy_objects::manifest::Registration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
+
+/// A listing waits this long for the bucket, and then uses the cached registrations.
+const READ_TIMEOUT: Duration = Duration::from_millis(500);
+
+impl Driver {
+    pub(crate) fn observe_registrations(&self, found: Vec<Registration>) {
+        for (node_id, member) in found.iter().filter_map(|r| Some((&r.node_id, r.membership()?))) {
+            self.step(|engine, _| engine.hold_learner(node_id, member.learner || member.removed));
+        }
+        self.context.registry.set_registrations(found);
+    }
+
+    /// The registrations, read again if they are older than `age_max` and the bucket responds promptly.
+    pub(crate) async fn registrations(&self, age_max: Duration) -> Arc<Vec<Registration>> {
+        let registry = &self.context.registry;
+        if registry.should_read_registrations(age_max) {
+            let (began, (done, read)) = (Instant::now(), oneshot::channel());
+            // A slow read continues, for the next listing.
+            self.spawn("reading registrations", |driver| async move {
+                let _ = done.send(driver.refresh_registrations().await);
+            });
+            if tokio::time::timeout(READ_TIMEOUT, read).await.is_err() {
+                registry.registrations_unavailable(began);
+            }
+        }
+        registry.registrations()
+    }
+
+    /// The current registrations, or the cached ones if the read fails.
+    pub(crate) async fn refresh_registrations(&self) -> Arc<Vec<Registration>> {
+        let registry = &self.context.registry;
+        match registry.store.registrations().await {
+            Ok(found) => self.observe_registrations(found),
+            Err(error) => {
+                tracing::warn!(
+                    event = "registrations_unreadable",
+                    %error,
+                    "could not read node registrations; using the cached list"
+                );
+                registry.registrations_unavailable(Instant::now());
+            }
+        }
+        registry.registrations()
+    }
+}

@@ -1,0 +1,184 @@
+//! Queries and requests from the rest of the node.
+
+use crate::driver::Driver;
+use crate::telemetry::elections::ElectionSeen;
+use netsy_api::ids::{LogIndex, NodeId, Revision, Term};
+use netsy_protocol::event::Event;
+use netsy_protocol::message::Message;
+use netsy_protocol::status::Status;
+use std::future::Future;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// How often an operator request checks whether it has taken effect.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// What an operator can ask of the cluster.
+pub(crate) enum OperatorRequest {
+    MovePrimary(Option<NodeId>),
+    SetCluster { quorum: Option<i32>, copies_min: Option<usize> },
+    RemoveNode(NodeId),
+    Recover { lost: Vec<NodeId> },
+}
+
+impl Driver {
+    pub(crate) fn status(&self) -> Status {
+        self.query(|engine, now| engine.status(now))
+    }
+
+    pub(crate) fn committed(&self) -> LogIndex {
+        self.query(|engine, _| engine.committed())
+    }
+
+    pub(crate) fn term_at(&self, index: LogIndex) -> Option<Term> {
+        self.query(|engine, _| engine.term_at(index))
+    }
+
+    /// The last entry from a term before `term`.
+    pub(crate) fn log_before(&self, term: Term) -> LogIndex {
+        self.query(|engine, _| engine.log_before(term))
+    }
+
+    /// The last entry for which a replica has sent a receipt.
+    pub(crate) fn held_by_replica(&self, node_id: &NodeId) -> Option<LogIndex> {
+        self.query(|engine, _| engine.held_by_replica(node_id))
+    }
+
+    /// R12: why there can be no election, and how many voters are missing.
+    pub(crate) fn quorum_lost(&self) -> Option<(String, usize)> {
+        self.notices.quorum.lock().reported()
+    }
+
+    /// Newest first.
+    pub(crate) fn elections(&self) -> Vec<ElectionSeen> {
+        self.notices.elections.lock().recent()
+    }
+
+    pub(crate) fn peer_message(&self, from: NodeId, message: Message) {
+        self.handle(Event::Message { from, message });
+    }
+
+    pub(crate) fn peer_up(&self, peer: NodeId) {
+        self.handle(Event::PeerUp(peer));
+    }
+
+    pub(crate) fn peer_down(&self, peer: NodeId) {
+        self.handle(Event::PeerDown(peer));
+    }
+
+    /// Connects to the nodes that the engine announced before this node listened.
+    pub(crate) fn peers_started(&self) {
+        self.step(|engine, _| engine.tell_nodes());
+    }
+
+    /// Whether it is this node's task to write snapshots.
+    pub(crate) fn makes_snapshots(&self) -> bool {
+        self.query(|engine, _| engine.makes_snapshots())
+    }
+
+    /// Delegates snapshots to another node, if there is one.
+    pub(crate) fn snapshots_failed(&self) {
+        self.handle(Event::SnapshotsFailed);
+    }
+
+    /// Asks every node whether its watches allow a compaction at `revision`.
+    pub(crate) fn request_compaction(&self, revision: Revision) {
+        self.handle(Event::CompactWanted(revision));
+    }
+
+    /// Changes whenever every node has agreed to a compaction.
+    pub(crate) fn watch_agreed_compaction(&self) -> watch::Receiver<Revision> {
+        self.notices.agreed_compaction.subscribe()
+    }
+
+    pub(crate) fn request_manifest_rewrite(&self) {
+        self.step(|engine, _| engine.request_manifest_rewrite());
+    }
+
+    /// Waits until the object log covers `index`. The Primary uploads it at once.
+    pub(crate) async fn wait_uploaded(&self, index: LogIndex) -> Result<(), String> {
+        let (mut uploaded, mut leader) = (self.context.local.watch_uploaded(), self.role.watch_leader());
+        while uploaded.borrow_and_update().last_index < index {
+            leader.mark_unchanged();
+            if let Some(primary) = self.role.primary() {
+                primary.uploads.flush();
+            }
+            // Both senders live as long as `self`.
+            tokio::select! {
+                () = self.context.host.stopping() => return Err("the node is stopping".to_string()),
+                _ = uploaded.changed() => {}
+                _ = leader.changed() => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Submits `request` and polls `outcome` until it has taken effect. The error says why it was rejected.
+    pub(crate) async fn operate<T>(
+        &self,
+        request: OperatorRequest,
+        outcome: impl Fn() -> Option<T>,
+    ) -> Result<T, String> {
+        let _one_at_a_time = self.notices.operator.lock().await;
+        *self.notices.rejection.lock() = None;
+        self.handle(match request {
+            OperatorRequest::MovePrimary(to) => Event::MovePrimary(to),
+            OperatorRequest::SetCluster { quorum, copies_min } => Event::SetCluster { quorum, copies_min },
+            OperatorRequest::RemoveNode(node_id) => Event::RemoveNode(node_id),
+            OperatorRequest::Recover { lost } => Event::Recover { lost },
+        });
+        loop {
+            if let Some(why) = self.notices.rejection.lock().take() {
+                return Err(why);
+            }
+            if let Some(outcome) = outcome() {
+                return Ok(outcome);
+            }
+            tokio::select! {
+                () = self.context.host.wait_ended() => return Err("the node has stopped".to_string()),
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
+            }
+        }
+    }
+
+    /// Starts a graceful stop. Resolves when the cluster no longer needs this node, or with what was left undone.
+    pub(crate) fn leave(&self) -> impl Future<Output = Result<(), String>> {
+        self.step(|engine, now| engine.stop_with_bucket_check(now));
+        let mut left = self.notices.left.subscribe();
+        async move {
+            tokio::select! {
+                _ = left.wait_for(|left| *left) => Ok(()),
+                stopped = self.wait_stopped() => stopped,
+            }
+        }
+    }
+
+    /// After [`leave`](Self::leave), marks the registration as stopped.
+    pub(crate) fn deregister(&self) -> impl Future<Output = Result<(), String>> {
+        self.handle(Event::Finish);
+        self.wait_stopped()
+    }
+
+    async fn wait_stopped(&self) -> Result<(), String> {
+        let mut stopped = self.notices.stopped.subscribe();
+        let undone = stopped.wait_for(Option::is_some).await.ok().and_then(|undone| undone.clone());
+        undone.filter(|undone| !undone.is_empty()).map_or(Ok(()), Err)
+    }
+
+    pub(crate) fn has_left(&self) -> bool {
+        *self.notices.left.borrow()
+    }
+
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.notices.stopped.borrow().is_some()
+    }
+
+    /// The term in which the engine waits for a bucket check before it gives up the cluster's last vote.
+    pub(crate) fn bucket_check_requested(&self) -> Option<Term> {
+        self.query(|engine, _| engine.bucket_check_requested())
+    }
+
+    pub(crate) fn bucket_checked(&self, term: Term) {
+        self.step(|engine, now| engine.bucket_checked(now, term));
+    }
+}

@@ -1,0 +1,166 @@
+use crate::api::Components;
+use crate::apply::applier::Applier;
+use crate::archive::loader::Loader;
+use crate::archive::uploader::UploadEnd;
+use crate::driver::Driver;
+use crate::error::{NodeError, Unavailable};
+use crate::test_nodes::{HungDisk, alone, buckets, member};
+use crate::write::primary::Primary;
+use crate::write::proposal::Written;
+use crate::write::upload_buffer::UploadBuffer;
+use netsy_api::etcdserverpb::{PutRequest, RangeRequest};
+use netsy_api::ids::{LogIndex, Revision, Term};
+use netsy_mvcc::WriteRequest;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::task::JoinHandle;
+
+/// Keeps the driver from executing its outputs until it is dropped.
+pub(crate) struct HeldCommands(Arc<Driver>);
+
+impl Drop for HeldCommands {
+    fn drop(&mut self) {
+        self.0.outputs.lock().draining = false;
+        self.0.drain();
+    }
+}
+
+impl Driver {
+    pub(crate) async fn hold_commands(self: &Arc<Self>) -> HeldCommands {
+        while std::mem::replace(&mut self.outputs.lock().draining, true) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        HeldCommands(self.clone())
+    }
+
+    /// Ends `term` as if a Primary of the next one had written the next chunk.
+    pub(crate) fn depose(&self, term: Term) {
+        self.step(|engine, now| engine.chunk_taken(now, term, Some(term.next())));
+    }
+
+    pub(crate) fn applier(&self) -> &Arc<Applier> {
+        &self.workers.applier
+    }
+
+    pub(crate) fn loader(&self) -> &Loader {
+        &self.workers.loader
+    }
+}
+
+fn put(key: &'static str) -> WriteRequest {
+    WriteRequest::Put(PutRequest { key: key.into(), value: "v".into(), ..PutRequest::default() })
+}
+
+/// A write that the engine calls committed, which nobody gets to carry out yet.
+async fn committed_and_held(node: &Arc<Components>) -> (HeldCommands, JoinHandle<Result<Written, NodeError>>) {
+    let before = node.state.applied_index();
+    let held = node.driver.hold_commands().await;
+    let writer = node.clone();
+    let written = tokio::spawn(async move { writer.proposer.submit(put("k")).await });
+    while node.driver.committed() == before {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    (held, written)
+}
+
+#[tokio::test]
+async fn what_is_committed_when_a_term_ends_is_shown_though_that_was_not_carried_out_yet() {
+    let folder = tempfile::tempdir().expect("folder");
+    let node = alone(folder.path(), |config| config.copies_min = 1).await;
+    let (inner, before) = (node.0.clone(), node.0.state.applied_index());
+    let (held, written) = committed_and_held(&inner).await;
+    assert_eq!(inner.state.applied_index(), before, "it waits");
+    let term = node.term();
+    inner.driver.depose(term);
+    inner.log_thread.with(|_| ()).await.expect("the log thread did what was asked of it");
+    drop(held);
+    written.await.expect("no panic").expect("acknowledged");
+    let key = RangeRequest { key: "k".into(), serializable: true, ..RangeRequest::default() };
+    assert_eq!(node.range(&key).await.expect("a read").count, 1, "and there");
+    // The next term goes on from there.
+    node.serving().await.expect("serves again");
+    node.write(put("l")).await.expect("a write");
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn what_watches_needed_before_a_floor_does_not_count_after_it() {
+    let folder = tempfile::tempdir().expect("folder");
+    let node = alone(folder.path(), |_| ()).await;
+    let needs = node.0.driver.watch_needs();
+    assert!(node.0.driver.is_current(&needs));
+    node.0.driver.refuse_watches_below(Revision(1));
+    assert!(!node.0.driver.is_current(&needs), "a watch may have begun below it in between");
+    assert!(node.0.driver.is_current(&node.0.driver.watch_needs()));
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn a_node_that_halts_does_not_call_a_write_refused_that_may_be_done() {
+    let folder = tempfile::tempdir().expect("folder");
+    let node = alone(folder.path(), |config| config.copies_min = 1).await;
+    let inner = node.0.clone();
+    let (held, written) = committed_and_held(&inner).await;
+    inner.driver.halt("a test".into());
+    // Of a write, etcd says "no leader" only where it did not begin it.
+    assert_eq!(written.await.expect("no panic"), Err(Unavailable::LeaderChanged.into()));
+    drop(held);
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn a_read_that_waits_for_a_proof_ends_with_the_node() {
+    let folder = tempfile::tempdir().expect("folder");
+    // The proof is a reading of the manifest, which is not begun while commands are held.
+    let node = alone(folder.path(), |_| ()).await;
+    let held = node.0.driver.hold_commands().await;
+    let mut read = Box::pin(node.read_index());
+    assert!(futures::poll!(&mut read).is_pending());
+    // Not by the engine's word.
+    node.0.driver.halt("a test".into());
+    let read = tokio::time::timeout(Duration::from_secs(5), read).await.expect("it does not wait any more");
+    assert_eq!(read, Err(Unavailable::Stopped.into()));
+    let later = tokio::time::timeout(Duration::from_secs(5), node.read_index()).await.expect("nor does the next");
+    assert_eq!(later, Err(Unavailable::Stopped.into()));
+    drop(held);
+    node.finish().await;
+}
+
+/// R8.
+#[tokio::test]
+async fn writes_wait_for_the_quorum_again_once_it_is_in_time() {
+    let folder = tempfile::tempdir().expect("folder");
+    let a = member(folder.path(), "a", buckets(folder.path()).await, |_| ()).await;
+    let b = member(folder.path(), "b", buckets(folder.path()).await, |_| ()).await;
+    let put = || WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
+    let by_quorum = || async {
+        let began = Instant::now();
+        while a.0.driver.role().primary().is_some_and(|primary| primary.uploads.is_immediate()) {
+            assert!(began.elapsed() < Duration::from_secs(60), "the object log still commits");
+            a.write(put()).await.expect("a write");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    by_quorum().await;
+    let disk = HungDisk::of(&b).await;
+    a.write(put()).await.expect("the object log has it");
+    assert!(a.0.driver.role().primary().is_some_and(|primary| primary.uploads.is_immediate()));
+    disk.mend().await;
+    by_quorum().await;
+    b.finish().await;
+    a.finish().await;
+}
+
+#[tokio::test]
+async fn an_upload_that_fails_after_its_term_ends_nothing() {
+    let folder = tempfile::tempdir().expect("folder");
+    let node = alone(folder.path(), |_| ()).await;
+    let of_term = |term| Primary::new(term, node.0.state.clone(), UploadBuffer::new(LogIndex(0), true, 1));
+    let primary = of_term(Term(1));
+    primary.end(Unavailable::LeaderChanged);
+    node.0.driver.uploads_ended(&primary, UploadEnd::Failed("entries that are gone".into()));
+    assert!(!node.0.host.is_ended());
+    node.0.driver.uploads_ended(&of_term(Term(2)), UploadEnd::Failed("no permission".into()));
+    assert!(node.0.host.is_ended());
+    node.finish().await;
+}

@@ -1,0 +1,88 @@
+//! Ticks the engine every tenth of the heartbeat interval, and by the deadlines that it requests.
+
+use super::Output;
+use crate::driver::Driver;
+use crate::host::clock::boot_millis;
+use netsy_api::ids::Revision;
+use netsy_protocol::engine::Engine;
+use netsy_protocol::event::Event;
+use parking_lot::Mutex;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::sync::Notify;
+
+#[derive(Default)]
+pub(super) struct Timer {
+    /// By the boot clock.
+    deadline: Mutex<Option<u64>>,
+    changed: Notify,
+}
+
+impl Timer {
+    /// Keeps the earlier of the two deadlines.
+    pub(super) fn wake_by(&self, at: u64) {
+        if self.keep_earlier(at) {
+            self.changed.notify_one();
+        }
+    }
+
+    fn keep_earlier(&self, at: u64) -> bool {
+        let mut deadline = self.deadline.lock();
+        let earlier = deadline.is_none_or(|known| at < known);
+        if earlier {
+            *deadline = Some(at);
+        }
+        earlier
+    }
+}
+
+/// The lowest revision that watches needed at one moment.
+pub(super) struct WatchNeeds {
+    lowest: Option<Revision>,
+    floors: u64,
+}
+
+impl Driver {
+    pub(super) async fn run_ticks(&self) {
+        let interval = (self.context.config.heartbeat_interval / 10).max(Duration::from_millis(1));
+        loop {
+            let deadline = self.timer.deadline.lock().take();
+            let pause =
+                deadline.map_or(interval, |at| Duration::from_millis(at.saturating_sub(boot_millis())).min(interval));
+            tokio::select! {
+                () = self.context.host.wait_ended() => return,
+                () = self.timer.changed.notified() => if let Some(at) = deadline {
+                    self.timer.keep_earlier(at);
+                },
+                () = tokio::time::sleep(pause) => self.tick(),
+            }
+        }
+    }
+
+    fn tick(&self) {
+        let (needs, task) = (self.watch_needs(), self.workers.log_thread.running_task());
+        self.step(|engine, now| {
+            engine.handle(now, Event::DiskTask(task));
+            self.report_watch_needs(&needs, engine, now);
+            engine.handle(now, Event::Tick);
+        });
+        self.emit(Output::RefreshRole);
+    }
+
+    pub(super) fn watch_needs(&self) -> WatchNeeds {
+        // The count first: a watch that starts after a counted floor needs nothing below it.
+        let floors = self.watch_floors.load(Ordering::Acquire);
+        WatchNeeds { lowest: self.context.state.oldest_watched(), floors }
+    }
+
+    /// False if a floor has come into force since. That floor reports newer needs, which these must not overwrite.
+    pub(super) fn is_current(&self, needs: &WatchNeeds) -> bool {
+        needs.floors == self.watch_floors.load(Ordering::Acquire)
+    }
+
+    pub(super) fn report_watch_needs(&self, needs: &WatchNeeds, engine: &mut Engine, now: u64) {
+        if self.is_current(needs) {
+            engine.handle(now, Event::WatchLowest(needs.lowest));
+        }
+    }
+}

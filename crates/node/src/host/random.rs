@@ -1,0 +1,15 @@
+//! Randomness from the operating system.
+
+use netsy_api::ids::Nonce;
+
+/// A fresh token; an error where the system gives no randomness.
+pub(crate) fn random_128() -> Result<u128, getrandom::Error> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes)?;
+    Ok(u128::from_be_bytes(bytes))
+}
+
+/// A fresh nonce (R1).
+pub(crate) fn nonce() -> Result<Nonce, getrandom::Error> {
+    random_128().map(Nonce)
+}

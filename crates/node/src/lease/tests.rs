@@ -1,0 +1,137 @@
+use super::LATE_ANSWER_MS;
+use crate::error::Unavailable;
+use crate::host::clock::boot_millis;
+use crate::test_nodes::alone;
+use netsy_api::etcdserverpb::PutRequest;
+use netsy_api::ids::LeaseId;
+use netsy_mvcc::WriteRequest;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+const HANGS: Duration = Duration::from_secs(5);
+
+#[tokio::test]
+async fn the_first_renewal_of_a_term_leaves_an_entry() {
+    let folder = tempfile::tempdir().expect("folder");
+    let node = alone(folder.path(), |_| ()).await;
+    let log_end = || {
+        let store = node.0.state.store.read();
+        (store.last_term(), store.last_index())
+    };
+    let lease = LeaseId(7);
+    node.lease_grant(lease, 60).await.expect("granted");
+    let granted = log_end();
+    // In a term that has entries they are enough.
+    assert_eq!(node.lease_keep_alive(lease).await, Ok(Some(60)));
+    assert_eq!(log_end(), granted);
+    let term = node.term();
+    node.0.driver.depose(term);
+    node.serving().await.expect("serves again");
+    assert_eq!(log_end(), granted, "the next term has none yet");
+    assert_eq!(node.lease_keep_alive(lease).await, Ok(Some(60)));
+    let renewed = log_end();
+    assert_eq!(renewed, (node.term(), granted.1.next()));
+    assert!(renewed.0 > term && node.0.state.applied_index() == renewed.1, "answered once it is committed");
+    assert_eq!(node.lease_keep_alive(lease).await, Ok(Some(60)));
+    assert_eq!(log_end(), renewed);
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn a_lease_has_all_its_time_from_the_answer_on() {
+    let folder = tempfile::tempdir().expect("folder");
+    let node = alone(folder.path(), |_| ()).await;
+    let (lease, late) = (LeaseId(7), Duration::from_millis(2 * LATE_ANSWER_MS));
+    let left_at = |then| node.0.state.store.read().lease(lease, then).map(|info| info.remaining_seconds);
+    // While commands are held, nothing that is committed is shown, and no manifest read for a proof.
+    let held = node.0.driver.hold_commands().await;
+    let mut granted = Box::pin(node.lease_grant(lease, 60));
+    assert!(futures::poll!(&mut granted).is_pending());
+    tokio::time::sleep(late).await;
+    let before = boot_millis();
+    drop(held);
+    granted.await.expect("granted");
+    assert!(left_at(before) >= Some(60), "{:?}", left_at(before));
+    let held = node.0.driver.hold_commands().await;
+    let mut renewed = Box::pin(node.lease_keep_alive(lease));
+    assert!(futures::poll!(&mut renewed).is_pending());
+    tokio::time::sleep(late).await;
+    let before = boot_millis();
+    drop(held);
+    assert_eq!(renewed.await, Ok(Some(60)));
+    assert!(left_at(before) >= Some(60), "{:?}", left_at(before));
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn a_renewal_that_waits_for_a_proof_goes_to_the_next_primary() {
+    let folder = tempfile::tempdir().expect("folder");
+    let node = alone(folder.path(), |_| ()).await;
+    node.lease_grant(LeaseId(7), 60).await.expect("granted");
+    let primary = node.0.driver.role().primary().expect("it leads");
+    // The proof is a reading of the manifest, which is not begun while commands are held.
+    let held = node.0.driver.hold_commands().await;
+    let mut renewed = Box::pin(node.lease_keep_alive(LeaseId(7)));
+    assert!(futures::poll!(&mut renewed).is_pending());
+    primary.end(Unavailable::LeaderChanged);
+    let renewed = tokio::time::timeout(HANGS, renewed).await.expect("it does not wait any more");
+    assert_eq!(renewed, Err(Unavailable::NotPrimary.into()));
+    drop(held);
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn a_lease_that_others_may_have_been_shown_is_found() {
+    let folder = tempfile::tempdir().expect("folder");
+    let node = alone(folder.path(), |config| config.copies_min = 1).await;
+    // The grant is committed, of which replicas may be told, and not shown here yet.
+    let (granting, before) = (node.clone(), node.0.state.applied_index());
+    let held = node.0.driver.hold_commands().await;
+    let granted = tokio::spawn(async move { granting.lease_grant(LeaseId(7), 60).await });
+    while node.0.driver.committed() == before {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    let mut found = Box::pin(node.lease_time_to_live(LeaseId(7), false));
+    assert!(futures::poll!(&mut found).is_pending());
+    drop(held);
+    assert_eq!(found.await.expect("an answer").map(|lease| lease.granted_ttl), Some(60));
+    granted.await.expect("no panic").expect("granted");
+    node.finish().await;
+}
+#[tokio::test]
+async fn only_leases_that_ran_out_count_as_such() {
+    let folder = tempfile::tempdir().expect("folder");
+    let node = alone(folder.path(), |config| config.copies_min = 1).await;
+    let expired = || node.0.metrics.leases_expired.load(Ordering::Relaxed);
+    // Its client has ended it meanwhile.
+    let expire = |now_ms| node.0.proposer.submit(WriteRequest::LeaseExpire { id: LeaseId(7), now_ms });
+    expire(u64::MAX).await.expect("nothing to do");
+    assert_eq!(expired(), 0);
+    // A late renewal ends it so, and nobody else does after that.
+    node.lease_grant(LeaseId(7), 60).await.expect("granted");
+    expire(u64::MAX).await.expect("ended");
+    assert_eq!(expired(), 1);
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn leases_that_a_term_leaves_to_the_next_are_no_failures() {
+    let folder = tempfile::tempdir().expect("folder");
+    let node = alone(folder.path(), |config| config.copies_min = 1).await;
+    let primary = node.0.driver.role().primary().expect("it leads");
+    let held = node.0.driver.hold_commands().await;
+    // What comes after a write that is not committed waits for it.
+    let put = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
+    let mut written = Box::pin(node.write(WriteRequest::Put(put)));
+    assert!(futures::poll!(&mut written).is_pending());
+    let ids = vec![LeaseId(1), LeaseId(2)];
+    let mut ended = Box::pin(node.0.leases.expire_all(&primary, ids, boot_millis()));
+    assert!(futures::poll!(&mut ended).is_pending());
+    while primary.publisher.waiting() < 3 {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    primary.end(Unavailable::LeaderChanged);
+    assert_eq!(ended.await, None);
+    assert_eq!(written.await, Err(Unavailable::LeaderChanged.into()), "it was begun: nobody knows");
+    drop(held);
+    node.finish().await;
+}

@@ -1,0 +1,80 @@
+//! Admits a peer only if this node's bucket names its process.
+//!
+//! A copy of a bucket has the original's cluster id and peer addresses, and often its certificates. But every process
+//! registers before it connects, and the copy's processes register in the copy.
+
+use crate::cluster::Registry;
+use crate::cluster::peers::PeerLinks;
+use netsy_api::ids::{NodeId, Session};
+use netsy_objects::manifest::Registration;
+use netsy_objects::object_log::ObjectLog;
+use netsy_peer::Remote;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::time::Duration;
+
+/// Well within the handshake's timeout, in which both sides may read.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The last process of each node that the bucket confirmed, so that reconnecting needs no bucket.
+#[derive(Default)]
+pub(crate) struct Admission(Mutex<HashMap<NodeId, Session>>);
+
+impl Admission {
+    pub(crate) async fn check(
+        &self,
+        registry: &Registry,
+        peers: &PeerLinks,
+        log: &ObjectLog,
+        remote: &Remote,
+    ) -> Result<(), String> {
+        if self.0.lock().get(&remote.node_id) == Some(&remote.session) {
+            return Ok(());
+        }
+        let names_it = |registration: &Registration| registration.names_process(remote.incarnation, remote.session);
+        let known = registry.registrations();
+        let known = known.iter().find(|registration| registration.node_id == remote.node_id);
+        if !known.is_some_and(names_it) {
+            match tokio::time::timeout(READ_TIMEOUT, registry.store.registration(&remote.node_id)).await {
+                Ok(Ok(Some((registration, _)))) if names_it(&registration) => {}
+                Ok(Ok(Some(_))) => {
+                    return Err(format!(
+                        "this process of {} is not registered in {}, the bucket of {}: it uses another bucket or a \
+                         copy, or a newer process has replaced it",
+                        remote.node_id,
+                        log.bucket().describe(),
+                        registry.me.node_id
+                    ));
+                }
+                Ok(Ok(None) | Err(_)) | Err(_) => return without_registration(registry, peers, log, known, remote),
+            }
+        }
+        self.0.lock().insert(remote.node_id.clone(), remote.session);
+        Ok(())
+    }
+}
+
+/// A known database must be able to rejoin while the bucket is unreachable or has lost its registration.
+fn without_registration(
+    registry: &Registry,
+    peers: &PeerLinks,
+    log: &ObjectLog,
+    known: Option<&Registration>,
+    remote: &Remote,
+) -> Result<(), String> {
+    let connected = peers.connected();
+    let has_namesake = connected.iter().any(|other| other.node_id == remote.node_id && other.session != remote.session);
+    let in_manifest = registry.manifest().is_some_and(|manifest| {
+        manifest.primary.session == remote.session
+            || manifest.waited_for().any(|voter| voter.incarnation == remote.incarnation)
+    });
+    if (in_manifest || known.is_some_and(|known| known.incarnation == remote.incarnation)) && !has_namesake {
+        return Ok(());
+    }
+    Err(format!(
+        "{} cannot read a registration of {} in {}: that node uses another bucket, or the bucket is unavailable",
+        registry.me.node_id,
+        remote.node_id,
+        log.bucket().describe()
+    ))
+}

@@ -1,0 +1,180 @@
+//! Raises the cluster's [feature level](netsy_objects::feature_level) once every member accepts a higher one.
+//!
+//! A binary that starts while the level rises is refused by the next manifest that it reads, so the check needs no lock.
+
+use crate::cluster::Registry;
+use crate::cluster::manifest_store::ManifestStore;
+use crate::config::NodeConfig;
+use crate::driver::Driver;
+use crate::error::StartError;
+use crate::host::random::nonce;
+use netsy_api::ids::check_name;
+use netsy_objects::feature_level::FeatureLevel;
+use netsy_objects::manifest::{ClusterManifest, Registration};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A stopped node may only be restarting. After this long it no longer holds the level back.
+const STOPPED_MEMBER_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The highest level that this node and all `members` accept.
+fn common_level<'a>(store: &ManifestStore, members: impl Iterator<Item = &'a Registration>) -> FeatureLevel {
+    members.map(Registration::feature_level_max).fold(store.feature_level_max, Ord::min)
+}
+
+/// Applies the level's rules to a starting node, before it writes to its database or the bucket.
+pub(crate) async fn admit(
+    store: &mut ManifestStore,
+    config: &NodeConfig,
+    current: Option<&ClusterManifest>,
+) -> Result<(), StartError> {
+    let (level, max) = (store.feature_level(), store.feature_level_max);
+    if level > max {
+        tracing::warn!(
+            event = "feature_level_not_held",
+            current = level.0,
+            max = max.0,
+            "--feature-level-max has no effect: the cluster is already at a higher level, which cannot be lowered"
+        );
+    }
+    let needs_level_2 = check_name("node id", config.node_id.as_str()).is_err();
+    if level > FeatureLevel::MIN || (current.is_some() && !needs_level_2) {
+        return Ok(());
+    }
+    let registrations = store.registrations().await?;
+    let others = registrations.iter().filter(|other| other.node_id != config.node_id && !other.stopped);
+    let common = common_level(store, others);
+    if needs_level_2 && common == FeatureLevel::MIN {
+        return Err(StartError::Config(format!(
+            "node id {:?} needs feature level 2, and the cluster is at level 1: upgrade every node and unset \
+             --feature-level-max, or use up to 32 lower-case letters, digits and single hyphens",
+            config.node_id.as_str()
+        )));
+    }
+    store.initial_feature_level = common;
+    Ok(())
+}
+
+/// Runs until the cluster is at this node's maximum.
+pub(crate) async fn run(registry: Arc<Registry>, driver: Arc<Driver>) {
+    let mut level = registry.store.feature_level();
+    let mut running_members_ready: Option<Instant> = None;
+    let mut registration_current = false;
+    while level < registry.store.feature_level_max || !registration_current {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let accepted = accepted_level(&registry, &driver, &mut running_members_ready).await.unwrap_or_else(|error| {
+            tracing::debug!(%error, "could not check the feature level; retrying");
+            FeatureLevel::MIN
+        });
+        registry.store.approve_feature_level(accepted);
+        if accepted > registry.store.feature_level() {
+            driver.request_manifest_rewrite();
+        }
+        if registry.store.feature_level() > level {
+            (level, registration_current) = (registry.store.feature_level(), false);
+            tracing::info!(event = "feature_level", current = level.0, "the cluster uses a higher feature level");
+        }
+        registration_current = registration_current || rewrite_registration(&registry).await.unwrap_or(false);
+    }
+}
+
+/// The level that this node may raise the cluster to now.
+async fn accepted_level(
+    registry: &Registry,
+    driver: &Driver,
+    running_members_ready: &mut Option<Instant>,
+) -> Result<FeatureLevel, StartError> {
+    let (store, level) = (&registry.store, registry.store.feature_level());
+    let Some(manifest) = registry.manifest() else { return Ok(level) };
+    let is_active =
+        |member: &Registration| !member.stopped || manifest.waited_for().any(|v| v.node_id == member.node_id);
+    let known = registry.registrations();
+    let ready = common_level(store, known.iter().filter(|member| is_active(member))) > level;
+    *running_members_ready = ready.then(|| running_members_ready.unwrap_or_else(Instant::now));
+    let ignore_stopped = running_members_ready.is_some_and(|since| since.elapsed() >= STOPPED_MEMBER_TIMEOUT);
+    let common =
+        |members: &[Registration]| common_level(store, members.iter().filter(|m| is_active(m) || !ignore_stopped));
+    if common(&known) <= level {
+        return Ok(level);
+    }
+    if !driver.role().is_primary() {
+        // Learns whether the Primary has raised it.
+        return Ok(store.read().await.map(|_| level)?);
+    }
+    let fresh = store.registrations().await?;
+    let accepted = common(&fresh);
+    driver.observe_registrations(fresh);
+    Ok(accepted)
+}
+
+/// Writes this node's registration in the current format. Returns whether nothing is left to do.
+async fn rewrite_registration(registry: &Registry) -> Result<bool, StartError> {
+    let Some((own, version)) = registry.store.registration(&registry.me.node_id).await? else { return Ok(true) };
+    let is_mine = (own.incarnation, own.boot) == (registry.me.incarnation, registry.boot) && !own.stopped;
+    if !is_mine || own.schema_version >= registry.store.feature_level().schema_version() {
+        return Ok(true);
+    }
+    registry.store.swap_registration(Some(&version), &Registration { nonce: nonce()?, ..own }).await?;
+    Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::Node;
+    use crate::lifecycle::open::Opened;
+    use crate::test_nodes::{buckets, eventually};
+    use netsy_api::ids::NodeId;
+    use std::path::Path;
+
+    async fn open(folder: &Path, name: &str, max: u32) -> Result<Opened, StartError> {
+        let mut config = crate::config::tests::config(&folder.join(name));
+        config.node_id = NodeId::new(name).expect("name");
+        Opened::open_with_feature_level_max(config, buckets(folder).await, FeatureLevel(max)).await
+    }
+
+    async fn start(folder: &Path, max: u32) -> Node {
+        let node = Node::start_opened(open(folder, "a", max).await.expect("open"), None).await.expect("start");
+        node.serving().await.expect("serves");
+        node
+    }
+
+    async fn stop(node: Node) {
+        node.finish().await;
+        node.0.local.readers.close();
+    }
+
+    fn has_checksums(folder: &Path) -> [bool; 3] {
+        let read = |key| std::fs::read_to_string(folder.join("store").join(key)).expect("object");
+        ["cluster.json", "elector.json", "nodes/a.json"].map(|key| read(key).contains("\"checksum\""))
+    }
+
+    #[tokio::test]
+    async fn the_level_rises_when_the_last_member_accepts_it_and_never_falls() {
+        let folder = tempfile::tempdir().expect("folder");
+        let folder = folder.path();
+        drop(open(folder, "b", 1).await.expect("b registers"));
+        let node = start(folder, 2).await;
+        tokio::time::sleep(POLL_INTERVAL * 3).await;
+        assert_eq!((node.feature_level(), has_checksums(folder)), (FeatureLevel(1), [false; 3]));
+        drop(open(folder, "b", 2).await.expect("b is upgraded"));
+        node.0.driver.refresh_registrations().await;
+        eventually("checksums", || has_checksums(folder) == [true; 3]).await;
+        assert_eq!(node.feature_level(), FeatureLevel(2));
+        stop(node).await;
+        let node = start(folder, 1).await;
+        assert_eq!((node.feature_level(), has_checksums(folder)), (FeatureLevel(2), [true; 3]));
+        stop(node).await;
+    }
+
+    #[tokio::test]
+    async fn a_host_name_as_node_id_needs_level_2() {
+        let folder = tempfile::tempdir().expect("folder");
+        stop(start(folder.path(), 1).await).await;
+        let refused = open(folder.path(), "b.example.org", 2).await.err().expect("refused");
+        assert!(refused.to_string().contains("needs feature level 2"), "{refused}");
+        stop(start(folder.path(), 2).await).await;
+        open(folder.path(), "b.example.org", 2).await.expect("accepted");
+    }
+}

@@ -1,0 +1,110 @@
+//! Small periodic tasks.
+
+use crate::apply::AppliedState;
+use crate::driver::Driver;
+use crate::error::LogStopped;
+use crate::host::disk::Disk;
+use crate::log::LocalLog;
+use crate::log::progress::save_progress;
+use crate::telemetry::BucketHealth;
+use crate::telemetry::metrics::Metrics;
+use crate::write::LogThread;
+use netsy_api::ids::LogIndex;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+const SIZE_INTERVAL: Duration = Duration::from_millis(500);
+/// After this long without an entry, the applied index is saved by itself.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+const OUTAGE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Measures the database and its disk, for the quota, the status and the metrics.
+pub(super) async fn measure_sizes(local: Arc<LocalLog>, metrics: Arc<Metrics>, data_dir: PathBuf) {
+    let mut warned = false;
+    loop {
+        local.measure_size().await;
+        match Disk::of(&data_dir).await {
+            Ok(disk) => {
+                metrics.disk_bytes.store(disk.size, Ordering::Relaxed);
+                metrics.disk_bytes_available.store(disk.available, Ordering::Relaxed);
+            }
+            Err(error) if !warned => {
+                warned = true;
+                tracing::warn!(
+                    event = "disk_room_unreadable",
+                    %error,
+                    "could not read the free space on the local database's disk"
+                );
+            }
+            Err(_) => {}
+        }
+        tokio::time::sleep(SIZE_INTERVAL).await;
+    }
+}
+
+/// Saves the applied index when no later entry does. Otherwise a replica that is killed after loading a snapshot or much of
+/// the log would restart behind all of it (R8).
+pub(super) async fn save_idle_progress(
+    state: Arc<AppliedState>,
+    local: Arc<LocalLog>,
+    log_thread: Arc<LogThread>,
+    driver: Arc<Driver>,
+) {
+    let mut previous = LogIndex(0);
+    loop {
+        tokio::time::sleep(IDLE_INTERVAL).await;
+        let durable = local.durable_index();
+        if std::mem::replace(&mut previous, durable) != durable {
+            continue;
+        }
+        let (point, applied) = (local.uploaded(), state.applied_index());
+        match log_thread.with(move |db| save_progress(db, &point, applied)).await {
+            Ok(Err(error)) if !error.may_pass() => return driver.halt(format!("local database: {error}")),
+            // A transient error is retried.
+            Ok(_) => {}
+            Err(LogStopped) => return,
+        }
+    }
+}
+
+pub(super) async fn log_outages(health: Arc<BucketHealth>) {
+    loop {
+        health.log.look();
+        health.control.look();
+        tokio::time::sleep(OUTAGE_INTERVAL).await;
+    }
+}
+
+/// Ends the watch streams that require a leader when there has been none for too long, so that clients try another node.
+pub(super) async fn end_leaderless_watches(state: Arc<AppliedState>, driver: Arc<Driver>) {
+    loop {
+        driver.role().leader_lost().await;
+        state.hub.leader_lost();
+        driver.role().wait_leader(Option::is_some).await;
+        state.hub.leader_found();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_nodes::alone;
+    use netsy_api::etcdserverpb::PutRequest;
+    use netsy_mvcc::WriteRequest;
+    use std::time::Instant;
+    #[tokio::test]
+    async fn what_is_shown_is_noted_though_no_entry_follows() {
+        let folder = tempfile::tempdir().expect("folder");
+        let node = alone(folder.path(), |config| config.copies_min = 1).await;
+        let put = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
+        node.write(WriteRequest::Put(put)).await.expect("a write");
+        let (shown, began) = (node.0.state.applied_index(), Instant::now());
+        while node.0.log_thread.with(|db| db.progress().visible_index).await.expect("the log thread") < shown {
+            assert!(began.elapsed() < Duration::from_secs(30), "killed now, the node would go back");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        node.finish().await;
+    }
+}

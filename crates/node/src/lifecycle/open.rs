@@ -1,0 +1,200 @@
+//! Checks the bucket, then opens, registers and loads the local database (R11).
+
+use super::{feature_level, rebuild, register};
+use crate::apply::load;
+use crate::cluster::manifest_store::ManifestStore;
+use crate::config::NodeConfig;
+use crate::error::StartError;
+use crate::host::random::random_128;
+use crate::host::{blocking, failpoint};
+use crate::log::progress::known_point;
+use crate::telemetry::metrics::{SET_ASIDE, StoreMetrics};
+use netsy_api::ids::{Incarnation, Session};
+use netsy_localdb as localdb;
+use netsy_mvcc::Store;
+use netsy_objects::bucket::Bucket;
+use netsy_objects::feature_level::FeatureLevel;
+use netsy_objects::manifest::{ClusterManifest, Registration};
+use netsy_objects::object_log::{LogPoint, ObjectLog};
+use netsy_objects::{Buckets, probe};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+/// What a node begins with: a bucket that is fit, and a local database that is registered in it.
+pub struct Opened {
+    pub(super) config: NodeConfig,
+    pub(super) bucket: Arc<dyn Bucket>,
+    pub(super) store_metrics: Arc<StoreMetrics>,
+    pub(super) manifest: ManifestStore,
+    pub(super) current: Option<ClusterManifest>,
+    pub(super) registrations: Vec<Registration>,
+    pub(super) local: Local,
+}
+
+/// The local database and the state that was loaded from it.
+pub(super) struct Local {
+    pub(super) db: localdb::Writer,
+    pub(super) readers: localdb::Readers,
+    pub(super) identity: localdb::Identity,
+    pub(super) commit_mark: localdb::CommitMark,
+    pub(super) point: LogPoint,
+    pub(super) store: Store,
+}
+
+impl Opened {
+    /// One try. Where [`StartError::storage_is_out`], another one later does no harm.
+    pub async fn open(config: NodeConfig, buckets: Buckets) -> Result<Self, StartError> {
+        Self::open_with_feature_level_max(config, buckets, FeatureLevel::MAX).await
+    }
+
+    /// Like [`open`](Self::open), for a node that keeps its cluster from rising above `level`.
+    pub async fn open_with_feature_level_max(
+        config: NodeConfig,
+        buckets: Buckets,
+        level: FeatureLevel,
+    ) -> Result<Self, StartError> {
+        failpoint::arm_from_environment().map_err(StartError::Config)?;
+        let (bucket, store_metrics) = (buckets.data, buckets.metrics);
+        let mut manifest = ManifestStore::new(buckets.control);
+        manifest.session = Session(random_128()?);
+        manifest.feature_level_max = level.clamp(FeatureLevel::MIN, FeatureLevel::MAX);
+        // First, since it is told soonest if nobody answers.
+        let current = manifest.read().await?;
+        probe::probe(&*bucket).await?;
+        if let Some(current) = &current {
+            check(&config, current)?;
+        }
+        feature_level::admit(&mut manifest, &config, current.as_ref()).await?;
+
+        let (local, registrations) = match open_local(&config, &manifest).await {
+            Err(StartError::Database(localdb::Error::Damaged { detail, .. })) => {
+                let log = ObjectLog::new(bucket.clone(), &config.cluster_id);
+                rebuild::quarantine(&config, &manifest, &log, &detail).await?;
+                open_local(&config, &manifest).await?
+            }
+            opened => opened?,
+        };
+        Ok(Self { config, bucket, store_metrics, manifest, current, registrations, local })
+    }
+}
+
+/// Opens and registers the database, then loads it. Also returns all registrations, which are read before the slow part.
+async fn open_local(config: &NodeConfig, manifest: &ManifestStore) -> Result<(Local, Vec<Registration>), StartError> {
+    let (mut db, readers, identity) = open_current(config, manifest).await?;
+    let registrations = manifest.registrations().await?;
+    let point = known_point(&db, &readers)?.unwrap_or(LogPoint::START);
+    let commit_mark = localdb::CommitMark::recover(&config.data_dir, identity.incarnation, &mut db)?;
+    let migrated = db.is_migration_unconfirmed();
+    let (db, store) = load::load(db, readers.clone(), config).await.map_err(|error| match error {
+        // A migration gives valid checksums to rows that were already damaged.
+        StartError::Local(detail) if migrated => {
+            localdb::Error::Damaged { path: config.data_dir.clone(), detail }.into()
+        }
+        other => other,
+    })?;
+    Ok((Local { db, readers, identity, commit_mark, point, store }, registrations))
+}
+
+fn check(config: &NodeConfig, found: &ClusterManifest) -> Result<(), StartError> {
+    if found.cluster_id != config.cluster_id {
+        return Err(StartError::Config(format!(
+            "the bucket holds cluster {:?}, but the config has {:?}: use another bucket or storage.key_prefix, or \
+             correct cluster_id",
+            found.cluster_id, config.cluster_id
+        )));
+    }
+    Ok(())
+}
+
+/// Opens the database and registers the node; a restored backup is set aside, since it forgot what it promised:
+/// the node then starts from the bucket as a new incarnation (R11).
+pub(super) async fn open_current(
+    config: &NodeConfig,
+    manifest: &ManifestStore,
+) -> Result<(localdb::Writer, localdb::Readers, localdb::Identity), StartError> {
+    let mut again = false;
+    loop {
+        let (mut db, readers, mut identity) = open(config).await?;
+        match register::register(manifest, config, &identity, &mut db).await {
+            Ok(boot) => {
+                identity.boot_counter = boot;
+                return Ok((db, readers, identity));
+            }
+            Err(StartError::Behind) if !again => {
+                again = true;
+                let empty = db.end() == localdb::LogEnd::EMPTY;
+                drop(db);
+                if empty {
+                    // That of a start that ended before it registered, which may happen again and again. Nobody misses it.
+                    tracing::debug!("recreating an empty local database");
+                    let folder = config.data_dir.clone();
+                    let remove = move || {
+                        readers.close();
+                        localdb::LocalDb::remove(&folder)
+                    };
+                    blocking(remove).await??;
+                    continue;
+                }
+                tracing::warn!(event = "database_is_backup", "the local database is a restored backup");
+                blocking(move || readers.close()).await?;
+                set_aside(config, identity.incarnation).await?;
+                SET_ASIDE.backups.fetch_add(1, Ordering::Relaxed);
+            }
+            Err(e) => return Err(e),
+        }
+    }
+}
+
+/// Moves a database that may not be used any more, and that nobody reads or writes, out of the way: the next start makes a
+/// new one, as another incarnation (R11).
+pub(crate) async fn set_aside(config: &NodeConfig, incarnation: Incarnation) -> Result<(), StartError> {
+    let folder = config.data_dir.clone();
+    let mut aside = folder.join(format!("set-aside-{incarnation}"));
+    // A backup has the incarnation of what it was made of: that may have been set aside before, and is not to be lost.
+    let mut number = 1;
+    while localdb::LocalDb::is_in(&aside) {
+        number += 1;
+        aside = folder.join(format!("set-aside-{incarnation}-{number}"));
+    }
+    tracing::warn!(
+        event = "database_set_aside",
+        folder = %aside.display(),
+        "quarantined the local database; restoring from the bucket"
+    );
+    blocking(move || localdb::LocalDb::set_aside(&folder, &aside)).await?.map_err(Into::into)
+}
+
+async fn open(config: &NodeConfig) -> Result<(localdb::Writer, localdb::Readers, localdb::Identity), StartError> {
+    let (folder, cluster_id, vfs): (PathBuf, _, _) =
+        (config.data_dir.clone(), config.cluster_id.clone(), config.sqlite_vfs.clone());
+    blocking(move || {
+        let mut options = localdb::OpenOptions::new(cluster_id);
+        options.vfs = vfs;
+        localdb::LocalDb::open(&folder, &options)
+    })
+    .await?
+    .map_err(Into::into)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_nodes::buckets;
+    #[tokio::test]
+    async fn a_start_that_ended_before_it_registered_leaves_nothing() {
+        let folder = tempfile::tempdir().expect("folder");
+        let manifest = ManifestStore::new(buckets(folder.path()).await.control);
+        let mut config = crate::config::tests::config(&folder.path().join("node"));
+        drop(open_current(&config, &manifest).await.expect("the first start"));
+        // Its disk is lost, and the next process is killed as soon as it has made a database.
+        config.data_dir = folder.path().join("new");
+        let (db, readers, killed) = open(&config).await.expect("a database");
+        drop((db, readers));
+        let (db, _readers, identity) = open_current(&config, &manifest).await.expect("it registers");
+        assert_ne!(identity.incarnation, killed.incarnation, "that one may be a copy of one that was started");
+        drop(db);
+        let files = std::fs::read_dir(&config.data_dir).expect("the data folder");
+        let names: Vec<_> = files.map(|file| file.expect("a file").file_name()).collect();
+        assert!(names.iter().all(|name| !name.to_string_lossy().starts_with("set-aside")), "{names:?}");
+    }
+}

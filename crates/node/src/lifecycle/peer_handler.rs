@@ -1,0 +1,146 @@
+//! Routes incoming peer traffic to the node's components.
+
+use super::admission::Admission;
+use crate::api::membership;
+use crate::api::status::primary_view;
+use crate::api::{Components, Node};
+use crate::error::StartError;
+use crate::host::open_files::ConnectionCaps;
+use crate::integrity::digest;
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use netsy_api::peer::{NotRun, not_run};
+use netsy_peer::tls::PeerTls;
+use netsy_peer::{
+    DialError, FollowerStream, ForwardReply, ForwardRequest, Handler, LocalNode, Lost, PeerConfig, PeerEvent, Peers,
+    Remote, engine_wire,
+};
+use netsy_protocol::manifest::ProcessId;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::net::TcpListener;
+/// Where other nodes connect.
+pub struct PeerListen {
+    /// A port that is listened on.
+    pub listener: TcpListener,
+    /// `None` only on loopback.
+    pub tls: Option<PeerTls>,
+}
+
+#[derive(Default)]
+pub(crate) struct PeerHandler {
+    /// Weak, because the node owns its connections.
+    node: Weak<Components>,
+    admission: Arc<Admission>,
+}
+
+/// Listens for other nodes, and connects to them.
+pub(super) fn listen(Node(node): &Node, listen: PeerListen) -> Result<(), StartError> {
+    let ProcessId { node_id, incarnation, session } = node.registry.me.clone();
+    let local = LocalNode { cluster_id: node.config.cluster_id.clone(), node_id, incarnation, session };
+    let handler = Arc::new(PeerHandler { node: Arc::downgrade(node), admission: Arc::default() });
+    let mut config = PeerConfig::default();
+    config.connections_max = config.connections_max.min(ConnectionCaps::current().peers);
+    let peers = Peers::start_on(config, local, listen.listener, listen.tls, handler);
+    if !node.peers.set(peers.map_err(|error| StartError::Peers(error.to_string()))?) {
+        return Err(StartError::Local("peers were started twice".to_string()));
+    }
+    node.driver.peers_started();
+    Ok(())
+}
+
+impl Handler for PeerHandler {
+    fn admit(&self, remote: &Remote) -> BoxFuture<'static, Result<(), String>> {
+        // Without a node, nothing that arrives has an effect.
+        let Some(node) = self.node.upgrade() else { return std::future::ready(Ok(())).boxed() };
+        let (admission, remote) = (self.admission.clone(), remote.clone());
+        async move { admission.check(&node.registry, &node.peers, &node.object_log, &remote).await }.boxed()
+    }
+
+    fn engine(&self, from: &Arc<Remote>, message: Bytes) {
+        let Some(node) = self.node.upgrade() else { return };
+        match engine_wire::decode(message) {
+            Ok(message) => node.driver.peer_message(from.node_id.clone(), message),
+            Err(error) => tracing::error!(
+                event = "peer_message_unknown",
+                peer = %from.node_id,
+                %error,
+                "could not decode a peer message"
+            ),
+        }
+    }
+
+    fn forward(&self, from: &Arc<Remote>, request: ForwardRequest) -> BoxFuture<'static, ForwardReply> {
+        let not_run = |reason: not_run::Reason, node: &Components| {
+            let primary = node.driver.role().leader().as_ref().map(|p| p.as_str().to_string()).unwrap_or_default();
+            ForwardReply::NotRun(NotRun { reason: reason as i32, primary, term: node.driver.role().term().0 })
+        };
+        let Some(node) = self.node.upgrade() else {
+            return std::future::ready(ForwardReply::NotRun(NotRun::default())).boxed();
+        };
+        if request.path == digest::PATH {
+            return async move { node.integrity.serve(request).await }.boxed();
+        }
+        if request.path == primary_view::PATH {
+            return primary_view::serve(node).boxed();
+        }
+        if request.path == membership::REFRESH_PATH {
+            return async move {
+                node.driver.refresh_registrations().await;
+                ForwardReply::Answer(Bytes::new())
+            }
+            .boxed();
+        }
+        if node.driver.role().primary().is_none() {
+            return std::future::ready(not_run(not_run::Reason::NotPrimary, &node)).boxed();
+        }
+        match node.forwarded.get() {
+            Some(forwarded) => forwarded.run(from.clone(), request),
+            None => std::future::ready(not_run(not_run::Reason::NotPrimary, &node)).boxed(),
+        }
+    }
+
+    fn replicate(&self, from: &Arc<Remote>, stream: FollowerStream) -> BoxFuture<'static, ()> {
+        let Some(node) = self.node.upgrade() else { return std::future::ready(()).boxed() };
+        // A task of its own: the connection's other messages do not wait for entries to be read and sent, and the engine is
+        // told of the stream's end where the connection is gone before it.
+        let from = from.clone();
+        node.host.clone().spawn("a follower's stream", async move {
+            // An unknown replica may be a learner, which the engine must know before it catches up.
+            let is_unknown = node.registry.registrations().iter().all(|r| r.node_id != from.node_id);
+            if is_unknown && node.registry.membership().is_some() {
+                node.driver.registrations(Duration::ZERO).await;
+            }
+            node.streams.serve_replica(&*node.driver, &from, stream).await;
+        });
+        std::future::ready(()).boxed()
+    }
+
+    fn event(&self, event: PeerEvent) {
+        let Some(node) = self.node.upgrade() else { return };
+        match event {
+            PeerEvent::RoundTrip { node_id, took } => node.metrics.round_trips(&node_id).took(took),
+            PeerEvent::Up { remote, direction } => {
+                tracing::info!(event = "peer_up", peer = %remote.node_id, ?direction, "connected");
+                node.peers.peer_up(&remote.node_id);
+                node.driver.peer_up(remote.node_id.clone());
+            }
+            PeerEvent::Down { remote, lost, last, .. } => {
+                tracing::info!(event = "peer_down", peer = %remote.node_id, %lost, last, "connection lost");
+                if last {
+                    node.peers.peer_down(&remote.node_id);
+                }
+                if last && matches!(lost, Lost::Broken(_) | Lost::Goodbye(_)) {
+                    node.driver.peer_down(remote.node_id.clone());
+                }
+            }
+            PeerEvent::Unreachable { node_id, error, connected } => {
+                tracing::debug!(peer = %node_id, %error, connected, "not reachable");
+                if !connected && matches!(error, DialError::ConnectionRefused { .. }) {
+                    node.driver.peer_down(node_id);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Replaces a damaged database once nothing depends on it.
+//!
+//! A running node leaves the voters as in a graceful stop; one that finds the damage at startup has its
+//! [vote removed](super::former_vote). Where the bucket alone commits, a trial restore is the proof.
+
+use crate::api::Node;
+use crate::cluster::convert::from_stored;
+use crate::cluster::manifest_store::ManifestStore;
+use crate::config::NodeConfig;
+use crate::error::StartError;
+use crate::host::{blocking, report_files};
+use crate::integrity::{DAMAGE_REPORTS, REBUILDS};
+use crate::lifecycle::former_vote::{Removal, bucket_has_all};
+use crate::lifecycle::open::set_aside;
+use async_trait::async_trait;
+use netsy_api::ids::{Incarnation, LogIndex};
+use netsy_api::log::{Entry, Row};
+use netsy_localdb::CommitMark;
+use netsy_objects::format::ChunkInfo;
+use netsy_objects::manifest::SnapshotManifest;
+use netsy_objects::object_log::{LogPoint, ObjectLog};
+use netsy_objects::restore::{RestoreSink, SinkError, restore};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+const DAMAGE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+impl Node {
+    /// What is wrong with the local database, if any check has found it damaged.
+    pub fn damage(&self) -> Option<String> {
+        self.0.local.readers.damage()
+    }
+
+    /// Resolves once there is [`damage`](Self::damage). Stop serving clients, then call
+    /// [`close_damaged`](Self::close_damaged).
+    pub async fn damaged(&self) {
+        while self.damage().is_none() {
+            tokio::time::sleep(DAMAGE_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Leaves the cluster gracefully if it still can, and closes the database. The next start quarantines it.
+    pub async fn close_damaged(&self) -> Result<(), StartError> {
+        log_damage(&self.damage().unwrap_or_default());
+        if let Err(reason) = self.drain().await.and(self.depart().await) {
+            tracing::debug!(%reason, "the damaged node did not leave gracefully");
+        }
+        self.finish().await;
+        let readers = self.0.local.readers.clone();
+        blocking(move || readers.close()).await
+    }
+}
+
+fn log_damage(detail: &str) {
+    tracing::error!(event = "database_damaged", %detail, "the local database is damaged; check the disk");
+}
+
+/// Quarantines the closed, damaged database, or returns an error that says why it is still needed.
+pub(crate) async fn quarantine(
+    config: &NodeConfig,
+    manifest: &ManifestStore,
+    log: &ObjectLog,
+    detail: &str,
+) -> Result<(), StartError> {
+    log_damage(detail);
+    let removal = Removal::new(config, manifest);
+    let incarnation = loop {
+        let reason = match prove_redundant(config, manifest, log).await? {
+            Ok(incarnation) => break incarnation,
+            Err(reason) => reason,
+        };
+        if !removal.request(&config.node_id).await? {
+            return Err(StartError::Local(format!(
+                "the local database in {} is damaged ({detail}) and was not rebuilt: {reason}. Keep the data directory, \
+                 and see \"Damaged databases\" in docs/integrity.md",
+                config.data_dir.display()
+            )));
+        }
+    };
+    let text = format!(
+        "The local database was damaged: {detail}\n\
+         No acknowledged write depended on it. It was moved to set-aside-{incarnation} and the node rebuilt itself.\n\
+         Check the disk. Then delete that directory, and this file to clear the alert.\n"
+    );
+    report_files::write(DAMAGE_REPORTS.path(&config.data_dir, incarnation), text).await?;
+    set_aside(config, incarnation).await?;
+    REBUILDS.fetch_add(1, Ordering::Relaxed);
+    Ok(())
+}
+
+/// The registered incarnation if no acknowledged write depends on this node's database, or else the reason.
+async fn prove_redundant(
+    config: &NodeConfig,
+    store: &ManifestStore,
+    log: &ObjectLog,
+) -> Result<Result<Incarnation, String>, StartError> {
+    let me = &config.node_id;
+    let (Some((own, _)), Some(manifest)) = (store.registration(me).await?, store.read().await?) else {
+        return Ok(Err(format!(
+            "the bucket has no cluster with a node {me}; check the storage settings and --node-id"
+        )));
+    };
+    let manifest = from_stored(&manifest);
+    if bucket_has_all(&manifest) {
+        let committed = CommitMark::read(&config.data_dir, own.incarnation).unwrap_or_default();
+        if let Some(damage) = try_restore(log, committed).await? {
+            return Ok(Err(format!("the bucket is damaged too: {damage}")));
+        }
+    } else if manifest.waited_for().any(|voter| voter.node_id == *me || voter.incarnation == own.incarnation) {
+        let reason = "it may hold the only copy of acknowledged writes, and no Primary has shown otherwise; start the \
+                      other voters, if there are any";
+        return Ok(Err(reason.to_owned()));
+    }
+    Ok(Ok(own.incarnation))
+}
+
+/// Reads everything that a restore needs. Returns what keeps it from reaching entry `committed`, if anything.
+async fn try_restore(log: &ObjectLog, committed: LogIndex) -> Result<Option<String>, StartError> {
+    match restore(log, &mut Discard { records: 0, next_report: Instant::now() }).await.map_err(StartError::from) {
+        Ok(restored) => {
+            let end = restored.end.last_index;
+            Ok((end < committed).then(|| format!("its log ends at entry {end}, but entry {committed} was committed")))
+        }
+        Err(error) if error.storage_is_out() => Err(error),
+        Err(error) => Ok(Some(error.to_string())),
+    }
+}
+
+struct Discard {
+    records: usize,
+    next_report: Instant,
+}
+
+impl Discard {
+    fn count(&mut self, records: usize) -> Result<(), SinkError> {
+        self.records += records;
+        if Instant::now() >= self.next_report {
+            self.next_report = Instant::now() + PROGRESS_INTERVAL;
+            tracing::info!(event = "trial_restore", records = self.records, "verifying the bucket before the rebuild");
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl RestoreSink for Discard {
+    async fn begin(&mut self, _: Option<&SnapshotManifest>, _: u64) -> Result<(), SinkError> {
+        self.count(0)
+    }
+
+    async fn rows(&mut self, rows: Vec<Row>) -> Result<(), SinkError> {
+        self.count(rows.len())
+    }
+
+    async fn entries(&mut self, entries: &[Arc<Entry>], _: &[ChunkInfo], _: &LogPoint) -> Result<(), SinkError> {
+        self.count(entries.len())
+    }
+}

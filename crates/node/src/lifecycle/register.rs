@@ -1,0 +1,288 @@
+//! Registering: what a process does before it may act (R11).
+
+use super::former_vote;
+use crate::cluster::manifest_store::{ManifestStore, Swapped};
+use crate::config::NodeConfig;
+use crate::error::StartError;
+use crate::host::failpoint;
+use crate::host::random::nonce;
+use netsy_localdb as localdb;
+use netsy_objects::manifest::{Registration, SCHEMA_VERSION};
+
+/// How the registration and the database agree (R11).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Boot {
+    /// The database is the newest this node had, or the node is new.
+    Current,
+    /// The database is behind its registration: a restored backup, which forgot promises and receipts.
+    Behind,
+}
+
+/// Compares the database as the start before left it with what is registered. A counter is raised in the database
+/// first: one that is ahead of its registration belongs to a start that did not get further. Where another database is
+/// registered, one that was started before came after it no more than before it: the registration's counter says nothing
+/// of it, and the manifest may still name it as a voter. Only one that this start made is new for certain: one that was
+/// never started may be a copy of one that was since.
+pub(crate) fn boot_state(registered: Option<&Registration>, identity: &localdb::Identity) -> Boot {
+    match registered {
+        Some(r) if r.incarnation == identity.incarnation && r.boot > identity.boot_counter => Boot::Behind,
+        Some(r) if r.incarnation != identity.incarnation && !identity.created => Boot::Behind,
+        _ => Boot::Current,
+    }
+}
+
+/// Compares the boot counter with the registration, then raises it, in the database first (R11): compared after it was
+/// raised, a restored backup would catch up with its registration by failing to start. Returns the counter.
+pub(crate) async fn register(
+    store: &ManifestStore,
+    config: &NodeConfig,
+    identity: &localdb::Identity,
+    db: &mut localdb::Writer,
+) -> Result<u64, StartError> {
+    if !identity.created {
+        former_vote::check_renamed(config, store, identity.incarnation).await?;
+    }
+    let (mut counted, mut tried) = (None, None);
+    loop {
+        let found = store.registration(&config.node_id).await?;
+        if found.is_none() && db.end() != localdb::LogEnd::EMPTY {
+            check_known(store, config, identity).await?;
+        }
+        // It was written, without an answer, and marked as stopped before it was looked for.
+        let is_own = found.as_ref().is_some_and(|(r, _)| tried == Some(r.nonce));
+        // After a lost swap, too: another process that was started on a copy may have registered meanwhile.
+        if !is_own && boot_state(found.as_ref().map(|(r, _)| r), identity) == Boot::Behind {
+            return Err(StartError::Behind);
+        }
+        let boot = match counted {
+            Some(boot) => boot,
+            None => *counted.insert(db.count_start()?),
+        };
+        failpoint::hit("start.counted");
+        let extra = found.as_ref().map(|(r, _)| r.extra.clone()).unwrap_or_default();
+        let mut registration = Registration {
+            schema_version: SCHEMA_VERSION,
+            cluster_id: config.cluster_id.clone(),
+            node_id: config.node_id.clone(),
+            incarnation: identity.incarnation,
+            boot,
+            stopped: false,
+            client_urls: config.advertise_client.clone(),
+            peer_urls: config.advertise_peer.clone(),
+            version: env!("CARGO_PKG_VERSION").to_string(),
+            nonce: nonce()?,
+            extra,
+        };
+        registration.set_feature_level_max(store.feature_level_max);
+        registration.set_session(store.session);
+        tried = Some(registration.nonce);
+        if let Swapped::Mine(_) = store.swap_registration(found.as_ref().map(|(_, v)| v), &registration).await? {
+            failpoint::hit("start.registered");
+            return Ok(boot);
+        }
+    }
+}
+
+/// A database has entries only once it was registered. Where the bucket does not know it, the entries of a cluster that was made
+/// there under the same name may have the same indexes and terms: each would take the other's for its own (R7).
+async fn check_known(
+    store: &ManifestStore,
+    config: &NodeConfig,
+    identity: &localdb::Identity,
+) -> Result<(), StartError> {
+    // The node may have had another name.
+    if store.registrations().await?.iter().any(|r| r.incarnation == identity.incarnation) {
+        return Ok(());
+    }
+    // Its registration alone is gone, or its former name is another node's by now: the cluster may wait for this very database.
+    let manifest = store.read().await?;
+    if manifest.is_some_and(|m| m.voters.iter().chain(&m.kept).any(|v| v.incarnation == identity.incarnation)) {
+        return Ok(());
+    }
+    Err(StartError::Config(format!(
+        "the local database in {} has data, but is not registered in the bucket, which was emptied or holds another \
+         cluster named {:?}: correct storage.bucket_name and storage.key_prefix, or refill an emptied bucket with `netsy \
+         restore --from` this directory; to join the cluster that is there now, move the data directory away",
+        config.data_dir.display(),
+        config.cluster_id
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::control::mark_stopped;
+    use netsy_api::ids::{Incarnation, LogIndex, NodeId, Nonce, Position, Revision, Session, Term, UnixMillis};
+    use netsy_api::log::{Entry, Mutation};
+    use netsy_objects::fault::{BucketFault, BucketOp, FaultBucket};
+    use netsy_objects::manifest::{ClusterManifest, Extra, PrimaryId, VoterId};
+    use std::collections::BTreeMap;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    fn registration(incarnation: u128, boot: u64) -> Registration {
+        Registration {
+            schema_version: SCHEMA_VERSION,
+            cluster_id: "c".into(),
+            node_id: NodeId::new("n").expect("valid"),
+            incarnation: Incarnation(incarnation),
+            boot,
+            stopped: false,
+            client_urls: vec![],
+            peer_urls: vec![],
+            version: String::new(),
+            nonce: Nonce(1),
+            extra: Default::default(),
+        }
+    }
+
+    #[test]
+    fn a_database_behind_its_registration_is_a_restored_backup() {
+        // Flaw 21 of protocol-review.md.
+        let identity = |incarnation, boot_counter| localdb::Identity {
+            cluster_id: "c".into(),
+            incarnation: Incarnation(incarnation),
+            boot_counter,
+            promised_term: Term(0),
+            created: false,
+        };
+        let new = localdb::Identity { created: true, ..identity(1, 0) };
+        assert_eq!(boot_state(None, &identity(1, 0)), Boot::Current);
+        assert_eq!(boot_state(Some(&registration(1, 4)), &identity(1, 4)), Boot::Current);
+        assert_eq!(boot_state(Some(&registration(1, 4)), &identity(1, 5)), Boot::Current, "a start that was cut short");
+        assert_eq!(boot_state(Some(&registration(1, 5)), &identity(1, 4)), Boot::Behind);
+        assert_eq!(boot_state(Some(&registration(1, 9)), &identity(1, 5)), Boot::Behind);
+        assert_eq!(boot_state(Some(&registration(2, 9)), &new), Boot::Current, "a wiped node");
+        // Seed 71067 of the simulator.
+        assert_eq!(boot_state(Some(&registration(2, 1)), &identity(1, 3)), Boot::Behind, "of before the wipe");
+        // Seed 1795995519689: a copy made before the first start, which was a voter since, and forgot all of it.
+        assert_eq!(boot_state(Some(&registration(2, 1)), &identity(1, 0)), Boot::Behind, "of before the first start");
+    }
+
+    fn open(config: &NodeConfig) -> (localdb::Writer, localdb::Readers, localdb::Identity) {
+        localdb::LocalDb::open(&config.data_dir, &localdb::OpenOptions::new("c")).expect("open")
+    }
+
+    fn copy_files(from: &std::path::Path, to: &std::path::Path) {
+        std::fs::create_dir_all(to).expect("folder");
+        for file in std::fs::read_dir(from).expect("folder") {
+            let file = file.expect("file");
+            std::fs::copy(file.path(), to.join(file.file_name())).expect("copy");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_database_with_entries_that_the_bucket_does_not_know_is_refused() {
+        let folder = tempfile::tempdir().expect("folder");
+        let bucket = async |name: &str| {
+            let storage = netsy_objects::StorageConfig::file(folder.path().join(name));
+            ManifestStore::new(netsy_objects::open(&storage).await.expect("a bucket").control)
+        };
+        let (own, other) = (bucket("own").await, bucket("other").await);
+        let config = crate::config::tests::config(&folder.path().join("node"));
+        let start = async |store: &ManifestStore, config: &NodeConfig| {
+            let (mut db, _readers, identity) = open(config);
+            register(store, config, &identity, &mut db).await
+        };
+        assert_eq!(start(&own, &config).await.expect("the first start"), 1);
+        {
+            let (mut db, _readers, _) = open(&config);
+            let mutations = vec![Mutation::Compact { revision: Revision(1) }];
+            let (index, term, time) = (LogIndex(1), Term(1), UnixMillis(0));
+            let entry = Entry { index, term, time, revision: Revision(2), mutations };
+            let entries = [(Position(1), Arc::new(entry))];
+            db.commit(&localdb::Batch { entries: &entries, ..localdb::Batch::default() }).expect("an entry");
+        }
+        let refused = start(&other, &config).await;
+        assert!(matches!(&refused, Err(StartError::Config(why)) if why.contains("storage.key_prefix")), "{refused:?}");
+        assert!(other.registrations().await.expect("listed").is_empty(), "the next start would be let in");
+        let renamed = NodeConfig { node_id: NodeId::new("renamed").expect("valid"), ..config.clone() };
+        assert_eq!(start(&own, &renamed).await.expect("it is known"), 2);
+        assert_eq!(start(&own, &config).await.expect("as before"), 3);
+        // A bucket that lost the registration alone.
+        let incarnation = open(&config).2.incarnation;
+        let manifest = ClusterManifest {
+            schema_version: SCHEMA_VERSION,
+            cluster_id: config.cluster_id.clone(),
+            term: Term(1),
+            primary: PrimaryId { node_id: config.node_id.clone(), incarnation, session: Session(1) },
+            previous: None,
+            released: None,
+            voters: vec![VoterId { node_id: config.node_id.clone(), incarnation }],
+            quorum: -1,
+            copies_min: 2,
+            read_lease_ms: None,
+            config_version: 1,
+            nonce: Nonce(1),
+            members: BTreeMap::new(),
+            recovered: None,
+            kept: None,
+            extra: Extra::new(),
+        };
+        other.swap(None, &manifest).await.expect("written");
+        assert_eq!(start(&other, &config).await.expect("the cluster counts on it"), 4);
+    }
+
+    /// The Elector had missed the node for long.
+    #[tokio::test]
+    async fn a_start_that_is_marked_as_stopped_before_it_knows_that_it_registered_goes_on() {
+        let folder = tempfile::tempdir().expect("folder");
+        let storage = netsy_objects::StorageConfig::file(folder.path().join("store"));
+        let bucket = netsy_objects::open(&storage).await.expect("a bucket").control;
+        let elector = ManifestStore::new(bucket.clone());
+        let faulty = Arc::new(FaultBucket::new(bucket));
+        let store = ManifestStore::new(faulty.clone());
+        let config = crate::config::tests::config(&folder.path().join("node"));
+        let start = async || {
+            let (mut db, _readers, identity) = open(&config);
+            register(&store, &config, &identity, &mut db).await
+        };
+        assert_eq!(start().await.expect("the first start"), 1);
+        // The answer is lost, and what is there is looked at a while later: two syncs on a busy disk fit in.
+        faulty.inject(BucketOp::Swap, "nodes/", 0, 1, BucketFault::UnclearDone);
+        faulty.inject(BucketOp::Get, "nodes/", 1, 1, BucketFault::Delay(Duration::from_secs(5)));
+        let registered = async || elector.registration(&config.node_id).await.expect("read").expect("registered").0;
+        let marked = async {
+            while registered().await.boot < 2 {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            let incarnation = registered().await.incarnation;
+            mark_stopped(&elector, &config.node_id, incarnation).await.expect("marked");
+            assert!(registered().await.stopped);
+        };
+        let (started, ()) = tokio::join!(start(), marked);
+        assert_eq!(started.expect("its own registration is no later one"), 2);
+        assert!(!registered().await.stopped);
+    }
+
+    /// Seed 1114 of the simulator: a backup whose first start fails is a backup at the next start, too.
+    #[tokio::test]
+    async fn a_restored_backup_whose_starts_fail_stays_one() {
+        let folder = tempfile::tempdir().expect("folder");
+        let storage = netsy_objects::StorageConfig::file(folder.path().join("store"));
+        let buckets = netsy_objects::open(&storage).await.expect("a bucket");
+        let store = ManifestStore::new(buckets.control);
+        let config = crate::config::tests::config(&folder.path().join("node"));
+        let start = async || {
+            let (mut db, readers, identity) = open(&config);
+            let registered = register(&store, &config, &identity, &mut db).await;
+            drop((db, readers));
+            registered
+        };
+        start().await.expect("the first start");
+        let backup = folder.path().join("backup");
+        copy_files(&config.data_dir, &backup);
+        start().await.expect("the second start");
+        localdb::LocalDb::set_aside(&config.data_dir, &folder.path().join("newer")).expect("set aside");
+        copy_files(&backup, &config.data_dir);
+        for _ in 0..3 {
+            assert!(matches!(start().await, Err(StartError::Behind)));
+        }
+        // Also once the node was wiped, and another database is registered.
+        localdb::LocalDb::set_aside(&config.data_dir, &folder.path().join("again")).expect("set aside");
+        start().await.expect("a wiped node");
+        localdb::LocalDb::set_aside(&config.data_dir, &folder.path().join("wiped")).expect("set aside");
+        copy_files(&backup, &config.data_dir);
+        assert!(matches!(start().await, Err(StartError::Behind)));
+    }
+}

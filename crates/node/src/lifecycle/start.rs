@@ -1,0 +1,273 @@
+//! Connects the components of a node, and starts their threads and tasks.
+
+use super::open::Local;
+use super::{feature_level, former_vote, housekeeping, peer_handler};
+use crate::api::status::StatusCache;
+use crate::api::{Components, Node};
+use crate::apply::AppliedState;
+use crate::apply::applier::Applier;
+use crate::apply::load::store_config;
+use crate::archive::loader::Loader;
+use crate::archive::uploader::Uploader;
+use crate::cluster::Registry;
+use crate::cluster::control::ControlCalls;
+use crate::cluster::convert::{from_stored, registered};
+use crate::cluster::peers::PeerLinks;
+use crate::compaction::automatic::AutoCompactor;
+use crate::compaction::deletion::RowDeleter;
+use crate::config::NodeConfig;
+use crate::driver::lost_commits::LOST_COMMIT_REPORTS;
+use crate::driver::{Context, Driver, Workers};
+use crate::error::StartError;
+use crate::host::Host;
+use crate::host::clock::boot_millis;
+use crate::host::random::random_128;
+use crate::integrity::{DAMAGE_REPORTS, Integrity};
+use crate::lease::Leases;
+use crate::lifecycle::open::Opened;
+use crate::lifecycle::peer_handler::PeerListen;
+use crate::log::LocalLog;
+use crate::log::entries::engine_runs;
+use crate::propose::Proposer;
+use crate::read::Reader;
+use crate::read::budget::{POOL_BYTES_MIN, ResponseBudget};
+use crate::replication::Streams;
+use crate::snapshot::Snapshotter;
+use crate::snapshot::check::BucketChecker;
+use crate::telemetry::BucketHealth;
+use crate::telemetry::metrics::Metrics;
+use crate::write::LogThread;
+use crate::write::window::WINDOW_BYTES_MAX;
+use crate::write::worker::{LED_NOTE, LogWorker};
+use netsy_api::ids::{LogIndex, Revision, Session, Term};
+use netsy_localdb as localdb;
+use netsy_mvcc::WriteRequest;
+use netsy_objects::Buckets;
+use netsy_objects::manifest::Registration;
+use netsy_objects::object_log::ObjectLog;
+use netsy_protocol::config::{Settings, Start, Stored};
+use netsy_protocol::engine::Engine;
+use netsy_protocol::manifest::ProcessId;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::sync::watch;
+
+impl Node {
+    /// Opens everything and starts a node ([`start_opened`](Self::start_opened)).
+    pub async fn start(config: NodeConfig, buckets: Buckets, peers: Option<PeerListen>) -> Result<Self, StartError> {
+        Self::start_opened(Opened::open(config, buckets).await?, peers).await
+    }
+
+    /// Starts a node, which creates or joins its cluster in the background; see [`serving`](Self::serving). Without `peers`
+    /// it runs alone.
+    pub async fn start_opened(opened: Opened, peers: Option<PeerListen>) -> Result<Self, StartError> {
+        let node = Self(Arc::new(assemble(opened)?));
+        if let Some(listen) = peers {
+            peer_handler::listen(&node, listen)?;
+        }
+        let Components { registry, object_log, driver, .. } = &*node.0;
+        tracing::info!(
+            event = "node_started",
+            node = %registry.me.node_id,
+            database = %registry.me.incarnation,
+            store = %object_log.bucket().describe(),
+            "node starting"
+        );
+        driver.start();
+        spawn_tasks(&node.0);
+        Ok(node)
+    }
+}
+
+/// A struct literal that clones the handles before the semicolon from variables of the same names.
+macro_rules! wire {
+    ($name:ident { $($handle:ident),*; $($field:ident: $value:expr),* }) => {
+        $name { $($handle: $handle.clone(),)* $($field: $value),* }
+    };
+}
+
+/// Builds the components in the order of their dependencies, and starts the log and apply threads.
+fn assemble(opened: Opened) -> Result<Components, StartError> {
+    let Opened { config, bucket, store_metrics, manifest, current, registrations, local } = opened;
+    let Local { db, readers, identity, commit_mark, point, store } = local;
+    let me =
+        ProcessId { node_id: config.node_id.clone(), incarnation: identity.incarnation, session: manifest.session };
+    let engine = new_engine(&config, me.clone(), &db, store.visible_index(), &registrations)?;
+
+    let (config, host, health) = (Arc::new(config), Arc::new(Host::new()), Arc::new(BucketHealth::new()));
+    let (metrics, peers) = (Arc::new(Metrics::with(store_metrics)), Arc::new(PeerLinks::default()));
+    let object_log = ObjectLog::new(bucket, &config.cluster_id);
+    let registry = Arc::new(Registry::new(&config, me, identity.boot_counter, manifest));
+    let state = Arc::new(AppliedState::new(store, readers.clone(), &config, host.clone())?);
+    let local = Arc::new(LocalLog::new(&db, readers, point, host.clone(), metrics.clone()));
+    let applier = Arc::new(Applier::new(state.clone(), local.clone(), store_config(&config)));
+    let (log_thread, commands) = LogThread::new(host.clone());
+    let log_thread = Arc::new(log_thread);
+
+    let streams = Arc::new(wire!(Streams { host, state, local, log_thread, peers, metrics;
+        heartbeat_interval: config.heartbeat_interval, open: Default::default() }));
+    let uploader =
+        wire!(Uploader { object_log, local, log_thread, registry, peers, health, metrics; age_max: config.chunk_age });
+    let loader = Arc::new(wire!(Loader { host, object_log, local, log_thread, registry, health, metrics;
+        data_dir: config.data_dir.clone(), progress: Default::default() }));
+    let control = wire!(ControlCalls { registry, object_log, peers, health; manifests: Default::default(), locks: Default::default() });
+    let workers = wire!(Workers { applier, log_thread, streams, loader, peers; uploader: uploader, control: control });
+    let context = wire!(Context { config, host, state, local, registry, health, metrics; });
+    let driver = Driver::new(engine, db.end().term, commit_mark, workers, context);
+
+    let budget = Arc::new(ResponseBudget::new(config.value_cache_bytes_max.max(POOL_BYTES_MIN)));
+    let reader = Arc::new(wire!(Reader { state, local, budget; }));
+    let proposer = Arc::new(Proposer::new(
+        driver.clone(),
+        log_thread.clone(),
+        reader.clone(),
+        metrics.clone(),
+        config.txn_ops_max,
+    ));
+    let leases = Arc::new(wire!(Leases { state, driver, proposer, metrics; }));
+    let row_deleter = Arc::new(wire!(RowDeleter { host, state, local, log_thread, driver, metrics;
+        compacted: watch::Sender::new(Revision(-1)) }));
+    let integrity = Arc::new(wire!(Integrity { host, state, local, log_thread, object_log, peers, driver;
+        node_id: config.node_id.clone(), findings: Default::default(),
+        damage_reports: DAMAGE_REPORTS.watch(&host, config.data_dir.clone()) }));
+    let snapshotter = Arc::new(
+        wire!(Snapshotter { config, state, local, log_thread, object_log, registry, driver, integrity, metrics; }),
+    );
+    let bucket_checker = Arc::new(wire!(BucketChecker {
+        config, state, local, object_log, driver, proposer, leases, snapshotter, metrics;
+        audit: Default::default(), lost_commit_reports: LOST_COMMIT_REPORTS.watch(&host, config.data_dir.clone()) }));
+
+    let worker = wire!(LogWorker { state, applier, local, registry, metrics;
+        db: db, handle: log_thread.clone(), driver: driver.clone(), db_bytes_max: config.db_bytes_max, progress: Default::default() });
+    std::thread::Builder::new().name("netsy-log".into()).spawn(move || worker.run(commands))?;
+    let events = driver.clone();
+    std::thread::Builder::new().name("netsy-show".into()).spawn(move || applier.run(&*events))?;
+
+    if let Some(current) = &current {
+        registry.observe_manifest(&from_stored(current));
+    }
+    driver.observe_registrations(registrations);
+    Ok(wire!(Components {
+        config, host, metrics, health, local, object_log, registry, peers, state, log_thread, streams, driver, reader, proposer,
+        leases, row_deleter, integrity, bucket_checker;
+        status_cache: StatusCache::new(), forwarded: OnceLock::new(), membership_change: Default::default()
+    }))
+}
+
+fn spawn_tasks(node: &Components) {
+    let Components {
+        config, host, metrics, health, local, registry, peers, state, log_thread, driver, proposer, ..
+    } = node;
+    let (integrity, checker) = (node.integrity.clone(), node.bucket_checker.clone());
+    let compactor = wire!(AutoCompactor { state, driver, proposer;
+        interval: config.compaction_interval, retention: config.compaction_retention });
+    host.spawn_until_stop("automatic compaction", compactor.run());
+    host.spawn("physical compaction", node.row_deleter.clone().run());
+    host.spawn("snapshots", checker.snapshotter.clone().run(host.clone()));
+    host.spawn_until_stop("terms", run_terms(driver.clone(), proposer.clone(), node.leases.clone(), checker.clone()));
+    host.spawn_until_stop("scrub", integrity.clone().scrub());
+    host.spawn_until_stop("digest comparison", async move { integrity.compare(|| checker.repair_or_log()).await });
+    host.spawn_until_stop("feature level", feature_level::run(registry.clone(), driver.clone()));
+    let removal = former_vote::remove_stopped_voters(registry.clone(), peers.clone(), driver.clone());
+    host.spawn_until_stop("removal of stopped voters", removal);
+    host.spawn_until_stop(
+        "sizes",
+        housekeeping::measure_sizes(local.clone(), metrics.clone(), config.data_dir.clone()),
+    );
+    let progress = housekeeping::save_idle_progress(state.clone(), local.clone(), log_thread.clone(), driver.clone());
+    host.spawn_until_stop("saving progress", progress);
+    host.spawn_until_stop("bucket outages", housekeeping::log_outages(health.clone()));
+    host.spawn_until_stop("waiting for a leader", housekeeping::end_leaderless_watches(state.clone(), driver.clone()));
+}
+
+/// Runs the Primary's background work during each of this node's terms.
+async fn run_terms(driver: Arc<Driver>, proposer: Arc<Proposer>, leases: Arc<Leases>, checker: Arc<BucketChecker>) {
+    loop {
+        let primary = driver.role().wait_primary().await;
+        let bump = async {
+            // A write without effect, so that the bump does not wait for a client's.
+            if primary.needs_bump()
+                && let Err(error) = proposer.submit(WriteRequest::LeaseCheckpoint { ids: vec![], now_ms: 0 }).await
+            {
+                tracing::debug!(%error, "the revision bump is left to the next write or the next Primary");
+            }
+        };
+        tokio::join!(bump, leases.run(&primary), checker.run(&primary));
+    }
+}
+
+fn new_engine(
+    config: &NodeConfig,
+    me: ProcessId,
+    db: &localdb::Writer,
+    applied: LogIndex,
+    registrations: &[Registration],
+) -> Result<Engine, StartError> {
+    let runs = engine_runs(db.term_runs(), db.end().index)?;
+    let start = Start {
+        cluster_id: config.cluster_id.clone(),
+        me,
+        address: config.advertise_peer.first().cloned().unwrap_or_default(),
+        settings: settings(config),
+        stored: Stored { promised: db.promised_term(), runs, visible: applied, led: led(db)? },
+        seed: random_128()?,
+        nodes: registrations.iter().map(registered).collect(),
+    };
+    Ok(Engine::new(boot_millis(), start))
+}
+
+fn settings(config: &NodeConfig) -> Settings {
+    let millis = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
+    Settings {
+        quorum: config.quorum,
+        copies_min: config.copies_min,
+        voters_max: config.voters_max,
+        quorum_timeout: millis(config.quorum_timeout),
+        read_lease: millis(config.read_lease),
+        heartbeat_interval: millis(config.heartbeat_interval),
+        degradation_count: config.degradation_count,
+        deregistration_timeout: millis(config.deregistration_timeout),
+        leader_timeout: millis(config.leader_timeout),
+        drain_timeout: millis(config.drain_timeout),
+        stream_bytes_max: WINDOW_BYTES_MAX as u64,
+    }
+}
+
+fn led(db: &localdb::Writer) -> Result<Option<(Session, Term)>, StartError> {
+    let bad = |e: &dyn std::fmt::Display| StartError::Local(format!("the note {LED_NOTE} in the local database: {e}"));
+    let Some(note) = db.note(LED_NOTE)? else { return Ok(None) };
+    let text = std::str::from_utf8(&note).map_err(|e| bad(&e))?;
+    // Without its term, as it was written once, it says nothing: this node then waits for leases.
+    let Some((session, term)) = text.split_once(' ') else { return Ok(None) };
+    let session = session.parse::<Session>().map_err(|e| bad(&e))?;
+    let term = term.parse::<u64>().map_err(|e| bad(&e))?;
+    Ok(Some((session, Term(term))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lifecycle::open::open_current;
+    use crate::test_nodes::alone;
+    use netsy_api::ids::NodeId;
+    use tokio::net::TcpListener;
+    #[tokio::test]
+    async fn nodes_that_came_before_there_were_peers_are_called() {
+        let folder = tempfile::tempdir().expect("folder");
+        let node = alone(folder.path(), |_| ()).await;
+        let mut config = crate::config::tests::config(&folder.path().join("other"));
+        config.node_id = NodeId::new("other").expect("a name");
+        config.advertise_peer = vec!["http://127.0.0.1:1".to_string()];
+        drop(open_current(&config, &node.0.registry.store).await.expect("it registers"));
+        let other = &config.node_id;
+        // Has the engine read the registrations.
+        node.0.driver.peer_up(other.clone());
+        while !node.0.registry.registrations().iter().any(|known| known.node_id == *other) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        peer_handler::listen(&node, PeerListen { listener, tls: None }).expect("listens");
+        assert!(node.0.peers.get().is_some_and(|peers| peers.peer(other).is_some()));
+        node.finish().await;
+    }
+}

@@ -1,0 +1,189 @@
+//! A graceful stop (section 4).
+
+use crate::api::{Components, Node};
+use crate::error::{Ended, StartError, Unavailable};
+use crate::host::{blocking, failpoint};
+use crate::lifecycle::open::set_aside;
+use crate::log::progress::save_progress;
+use crate::telemetry::metrics::SET_ASIDE;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// Time for a stop beside `drain_timeout`, which is the engine's to keep.
+const STOP_GRACE: Duration = Duration::from_secs(5);
+
+impl Node {
+    /// Begins a graceful stop: a Primary hands over, a replica leaves the voters; the last node brings everything to
+    /// object storage. Requests go on meanwhile, and after it, as this node still follows. Returns once the cluster
+    /// does not need it any more; the error says what was left undone.
+    pub async fn drain(&self) -> Result<(), String> {
+        let (node, alone) = (&self.0, !self.has_company());
+        let deadline = tokio::time::Instant::now() + node.config.drain_timeout;
+        self.leave().await?;
+        if !alone || node.driver.role().is_primary() {
+            return Ok(());
+        }
+        // The last node is not Primary, so the engine requested no check. It can detect damage but not repair it.
+        let verified = tokio::time::timeout_at(deadline, node.bucket_checker.verify()).await;
+        verified.map_err(|_| "the bucket could not be verified within drain_timeout: keep the data directory")?
+    }
+
+    /// After [`drain`](Self::drain), once no request is under way here any more: says goodbye. The error says what was
+    /// left undone.
+    pub async fn depart(&self) -> Result<(), String> {
+        let Components { host, driver, .. } = &*self.0;
+        if host.is_ended() || !driver.has_left() {
+            // `drain` has reported why.
+            return Ok(());
+        }
+        tokio::select! {
+        stopped = driver.deregister() => stopped,
+        () = host.wait_ended() => Ok(()),
+        () = tokio::time::sleep(STOP_GRACE) => Err("the registration is not marked as stopped".to_string()),
+        }
+    }
+
+    /// Ends at once, whatever was left undone.
+    pub async fn finish(&self) {
+        let node = &self.0;
+        node.driver.end(Unavailable::Stopped, Ended::Stopped);
+        if let Some(peers) = node.peers.get() {
+            peers.stop("stopping").await;
+        }
+        let Some(mut db) = node.log_thread.stop().await else { return };
+        // The next start continues from here.
+        let (point, applied) = (node.local.uploaded(), node.state.applied_index());
+        if let Err(error) = blocking(move || Ok(save_progress(&mut db, &point, applied)?)).await.flatten() {
+            tracing::warn!(event = "database_end_not_noted", %error, "could not record the shutdown state in the local database");
+        }
+    }
+
+    /// The same where the process ends next, which a disk that hangs does not hold up: what is stored is whole whenever
+    /// that happens.
+    pub async fn finish_in_time(&self) {
+        if tokio::time::timeout(STOP_GRACE, self.finish()).await.is_err() {
+            tracing::warn!(
+                event = "database_not_closed",
+                "could not close the local database because its disk has stalled; exiting anyway"
+            );
+        }
+    }
+
+    /// After [`finish`](Self::finish): sets the local database aside, so that the node can start with a new one.
+    pub async fn set_aside(&self) -> Result<(), StartError> {
+        let readers = self.0.local.readers.clone();
+        blocking(move || readers.close()).await?;
+        set_aside(&self.0.config, self.0.registry.me.incarnation).await?;
+        SET_ASIDE.given_up.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Whether nobody will take requests of this node's clients any more, unless it knows a Primary: it was the last one, and
+    /// stops, or the last one stopped before, or it has ended, and hears of no other.
+    pub fn is_over(&self) -> bool {
+        let node = &self.0;
+        let left = node.driver.has_left();
+        let empty = || node.registry.manifest().is_some_and(|manifest| manifest.voters.is_empty());
+        left && (node.driver.role().primary().is_some() || empty()) || node.driver.has_stopped() || node.host.is_ended()
+    }
+
+    /// Whether other nodes are connected.
+    pub fn has_company(&self) -> bool {
+        self.0.peers.any_connected()
+    }
+
+    async fn leave(&self) -> Result<(), String> {
+        let Components { config, host, driver, bucket_checker, .. } = &*self.0;
+        if host.is_ended() {
+            // Acknowledged writes may be only on this node's disk.
+            return host.failure().map_or(Ok(()), Err);
+        }
+        let limit = config.drain_timeout + STOP_GRACE;
+        let left = tokio::select! {
+            left = driver.leave() => left,
+            () = host.wait_ended() => host.failure().map_or(Ok(()), Err),
+            unrepaired = bucket_checker.guard_last_vote() => return Err(unrepaired),
+            () = tokio::time::sleep(limit) => Err(format!(
+                "this node could not leave the cluster within {limit:?}; writes that were not uploaded are safe in {}",
+                config.data_dir.display()
+            )),
+        };
+        failpoint::hit("stop.drained");
+        left.map_err(|undone| bucket_checker.explain(undone))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_nodes::{HungDisk, alone};
+
+    #[tokio::test]
+    async fn a_disk_that_hangs_does_not_hold_up_the_end_of_the_process() {
+        let folder = tempfile::tempdir().expect("folder");
+        let node = alone(folder.path(), |_| ()).await;
+        let disk = HungDisk::of(&node).await;
+        let ended = tokio::time::timeout(STOP_GRACE * 2, node.finish_in_time()).await;
+        assert!(ended.is_ok(), "it waits for the disk");
+        disk.mend().await;
+    }
+
+    #[tokio::test]
+    async fn a_stop_is_not_complete_where_the_node_fails_meanwhile() {
+        let folder = tempfile::tempdir().expect("folder");
+        let node = alone(folder.path(), |config| config.copies_min = 1).await;
+        let held = node.0.driver.hold_commands().await;
+        let mut drained = Box::pin(node.drain());
+        assert!(futures::poll!(&mut drained).is_pending());
+        node.0.driver.halt("a disk that fails".into());
+        let failed = |drained: Result<(), String>| drained.is_err_and(|why| why.contains("a disk that fails"));
+        assert!(failed(drained.await), "the bucket may lack what was acknowledged");
+        assert!(failed(node.drain().await), "also where it had failed before");
+        drop(held);
+        node.finish().await;
+    }
+
+    #[tokio::test]
+    async fn requests_do_not_wait_for_a_primary_on_a_node_that_ended() {
+        let folder = tempfile::tempdir().expect("folder");
+        let node = alone(folder.path(), |_| ()).await;
+        assert!(!node.is_over());
+        node.0.driver.end(Unavailable::LeaderChanged, Ended::Rebuild("a test".into()));
+        assert!(node.is_over());
+        node.finish().await;
+    }
+
+    #[tokio::test]
+    async fn a_node_that_ended_sets_its_database_aside_and_starts_with_another() {
+        let folder = tempfile::tempdir().expect("folder");
+        // The first is still there, and so are its tasks, as in a process that starts anew by itself.
+        let first = alone(folder.path(), |_| ()).await;
+        first.finish().await;
+        first.set_aside().await.expect("nobody uses it any more");
+        assert!(first.0.local.readers.in_use_bytes().is_err(), "it is not read either");
+        let second = alone(folder.path(), |_| ()).await;
+        assert_ne!(first.0.registry.me.incarnation, second.0.registry.me.incarnation);
+        second.finish().await;
+    }
+
+    #[tokio::test]
+    async fn a_backup_that_is_set_aside_does_not_replace_what_it_was_made_of() {
+        let folder = tempfile::tempdir().expect("folder");
+        let first = alone(folder.path(), |_| ()).await;
+        first.finish().await;
+        first.set_aside().await.expect("set aside");
+        let data = folder.path().join("node");
+        let aside = data.join(format!("set-aside-{}", first.0.registry.me.incarnation));
+        for file in std::fs::read_dir(&aside).expect("the folder") {
+            let file = file.expect("a file");
+            std::fs::copy(file.path(), data.join(file.file_name())).expect("a copy");
+        }
+        let kept = std::fs::read(aside.join("db.sqlite3")).expect("the first database");
+        let restored = alone(folder.path(), |_| ()).await;
+        assert_eq!(first.0.registry.me.incarnation, restored.0.registry.me.incarnation);
+        restored.finish().await;
+        restored.set_aside().await.expect("set aside, too");
+        assert!(std::fs::read(aside.join("db.sqlite3")).expect("the first database") == kept, "it was replaced");
+        assert!(data.join(format!("set-aside-{}-2", first.0.registry.me.incarnation)).join("db.sqlite3").exists());
+    }
+}

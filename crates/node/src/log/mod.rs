@@ -1,0 +1,116 @@
+//! The local log as seen from outside the log thread: how far it is durable and uploaded, and its readers.
+
+pub(crate) mod entries;
+pub(crate) mod progress;
+
+use crate::error::NodeError;
+use crate::host::{Host, blocking};
+use crate::telemetry::metrics::Metrics;
+use netsy_api::ids::LogIndex;
+use netsy_localdb as localdb;
+use netsy_objects::object_log::LogPoint;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use tokio::sync::Mutex as AsyncMutex;
+use tokio::sync::watch;
+
+/// The read side of the local database. Only the log thread writes.
+pub(crate) struct LocalLog {
+    pub(crate) readers: localdb::Readers,
+    /// Held to keep compaction from deleting rows during a read.
+    pub(crate) deletions: AsyncMutex<()>,
+    /// The same for a snapshot or digest, whose speed may depend on the bucket. Take it before `deletions`, so that no holder
+    /// of that lock waits for the bucket.
+    pub(crate) deletions_during_scan: AsyncMutex<()>,
+    durable: watch::Sender<LogIndex>,
+    uploaded: watch::Sender<LogPoint>,
+    runs: Mutex<Vec<localdb::TermRun>>,
+    host: Arc<Host>,
+    metrics: Arc<Metrics>,
+}
+
+impl LocalLog {
+    /// The object log is known to equal the database up to `uploaded`.
+    pub(crate) fn new(
+        db: &localdb::Writer,
+        readers: localdb::Readers,
+        uploaded: LogPoint,
+        host: Arc<Host>,
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        Self {
+            readers,
+            deletions: AsyncMutex::default(),
+            deletions_during_scan: AsyncMutex::default(),
+            durable: watch::Sender::new(db.end().index),
+            uploaded: watch::Sender::new(uploaded),
+            runs: Mutex::new(db.term_runs().to_vec()),
+            host,
+            metrics,
+        }
+    }
+
+    /// Publishes the log's end after a change to the database.
+    pub(crate) fn observe_database(&self, db: &localdb::Writer) {
+        {
+            let (mut known, runs) = (self.runs.lock(), db.term_runs());
+            if known.len() != runs.len() || known.last() != runs.last() {
+                *known = runs.to_vec();
+            }
+        }
+        let end = db.end().index;
+        self.durable.send_if_modified(|durable| std::mem::replace(durable, end) != end);
+    }
+
+    /// The last entry in the local database.
+    pub(crate) fn durable_index(&self) -> LogIndex {
+        *self.durable.borrow()
+    }
+
+    pub(crate) async fn wait_durable(&self, index: LogIndex) -> Result<(), NodeError> {
+        Ok(self.host.wait_for(&self.durable, |durable| *durable >= index).await?)
+    }
+
+    /// The end of the object log, as far as this node knows.
+    pub(crate) fn uploaded(&self) -> LogPoint {
+        *self.uploaded.borrow()
+    }
+
+    pub(crate) fn watch_uploaded(&self) -> watch::Receiver<LogPoint> {
+        self.uploaded.subscribe()
+    }
+
+    /// Records that the object log reaches `point`. Its known end never moves back.
+    pub(crate) fn observe_uploaded(&self, point: LogPoint) {
+        self.uploaded.send_if_modified(|known| {
+            let newer = point.seq > known.seq;
+            if newer {
+                *known = point;
+            }
+            newer
+        });
+    }
+
+    /// The term runs up to `covers`, a point of the object log that the local database reaches.
+    pub(crate) fn runs_through(&self, covers: &LogPoint) -> Vec<netsy_objects::manifest::TermRun> {
+        entries::runs_through(&self.runs.lock(), covers)
+    }
+
+    /// Updates the database's size in the metrics and the quota.
+    pub(crate) async fn measure_size(&self) {
+        let measuring = self.metrics.usage.begin();
+        let readers = self.readers.clone();
+        let sizes = blocking(move || Ok((readers.size_bytes()?, readers.in_use_bytes()?)));
+        match sizes.await.flatten() {
+            Ok((size, in_use)) => {
+                self.metrics.db_bytes.store(size, Ordering::Relaxed);
+                self.metrics.db_bytes_in_use.store(in_use, Ordering::Relaxed);
+                self.metrics.usage.measured(measuring, in_use);
+            }
+            Err(error) => {
+                tracing::warn!(event = "database_size_unreadable", %error, "the size of the local database could not be read");
+            }
+        }
+    }
+}

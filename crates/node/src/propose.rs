@@ -1,0 +1,201 @@
+//! Admits a write, passes it to the log thread and waits for its commit.
+
+use crate::driver::Driver;
+use crate::error::{NodeError, Unavailable};
+use crate::read::Reader;
+use crate::read::budget::Reservation;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::quota;
+use crate::write::LogThread;
+use crate::write::primary::Primary;
+use crate::write::proposal::{Change, MemoryPermit, Proposal, Response, Written};
+use netsy_mvcc::auth::Caller;
+use netsy_mvcc::{ResultEstimate, WriteRequest};
+use std::sync::Arc;
+use std::time::Instant;
+use tokio::sync::Semaphore;
+
+/// Answers that may wait for a commit; past it writes are refused.
+const WAITING_ANSWERS_MAX: usize = 100_000;
+/// Bytes of clients' writes that may. In memory they may take twice that, as the cache of values has its own. Where another node
+/// is Primary, as many may wait for that one to do them.
+pub const WAITING_BYTES_MAX: usize = 256 << 20;
+
+pub(crate) struct Proposer {
+    driver: Arc<Driver>,
+    log_thread: Arc<LogThread>,
+    reader: Arc<Reader>,
+    metrics: Arc<Metrics>,
+    txn_ops_max: usize,
+    /// One permit for each byte of [`WAITING_BYTES_MAX`].
+    permits: Arc<Semaphore>,
+}
+
+impl Proposer {
+    pub(crate) fn new(
+        driver: Arc<Driver>,
+        log_thread: Arc<LogThread>,
+        reader: Arc<Reader>,
+        metrics: Arc<Metrics>,
+        txn_ops_max: usize,
+    ) -> Self {
+        Self { driver, log_thread, reader, metrics, txn_ops_max, permits: Arc::new(Semaphore::new(WAITING_BYTES_MAX)) }
+    }
+
+    /// Proposes a client's change and waits for it to commit. `reservation` starts empty and covers the result afterwards.
+    pub(crate) async fn propose(
+        &self,
+        caller: Caller,
+        change: Change,
+        reservation: &mut Reservation,
+    ) -> Result<Written, NodeError> {
+        let primary = self.driver.role().primary().ok_or(Unavailable::NotPrimary)?;
+        if primary.publisher.waiting() > WAITING_ANSWERS_MAX {
+            return Err(Unavailable::TooManyRequests.into());
+        }
+        // The largest one fits where nothing else waits.
+        let bytes = change.bytes(quota::waiting_bytes).min(WAITING_BYTES_MAX as u64) as u32;
+        let permit = self.permits.clone().try_acquire_many_owned(bytes);
+        let permit = permit.map_err(|_| Unavailable::TooManyRequests)?;
+        // The log thread builds the result and cannot wait for memory. Here the write can still be refused.
+        if let Change::Write(request) = &change
+            && let Some(estimate) = ResultEstimate::new(request, self.txn_ops_max)
+        {
+            let bytes = self.reader.estimate_result(estimate).await;
+            self.reader.budget.resize(reservation, bytes).await?;
+        }
+        let proposal = self.metrics.proposal();
+        let result = self.write_as(&primary, Proposal { caller, change }, permit, reservation).await;
+        proposal.ended(result.as_ref().err());
+        result
+    }
+
+    async fn write_as(
+        &self,
+        primary: &Arc<Primary>,
+        request: Proposal,
+        permit: MemoryPermit,
+        reservation: &mut Reservation,
+    ) -> Result<Written, NodeError> {
+        let time = WriteTime::begin(&self.metrics, primary);
+        let result = self.send(primary, request, Some(permit), reservation).await;
+        time.ended(&result);
+        let proven = match &result {
+            Ok(written) => written.made,
+            Err(error) => !matches!(error, NodeError::Mvcc(_)),
+        };
+        if !proven {
+            // Seldom: not part of every write's future.
+            Box::pin(self.driver.confirm_leadership(primary)).await?;
+        }
+        result
+    }
+
+    /// Has a write of the node's own done.
+    pub(crate) async fn submit(&self, request: WriteRequest) -> Result<Written, NodeError> {
+        let primary = self.driver.role().primary().ok_or(Unavailable::NotPrimary)?;
+        let proposal = self.metrics.proposal();
+        let request = Proposal { caller: Caller::Node, change: Change::Write(request) };
+        let result = self.send(&primary, request, None, &mut Reservation::default()).await;
+        proposal.ended(result.as_ref().err());
+        result
+    }
+
+    async fn send(
+        &self,
+        primary: &Primary,
+        request: Proposal,
+        permit: Option<MemoryPermit>,
+        reservation: &mut Reservation,
+    ) -> Result<Written, NodeError> {
+        let Response { mut written, epoch } =
+            self.log_thread.write(request, permit, || self.driver.term_ended(primary)).await?;
+        // The write is committed, so the error must not say that it was refused.
+        self.reader.budget.adopt(reservation, written.outcome.own_bytes()).await.map_err(|_| Unavailable::TimedOut)?;
+        if let Some(epoch) = epoch {
+            // Seldom: not part of every write's future.
+            Box::pin(self.reader.fill_outcome(&mut written.outcome, epoch, reservation)).await?;
+        }
+        Ok(written)
+    }
+}
+
+enum End {
+    Committed,
+    /// Nobody knows what became of it.
+    Failed,
+    /// It made no entry.
+    Nothing,
+}
+
+/// A write on its way. One that is dropped has failed: whoever wanted it gave up.
+struct WriteTime<'a> {
+    metrics: &'a Metrics,
+    primary: &'a Primary,
+    began: Instant,
+    end: End,
+}
+
+impl<'a> WriteTime<'a> {
+    fn begin(metrics: &'a Metrics, primary: &'a Primary) -> Self {
+        Self { metrics, primary, began: Instant::now(), end: End::Failed }
+    }
+
+    fn ended(mut self, result: &Result<Written, NodeError>) {
+        self.end = match result {
+            Ok(written) if written.made => End::Committed,
+            Ok(_) | Err(NodeError::Mvcc(_)) => End::Nothing,
+            Err(NodeError::Unavailable(Unavailable::NotPrimary | Unavailable::TooManyRequests)) => End::Nothing,
+            Err(_) => End::Failed,
+        };
+    }
+}
+
+impl Drop for WriteTime<'_> {
+    fn drop(&mut self) {
+        let path = self.metrics.path(self.primary.write_path());
+        match self.end {
+            End::Committed => path.committed.took(self.began.elapsed()),
+            End::Failed => path.failed.took(self.began.elapsed()),
+            End::Nothing => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_nodes::alone;
+    use futures::FutureExt;
+    use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest};
+    use std::time::Duration;
+    #[tokio::test]
+    async fn writes_that_wait_for_their_commit_are_bounded_in_bytes() {
+        let folder = tempfile::tempdir().expect("folder");
+        let node = alone(folder.path(), |config| config.copies_min = 1).await;
+        let put = |bytes| {
+            WriteRequest::Put(PutRequest { key: "k".into(), value: vec![0; bytes].into(), ..PutRequest::default() })
+        };
+        let room = node.0.proposer.permits.clone();
+        // What is committed is not shown, nor answered.
+        let held = node.0.driver.hold_commands().await;
+        let (writer, large, before) = (node.clone(), put(1 << 20), node.0.state.applied_index());
+        let written = tokio::spawn(async move { writer.write(large).await });
+        while node.0.driver.committed() == before {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        written.abort();
+        assert!(written.await.is_err(), "the client gave up");
+        let left = room.available_permits();
+        assert!(left <= WAITING_BYTES_MAX - (1 << 20), "its write is there all the same");
+        let others = room.clone().try_acquire_many_owned(left as u32 - 1_000).expect("what was left");
+        assert_eq!(node.write(put(1_000)).await, Err(Unavailable::TooManyRequests.into()));
+        let delete = DeleteRangeRequest { key: vec![b'k'; 1_000].into(), ..DeleteRangeRequest::default() };
+        let refused = node.write(WriteRequest::DeleteRange(delete)).now_or_never();
+        assert_eq!(refused, Some(Err(Unavailable::TooManyRequests.into())), "a delete, too");
+        drop((held, others));
+        node.write(put(1_000)).await.expect("there is room again");
+        assert_eq!(room.available_permits(), WAITING_BYTES_MAX);
+        node.finish().await;
+    }
+}

@@ -1,0 +1,200 @@
+//! Reads of the applied state. The index is scanned at one revision in short steps, and values are fetched without a lock.
+
+pub(crate) mod budget;
+pub(crate) mod pages;
+mod retry;
+#[cfg(test)]
+mod tests;
+mod values;
+
+use crate::apply::AppliedState;
+use crate::apply::history::{StoredValues, stored_at};
+use crate::apply::store::ReadEpoch;
+use crate::driver::Driver;
+use crate::driver::read_index::READ_TRIES_MAX;
+use crate::error::{NodeError, Unavailable};
+use crate::log::LocalLog;
+use crate::read::budget::{Reservation, ResponseBudget};
+use crate::read::retry::ReadFailure;
+use budget::{EXEMPT_BYTES_MAX, Pool};
+use netsy_api::etcdserverpb::{RangeRequest, TxnRequest};
+use netsy_api::ids::{Position, Revision};
+use netsy_mvcc::{KvRef, RangeReader, RangeResult, ResultEstimate, Store, TxnReader, TxnResult, ValueRef};
+use std::future::Future;
+use std::sync::Arc;
+/// Keys looked at under one lock: a long range lets writers in between.
+pub const KEYS_PER_STEP: usize = 512;
+/// Such steps before other tasks get a turn, which may mean to wake another thread.
+const STEPS_PER_TURN: usize = 8;
+
+/// Executes reads. Callers make them linearizable with [`linearized`].
+pub(crate) struct Reader {
+    pub(crate) state: Arc<AppliedState>,
+    pub(crate) local: Arc<LocalLog>,
+    pub(crate) budget: Arc<ResponseBudget>,
+}
+
+/// Makes `read` linearizable (R9), and repeats it if the lease expired meanwhile. Its errors depend on the state too.
+pub(crate) async fn linearized<T, F: Future<Output = Result<T, NodeError>>>(
+    driver: &Driver,
+    serializable: bool,
+    read: impl Fn() -> F,
+) -> Result<T, NodeError> {
+    for _ in 0..READ_TRIES_MAX {
+        let permit = if serializable { None } else { Some(driver.begin_read().await?) };
+        let result = read().await;
+        if permit.is_none_or(|permit| driver.is_valid(permit)) {
+            return result;
+        }
+    }
+    Err(Unavailable::TimedOut.into())
+}
+
+/// What the first step of a range came to.
+enum Begun {
+    Done(RangeResult),
+    /// Values are to be fetched.
+    Unresolved(RangeResult, ReadEpoch),
+    More(Box<RangeReader>, ReadEpoch),
+}
+
+impl Reader {
+    pub(crate) async fn txn(&self, request: &TxnRequest) -> Result<((TxnResult, Revision), Reservation), NodeError> {
+        loop {
+            let mut reservation = Reservation::default();
+            match self.read_txn_once(request, &mut reservation).await {
+                Ok(result) => return Ok((result, reservation)),
+                Err(unread) => self.may_read_again(unread).await?,
+            }
+        }
+    }
+
+    async fn read_txn_once(
+        &self,
+        request: &TxnRequest,
+        reservation: &mut Reservation,
+    ) -> Result<(TxnResult, Revision), ReadFailure> {
+        let (mut reader, mut done, epoch) = {
+            let store = self.state.store.read();
+            let mut reader = TxnReader::new(request, &store, &StoredValues(&self.local.readers))
+                .map_err(|error| ReadFailure::of(error, store.generation()))?;
+            let done = reader.step(&store, KEYS_PER_STEP)?;
+            (reader, done, store.epoch())
+        };
+        loop {
+            self.budget.resize_in(Pool::Shared, reservation, reader.own_bytes()).await?;
+            if done {
+                break;
+            }
+            tokio::task::yield_now().await;
+            done = self.step(&epoch, |store| reader.step(store, KEYS_PER_STEP))?;
+        }
+        let wanted = reader.wanted();
+        if !wanted.is_empty() {
+            let values = self.values(wanted, &epoch, reservation).await?;
+            reader.fill(values);
+        }
+        let (mut result, revision) = reader.finish();
+        let mut stored = vec![];
+        values::txn_refs(&mut result, &mut stored);
+        self.fill(stored, &epoch, reservation).await?;
+        Ok((result, revision))
+    }
+
+    pub(crate) async fn range(&self, request: &RangeRequest) -> Result<(RangeResult, Reservation), NodeError> {
+        loop {
+            let mut reservation = Reservation::default();
+            match self.range_once(request, &mut reservation).await {
+                Ok(result) => return Ok((result, reservation)),
+                Err(unread) => self.may_read_again(unread).await?,
+            }
+        }
+    }
+
+    async fn range_once(
+        &self,
+        request: &RangeRequest,
+        reservation: &mut Reservation,
+    ) -> Result<RangeResult, ReadFailure> {
+        let (mut reader, epoch) = match self.range_begin(request)? {
+            Begun::Done(result) => return Ok(result),
+            Begun::Unresolved(mut result, epoch) => {
+                let single = match &result.kvs[..] {
+                    [kv] => stored_at(kv),
+                    _ => None,
+                };
+                self.fill(result.kvs.iter_mut().collect(), &epoch, reservation).await?;
+                if let (Some(at), [kv]) = (single, &result.kvs[..]) {
+                    self.offer(kv, at);
+                }
+                return Ok(result);
+            }
+            Begun::More(reader, epoch) => (*reader, epoch),
+        };
+        let mut steps = 1;
+        while !self.step(&epoch, |store| reader.step(store, KEYS_PER_STEP))? {
+            self.budget.resize_in(Pool::Shared, reservation, reader.own_bytes()).await?;
+            std::thread::yield_now();
+            steps += 1;
+            if steps % STEPS_PER_TURN == 0 {
+                tokio::task::yield_now().await;
+            }
+        }
+        self.budget.resize_in(Pool::Shared, reservation, reader.own_bytes()).await?;
+        let wanted = reader.wanted();
+        if !wanted.is_empty() {
+            let values = self.values(wanted, &epoch, reservation).await?;
+            reader.fill(values);
+        }
+        let has_stored = reader.has_stored();
+        let mut result = reader.finish();
+        if has_stored {
+            self.fill(result.kvs.iter_mut().collect(), &epoch, reservation).await?;
+        }
+        Ok(result)
+    }
+
+    /// A further step of a read that began in the state of `epoch`: in another one its revision may be compacted.
+    fn step(
+        &self,
+        epoch: &ReadEpoch,
+        step: impl FnOnce(&Store) -> Result<bool, netsy_mvcc::Error>,
+    ) -> Result<bool, ReadFailure> {
+        let store = self.state.store.read();
+        if store.generation() != epoch.state() {
+            return Err(ReadFailure::Replaced);
+        }
+        Ok(step(&store)?)
+    }
+
+    /// The first step, which is all there is to most reads.
+    fn range_begin(&self, request: &RangeRequest) -> Result<Begun, NodeError> {
+        let store = self.state.store.read();
+        let mut reader = RangeReader::new(request, &store)?;
+        let done = reader.step(&store, KEYS_PER_STEP)?;
+        if !done || !reader.wanted().is_empty() || reader.own_bytes() > EXEMPT_BYTES_MAX {
+            return Ok(Begun::More(Box::new(reader), store.epoch()));
+        }
+        let has_stored = reader.has_stored();
+        let result = reader.finish();
+        if has_stored && result.kvs.iter().any(|kv| stored_at(kv).is_some()) {
+            return Ok(Begun::Unresolved(result, store.epoch()));
+        }
+        Ok(Begun::Done(result))
+    }
+
+    /// Gives a value that was read from disk a place in memory, if there is room.
+    fn offer(&self, kv: &KvRef, at: Position) {
+        if let ValueRef::Here(value) = &kv.value {
+            self.state.store.write().offer_value(&kv.key, at, value);
+        }
+    }
+
+    /// Completes an estimate against the current state and returns it, in bytes.
+    pub(crate) async fn estimate_result(&self, mut estimate: ResultEstimate) -> usize {
+        while !estimate.step(&self.state.store.read(), KEYS_PER_STEP) {
+            tokio::task::yield_now().await;
+        }
+        estimate.bytes()
+    }
+}

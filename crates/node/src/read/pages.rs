@@ -1,0 +1,120 @@
+//! A range that is returned in pages of one revision.
+
+use super::budget::Pool;
+use crate::apply::store::ReadEpoch;
+use crate::error::NodeError;
+use crate::read::budget::Reservation;
+use crate::read::{KEYS_PER_STEP, Reader};
+use netsy_api::etcdserverpb::RangeRequest;
+use netsy_api::ids::Revision;
+use netsy_mvcc::{KvRef, RangeReader, RangeResult};
+use std::sync::Arc;
+/// A range in slices, all of one revision. What it reads is not compacted away until its last slice is taken, unless by
+/// a snapshot that takes the place of all that there is.
+pub struct RangePages {
+    source: Arc<Reader>,
+    reading: Option<(RangeReader, ReadEpoch)>,
+    done: bool,
+    /// Until the first slice is taken: with which it may be begun again.
+    first: Option<(RangeRequest, usize)>,
+}
+
+impl RangePages {
+    pub(crate) fn begin(source: &Arc<Reader>, request: &RangeRequest, first_keys: usize) -> Result<Self, NodeError> {
+        let store = source.state.store.read();
+        let mut reader = RangeReader::new(request, &store)?;
+        let epoch = store.epoch();
+        let done = reader.step(&store, first_keys.max(1))?;
+        let first = Some((request.clone(), first_keys));
+        Ok(Self { source: source.clone(), reading: Some((reader, epoch)), done, first })
+    }
+
+    /// Whether a compaction has passed what is still to be read here. Its rows stay until then.
+    pub fn is_compacted(&self) -> bool {
+        let at = self.reading.as_ref().and_then(|(reader, _)| reader.revision());
+        at.is_some_and(|at| at < self.source.state.store.read().compact_revision())
+    }
+
+    /// The next slice, of at most about `keys` keys; the last one has `count` and `more`. `None`: that was all.
+    pub async fn next(&mut self, keys: usize) -> Result<Option<RangeResult>, NodeError> {
+        self.next_reserved(keys, &mut Reservation::default()).await
+    }
+
+    /// Whether the last slice has been returned.
+    pub fn is_finished(&self) -> bool {
+        self.reading.is_none()
+    }
+
+    /// Like [`Self::next`], and resizes `reservation` to cover the slice.
+    pub async fn next_reserved(
+        &mut self,
+        keys: usize,
+        reservation: &mut Reservation,
+    ) -> Result<Option<RangeResult>, NodeError> {
+        loop {
+            let page = self.next_now(keys, reservation).await;
+            match (page, self.first.take()) {
+                // A revision that nobody named, and of which nothing was told: the newest takes its place.
+                (Err(NodeError::Mvcc(netsy_mvcc::Error::Compacted)), Some((request, first)))
+                    if request.revision <= 0 =>
+                {
+                    *self = Self::begin(&self.source, &request, first)?;
+                }
+                (page, _) => return page,
+            }
+        }
+    }
+
+    async fn next_now(&mut self, keys: usize, reservation: &mut Reservation) -> Result<Option<RangeResult>, NodeError> {
+        loop {
+            let Some((mut reader, epoch)) = self.reading.take() else {
+                return Ok(None);
+            };
+            let at = reader.revision();
+            if self.done {
+                let mut page = reader.finish();
+                self.fill(&mut page, epoch, at, reservation).await?;
+                return Ok(Some(page));
+            }
+            let mut page = RangeResult { kvs: reader.take_page(), ..RangeResult::default() };
+            let next = {
+                let store = self.source.state.store.read();
+                if store.generation() != epoch.state() {
+                    reader.go_on_in(&store)?;
+                }
+                self.done = reader.step(&store, keys.clamp(1, KEYS_PER_STEP))?;
+                store.epoch()
+            };
+            self.reading = Some((reader, next));
+            if page.kvs.is_empty() {
+                // Counting on beyond the limit.
+                tokio::task::yield_now().await;
+                continue;
+            }
+            self.fill(&mut page, epoch, at, reservation).await?;
+            return Ok(Some(page));
+        }
+    }
+
+    /// Fills in the values of a slice that was read at `at`.
+    async fn fill(
+        &self,
+        page: &mut RangeResult,
+        mut epoch: ReadEpoch,
+        at: Option<Revision>,
+        reservation: &mut Reservation,
+    ) -> Result<(), NodeError> {
+        let source = &self.source;
+        source.budget.resize_in(Pool::Shared, reservation, page.kvs.iter().map(KvRef::own_bytes).sum()).await?;
+        while let Err(unread) = source.fill(page.kvs.iter_mut().collect(), &epoch, reservation).await {
+            source.may_read_again(unread).await?;
+            // What is not compacted has the same rows in every state.
+            let store = source.state.store.read();
+            if at.is_some_and(|at| at < store.compact_revision()) {
+                return Err(netsy_mvcc::Error::Compacted.into());
+            }
+            epoch = store.epoch();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,285 @@
+use crate::api::{Components, Node};
+use crate::apply::load::store_config;
+use crate::error::NodeError;
+use crate::watch::NewWatch;
+use crate::write::queue::{Payload, Snapshot};
+use futures::{StreamExt, poll};
+use netsy_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use netsy_api::etcdserverpb::request_op::Request;
+use netsy_api::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use netsy_api::ids::{LogIndex, Position, Revision};
+use netsy_api::log::{Mutation, Row};
+use netsy_localdb::LogEnd;
+use netsy_localdb::{Restore, RestoreEnd, TermRun, Uploaded};
+use netsy_mvcc::{KvRef, OpResult, RangeResult, ValueRef, WriteRequest};
+use netsy_protocol::command::LocalOp;
+use netsy_protocol::event::LocalSeq;
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::time::Duration;
+
+const COMPACTED: NodeError = NodeError::Mvcc(netsy_mvcc::Error::Compacted);
+
+fn put(key: &str, value: &'static str) -> PutRequest {
+    PutRequest { key: key.to_owned().into(), value: value.into(), ..PutRequest::default() }
+}
+
+/// All, not linearizable, as a replica may be asked while it catches up.
+fn all() -> RangeRequest {
+    let (key, range_end) = ("\0".into(), "\0".into());
+    RangeRequest { key, range_end, serializable: true, ..RangeRequest::default() }
+}
+
+fn one(key: &'static str, revision: Revision) -> RangeRequest {
+    RangeRequest { key: key.into(), revision: revision.0, serializable: true, ..RangeRequest::default() }
+}
+
+/// A node that holds no value in memory, with the keys `a`, so many between, and `z`.
+async fn started(between: usize) -> (Node, tempfile::TempDir) {
+    let folder = tempfile::tempdir().expect("folder");
+    let node = crate::test_nodes::alone(folder.path(), |config| config.value_cache_bytes_max = 0).await;
+    node.write(WriteRequest::Put(put("a", "old"))).await.expect("a write");
+    let keys: Vec<String> = (0..between).map(|n| format!("m{n:04}")).collect();
+    for keys in keys.chunks(100) {
+        let puts = keys.iter().map(|key| RequestOp { request: Some(Request::RequestPut(put(key, "old"))) });
+        let txn = TxnRequest { success: puts.collect(), ..TxnRequest::default() };
+        node.write(WriteRequest::Txn(txn)).await.expect("a write");
+    }
+    node.write(WriteRequest::Put(put("z", "old"))).await.expect("a write");
+    // The object log commits here: until the local database has it, too, its value is in memory.
+    node.0.local.wait_durable(node.0.state.applied_index()).await.expect("held");
+    (node, folder)
+}
+
+/// Those of the local database.
+async fn rows(node: &Components) -> Vec<Row> {
+    node.local.wait_durable(node.state.applied_index()).await.expect("held");
+    node.local.readers.rows_after(Position(0), usize::MAX, usize::MAX).expect("rows")
+}
+
+/// As a replica: builds a snapshot in which `z` is another, and compacted there. Gives its last entry, too.
+async fn snapshot(node: &Components) -> (LogIndex, Restore) {
+    snapshot_of(node, rows(node).await).await
+}
+
+/// The same of these rows, the last of which puts `z`.
+async fn snapshot_of(node: &Components, mut rows: Vec<Row>) -> (LogIndex, Restore) {
+    let last = rows.pop().expect("a row");
+    let Mutation::Put { key, create_revision, lease, .. } = last.mutation.clone() else { panic!("no put") };
+    assert_eq!(key, "z");
+    let revision = Revision(last.revision.0 + 1);
+    let put = Mutation::Put { key, value: "new".into(), create_revision, version: 2, lease };
+    let mut index = last.index;
+    for mutation in [put, Mutation::Compact { revision }] {
+        index = index.next();
+        let position = Position(last.position.0 + index.0 - last.index.0);
+        rows.push(Row { position, index, revision, sub: 0, mutation, ..last.clone() });
+    }
+    let position = Position(last.position.0 + 2);
+    let end = LogEnd { index, term: last.term, position, revision };
+    let runs = vec![TermRun { term: last.term, first_index: LogIndex(1) }];
+    let built = node.log_thread.with(move |db| {
+        let mut built = db.begin_restore()?;
+        built.push_rows(&rows)?;
+        built.end_snapshot(end, runs)?;
+        Ok::<_, netsy_localdb::Error>(built)
+    });
+    (index, built.await.expect("the log thread").expect("built"))
+}
+
+/// As a replica: takes such a snapshot.
+async fn install(node: &Node) {
+    let built = snapshot(&node.0).await;
+    install_built(&node.0, built).await;
+}
+
+async fn install_built(node: &Components, (_, built): (LogIndex, Restore)) {
+    let visible_index = node.state.applied_index();
+    let applier = node.driver.applier().clone();
+    let installed = node.log_thread.with(move |db| {
+        applier.installing(built.end());
+        db.finish_restore(built, &RestoreEnd { visible_index, uploaded: Uploaded::default() })
+    });
+    installed.await.expect("the log thread").expect("installs");
+}
+
+/// What the follower's thread does in its turn.
+async fn show(node: &Node) {
+    let end = node.0.log_thread.with(|db| db.end()).await.expect("the log thread");
+    let store = crate::apply::load::load_snapshot(end, &node.0.local.readers, store_config(&node.0.config));
+    node.0.state.replace(store.expect("loads"));
+}
+
+fn value(kv: &KvRef) -> &[u8] {
+    match &kv.value {
+        ValueRef::Here(value) => value,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn values(result: &RangeResult) -> Vec<(&[u8], &[u8])> {
+    result.kvs.iter().map(|kv| (&kv.key[..], value(kv))).collect()
+}
+
+#[tokio::test]
+async fn a_read_of_what_a_snapshot_let_go_waits_for_it_and_begins_again() {
+    let (node, _folder) = started(0).await;
+    let before = node.revision();
+    install(&node).await;
+    let (now, old) = (one("z", Revision(0)), one("z", before));
+    let (mut now, mut old) = (pin!(node.range(&now)), pin!(node.range(&old)));
+    let compare = Compare {
+        result: CompareResult::Equal as i32,
+        target: CompareTarget::Value as i32,
+        key: "z".into(),
+        target_union: Some(TargetUnion::Value("new".into())),
+        ..Compare::default()
+    };
+    let range = RequestOp { request: Some(Request::RequestRange(one("z", Revision(0)))) };
+    let txn = TxnRequest { compare: vec![compare], success: vec![range], ..TxnRequest::default() };
+    let mut txn = pin!(node.read_txn(&txn));
+    assert!(poll!(&mut now).is_pending() && poll!(&mut old).is_pending() && poll!(&mut txn).is_pending());
+    let still = node.range(&one("a", before)).await.expect("a row that is in both");
+    assert_eq!(values(&still), [(&b"a"[..], &b"old"[..])]);
+    let hash = tokio::spawn({
+        let node = node.clone();
+        async move { node.hash_kv(Revision(0)).await }
+    });
+    show(&node).await;
+    assert_eq!(values(&now.await.expect("read")), [(&b"z"[..], &b"new"[..])]);
+    assert_eq!(old.await, Err(COMPACTED));
+    let (result, _) = txn.await.expect("read");
+    assert!(result.succeeded);
+    assert!(matches!(&result.responses[..], [OpResult::Range(range)] if value(&range.kvs[0]) == b"new"));
+    assert_eq!(hash.await.expect("a task").expect("a hash"), node.hash_kv(Revision(0)).await.expect("a hash"));
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn a_long_read_that_a_snapshot_comes_into_begins_again() {
+    let (node, _folder) = started(600).await;
+    let range = RequestOp { request: Some(Request::RequestRange(all())) };
+    let txn = TxnRequest { success: vec![range], ..TxnRequest::default() };
+    let mut txn = pin!(node.read_txn(&txn));
+    assert!(poll!(&mut txn).is_pending(), "after its first step");
+    install(&node).await;
+    show(&node).await;
+    let (result, _) = txn.await.expect("read");
+    let [OpResult::Range(range)] = &result.responses[..] else { panic!("{result:?}") };
+    assert_eq!(range.kvs.len(), 602);
+    assert_eq!(range.kvs.last().map(value), Some(&b"new"[..]));
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn the_engine_knows_of_a_state_that_is_still_being_built() {
+    let (node, _folder) = started(0).await;
+    let inner = &node.0;
+    let building = || inner.driver.status().building;
+    let (index, built) = snapshot(inner).await;
+    let ready = Snapshot { built, uploaded: Uploaded::default() };
+    let mut payload = Payload { entries: vec![], snapshot: Some(Box::new(ready)) };
+    inner.log_thread.queue.push(LocalSeq(0), LocalOp::InstallSnapshot { index }, &mut payload);
+    inner.log_thread.with(|_| ()).await.expect("the log thread");
+    assert!(building(), "it is durable, and not shown");
+    // A snapshot that is to be written waits for what is to be shown here.
+    let written = inner.local.deletions_during_scan.lock().await;
+    // As a replica whose Primary says that all of it is committed.
+    inner.driver.applier().resume();
+    inner.driver.applier().apply_through(index, &*inner.driver);
+    let built = async {
+        while building() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(10), built).await.expect("it is built");
+    assert_eq!(inner.state.applied_index(), index);
+    drop(written);
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn watches_need_what_a_snapshot_is_still_to_show() {
+    let (node, _folder) = started(0).await;
+    let before = node.revision();
+    let stream = node.watch_hub().open(false);
+    stream.create(NewWatch { key: "z".into(), ..NewWatch::default() });
+    assert_eq!(node.oldest_watched(), None, "it is up to date");
+    install(&node).await;
+    assert_eq!(node.oldest_watched(), Some(before.next()), "it will be behind");
+    show(&node).await;
+    let told = async {
+        while node.oldest_watched().is_some() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(10), told).await.expect("it is told");
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn no_snapshot_is_written_across_another() {
+    let (node, _folder) = started(0).await;
+    let state = node.0.state.store.read().generation();
+    let rows = || node.0.bucket_checker.snapshotter.rows_before(state, Position(u64::MAX));
+    let before: Vec<_> = rows().collect().await;
+    assert!(!before.is_empty() && before.iter().all(Result::is_ok));
+    install(&node).await;
+    assert!(pin!(rows()).next().await.expect("an end").is_err());
+    show(&node).await;
+    assert!(pin!(rows()).next().await.expect("an end").is_err());
+    node.finish().await;
+}
+
+/// The node that wrote it had not deleted any row yet.
+#[tokio::test]
+async fn a_compaction_that_a_snapshot_comes_into_brings_no_deleted_key_back() {
+    let (node, _folder) = started(0).await;
+    let compact = |revision| node.write(WriteRequest::Compact { revision });
+    let delete = DeleteRangeRequest { key: "a".into(), ..DeleteRangeRequest::default() };
+    let deleted = node.write(WriteRequest::DeleteRange(delete)).await.expect("a write").revision;
+    let mut all_rows: BTreeMap<Position, Row> = BTreeMap::new();
+    all_rows.extend(rows(&node.0).await.into_iter().map(|row| (row.position, row)));
+    // The put of `a` goes; that it was deleted goes with the next one.
+    compact(deleted).await.expect("compacted");
+    node.compact_wait(deleted).await.expect("deleted");
+    let next = node.write(WriteRequest::Put(put("m", "old"))).await.expect("a write").revision;
+    let rows_stay = node.0.local.deletions.lock().await;
+    compact(next).await.expect("compacted");
+    while node.0.state.store.read().key_count() > 2 {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    node.write(WriteRequest::Put(put("z", "newer"))).await.expect("a write");
+    all_rows.extend(rows(&node.0).await.into_iter().map(|row| (row.position, row)));
+    let built = snapshot_of(&node.0, all_rows.into_values().collect()).await;
+    install_built(&node.0, built).await;
+    drop(rows_stay);
+    // It has had its turn.
+    drop(node.0.local.deletions.lock().await);
+    show(&node).await;
+    let found = node.range(&all()).await.expect("read");
+    assert_eq!(values(&found), [(&b"m"[..], &b"old"[..]), (&b"z"[..], &b"new"[..])]);
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn slices_that_a_snapshot_comes_between() {
+    let (node, _folder) = started(0).await;
+    let mut begun = node.range_pages(all(), 1).await.expect("begins");
+    let slice = begun.next(1).await.expect("read").expect("a slice");
+    assert_eq!(values(&slice), [(&b"a"[..], &b"old"[..])]);
+    let mut untold = node.range_pages(all(), 10).await.expect("begins");
+    let mut of_before =
+        node.range_pages(RangeRequest { revision: node.revision().0, ..all() }, 1).await.expect("begins");
+    install(&node).await;
+    {
+        let (mut next, mut first) = (pin!(begun.next(1)), pin!(untold.next(10)));
+        assert!(poll!(&mut next).is_pending() && poll!(&mut first).is_pending());
+        show(&node).await;
+        assert!(matches!(next.await, Err(COMPACTED)), "part of it was told of the state before");
+        let whole = first.await.expect("read").expect("a slice");
+        assert_eq!(values(&whole), [(&b"a"[..], &b"old"[..]), (&b"z"[..], &b"new"[..])]);
+    }
+    assert!(matches!(of_before.next(1).await, Err(COMPACTED)));
+    node.finish().await;
+}

@@ -1,0 +1,231 @@
+use super::wire;
+use crate::api::Node;
+use crate::lifecycle::peer_handler::PeerHandler;
+use crate::lifecycle::peer_handler::PeerListen;
+use crate::telemetry::metrics::ObjectKind;
+use crate::test_nodes::{HungDisk, alone, buckets, member};
+use crate::write::window::{LONG_BYTES, WINDOW_BYTES_MAX};
+use netsy_api::etcdserverpb::PutRequest;
+use netsy_api::ids::{Incarnation, LogIndex, NodeId, Session, Term};
+use netsy_mvcc::WriteRequest;
+use netsy_peer::{LocalNode, PeerConfig, Peers, PrimaryStream};
+use netsy_protocol::manifest::ProcessId;
+use netsy_protocol::message::{Alive, Hello, ToPrimary, ToReplica};
+use netsy_protocol::reconcile::Runs;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+
+#[tokio::test]
+async fn a_new_node_reads_what_is_much_from_the_bucket() {
+    let folder = tempfile::tempdir().expect("folder");
+    let a = member(folder.path(), "a", buckets(folder.path()).await, |_| ()).await;
+    let value = bytes::Bytes::from(vec![b'v'; 1 << 20]);
+    let put =
+        |key: String| WriteRequest::Put(PutRequest { key: key.into(), value: value.clone(), ..PutRequest::default() });
+    let chunks = |node: &crate::Node| node.metrics().store.of(ObjectKind::Chunk).reads.bytes.count();
+    for number in 0..4 {
+        a.write(put(format!("few-{number}"))).await.expect("a write");
+    }
+    let b = member(folder.path(), "b", buckets(folder.path()).await, |_| ()).await;
+    assert_eq!((b.revision(), chunks(&b)), (a.revision(), 0), "it was streamed");
+    for number in 0..=WINDOW_BYTES_MAX / value.len() {
+        a.write(put(format!("much-{number}"))).await.expect("a write");
+    }
+    a.0.local.watch_uploaded().wait_for(|end| end.last_index >= a.0.state.applied_index()).await.expect("uploaded");
+    let c = member(folder.path(), "c", buckets(folder.path()).await, |_| ()).await;
+    assert_eq!(c.revision(), a.revision());
+    assert!(chunks(&c) > 0);
+    for node in [c, b, a] {
+        node.finish().await;
+    }
+}
+
+#[tokio::test]
+async fn a_long_entry_counts_in_what_a_replica_lacks() {
+    let folder = tempfile::tempdir().expect("folder");
+    let node = alone(folder.path(), |config| config.copies_min = 1).await;
+    let put = |bytes| {
+        WriteRequest::Put(PutRequest { key: "k".into(), value: vec![b'v'; bytes].into(), ..PutRequest::default() })
+    };
+    for _ in 0..100 {
+        node.write(put(10)).await.expect("a write");
+    }
+    let held = node.0.state.applied_index();
+    node.write(put(1 << 20)).await.expect("a write");
+    assert!(node.0.streams.entry_bytes(node.0.driver.role().acting(), LogIndex(0)) < 1 << 20, "of all");
+    assert!(node.0.streams.entry_bytes(node.0.driver.role().acting(), held) >= 1 << 20);
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn a_replica_whose_disk_is_slow_does_not_take_its_primary_for_silent() {
+    let folder = tempfile::tempdir().expect("folder");
+    let a = member(folder.path(), "a", buckets(folder.path()).await, |_| ()).await;
+    let b = member(folder.path(), "b", buckets(folder.path()).await, |_| ()).await;
+    let disk = HungDisk::of(&b).await;
+    let value = bytes::Bytes::from(vec![b'v'; 1 << 20]);
+    let put = || WriteRequest::Put(PutRequest { key: "k".into(), value: value.clone(), ..PutRequest::default() });
+    let has_room =
+        async || tokio::time::timeout(Duration::from_millis(50), b.0.log_thread.queue.wait_for_space()).await.is_ok();
+    while has_room().await {
+        a.write(put()).await.expect("a write");
+    }
+    // These wait.
+    for _ in 0..2 {
+        a.write(put()).await.expect("a write");
+    }
+    let following = || b.0.streams.open.following.lock().as_ref().map(|(stream, _)| *stream);
+    let before = following();
+    tokio::time::sleep(2 * b.0.config.heartbeat_interval * b.0.config.degradation_count).await;
+    assert_eq!(following(), before, "the stream goes on");
+    disk.mend().await;
+    b.0.state.wait_applied(a.0.state.applied_index()).await.expect("it has come");
+    for node in [b, a] {
+        node.finish().await;
+    }
+}
+
+/// A stream to `node` of a process that has no node around it.
+async fn stranger(node: &Node, address: String) -> (Peers, ProcessId, PrimaryStream) {
+    let me =
+        ProcessId { node_id: NodeId::new("other").expect("a name"), incarnation: Incarnation(1), session: Session(1) };
+    let local = LocalNode {
+        cluster_id: "c".into(),
+        node_id: me.node_id.clone(),
+        incarnation: me.incarnation,
+        session: me.session,
+    };
+    let mut registration = node.0.registry.store.registrations().await.expect("listed").remove(0);
+    (registration.node_id, registration.incarnation) = (me.node_id.clone(), me.incarnation);
+    registration.stopped = true;
+    registration.set_session(me.session);
+    node.0.registry.store.swap_registration(None, &registration).await.expect("registered");
+    let loopback = "127.0.0.1:0".parse().expect("an address");
+    let nobody = Arc::new(PeerHandler::default());
+    let peers = Peers::start(PeerConfig::default(), local, loopback, None, nobody).await.expect("a port");
+    peers.set_addresses([(node.identity().node_id.clone(), address)]);
+    loop {
+        match peers.peer(&node.identity().node_id).expect("it is called").follow().await {
+            Ok(stream) => return (peers, me, stream),
+            Err(_) => tokio::time::sleep(Duration::from_millis(5)).await,
+        }
+    }
+}
+
+/// It has nothing yet.
+fn hello(process: ProcessId, term: Term, session: Session) -> Hello {
+    Hello {
+        process,
+        term,
+        session,
+        promised: Term(0),
+        runs: Runs::default(),
+        stopping: false,
+        may_load: false,
+        building: false,
+    }
+}
+
+#[tokio::test]
+async fn a_long_entry_reaches_a_replica() {
+    let folder = tempfile::tempdir().expect("folder");
+    let a = member(folder.path(), "a", buckets(folder.path()).await, |_| ()).await;
+    let b = member(folder.path(), "b", buckets(folder.path()).await, |_| ()).await;
+    let value = vec![b'v'; LONG_BYTES + 1].into();
+    a.write(WriteRequest::Put(PutRequest { key: "k".into(), value, ..PutRequest::default() })).await.expect("a write");
+    b.0.state.wait_applied(a.0.state.applied_index()).await.expect("it has come");
+    assert_eq!(b.revision(), a.revision());
+    for node in [b, a] {
+        node.finish().await;
+    }
+}
+
+#[test]
+fn a_replica_hears_its_primary_while_entries_are_read_for_it() {
+    const BLOCKING_THREADS: usize = 16;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .max_blocking_threads(BLOCKING_THREADS)
+        .enable_all()
+        .build()
+        .expect("a runtime");
+    runtime.block_on(async {
+        let folder = tempfile::tempdir().expect("folder");
+        let node = member(folder.path(), "a", buckets(folder.path()).await, |config| config.copies_min = 1).await;
+        let put = WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
+        node.write(put).await.expect("a write");
+        // What was written in an earlier term is not in memory.
+        let before = node.0.driver.role().acting().expect("it leads").term;
+        node.0.driver.depose(before);
+        let term = loop {
+            match node.0.driver.role().acting() {
+                Some(primary) if primary.term > before && primary.leads() => break primary.term,
+                _ => tokio::time::sleep(Duration::from_millis(5)).await,
+            }
+        };
+        let (peers, me, mut stream) = stranger(&node, node.0.config.advertise_peer[0].clone()).await;
+        // Nothing is read for now.
+        let (release, hangs) = std::sync::mpsc::channel::<()>();
+        let hangs = Arc::new(Mutex::new(hangs));
+        let (began, mut begins) = mpsc::channel(BLOCKING_THREADS);
+        for _ in 0..BLOCKING_THREADS {
+            let (began, hangs) = (began.clone(), hangs.clone());
+            spawn_blocking(move || {
+                let _ = began.blocking_send(());
+                // An error: the sender is dropped.
+                let _ = hangs.lock().recv();
+            });
+        }
+        for _ in 0..BLOCKING_THREADS {
+            begins.recv().await.expect("it hangs");
+        }
+        stream.sender.send(&wire::follow(&hello(me, term, node.0.registry.me.session))).await.expect("sent");
+        let (mut release, mut beats) = (Some(release), 0);
+        loop {
+            let frame = stream.receiver.next().await.expect("not broken").expect("the stream goes on");
+            match wire::to_replica(frame).expect("understood").0 {
+                ToReplica::Beat(_) => beats += 1,
+                ToReplica::Append(_) => break,
+                _ => {}
+            }
+            // The first comes with the welcome.
+            if beats == 3 {
+                release = None;
+            }
+            let alive = ToPrimary::Alive(Alive::default());
+            stream.sender.send(&wire::to_primary(&alive)).await.expect("sent");
+        }
+        assert!(release.is_none(), "it was read before");
+        peers.stop("a test").await;
+        node.finish().await;
+    });
+}
+
+#[tokio::test]
+async fn a_stream_ends_with_its_connection() {
+    let folder = tempfile::tempdir().expect("folder");
+    let storage = netsy_objects::StorageConfig::file(folder.path().join("store"));
+    let buckets = netsy_objects::open(&storage).await.expect("a bucket");
+    let config = crate::config::tests::config(&folder.path().join("node"));
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = listener.local_addr().expect("an address").to_string();
+    let node = Node::start(config, buckets, Some(PeerListen { listener, tls: None })).await.expect("starts");
+    let (peers, me, stream) = stranger(&node, address).await;
+    // The engine refuses it, and leaves it to the other end to close the stream.
+    let hello = hello(me, Term(0), Session(0));
+    stream.sender.send(&wire::follow(&hello)).await.expect("sent");
+    let followers = || node.0.streams.open.followers.lock().len();
+    let is = async |count| {
+        while followers() != count {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(10), is(1)).await.expect("it is served");
+    peers.stop("a test").await;
+    tokio::time::timeout(Duration::from_secs(10), is(0)).await.expect("its end is noticed");
+    drop(stream);
+    node.finish().await;
+}

@@ -1,0 +1,157 @@
+//! The Primary's check that the bucket can be restored from. Only the Primary knows where the object log must end.
+
+use crate::apply::AppliedState;
+use crate::config::NodeConfig;
+use crate::driver::Driver;
+use crate::host::report_files::ReportNames;
+use crate::lease::Leases;
+use crate::log::LocalLog;
+use crate::propose::Proposer;
+use crate::snapshot::Snapshotter;
+use crate::telemetry::metrics::Metrics;
+use crate::write::primary::Primary;
+use netsy_objects::object_log::ObjectLog;
+use netsy_objects::snapshot::{Auditor, HistoryStart, ScrubBudget, Verdict};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// The interval starts short, because nothing checked the bucket while there was no Primary, and then doubles.
+const INTERVAL_MIN: Duration = Duration::from_secs(5);
+const INTERVAL_MAX: Duration = Duration::from_secs(60);
+const PERIODIC_BUDGET: ScrubBudget = ScrubBudget { objects: 32, bytes: 4 << 20, time: Duration::from_secs(60) };
+/// Repairs per check. One can be overtaken by a replica's snapshot that reuses the damaged part.
+const REPAIRS_MAX: usize = 3;
+
+/// What a node knows about damage to the bucket and about lost commits.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ArchiveStatus {
+    /// The missing or damaged object that is not repaired yet. Only the Primary reports it.
+    pub damage: Option<String>,
+    /// The oldest restorable state. Only the Primary reports it, after its first check.
+    pub history_start: Option<HistoryStart>,
+    /// Bucket checks that found no damage.
+    pub checks_intact: u64,
+    /// Bucket checks that found damage.
+    pub checks_damaged: u64,
+    /// Bucket checks that could not be completed.
+    pub checks_failed: u64,
+    /// Times that damage was found and a later check passed.
+    pub repairs: u64,
+    /// File names of the lost-commit reports in the data directory.
+    pub lost_commit_reports: Vec<String>,
+}
+
+impl ArchiveStatus {
+    /// One sentence for each problem that needs an operator's attention.
+    pub fn trouble(&self) -> Vec<String> {
+        let damage = self.damage.iter().map(|damage| {
+            format!("the bucket is damaged and not repaired yet, so keep all data directories: {damage}")
+        });
+        let lost = self.lost_commit_reports.iter().map(|name| {
+            format!(
+                "the cluster lost committed writes, and this node quarantined its copy: read {name} in its data \
+                 directory, then delete that file"
+            )
+        });
+        damage.chain(lost).collect()
+    }
+}
+
+pub(crate) struct BucketChecker {
+    pub(crate) config: Arc<NodeConfig>,
+    pub(crate) state: Arc<AppliedState>,
+    pub(crate) local: Arc<LocalLog>,
+    pub(crate) object_log: ObjectLog,
+    pub(crate) driver: Arc<Driver>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) leases: Arc<Leases>,
+    pub(crate) snapshotter: Arc<Snapshotter>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) lost_commit_reports: ReportNames,
+    pub(crate) audit: Audit,
+}
+
+#[derive(Default)]
+pub(crate) struct Audit {
+    pub(super) status: Mutex<ArchiveStatus>,
+    /// Locked for a whole check and its repair.
+    auditor: tokio::sync::Mutex<Auditor>,
+}
+
+impl BucketChecker {
+    pub(crate) fn status(&self) -> ArchiveStatus {
+        let mut status = self.audit.status.lock().clone();
+        status.lost_commit_reports = self.lost_commit_reports.lock().clone();
+        if !self.driver.role().is_primary() {
+            (status.damage, status.history_start) = (None, None);
+        }
+        status
+    }
+
+    /// Checks the bucket periodically until the term of `primary` ends.
+    pub(crate) async fn run(&self, primary: &Primary) {
+        let checks = async {
+            // The result of an earlier term may be days old.
+            self.audit.status.lock().history_start = None;
+            let mut interval = INTERVAL_MIN;
+            loop {
+                tokio::time::sleep(interval).await;
+                interval = (interval * 2).min(INTERVAL_MAX);
+                if !matches!(self.check_and_repair(PERIODIC_BUDGET).await, Verdict::Intact { .. }) {
+                    self.metrics.background_failures.fetch_add(1, Ordering::Relaxed);
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+
+            () = primary.ended() => {}
+            () = checks => {}
+        }
+    }
+
+    /// Checks the bucket and, on the Primary, repairs it. Returns the verdict of the last check.
+    pub(super) async fn check_and_repair(&self, budget: ScrubBudget) -> Verdict {
+        let mut auditor = self.audit.auditor.lock().await;
+        let mut verdict = self.check(&mut auditor, budget).await;
+        for _ in 0..REPAIRS_MAX {
+            if !matches!(verdict, Verdict::Damaged(_)) || !self.driver.role().is_primary() {
+                break;
+            }
+            self.repair_or_log().await;
+            verdict = self.check(&mut auditor, budget).await;
+        }
+        verdict
+    }
+
+    async fn check(&self, auditor: &mut Auditor, budget: ScrubBudget) -> Verdict {
+        let verdict = auditor.check(&self.object_log, self.local.uploaded(), budget).await;
+        let mut status = self.audit.status.lock();
+        status.history_start = auditor.history_start();
+        match &verdict {
+            Verdict::Intact { .. } => {
+                status.checks_intact += 1;
+                if let Some(damage) = status.damage.take() {
+                    status.repairs += 1;
+                    tracing::info!(event = "bucket_repaired", %damage, "the bucket is restorable again");
+                }
+            }
+            Verdict::Damaged(error) => {
+                status.checks_damaged += 1;
+                let damage = error.to_string();
+                if status.damage.as_ref() != Some(&damage) {
+                    tracing::error!(event = "bucket_damaged", %damage, "an object that a restore reads is missing or damaged");
+                }
+                status.damage = Some(damage);
+            }
+            Verdict::Inconclusive(error) => {
+                status.checks_failed += 1;
+                tracing::warn!(event = "bucket_check_failed", %error, "the bucket could not be checked");
+            }
+        }
+        verdict
+    }
+}

@@ -1,0 +1,46 @@
+//! Keeps the bucket compact and restorable: merges chunks, writes snapshots and collects garbage (`schedule`, `writer`), and
+//! checks and repairs the result (`check`).
+
+pub(crate) mod check;
+mod last_stop;
+mod repair;
+mod schedule;
+mod writer;
+
+use crate::apply::AppliedState;
+use crate::cluster::Registry;
+use crate::config::NodeConfig;
+use crate::driver::Driver;
+use crate::integrity::Integrity;
+use crate::log::LocalLog;
+use crate::telemetry::metrics::Metrics;
+use crate::write::LogThread;
+use netsy_objects::object_log::{LogPoint, ObjectLog};
+use netsy_objects::snapshot::CheckedSnapshot;
+use std::sync::Arc;
+use std::time::Instant;
+
+pub(crate) struct Snapshotter {
+    pub(crate) config: Arc<NodeConfig>,
+    pub(crate) state: Arc<AppliedState>,
+    pub(crate) local: Arc<LocalLog>,
+    pub(crate) log_thread: Arc<LogThread>,
+    pub(crate) object_log: ObjectLog,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) driver: Arc<Driver>,
+    pub(crate) integrity: Arc<Integrity>,
+    pub(crate) metrics: Arc<Metrics>,
+}
+
+/// What the last snapshot covered.
+struct Last {
+    covers: LogPoint,
+    /// Rows in it, and their bytes.
+    size: (u64, u64),
+    /// What the node had taken in by then, bytes.
+    bytes: u64,
+    at: Instant,
+    /// Not before this, whatever the thresholds say.
+    next: Instant,
+    checked: Option<CheckedSnapshot>,
+}

@@ -1,0 +1,218 @@
+//! Decides when to merge chunks, write a snapshot and collect garbage.
+
+use super::Last;
+use crate::host::clock::unix_millis;
+use crate::host::{Host, failpoint};
+use crate::snapshot::Snapshotter;
+use netsy_api::ids::ChunkSeq;
+use netsy_objects::cleanup::{Cleaner, CleanupPolicy};
+use netsy_objects::object_log::LogPoint;
+use netsy_objects::segment::{FoldPolicy, fold_all};
+use netsy_objects::snapshot::CheckedSnapshot;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+/// For the same reason at least one part in so many of the state has changed by then. Whoever restores has that much more to
+/// read.
+const CHANGED_SHARE: u64 = 10;
+/// How often thresholds are looked at.
+const TICK: Duration = Duration::from_secs(1);
+/// Pause after something failed.
+const RETRY_PAUSE: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 10_000 });
+/// After so many failures in a row another node is to do it.
+const FAILURES_MAX: u32 = 3;
+/// What is to be done at one time may take so long …
+const WORK_MAX: Duration = Duration::from_secs(600);
+/// … and as long on top as a state of this size takes where everything is slow, in bytes a second: then it hangs.
+const SLOWEST_BYTES_PER_SECOND: u64 = 1 << 20;
+/// Clean-up runs this often even if nothing was folded or snapshotted: retention runs by the clock.
+const CLEANUP_EVERY: Duration = Duration::from_secs(3600);
+
+impl Snapshotter {
+    pub(crate) async fn run(self: Arc<Self>, host: Arc<Host>) {
+        let policy = FoldPolicy::default();
+        let mut cleaner = Cleaner::new(self.object_log.clone());
+        let mut last: Option<Last> = None;
+        let mut folded_to = ChunkSeq(0);
+        let mut cleaned = Instant::now();
+        let mut pause = TICK;
+        let mut failures = 0;
+        loop {
+            tokio::select! {
+                () = host.stopping() => return,
+                () = tokio::time::sleep(pause) => {}
+            }
+            pause = TICK;
+            if !self.driver.makes_snapshots() {
+                // Another node makes them: what it made is looked up before this one goes on.
+                last = None;
+                *self.metrics.newest_snapshot.lock() = None;
+                continue;
+            }
+            let work = async {
+                let last = match &mut last {
+                    Some(last) => last,
+                    none => none.insert(self.newest().await?),
+                };
+                let tail = self.local.uploaded();
+                let mut clean = cleaned.elapsed() >= CLEANUP_EVERY;
+                // What cannot be done keeps the rest from being done no more than it must: one damaged object would make the bucket
+                // grow for ever.
+                let mut wrong = None;
+                if self.due(last, &tail) {
+                    let began = Instant::now();
+                    let made = self.snapshot(last).await;
+                    self.metrics.snapshot_times.ended(began, &made);
+                    match made {
+                        Ok(Some(new)) => (*last, clean) = (new, true),
+                        Ok(None) => *last = self.newest().await?,
+                        Err(reason) => wrong = Some(reason),
+                    }
+                }
+                if tail.seq.0.saturating_sub(folded_to.0) > policy.run_chunks_min as u64 {
+                    failpoint::hit("segment.before-fold");
+                    let (segments, failed) = match fold_all(&self.object_log, &policy).await {
+                        Ok(segments) => (segments, None),
+                        Err(unfolded) => (unfolded.folded, Some(unfolded.error)),
+                    };
+                    // Also where some could not be folded: they are read again once there are as many new ones.
+                    folded_to = tail.seq;
+                    wrong = wrong.or(failed.map(|e| format!("merging chunks: {e}")));
+                    if !segments.is_empty() {
+                        failpoint::hit("segment.created");
+                        self.metrics.segments.fetch_add(segments.len() as u64, Ordering::Relaxed);
+                        clean = true;
+                    }
+                }
+                if clean {
+                    let began = Instant::now();
+                    let done = self.clean_up(&mut cleaner, last.checked.as_ref()).await;
+                    self.metrics.clean_ups.ended(began, &done);
+                    done?;
+                    cleaned = Instant::now();
+                }
+                wrong.map_or(Ok(()), Err)
+            };
+            let size = self.metrics.db_bytes.load(Ordering::Relaxed);
+            let limit = WORK_MAX + Duration::from_secs(size / SLOWEST_BYTES_PER_SECOND);
+            let done = tokio::time::timeout(limit, work).await;
+            let hangs = done.is_err();
+            let Err(reason) = done.unwrap_or_else(|_| Err(format!("timed out after {limit:?}"))) else {
+                failures = 0;
+                continue;
+            };
+            tracing::warn!(
+                event = "bucket_work_failed",
+                %reason,
+                "a background task on the bucket failed; retrying"
+            );
+            self.metrics.background_failures.fetch_add(1, Ordering::Relaxed);
+            pause = RETRY_PAUSE;
+            failures += 1;
+            if hangs || failures >= FAILURES_MAX {
+                failures = 0;
+                self.hand_back();
+            }
+        }
+    }
+
+    /// Another node is to do it, where there is one: the Primary does it only if no replica can.
+    fn hand_back(&self) {
+        if self.driver.role().primary().is_none() {
+            tracing::warn!(
+                event = "snapshots_handed_back",
+                "snapshots failed; delegating them to another node for at least 10 minutes"
+            );
+        }
+        self.driver.snapshots_failed();
+    }
+
+    fn due(&self, last: &Last, tail: &LogPoint) -> bool {
+        let config = &self.config;
+        let records = tail.next_position.0.saturating_sub(last.covers.next_position.0);
+        let bytes = self.entry_bytes().saturating_sub(last.bytes);
+        let (rows, rows_bytes) = last.size;
+        records > 0
+            && Instant::now() >= last.next
+            && (is_enough(records, config.snapshot_records, rows)
+                || is_enough(bytes, config.snapshot_bytes, rows_bytes)
+                || last.at.elapsed() >= config.snapshot_age)
+    }
+
+    async fn clean_up(&self, cleaner: &mut Cleaner, newest: Option<&CheckedSnapshot>) -> Result<(), String> {
+        let policy =
+            CleanupPolicy { retention_ms: self.config.snapshot_retention.as_millis() as i64, now: unix_millis() };
+        let report = cleaner.run(newest, &policy).await.map_err(|e| format!("garbage collection: {e}"))?;
+        failpoint::hit(if newest.is_some() { "snapshot.cleaned" } else { "segment.cleaned" });
+        for wrong in &report.bad {
+            tracing::warn!(
+                event = "object_wrong_in_cleanup",
+                %wrong,
+                "garbage collection: an object is corrupt; keeping the objects it covers"
+            );
+        }
+        tracing::debug!(
+            chunks = report.chunks,
+            segments = report.segments,
+            snapshots = report.snapshots,
+            parts = report.parts,
+            "garbage collection"
+        );
+        Ok(())
+    }
+}
+
+/// Whether what changed reaches the threshold, and is no small share of what there is.
+fn is_enough(changed: u64, threshold: u64, all: u64) -> bool {
+    changed >= threshold.max(all / CHANGED_SHARE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_nodes::{buckets, member};
+    use netsy_api::etcdserverpb::PutRequest;
+    use netsy_mvcc::WriteRequest;
+    use netsy_objects::Buckets;
+    use netsy_objects::fault::{BucketFault, BucketOp, FaultBucket};
+    use netsy_objects::snapshot::newest_snapshot;
+
+    #[tokio::test]
+    async fn a_replica_that_cannot_write_snapshots_leaves_them_to_another_node() {
+        let folder = tempfile::tempdir().expect("folder");
+        let shared = buckets(folder.path()).await;
+        let refuses = FaultBucket::new(shared.data.clone());
+        let refused = refuses.inject(BucketOp::Create, "snapshots/", 0, u64::MAX, BucketFault::Refused);
+        let often = |config: &mut crate::NodeConfig| config.snapshot_records = 1;
+        let a = member(folder.path(), "a", shared.clone(), often).await;
+        let b = member(folder.path(), "b", Buckets { data: Arc::new(refuses), ..buckets(folder.path()).await }, often);
+        let b = b.await;
+        let put = || WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
+        // It has the task once it keeps up.
+        while refused.load(Ordering::Relaxed) == 0 {
+            a.write(put()).await.expect("a write");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        let end = a.write(put()).await.expect("a write").revision;
+        let newest = loop {
+            let newest = newest_snapshot(&*shared.data, "c").await.expect("a bucket");
+            if let Some(newest) = newest.filter(|newest| newest.revision >= end) {
+                break newest;
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        };
+        assert_eq!(newest.node_id, a.identity().node_id);
+        assert_eq!(refused.load(Ordering::Relaxed), u64::from(FAILURES_MAX), "then it is not asked any more");
+        b.finish().await;
+        a.finish().await;
+    }
+
+    #[test]
+    fn of_a_large_state_more_has_to_change() {
+        assert!(is_enough(10_000, 10_000, 0));
+        assert!(is_enough(10_000, 10_000, 100_000));
+        assert!(!is_enough(99_999, 10_000, 1_000_000));
+        assert!(is_enough(100_000, 10_000, 1_000_000));
+        assert!(!is_enough(9_999, 10_000, 50));
+    }
+}

@@ -1,0 +1,217 @@
+//! Writes a snapshot of the local database into the bucket.
+
+use super::Last;
+use crate::apply::store::Generation;
+use crate::host::clock::unix_millis;
+use crate::host::failpoint;
+use crate::integrity::snapshot_check::SnapshotCheck;
+use crate::log::progress::contains;
+use crate::snapshot::Snapshotter;
+use crate::telemetry::metrics::NewestSnapshot;
+use futures::Stream;
+use futures::StreamExt;
+use netsy_api::ids::{Position, Revision};
+use netsy_api::log::Row;
+use netsy_localdb as localdb;
+use netsy_objects::low_priority::{give_way, with_long_rests};
+use netsy_objects::manifest::SnapshotManifest;
+use netsy_objects::object_log::LogPoint;
+use netsy_objects::snapshot::{
+    NotChecked, SnapshotOptions, SnapshotSpec, WriteError, check_snapshot, newest_snapshot, write_snapshot_with_schema,
+};
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+/// A snapshot reads the whole state, however little changed: under load the next one waits this many times as
+/// long as the last one took, so that snapshots take a bounded share of the machine.
+const REST_FACTOR: u32 = 9;
+/// How long a snapshot waits for this node to be where the object log is.
+const REACHED_WITHIN: Duration = Duration::from_secs(2);
+/// Pause between two looks whether the state that is written is still this node's.
+const LOST_LOOK_PAUSE: Duration = Duration::from_millis(100);
+/// Rows and bytes read from the database at a time, …
+const ROWS_PER_READ: usize = 128;
+const BYTES_PER_READ: usize = 256 << 10;
+/// … and so often before they are worked on.
+const READS: usize = 16;
+
+impl Snapshotter {
+    pub(super) async fn newest(&self) -> Result<Last, String> {
+        let found = newest_snapshot(&**self.object_log.bucket(), &self.config.cluster_id)
+            .await
+            .map_err(|e| format!("the newest snapshot: {e}"))?;
+        let (covers, size, age_ms) = match &found {
+            Some(manifest) => {
+                let age_ms = unix_millis().0.saturating_sub(manifest.created_at.0).max(0);
+                (manifest.covers(), (manifest.rows, manifest.rows_bytes()), age_ms)
+            }
+            None => (LogPoint::START, (0, 0), 0),
+        };
+        let now = Instant::now();
+        let at = now.checked_sub(Duration::from_millis(age_ms as u64)).unwrap_or(now);
+        if let Some(manifest) = &found {
+            self.note_newest(manifest, at);
+        }
+        Ok(Last { covers, size, bytes: self.entry_bytes(), at, next: now, checked: None })
+    }
+
+    /// For metrics.
+    fn note_newest(&self, manifest: &SnapshotManifest, begun: Instant) {
+        let bytes = manifest.parts.iter().map(|part| part.bytes).sum();
+        *self.metrics.newest_snapshot.lock() = Some(NewestSnapshot { begun, bytes });
+    }
+
+    pub(super) fn entry_bytes(&self) -> u64 {
+        self.metrics.entry_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Writes a snapshot now. It reuses parts of the newest snapshot only if all of them read back intact.
+    pub(crate) async fn write_for_repair(&self) -> Result<(), String> {
+        self.snapshot(&self.newest().await?).await.map(drop)
+    }
+
+    /// `None`: another node wrote one at the same time, as it had the task before or has it now.
+    pub(super) async fn snapshot(&self, last: &Last) -> Result<Option<Last>, String> {
+        let started = Instant::now();
+        // Rows that this state needs are not deleted while it is read.
+        let rows_stay = self.local.deletions_during_scan.lock().await;
+        let covers = self.local.uploaded();
+        let bytes = self.entry_bytes();
+        self.reached(covers).await?;
+        let (state, compact_revision) = {
+            let store = self.state.store.read();
+            (store.generation(), self.state.compactions.at(covers.last_index))
+        };
+        let compact_revision = compact_revision
+            .ok_or_else(|| format!("the compaction revision at index {} is no longer known", covers.last_index))?;
+        let spec = SnapshotSpec {
+            cluster_id: self.config.cluster_id.clone(),
+            node_id: self.config.node_id.clone(),
+            session: self.registry.me.session,
+            covers,
+            runs: self.local.runs_through(&covers),
+            compact_revision: compact_revision.max(Revision(0)),
+            created_at: unix_millis(),
+            version: env!("CARGO_PKG_VERSION").to_string(),
+        };
+        failpoint::hit("snapshot.begun");
+        let all_read = futures::stream::once(async move {
+            // Others need not wait until it is uploaded and read back.
+            drop(rows_stay);
+            Ok(Vec::new())
+        });
+        let point = localdb::DigestPoint { index: covers.last_index, revision: covers.revision, compact_revision };
+        let check = SnapshotCheck::begin(&self.integrity, state, point, covers.next_position).await?;
+        let rows = check.guard(self.rows_before(state, covers.next_position).chain(all_read));
+        let write = async {
+            let (known, options) = (last.checked.as_ref(), SnapshotOptions::default());
+            let schema = self.registry.store.feature_level().schema_version();
+            let written =
+                write_snapshot_with_schema(self.object_log.bucket(), spec, rows, known, options, schema).await;
+            let (index, checked) = match written {
+                // An earlier try got further than it seemed.
+                Err(WriteError::NotNewer { existing, .. }) => {
+                    let checked =
+                        check_snapshot(self.object_log.bucket(), &self.config.cluster_id, existing, known).await;
+                    (existing, checked.map_err(WriteError::from))
+                }
+                written => (covers.last_index, written),
+            };
+            match checked {
+                Err(WriteError::NotChecked(NotChecked::Overtaken { index, other })) => {
+                    tracing::info!(
+                        event = "snapshot_overtaken",
+                        index = index.0,
+                        other = other.0,
+                        "two nodes wrote snapshots concurrently: the next one is written in full"
+                    );
+                    Ok(None)
+                }
+                checked => checked.map(Some).map_err(|e| format!("snapshot {index}: {e}")),
+            }
+        };
+        // It comes to nothing then, and whoever is to delete rows waits for it.
+        let replaced = async {
+            while !self.state.store.is_replaced(state) {
+                tokio::time::sleep(LOST_LOOK_PAUSE).await;
+            }
+        };
+        let checked = tokio::select! {
+            written = write => written?,
+            () = replaced => return Err("another snapshot has replaced the local database".to_string()),
+        };
+        let Some(checked) = checked else { return Ok(None) };
+        failpoint::hit("snapshot.manifest-written");
+        self.metrics.snapshots.fetch_add(1, Ordering::Relaxed);
+        self.note_newest(checked.manifest(), started);
+        let took = started.elapsed();
+        tracing::info!(
+            event = "snapshot_written",
+            index = checked.index().0,
+            rows = checked.manifest().rows,
+            seconds = took.as_secs_f64(),
+            "snapshot written and read back"
+        );
+        let next = Instant::now() + took * REST_FACTOR;
+        let size = (checked.manifest().rows, checked.manifest().rows_bytes());
+        Ok(Some(Last { covers: checked.manifest().covers(), size, bytes, at: started, next, checked: Some(checked) }))
+    }
+
+    /// Waits until this node holds and shows what the object log holds up to `covers`: a replica may be a moment behind, and
+    /// what it holds beyond its Primary's word may be no part of the log.
+    async fn reached(&self, covers: LogPoint) -> Result<(), String> {
+        let here = async {
+            self.state.wait_applied(covers.last_index).await?;
+            self.local.wait_durable(covers.last_index).await
+        };
+        match tokio::time::timeout(REACHED_WITHIN, here).await {
+            Ok(reached) => reached.map_err(|e| e.to_string())?,
+            Err(_) => return Err(format!("entry {} has not reached this node yet", covers.last_index)),
+        }
+        let fits = self.log_thread.with(move |db| contains(db, &covers)).await.map_err(|gone| gone.to_string())?;
+        if fits {
+            Ok(())
+        } else {
+            Err(format!("entry {} does not have term {} on this node", covers.last_index, covers.last_term))
+        }
+    }
+
+    /// All rows below `end`, in order, as `state` names them. The log has them durably here: they are in the object log.
+    pub(crate) fn rows_before(
+        &self,
+        state: Generation,
+        end: Position,
+    ) -> impl Stream<Item = Result<Vec<Row>, String>> + Send {
+        futures::stream::try_unfold(Position(0), move |after| {
+            let (readers, store) = (self.local.readers.clone(), self.state.store.clone());
+            async move {
+                let read = tokio::task::spawn_blocking(move || with_long_rests(|| read_rows(&readers, after)));
+                let mut rows = read.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+                // The compaction that is to be named is the state's; that of another snapshot may have let rows go.
+                if store.is_replaced(state) {
+                    return Err("another snapshot has replaced the local database".to_string());
+                }
+                rows.truncate(rows.partition_point(|row| row.position < end));
+                match rows.last() {
+                    Some(last) => {
+                        let at = last.position;
+                        Ok(Some((rows, at)))
+                    }
+                    None => Ok(None),
+                }
+            }
+        })
+    }
+}
+
+/// The next rows, in several reads: each holds up others for less than a millisecond.
+fn read_rows(readers: &localdb::Readers, mut after: Position) -> Result<Vec<Row>, localdb::Error> {
+    let mut rows = Vec::with_capacity(READS * ROWS_PER_READ);
+    for _ in 0..READS {
+        let few = readers.rows_after(after, ROWS_PER_READ, BYTES_PER_READ)?;
+        let Some(last) = few.last() else { break };
+        after = last.position;
+        rows.extend(few);
+        give_way();
+    }
+    Ok(rows)
+}

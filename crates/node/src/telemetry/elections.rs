@@ -1,0 +1,129 @@
+//! The last elections that this node observed, for the status page.
+
+use crate::host::clock::unix_millis;
+use netsy_api::ids::{NodeId, Term, UnixMillis};
+use netsy_protocol::status::Status;
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+/// Elections that are remembered.
+const ELECTIONS_MAX: usize = 10;
+
+/// A Primary that began to serve, as this node noticed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ElectionSeen {
+    /// Its term.
+    pub term: Term,
+    /// Who.
+    pub primary: NodeId,
+    /// When this node knew that it serves.
+    pub at: UnixMillis,
+    /// Why there was an election; only the Elector that held it knows.
+    pub why: Option<String>,
+    /// How long this node knew of no Primary before; zero: it did not miss one. `None`: it had just started.
+    pub without_primary: Option<Duration>,
+}
+
+#[derive(Default)]
+pub(crate) struct Elections {
+    /// The newest last.
+    seen: VecDeque<ElectionSeen>,
+    /// The last election that this node began as Elector.
+    began: Option<(Term, &'static str)>,
+    missed_since: Option<Instant>,
+}
+
+impl Elections {
+    /// This node, the Elector, starts an election.
+    pub(crate) fn began(&mut self, term: Term, why: &'static str) {
+        self.began = Some((term, why));
+    }
+
+    /// The election was won in `term`, which may be above the term it started with.
+    pub(crate) fn won(&mut self, term: Term) {
+        if let Some((began, _)) = &mut self.began {
+            *began = term;
+        }
+    }
+
+    /// Records which Primary serves. Call it periodically.
+    pub(crate) fn observe(&mut self, status: &Status) {
+        let serving = status.primary.as_ref().filter(|_| status.primary_ready);
+        self.look(serving.map(|(term, process)| (*term, &process.node_id)), Instant::now(), unix_millis());
+    }
+
+    /// Newest first.
+    pub(crate) fn recent(&self) -> Vec<ElectionSeen> {
+        self.seen.iter().rev().cloned().collect()
+    }
+
+    fn look(&mut self, serving: Option<(Term, &NodeId)>, now: Instant, at: UnixMillis) {
+        let Some((term, primary)) = serving else {
+            if !self.seen.is_empty() {
+                self.missed_since.get_or_insert(now);
+            }
+            return;
+        };
+        let missed_since = self.missed_since.take();
+        if self.seen.back().is_some_and(|last| last.term >= term) {
+            return;
+        }
+        if self.seen.len() == ELECTIONS_MAX {
+            self.seen.pop_front();
+        }
+        self.seen.push_back(ElectionSeen {
+            term,
+            primary: primary.clone(),
+            at,
+            why: self.began.filter(|(began, _)| *began == term).map(|(_, why)| why.to_owned()),
+            without_primary: (!self.seen.is_empty())
+                .then(|| missed_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))),
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_term_is_noted_once_with_how_long_nobody_served() {
+        let (mut elections, begun) = (Elections::default(), Instant::now());
+        let name = |name| NodeId::new(name).expect("valid");
+        let (a, b) = (name("a"), name("b"));
+        let look = |elections: &mut Elections, serving: Option<(Term, &NodeId)>, ms: u64| {
+            elections.look(serving, begun + Duration::from_millis(ms), UnixMillis(ms as i64));
+        };
+        look(&mut elections, None, 0);
+        look(&mut elections, Some((Term(3), &a)), 500);
+        look(&mut elections, Some((Term(3), &a)), 600);
+        // Missed for a moment: it is the same Primary.
+        look(&mut elections, None, 700);
+        look(&mut elections, Some((Term(3), &a)), 800);
+        elections.began = Some((Term(4), "the Primary has stopped"));
+        look(&mut elections, None, 1_000);
+        look(&mut elections, None, 1_100);
+        look(&mut elections, Some((Term(4), &b)), 1_250);
+        // Another Elector's.
+        look(&mut elections, Some((Term(5), &a)), 2_000);
+        // Late word of an old one.
+        look(&mut elections, Some((Term(4), &b)), 2_100);
+        let seen = |term, primary: &NodeId, at, why: Option<&str>, without| ElectionSeen {
+            term: Term(term),
+            primary: primary.clone(),
+            at: UnixMillis(at),
+            why: why.map(str::to_owned),
+            without_primary: without,
+        };
+        let expected = [
+            seen(3, &a, 500, None, None),
+            seen(4, &b, 1_250, Some("the Primary has stopped"), Some(Duration::from_millis(250))),
+            seen(5, &a, 2_000, None, Some(Duration::ZERO)),
+        ];
+        assert_eq!(elections.seen, expected);
+        for term in 6..40 {
+            look(&mut elections, Some((Term(term), &a)), 3_000);
+        }
+        assert_eq!((elections.seen.len(), elections.seen[0].term), (ELECTIONS_MAX, Term(30)));
+    }
+}

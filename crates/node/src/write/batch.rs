@@ -1,0 +1,295 @@
+//! Group commit on the Primary.
+//!
+//! Waiting proposals form one batch. It is evaluated against the newest state, passed to the replicas and the uploader, and
+//! committed locally with one sync. Responses wait in the publisher until everything that they depend on is committed.
+
+use crate::apply::history::has_stored_values;
+use crate::apply::store::LockedStore;
+use crate::error::{NodeError, Unavailable};
+use crate::host::clock::{boot_millis, unix_millis};
+use crate::host::failpoint;
+use crate::log::entries::entry_cost;
+use crate::telemetry::quota;
+use crate::telemetry::trace::Span;
+use crate::write::primary::Primary;
+use crate::write::proposal::{Change, Proposal, Responder, Response, Written};
+use crate::write::publisher::{PendingEvents, PendingResponse};
+use crate::write::worker::{LogWorker, NotStored};
+use netsy_api::ids::{LogIndex, Position, Revision};
+use netsy_api::log::{AlarmKind, Entry, Mutation};
+use netsy_mvcc::{Evaluated, Outcome, TxnResult, WriteRequest};
+use netsy_protocol::engine::Creating;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// Requests evaluated into one local commit.
+pub(super) const BATCH_REQUESTS_MAX: usize = 1024;
+/// Bytes of keys and values in one local commit, checked after each request.
+pub(super) const BATCH_BYTES_MAX: usize = 4 << 20;
+/// Requests evaluated before the state's lock is given to readers for a moment.
+const LOCKED_REQUESTS_MAX: usize = 64;
+/// Requests that wait while a hand-over or a stop is under way; more are refused.
+const PAUSED_REQUESTS_MAX: usize = 16_384;
+
+#[derive(Default)]
+struct Batch {
+    entries: Vec<(Position, Arc<Entry>)>,
+    waiting: Vec<PendingResponse>,
+    events: Vec<PendingEvents>,
+    bytes: usize,
+    /// Of the writes that made entries, those that are traced.
+    traced: Vec<Span>,
+}
+
+impl LogWorker {
+    pub(super) fn batch(&mut self, requests: &mut Vec<(Proposal, Responder)>) -> Result<(), NotStored> {
+        if requests.is_empty() {
+            return Ok(());
+        }
+        let creating = |primary: &Primary| self.driver.may_create(primary.term);
+        let primary = match self.progress.leading.clone().map(|primary| (creating(&primary), primary)) {
+            Some((Creating::Yes, primary)) => primary,
+            // They wait: either this node goes on, or it steps down.
+            Some((Creating::Paused, _)) => {
+                self.handle.paused.store(true, Ordering::Release);
+                for (_, reply) in requests.drain(PAUSED_REQUESTS_MAX.min(requests.len())..) {
+                    reply.send(Err(Unavailable::TooManyRequests.into()));
+                }
+                return Ok(());
+            }
+            Some((Creating::No, _)) | None => {
+                // Nobody is held up any more.
+                self.handle.paused.store(false, Ordering::Release);
+                for (_, reply) in requests.drain(..) {
+                    // Nothing was done for it: whoever asked may ask the Primary.
+                    reply.send(Err(Unavailable::NotPrimary.into()));
+                }
+                return Ok(());
+            }
+        };
+        self.handle.paused.store(false, Ordering::Release);
+        let mut waiting_bytes: u64 =
+            requests.iter().map(|(request, _)| request.change.bytes(quota::request_bytes)).sum();
+        let mut requests = requests.drain(..).peekable();
+        while requests.peek().is_some() {
+            let mut batch = Batch::default();
+            // Nothing is refused by an estimate alone.
+            if self.is_full(waiting_bytes) {
+                self.measure();
+            }
+            if let Some(to) = self.progress.revision_bump.take() {
+                self.bump_revision(&primary, &mut batch, to);
+            }
+            while batch.bytes < BATCH_BYTES_MAX && requests.peek().is_some() {
+                let mut store = self.state.store.write();
+                for (request, reply) in requests.by_ref().take(LOCKED_REQUESTS_MAX) {
+                    if !reply.begin() {
+                        continue; // Nothing was done for it.
+                    }
+                    waiting_bytes = waiting_bytes.saturating_sub(request.change.bytes(quota::request_bytes));
+                    let answer = self.evaluate(&primary, &mut batch, &mut store, request).map(|written| {
+                        let epoch = has_stored_values(&written.outcome).then(|| store.epoch());
+                        Response { written, epoch }
+                    });
+                    if let (Some(span), Ok(Response { written, .. })) = (&reply.span, &answer)
+                        && written.made
+                    {
+                        let index = ("netsy.index", (store.last_index().0 as i64).into());
+                        span.event("evaluated", [index, ("netsy.revision", written.revision.0.into())]);
+                        batch.traced.push(span.clone());
+                    }
+                    batch.waiting.push(PendingResponse { index: store.last_index(), reply, answer });
+                    if batch.bytes >= BATCH_BYTES_MAX {
+                        break;
+                    }
+                }
+            }
+            self.finish(&primary, batch)?;
+        }
+        Ok(())
+    }
+
+    fn bump_revision(&self, primary: &Primary, batch: &mut Batch, to: Revision) {
+        let applied = super::revision_bump::apply(&mut self.state.store.write(), primary.term, to);
+        match applied {
+            Ok((position, entry)) => {
+                self.state.compactions.push(entry.index, to);
+                batch.entries.push((position, entry));
+            }
+            Err(why) => self.driver.halt(why),
+        }
+    }
+
+    /// Authorizes and evaluates one proposal, and adds its entry to the batch.
+    fn evaluate(
+        &self,
+        primary: &Primary,
+        batch: &mut Batch,
+        store: &mut LockedStore,
+        Proposal { caller, change }: Proposal,
+    ) -> Result<Written, NodeError> {
+        let evaluated = match change {
+            Change::Auth(change) => store.evaluate_auth(primary.term, unix_millis(), &caller, &change),
+            Change::Write(mut request) => match store.authorize(&caller, &request) {
+                Err(refusal) => Err(refusal),
+                Ok(()) => {
+                    let bytes = quota::request_bytes(&request);
+                    if bytes > 0 && self.is_full(bytes) {
+                        self.raise_nospace(primary, batch, store);
+                    }
+                    if let WriteRequest::LeaseGrant { now_ms, .. } = &mut request {
+                        *now_ms = boot_millis();
+                    }
+                    Ok(store.evaluate(primary.term, unix_millis(), &request, &self.values())?)
+                }
+            },
+        };
+        Ok(match evaluated {
+            Ok(evaluated) => self.take(primary, batch, evaluated),
+            Err(refusal) => Written {
+                outcome: Outcome::Txn(TxnResult::default()),
+                revision: store.head_revision(),
+                term: primary.term,
+                made: false,
+                refusal: Some(refusal),
+            },
+        })
+    }
+
+    fn finish(&mut self, primary: &Primary, batch: Batch) -> Result<(), NotStored> {
+        failpoint::hit("write.evaluated");
+        let Batch { entries, waiting, events, traced, .. } = batch;
+        let last = entries.last().map(|(first, entry)| (entry.index, end_position(*first, entry)));
+        let Some((last_index, last_position)) = last else {
+            primary.publisher.enqueue(waiting, events);
+            return Ok(());
+        };
+        let term = primary.term;
+        let Ok(seq) = self.driver.appended(term, last_index) else {
+            self.drop_batch(&entries, waiting);
+            return Ok(());
+        };
+        primary.publisher.enqueue(waiting, events);
+        // To the followers while the own sync is running.
+        primary.append(&entries);
+        failpoint::hit("write.handed-to-uploader");
+        // A promise that was asked for before becomes durable before (R2).
+        self.locals(Some(seq))?;
+        failpoint::hit("write.before-local-commit");
+        let count = entries.len() as i64;
+        let commit = |span: &Span| span.part("local commit", [("netsy.entries", count.into())]);
+        let commits: Vec<Span> = traced.iter().map(commit).collect();
+        self.commit(&entries)?;
+        drop(commits);
+        failpoint::hit("write.after-local-commit");
+        self.state.store.write().written_through(last_position);
+        self.changed();
+        self.report_durable(seq);
+        Ok(())
+    }
+
+    /// R2: this process may create no entry any more. Nothing of the batch was stored, nor seen by anybody.
+    fn drop_batch(&self, entries: &[(Position, Arc<Entry>)], waiting: Vec<PendingResponse>) {
+        if let Some((_, first)) = entries.first() {
+            let before = LogIndex(first.index.0 - 1);
+            let rolled_back = self.state.store.write().rollback(before);
+            if let Err(error) = rolled_back {
+                self.driver.halt(error.to_string());
+            }
+            self.state.compactions.roll_back(before);
+            // Nothing of it is on its way into the database any more.
+            self.metrics.usage.commit();
+        }
+        for w in waiting {
+            w.reply.send(Err(Unavailable::NotPrimary.into()));
+        }
+    }
+
+    fn take(&self, primary: &Primary, batch: &mut Batch, evaluated: Evaluated) -> Written {
+        let Evaluated { entry, first_position, outcome, events, revision } = evaluated;
+        let made = entry.is_some();
+        if let Some(entry) = entry {
+            tell_alarm(&entry);
+            self.metrics.lease(&outcome);
+            batch.bytes += entry_cost(&entry);
+            self.metrics.usage.accept(quota::entry_bytes(&entry));
+            if let [.., Mutation::Compact { revision }] = entry.mutations[..] {
+                self.state.compactions.push(entry.index, revision);
+            }
+            if !events.is_empty() {
+                batch.events.push(PendingEvents { index: entry.index, events });
+            }
+            batch.entries.push((first_position, entry));
+        }
+        Written { outcome, revision, term: primary.term, made, refusal: None }
+    }
+
+    /// Whether the database would reach its limit with so much more.
+    fn is_full(&self, bytes: u64) -> bool {
+        self.metrics.usage.bytes().saturating_add(bytes) >= self.db_bytes_max
+    }
+
+    /// Asks the database how much of it is in use.
+    pub(super) fn measure(&self) {
+        let measuring = self.metrics.usage.begin();
+        match self.local.readers.in_use_bytes() {
+            Ok(in_use) => self.metrics.usage.measured(measuring, in_use),
+            // The estimate stays, which errs on the safe side.
+            Err(error) => tracing::warn!(
+                event = "database_size_unreadable",
+                %error,
+                "the size of the local database could not be read"
+            ),
+        }
+    }
+
+    /// The quota rule (etcd.md 2.8): a request that would reach the limit raises the alarm, by which the state machine
+    /// refuses it and all that add data until the alarm is cleared.
+    fn raise_nospace(&self, primary: &Primary, batch: &mut Batch, store: &mut LockedStore) {
+        if store.head_alarms().iter().any(|(_, kind)| *kind == AlarmKind::NoSpace) {
+            return;
+        }
+        tracing::error!(
+            event = "nospace_raised",
+            used = self.metrics.usage.bytes(),
+            limit = self.db_bytes_max,
+            "database space exceeded: NOSPACE alarm raised; compact, or raise limits.db_bytes_max, then disarm the alarm"
+        );
+        let member_id = self.registry.identity.member_id();
+        let request = WriteRequest::Alarm { member_id, alarm: AlarmKind::NoSpace, active: true };
+        match store.evaluate(primary.term, unix_millis(), &request, &self.values()) {
+            Ok(evaluated) => {
+                self.take(primary, batch, evaluated);
+            }
+            Err(error) => tracing::error!(
+                event = "nospace_not_raised",
+                %error,
+                "the NOSPACE alarm could not be raised"
+            ),
+        }
+    }
+}
+
+/// An alarm stops writes of all clients, whoever raised it: without a line here nobody would see why.
+fn tell_alarm(entry: &Entry) {
+    // Its entry holds nothing else.
+    let Some(Mutation::Alarm { member_id, alarm, active }) = entry.mutations.first() else { return };
+    let alarm = match alarm {
+        AlarmKind::NoSpace => "NOSPACE",
+        AlarmKind::Corrupt => "CORRUPT",
+    };
+    if *active {
+        tracing::warn!(
+            event = "alarm_raised",
+            alarm,
+            member = *member_id,
+            "an alarm is raised: it refuses writes (NOSPACE those that add data, CORRUPT all) until it is disarmed"
+        );
+    } else {
+        tracing::info!(event = "alarm_cleared", alarm, member = *member_id, "an alarm is disarmed");
+    }
+}
+
+fn end_position(first: Position, entry: &Entry) -> Position {
+    Position(first.0 + entry.mutations.len() as u64 - 1)
+}

@@ -1,0 +1,181 @@
+//! The log thread: the only writer of the local database, in every role.
+//!
+//! It works in arrival order. On the Primary it evaluates proposals in batches with one sync each (`batch`); on a replica it
+//! stores received entries the same way. Promises, truncations, snapshots and maintenance run between batches. Because there
+//! is one queue, entries accepted before a promise are durable before it (R2).
+
+mod batch;
+pub(crate) mod primary;
+pub(crate) mod proposal;
+pub(crate) mod publisher;
+pub(crate) mod queue;
+mod revision_bump;
+pub(crate) mod upload_buffer;
+pub(crate) mod window;
+pub(crate) mod worker;
+
+use crate::error::{LogStopped, NodeError, Unavailable};
+use crate::host::Host;
+use crate::telemetry::trace;
+use crate::write::primary::Primary;
+use crate::write::proposal::{Claim, MemoryPermit, Proposal, Responder, Response};
+use crate::write::queue::OpQueue;
+use netsy_api::ids::{LogIndex, Term};
+use netsy_localdb as localdb;
+use netsy_protocol::engine::Creating;
+use netsy_protocol::engine::NotPrimary;
+use netsy_protocol::event::LocalSeq;
+use std::future::Future;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{oneshot, watch};
+
+/// Further senders wait.
+const QUEUE_COMMANDS_MAX: usize = 8192;
+
+/// What the log thread needs from the driver.
+pub(crate) trait LogEvents: Send + Sync {
+    fn may_create(&self, term: Term) -> Creating;
+    /// Registers evaluated entries through `last`, before they are stored or sent.
+    fn appended(&self, term: Term, last: LogIndex) -> Result<LocalSeq, NotPrimary>;
+    /// Every operation through `seq` is durable.
+    fn durable(&self, seq: LocalSeq);
+    /// The database holds complete entries only from `index` on.
+    fn first_entry_changed(&self, index: LogIndex);
+    /// A snapshot is about to replace the database.
+    fn installing(&self);
+    fn disk_full(&self, full: bool);
+    /// The thread evaluates proposals for `primary` from now on.
+    fn leading(&self, primary: Arc<Primary>);
+    fn halt(&self, why: String);
+}
+
+type Task = Box<dyn FnOnce(&mut localdb::Writer) + Send>;
+
+pub(crate) enum Command {
+    Write {
+        request: Proposal,
+        reply: Responder,
+    },
+    /// The engine's queue has work.
+    Wake,
+    Run(Task),
+    Stop {
+        done: oneshot::Sender<localdb::Writer>,
+    },
+}
+
+/// The handle through which other components reach the thread.
+pub(crate) struct LogThread {
+    /// Operations that the engine requested.
+    pub(crate) queue: OpQueue,
+    commands: mpsc::Sender<Command>,
+    /// Incremented when a task starts and when it ends, so it is odd while one runs.
+    tasks: AtomicU64,
+    /// Proposals are waiting for a leadership transfer or a stop.
+    paused: AtomicBool,
+    durable: watch::Sender<LocalSeq>,
+    host: Arc<Host>,
+}
+
+impl LogThread {
+    /// Pass the receiver to [`LogWorker::run`](worker::LogWorker::run).
+    pub(crate) fn new(host: Arc<Host>) -> (Self, mpsc::Receiver<Command>) {
+        let (commands, receiver) = mpsc::channel(QUEUE_COMMANDS_MAX);
+        let (tasks, paused, durable) = (AtomicU64::new(0), AtomicBool::new(false), watch::Sender::new(LocalSeq(0)));
+        (Self { queue: OpQueue::default(), commands, tasks, paused, durable, host }, receiver)
+    }
+
+    /// Has a write evaluated and waits until it is committed. Once what `over` makes tells why, one that was not begun by
+    /// then is given up, and never done: behind a disk that is full or hangs it would wait for nothing.
+    ///
+    /// This waits for each write, of which there may be thousands: what it keeps meanwhile is to be little.
+    pub(crate) async fn write<F: Future<Output = Unavailable>>(
+        &self,
+        request: Proposal,
+        permit: Option<MemoryPermit>,
+        over: impl FnOnce() -> F,
+    ) -> Result<Response, NodeError> {
+        let (to, mut answer) = oneshot::channel();
+        let claim = Claim::default();
+        let reply = Responder { to, claim: claim.clone(), permit, span: trace::part("write") };
+        let mut over = pin!(over());
+        match self.commands.try_send(Command::Write { request, reply }) {
+            Ok(()) => {}
+            Err(TrySendError::Closed(_)) => return Err(LogStopped.into()),
+            Err(TrySendError::Full(command)) => {
+                tokio::select! {
+                    biased;
+                    sent = Box::pin(self.send(command)) => sent?,
+                    // Not sent, and so not begun.
+                    why = &mut over => return Err(why.into()),
+                }
+            }
+        }
+        let why = tokio::select! {
+            biased;
+            answer = &mut answer => return answer.map_err(|_| NodeError::from(LogStopped))?,
+            why = over => why,
+        };
+        if claim.take() {
+            return Err(why.into());
+        }
+        // Begun: it may be done, and who ends the term answers it.
+        answer.await.map_err(|_| NodeError::from(LogStopped))?
+    }
+
+    /// Runs `f` with the database, after everything sent before.
+    pub(crate) async fn with<T: Send + 'static>(
+        &self,
+        f: impl FnOnce(&mut localdb::Writer) -> T + Send + 'static,
+    ) -> Result<T, LogStopped> {
+        let (done, result) = oneshot::channel();
+        let task = move |db: &mut localdb::Writer| {
+            // Whoever asked may be gone: then nobody wants the result.
+            let _ = done.send(f(db));
+        };
+        self.send(Command::Run(Box::new(task))).await?;
+        result.await.map_err(|_| LogStopped)
+    }
+
+    /// Makes the thread look at the engine's queue. A full command queue has the same effect.
+    pub(crate) fn wake(&self) {
+        let _ = self.commands.try_send(Command::Wake);
+    }
+
+    /// Lets paused proposals check whether they can proceed.
+    pub(crate) fn wake_if_paused(&self) {
+        if self.paused.load(Ordering::Acquire) {
+            self.wake();
+        }
+    }
+
+    /// The number of waiting commands.
+    pub(crate) fn queued(&self) -> usize {
+        self.commands.max_capacity() - self.commands.capacity()
+    }
+
+    /// Identifies the task that is running, so that a stalled one can be detected.
+    pub(crate) fn running_task(&self) -> Option<u64> {
+        Some(self.tasks.load(Ordering::Acquire)).filter(|count| !count.is_multiple_of(2))
+    }
+
+    /// Waits until the engine's operation `seq` is durable.
+    pub(crate) async fn wait_durable(&self, seq: LocalSeq) -> Result<(), LogStopped> {
+        self.host.wait_for(&self.durable, |durable| *durable >= seq).await
+    }
+
+    /// Ends the thread; gives the database back.
+    pub(crate) async fn stop(&self) -> Option<localdb::Writer> {
+        let (done, stopped) = oneshot::channel();
+        self.send(Command::Stop { done }).await.ok()?;
+        stopped.await.ok()
+    }
+
+    async fn send(&self, command: Command) -> Result<(), LogStopped> {
+        self.commands.send(command).await.map_err(|_| LogStopped)
+    }
+}

@@ -1,0 +1,90 @@
+//! The state that a node has only during its own term.
+
+use crate::apply::AppliedState;
+use crate::error::Unavailable;
+use crate::telemetry::metrics::WritePath;
+use crate::write::publisher::Publisher;
+use crate::write::upload_buffer::UploadBuffer;
+use crate::write::window::Window;
+use netsy_api::ids::{LogIndex, Position, Term};
+use netsy_api::log::Entry;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::sync::watch;
+
+/// Created when the term's seal is in the bucket. It leads once R4 is complete.
+pub(crate) struct Primary {
+    pub(crate) term: Term,
+    pub(crate) publisher: Publisher,
+    pub(crate) uploads: UploadBuffer,
+    pub(crate) window: Window,
+    leads: AtomicBool,
+    /// The term's first entry must be a revision bump.
+    needs_bump: AtomicBool,
+    retired: watch::Sender<bool>,
+}
+
+impl Primary {
+    pub(crate) fn new(term: Term, state: Arc<AppliedState>, uploads: UploadBuffer) -> Arc<Self> {
+        Arc::new(Self {
+            term,
+            publisher: Publisher::new(state),
+            uploads,
+            window: Window::default(),
+            leads: AtomicBool::new(false),
+            needs_bump: AtomicBool::new(false),
+            retired: watch::Sender::new(false),
+        })
+    }
+
+    /// Starts to lead, with the whole log applied through `end`.
+    pub(super) fn begin(&self, end: LogIndex, needs_bump: bool) {
+        self.publisher.begin(end);
+        self.window.begin(end);
+        self.needs_bump.store(needs_bump, Ordering::Release);
+        self.leads.store(true, Ordering::Release);
+    }
+
+    /// Whether the term has started to create entries.
+    pub(crate) fn leads(&self) -> bool {
+        self.leads.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn needs_bump(&self) -> bool {
+        self.needs_bump.load(Ordering::Acquire)
+    }
+
+    /// What commits writes at present.
+    pub(crate) fn write_path(&self) -> WritePath {
+        WritePath::of(self.uploads.is_immediate())
+    }
+
+    /// Passes new entries to the replicas and the uploader. They are not durable yet.
+    pub(super) fn append(&self, entries: &[(Position, Arc<Entry>)]) {
+        self.window.push(entries);
+        self.uploads.push(entries);
+    }
+
+    /// Applies the committed entries through `index` and releases their responses.
+    pub(crate) fn apply_through(&self, index: LogIndex) {
+        self.publisher.advance(index, self.write_path());
+    }
+
+    /// Ends the term. Waiting requests fail with `reason`.
+    pub(crate) fn end(&self, reason: Unavailable) {
+        self.retired.send_replace(true);
+        self.publisher.close(reason);
+        self.uploads.stop();
+    }
+
+    pub(crate) fn is_retired(&self) -> bool {
+        *self.retired.borrow()
+    }
+
+    /// Resolves once [`end`](Self::end) was called.
+    pub(crate) async fn ended(&self) {
+        let mut retired = self.retired.subscribe();
+        // The sender lives as long as self.
+        let _ = retired.wait_for(|retired| *retired).await;
+    }
+}

@@ -1,0 +1,128 @@
+//! On the Primary, applies committed entries, notifies watches and releases responses, in log order (R8).
+
+use crate::apply::AppliedState;
+use crate::error::{NodeError, Unavailable};
+use crate::host::failpoint;
+use crate::telemetry::metrics::WritePath;
+use crate::telemetry::trace::Span;
+use crate::write::proposal::{Responder, Response};
+use netsy_api::ids::LogIndex;
+use netsy_mvcc::Event;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// An answer that may leave once `index` is committed: all it depends on is committed then.
+pub(crate) struct PendingResponse {
+    pub(crate) index: LogIndex,
+    pub(crate) reply: Responder,
+    pub(crate) answer: Result<Response, NodeError>,
+}
+
+/// Key changes of one entry, for watchers.
+pub(crate) struct PendingEvents {
+    pub(crate) index: LogIndex,
+    pub(crate) events: Vec<Event>,
+}
+
+struct State {
+    committed: LogIndex,
+    waiting: VecDeque<PendingResponse>,
+    events: VecDeque<PendingEvents>,
+    /// Set once this node may answer no write any more.
+    closed: Option<Unavailable>,
+}
+
+/// One per term.
+pub(crate) struct Publisher {
+    state: Mutex<State>,
+    applied: Arc<AppliedState>,
+}
+
+impl Publisher {
+    pub(super) fn new(applied: Arc<AppliedState>) -> Self {
+        let state = State { committed: LogIndex(0), waiting: VecDeque::new(), events: VecDeque::new(), closed: None };
+        Self { state: Mutex::new(state), applied }
+    }
+
+    /// Takes the answers and events of one batch, in log order. What waits for nothing leaves at once.
+    pub(super) fn enqueue(&self, waiting: Vec<PendingResponse>, events: Vec<PendingEvents>) {
+        let mut state = self.state.lock();
+        if let Some(reason) = &state.closed {
+            let reason = reason.clone();
+            drop(state);
+            for w in waiting {
+                w.reply.send(Err(reason.clone().into()));
+            }
+            return;
+        }
+        state.events.extend(events);
+        let committed = state.committed;
+        for w in waiting {
+            if w.index <= committed && state.waiting.is_empty() {
+                w.reply.send(w.answer);
+            } else {
+                state.waiting.push_back(w);
+            }
+        }
+    }
+
+    /// Everything up to `committed` is committed. Under the state's lock, so that events and answers leave in log
+    /// order.
+    pub(super) fn advance(&self, committed: LogIndex, path: WritePath) {
+        let mut state = self.state.lock();
+        if state.closed.is_some() || committed <= state.committed {
+            return;
+        }
+        failpoint::hit("write.before-publish");
+        state.committed = committed;
+        let compacted = {
+            let mut store = self.applied.store.write();
+            store.set_visible(committed);
+            store.compact_revision()
+        };
+        let ready = state.events.partition_point(|e| e.index <= committed);
+        if ready > 0 {
+            let events: Vec<Vec<Event>> = state.events.drain(..ready).map(|e| e.events).collect();
+            self.applied.hub.publish(events);
+        }
+        self.applied.publish(committed, compacted);
+        failpoint::hit("write.after-publish");
+        while state.waiting.front().is_some_and(|w| w.index <= committed) {
+            if let Some(w) = state.waiting.pop_front() {
+                if let Some(span) = &w.reply.span {
+                    span.event("committed", [("netsy.write_path", path.name().into())]);
+                }
+                w.reply.send(w.answer);
+            }
+        }
+        failpoint::hit("write.answered");
+    }
+
+    /// Ends all that waits: this node is no Primary any more, or stops. Outcomes are unknown to the clients.
+    pub(super) fn close(&self, reason: Unavailable) {
+        let mut state = self.state.lock();
+        state.closed.get_or_insert_with(|| reason.clone());
+        state.events.clear();
+        for w in state.waiting.drain(..) {
+            w.reply.send(Err(reason.clone().into()));
+        }
+    }
+
+    /// Spans of the writes that wait for entries up to `index`.
+    pub(crate) fn traced(&self, index: LogIndex) -> Vec<Span> {
+        let state = self.state.lock();
+        let waiting = state.waiting.iter().take_while(|w| w.index <= index);
+        waiting.filter_map(|w| w.reply.span.clone()).collect()
+    }
+
+    /// Answers that wait for their entries to be committed.
+    pub(crate) fn waiting(&self) -> usize {
+        self.state.lock().waiting.len()
+    }
+
+    /// Starts the term with the log applied through `end`.
+    pub(super) fn begin(&self, end: LogIndex) {
+        self.state.lock().committed = end;
+    }
+}

@@ -1,0 +1,368 @@
+//! The Primary's entries that are not uploaded yet. The log thread fills the buffer and the uploader empties it.
+
+use crate::host::clock::unix_millis;
+use crate::log::entries::entry_cost;
+use netsy_api::ids::{LogIndex, Position, UnixMillis};
+use netsy_api::log::Entry;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+
+/// Bytes of keys and values kept in memory for the uploader; what does not fit is read back from the local
+/// database.
+const BUFFER_BYTES_MAX: usize = 64 << 20;
+/// Bytes of keys and values in one chunk, unless one entry alone is larger.
+pub(crate) const CHUNK_BYTES_MAX: usize = 16 << 20;
+
+/// What waits to be uploaded: filled by the writer, emptied by the uploader's task.
+pub(crate) struct UploadBuffer {
+    state: Mutex<Buffer>,
+    more: Notify,
+    stopped: AtomicBool,
+    /// Whatever is there leaves at once: only the object log commits, by the manifest or for now (R8).
+    immediate: AtomicBool,
+    /// Bytes from which a chunk is due, however young.
+    full_bytes: usize,
+}
+
+#[derive(Default)]
+struct Buffer {
+    /// Consecutive entries; older ones that were not uploaded are in the local database.
+    entries: VecDeque<(Position, Arc<Entry>)>,
+    bytes: usize,
+    /// When the oldest entry that is not uploaded arrived.
+    since: Option<Instant>,
+    /// When entries were handed over last.
+    arrived: Option<Instant>,
+    /// The newest entry handed over.
+    last: LogIndex,
+    /// Everything up to here is wanted in the object log now.
+    flush_to: LogIndex,
+    /// The first entry handed over: what the log had before is not counted in bytes.
+    first: Option<LogIndex>,
+    /// Bytes of entries that left memory before they were uploaded.
+    left: usize,
+    flying: Option<Flying>,
+}
+
+/// The chunk that is on its way.
+struct Flying {
+    /// When its first entry was made.
+    oldest: UnixMillis,
+    last: LogIndex,
+    bytes: usize,
+    /// Its entries had left memory, and are counted there until it lands.
+    stored: bool,
+}
+
+/// What the object log lacks of the Primary's own.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Unarchived {
+    /// Entries.
+    pub entries: u64,
+    /// Their bytes, as far as they were made in this term.
+    pub bytes: u64,
+    /// Time since the oldest of them was made.
+    pub age: Duration,
+}
+
+/// What there is to upload.
+pub(crate) enum Due {
+    /// These, now.
+    Entries(Vec<(Position, Arc<Entry>)>),
+    /// Those from here on, which left memory, now.
+    Stored(LogIndex),
+    /// Something, once this much time has passed.
+    After(Duration),
+    Nothing,
+}
+
+impl Buffer {
+    /// These are the next chunk, of so many counted bytes.
+    fn fly(&mut self, entries: &[(Position, Arc<Entry>)], bytes: usize, stored: bool) {
+        let ends = entries.first().zip(entries.last());
+        self.flying =
+            ends.map(|((_, first), (_, last))| Flying { oldest: first.time, last: last.index, bytes, stored });
+    }
+
+    fn landed(&mut self) {
+        let Some(landed) = self.flying.take().filter(|chunk| chunk.stored) else { return };
+        let in_memory = self.entries.front().map(|(_, e)| e.index);
+        // Where it reaches what is in memory, nothing is left of what was not.
+        let reaches = in_memory.is_none_or(|next| next <= landed.last.next());
+        self.left = if reaches { 0 } else { self.left.saturating_sub(landed.bytes) };
+    }
+
+    fn lacking(&self, tail: LogIndex, now: UnixMillis) -> Unarchived {
+        let entries = self.last.0.saturating_sub(tail.0);
+        if entries == 0 {
+            return Unarchived::default();
+        }
+        let flying = self.flying.as_ref();
+        let taken = flying.filter(|chunk| !chunk.stored).map_or(0, |chunk| chunk.bytes);
+        let oldest = flying.map(|chunk| chunk.oldest).or_else(|| self.entries.front().map(|(_, e)| e.time));
+        let millis = oldest.map_or(0, |made| now.0.saturating_sub(made.0).max(0));
+        Unarchived {
+            entries,
+            bytes: (self.bytes + self.left + taken) as u64,
+            age: Duration::from_millis(millis as u64),
+        }
+    }
+}
+
+impl UploadBuffer {
+    /// For a term whose seal follows entry `last`.
+    pub(crate) fn new(last: LogIndex, immediate: bool, full_bytes: usize) -> Self {
+        Self {
+            state: Mutex::new(Buffer { last, ..Buffer::default() }),
+            more: Notify::new(),
+            stopped: AtomicBool::new(false),
+            immediate: AtomicBool::new(immediate),
+            full_bytes,
+        }
+    }
+
+    /// Whether writes wait for their upload.
+    pub(crate) fn is_immediate(&self) -> bool {
+        self.immediate.load(Ordering::Acquire)
+    }
+
+    /// Everything up to `index`, which is in the local database or was handed over, is wanted in the object log now.
+    pub(crate) fn extend_to(&self, index: LogIndex) {
+        let mut state = self.state.lock();
+        state.last = state.last.max(index);
+        state.flush_to = state.flush_to.max(index);
+        state.since.get_or_insert_with(Instant::now);
+        drop(state);
+        self.more.notify_one();
+    }
+
+    /// Whether whatever is there is to leave at once.
+    pub(crate) fn set_immediate(&self, immediate: bool) {
+        if self.immediate.swap(immediate, Ordering::AcqRel) != immediate {
+            self.more.notify_one();
+        }
+    }
+
+    /// Takes entries in log order.
+    pub(crate) fn push(&self, entries: &[(Position, Arc<Entry>)]) {
+        let mut state = self.state.lock();
+        let now = Instant::now();
+        let first = state.since.is_none();
+        state.since.get_or_insert(now);
+        state.arrived = Some(now);
+        if state.first.is_none() {
+            state.first = entries.first().map(|(_, entry)| entry.index);
+        }
+        for (first, entry) in entries {
+            state.bytes += entry_cost(entry);
+            state.last = entry.index;
+            state.entries.push_back((*first, entry.clone()));
+        }
+        // The oldest leave memory first: the local database has had them the longest.
+        while state.bytes > BUFFER_BYTES_MAX && state.entries.len() > entries.len() {
+            if let Some((_, entry)) = state.entries.pop_front() {
+                state.bytes -= entry_cost(&entry);
+                state.left += entry_cost(&entry);
+            }
+        }
+        // Else it sleeps until the first is old enough: waking it would take time from the commit that comes next.
+        let due = first || self.immediate.load(Ordering::Acquire) || state.bytes >= self.full_bytes;
+        drop(state);
+        if due {
+            self.more.notify_one();
+        }
+    }
+
+    /// Uploads everything in the buffer without waiting for its size or age.
+    pub(crate) fn flush(&self) {
+        let mut state = self.state.lock();
+        state.flush_to = state.last;
+        drop(state);
+        self.more.notify_one();
+    }
+
+    /// Resolves when a chunk may have become due.
+    pub(crate) async fn changed(&self) {
+        self.more.notified().await;
+    }
+
+    /// Takes the chunk after entry `uploaded` if one is due. While writes wait for their upload, `delay` may postpone it; it gets
+    /// the time, the number of waiting entries and the arrival of the last.
+    pub(crate) fn next_chunk(
+        &self,
+        uploaded: LogIndex,
+        age_max: Duration,
+        delay: impl FnOnce(Instant, usize, Option<Instant>) -> Option<Duration>,
+    ) -> Due {
+        let mut state = self.state.lock();
+        while state.entries.front().is_some_and(|(_, e)| e.index <= uploaded) {
+            if let Some((_, entry)) = state.entries.pop_front() {
+                state.bytes -= entry_cost(&entry);
+            }
+        }
+        if state.last <= uploaded {
+            state.since = None;
+            return Due::Nothing;
+        }
+        let now = Instant::now();
+        let age = state.since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
+        let due = state.bytes >= self.full_bytes || age >= age_max || state.flush_to > uploaded;
+        if !due {
+            if !self.immediate.load(Ordering::Acquire) {
+                return Due::After(age_max.saturating_sub(age));
+            }
+            if let Some(pause) = delay(now, state.entries.len(), state.arrived) {
+                return Due::After(pause);
+            }
+        }
+        let next = uploaded.next();
+        if state.entries.front().is_some_and(|(_, e)| e.index == next) {
+            let before = state.bytes;
+            let taken = take(&mut state);
+            let bytes = before - state.bytes;
+            state.fly(&taken, bytes, false);
+            if state.entries.is_empty() {
+                // What arrives from now on counts its age from now on. What does not fit into this chunk is as old as it is.
+                state.since = Some(now);
+            }
+            Due::Entries(taken)
+        } else {
+            Due::Stored(next)
+        }
+    }
+
+    /// Makes as many of the entries that were read back as fit the next chunk, and returns those.
+    pub(crate) fn begin_stored(&self, read: Vec<(Position, Entry)>) -> Vec<(Position, Arc<Entry>)> {
+        let (count, _) = fitting(read.iter().map(|(_, entry)| entry));
+        let read: Vec<_> = read.into_iter().take(count).map(|(first, entry)| (first, Arc::new(entry))).collect();
+        self.fly_stored(&read);
+        read
+    }
+
+    /// These were read back, and are the next chunk.
+    fn fly_stored(&self, entries: &[(Position, Arc<Entry>)]) {
+        let first = self.state.lock().first;
+        let counted = entries.iter().filter(|(_, e)| first.is_some_and(|first| e.index >= first));
+        let bytes = counted.map(|(_, e)| entry_cost(e)).sum();
+        self.state.lock().fly(entries, bytes, true);
+    }
+
+    /// The chunk in flight is uploaded. Returns the number of entries that are waiting.
+    pub(crate) fn chunk_uploaded(&self) -> usize {
+        let mut state = self.state.lock();
+        state.landed();
+        state.entries.len()
+    }
+
+    /// The entries after `uploaded`.
+    pub(crate) fn backlog(&self, uploaded: LogIndex) -> Unarchived {
+        self.state.lock().lacking(uploaded, unix_millis())
+    }
+
+    pub(crate) fn stop(&self) {
+        self.stopped.store(true, Ordering::Release);
+
+        self.more.notify_one();
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.stopped.load(Ordering::Acquire)
+    }
+}
+
+/// How many of these go into one chunk, at least one, and what they cost.
+fn fitting<'a>(entries: impl Iterator<Item = &'a Entry>) -> (usize, usize) {
+    let (mut count, mut bytes) = (0, 0);
+    for entry in entries {
+        if count > 0 && bytes + entry_cost(entry) > CHUNK_BYTES_MAX {
+            break;
+        }
+        bytes += entry_cost(entry);
+        count += 1;
+    }
+    (count, bytes)
+}
+
+fn take(state: &mut Buffer) -> Vec<(Position, Arc<Entry>)> {
+    let (count, bytes) = fitting(state.entries.iter().map(|(_, entry)| &**entry));
+    state.bytes -= bytes;
+    state.entries.drain(..count).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::entries::ENTRY_OVERHEAD_BYTES;
+    use netsy_api::ids::{LeaseId, Revision, Term};
+    use netsy_api::log::Mutation;
+
+    const MIB: usize = 1 << 20;
+
+    fn entry(index: u64, bytes: usize) -> (Position, Arc<Entry>) {
+        let mutation = Mutation::Put {
+            key: bytes::Bytes::new(),
+            value: vec![0; bytes - ENTRY_OVERHEAD_BYTES].into(),
+            create_revision: Revision(2),
+            version: 1,
+            lease: LeaseId(0),
+        };
+        let entry = Entry {
+            index: LogIndex(index),
+            term: Term(1),
+            time: UnixMillis(1_000 * index as i64),
+            revision: Revision(index as i64 + 1),
+            mutations: vec![mutation],
+        };
+        (Position(index), Arc::new(entry))
+    }
+
+    /// Entries, MiB, and age of the oldest at second 200.
+    fn lacking(uploads: &UploadBuffer, uploaded: u64) -> (u64, u64, u64) {
+        let found = uploads.state.lock().lacking(LogIndex(uploaded), UnixMillis(200_000));
+        (found.entries, found.bytes / MIB as u64, found.age.as_secs())
+    }
+
+    #[test]
+    fn what_is_lacking_counts_what_is_on_its_way_and_what_left_memory() {
+        let uploads = UploadBuffer::new(LogIndex(5), false, MIB);
+        let uploaded = std::cell::Cell::new(5);
+        let land = |last| {
+            uploads.chunk_uploaded();
+            uploaded.set(last);
+        };
+        assert_eq!(lacking(&uploads, uploaded.get()), (0, 0, 0));
+        // What the log had when the term began.
+        uploads.extend_to(LogIndex(7));
+        uploads.fly_stored(&[entry(6, MIB), entry(7, MIB)]);
+        assert_eq!(lacking(&uploads, uploaded.get()), (2, 0, 194));
+        uploads.push(&[entry(8, MIB), entry(9, MIB)]);
+        assert_eq!(lacking(&uploads, uploaded.get()), (4, 2, 194));
+        land(7);
+        assert_eq!(lacking(&uploads, uploaded.get()), (2, 2, 192));
+        // On its way, while more comes than memory holds.
+        let taken = take(&mut uploads.state.lock());
+        uploads.state.lock().fly(&taken, 2 * MIB, false);
+        assert_eq!(lacking(&uploads, uploaded.get()), (2, 2, 192));
+        for index in 10..110 {
+            uploads.push(&[entry(index, MIB)]);
+        }
+        assert_eq!(lacking(&uploads, uploaded.get()), (102, 102, 192));
+        land(9);
+        assert_eq!(uploads.state.lock().left, 36 * MIB);
+        // Those that left memory are read back, 16 at a time.
+        for first in [10, 26] {
+            let read: Vec<_> = (first..first + 16).map(|index| entry(index, MIB)).collect();
+            uploads.fly_stored(&read);
+            assert_eq!(lacking(&uploads, uploaded.get()), (110 - first, 110 - first, 200 - first));
+            land(first + 15);
+        }
+        let read: Vec<_> = (42..58).map(|index| entry(index, MIB)).collect();
+        uploads.fly_stored(&read);
+        land(57);
+        assert_eq!(uploads.state.lock().left, 0);
+    }
+}

@@ -1,0 +1,273 @@
+//! The newest entries, for followers: kept in memory and encoded once, however many read them.
+
+use crate::log::entries::entry_cost;
+use netsy_api::ids::{LogIndex, Position};
+use netsy_api::log::Entry;
+use netsy_peer::EncodedEntries;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::sync::{Arc, OnceLock};
+use tokio::sync::watch;
+
+/// Bytes of keys and values kept; followers further behind are served from the local database.
+pub(crate) const WINDOW_BYTES_MAX: usize = 64 << 20;
+
+/// Entries of so many bytes are encoded and decoded on a thread that may block: they may name millions of keys, which takes
+/// seconds.
+pub(crate) const LONG_BYTES: usize = 8 << 20;
+
+/// Notes of how much was pushed by when, kept for entries that left memory; past it every other one is dropped.
+const MARKS_MAX: usize = 1024;
+/// Bytes between two of them, at first.
+const MARK_EVERY_BYTES: u64 = 1 << 20;
+
+/// A follower with so few batches to come is close behind.
+const BATCHES_CLOSE: usize = 8;
+
+/// Entries that follow each other and go out together.
+pub(crate) struct EntryBatch {
+    pub(crate) entries: Vec<Arc<Entry>>,
+    bytes: usize,
+    /// Bytes pushed before it, in a window.
+    before: u64,
+    encoded: OnceLock<EncodedEntries>,
+}
+
+impl EntryBatch {
+    pub(crate) fn new(entries: Vec<Arc<Entry>>) -> Self {
+        let bytes = entries.iter().map(|entry| entry_cost(entry)).sum();
+        Self { entries, bytes, before: 0, encoded: OnceLock::new() }
+    }
+
+    /// Bytes pushed up to its end.
+    fn through(&self) -> u64 {
+        self.before + self.bytes as u64
+    }
+
+    fn first(&self) -> LogIndex {
+        self.entries.first().map_or(LogIndex(0), |e| e.index)
+    }
+
+    fn last(&self) -> LogIndex {
+        self.entries.last().map_or(LogIndex(0), |e| e.index)
+    }
+
+    /// Whether [`encoded`](Self::encoded) may take seconds, as nobody asked for it yet.
+    pub(crate) fn is_long_to_encode(&self) -> bool {
+        self.bytes >= LONG_BYTES && self.encoded.get().is_none()
+    }
+
+    /// As they travel: encoded by the first who asks.
+    pub(crate) fn encoded(&self) -> &EncodedEntries {
+        self.encoded.get_or_init(|| EncodedEntries::encode(self.entries.iter().map(|e| &**e)))
+    }
+}
+
+/// Entries of the own term's log, newest last, without a gap.
+#[derive(Default)]
+pub(crate) struct Window {
+    state: Mutex<State>,
+    /// The last entry.
+    end: watch::Sender<LogIndex>,
+}
+
+#[derive(Default)]
+struct State {
+    batches: VecDeque<Arc<EntryBatch>>,
+    bytes: usize,
+    /// Bytes pushed up to an entry that left memory.
+    marks: Vec<(LogIndex, u64)>,
+    mark_every: u64,
+}
+
+impl State {
+    /// The place of the first batch with an entry after `held`. Followers are close behind, as a rule: there it is looked for
+    /// first, as a search through all of them goes all over the memory, with each write.
+    fn after(&self, held: LogIndex) -> usize {
+        let newer = self.batches.iter().rev().take(BATCHES_CLOSE).take_while(|batch| batch.last() > held).count();
+        match newer {
+            BATCHES_CLOSE => self.batches.partition_point(|batch| batch.last() <= held),
+            _ => self.batches.len() - newer,
+        }
+    }
+
+    /// The oldest batch leaves memory.
+    fn leave(&mut self) {
+        let Some(batch) = self.batches.pop_front() else { return };
+        self.bytes -= batch.bytes;
+        self.mark_every = self.mark_every.max(MARK_EVERY_BYTES);
+        if batch.through() < self.marks.last().map_or(0, |(_, pushed)| *pushed) + self.mark_every {
+            return;
+        }
+        self.marks.push((batch.last(), batch.through()));
+        if self.marks.len() > MARKS_MAX {
+            let mut number = 0;
+            self.marks.retain(|_| {
+                number += 1;
+                number % 2 == 0
+            });
+            self.mark_every *= 2;
+        }
+    }
+}
+
+/// What a follower is sent next.
+pub(crate) enum Next {
+    /// These.
+    Entries(Arc<EntryBatch>),
+    /// It has everything.
+    Nothing,
+    /// They left memory, or never were here: they are in the local database.
+    Stored,
+}
+
+impl Window {
+    /// The log ends at `end`, before anything is pushed.
+    pub(crate) fn begin(&self, end: LogIndex) {
+        self.end.send_replace(end);
+    }
+
+    /// Takes entries in log order.
+    pub(crate) fn push(&self, entries: &[(Position, Arc<Entry>)]) {
+        let Some((_, last)) = entries.last() else { return };
+        let mut batch = EntryBatch::new(entries.iter().map(|(_, entry)| entry.clone()).collect());
+        let mut state = self.state.lock();
+        batch.before = state.batches.back().map_or(0, |batch| batch.through());
+        state.bytes += batch.bytes;
+        state.batches.push_back(Arc::new(batch));
+        while state.bytes > WINDOW_BYTES_MAX && state.batches.len() > 1 {
+            state.leave();
+        }
+        drop(state);
+        self.end.send_replace(last.index);
+    }
+
+    /// From `next` on, a batch of them.
+    pub(crate) fn after(&self, next: LogIndex) -> Next {
+        if next > *self.end.borrow() {
+            return Next::Nothing;
+        }
+        let state = self.state.lock();
+        let at = state.after(LogIndex(next.0.saturating_sub(1)));
+        let Some(batch) = state.batches.get(at).filter(|batch| batch.first() <= next) else {
+            return Next::Stored;
+        };
+        if batch.first() == next {
+            return Next::Entries(batch.clone());
+        }
+        let rest = batch.entries.iter().filter(|e| e.index >= next).cloned().collect();
+        Next::Entries(Arc::new(EntryBatch::new(rest)))
+    }
+
+    /// Bytes of the entries after `held` that were made in this term; of those that left memory, by the notes kept.
+    pub(crate) fn bytes_after(&self, held: LogIndex) -> u64 {
+        let state = self.state.lock();
+        let pushed = state.batches.back().map_or(0, |batch| batch.through());
+        let next = state.after(held);
+        let before = match state.batches.get(next) {
+            None => pushed,
+            Some(batch) if batch.first() <= held.next() => {
+                batch.before
+                    + batch.entries.iter().take_while(|e| e.index <= held).map(|entry| entry_cost(entry)).sum::<usize>()
+                        as u64
+            }
+            Some(_) => {
+                let after = state.marks.partition_point(|(last, _)| *last <= held);
+                after.checked_sub(1).and_then(|at| state.marks.get(at)).map_or(0, |(_, pushed)| *pushed)
+            }
+        };
+        pushed - before
+    }
+
+    /// Follows the end.
+    pub(crate) fn watch_end(&self) -> watch::Receiver<LogIndex> {
+        self.end.subscribe()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::entries::ENTRY_OVERHEAD_BYTES;
+    use netsy_api::ids::{LeaseId, Revision, Term, UnixMillis};
+    use netsy_api::log::Mutation;
+
+    fn entry(index: u64, bytes: usize) -> (Position, Arc<Entry>) {
+        let mutation = Mutation::Put {
+            key: bytes::Bytes::from_static(b"k"),
+            value: vec![0; bytes].into(),
+            create_revision: Revision(2),
+            version: 1,
+            lease: LeaseId(0),
+        };
+        let entry = Entry {
+            index: LogIndex(index),
+            term: Term(1),
+            time: UnixMillis(0),
+            revision: Revision(index as i64 + 1),
+            mutations: vec![mutation],
+        };
+        (Position(index), Arc::new(entry))
+    }
+
+    fn indexes(next: Next) -> Vec<u64> {
+        match next {
+            Next::Entries(batch) => batch.entries.iter().map(|e| e.index.0).collect(),
+            Next::Nothing => vec![],
+            Next::Stored => vec![0],
+        }
+    }
+
+    #[test]
+    fn old_entries_leave_memory_and_new_ones_are_found() {
+        let window = Window::default();
+        assert!(indexes(window.after(LogIndex(1))).is_empty());
+        window.begin(LogIndex(4));
+        assert!(indexes(window.after(LogIndex(5))).is_empty());
+        assert_eq!(indexes(window.after(LogIndex(4))), [0]);
+        for first in (5..75).step_by(2) {
+            window.push(&[entry(first, 1 << 20), entry(first + 1, 1 << 20)]);
+        }
+        assert_eq!(indexes(window.after(LogIndex(5))), [0]);
+        for next in 20..75 {
+            assert_eq!(indexes(window.after(LogIndex(next)))[0], next, "close to the end or not");
+        }
+        assert_eq!(indexes(window.after(LogIndex(71))), [71, 72]);
+        assert_eq!(indexes(window.after(LogIndex(72))), [72]);
+        assert_eq!(indexes(window.after(LogIndex(74))), [74]);
+        assert!(indexes(window.after(LogIndex(75))).is_empty());
+    }
+
+    #[test]
+    fn bytes_that_a_follower_lacks() {
+        const MIB: u64 = 1 << 20;
+        let window = Window::default();
+        window.begin(LogIndex(4));
+        assert_eq!(window.bytes_after(LogIndex(0)), 0);
+        for first in (5..205).step_by(2) {
+            window.push(&[entry(first, MIB as usize), entry(first + 1, MIB as usize)]);
+        }
+        let one = MIB + 1 + ENTRY_OVERHEAD_BYTES as u64;
+        for (held, lacks) in [(204, 0), (203, 1), (202, 2), (150, 54)] {
+            assert_eq!(window.bytes_after(LogIndex(held)), lacks * one, "{held}");
+        }
+        // Of those that left memory, to within a batch; of earlier terms nothing is known.
+        assert_eq!(window.bytes_after(LogIndex(24)), 180 * one);
+        assert_eq!(window.bytes_after(LogIndex(25)), 180 * one);
+        assert_eq!(window.bytes_after(LogIndex(2)), 200 * one);
+    }
+
+    #[test]
+    fn notes_of_what_left_memory_are_bounded() {
+        let mut state = State::default();
+        for number in 1..=10_000_u64 {
+            let mut batch = EntryBatch::new(vec![]);
+            (batch.bytes, batch.before) = (MARK_EVERY_BYTES as usize, (number - 1) * MARK_EVERY_BYTES);
+            state.bytes += batch.bytes;
+            state.batches.push_back(Arc::new(batch));
+            state.leave();
+            assert!(state.marks.len() <= MARKS_MAX);
+        }
+        assert!(state.marks.len() > MARKS_MAX / 4);
+    }
+}

@@ -1,0 +1,459 @@
+//! The log thread's loop, and the engine's operations on the local database.
+
+use super::Command;
+use super::batch::{BATCH_BYTES_MAX, BATCH_REQUESTS_MAX};
+use crate::apply::AppliedState;
+use crate::apply::applier::Applier;
+use crate::apply::history::StoredValues;
+use crate::cluster::Registry;
+use crate::host::clock::boot_millis;
+use crate::host::fail_stop::FailStop;
+use crate::host::failpoint;
+use crate::log::LocalLog;
+use crate::log::entries::entry_cost;
+use crate::log::progress::{contains, to_uploaded};
+use crate::telemetry::metrics::Metrics;
+use crate::write::primary::Primary;
+use crate::write::queue::{Op, QueueItem};
+use crate::write::{LogEvents, LogThread};
+use netsy_api::ids::{LogIndex, Position, Revision, Term};
+use netsy_api::log::Entry;
+use netsy_localdb as localdb;
+use netsy_protocol::event::LocalSeq;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
+/// Pause before a local commit that failed is tried again.
+const COMMIT_RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// The note that names the newest process of this database that led a term (R9).
+pub(crate) const LED_NOTE: &str = "led";
+
+/// Something was not stored, and the node goes down. The thread ends: that a later operation is durable would stand for all
+/// before it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NotStored;
+
+/// The thread's state.
+pub(crate) struct LogWorker {
+    pub(crate) db: localdb::Writer,
+    pub(crate) handle: Arc<LogThread>,
+    pub(crate) state: Arc<AppliedState>,
+    pub(crate) applier: Arc<Applier>,
+    pub(crate) local: Arc<LocalLog>,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) driver: Arc<dyn LogEvents>,
+    pub(crate) db_bytes_max: u64,
+    pub(crate) progress: WorkerProgress,
+}
+
+/// What the thread remembers between commands.
+#[derive(Default)]
+pub(crate) struct WorkerProgress {
+    pub(super) leading: Option<Arc<Primary>>,
+    /// Becomes the first entry of the term.
+    pub(super) revision_bump: Option<Revision>,
+    /// The newest term from which this process has stepped down.
+    retired_term: Term,
+    /// The last incomplete entry, as reported to the engine.
+    partial: LogIndex,
+    /// As reported to the engine.
+    disk_full: bool,
+}
+
+impl LogWorker {
+    /// Runs until told to stop, until nobody can send any more, or until something cannot be stored. Blocks: has a thread
+    /// of its own.
+    pub(crate) fn run(self, mut commands: mpsc::Receiver<Command>) {
+        let _fail_stop = FailStop("log");
+        // What could not be stored was said where that was found. The database is closed before the queue is: whoever sets
+        // it aside waits for that.
+        let _ = self.work(&mut commands);
+    }
+
+    fn work(mut self, commands: &mut mpsc::Receiver<Command>) -> Result<(), NotStored> {
+        self.changed();
+        let mut requests = Vec::with_capacity(BATCH_REQUESTS_MAX);
+        while let Some(first) = commands.blocking_recv() {
+            let mut next = Some(first);
+            while let Some(command) = next.take() {
+                match command {
+                    Command::Write { request, reply } => {
+                        failpoint::hit("write.accepted");
+                        requests.push((request, reply));
+                        if requests.len() < BATCH_REQUESTS_MAX {
+                            next = commands.try_recv().ok();
+                        }
+                    }
+                    Command::Wake => {}
+                    Command::Run(task) => {
+                        self.batch(&mut requests)?;
+                        self.locals(None)?;
+                        self.handle.tasks.fetch_add(1, Ordering::AcqRel);
+                        task(&mut self.db);
+                        self.handle.tasks.fetch_add(1, Ordering::AcqRel);
+                        self.changed();
+                    }
+                    Command::Stop { done } => {
+                        self.batch(&mut requests)?;
+                        self.locals(None)?;
+                        // Whoever asked for the stop may be gone; then the database just closes.
+                        let _ = done.send(self.db);
+                        return Ok(());
+                    }
+                }
+            }
+            self.batch(&mut requests)?;
+            self.locals(None)?;
+            if self.progress.leading.is_none() {
+                // Those that were held up are told to go elsewhere.
+                self.batch(&mut requests)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Does what the engine asked for; with `before`: what stands before that operation. Entries that follow each
+    /// other share a sync.
+    pub(super) fn locals(&mut self, before: Option<LocalSeq>) -> Result<(), NotStored> {
+        if before.is_none() {
+            self.handle.queue.notified.store(false, Ordering::Release);
+        }
+        let mut entries: Vec<Arc<Entry>> = Vec::new();
+        let mut bytes = 0;
+        let mut stored = None;
+        while let Some(item) = self.handle.queue.pop(before) {
+            if let QueueItem::Op { seq, op: Op::Store(more) } = item {
+                bytes += more.iter().map(|e| entry_cost(e)).sum::<usize>();
+                entries.extend(more);
+                stored = Some(seq);
+                if bytes >= BATCH_BYTES_MAX {
+                    bytes = 0;
+                    self.store(&mut entries, stored.take())?;
+                }
+                continue;
+            }
+            self.store(&mut entries, stored.take())?;
+            bytes = 0;
+            match item {
+                QueueItem::Op { seq, op } => match self.operate(op) {
+                    Ok(()) => {
+                        self.changed();
+                        self.report_durable(seq);
+                    }
+                    Err(why) => {
+                        self.driver.halt(format!("local database: {why}"));
+                        return Err(NotStored);
+                    }
+                },
+                QueueItem::Lead(primary) => self.lead(primary),
+                QueueItem::StepDown { term, applied } => self.retire(term, applied),
+            }
+        }
+        self.store(&mut entries, stored)
+    }
+
+    fn operate(&mut self, op: Op) -> Result<(), String> {
+        match op {
+            Op::Promise(term) => {
+                self.until_written(|db| db.set_promised_term(term))?;
+                failpoint::hit("start.promised");
+            }
+            Op::Truncate(after) => {
+                self.applier.truncate(after);
+                self.until_written(|db| db.truncate_after(after))?;
+            }
+            Op::Led(session, term) => {
+                let note = format!("{session} {term}");
+                self.until_written(|db| db.set_note(LED_NOTE, note.as_bytes()))?;
+            }
+            Op::Install(snapshot) => {
+                let snapshot_end = snapshot.built.end();
+                let visible_index = self.state.applied_index();
+                let end = localdb::RestoreEnd { visible_index, uploaded: snapshot.uploaded };
+                let restored = self.db.complete_restore(snapshot.built, &end).map_err(|e| e.to_string())?;
+                self.applier.installing(snapshot_end);
+                // Before it is durable: a Primary hears of it before it has a receipt for what is in it.
+                self.driver.installing();
+                self.until_written(|db| db.install(&restored))?;
+            }
+            Op::Missing(what) => return Err(what),
+            Op::Store(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Repeats a change while the disk is full, or another program is in the way; another error is one that repeating does not
+    /// mend.
+    fn until_written(
+        &mut self,
+        mut change: impl FnMut(&mut localdb::Writer) -> Result<(), localdb::Error>,
+    ) -> Result<(), String> {
+        loop {
+            match change(&mut self.db) {
+                Ok(()) => {
+                    self.disk_has_room();
+                    return Ok(());
+                }
+                Err(error) if error.may_pass() && !self.handle.host.is_ended() => self.let_pass(&error),
+                Err(error) => return Err(error.to_string()),
+            }
+        }
+    }
+
+    /// Waits before what met an error that [may pass](localdb::Error::may_pass) is repeated.
+    fn let_pass(&mut self, error: &localdb::Error) {
+        if error.is_busy() { wait_for_others(error) } else { self.wait_for_room(error) }
+    }
+
+    /// Nothing is answered from this node's own disk meanwhile; readiness says why, and a Primary hands over.
+    fn wait_for_room(&mut self, error: &localdb::Error) {
+        if !std::mem::replace(&mut self.progress.disk_full, true) {
+            tracing::error!(event = "disk_full", %error, "local database: not writable; writes are blocked until it is");
+        }
+        self.metrics.set_local_fault(Some(error.to_string()));
+        self.driver.disk_full(true);
+        std::thread::sleep(COMMIT_RETRY_PAUSE);
+    }
+
+    fn disk_has_room(&mut self) {
+        if std::mem::take(&mut self.progress.disk_full) {
+            self.metrics.set_local_fault(None);
+            tracing::info!(event = "disk_has_room", "local database: writable again");
+            self.driver.disk_full(false);
+        }
+    }
+
+    /// Commits entries of the Primary that is followed, or of the object log, with one sync.
+    fn store(&mut self, entries: &mut Vec<Arc<Entry>>, seq: Option<LocalSeq>) -> Result<(), NotStored> {
+        let Some(seq) = seq else { return Ok(()) };
+        let mut position = self.db.end().position.next();
+        let mut placed: Vec<(Position, Arc<Entry>)> = Vec::with_capacity(entries.len());
+        for entry in entries.drain(..) {
+            let next = Position(position.0 + entry.mutations.len() as u64);
+            placed.push((position, entry));
+            position = next;
+        }
+        failpoint::hit("follow.before-local-commit");
+        self.commit(&placed)?;
+        failpoint::hit("follow.after-local-commit");
+        self.changed();
+        self.applier.keep(placed);
+        self.report_durable(seq);
+        Ok(())
+    }
+
+    /// The state is at the log's end: entries are made here from now on.
+    fn lead(&mut self, primary: Arc<Primary>) {
+        if primary.is_retired() || primary.term <= self.progress.retired_term {
+            return;
+        }
+        self.applier.suspend();
+        let end = self.db.end().index;
+        let at = {
+            let mut store = self.state.store.write();
+            store.lease_extend_all(boot_millis());
+            (store.visible_index(), store.last_index())
+        };
+        if at != (end, end) {
+            let (visible, last) = at;
+            self.driver.halt(format!(
+                "cannot become Primary: the log ends at {end}, but the state is at {visible} and {last}"
+            ));
+            return;
+        }
+        let bump = self.due_revision_bump();
+        primary.begin(end, bump.is_some());
+        self.measure();
+        (self.progress.leading, self.progress.revision_bump) = (Some(primary.clone()), bump);
+        self.driver.leading(primary);
+    }
+
+    /// R7, R8: a state that was evaluated ahead goes back to what readers saw. Its rows stay: whoever leads now says
+    /// which of them are the log's.
+    fn retire(&mut self, term: Term, applied: LogIndex) {
+        self.progress.retired_term = self.progress.retired_term.max(term);
+        let Some(primary) = self.progress.leading.take() else { return };
+        // The engine's `Show` may not have been carried out yet. Done later, it would name entries that are rolled back
+        // here as shown, and their writes as done, while readers do not see them.
+        primary.apply_through(applied);
+        let visible = {
+            let mut store = self.state.store.write();
+            let visible = store.visible_index();
+            if let Err(error) = store.rollback(visible) {
+                drop(store);
+                self.driver.halt(error.to_string());
+                return;
+            }
+            store.lease_forget_deadlines();
+            visible
+        };
+        self.state.compactions.roll_back(visible);
+        let end = self.db.end().index;
+        if end < visible {
+            // A chunk that landed committed them, and the disk never took them.
+            self.driver.halt(format!("entries up to {visible} were applied, but the local database ends at {end}"));
+            return;
+        }
+        self.applier.resume();
+    }
+
+    /// The database changed.
+    pub(super) fn changed(&mut self) {
+        self.local.observe_database(&self.db);
+        let partial = self.db.progress().partial_through;
+        if partial != self.progress.partial {
+            self.progress.partial = partial;
+            self.driver.first_entry_changed(partial.next());
+        }
+    }
+
+    /// Commits to the local database. While its disk is full, or another program is in the way, this is repeated, since others
+    /// build on it; any other failure is one that repeating does not mend.
+    pub(super) fn commit(&mut self, entries: &[(Position, Arc<Entry>)]) -> Result<(), NotStored> {
+        let started = Instant::now();
+        loop {
+            let batch = localdb::Batch {
+                entries,
+                visible_index: Some(self.state.applied_index()),
+                uploaded: self.uploaded(),
+                ..localdb::Batch::default()
+            };
+            match self.db.commit(&batch) {
+                Ok(()) => break self.metrics.usage.commit(),
+                Err(error) if error.may_pass() => {
+                    self.let_pass(&error);
+                    if self.handle.host.is_ended() {
+                        return Err(NotStored);
+                    }
+                }
+                Err(error) => {
+                    self.driver.halt(format!("local database: {error}"));
+                    return Err(NotStored);
+                }
+            }
+        }
+        self.disk_has_room();
+        let bytes = entries.iter().map(|(_, entry)| entry.payload_bytes()).sum();
+        self.metrics.local_commit(started.elapsed(), self.db.last_sync(), entries.len(), bytes);
+        Ok(())
+    }
+
+    /// What is to be noted of the object log: only where the database holds the same.
+    fn uploaded(&self) -> Option<localdb::Uploaded> {
+        let tail = self.local.uploaded();
+        let news = tail.seq > self.db.progress().uploaded.seq;
+        (news && contains(&self.db, &tail)).then(|| to_uploaded(&tail))
+    }
+
+    pub(super) fn values(&self) -> StoredValues<'_> {
+        StoredValues(&self.local.readers)
+    }
+
+    pub(super) fn report_durable(&self, seq: LocalSeq) {
+        self.driver.durable(seq);
+        self.handle.durable.send_replace(seq);
+    }
+}
+
+/// The engine sees an operation that takes long, as on a disk that hangs: a Primary hands over.
+fn wait_for_others(error: &localdb::Error) {
+    tracing::warn!(
+        event = "database_in_use",
+        %error,
+        "local database: locked by another process; waiting for the lock"
+    );
+    std::thread::sleep(COMMIT_RETRY_PAUSE);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::error::Unavailable;
+    use crate::test_nodes::{HungDisk, alone, buckets, member};
+    use crate::write::queue::Payload;
+    use netsy_api::etcdserverpb::{PutRequest, RangeRequest};
+    use netsy_api::ids::UnixMillis;
+    use netsy_mvcc::WriteRequest;
+    use netsy_protocol::command::LocalOp;
+
+    #[tokio::test]
+    async fn nothing_is_stored_after_what_could_not_be() {
+        let folder = tempfile::tempdir().expect("folder");
+        let node = alone(folder.path(), |_| ()).await;
+        // An entry that does not follow the log, then a promise.
+        let (index, seq) = (LogIndex(1 << 40), LocalSeq(1 << 40));
+        let entry = Entry { index, term: Term(1), time: UnixMillis(0), revision: Revision(1 << 40), mutations: vec![] };
+        let mut payload = Payload { entries: vec![Arc::new(entry)], snapshot: None };
+        let locals = &node.0.log_thread.queue;
+        locals.push(seq, LocalOp::Store { from: index, through: index }, &mut payload);
+        locals.push(LocalSeq(seq.0 + 1), LocalOp::Promise(Term(1 << 40)), &mut payload);
+        let promised = node.0.log_thread.with(|db| db.promised_term()).await;
+        assert!(promised.is_err(), "{promised:?}");
+        assert!(node.0.host.is_ended());
+        node.finish().await;
+    }
+
+    /// The engine asked for none of that, and hears of no write that waits behind it.
+    #[tokio::test]
+    async fn a_disk_that_hangs_in_the_upkeep_of_a_primary_costs_it_its_place() {
+        let folder = tempfile::tempdir().expect("folder");
+        let a = member(folder.path(), "a", buckets(folder.path()).await, |_| ()).await;
+        let b = member(folder.path(), "b", buckets(folder.path()).await, |_| ()).await;
+        let voters = || a.0.driver.status().manifest.map_or(0, |known| known.voters.len());
+        let began = Instant::now();
+        while voters() < 2 {
+            assert!(began.elapsed() < Duration::from_secs(60), "it gets no vote");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        let disk = HungDisk::of(&a).await;
+        let began = Instant::now();
+        while b.0.driver.role().primary().is_none() {
+            assert!(began.elapsed() < Duration::from_secs(60), "nobody takes its place");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        disk.mend().await;
+        for node in [a, b] {
+            node.finish().await;
+        }
+    }
+
+    #[tokio::test]
+    async fn a_write_waits_for_another_program_that_changes_the_database() {
+        let folder = tempfile::tempdir().expect("folder");
+        let node = alone(folder.path(), |_| ()).await;
+        let other = rusqlite::Connection::open(node.0.config.data_dir.join("db.sqlite3")).expect("open");
+        other.execute_batch("BEGIN IMMEDIATE").expect("begin");
+        let ends = async {
+            // SQLite waits for 5 s.
+            tokio::time::sleep(Duration::from_secs(7)).await;
+            other.execute_batch("COMMIT").expect("end");
+        };
+        let put = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
+        let (written, ()) = tokio::join!(node.write(WriteRequest::Put(put)), ends);
+        written.expect("a write");
+        node.0.log_thread.with(|_| ()).await.expect("the log thread goes on");
+        assert!(!node.0.host.is_ended());
+        node.finish().await;
+    }
+
+    #[tokio::test]
+    async fn a_write_behind_a_disk_that_hangs_is_given_up_when_the_term_ends() {
+        let folder = tempfile::tempdir().expect("folder");
+        let node = alone(folder.path(), |_| ()).await;
+        let disk = HungDisk::of(&node).await;
+        let put = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
+        let mut written = Box::pin(node.write(WriteRequest::Put(put)));
+        assert!(futures::poll!(&mut written).is_pending());
+        let term = node.term();
+        node.0.driver.depose(term);
+        let told = tokio::time::timeout(Duration::from_secs(5), written).await;
+        assert_eq!(told, Ok(Err(Unavailable::NotPrimary.into())), "the next Primary is asked instead");
+        disk.mend().await;
+        node.serving().await.expect("serves again");
+        let key = RangeRequest { key: "k".into(), ..RangeRequest::default() };
+        assert_eq!(node.range(&key).await.expect("a read").count, 0, "it is not done later either");
+        node.finish().await;
+    }
+}
