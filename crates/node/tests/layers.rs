@@ -22,7 +22,7 @@ fn rust_files(path: &Path) -> Vec<PathBuf> {
 /// The first segment of each path in `code` that leaves its top-level module. `depth` is that of the file's own module.
 /// Unit tests start whole nodes, so they are exempt.
 fn imports(code: &str, depth: usize) -> Vec<String> {
-    let code = code.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let code = code.split("mod tests {").next().unwrap_or_default();
     let roots = ["crate::".to_owned(), "super::".repeat(depth)];
     let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
     let paths = lines.flat_map(|line| roots.iter().flat_map(move |root| line.split(root.as_str()).skip(1)));
