@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Clusters of real processes under faults, each run's history checked (crates/cluster-tests).
+# Clusters of real processes under faults, each run's history checked (testing/cluster-tests).
 #
 #   scripts/cluster-tests.sh                  the short set, against netsy
 #   scripts/cluster-tests.sh all              every scenario

@@ -1,4 +1,4 @@
-"""Who uses the cluster all day: the clients of crates/cluster-tests, which keep and judge all they are told, and etcdctl."""
+"""Who uses the cluster all day: the clients of testing/cluster-tests, which keep and judge all they are told, and etcdctl."""
 
 import json
 import subprocess

@@ -49,7 +49,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end -}}
 
 {{- /* A stop takes at most drain_timeout to leave the cluster and as long for requests under way, and 15 s for what is
-beside them (crates/node/src/stop.rs). Killed before that, the node would still count as a voter. */ -}}
+beside them (crates/node/src/lifecycle/stop.rs). Killed before that, the node would still count as a voter. */ -}}
 {{- define "netsy.gracePeriod" -}}
 {{- add .Values.preStopSeconds (mul 2 (include "netsy.seconds" .Values.config.drain_timeout)) 15 -}}
 {{- end -}}

@@ -100,7 +100,7 @@ async fn files_of_every_version_by_their_paths() {
         return;
     }
     let server = server(Dialect::S3, "http://127.0.0.1:9", SETTING);
-    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../objects/tests/fixtures");
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/objects/tests/fixtures");
     let mut files: Vec<_> =
         std::fs::read_dir(&fixtures).expect("fixtures").map(|item| item.expect("a fixture").path()).collect();
     files.sort();

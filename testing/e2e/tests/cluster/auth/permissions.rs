@@ -15,7 +15,7 @@ const EMPTY_LEASE: i64 = 8;
 
 /// Every method that the client port serves, as `package.Service/Method`, in the order of the `.proto` files.
 fn methods() -> Vec<String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../api/proto");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/api/proto");
     let etcd = std::fs::read_dir(root.join("etcd")).expect("protos").map(|file| file.expect("a file").path());
     let mut methods = vec![];
     for file in etcd.chain(["netsy/operator.proto", "grpc/health.proto"].map(|name| root.join(name))) {
