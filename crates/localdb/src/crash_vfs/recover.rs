@@ -1,6 +1,8 @@
 //! Taking back what was not synced.
 
 use super::undo::{OldBytes, read_record, undo_folder, unhex};
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, File};
 use std::io;
@@ -55,7 +57,9 @@ pub fn drop_unsynced(root: &Path, loss: Loss) -> io::Result<()> {
         let lines: Vec<&str> = whole.lines().collect();
         let kept = match loss {
             Loss::All => 0,
-            Loss::Some { seed } => (chance(seed ^ lines.len() as u64) % (lines.len() as u64 + 1)) as usize,
+            Loss::Some { seed } => {
+                (SplitMix64::seed_from_u64(seed ^ lines.len() as u64).next_u64() % (lines.len() as u64 + 1)) as usize
+            }
         };
         for line in lines[kept..].iter().rev() {
             take_back_name(line)?;
@@ -106,17 +110,17 @@ fn take_back(path: &Path, records: &[OldBytes], loss: Loss, inode: u64) -> io::R
 }
 
 /// The sectors changed since the last sync that reach the disk all the same, as they are now.
-fn sectors_kept(file: &File, records: &[OldBytes], mut seed: u64) -> io::Result<Vec<(u64, Vec<u8>)>> {
+fn sectors_kept(file: &File, records: &[OldBytes], seed: u64) -> io::Result<Vec<(u64, Vec<u8>)>> {
     let changed: BTreeSet<u64> = records
         .iter()
         .flat_map(|record| record.at / SECTOR_BYTES..(record.at + record.bytes.len() as u64).div_ceil(SECTOR_BYTES))
         .collect();
     let length = file.metadata()?.len();
     let mut kept = Vec::new();
+    let mut random = SplitMix64::seed_from_u64(seed);
     for sector in changed {
-        seed = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let at = sector * SECTOR_BYTES;
-        if chance(seed) & 1 == 0 || at >= length {
+        if random.next_u64() & 1 == 0 || at >= length {
             continue;
         }
         let mut bytes = vec![0; SECTOR_BYTES.min(length - at) as usize];
@@ -124,13 +128,6 @@ fn sectors_kept(file: &File, records: &[OldBytes], mut seed: u64) -> io::Result<
         kept.push((at, bytes));
     }
     Ok(kept)
-}
-
-/// The mixing step of splitmix64.
-fn chance(seed: u64) -> u64 {
-    let mixed = (seed ^ (seed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    mixed ^ (mixed >> 31)
 }
 
 fn take_back_name(line: &str) -> io::Result<()> {

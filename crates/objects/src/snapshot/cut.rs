@@ -6,6 +6,8 @@
 //! far too large. Readers do not depend on this rule.
 
 use netsy_api::ids::Position;
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
 /// What a part has on average, in uncompressed bytes.
 pub const PART_BYTES_TARGET: usize = 8 << 20;
@@ -43,10 +45,7 @@ impl Cutter {
 
 /// splitmix64: every bit of the result depends on every bit of the number.
 fn scatter(number: u64) -> u64 {
-    let mut z = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
+    SplitMix64::seed_from_u64(number).next_u64()
 }
 
 #[cfg(test)]

@@ -120,12 +120,9 @@ impl SimFs {
 
     /// What is found when the power is back. Of what was not synced some is kept, by chance:
     /// a first part of the changes of each folder, and of a file's bytes all, none or some.
-    pub fn after_power_cut(&self, mut seed: u64) -> SimFs {
-        let mut chance = move |n: u64| {
-            seed = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
-            let mixed = (seed ^ (seed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-            (mixed ^ (mixed >> 27)) % n
-        };
+    pub fn after_power_cut(&self, seed: u64) -> SimFs {
+        let mut random = netsy_fuzz::Random::new(seed);
+        let mut chance = move |n: u64| random.below(n);
         let mut disk = self.disk.lock().clone();
         for folder in disk.folders.values_mut() {
             let kept = chance(folder.changes.len() as u64 + 1) as usize;

@@ -202,10 +202,7 @@ fn check_key_of(key: &str) -> Result<()> {
 
 /// A small deterministic sequence.
 pub fn mix(number: u64) -> u64 {
-    let mut z = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
+    netsy_fuzz::Random::new(number).number()
 }
 
 pub fn node() -> NodeId {
