@@ -7,13 +7,13 @@ use netsy_objects::restore::RestoreError;
 use netsy_objects::{StoreError, probe};
 use thiserror::Error;
 
-/// Why a request was not answered with a result.
+/// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Error)]
 pub enum NodeError {
-    /// The state machine refused it; texts and codes are etcd's.
+    /// The state machine rejected it. Messages and codes are etcd's.
     #[error(transparent)]
     Mvcc(#[from] netsy_mvcc::Error),
-    /// Nobody can answer it now; a write that was under way may still happen.
+    /// The request cannot be served now. A write in progress may still take effect.
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
     /// The local database could not be read.
@@ -21,39 +21,39 @@ pub enum NodeError {
     Storage(String),
 }
 
-/// Kinds of unavailability; texts are etcd's, as clients match them.
+/// Kinds of unavailability. The messages are etcd's, because clients match on them.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Unavailable {
-    /// This node is no Primary; nothing was done. Whoever answers clients asks the Primary instead.
+    /// This node is not the Primary, and the request had no effect. The caller forwards it to the Primary.
     #[error("etcdserver: no leader")]
     NotPrimary,
-    /// Another Primary took over, or will: the outcome of a write is unknown. Not etcd's "leader changed", which only reads
-    /// get there: clients take it for the word that nothing was done, and write again.
+    /// Another Primary has taken over, or will; a write's outcome is unknown. etcd returns "leader changed" only for
+    /// reads, so it is not used here: clients would assume that the write had no effect and retry it.
     #[error("etcdserver: request timed out, possibly due to previous leader failure")]
     LeaderChanged,
     /// The node is stopping.
     #[error("etcdserver: server stopped")]
     Stopped,
-    /// It took too long; the outcome of a write is unknown.
+    /// The request timed out; a write's outcome is unknown.
     #[error("etcdserver: request timed out")]
     TimedOut,
-    /// Too much is waiting already; nothing was done.
+    /// Too many requests are queued. This one had no effect.
     #[error("etcdserver: too many requests")]
     TooManyRequests,
-    /// Object storage could not be asked whether this node is still the Primary. etcd has no such case; its
-    /// text for a request that found no quorum in time is what clients know.
+    /// Object storage could not confirm that this node is still the Primary. etcd has no such case, so this uses its
+    /// message for a quorum timeout, which clients know.
     #[error("etcdserver: request timed out")]
     Storage(String),
 }
 
-/// Why a node does not go on by itself.
+/// Why a node has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ended {
     /// It was stopped.
     Stopped,
-    /// R12: its log holds what an operator gave up: the database is set aside, and the node starts anew.
+    /// Its log has entries that an operator discarded (R12). The database is quarantined and the node restarts.
     Rebuild(String),
-    /// Something that repeating will not mend.
+    /// A permanent failure.
     Failed(String),
 }
 
@@ -71,48 +71,48 @@ impl From<LogStopped> for NodeError {
 /// Why the manifest or a registration could not be used.
 #[derive(Debug, Error)]
 pub enum ManifestStoreError {
-    /// The store did not answer, or refused.
+    /// Object storage did not respond, or rejected the request.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// What is there cannot be read, or what was to be written is not valid.
+    /// The stored object cannot be decoded, or the one to be written is invalid.
     #[error("{0}")]
     Invalid(#[from] ManifestError),
 }
 
-/// Why a node did not start. Each says what to do.
+/// Why a node did not start. Each message says what to do.
 #[derive(Debug, Error)]
 pub enum StartError {
     /// The local database cannot be used.
     #[error(transparent)]
     Database(#[from] localdb::Error),
-    /// Something about local state that is no database error.
+    /// A problem with local state other than a database error.
     #[error("{0}")]
     Local(String),
-    /// Work that gives way was given up, to be done at the usual priority.
+    /// Low-priority work was starved and should be retried at normal priority.
     #[error("starved of CPU time at low priority")]
     LeftOut,
     /// The system has no more threads.
     #[error("cannot start a restore thread: {0}")]
     Thread(std::io::Error),
-    /// Object storage did not answer or refused.
+    /// Object storage did not respond, or rejected the request.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// An object is wrong or missing.
+    /// An object is corrupt or missing.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// Nothing in the bucket gives the whole state.
+    /// The full state cannot be restored from the bucket.
     #[error(transparent)]
     Restore(#[from] RestoreError),
-    /// The manifest or a registration is wrong.
+    /// The manifest or a registration could not be used.
     #[error(transparent)]
     Manifest(#[from] ManifestStoreError),
-    /// The bucket does not do what netsy needs.
+    /// The bucket lacks behaviour that netsy requires.
     #[error(transparent)]
     Probe(#[from] probe::ProbeFailed),
-    /// The configuration does not fit what is there.
+    /// The configuration does not match the existing data.
     #[error("{0}")]
     Config(String),
-    /// Other nodes cannot be listened for.
+    /// The peer listener could not be started.
     #[error("{0}")]
     Peers(String),
     /// R7: a committed entry would have to be deleted.
@@ -121,7 +121,7 @@ pub enum StartError {
     /// R11: the database is a restored backup.
     #[error("the local database is older than this node's registration")]
     Behind,
-    /// The system has no randomness to give.
+    /// The system's random source failed.
     #[error("cannot generate random bytes: {0}")]
     Random(String),
     /// A thread or task could not be started.
@@ -130,7 +130,7 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// Object storage could not be asked: later it may be well again. Nothing else is wrong as far as is known.
+    /// Whether the only known problem is a transient object storage outage.
     pub fn storage_is_out(&self) -> bool {
         match self {
             Self::Probe(failed) => failed.unavailable,
@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn a_write_that_may_have_happened_is_not_called_undone() {
-        // With etcd these two say that nothing was done, and there are clients that write again by themselves after them.
+        // In etcd these two mean that the write had no effect, and some clients retry automatically.
         let undone = ["etcdserver: leader changed", "etcdserver: no leader"];
         let unknown = [Unavailable::LeaderChanged, Unavailable::Stopped, Unavailable::TimedOut];
         for text in unknown.map(|reason| reason.to_string()) {

@@ -18,17 +18,17 @@ use netsy_objects::low_priority::Awaited;
 use parking_lot::{Condvar, Mutex};
 use std::collections::VecDeque;
 use std::sync::Arc;
-/// Bytes of keys and values kept in memory for becoming visible; what does not fit is read back.
+/// Bytes of keys and values kept in memory until they are applied; the rest is read back.
 const PENDING_BYTES_MAX: usize = 64 << 20;
-/// Entries applied before the state's lock is given to readers for a moment.
+/// Entries applied before the store's lock is released for readers.
 const LOCKED_ENTRIES_MAX: usize = 64;
 /// Bytes of entries read back at a time.
 const READ_BACK_BYTES: usize = 4 << 20;
-/// The most changes that are applied where their commit is heard: receipts wait meanwhile.
+/// The most mutations that the caller applies inline; receipts wait meanwhile.
 const INLINE_MUTATIONS_MAX: usize = 8;
-/// The most that these take in memory, in bytes.
+/// The most bytes that the caller applies inline.
 const INLINE_BYTES_MAX: usize = 16 << 10;
-/// With more watchers the thread does it all: each may have to be told.
+/// With more watchers nothing is applied inline, because each may have to be notified.
 const INLINE_WATCHERS_MAX: usize = 128;
 
 /// What the [`Applier`] needs from the driver.
@@ -381,7 +381,7 @@ mod tests {
         let b = member(folder.path(), "b", buckets(folder.path()).await, |_| ()).await;
         a.write(put("k".into(), 1)).await.expect("a write");
         b.0.state.wait_applied(a.0.state.applied_index()).await.expect("it has come");
-        // The thread ends, and the node goes on.
+        // Stop the thread but keep the node running.
         b.0.driver.applier().stop();
         tokio::time::sleep(Duration::from_millis(200)).await;
         b.0.driver.applier().queue.lock().stopped = false;
@@ -394,7 +394,7 @@ mod tests {
             if shown {
                 break;
             }
-            // Somebody read the state just then, which leaves it to the thread: the next write has both shown.
+            // A concurrent read left the entry to the thread. The next write applies both.
         }
         assert!(shown);
         for node in [b, a] {
@@ -408,7 +408,7 @@ mod tests {
         let a = member(folder.path(), "a", buckets(folder.path()).await, |_| ()).await;
         let b = member(folder.path(), "b", buckets(folder.path()).await, |_| ()).await;
         for round in 0..20 {
-            // One alone, many at once, and a long one.
+            // A single write, many concurrent ones, and a large one.
             for (count, bytes) in [(1, 1), (5 * INLINE_MUTATIONS_MAX, 1), (1, 2 * INLINE_BYTES_MAX)] {
                 let writes = (0..count).map(|number| a.write(put(format!("k{}", (round + number) % 9), bytes)));
                 for written in join_all(writes).await {

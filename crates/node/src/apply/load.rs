@@ -13,12 +13,12 @@ use std::time::Instant;
 
 /// Threads that read the database while this one builds the index.
 const SCAN_THREADS: usize = 2;
-/// After so many rows it looks whether others leave it any processor time.
-const ASKS_EVERY_ROWS: u64 = 1_024;
-/// What a row costs beside its value, for guessing how many of the newest values fit into memory.
+/// Rows between checks for CPU starvation.
+const STARVATION_CHECK_ROWS: u64 = 1_024;
+/// A row's size without its value, used to estimate how many of the newest values fit in memory.
 const ROW_OVERHEAD_BYTES: u64 = 64;
 
-/// Loads what the database holds of visible state (R8).
+/// Loads the applied state from the database (R8).
 pub(crate) async fn load(
     db: localdb::Writer,
     readers: localdb::Readers,
@@ -54,10 +54,10 @@ pub(crate) fn load_snapshot(
     }
 }
 
-/// The end of what may be shown: a restart resumes there (R8).
+/// The end of the applied log, where a restart resumes (R8).
 fn applied_end(db: &localdb::Writer, readers: &localdb::Readers) -> Result<localdb::LogEnd, StartError> {
     let progress = db.progress();
-    // Rows are compacted away only where they are visible; a snapshot is of committed entries.
+    // Only applied rows are compacted, and a snapshot contains only committed entries.
     end_at(db, readers, progress.visible_index.max(progress.partial_through))
 }
 
@@ -83,25 +83,25 @@ fn end_at(db: &localdb::Writer, readers: &localdb::Readers, visible: LogIndex) -
 fn load_rows(end: localdb::LogEnd, readers: &localdb::Readers, config: StoreConfig) -> Result<Store, StartError> {
     let started = Instant::now();
     let mut store = Store::new(config);
-    // The newest rows are the likeliest to be read: about as many values as memory is meant for.
+    // The newest rows are the likeliest to be read, so load about as many of their values as the cache holds.
     let rows = end.position.0.max(1);
     let average = (readers.in_use_bytes()? / rows).max(ROW_OVERHEAD_BYTES);
     let values = config.value_cache_bytes_max as u64 / average;
-    let alike = gives_way_alike();
+    let throttle = gives_way_alike();
     let options = ScanOptions {
-        threads: if alike.is_some() { 1 } else { SCAN_THREADS },
+        threads: if throttle.is_some() { 1 } else { SCAN_THREADS },
         values_after: Some(Position(end.position.0.saturating_sub(values))),
-        after_row: alike.as_ref().map(|alike| alike as &(dyn Fn() + Sync)),
+        after_row: throttle.as_ref().map(|throttle| throttle as &(dyn Fn() + Sync)),
         ..ScanOptions::default()
     };
     let mut seen = 0_u64;
     let scanned = readers.scan(options, |row| {
         seen += 1;
         give_way();
-        if seen.is_multiple_of(ASKS_EVERY_ROWS) && is_left_out() {
+        if seen.is_multiple_of(STARVATION_CHECK_ROWS) && is_left_out() {
             return Err(StartError::LeftOut);
         }
-        if row.index > end.index { Ok(()) } else { take(&mut store, row) }
+        if row.index > end.index { Ok(()) } else { load_row(&mut store, row) }
     })?;
     store
         .finish_load(LoadEnd {
@@ -124,7 +124,7 @@ fn load_rows(end: localdb::LogEnd, readers: &localdb::Readers, config: StoreConf
     Ok(store)
 }
 
-fn take(store: &mut Store, row: RowMeta<'_>) -> Result<(), StartError> {
+fn load_row(store: &mut Store, row: RowMeta<'_>) -> Result<(), StartError> {
     let (what, value) = match row.what {
         RowWhat::Put { key, create_revision, version, lease, value, .. } => {
             let value = value.map(bytes::Bytes::copy_from_slice);

@@ -146,14 +146,14 @@ mod tests {
         let folder = tempfile::tempdir().expect("folder");
         let node = alone(folder.path(), |_| ()).await;
         let compaction = node.0.state.watch_compact_revision();
-        let told = || compaction.has_changed().expect("the node is there");
+        let notified = || compaction.has_changed().expect("the node is there");
         let put = || WriteRequest::Put(PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() });
         node.write(put()).await.expect("a write");
         let revision = node.write(put()).await.expect("a write").revision;
         assert_eq!(node.0.state.applied.receiver_count(), 0, "nobody waits for an entry");
-        assert!(!told());
+        assert!(!notified());
         node.write(WriteRequest::Compact { revision }).await.expect("compacted");
-        assert!(told());
+        assert!(notified());
         node.compact_wait(revision).await.expect("its rows are gone");
         node.finish().await;
     }

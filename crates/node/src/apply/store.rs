@@ -24,11 +24,11 @@ pub(crate) struct LockedStore {
     auth: Arc<AppliedAuth>,
 }
 
-/// Held by a reader that still has to fetch values by position: rows found in the index before it was taken
-/// are not deleted from the local database until it is dropped. A snapshot may take the database's place all the same.
+/// Held by a reader that still has to fetch values by position. Rows found in the index before it was taken are not
+/// deleted from the local database until it is dropped. A snapshot may still replace the database.
 #[derive(Clone)]
 pub(crate) struct ReadEpoch {
-    held: Arc<()>,
+    readers: Arc<()>,
     state: Generation,
 }
 
@@ -39,22 +39,21 @@ impl ReadEpoch {
     }
 }
 
-/// Another for each state that took the place of the one before it.
+/// Incremented each time the state is replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Generation(u64);
 
 impl LockedStore {
-    /// To be taken under the same lock as the positions it protects.
+    /// Take it under the same lock as the positions that it protects.
     pub(crate) fn epoch(&self) -> ReadEpoch {
         self.epoch.clone()
     }
 
-    /// Which state this is.
     pub(crate) fn generation(&self) -> Generation {
         self.epoch.state
     }
 
-    /// Puts another state in its place; returns the one before.
+    /// Replaces the state and returns the previous one.
     pub(crate) fn replace(&mut self, store: Store) -> Store {
         self.epoch.state.0 += 1;
         self.auth.publish(store.auth());
@@ -89,7 +88,7 @@ impl SharedStore {
     pub(crate) fn new(store: Store) -> Self {
         let auth = Arc::new(AppliedAuth::default());
         auth.publish(store.auth());
-        let epoch = ReadEpoch { held: Arc::new(()), state: Generation(0) };
+        let epoch = ReadEpoch { readers: Arc::new(()), state: Generation(0) };
         Self {
             lock: Arc::new(RwLock::new(LockedStore { store, epoch, auth: auth.clone() })),
             auth,
@@ -129,14 +128,14 @@ impl SharedStore {
         !self.matches_database() || self.read().generation() != generation
     }
 
-    /// Whether somebody reads or writes at this moment.
+    /// Whether a reader or writer currently holds the lock.
     pub(crate) fn is_locked(&self) -> bool {
         self.lock.is_locked()
     }
 
     /// Waits until no reader is left that may hold positions taken from the index before this call.
     pub(crate) async fn readers_passed(&self) {
-        let old = std::mem::replace(&mut self.lock.write().epoch.held, Arc::new(()));
+        let old = std::mem::replace(&mut self.lock.write().epoch.readers, Arc::new(()));
         while Arc::strong_count(&old) > 1 {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }

@@ -8,7 +8,7 @@ use netsy_objects::format::ChunkMeta;
 use netsy_objects::object_log::LogPoint;
 use std::sync::Arc;
 
-/// Who writes chunks: the process that acts in a term.
+/// The process and term that write chunks.
 #[derive(Clone, Debug)]
 pub(crate) struct ChunkWriter {
     cluster_id: String,
@@ -24,7 +24,7 @@ impl ChunkWriter {
         Self { cluster_id, node_id: registry.me.node_id.clone(), session: registry.me.session, term }
     }
 
-    /// What the chunk after `tail` says of itself, but for what its entries make it.
+    /// The header of the chunk after `tail`, except for the fields that depend on its entries.
     pub(crate) fn meta_after(&self, tail: &LogPoint) -> ChunkMeta {
         ChunkMeta {
             cluster_id: self.cluster_id.clone(),
@@ -40,7 +40,7 @@ impl ChunkWriter {
         }
     }
 
-    /// The log's end once a chunk of these entries (none: a seal) follows `tail`.
+    /// The log's end after a chunk with these entries (none for a seal) follows `tail`.
     pub(crate) fn point_after(&self, tail: &LogPoint, entries: &[Arc<Entry>]) -> LogPoint {
         let mutations: usize = entries.iter().map(|e| e.mutations.len()).sum();
         LogPoint {

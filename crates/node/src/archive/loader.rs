@@ -25,13 +25,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
-/// Pauses before what was refused is loaded again. Somebody has to mend it, and each try reads everything before it.
+/// Initial backoff after a refused load. The cause needs a repair, and each attempt rereads everything before it.
 const REFUSED_PAUSE: Duration = Duration::from_millis(100);
 const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(5);
-/// A LIST that was begun ahead longer ago tells of what was, and is not used.
-const AHEAD_AGE_MAX: Duration = Duration::from_secs(1);
-/// One that is not there so long after the take-over began may hang, and a new one is begun.
-const AHEAD_WAIT_MAX: Duration = Duration::from_millis(500);
+/// A prefetched LIST older than this is stale and is not used.
+const PREFETCH_AGE_MAX: Duration = Duration::from_secs(1);
+/// A prefetched LIST that takes this long after the takeover began may be stalled, so a new one is issued.
+const PREFETCH_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// What the [`Loader`] needs from the driver.
 pub(crate) trait LoadEvents: Sync {
@@ -56,29 +56,29 @@ pub(crate) struct Loader {
     pub(crate) progress: LoadProgress,
 }
 
-/// Where the object log was last seen to end, and the seal put there.
+/// The object log's last observed end, and the seal written there.
 #[derive(Default)]
 pub(crate) struct LoadProgress {
     pub(super) loaded: Mutex<Option<LogPoint>>,
     pub(super) seal: Mutex<Option<(NewChunk, LogPoint)>>,
-    /// How long loading waits since it was refused.
+    /// The current backoff after refused loads.
     pause: Mutex<Duration>,
     /// The last snapshot that was read did not fit on the disk.
     pub(super) no_room: AtomicBool,
-    /// What the last load that failed was refused by is this node's own database, and not the bucket.
-    refused_here: AtomicBool,
-    ahead: Mutex<Option<Ahead>>,
+    /// The last failed load was caused by the local database, not by the bucket.
+    failed_locally: AtomicBool,
+    prefetch: Mutex<Option<Prefetch>>,
 }
 
-/// A LIST that began before the take-over that it is for.
-struct Ahead {
+/// A LIST issued ahead of a takeover.
+struct Prefetch {
     begun: Instant,
-    /// With the chunk that it begins after.
+    /// The chunk after which the listing starts, and the listing.
     listing: oneshot::Receiver<(ChunkSeq, LogListing)>,
 }
 
 impl LoadProgress {
-    /// How long to wait before a load that came to `result` is said to be over.
+    /// How long to wait before reporting a load's `result`.
     pub(crate) fn pause_after(&self, result: &StoreResult) -> Duration {
         let mut pause = self.pause.lock();
         let refused = matches!(result, StoreResult::Refused(_));
@@ -86,34 +86,34 @@ impl LoadProgress {
         *pause
     }
 
-    /// Whether a load that was refused was so by this node's own database.
+    /// Whether the last refused load was caused by the local database.
     pub(crate) fn is_refused_here(&self) -> bool {
-        self.refused_here.load(Ordering::Relaxed)
+        self.failed_locally.load(Ordering::Relaxed)
     }
 
-    /// The place after the seal `seq`, if that is what was sealed last.
+    /// The log's end after seal `seq`, if that is the latest seal.
     pub(crate) fn sealed(&self, seq: ChunkSeq) -> Option<LogPoint> {
         self.seal.lock().as_ref().map(|(_, after)| *after).filter(|after| after.seq == seq)
     }
 }
 
 impl Loader {
-    /// The newest point known, in memory or in the database, up to which the own log is the object log.
+    /// The newest point, from memory or the database, up to which the local log is known to equal the object log.
     pub(super) async fn newest_known_point(&self) -> Result<Option<LogPoint>, StartError> {
         let (tail, readers) = (self.local.uploaded(), self.local.readers.clone());
         self.log_thread
             .with(move |db| {
-                let noted = known_point(db, &readers)?;
+                let recorded = known_point(db, &readers)?;
                 let tail = (tail.seq.0 > 0 && contains(db, &tail)).then_some(tail);
-                Ok(noted.into_iter().chain(tail).max_by_key(|point| point.seq))
+                Ok(recorded.into_iter().chain(tail).max_by_key(|point| point.seq))
             })
             .await?
     }
 
-    /// Begins the first LIST of a take-over that is likely to follow (decision 0012).
+    /// Prefetches the first LIST of a likely takeover (decision 0012).
     pub(crate) fn list_ahead(self: &Arc<Self>) {
         let (found, listing) = oneshot::channel();
-        *self.progress.ahead.lock() = Some(Ahead { begun: Instant::now(), listing });
+        *self.progress.prefetch.lock() = Some(Prefetch { begun: Instant::now(), listing });
         let lister = self.clone();
         self.host.spawn("the LIST of a take-over", async move {
             let list = async {
@@ -123,22 +123,22 @@ impl Loader {
             };
             let listed: Result<_, StartError> = list.await;
             match listed {
-                // An error: the take-over did not wait for it.
+                // Sending fails if the takeover did not wait for it.
                 Ok(Some(listing)) => drop(found.send(listing)),
                 Ok(None) => {}
-                // The take-over makes one of its own, and says what comes of that.
+                // The takeover issues its own LIST and reports that result.
                 Err(error) => tracing::debug!(%error, "could not list the object log ahead of a takeover"),
             }
         });
     }
 
-    /// What the LIST that was begun ahead came to, if it is of any use.
-    async fn listed_ahead(&self, from: ChunkSeq) -> Option<LogListing> {
-        let ahead = self.progress.ahead.lock().take()?;
-        if ahead.begun.elapsed() > AHEAD_AGE_MAX {
+    /// The prefetched listing, if it is usable.
+    async fn take_prefetched(&self, from: ChunkSeq) -> Option<LogListing> {
+        let prefetch = self.progress.prefetch.lock().take()?;
+        if prefetch.begun.elapsed() > PREFETCH_AGE_MAX {
             return None;
         }
-        let (after, listing) = tokio::time::timeout(AHEAD_WAIT_MAX, ahead.listing).await.ok()?.ok()?;
+        let (after, listing) = tokio::time::timeout(PREFETCH_WAIT_MAX, prefetch.listing).await.ok()?.ok()?;
         Some(listing).filter(|_| after <= listed_after(from))
     }
 
@@ -159,14 +159,14 @@ impl Loader {
                 failpoint::hit("start.adopted");
                 StoreResult::Loaded((point.seq.0 > 0).then(|| fact(&point)))
             }
-            // Nothing is wrong with what it reads, nor with where it stores that.
+            // The node is stopping; neither the bucket nor the database is at fault.
             Err(StartError::Local(why)) if self.host.is_ended() => {
                 tracing::debug!(%why, "stopped reading the object log");
                 StoreResult::Unknown
             }
             Err(error) => {
-                let here = matches!(error, StartError::Database(_) | StartError::Local(_) | StartError::Thread(_));
-                state.refused_here.store(here, Ordering::Relaxed);
+                let is_local = matches!(error, StartError::Database(_) | StartError::Local(_) | StartError::Thread(_));
+                state.failed_locally.store(is_local, Ordering::Relaxed);
                 match &error {
                     StartError::Diverged(why) => driver.halt(why.clone()),
                     StartError::Database(error) if error.is_disk_full() => state.no_room.store(true, Ordering::Relaxed),
@@ -187,8 +187,8 @@ impl Loader {
         let from = self.newest_known_point().await?.filter(|from| from.seq.0 > 0);
         if let Some(from) = from {
             let mut sink = EngineSink::new(self, driver, call, waiting);
-            let listed = self.listed_ahead(from.seq).await;
-            // A snapshot is a place to go on from only where both logs are known to be the same.
+            let listed = self.take_prefetched(from.seq).await;
+            // Resume from a snapshot only where both logs are known to match.
             match catch_up(&self.object_log, from, from.last_index, listed, &mut sink).await {
                 Ok(CaughtUp::End(point)) => {
                     sink.stored().await?;
@@ -210,7 +210,7 @@ impl Loader {
         let restored = match restore(&self.object_log, &mut sink).await {
             Ok(restored) => restored,
             Err(error) => {
-                // What was read of the log counts: the next try goes on from there.
+                // Keep the part of the log that was read, so that the next attempt resumes there.
                 if sink.error.is_none()
                     && sink.building.as_ref().is_some_and(|building| matches!(building.covers, Covers::Log(_)))
                 {
@@ -227,7 +227,7 @@ impl Loader {
                 "an object in the bucket is corrupt; the state was restored without it"
             );
         }
-        // What takes time from here on is this node's disk.
+        // Any further delay comes from the local disk, not from the bucket.
         sink.waiting.answered();
         sink.install().await?;
         sink.stored().await?;

@@ -25,16 +25,16 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 /// How often progress is logged.
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
-/// So many rows of a snapshot, or entries, are added before others may have the processor.
-const ADDED_AT_A_STRETCH: usize = 8;
-/// A log without a snapshot that takes more is built in the same way, in bytes as stored.
+/// Snapshot rows or entries added before yielding the CPU.
+const ITEMS_PER_YIELD: usize = 8;
+/// A log without a snapshot is also built beside the database from this size on, in stored bytes.
 pub(super) const BUILT_FROM_BYTES: u64 = 1 << 20;
 
-/// A snapshot, if there is one, and the log after it, that are being built beside the database: through the database's own log everything
-/// would be written twice.
+/// A snapshot, if any, and the log after it, built beside the database. Going through the database's write-ahead log
+/// would write everything twice.
 pub(super) struct Building {
     built: localdb::Restore,
-    /// Up to where the object log is in it.
+    /// How much of the object log it contains.
     pub(super) covers: Covers,
 }
 
@@ -45,7 +45,7 @@ pub(super) enum Covers {
 }
 
 impl Building {
-    /// The snapshot's rows are all there.
+    /// Call it once all of the snapshot's rows are added.
     fn end_rows(&mut self) -> Result<LogPoint, localdb::Error> {
         let manifest = match &self.covers {
             Covers::Log(covers) => return Ok(*covers),
@@ -73,13 +73,13 @@ impl Building {
     fn push(&mut self, entries: &[Arc<Entry>], end: LogPoint) -> Result<(), localdb::Error> {
         self.end_rows()?;
         let mut next = self.built.end().position.next();
-        for few in entries.chunks(ADDED_AT_A_STRETCH) {
-            let mut placed = Vec::with_capacity(few.len());
-            for entry in few {
-                placed.push((next, entry.clone()));
+        for batch in entries.chunks(ITEMS_PER_YIELD) {
+            let mut positioned = Vec::with_capacity(batch.len());
+            for entry in batch {
+                positioned.push((next, entry.clone()));
                 next = Position(next.0 + entry.mutations.len() as u64);
             }
-            self.built.push_entries(&placed)?;
+            self.built.push_entries(&positioned)?;
             give_way();
         }
         self.covers = Covers::Log(end);
@@ -87,9 +87,9 @@ impl Building {
     }
 }
 
-/// Once a snapshot did not fit, none is read before there is room for it: each try would read, and pay for, as much as the disk
-/// takes. Not before, as a file system that compresses may take what seems too much.
-async fn check_room(loader: &Loader, manifest: &SnapshotManifest) -> Result<(), StartError> {
+/// After a snapshot has filled the disk, checks for free space first: each attempt would download, and pay for, as much
+/// as the disk holds. The first attempt is not checked, because a compressing file system may fit more than it reports.
+async fn check_free_space(loader: &Loader, manifest: &SnapshotManifest) -> Result<(), StartError> {
     let bytes = manifest.rows_bytes();
     let was_full = loader.progress.no_room.load(Ordering::Relaxed);
     if !was_full || !Disk::of(&loader.data_dir).await.is_ok_and(|disk| disk.lacks(bytes)) {
@@ -103,8 +103,8 @@ async fn check_room(loader: &Loader, manifest: &SnapshotManifest) -> Result<(), 
     )))
 }
 
-/// Runs something that blocks, and takes long, where it holds up nothing else.
-async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, StartError> {
+/// Runs long blocking work on a low-priority thread.
+async fn in_background<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, StartError> {
     blocking(|| at_low_priority(work)).await?.map_err(StartError::Thread)
 }
 
@@ -113,16 +113,16 @@ pub(super) struct EngineSink<'a, 'c> {
     loader: &'a Loader,
     driver: &'a dyn LoadEvents,
     call: CallId,
-    /// Until the next part is read.
+    /// Tracks the wait for the next part from the bucket.
     pub(super) waiting: &'a mut Call<'c>,
     pub(super) building: Option<Building>,
-    /// Rows of the snapshot are not wanted: the own log reaches it.
+    /// The local log already reaches the snapshot, so its rows are not needed.
     skips_rows: bool,
     pub(super) rows: u64,
     pub(super) entries: u64,
-    /// The last local operation that the engine wanted of it.
+    /// The last local operation that resulted from an offered part.
     last_local: Option<LocalSeq>,
-    told: Instant,
+    logged_at: Instant,
     pub(super) error: Option<StartError>,
 }
 
@@ -138,13 +138,13 @@ impl<'a, 'c> EngineSink<'a, 'c> {
             rows: 0,
             entries: 0,
             last_local: None,
-            told: Instant::now(),
+            logged_at: Instant::now(),
             error: None,
         }
     }
 
-    /// A part that was read is worked on no more: the next one is read.
-    fn keep(&mut self, result: Result<(), StartError>) -> Result<(), SinkError> {
+    /// Resumes waiting for the bucket after a part is processed, and records any error.
+    fn finish_part(&mut self, result: Result<(), StartError>) -> Result<(), SinkError> {
         self.waiting.again();
         result.map_err(|error| {
             let text = SinkError(error.to_string());
@@ -153,7 +153,7 @@ impl<'a, 'c> EngineSink<'a, 'c> {
         })
     }
 
-    /// The error that the sink met, or else what the restore itself said.
+    /// The sink's own error if it has one, otherwise the restore's.
     pub(super) fn unwrap(self, error: RestoreError) -> StartError {
         self.error.unwrap_or(StartError::Restore(error))
     }
@@ -163,13 +163,13 @@ impl<'a, 'c> EngineSink<'a, 'c> {
         snapshot: Option<&SnapshotManifest>,
         log_bytes: u64,
     ) -> Result<(), StartError> {
-        // What was built before, if anything, goes first: it has the same place on disk.
+        // Drop any previous build first: it uses the same path on disk.
         self.building = None;
         (self.rows, self.entries) = (0, 0);
         failpoint::hit("restore.begun");
         let Some(manifest) = snapshot else {
             let empty = |db: &mut localdb::Writer| db.end() == localdb::LogEnd::EMPTY;
-            // What did not fit goes through the database's own log, which keeps what it has, and waits for room.
+            // After a full disk, write through the database instead, which keeps its progress and waits for free space.
             let fits = !self.loader.progress.no_room.load(Ordering::Relaxed);
             if log_bytes >= BUILT_FROM_BYTES && fits && self.loader.log_thread.with(empty).await? {
                 tracing::info!(event = "restore_from_log_begun", "restoring from the object log alone");
@@ -179,10 +179,10 @@ impl<'a, 'c> EngineSink<'a, 'c> {
             return Ok(());
         };
         let (index, term) = (manifest.last_index, manifest.runs.last().map(|run| run.term));
-        let held = self.loader.log_thread.with(move |db| db.term_at(index)).await?;
-        self.skips_rows = held.is_some() && held == term;
+        let local_term = self.loader.log_thread.with(move |db| db.term_at(index)).await?;
+        self.skips_rows = local_term.is_some() && local_term == term;
         if !self.skips_rows {
-            check_room(self.loader, manifest).await?;
+            check_free_space(self.loader, manifest).await?;
             tracing::info!(
                 event = "restore_begun",
                 snapshot = index.0,
@@ -198,24 +198,24 @@ impl<'a, 'c> EngineSink<'a, 'c> {
     async fn rows(&mut self, rows: Vec<Row>) -> Result<(), StartError> {
         let Some(mut building) = self.building.take() else { return Ok(()) };
         self.rows += rows.len() as u64;
-        let pushed = aside(move || {
-            for few in rows.chunks(ADDED_AT_A_STRETCH) {
-                building.built.push_rows(few)?;
+        let pushed = in_background(move || {
+            for batch in rows.chunks(ITEMS_PER_YIELD) {
+                building.built.push_rows(batch)?;
                 give_way();
             }
             Ok::<_, localdb::Error>(building)
         });
         self.building = Some(pushed.await??);
-        self.tell();
+        self.log_progress();
         Ok(())
     }
 
-    /// What was built is whole: the engine says whether it is needed.
+    /// Offers the completed build to the engine, which decides whether to install it.
     pub(super) async fn install(&mut self) -> Result<(), StartError> {
         let Some(mut building) = self.building.take() else { return Ok(()) };
         let ready = blocking(move || {
             let covers = building.end_rows()?;
-            // A disk that has no room for it is met now, while it can be given up: the engine counts on what it takes.
+            // Detect a full disk now, while the build can be abandoned: the engine relies on what it accepts.
             building.built.flush()?;
             Ok::<_, localdb::Error>((building.built, covers))
         });
@@ -233,17 +233,17 @@ impl<'a, 'c> EngineSink<'a, 'c> {
         end: &LogPoint,
     ) -> Result<(), StartError> {
         self.entries += entries.len() as u64;
-        self.tell();
+        self.log_progress();
         if let Some(mut building) = self.building.take() {
             let (entries, end) = (entries.to_vec(), *end);
-            self.building = Some(aside(move || building.push(&entries, end).map(|()| building)).await??);
+            self.building = Some(in_background(move || building.push(&entries, end).map(|()| building)).await??);
             return Ok(());
         }
         let before = LogIndex(end.last_index.0 - entries.len() as u64);
         let prev_term = if entries.is_empty() {
             end.last_term
         } else {
-            // Of the log as it was accepted: the database may be a few pieces behind.
+            // Ask the engine, because the database may be a few parts behind.
             self.driver.term_at(before).unwrap_or_default()
         };
         let runs = runs_of(entries);
@@ -256,10 +256,10 @@ impl<'a, 'c> EngineSink<'a, 'c> {
         self.offer(LogPiece::Chunks { chunks, prev, runs }, payload).await
     }
 
-    /// Gives a part to the engine. What it wants of it is stored while the next ones are read, many with one sync; so much
-    /// may wait for that as of a Primary's stream.
+    /// Offers a part to the engine. Accepted entries are stored while the next parts are read, many per sync, with the
+    /// same queue limit as a replication stream.
     async fn offer(&mut self, piece: LogPiece, payload: Payload) -> Result<(), StartError> {
-        // Once the node ended nobody makes room, nor wants what is read.
+        // Once the node has ended, the queue never drains and the data is not needed.
         tokio::select! {
             biased;
             () = self.loader.host.wait_ended() => return Err(LogStopped.into()),
@@ -270,7 +270,7 @@ impl<'a, 'c> EngineSink<'a, 'c> {
         Ok(())
     }
 
-    /// Waits until all that was wanted is stored.
+    /// Waits until everything that the engine accepted is durable.
     pub(super) async fn stored(&mut self) -> Result<(), StartError> {
         match self.last_local {
             Some(last) => Ok(self.loader.log_thread.wait_durable(last).await?),
@@ -278,9 +278,9 @@ impl<'a, 'c> EngineSink<'a, 'c> {
         }
     }
 
-    fn tell(&mut self) {
-        if self.told.elapsed() >= PROGRESS_EVERY {
-            self.told = Instant::now();
+    fn log_progress(&mut self) {
+        if self.logged_at.elapsed() >= PROGRESS_EVERY {
+            self.logged_at = Instant::now();
             tracing::info!(
                 event = "restore_progress",
                 rows = self.rows,
@@ -296,22 +296,22 @@ impl RestoreSink for EngineSink<'_, '_> {
     async fn begin(&mut self, snapshot: Option<&SnapshotManifest>, log_bytes: u64) -> Result<(), SinkError> {
         self.waiting.answered();
         let begun = self.begin(snapshot, log_bytes).await;
-        self.keep(begun)
+        self.finish_part(begun)
     }
 
     async fn rows(&mut self, rows: Vec<Row>) -> Result<(), SinkError> {
         self.waiting.answered();
         let taken = self.rows(rows).await;
-        self.keep(taken)
+        self.finish_part(taken)
     }
 
     async fn entries(&mut self, entries: &[Arc<Entry>], chunks: &[ChunkInfo], end: &LogPoint) -> Result<(), SinkError> {
         self.waiting.answered();
         let taken = self.entries(entries, chunks, end).await;
         if taken.is_ok() && self.building.is_none() {
-            // Should this try come to nothing, or be broken off, the next one goes on from here.
+            // If this attempt fails or is cancelled, the next one resumes here.
             self.loader.local.observe_uploaded(*end);
         }
-        self.keep(taken)
+        self.finish_part(taken)
     }
 }

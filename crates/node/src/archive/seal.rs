@@ -15,7 +15,7 @@ use netsy_objects::object_log::{Created, NewChunk};
 use netsy_protocol::event::{CallId, StoreResult};
 
 impl Loader {
-    /// R4: creates the seal at the number after the log's end.
+    /// Creates the seal at the sequence number after the log's end (R4).
     pub(crate) async fn create_seal(
         &self,
         driver: &dyn LoadEvents,
@@ -23,7 +23,7 @@ impl Loader {
         seq: ChunkSeq,
         term: Term,
     ) -> StoreResult {
-        // What the take-over lets go of the own log is out of the database before any of that is uploaded (R12).
+        // Entries that the takeover discards must leave the database before anything is uploaded (R12).
         if self.log_thread.with(|_| ()).await.is_err() {
             return StoreResult::Unknown;
         }
@@ -37,7 +37,7 @@ impl Loader {
                 point.seq
             ));
         }
-        // The same bytes at every try (R3).
+        // Every attempt uses the same bytes (R3).
         let known = state.seal.lock().clone().filter(|(seal, _)| seal.meta.seq == seq && seal.meta.term == term);
         let (seal, after) = match known {
             Some(known) => known,
@@ -47,9 +47,9 @@ impl Loader {
                     Ok(seal) => seal,
                     Err(error) => return StoreResult::Refused(error.to_string()),
                 };
-                let made = (seal, writer.point_after(&point, &[]));
-                *state.seal.lock() = Some(made.clone());
-                made
+                let encoded = (seal, writer.point_after(&point, &[]));
+                *state.seal.lock() = Some(encoded.clone());
+                encoded
             }
         };
         let mut waiting = self.health.log.call();

@@ -1,8 +1,8 @@
-//! Puts committed and to-be-committed entries into the object log, one chunk at a time (R3, R5 b).
+//! Uploads committed and pending entries to the object log, one chunk at a time (R3, R5 b).
 //!
-//! Where only the object log commits, everything that arrives while one chunk is on its way, and shortly after
-//! ([`ChunkBatching`]), goes into the next one, so that throughput grows with load and latency stays near one call.
-//! Elsewhere a chunk leaves when enough has gathered or the oldest entry is old enough.
+//! When only the object log commits, entries that arrive during an upload or shortly after it ([`ChunkBatching`]) form
+//! the next chunk, so throughput grows with load and latency stays near one request. Otherwise a chunk is uploaded when
+//! it is large enough or its oldest entry is old enough.
 
 use crate::archive::batching::ChunkBatching;
 use crate::archive::chunk::ChunkWriter;
@@ -25,16 +25,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// A chunk of more is encoded off the async threads, in bytes of keys and values.
+/// Chunks with more bytes of keys and values are encoded on a blocking thread.
 const ENCODE_INLINE_BYTES: usize = 64 << 10;
-/// Pause before it is asked again whether a chunk may be begun.
+/// Pause between checks of whether a chunk may be started.
 const GATE_PAUSE: Duration = Duration::from_millis(5);
-/// Pause before a chunk that did not land is tried again.
+/// Pause before a failed upload is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// A Primary that can acknowledge nothing, as its uploads are refused, makes room for another node after this.
+/// A Primary that cannot acknowledge writes because its uploads are rejected yields to another node after this long.
 const REFUSED_MAX: Duration = Duration::from_secs(30);
-/// How often it is said that a chunk is refused.
-const REFUSED_SAID_EVERY: Duration = Duration::from_secs(60);
+/// How often a rejected upload is logged.
+const REFUSED_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What the [`Uploader`] needs from the driver.
 pub(crate) trait UploadEvents: Sync {
@@ -60,11 +60,11 @@ pub(crate) struct Uploader {
 /// Why uploading ended.
 #[derive(Debug)]
 pub(crate) enum UploadEnd {
-    /// It was told to.
+    /// The buffer was stopped.
     Stopped,
-    /// Another process wrote the next chunk (R3): in this term, or, if that is known, in another.
+    /// Another process wrote the next chunk (R3). `by` is its term, if known.
     Deposed { by: Option<Term>, why: String },
-    /// Repeating will not help: permissions, a damaged local database.
+    /// A permanent failure, such as missing permissions or a corrupt local database.
     Failed(String),
 }
 
@@ -100,7 +100,7 @@ impl Uploader {
             Due::Stored(from) => return self.read_back(primary, from).await,
             Due::Nothing => primary.uploads.changed().await,
             Due::After(pause) => {
-                // Either more came or the oldest is old enough now: both are looked at again.
+                // New entries and the timeout both lead to another check.
                 let _ = tokio::time::timeout(pause, primary.uploads.changed()).await;
             }
         }
@@ -118,7 +118,7 @@ impl Uploader {
             .map_err(|e| UploadEnd::Failed(format!("reading entries from {from}: {e}")))?
             .map_err(|e| UploadEnd::Failed(format!("reading entries from {from}: {e}")))?;
         if read.is_empty() {
-            // The writer handed them over and is about to commit them.
+            // The log thread has appended the entries and is about to commit them.
             tokio::time::sleep(Duration::from_millis(5)).await;
             return Ok(None);
         }
@@ -158,23 +158,23 @@ impl Uploader {
         failpoint::hit("upload.chunk-encoded");
         let started = Instant::now();
         let size = chunk.file.bytes.len() as u64;
-        // R2: none is begun once a higher term is promised.
+        // No chunk may be started once a higher term is promised (R2).
         while !driver.may_start_chunk(primary.term) {
             if primary.uploads.is_stopped() {
                 return Err(UploadEnd::Stopped);
             }
             tokio::time::sleep(GATE_PAUSE).await;
         }
-        let mut landing = self.health.log.call();
+        let mut request = self.health.log.call();
         let uploads = self.traced(primary, &next, entry_count, size);
-        let (mut refused, mut refused_since) = (None::<Instant>, None::<Instant>);
+        let (mut refusal_logged_at, mut refused_since) = (None::<Instant>, None::<Instant>);
         loop {
             failpoint::hit("upload.before-create");
-            // The same bytes each time, whatever came of the try before (R3).
+            // Every attempt uses the same bytes, whatever the previous outcome (R3).
             match self.object_log.create(&chunk).await {
                 Ok(Created::Landed) => break,
                 Ok(Created::Taken(other)) => {
-                    landing.answered();
+                    request.answered();
                     return Err(UploadEnd::Deposed {
                         by: Some(other.meta.term),
                         why: format!(
@@ -183,28 +183,29 @@ impl Uploader {
                         ),
                     });
                 }
-                // Only who knows of a later chunk deletes one: somebody else went on from here.
+                // A chunk is deleted only by a node that knows of a later one, so another node has continued the log.
                 Ok(Created::CleanedUp) => {
-                    landing.answered();
+                    request.answered();
                     return Err(UploadEnd::Deposed {
                         by: None,
                         why: format!("chunk {} was written and merged by another node", next.seq),
                     });
                 }
-                // Refused, too: credentials that are being changed, a clock that is wrong after a sleep.
+                // Rejections are retried too: credentials may be rotating, or the clock may be wrong after a suspend.
                 Err(ReadError::Store(error)) => {
                     let alone = !self.peers.any_connected();
                     if error.is_retryable() {
                         refused_since = None;
                     }
-                    let lasts = !error.is_retryable()
+                    let persistent = !error.is_retryable()
                         && refused_since.get_or_insert_with(Instant::now).elapsed() >= REFUSED_MAX;
-                    if lasts && !alone && primary.uploads.is_immediate() {
-                        // Nothing is acknowledged without the bucket, and another node may be let in.
+                    if persistent && !alone && primary.uploads.is_immediate() {
+                        // No write is acknowledged without the bucket, and another node may have access.
                         return Err(UploadEnd::Failed(error.to_string()));
                     }
-                    if !error.is_retryable() && refused.is_none_or(|at| at.elapsed() >= REFUSED_SAID_EVERY) {
-                        refused = Some(Instant::now());
+                    if !error.is_retryable() && refusal_logged_at.is_none_or(|at| at.elapsed() >= REFUSED_LOG_INTERVAL)
+                    {
+                        refusal_logged_at = Some(Instant::now());
                         tracing::error!(
                             event = "upload_refused",
                             %error,
@@ -213,7 +214,7 @@ impl Uploader {
                     }
                     tracing::debug!(seq = next.seq.0, %error, "object log: the chunk is not uploaded yet; retrying");
                     self.metrics.chunk_retries.fetch_add(1, Ordering::Relaxed);
-                    landing.failed(error.to_string());
+                    request.failed(error.to_string());
                     driver.chunk_failed(primary.term);
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
@@ -223,7 +224,7 @@ impl Uploader {
                 return Err(UploadEnd::Stopped);
             }
         }
-        landing.answered();
+        request.answered();
         drop(uploads);
         failpoint::hit("upload.after-create");
         let call = started.elapsed();
@@ -239,9 +240,9 @@ impl Uploader {
         Ok(())
     }
 
-    /// For each traced write that waits for this chunk, its upload.
+    /// Starts an upload span for each traced write that waits for this chunk.
     fn traced(&self, primary: &Primary, chunk: &LogPoint, entries: usize, bytes: u64) -> Vec<Span> {
-        // Where a quorum commits nobody waits for the object log.
+        // When a quorum commits, no write waits for the object log.
         if !trace::is_on() || !primary.uploads.is_immediate() {
             return vec![];
         }

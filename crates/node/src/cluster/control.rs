@@ -19,8 +19,8 @@ use netsy_protocol::manifest::{ElectorLock, Manifest};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
-/// Versions remembered; the engine swaps from what it read or wrote last.
-const REMEMBERED_MAX: usize = 8;
+/// Versions to cache. The engine swaps from the one that it last read or wrote.
+const CACHED_VERSIONS_MAX: usize = 8;
 
 /// What [`ControlCalls`] needs from the driver.
 pub(crate) trait ControlEvents: Sync {
@@ -33,7 +33,8 @@ pub(crate) trait ControlEvents: Sync {
     fn displaced(&self, why: String);
 }
 
-/// Objects that were read or written, by nonce: with what to swap from, and what this program does not know of them.
+/// Objects that were read or written, by nonce. Keeps the version for compare-and-swap, and fields unknown to this
+/// binary.
 pub(crate) struct Remembered<T>(Mutex<VecDeque<(Nonce, T, Version)>>);
 
 impl<T> Default for Remembered<T> {
@@ -47,7 +48,7 @@ impl<T: Clone> Remembered<T> {
         let mut all = self.0.lock();
         all.retain(|(known, _, _)| *known != nonce);
         all.push_back((nonce, object, version));
-        if all.len() > REMEMBERED_MAX {
+        if all.len() > CACHED_VERSIONS_MAX {
             all.pop_front();
         }
     }
@@ -67,7 +68,7 @@ pub(crate) struct ControlCalls {
 }
 
 impl ControlCalls {
-    /// Makes one of the small calls.
+    /// Executes a coordination request.
     pub(crate) async fn call(&self, what: StoreCall, driver: &dyn ControlEvents) -> StoreResult {
         let mut waiting = self.health.control.call();
         let result = match what {
@@ -88,12 +89,12 @@ impl ControlCalls {
     }
 
     async fn read_manifest(&self, driver: &dyn ControlEvents) -> Result<StoreResult, StartError> {
-        // As of before the read: a cluster may be made while it is under way.
-        let made = self.registry.manifest().is_some() || driver.has_entries();
+        // Check before the read, because a cluster may be created during it.
+        let cluster_exists = self.registry.manifest().is_some() || driver.has_entries();
         let found = self.registry.store.read_versioned().await?;
-        if found.is_none() && made {
-            // Told that there is none, the Elector would make another cluster, with itself as the only voter, and could
-            // lead without what the others acknowledged.
+        if found.is_none() && cluster_exists {
+            // If the manifest were reported as absent, the Elector would create a new cluster with itself as the only
+            // voter, and could lead without the writes that the others acknowledged.
             return Err(StartError::Config(format!(
                 "object {} is missing, but this node has a cluster's data: restore the bucket's objects, or correct \
              storage.bucket_name and storage.key_prefix",
@@ -114,7 +115,7 @@ impl ControlCalls {
             None => match bootstrap::begin(&self.object_log).await {
                 Ok(beginning) => Some(beginning),
                 Err(error) => match self.registry.store.read().await {
-                    // Another node made the cluster meanwhile: what became of the file since does not matter.
+                    // Another node has created the cluster in the meantime, so the bootstrap file no longer matters.
                     Ok(Some(_)) => return Ok(StoreResult::Lost),
                     _ => return Err(error.into()),
                 },
@@ -125,7 +126,7 @@ impl ControlCalls {
             None => None,
             Some(nonce) => match remembered.get(nonce) {
                 Some(found) => Some(found),
-                // Not remembered: what is there tells.
+                // Not cached, so read the current version.
                 None => match self.registry.store.read_versioned().await? {
                     Some((manifest, version)) if manifest.nonce == nonce => Some((manifest, version)),
                     _ => return Ok(StoreResult::Lost),
@@ -139,7 +140,7 @@ impl ControlCalls {
                 self.registry.observe_manifest(&wanted);
                 remembered.put(next.nonce, next, version);
                 if let Some(beginning) = beginning {
-                    say_how_it_begins(beginning);
+                    log_bootstrap(beginning);
                 }
                 StoreResult::Done
             }
@@ -202,17 +203,17 @@ impl ControlCalls {
         }
         let nodes = found.iter().map(registered).collect();
         let own = found.iter().find(|r| r.node_id == self.registry.me.node_id);
-        // Not while it is cut off from all others: they would take it out again.
-        let heard = self.peers.any_connected();
-        if own.is_some_and(|own| own.stopped) && heard && !driver.is_leaving() {
-            self.runs_again(driver).await?;
+        // Do not register again while cut off from all peers: they would deregister this node again.
+        let connected = self.peers.any_connected();
+        if own.is_some_and(|own| own.stopped) && connected && !driver.is_leaving() {
+            self.register_again(driver).await?;
         }
         driver.registrations_read(found);
         Ok(StoreResult::Nodes(nodes))
     }
 
-    /// This node was taken out of the cluster while it was away, and is there: its registration says so again, as at a start.
-    async fn runs_again(&self, driver: &dyn ControlEvents) -> Result<(), StartError> {
+    /// Marks this node as running, as at startup, after it was deregistered while unreachable.
+    async fn register_again(&self, driver: &dyn ControlEvents) -> Result<(), StartError> {
         let Some((found, version)) = self.registry.store.registration(&self.registry.me.node_id).await? else {
             return Ok(());
         };
@@ -220,15 +221,15 @@ impl ControlCalls {
         if mine && found.stopped && !driver.is_leaving() {
             tracing::info!(event = "registered_again", "this node was deregistered; registering again");
             let runs = stored::Registration { stopped: false, nonce: nonce()?, ..found };
-            // Lost: looked at again with the next list.
+            // A lost swap is retried after the next listing.
             self.registry.store.swap_registration(Some(&version), &runs).await?;
         }
         Ok(())
     }
 }
 
-/// Once the cluster is made: before, it may come otherwise.
-fn say_how_it_begins(beginning: Beginning) {
+/// Call it only once the cluster is created; until then the outcome may change.
+fn log_bootstrap(beginning: Beginning) {
     match beginning {
         Beginning::Keys(begun) => tracing::info!(
             event = "bootstrapped",
@@ -246,9 +247,9 @@ fn say_how_it_begins(beginning: Beginning) {
     }
 }
 
-/// Whether another process has registered under this node's name since this one did (R11: the newer registration is the
-/// node): two that go on would take the lock and the Primary's place from each other for ever, and on copies of one
-/// database they would vote twice.
+/// Detects that another process has since registered under this node's name; the newer registration wins (R11). If both
+/// kept running, they would take the lock and leadership from each other forever, and on copies of one database they
+/// would vote twice.
 fn displaced(name: &NodeId, own: Incarnation, boot: u64, found: &[stored::Registration]) -> Option<String> {
     let other = found.iter().find(|r| r.node_id == *name)?;
     let how = match other.incarnation == own {
@@ -263,7 +264,7 @@ fn displaced(name: &NodeId, own: Incarnation, boot: u64, found: &[stored::Regist
     ))
 }
 
-/// Marks a registration as stopped. It keeps its nonce, by which a process whose own it is knows it again.
+/// Marks a registration as stopped. Keeps the nonce, by which the owning process recognizes it.
 pub(crate) async fn mark_stopped(
     store: &ManifestStore,
     node_id: &NodeId,

@@ -7,7 +7,7 @@ use netsy_protocol::event::StoreResult;
 use netsy_protocol::manifest::{Manifest, ProcessId, Recovered};
 use netsy_protocol::quorum::Voter;
 
-/// An error as the engine takes it.
+/// Converts an error to the engine's result type.
 pub(crate) fn failed_call(error: StartError) -> StoreResult {
     let retryable = error.storage_is_out() || matches!(error, StartError::Random(_));
     if retryable {
@@ -18,7 +18,7 @@ pub(crate) fn failed_call(error: StartError) -> StoreResult {
     }
 }
 
-/// A registration as the rules see it.
+/// Converts a registration to the engine's type.
 pub(crate) fn registered(r: &stored::Registration) -> RegisteredNode {
     RegisteredNode {
         node_id: r.node_id.clone(),
@@ -36,7 +36,7 @@ fn primary(p: &ProcessId) -> stored::PrimaryId {
     stored::PrimaryId { node_id: p.node_id.clone(), incarnation: p.incarnation, session: p.session }
 }
 
-/// The manifest as the rules see it.
+/// Converts a stored manifest to the engine's type.
 pub(crate) fn from_stored(m: &stored::ClusterManifest) -> Manifest {
     Manifest {
         cluster_id: m.cluster_id.clone(),
@@ -45,7 +45,7 @@ pub(crate) fn from_stored(m: &stored::ClusterManifest) -> Manifest {
         previous: m.previous.as_ref().map(process),
         released: m.released,
         voters: m.voters.iter().map(|v| Voter { node_id: v.node_id.clone(), incarnation: v.incarnation }).collect(),
-        // Refused by the manifest's own check where it does not fit.
+        // The manifest's validation rejects an out-of-range value.
         quorum: i32::try_from(m.quorum).unwrap_or(i32::MAX),
         copies_min: m.copies_min as usize,
         read_lease: m.read_lease_ms,

@@ -5,7 +5,7 @@ use netsy_api::ids::NodeId;
 use netsy_protocol::manifest::usual_member_id;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Who this node is.
+/// This node's names, ids and addresses.
 #[derive(Debug)]
 pub struct Identity {
     /// The cluster's name.
@@ -18,7 +18,7 @@ pub struct Identity {
     pub client_urls: Vec<String>,
     /// URLs for other nodes.
     pub peer_urls: Vec<String>,
-    /// Follows from the names until the manifest says otherwise.
+    /// Derived from the names until the manifest assigns one.
     member_id: AtomicU64,
 }
 

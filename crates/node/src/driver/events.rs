@@ -177,7 +177,7 @@ impl Driver {
     pub(super) fn uploads_ended(&self, primary: &Primary, end: UploadEnd) {
         match end {
             UploadEnd::Stopped => {}
-            // What it was about to upload may not be in the local log any more.
+            // The entries that it was uploading may no longer be in the local log.
             UploadEnd::Failed(why) if primary.is_retired() => {
                 tracing::debug!(term = primary.term.0, %why, "an upload from a past term failed");
             }

@@ -3,8 +3,8 @@
 use netsy_protocol::status::Status;
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
-/// So long the Elector must have missed a quorum without a break before that is said: nodes that start together, or one
-/// that is started again, find each other sooner.
+/// How long the Elector must continuously lack a quorum before that is reported. Nodes that start together or restart
+/// find each other sooner.
 const QUORUM_LOST_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
@@ -48,7 +48,7 @@ impl QuorumLoss {
 
 pub(super) fn names(nodes: &[netsy_api::ids::NodeId]) -> String {
     let mut out = String::new();
-    // In one order, whatever that of the manifest: texts are compared, by programs and by people.
+    // Sorted, whatever the manifest's order, because programs and people compare these messages.
     let sorted: std::collections::BTreeSet<_> = nodes.iter().collect();
     for node in sorted {
         // Writing into a String cannot fail.
@@ -57,7 +57,7 @@ pub(super) fn names(nodes: &[netsy_api::ids::NodeId]) -> String {
     if out.is_empty() { "none".to_string() } else { out }
 }
 
-/// R12: why there is no election, what would mend it, and what an operator can do; `None`: quorum is not lost.
+/// Explains why there is no election and how an operator can fix it (R12). `None` if the quorum is not lost.
 fn quorum_lost(status: &Status) -> Option<String> {
     let lost = status.quorum_lost.as_ref()?;
     let manifest = status.manifest.as_ref()?;
@@ -75,7 +75,7 @@ fn quorum_lost(status: &Status) -> Option<String> {
         let _ = write!(missing, "{}{} ({why})", if missing.is_empty() { "" } else { ", " }, voter.node_id);
     }
     if missing.is_empty() {
-        return None; // Found by an older manifest: those that it missed are no voters any more.
+        return None; // Based on an older manifest: the missing nodes are no longer voters.
     }
     let all: Vec<_> = manifest.voters.iter().map(|v| v.node_id.clone()).collect();
     Some(format!(
@@ -99,14 +99,14 @@ mod tests {
         let (mut loss, begin) = (QuorumLoss::default(), Instant::now());
         let at = |millis| begin + Duration::from_millis(millis);
         let lost = |text: &str| Some((text.to_owned(), 1));
-        // Nodes that start: missed for a moment, twice.
+        // At startup, nodes are briefly missing, twice.
         assert_eq!(loss.update(lost("n2"), at(0)), None);
         assert_eq!(loss.update(lost("n3"), at(900)), None);
         assert_eq!(loss.update(None, at(1_000)), None);
         assert_eq!(loss.update(lost("n2"), at(4_000)), None);
         assert_eq!(loss.update(lost("n2"), at(6_000)), None, "the time runs anew");
         assert_eq!(loss.reported, None);
-        // It stays: said once, and again when it is another one.
+        // A lasting loss is reported once, and again when it changes.
         assert_eq!(loss.update(lost("n2"), at(9_000)), Some(Change::Lost("n2".into())));
         assert_eq!(loss.update(lost("n2"), at(9_100)), None);
         assert_eq!(loss.update(lost("n2, n3"), at(9_200)), Some(Change::Lost("n2, n3".into())));

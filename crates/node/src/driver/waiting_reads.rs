@@ -1,4 +1,4 @@
-//! Linearizable reads that wait for a proof (R9); one proof serves all that came before it.
+//! Linearizable reads that wait for a read index (R9). One leadership confirmation serves all earlier reads.
 
 use crate::error::Unavailable;
 use netsy_api::ids::LogIndex;
@@ -7,15 +7,15 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use tokio::sync::oneshot;
 
-/// Reads that may wait; past it they are refused.
+/// Reads that may wait; more are rejected.
 const WAITING_READS_MAX: usize = 100_000;
 
-/// What a waiting read is told.
+/// The result of waiting for a read index.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ReadOutcome {
-    /// It may be answered from what is visible at this index or later.
+    /// The read may be served once this index is applied.
     Ready(LogIndex),
-    /// Not now: it waits for a Primary again.
+    /// The read must wait for a Primary again.
     Again,
 }
 
@@ -24,43 +24,43 @@ pub(crate) struct WaitingReads(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// Ascending by their numbers.
+    /// In ascending order of id.
     waiting: VecDeque<(ReadId, oneshot::Sender<ReadOutcome>)>,
-    /// The node has ended: nobody will be told anything any more.
+    /// The node has ended, so no read will be released.
     ended: bool,
 }
 
 impl WaitingReads {
-    /// To be called under the engine's lock that gave the number. The sender is dropped where the node ends.
+    /// Call it under the same engine lock that issued `id`. The sender is dropped if the node ends.
     pub(crate) fn wait(&self, id: ReadId) -> Result<oneshot::Receiver<ReadOutcome>, Unavailable> {
         let State { waiting, ended } = &mut *self.0.lock();
         if *ended {
             return Err(Unavailable::Stopped);
         }
         if waiting.len() >= WAITING_READS_MAX {
-            // Those whose clients gave up make room.
+            // Drop the reads that clients have cancelled.
             waiting.retain(|(_, reply)| !reply.is_closed());
             if waiting.len() >= WAITING_READS_MAX {
                 return Err(Unavailable::TooManyRequests);
             }
         }
-        let (reply, told) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         waiting.push_back((id, reply));
-        Ok(told)
+        Ok(receiver)
     }
 
-    pub(crate) fn release(&self, through: ReadId, told: ReadOutcome) {
+    pub(crate) fn release(&self, through: ReadId, outcome: ReadOutcome) {
         let mut state = self.0.lock();
         let count = state.waiting.partition_point(|(id, _)| *id <= through);
         let ready: Vec<_> = state.waiting.drain(..count).collect();
         drop(state);
         for (_, reply) in ready {
-            // A reader that gave up needs no answer.
-            let _ = reply.send(told);
+            // The read may have been cancelled.
+            let _ = reply.send(outcome);
         }
     }
 
-    /// The node has ended, whoever ended it: its engine may know nothing of that, and tells nobody.
+    /// Fails all reads when the node ends. The engine may not know that it has ended, and would not release them.
     pub(crate) fn end(&self) {
         let waiting = {
             let mut state = self.0.lock();

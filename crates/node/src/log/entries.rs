@@ -16,10 +16,10 @@ pub(crate) fn entry_cost(entry: &Entry) -> usize {
     entry.payload_bytes() + ENTRY_OVERHEAD_BYTES
 }
 
-/// What a state that ends at an index and is followed by one entry is: its position and revision.
+/// The next position and the revision of the state just before `entry`.
 pub(crate) fn before_entry(first: Position, entry: &Entry) -> (Position, Revision) {
-    let moves = entry.mutations.iter().any(netsy_api::log::Mutation::is_key_change);
-    (first, entry.bumped_from().unwrap_or(Revision(entry.revision.0 - i64::from(moves))))
+    let changes_keys = entry.mutations.iter().any(netsy_api::log::Mutation::is_key_change);
+    (first, entry.bumped_from().unwrap_or(Revision(entry.revision.0 - i64::from(changes_keys))))
 }
 
 /// The term runs of consecutive entries.
@@ -34,14 +34,14 @@ pub(crate) fn runs_of(entries: &[Arc<Entry>]) -> Vec<Run> {
     runs
 }
 
-/// The runs of terms of a log that ends at `end`, as the engine takes them.
+/// Converts the term runs of a log that ends at `end` to the engine's format.
 pub(crate) fn engine_runs(runs: &[localdb::TermRun], end: LogIndex) -> Result<Runs, StartError> {
     let ends = runs.iter().skip(1).map(|run| LogIndex(run.first_index.0 - 1)).chain(std::iter::once(end));
     let runs = runs.iter().zip(ends).map(|(run, last_index)| Run { term: run.term, last_index });
     Runs::new(runs).map_err(|e| StartError::Local(format!("local database: {e}")))
 }
 
-/// The local database's runs of terms, up to `covers`, as a snapshot names them.
+/// Converts the local database's term runs, up to `covers`, to a snapshot manifest's format.
 pub(crate) fn runs_through(runs: &[netsy_localdb::TermRun], covers: &LogPoint) -> Vec<TermRun> {
     let begun = runs.iter().take_while(|run| run.first_index <= covers.last_index);
     let ends = runs.iter().skip(1).map(|run| run.first_index.0 - 1).chain(std::iter::once(covers.last_index.0));

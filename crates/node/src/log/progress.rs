@@ -6,13 +6,13 @@ use netsy_api::ids::LogIndex;
 use netsy_localdb as localdb;
 use netsy_objects::object_log::LogPoint;
 
-/// The point up to which this database is known to equal the object log; `None`: not known.
+/// The point up to which this database is known to equal the object log, if any.
 pub(crate) fn known_point(db: &localdb::Writer, readers: &localdb::Readers) -> Result<Option<LogPoint>, StartError> {
     let (end, uploaded) = (db.end(), db.progress().uploaded);
     if uploaded.seq.0 == 0 {
         return Ok((end == localdb::LogEnd::EMPTY).then_some(LogPoint::START));
     }
-    // A log that was cut since then is no continuation of it, and one whose rows are gone does not tell.
+    // A log that has since been truncated does not continue from that point, and deleted rows cannot confirm it.
     if uploaded.index > end.index || uploaded.index < db.progress().partial_through {
         return Ok(None);
     }
@@ -34,29 +34,29 @@ pub(crate) fn known_point(db: &localdb::Writer, readers: &localdb::Readers) -> R
     }))
 }
 
-/// Whether a database holds what the object log holds up to `point`: entries are the same by index and term.
+/// Whether the database contains the object log up to `point`. Entries are compared by index and term.
 pub(crate) fn contains(db: &localdb::Writer, point: &LogPoint) -> bool {
     point.last_index <= db.end().index
         && (point.last_index.0 == 0 || db.term_at(point.last_index) == Some(point.last_term))
 }
 
-/// How far the object log goes, as the database notes it beside what it commits.
+/// Converts the object log's end to the form that the database records with a commit.
 pub(crate) fn to_uploaded(point: &LogPoint) -> localdb::Uploaded {
     localdb::Uploaded { seq: point.seq, term: point.term, index: point.last_index }
 }
 
-/// Notes what is applied and what the object log has, if that is more than is noted: the next start goes on from there.
+/// Records the applied index and the object log's end if either has advanced. The next start resumes from there.
 pub(crate) fn save_progress(
     db: &mut localdb::Writer,
     point: &LogPoint,
     applied: LogIndex,
 ) -> Result<(), localdb::Error> {
-    let noted = db.progress();
-    let news = point.seq > noted.uploaded.seq && contains(db, point);
+    let recorded = db.progress();
+    let is_newer = point.seq > recorded.uploaded.seq && contains(db, point);
     let applied = applied.min(db.end().index);
-    if !news && applied <= noted.visible_index {
+    if !is_newer && applied <= recorded.visible_index {
         return Ok(());
     }
-    let uploaded = news.then(|| to_uploaded(point));
+    let uploaded = is_newer.then(|| to_uploaded(point));
     db.commit(&localdb::Batch { uploaded, visible_index: Some(applied), ..localdb::Batch::default() })
 }

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-/// Frames that may wait to be sent on a stream, beside entries: a stream that takes none of so many is closed.
+/// Frames other than entries that may be queued on a stream. A stream that exceeds this is closed.
 const FRAMES_MAX: usize = 4096;
 
 /// What the streams need from the driver.

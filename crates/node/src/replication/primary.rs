@@ -19,33 +19,34 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
 /// Bytes of entries read back for a follower at a time.
 const READ_BACK_BYTES: usize = 2 << 20;
-/// Numbers of accepted streams begin here: the engine numbers those it opens from the other end.
+/// The first id of accepted streams. The engine numbers the streams that it opens from the other end of the range.
 const ACCEPTED_FIRST: u64 = 1 << 63;
 
-/// What a follower was sent.
-struct Sending {
+/// What has been sent to a follower.
+struct SendState {
     primary: Arc<Primary>,
     prev: Run,
-    /// The commit index it was told.
+    /// The last commit index sent.
     commit: LogIndex,
     ends: watch::Receiver<LogIndex>,
 }
 
 impl Streams {
-    /// What an entry takes on average, in bytes: of those stored since the start, of all rows, as those may have been few,
-    /// or of what a replica with the log up to `held` lacks, as one long entry is lost in the average of all.
-    pub(super) fn entry_bytes(&self, primary: Option<Arc<Primary>>, held: LogIndex) -> u64 {
+    /// Estimates an entry's size in bytes as the largest of three averages: entries stored since startup; all rows,
+    /// since the former may be few; and the entries after `replica_end`, since one large entry vanishes in an overall
+    /// average.
+    pub(super) fn entry_bytes(&self, primary: Option<Arc<Primary>>, replica_end: LogIndex) -> u64 {
         let of = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let stored = of(&self.metrics.entry_bytes) / of(&self.metrics.entries).max(1);
         let rows = self.state.store.read().next_position().0.max(1);
-        let lacks = primary.map_or(0, |primary| {
+        let missing = primary.map_or(0, |primary| {
             let end = *primary.window.watch_end().borrow();
-            primary.window.bytes_after(held) / end.0.saturating_sub(held.0).max(1)
+            primary.window.bytes_after(replica_end) / end.0.saturating_sub(replica_end.0).max(1)
         });
-        stored.max(of(&self.metrics.db_bytes_in_use) / rows).max(lacks)
+        stored.max(of(&self.metrics.db_bytes_in_use) / rows).max(missing)
     }
 
-    /// Serves a replica that wants to follow; ends with the stream.
+    /// Serves a replica until its stream closes.
     pub(crate) async fn serve_replica(&self, driver: &dyn StreamEvents, from: &Remote, stream: FollowerStream) {
         let FollowerStream { sender, mut receiver } = stream;
         let hello = match receiver.next().await {
@@ -81,7 +82,7 @@ impl Streams {
         driver.accepted(id, hello, entry_bytes);
         tokio::select! {
             () = self.send_to_follower(driver, id, sender, queue) => {}
-            () = hear_follower(driver, id, from, receiver) => {}
+            () = receive_from_follower(driver, id, from, receiver) => {}
             _ = stopping.wait_for(|stop| *stop) => {}
             () = self.host.wait_ended() => {}
         }
@@ -89,7 +90,7 @@ impl Streams {
         driver.closed(id);
     }
 
-    /// Primary: what the engine says, and from its welcome on all entries, in order.
+    /// Sends the engine's frames and, after its `Welcome`, all entries in order.
     async fn send_to_follower(
         &self,
         driver: &dyn StreamEvents,
@@ -97,40 +98,44 @@ impl Streams {
         sender: FrameSender<PrimaryFrame>,
         mut queue: mpsc::Receiver<ToReplica>,
     ) {
-        let mut sending: Option<Sending> = None;
-        let mut told = LogPoint::START;
-        let mut shown = self.state.watch_applied();
-        let mut logged = self.local.watch_uploaded();
+        let mut sending: Option<SendState> = None;
+        let mut sent_tail = LogPoint::START;
+        let mut applied = self.state.watch_applied();
+        let mut uploaded = self.local.watch_uploaded();
         loop {
-            // What the engine says goes first: it is small.
+            // The engine's frames are small, so they go first.
             while let Ok(frame) = queue.try_recv() {
-                if !self.send_frame(driver, &sender, frame, &mut sending, &mut told).await {
+                if !self.send_frame(driver, &sender, frame, &mut sending, &mut sent_tail).await {
                     return;
                 }
             }
-            let Some(now) = &mut sending else {
+            let Some(cursor) = &mut sending else {
                 let Some(frame) = queue.recv().await else { return };
-                if !self.send_frame(driver, &sender, frame, &mut sending, &mut told).await {
+                if !self.send_frame(driver, &sender, frame, &mut sending, &mut sent_tail).await {
                     return;
                 }
                 continue;
             };
-            let batch = match now.primary.window.after(now.prev.last_index.next()) {
+            let batch = match cursor.primary.window.after(cursor.prev.last_index.next()) {
                 Next::Entries(batch) => batch,
                 Next::Stored => {
-                    let reading = self.read_back(now.prev.last_index.next());
-                    match self.telling(&sender, &mut queue, &mut told, reading).await.flatten() {
+                    let reading = self.read_back(cursor.prev.last_index.next());
+                    match self.send_while_waiting(&sender, &mut queue, &mut sent_tail, reading).await.flatten() {
                         Some(batch) => batch,
                         None => return,
                     }
                 }
                 Next::Nothing => {
-                    // The commit index moved, or a chunk landed (a follower that is elected reads no chunk that it knows),
-                    // and there is nothing to tell it with.
-                    if *shown.borrow_and_update() > now.commit || logged.borrow_and_update().seq > told.seq {
+                    // With no entries to carry it, a heartbeat reports a new commit index or an uploaded chunk. A
+                    // follower that is elected then need not read the chunks that it knows of.
+                    if *applied.borrow_and_update() > cursor.commit || uploaded.borrow_and_update().seq > sent_tail.seq
+                    {
                         let beat = driver.heartbeat(stream);
-                        now.commit = beat.commit;
-                        if sender.send(&wire::from_primary(&ToReplica::Beat(beat), self.news(&mut told))).await.is_err()
+                        cursor.commit = beat.commit;
+                        if sender
+                            .send(&wire::from_primary(&ToReplica::Beat(beat), self.tail_update(&mut sent_tail)))
+                            .await
+                            .is_err()
                         {
                             return;
                         }
@@ -138,28 +143,28 @@ impl Streams {
                     }
                     let frame = tokio::select! {
                         frame = queue.recv() => frame,
-                        changed = now.ends.changed() => match changed {
+                        changed = cursor.ends.changed() => match changed {
                             Ok(()) => continue,
                             Err(_) => return,
                         },
-                        changed = shown.changed() => match changed {
+                        changed = applied.changed() => match changed {
                             Ok(()) => continue,
                             Err(_) => return,
                         },
-                        changed = logged.changed() => match changed {
+                        changed = uploaded.changed() => match changed {
                             Ok(()) => continue,
                             Err(_) => return,
                         },
                     };
                     let Some(frame) = frame else { return };
-                    if !self.send_frame(driver, &sender, frame, &mut sending, &mut told).await {
+                    if !self.send_frame(driver, &sender, frame, &mut sending, &mut sent_tail).await {
                         return;
                     }
                     continue;
                 }
             };
             if batch.entries.is_empty() {
-                // Handed over, and about to be in the database.
+                // The entries are appended, but not in the database yet.
                 tokio::time::sleep(Duration::from_millis(2)).await;
                 continue;
             }
@@ -168,24 +173,24 @@ impl Streams {
                 let encoding = spawn_blocking(move || {
                     long.encoded();
                 });
-                if self.telling(&sender, &mut queue, &mut told, encoding).await.is_none() {
+                if self.send_while_waiting(&sender, &mut queue, &mut sent_tail, encoding).await.is_none() {
                     return;
                 }
             }
             let beat = driver.heartbeat(stream);
-            if beat.term != now.primary.term {
-                // Deposed meanwhile: what is committed now is not of the log that these entries are from.
+            if beat.term != cursor.primary.term {
+                // Deposed in the meantime: the commit index no longer refers to the log that these entries came from.
                 return;
             }
             let runs = runs_of(&batch.entries);
             let Some(last) = runs.last().copied() else { return };
-            let head = Append { term: now.primary.term, prev: now.prev, runs, commit: beat.commit };
-            now.commit = head.commit;
-            let head = wire::append_head(&head, self.news(&mut told));
+            let head = Append { term: cursor.primary.term, prev: cursor.prev, runs, commit: beat.commit };
+            cursor.commit = head.commit;
+            let head = wire::append_head(&head, self.tail_update(&mut sent_tail));
             if sender.append(&head, batch.encoded()).await.is_err() {
                 return;
             }
-            now.prev = last;
+            cursor.prev = last;
         }
     }
 
@@ -194,36 +199,40 @@ impl Streams {
         driver: &dyn StreamEvents,
         sender: &FrameSender<PrimaryFrame>,
         frame: ToReplica,
-        sending: &mut Option<Sending>,
-        told: &mut LogPoint,
+        sending: &mut Option<SendState>,
+        sent_tail: &mut LogPoint,
     ) -> bool {
         if let ToReplica::Welcome(welcome) = &frame {
             let Some(primary) = driver.acting().filter(|primary| primary.term == welcome.term) else { return false };
             let Some(term) = driver.term_at(welcome.common) else { return false };
             let ends = primary.window.watch_end();
-            *sending =
-                Some(Sending { primary, prev: Run { term, last_index: welcome.common }, commit: welcome.commit, ends });
+            *sending = Some(SendState {
+                primary,
+                prev: Run { term, last_index: welcome.common },
+                commit: welcome.commit,
+                ends,
+            });
         }
-        sender.send(&wire::from_primary(&frame, self.news(told))).await.is_ok()
+        sender.send(&wire::from_primary(&frame, self.tail_update(sent_tail))).await.is_ok()
     }
 
-    /// Where the object log ends, if that was not told yet.
-    fn news(&self, told: &mut LogPoint) -> Option<LogPoint> {
+    /// The object log's end, unless it has already been sent.
+    fn tail_update(&self, sent_tail: &mut LogPoint) -> Option<LogPoint> {
         let tail = self.local.uploaded();
-        if tail.seq == told.seq {
+        if tail.seq == sent_tail.seq {
             return None;
         }
-        *told = tail;
+        *sent_tail = tail;
         Some(tail)
     }
 
-    /// Waits for what may take seconds, and sends what the engine says meanwhile: a replica that hears nothing takes its Primary for
-    /// silent, breaks the stream off, and all begins anew. `None`: it came to nothing, or the stream is over.
-    async fn telling<T>(
+    /// Waits for `work`, which may take seconds, and keeps sending the engine's frames. Otherwise the replica would
+    /// time out, close the stream and start over. Returns `None` if the work or the stream failed.
+    async fn send_while_waiting<T>(
         &self,
         sender: &FrameSender<PrimaryFrame>,
         queue: &mut mpsc::Receiver<ToReplica>,
-        told: &mut LogPoint,
+        sent_tail: &mut LogPoint,
         mut work: JoinHandle<T>,
     ) -> Option<T> {
         loop {
@@ -235,15 +244,15 @@ impl Streams {
                     }
                     return done.ok();
                 }
-                // No welcome: that was the first.
+                // This cannot be a `Welcome`, which was the first frame.
                 frame = queue.recv() => frame?,
             };
-            sender.send(&wire::from_primary(&frame, self.news(told))).await.ok()?;
+            sender.send(&wire::from_primary(&frame, self.tail_update(sent_tail))).await.ok()?;
         }
     }
 
-    /// Entries that left memory, ready to be sent. `None`: they are gone from the database, too, and the follower has to load them
-    /// from the object log.
+    /// Reads and encodes entries that were evicted from memory. Yields `None` if the database no longer has them
+    /// either; the follower must then load them from the object log.
     fn read_back(&self, from: LogIndex) -> JoinHandle<Option<Arc<EntryBatch>>> {
         let readers = self.local.readers.clone();
         spawn_blocking(move || match readers.entries_from(from, READ_BACK_BYTES) {
@@ -264,8 +273,8 @@ impl Streams {
     }
 }
 
-/// Primary: takes receipts and signs of life until the stream breaks.
-async fn hear_follower(
+/// Receives receipts and heartbeats until the stream closes.
+async fn receive_from_follower(
     driver: &dyn StreamEvents,
     stream: StreamId,
     from: &Remote,

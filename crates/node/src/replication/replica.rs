@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
-/// Pause after a stream could not be opened, so that a Primary that is gone is not called without end.
+/// Pause after a stream fails to open, to avoid a busy loop against a Primary that is down.
 const OPEN_PAUSE: Duration = Duration::from_millis(20);
 
 impl Streams {
@@ -44,7 +44,7 @@ impl Streams {
         });
     }
 
-    /// Replica: runs the stream until it breaks.
+    /// Runs the stream until it closes.
     async fn run_following(
         &self,
         driver: &dyn StreamEvents,
@@ -80,24 +80,24 @@ impl Streams {
         };
         tokio::select! {
             () = send => {}
-            () = self.hear_primary(driver,stream, receiver) => {}
+            () = self.receive_from_primary(driver,stream, receiver) => {}
         }
     }
 
-    async fn hear_primary(
+    async fn receive_from_primary(
         &self,
         driver: &dyn StreamEvents,
         stream: StreamId,
         mut receiver: FrameReceiver<PrimaryFrame>,
     ) {
-        let mut look = tokio::time::interval(self.heartbeat_interval / 2);
+        let mut liveness = tokio::time::interval(self.heartbeat_interval / 2);
         let mut partial = 0;
         loop {
             let next = tokio::select! {
                 biased;
                 next = receiver.next() => next,
-                _ = look.tick() => {
-                    // What else a Primary says waits behind a long entry, which may take longer than it may be silent.
+                _ = liveness.tick() => {
+                    // Heartbeats queue behind a large entry, whose transfer may outlast the heartbeat timeout.
                     let before = std::mem::replace(&mut partial, receiver.partial_bytes());
                     if partial != before {
                         driver.heard(stream);
@@ -122,11 +122,12 @@ impl Streams {
                         biased;
                         decoded = &mut decoding => match decoded {
                             Ok(parts) => break parts,
-                            // A panic, which has a line of its own, or the end of this process.
+                            // A panic, which is logged separately, or the process is exiting.
                             Err(_) => return,
                         },
-                        // It would take its Primary for silent, and be sent the same again; nor may it fall silent itself.
-                        _ = look.tick() => driver.heard(stream),
+                        // Otherwise this node would time out its Primary and receive the same entries again. It must
+                        // also keep sending its own heartbeats.
+                        _ = liveness.tick() => driver.heard(stream),
                     }
                 }
             };
@@ -142,13 +143,13 @@ impl Streams {
             }
 
             if !entries.is_empty() {
-                let mut room = std::pin::pin!(self.log_thread.queue.wait_for_space());
+                let mut space = std::pin::pin!(self.log_thread.queue.wait_for_space());
                 loop {
                     tokio::select! {
                         biased;
-                        () = &mut room => break,
-                        // This node's disk is slow, and takes nothing more for now: its Primary is not silent.
-                        _ = look.tick() => driver.heard(stream),
+                        () = &mut space => break,
+                        // The delay comes from this node's slow disk; the Primary is alive.
+                        _ = liveness.tick() => driver.heard(stream),
                     }
                 }
             }

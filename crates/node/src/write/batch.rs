@@ -26,9 +26,9 @@ use std::sync::atomic::Ordering;
 pub(super) const BATCH_REQUESTS_MAX: usize = 1024;
 /// Bytes of keys and values in one local commit, checked after each request.
 pub(super) const BATCH_BYTES_MAX: usize = 4 << 20;
-/// Requests evaluated before the state's lock is given to readers for a moment.
+/// Requests evaluated before the store's lock is released for readers.
 const LOCKED_REQUESTS_MAX: usize = 64;
-/// Requests that wait while a hand-over or a stop is under way; more are refused.
+/// Requests that may wait during a leadership transfer or a stop; more are rejected.
 const PAUSED_REQUESTS_MAX: usize = 16_384;
 
 #[derive(Default)]
@@ -37,7 +37,7 @@ struct Batch {
     waiting: Vec<PendingResponse>,
     events: Vec<PendingEvents>,
     bytes: usize,
-    /// Of the writes that made entries, those that are traced.
+    /// Spans of the traced writes that created entries.
     traced: Vec<Span>,
 }
 
@@ -49,7 +49,7 @@ impl LogWorker {
         let creating = |primary: &Primary| self.driver.may_create(primary.term);
         let primary = match self.progress.leading.clone().map(|primary| (creating(&primary), primary)) {
             Some((Creating::Yes, primary)) => primary,
-            // They wait: either this node goes on, or it steps down.
+            // The requests wait until this node resumes or steps down.
             Some((Creating::Paused, _)) => {
                 self.handle.paused.store(true, Ordering::Release);
                 for (_, reply) in requests.drain(PAUSED_REQUESTS_MAX.min(requests.len())..) {
@@ -58,10 +58,9 @@ impl LogWorker {
                 return Ok(());
             }
             Some((Creating::No, _)) | None => {
-                // Nobody is held up any more.
                 self.handle.paused.store(false, Ordering::Release);
                 for (_, reply) in requests.drain(..) {
-                    // Nothing was done for it: whoever asked may ask the Primary.
+                    // The request was not evaluated, so the caller may forward it to the Primary.
                     reply.send(Err(Unavailable::NotPrimary.into()));
                 }
                 return Ok(());
@@ -73,7 +72,7 @@ impl LogWorker {
         let mut requests = requests.drain(..).peekable();
         while requests.peek().is_some() {
             let mut batch = Batch::default();
-            // Nothing is refused by an estimate alone.
+            // Never reject a write on an estimate alone.
             if self.is_full(waiting_bytes) {
                 self.measure();
             }
@@ -84,7 +83,7 @@ impl LogWorker {
                 let mut store = self.state.store.write();
                 for (request, reply) in requests.by_ref().take(LOCKED_REQUESTS_MAX) {
                     if !reply.begin() {
-                        continue; // Nothing was done for it.
+                        continue; // Cancelled before evaluation.
                     }
                     waiting_bytes = waiting_bytes.saturating_sub(request.change.bytes(quota::request_bytes));
                     let answer = self.evaluate(&primary, &mut batch, &mut store, request).map(|written| {
@@ -170,10 +169,10 @@ impl LogWorker {
             return Ok(());
         };
         primary.publisher.enqueue(waiting, events);
-        // To the followers while the own sync is running.
+        // Replicate in parallel with the local sync.
         primary.append(&entries);
         failpoint::hit("write.handed-to-uploader");
-        // A promise that was asked for before becomes durable before (R2).
+        // A promise requested before this batch must be durable before it (R2).
         self.locals(Some(seq))?;
         failpoint::hit("write.before-local-commit");
         let count = entries.len() as i64;
@@ -188,7 +187,7 @@ impl LogWorker {
         Ok(())
     }
 
-    /// R2: this process may create no entry any more. Nothing of the batch was stored, nor seen by anybody.
+    /// Rolls back a batch because this process may no longer create entries (R2). None of it was stored or observed.
     fn drop_batch(&self, entries: &[(Position, Arc<Entry>)], waiting: Vec<PendingResponse>) {
         if let Some((_, first)) = entries.first() {
             let before = LogIndex(first.index.0 - 1);
@@ -197,7 +196,7 @@ impl LogWorker {
                 self.driver.halt(error.to_string());
             }
             self.state.compactions.roll_back(before);
-            // Nothing of it is on its way into the database any more.
+            // The batch's bytes are no longer pending.
             self.metrics.usage.commit();
         }
         for w in waiting {
@@ -209,7 +208,7 @@ impl LogWorker {
         let Evaluated { entry, first_position, outcome, events, revision } = evaluated;
         let made = entry.is_some();
         if let Some(entry) = entry {
-            tell_alarm(&entry);
+            log_alarm(&entry);
             self.metrics.lease(&outcome);
             batch.bytes += entry_cost(&entry);
             self.metrics.usage.accept(quota::entry_bytes(&entry));
@@ -224,17 +223,17 @@ impl LogWorker {
         Written { outcome, revision, term: primary.term, made, refusal: None }
     }
 
-    /// Whether the database would reach its limit with so much more.
+    /// Whether `bytes` more would bring the database to its quota.
     fn is_full(&self, bytes: u64) -> bool {
         self.metrics.usage.bytes().saturating_add(bytes) >= self.db_bytes_max
     }
 
-    /// Asks the database how much of it is in use.
+    /// Replaces the usage estimate with the database's measured size.
     pub(super) fn measure(&self) {
         let measuring = self.metrics.usage.begin();
         match self.local.readers.in_use_bytes() {
             Ok(in_use) => self.metrics.usage.measured(measuring, in_use),
-            // The estimate stays, which errs on the safe side.
+            // Keep the estimate, which errs on the safe side.
             Err(error) => tracing::warn!(
                 event = "database_size_unreadable",
                 %error,
@@ -243,8 +242,8 @@ impl LogWorker {
         }
     }
 
-    /// The quota rule (etcd.md 2.8): a request that would reach the limit raises the alarm, by which the state machine
-    /// refuses it and all that add data until the alarm is cleared.
+    /// The quota rule (etcd.md 2.8): a request that would reach the limit raises the alarm. The state machine then
+    /// rejects it, and every request that adds data, until the alarm is cleared.
     fn raise_nospace(&self, primary: &Primary, batch: &mut Batch, store: &mut LockedStore) {
         if store.head_alarms().iter().any(|(_, kind)| *kind == AlarmKind::NoSpace) {
             return;
@@ -270,9 +269,9 @@ impl LogWorker {
     }
 }
 
-/// An alarm stops writes of all clients, whoever raised it: without a line here nobody would see why.
-fn tell_alarm(entry: &Entry) {
-    // Its entry holds nothing else.
+/// An alarm blocks the writes of all clients, whoever raised it. Without this log line the cause would be invisible.
+fn log_alarm(entry: &Entry) {
+    // An alarm is the only mutation in its entry.
     let Some(Mutation::Alarm { member_id, alarm, active }) = entry.mutations.first() else { return };
     let alarm = match alarm {
         AlarmKind::NoSpace => "NOSPACE",

@@ -89,20 +89,20 @@ impl LogThread {
         (Self { queue: OpQueue::default(), commands, tasks, paused, durable, host }, receiver)
     }
 
-    /// Has a write evaluated and waits until it is committed. Once what `over` makes tells why, one that was not begun by
-    /// then is given up, and never done: behind a disk that is full or hangs it would wait for nothing.
+    /// Proposes a write and waits for it to commit. If `cancelled` resolves before evaluation begins, the write fails
+    /// with that reason and never takes effect; otherwise it could wait forever behind a full or stalled disk.
     ///
-    /// This waits for each write, of which there may be thousands: what it keeps meanwhile is to be little.
+    /// Thousands of these futures may exist at once, so keep this one small.
     pub(crate) async fn write<F: Future<Output = Unavailable>>(
         &self,
         request: Proposal,
         permit: Option<MemoryPermit>,
-        over: impl FnOnce() -> F,
+        cancelled: impl FnOnce() -> F,
     ) -> Result<Response, NodeError> {
-        let (to, mut answer) = oneshot::channel();
+        let (to, mut response) = oneshot::channel();
         let claim = Claim::default();
         let reply = Responder { to, claim: claim.clone(), permit, span: trace::part("write") };
-        let mut over = pin!(over());
+        let mut cancelled = pin!(cancelled());
         match self.commands.try_send(Command::Write { request, reply }) {
             Ok(()) => {}
             Err(TrySendError::Closed(_)) => return Err(LogStopped.into()),
@@ -110,21 +110,21 @@ impl LogThread {
                 tokio::select! {
                     biased;
                     sent = Box::pin(self.send(command)) => sent?,
-                    // Not sent, and so not begun.
-                    why = &mut over => return Err(why.into()),
+                    // Never queued, so never evaluated.
+                    why = &mut cancelled => return Err(why.into()),
                 }
             }
         }
         let why = tokio::select! {
             biased;
-            answer = &mut answer => return answer.map_err(|_| NodeError::from(LogStopped))?,
-            why = over => why,
+            response = &mut response => return response.map_err(|_| NodeError::from(LogStopped))?,
+            why = cancelled => why,
         };
         if claim.take() {
             return Err(why.into());
         }
-        // Begun: it may be done, and who ends the term answers it.
-        answer.await.map_err(|_| NodeError::from(LogStopped))?
+        // Evaluation has begun, so the write may take effect. The end of the term also produces a response.
+        response.await.map_err(|_| NodeError::from(LogStopped))?
     }
 
     /// Runs `f` with the database, after everything sent before.
@@ -134,7 +134,7 @@ impl LogThread {
     ) -> Result<T, LogStopped> {
         let (done, result) = oneshot::channel();
         let task = move |db: &mut localdb::Writer| {
-            // Whoever asked may be gone: then nobody wants the result.
+            // The caller may have dropped the receiver.
             let _ = done.send(f(db));
         };
         self.send(Command::Run(Box::new(task))).await?;
@@ -168,7 +168,7 @@ impl LogThread {
         self.host.wait_for(&self.durable, |durable| *durable >= seq).await
     }
 
-    /// Ends the thread; gives the database back.
+    /// Stops the thread and returns the database.
     pub(crate) async fn stop(&self) -> Option<localdb::Writer> {
         let (done, stopped) = oneshot::channel();
         self.send(Command::Stop { done }).await.ok()?;

@@ -54,7 +54,7 @@ impl Primary {
         self.needs_bump.load(Ordering::Acquire)
     }
 
-    /// What commits writes at present.
+    /// How writes are currently committed.
     pub(crate) fn write_path(&self) -> WritePath {
         WritePath::of(self.uploads.is_immediate())
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-/// What a committed write came to.
+/// The result of a committed write.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Written {
     /// The result.
@@ -19,7 +19,7 @@ pub struct Written {
     pub revision: Revision,
     /// The term it was written in.
     pub term: Term,
-    /// Whether it changed anything: else it is a read, and answered like one (R9).
+    /// Whether it created an entry. If not, it is treated as a read (R9).
     pub(crate) made: bool,
     /// A refusal depends on the log like any other result, and is released the same way.
     pub(super) refusal: Option<AuthError>,
@@ -53,46 +53,47 @@ pub(crate) struct Proposal {
     pub(crate) change: Change,
 }
 
-/// An answer on its way to the request.
+/// The log thread's response to a proposal.
 pub(crate) struct Response {
     pub(crate) written: Written,
-    /// Where it shows values that are to be fetched: keeps their rows.
+    /// Keeps the rows of values that the response still has to fetch.
     pub(crate) epoch: Option<ReadEpoch>,
 }
 
-/// What a client's write takes of the bytes that may wait for a commit.
+/// A client write's share of the bytes that may wait for a commit.
 pub(crate) type MemoryPermit = OwnedSemaphorePermit;
 
-/// A write is begun by the log thread, or given up before that by who waits for it: whoever takes this first decides.
+/// Decides the race between the log thread, which evaluates a write, and the caller, which cancels it. The first to
+/// take the claim wins.
 #[derive(Clone, Default)]
 pub(crate) struct Claim(Arc<AtomicBool>);
 
 impl Claim {
-    /// Whether nobody has taken it before.
+    /// Returns true for the first caller only.
     pub(crate) fn take(&self) -> bool {
         !self.0.swap(true, Ordering::AcqRel)
     }
 }
 
-/// Where the answer to a write goes.
+/// Delivers a write's response.
 pub(crate) struct Responder {
     pub(crate) to: oneshot::Sender<Result<Response, NodeError>>,
     pub(crate) claim: Claim,
-    /// Given back with the answer, though the client went away before; the node's own writes have none.
+    /// Released with the response, even if the client disconnected earlier. Internal writes have none.
     pub(crate) permit: Option<MemoryPermit>,
-    /// Of a write that is traced.
+    /// Set if the write is traced.
     pub(crate) span: Option<Span>,
 }
 
 impl Responder {
-    pub(crate) fn send(self, answer: Result<Response, NodeError>) {
-        // Before the client hears of it, and writes again.
+    pub(crate) fn send(self, response: Result<Response, NodeError>) {
+        // Release the permit before the client can send its next write.
         drop(self.permit);
-        // One that went away needs no answer.
-        let _ = self.to.send(answer);
+        // The client may have disconnected.
+        let _ = self.to.send(response);
     }
 
-    /// The write is about to be evaluated. False: it was given up, and must not be.
+    /// Claims the write for evaluation. Returns false if it was cancelled and must not be evaluated.
     pub(crate) fn begin(&self) -> bool {
         !self.to.is_closed() && self.claim.take()
     }

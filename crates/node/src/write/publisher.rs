@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// An answer that may leave once `index` is committed: all it depends on is committed then.
+/// A response that is released once `index`, and so everything that it depends on, is committed.
 pub(crate) struct PendingResponse {
     pub(crate) index: LogIndex,
     pub(crate) reply: Responder,
@@ -29,7 +29,7 @@ struct State {
     committed: LogIndex,
     waiting: VecDeque<PendingResponse>,
     events: VecDeque<PendingEvents>,
-    /// Set once this node may answer no write any more.
+    /// Set once this node may no longer acknowledge writes.
     closed: Option<Unavailable>,
 }
 
@@ -45,30 +45,29 @@ impl Publisher {
         Self { state: Mutex::new(state), applied }
     }
 
-    /// Takes the answers and events of one batch, in log order. What waits for nothing leaves at once.
+    /// Queues one batch's responses and events, in log order. Responses that wait for nothing are sent immediately.
     pub(super) fn enqueue(&self, waiting: Vec<PendingResponse>, events: Vec<PendingEvents>) {
         let mut state = self.state.lock();
         if let Some(reason) = &state.closed {
             let reason = reason.clone();
             drop(state);
-            for w in waiting {
-                w.reply.send(Err(reason.clone().into()));
+            for pending in waiting {
+                pending.reply.send(Err(reason.clone().into()));
             }
             return;
         }
         state.events.extend(events);
         let committed = state.committed;
-        for w in waiting {
-            if w.index <= committed && state.waiting.is_empty() {
-                w.reply.send(w.answer);
+        for pending in waiting {
+            if pending.index <= committed && state.waiting.is_empty() {
+                pending.reply.send(pending.answer);
             } else {
-                state.waiting.push_back(w);
+                state.waiting.push_back(pending);
             }
         }
     }
 
-    /// Everything up to `committed` is committed. Under the state's lock, so that events and answers leave in log
-    /// order.
+    /// Applies entries through `committed`. Holds the lock throughout, so that events and responses stay in log order.
     pub(super) fn advance(&self, committed: LogIndex, path: WritePath) {
         let mut state = self.state.lock();
         if state.closed.is_some() || committed <= state.committed {
@@ -88,35 +87,36 @@ impl Publisher {
         }
         self.applied.publish(committed, compacted);
         failpoint::hit("write.after-publish");
-        while state.waiting.front().is_some_and(|w| w.index <= committed) {
-            if let Some(w) = state.waiting.pop_front() {
-                if let Some(span) = &w.reply.span {
+        while state.waiting.front().is_some_and(|pending| pending.index <= committed) {
+            if let Some(pending) = state.waiting.pop_front() {
+                if let Some(span) = &pending.reply.span {
                     span.event("committed", [("netsy.write_path", path.name().into())]);
                 }
-                w.reply.send(w.answer);
+                pending.reply.send(pending.answer);
             }
         }
         failpoint::hit("write.answered");
     }
 
-    /// Ends all that waits: this node is no Primary any more, or stops. Outcomes are unknown to the clients.
+    /// Fails all pending responses when this node steps down or stops. Clients do not learn the outcome of those
+    /// writes.
     pub(super) fn close(&self, reason: Unavailable) {
         let mut state = self.state.lock();
         state.closed.get_or_insert_with(|| reason.clone());
         state.events.clear();
-        for w in state.waiting.drain(..) {
-            w.reply.send(Err(reason.clone().into()));
+        for pending in state.waiting.drain(..) {
+            pending.reply.send(Err(reason.clone().into()));
         }
     }
 
     /// Spans of the writes that wait for entries up to `index`.
     pub(crate) fn traced(&self, index: LogIndex) -> Vec<Span> {
         let state = self.state.lock();
-        let waiting = state.waiting.iter().take_while(|w| w.index <= index);
-        waiting.filter_map(|w| w.reply.span.clone()).collect()
+        let waiting = state.waiting.iter().take_while(|pending| pending.index <= index);
+        waiting.filter_map(|pending| pending.reply.span.clone()).collect()
     }
 
-    /// Answers that wait for their entries to be committed.
+    /// The number of responses that wait for a commit.
     pub(crate) fn waiting(&self) -> usize {
         self.state.lock().waiting.len()
     }

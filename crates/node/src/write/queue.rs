@@ -1,4 +1,4 @@
-//! Local operations that the engine asked for, in its order, on their way to the log thread.
+//! The ordered queue of local operations from the engine to the log thread.
 
 use crate::log::entries::entry_cost;
 use crate::write::primary::Primary;
@@ -13,32 +13,32 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
 
-/// Bytes of entries that may wait for the log thread; whoever brings more waits first.
+/// Bytes of entries that may be queued before producers have to wait.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
 
-/// What comes with the event that is being handled.
+/// The data that accompanies an engine event.
 #[derive(Default)]
 pub(crate) struct Payload {
-    /// Its entries, consecutive.
+    /// Consecutive entries.
     pub(crate) entries: Vec<Arc<Entry>>,
-    /// The snapshot whose manifest it is, built beside the database.
+    /// The snapshot that the event describes, built beside the database.
     pub(crate) snapshot: Option<Box<Snapshot>>,
 }
 
-/// A snapshot, ready to take the database's place.
+/// A snapshot that is ready to replace the database.
 pub(crate) struct Snapshot {
     pub(crate) built: localdb::Restore,
     pub(crate) uploaded: localdb::Uploaded,
 }
 
-/// One thing for the log thread to do.
+/// A unit of work for the log thread.
 pub(crate) enum QueueItem {
     /// An operation on the database.
     Op { seq: LocalSeq, op: Op },
-    /// This node is Primary from here on.
+    /// This node becomes Primary.
     Lead(Arc<Primary>),
-    /// It is Primary no more, in that term or an earlier one. Everything up to `shown` was to be shown before: that may
-    /// still wait for its turn elsewhere.
+    /// This node is no longer Primary in `term` or any earlier one. Entries through `applied` must be applied first;
+    /// the command to do so may still be queued elsewhere.
     StepDown { term: Term, applied: LogIndex },
 }
 
@@ -48,7 +48,7 @@ pub(crate) enum Op {
     Led(netsy_api::ids::Session, Term),
     Store(Vec<Arc<Entry>>),
     Install(Box<Snapshot>),
-    /// What was asked for did not come with the event.
+    /// The payload lacked the data that the operation needs.
     Missing(String),
 }
 
@@ -58,12 +58,12 @@ struct State {
     bytes: usize,
 }
 
-/// See above.
+/// Operations for the log thread, in the engine's order.
 #[derive(Default)]
 pub(crate) struct OpQueue {
     state: Mutex<State>,
     space: Notify,
-    /// The log thread was told that there is something.
+    /// The log thread has already been woken.
     pub(super) notified: AtomicBool,
 }
 
@@ -75,7 +75,7 @@ fn cost(op: &Op) -> usize {
 }
 
 impl OpQueue {
-    /// To be called under the engine's lock, so that the order is the engine's. True: the log thread is to be told.
+    /// Call it under the engine's lock, to preserve the engine's order. Returns whether to wake the log thread.
     pub(crate) fn push(&self, seq: LocalSeq, op: LocalOp, payload: &mut Payload) -> bool {
         let op = match op {
             LocalOp::Promise(term) => Op::Promise(term),
@@ -108,13 +108,13 @@ impl OpQueue {
         !self.notified.swap(true, Ordering::AcqRel)
     }
 
-    /// The next thing to do; with `before`: only what stands before that operation.
+    /// Takes the next item. With `before`, takes only an operation that precedes it.
     pub(super) fn pop(&self, before: Option<LocalSeq>) -> Option<QueueItem> {
         let mut state = self.state.lock();
         if let Some(before) = before {
             match state.items.front() {
                 Some(QueueItem::Op { seq, .. }) if *seq < before => {}
-                // A change of role came after the operation, or that would not be.
+                // A queued role change comes after `before`, which otherwise would not exist.
                 _ => return None,
             }
         }
@@ -130,14 +130,14 @@ impl OpQueue {
         Some(item)
     }
 
-    /// Waits until there is room for more entries.
+    /// Waits until the queue has space for more entries.
     pub(crate) async fn wait_for_space(&self) {
         loop {
             let freed = self.space.notified();
             if self.state.lock().bytes < QUEUE_BYTES_MAX {
                 return;
             }
-            // Entries leave the queue at the latest when the log thread can write again.
+            // The queue drains at the latest when the log thread can write again.
             let _ = tokio::time::timeout(std::time::Duration::from_millis(100), freed).await;
         }
     }

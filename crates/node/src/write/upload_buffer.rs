@@ -11,20 +11,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// Bytes of keys and values kept in memory for the uploader; what does not fit is read back from the local
-/// database.
+/// Bytes of keys and values kept in memory for the uploader; the rest is read back from the local database.
 const BUFFER_BYTES_MAX: usize = 64 << 20;
 /// Bytes of keys and values in one chunk, unless one entry alone is larger.
 pub(crate) const CHUNK_BYTES_MAX: usize = 16 << 20;
 
-/// What waits to be uploaded: filled by the writer, emptied by the uploader's task.
+/// Entries that wait for upload.
 pub(crate) struct UploadBuffer {
     state: Mutex<Buffer>,
-    more: Notify,
+    wake: Notify,
     stopped: AtomicBool,
-    /// Whatever is there leaves at once: only the object log commits, by the manifest or for now (R8).
+    /// Upload without waiting for size or age: only the object log commits, by the manifest or temporarily (R8).
     immediate: AtomicBool,
-    /// Bytes from which a chunk is due, however young.
+    /// A chunk is due at this size, whatever its age.
     full_bytes: usize,
 }
 
@@ -35,79 +34,79 @@ struct Buffer {
     bytes: usize,
     /// When the oldest entry that is not uploaded arrived.
     since: Option<Instant>,
-    /// When entries were handed over last.
+    /// When entries were last pushed.
     arrived: Option<Instant>,
-    /// The newest entry handed over.
+    /// The newest entry pushed.
     last: LogIndex,
-    /// Everything up to here is wanted in the object log now.
+    /// Entries through this index are due immediately.
     flush_to: LogIndex,
-    /// The first entry handed over: what the log had before is not counted in bytes.
+    /// The first entry pushed. Earlier entries do not count towards the backlog's bytes.
     first: Option<LogIndex>,
-    /// Bytes of entries that left memory before they were uploaded.
-    left: usize,
-    flying: Option<Flying>,
+    /// Bytes of entries evicted from memory before their upload.
+    evicted_bytes: usize,
+    in_flight: Option<InFlight>,
 }
 
-/// The chunk that is on its way.
-struct Flying {
-    /// When its first entry was made.
+/// The chunk that is being uploaded.
+struct InFlight {
+    /// When its first entry was created.
     oldest: UnixMillis,
     last: LogIndex,
     bytes: usize,
-    /// Its entries had left memory, and are counted there until it lands.
+    /// Its entries were evicted, and count in `evicted_bytes` until the upload completes.
     stored: bool,
 }
 
-/// What the object log lacks of the Primary's own.
+/// The part of the Primary's log that is not in the object log yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Unarchived {
-    /// Entries.
+    /// The number of entries.
     pub entries: u64,
-    /// Their bytes, as far as they were made in this term.
+    /// The bytes of those created in this term.
     pub bytes: u64,
-    /// Time since the oldest of them was made.
+    /// The age of the oldest.
     pub age: Duration,
 }
 
-/// What there is to upload.
+/// What to upload next.
 pub(crate) enum Due {
-    /// These, now.
+    /// Upload these entries now.
     Entries(Vec<(Position, Arc<Entry>)>),
-    /// Those from here on, which left memory, now.
+    /// Read back the evicted entries from this index on, and upload them now.
     Stored(LogIndex),
-    /// Something, once this much time has passed.
+    /// A chunk is due after this delay.
     After(Duration),
     Nothing,
 }
 
 impl Buffer {
-    /// These are the next chunk, of so many counted bytes.
-    fn fly(&mut self, entries: &[(Position, Arc<Entry>)], bytes: usize, stored: bool) {
+    /// Records the chunk in flight, which counts for `bytes` in the backlog.
+    fn begin_upload(&mut self, entries: &[(Position, Arc<Entry>)], bytes: usize, stored: bool) {
         let ends = entries.first().zip(entries.last());
-        self.flying =
-            ends.map(|((_, first), (_, last))| Flying { oldest: first.time, last: last.index, bytes, stored });
+        self.in_flight =
+            ends.map(|((_, first), (_, last))| InFlight { oldest: first.time, last: last.index, bytes, stored });
     }
 
-    fn landed(&mut self) {
-        let Some(landed) = self.flying.take().filter(|chunk| chunk.stored) else { return };
+    fn finish_upload(&mut self) {
+        let Some(chunk) = self.in_flight.take().filter(|chunk| chunk.stored) else { return };
         let in_memory = self.entries.front().map(|(_, e)| e.index);
-        // Where it reaches what is in memory, nothing is left of what was not.
-        let reaches = in_memory.is_none_or(|next| next <= landed.last.next());
-        self.left = if reaches { 0 } else { self.left.saturating_sub(landed.bytes) };
+        // If the chunk reaches the entries in memory, no evicted entry remains.
+        let reaches = in_memory.is_none_or(|next| next <= chunk.last.next());
+        self.evicted_bytes = if reaches { 0 } else { self.evicted_bytes.saturating_sub(chunk.bytes) };
     }
 
-    fn lacking(&self, tail: LogIndex, now: UnixMillis) -> Unarchived {
+    fn unarchived(&self, tail: LogIndex, now: UnixMillis) -> Unarchived {
         let entries = self.last.0.saturating_sub(tail.0);
         if entries == 0 {
             return Unarchived::default();
         }
-        let flying = self.flying.as_ref();
-        let taken = flying.filter(|chunk| !chunk.stored).map_or(0, |chunk| chunk.bytes);
-        let oldest = flying.map(|chunk| chunk.oldest).or_else(|| self.entries.front().map(|(_, e)| e.time));
+        let in_flight = self.in_flight.as_ref();
+        let taken = in_flight.filter(|chunk| !chunk.stored).map_or(0, |chunk| chunk.bytes);
+        let oldest = in_flight.map(|chunk| chunk.oldest).or_else(|| self.entries.front().map(|(_, e)| e.time));
         let millis = oldest.map_or(0, |made| now.0.saturating_sub(made.0).max(0));
         Unarchived {
             entries,
-            bytes: (self.bytes + self.left + taken) as u64,
+            bytes: (self.bytes + self.evicted_bytes + taken) as u64,
             age: Duration::from_millis(millis as u64),
         }
     }
@@ -118,7 +117,7 @@ impl UploadBuffer {
     pub(crate) fn new(last: LogIndex, immediate: bool, full_bytes: usize) -> Self {
         Self {
             state: Mutex::new(Buffer { last, ..Buffer::default() }),
-            more: Notify::new(),
+            wake: Notify::new(),
             stopped: AtomicBool::new(false),
             immediate: AtomicBool::new(immediate),
             full_bytes,
@@ -130,20 +129,20 @@ impl UploadBuffer {
         self.immediate.load(Ordering::Acquire)
     }
 
-    /// Everything up to `index`, which is in the local database or was handed over, is wanted in the object log now.
+    /// Makes entries through `index` due immediately. They must be in the local database or already pushed.
     pub(crate) fn extend_to(&self, index: LogIndex) {
         let mut state = self.state.lock();
         state.last = state.last.max(index);
         state.flush_to = state.flush_to.max(index);
         state.since.get_or_insert_with(Instant::now);
         drop(state);
-        self.more.notify_one();
+        self.wake.notify_one();
     }
 
-    /// Whether whatever is there is to leave at once.
+    /// Sets whether entries are uploaded without waiting for size or age.
     pub(crate) fn set_immediate(&self, immediate: bool) {
         if self.immediate.swap(immediate, Ordering::AcqRel) != immediate {
-            self.more.notify_one();
+            self.wake.notify_one();
         }
     }
 
@@ -162,18 +161,18 @@ impl UploadBuffer {
             state.last = entry.index;
             state.entries.push_back((*first, entry.clone()));
         }
-        // The oldest leave memory first: the local database has had them the longest.
+        // Evict the oldest first: the local database has had them the longest.
         while state.bytes > BUFFER_BYTES_MAX && state.entries.len() > entries.len() {
             if let Some((_, entry)) = state.entries.pop_front() {
                 state.bytes -= entry_cost(&entry);
-                state.left += entry_cost(&entry);
+                state.evicted_bytes += entry_cost(&entry);
             }
         }
-        // Else it sleeps until the first is old enough: waking it would take time from the commit that comes next.
+        // Otherwise the uploader sleeps until the oldest entry is due. Waking it would slow down the next commit.
         let due = first || self.immediate.load(Ordering::Acquire) || state.bytes >= self.full_bytes;
         drop(state);
         if due {
-            self.more.notify_one();
+            self.wake.notify_one();
         }
     }
 
@@ -182,12 +181,12 @@ impl UploadBuffer {
         let mut state = self.state.lock();
         state.flush_to = state.last;
         drop(state);
-        self.more.notify_one();
+        self.wake.notify_one();
     }
 
     /// Resolves when a chunk may have become due.
     pub(crate) async fn changed(&self) {
-        self.more.notified().await;
+        self.wake.notified().await;
     }
 
     /// Takes the chunk after entry `uploaded` if one is due. While writes wait for their upload, `delay` may postpone it; it gets
@@ -224,9 +223,9 @@ impl UploadBuffer {
             let before = state.bytes;
             let taken = take(&mut state);
             let bytes = before - state.bytes;
-            state.fly(&taken, bytes, false);
+            state.begin_upload(&taken, bytes, false);
             if state.entries.is_empty() {
-                // What arrives from now on counts its age from now on. What does not fit into this chunk is as old as it is.
+                // Restart the age only for an empty buffer: entries that did not fit into this chunk keep theirs.
                 state.since = Some(now);
             }
             Due::Entries(taken)
@@ -235,38 +234,38 @@ impl UploadBuffer {
         }
     }
 
-    /// Makes as many of the entries that were read back as fit the next chunk, and returns those.
+    /// Starts the next chunk with as many of the read-back entries as fit, and returns them.
     pub(crate) fn begin_stored(&self, read: Vec<(Position, Entry)>) -> Vec<(Position, Arc<Entry>)> {
-        let (count, _) = fitting(read.iter().map(|(_, entry)| entry));
+        let (count, _) = chunk_prefix(read.iter().map(|(_, entry)| entry));
         let read: Vec<_> = read.into_iter().take(count).map(|(first, entry)| (first, Arc::new(entry))).collect();
-        self.fly_stored(&read);
+        self.begin_stored_upload(&read);
         read
     }
 
-    /// These were read back, and are the next chunk.
-    fn fly_stored(&self, entries: &[(Position, Arc<Entry>)]) {
+    /// Records read-back entries as the chunk in flight.
+    fn begin_stored_upload(&self, entries: &[(Position, Arc<Entry>)]) {
         let first = self.state.lock().first;
         let counted = entries.iter().filter(|(_, e)| first.is_some_and(|first| e.index >= first));
         let bytes = counted.map(|(_, e)| entry_cost(e)).sum();
-        self.state.lock().fly(entries, bytes, true);
+        self.state.lock().begin_upload(entries, bytes, true);
     }
 
     /// The chunk in flight is uploaded. Returns the number of entries that are waiting.
     pub(crate) fn chunk_uploaded(&self) -> usize {
         let mut state = self.state.lock();
-        state.landed();
+        state.finish_upload();
         state.entries.len()
     }
 
     /// The entries after `uploaded`.
     pub(crate) fn backlog(&self, uploaded: LogIndex) -> Unarchived {
-        self.state.lock().lacking(uploaded, unix_millis())
+        self.state.lock().unarchived(uploaded, unix_millis())
     }
 
     pub(crate) fn stop(&self) {
         self.stopped.store(true, Ordering::Release);
 
-        self.more.notify_one();
+        self.wake.notify_one();
     }
 
     pub(crate) fn is_stopped(&self) -> bool {
@@ -274,8 +273,8 @@ impl UploadBuffer {
     }
 }
 
-/// How many of these go into one chunk, at least one, and what they cost.
-fn fitting<'a>(entries: impl Iterator<Item = &'a Entry>) -> (usize, usize) {
+/// The number (at least one) and cost of the leading entries that fit into one chunk.
+fn chunk_prefix<'a>(entries: impl Iterator<Item = &'a Entry>) -> (usize, usize) {
     let (mut count, mut bytes) = (0, 0);
     for entry in entries {
         if count > 0 && bytes + entry_cost(entry) > CHUNK_BYTES_MAX {
@@ -288,7 +287,7 @@ fn fitting<'a>(entries: impl Iterator<Item = &'a Entry>) -> (usize, usize) {
 }
 
 fn take(state: &mut Buffer) -> Vec<(Position, Arc<Entry>)> {
-    let (count, bytes) = fitting(state.entries.iter().map(|(_, entry)| &**entry));
+    let (count, bytes) = chunk_prefix(state.entries.iter().map(|(_, entry)| &**entry));
     state.bytes -= bytes;
     state.entries.drain(..count).collect()
 }
@@ -321,8 +320,8 @@ mod tests {
     }
 
     /// Entries, MiB, and age of the oldest at second 200.
-    fn lacking(uploads: &UploadBuffer, uploaded: u64) -> (u64, u64, u64) {
-        let found = uploads.state.lock().lacking(LogIndex(uploaded), UnixMillis(200_000));
+    fn unarchived(uploads: &UploadBuffer, uploaded: u64) -> (u64, u64, u64) {
+        let found = uploads.state.lock().unarchived(LogIndex(uploaded), UnixMillis(200_000));
         (found.entries, found.bytes / MIB as u64, found.age.as_secs())
     }
 
@@ -330,39 +329,39 @@ mod tests {
     fn what_is_lacking_counts_what_is_on_its_way_and_what_left_memory() {
         let uploads = UploadBuffer::new(LogIndex(5), false, MIB);
         let uploaded = std::cell::Cell::new(5);
-        let land = |last| {
+        let upload = |last| {
             uploads.chunk_uploaded();
             uploaded.set(last);
         };
-        assert_eq!(lacking(&uploads, uploaded.get()), (0, 0, 0));
+        assert_eq!(unarchived(&uploads, uploaded.get()), (0, 0, 0));
         // What the log had when the term began.
         uploads.extend_to(LogIndex(7));
-        uploads.fly_stored(&[entry(6, MIB), entry(7, MIB)]);
-        assert_eq!(lacking(&uploads, uploaded.get()), (2, 0, 194));
+        uploads.begin_stored_upload(&[entry(6, MIB), entry(7, MIB)]);
+        assert_eq!(unarchived(&uploads, uploaded.get()), (2, 0, 194));
         uploads.push(&[entry(8, MIB), entry(9, MIB)]);
-        assert_eq!(lacking(&uploads, uploaded.get()), (4, 2, 194));
-        land(7);
-        assert_eq!(lacking(&uploads, uploaded.get()), (2, 2, 192));
-        // On its way, while more comes than memory holds.
+        assert_eq!(unarchived(&uploads, uploaded.get()), (4, 2, 194));
+        upload(7);
+        assert_eq!(unarchived(&uploads, uploaded.get()), (2, 2, 192));
+        // More entries than fit in memory arrive while a chunk is in flight.
         let taken = take(&mut uploads.state.lock());
-        uploads.state.lock().fly(&taken, 2 * MIB, false);
-        assert_eq!(lacking(&uploads, uploaded.get()), (2, 2, 192));
+        uploads.state.lock().begin_upload(&taken, 2 * MIB, false);
+        assert_eq!(unarchived(&uploads, uploaded.get()), (2, 2, 192));
         for index in 10..110 {
             uploads.push(&[entry(index, MIB)]);
         }
-        assert_eq!(lacking(&uploads, uploaded.get()), (102, 102, 192));
-        land(9);
-        assert_eq!(uploads.state.lock().left, 36 * MIB);
-        // Those that left memory are read back, 16 at a time.
+        assert_eq!(unarchived(&uploads, uploaded.get()), (102, 102, 192));
+        upload(9);
+        assert_eq!(uploads.state.lock().evicted_bytes, 36 * MIB);
+        // Evicted entries are read back, 16 at a time.
         for first in [10, 26] {
             let read: Vec<_> = (first..first + 16).map(|index| entry(index, MIB)).collect();
-            uploads.fly_stored(&read);
-            assert_eq!(lacking(&uploads, uploaded.get()), (110 - first, 110 - first, 200 - first));
-            land(first + 15);
+            uploads.begin_stored_upload(&read);
+            assert_eq!(unarchived(&uploads, uploaded.get()), (110 - first, 110 - first, 200 - first));
+            upload(first + 15);
         }
         let read: Vec<_> = (42..58).map(|index| entry(index, MIB)).collect();
-        uploads.fly_stored(&read);
-        land(57);
-        assert_eq!(uploads.state.lock().left, 0);
+        uploads.begin_stored_upload(&read);
+        upload(57);
+        assert_eq!(uploads.state.lock().evicted_bytes, 0);
     }
 }

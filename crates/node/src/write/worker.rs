@@ -24,13 +24,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
-/// Pause before a local commit that failed is tried again.
+/// Pause before a failed local commit is retried.
 const COMMIT_RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// The note that names the newest process of this database that led a term (R9).
+/// Key of the note that records the last process on this database to lead a term (R9).
 pub(crate) const LED_NOTE: &str = "led";
 
-/// Something was not stored, and the node goes down. The thread ends: that a later operation is durable would stand for all
-/// before it.
+/// An operation failed and the node is halting. The thread must exit, because reporting a later operation as durable
+/// would imply that all earlier ones are.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NotStored;
 
@@ -63,16 +63,15 @@ pub(crate) struct WorkerProgress {
 }
 
 impl LogWorker {
-    /// Runs until told to stop, until nobody can send any more, or until something cannot be stored. Blocks: has a thread
-    /// of its own.
+    /// Blocks its thread until it is stopped, all senders are dropped, or an operation cannot be stored.
     pub(crate) fn run(self, mut commands: mpsc::Receiver<Command>) {
         let _fail_stop = FailStop("log");
-        // What could not be stored was said where that was found. The database is closed before the queue is: whoever sets
-        // it aside waits for that.
-        let _ = self.work(&mut commands);
+        // A failure is logged where it occurs. The database closes before the queue does, because quarantining the
+        // database waits for the queue to close.
+        let _ = self.run_loop(&mut commands);
     }
 
-    fn work(mut self, commands: &mut mpsc::Receiver<Command>) -> Result<(), NotStored> {
+    fn run_loop(mut self, commands: &mut mpsc::Receiver<Command>) -> Result<(), NotStored> {
         self.changed();
         let mut requests = Vec::with_capacity(BATCH_REQUESTS_MAX);
         while let Some(first) = commands.blocking_recv() {
@@ -98,7 +97,7 @@ impl LogWorker {
                     Command::Stop { done } => {
                         self.batch(&mut requests)?;
                         self.locals(None)?;
-                        // Whoever asked for the stop may be gone; then the database just closes.
+                        // If the caller is gone, the database just closes.
                         let _ = done.send(self.db);
                         return Ok(());
                     }
@@ -107,15 +106,15 @@ impl LogWorker {
             self.batch(&mut requests)?;
             self.locals(None)?;
             if self.progress.leading.is_none() {
-                // Those that were held up are told to go elsewhere.
+                // Reject the paused proposals, so that they go to the new Primary.
                 self.batch(&mut requests)?;
             }
         }
         Ok(())
     }
 
-    /// Does what the engine asked for; with `before`: what stands before that operation. Entries that follow each
-    /// other share a sync.
+    /// Executes the engine's queued operations; with `before`, only those that precede it. Consecutive entries share a
+    /// sync.
     pub(super) fn locals(&mut self, before: Option<LocalSeq>) -> Result<(), NotStored> {
         if before.is_none() {
             self.handle.queue.notified.store(false, Ordering::Release);
@@ -137,7 +136,7 @@ impl LogWorker {
             self.store(&mut entries, stored.take())?;
             bytes = 0;
             match item {
-                QueueItem::Op { seq, op } => match self.operate(op) {
+                QueueItem::Op { seq, op } => match self.execute(op) {
                     Ok(()) => {
                         self.changed();
                         self.report_durable(seq);
@@ -154,19 +153,19 @@ impl LogWorker {
         self.store(&mut entries, stored)
     }
 
-    fn operate(&mut self, op: Op) -> Result<(), String> {
+    fn execute(&mut self, op: Op) -> Result<(), String> {
         match op {
             Op::Promise(term) => {
-                self.until_written(|db| db.set_promised_term(term))?;
+                self.write_with_retry(|db| db.set_promised_term(term))?;
                 failpoint::hit("start.promised");
             }
             Op::Truncate(after) => {
                 self.applier.truncate(after);
-                self.until_written(|db| db.truncate_after(after))?;
+                self.write_with_retry(|db| db.truncate_after(after))?;
             }
             Op::Led(session, term) => {
                 let note = format!("{session} {term}");
-                self.until_written(|db| db.set_note(LED_NOTE, note.as_bytes()))?;
+                self.write_with_retry(|db| db.set_note(LED_NOTE, note.as_bytes()))?;
             }
             Op::Install(snapshot) => {
                 let snapshot_end = snapshot.built.end();
@@ -174,9 +173,10 @@ impl LogWorker {
                 let end = localdb::RestoreEnd { visible_index, uploaded: snapshot.uploaded };
                 let restored = self.db.complete_restore(snapshot.built, &end).map_err(|e| e.to_string())?;
                 self.applier.installing(snapshot_end);
-                // Before it is durable: a Primary hears of it before it has a receipt for what is in it.
+                // Report it before it is durable, so that the Primary knows before it gets a receipt for the snapshot's
+                // entries.
                 self.driver.installing();
-                self.until_written(|db| db.install(&restored))?;
+                self.write_with_retry(|db| db.install(&restored))?;
             }
             Op::Missing(what) => return Err(what),
             Op::Store(_) => {}
@@ -184,31 +184,30 @@ impl LogWorker {
         Ok(())
     }
 
-    /// Repeats a change while the disk is full, or another program is in the way; another error is one that repeating does not
-    /// mend.
-    fn until_written(
+    /// Retries a change while the disk is full or another process locks the database. Other errors are permanent.
+    fn write_with_retry(
         &mut self,
         mut change: impl FnMut(&mut localdb::Writer) -> Result<(), localdb::Error>,
     ) -> Result<(), String> {
         loop {
             match change(&mut self.db) {
                 Ok(()) => {
-                    self.disk_has_room();
+                    self.clear_disk_full();
                     return Ok(());
                 }
-                Err(error) if error.may_pass() && !self.handle.host.is_ended() => self.let_pass(&error),
+                Err(error) if error.may_pass() && !self.handle.host.is_ended() => self.back_off(&error),
                 Err(error) => return Err(error.to_string()),
             }
         }
     }
 
-    /// Waits before what met an error that [may pass](localdb::Error::may_pass) is repeated.
-    fn let_pass(&mut self, error: &localdb::Error) {
-        if error.is_busy() { wait_for_others(error) } else { self.wait_for_room(error) }
+    /// Waits before a retry after a [transient](localdb::Error::may_pass) error.
+    fn back_off(&mut self, error: &localdb::Error) {
+        if error.is_busy() { wait_for_database_lock(error) } else { self.wait_for_disk_space(error) }
     }
 
-    /// Nothing is answered from this node's own disk meanwhile; readiness says why, and a Primary hands over.
-    fn wait_for_room(&mut self, error: &localdb::Error) {
+    /// Meanwhile the local disk acknowledges nothing, readiness reports the cause, and a Primary transfers leadership.
+    fn wait_for_disk_space(&mut self, error: &localdb::Error) {
         if !std::mem::replace(&mut self.progress.disk_full, true) {
             tracing::error!(event = "disk_full", %error, "local database: not writable; writes are blocked until it is");
         }
@@ -217,7 +216,7 @@ impl LogWorker {
         std::thread::sleep(COMMIT_RETRY_PAUSE);
     }
 
-    fn disk_has_room(&mut self) {
+    fn clear_disk_full(&mut self) {
         if std::mem::take(&mut self.progress.disk_full) {
             self.metrics.set_local_fault(None);
             tracing::info!(event = "disk_has_room", "local database: writable again");
@@ -225,26 +224,26 @@ impl LogWorker {
         }
     }
 
-    /// Commits entries of the Primary that is followed, or of the object log, with one sync.
+    /// Commits entries from the Primary or the object log, with one sync.
     fn store(&mut self, entries: &mut Vec<Arc<Entry>>, seq: Option<LocalSeq>) -> Result<(), NotStored> {
         let Some(seq) = seq else { return Ok(()) };
         let mut position = self.db.end().position.next();
-        let mut placed: Vec<(Position, Arc<Entry>)> = Vec::with_capacity(entries.len());
+        let mut positioned: Vec<(Position, Arc<Entry>)> = Vec::with_capacity(entries.len());
         for entry in entries.drain(..) {
             let next = Position(position.0 + entry.mutations.len() as u64);
-            placed.push((position, entry));
+            positioned.push((position, entry));
             position = next;
         }
         failpoint::hit("follow.before-local-commit");
-        self.commit(&placed)?;
+        self.commit(&positioned)?;
         failpoint::hit("follow.after-local-commit");
         self.changed();
-        self.applier.keep(placed);
+        self.applier.keep(positioned);
         self.report_durable(seq);
         Ok(())
     }
 
-    /// The state is at the log's end: entries are made here from now on.
+    /// Starts to create entries. The state must be at the log's end.
     fn lead(&mut self, primary: Arc<Primary>) {
         if primary.is_retired() || primary.term <= self.progress.retired_term {
             return;
@@ -270,13 +269,13 @@ impl LogWorker {
         self.driver.leading(primary);
     }
 
-    /// R7, R8: a state that was evaluated ahead goes back to what readers saw. Its rows stay: whoever leads now says
-    /// which of them are the log's.
+    /// Rolls the state back to the applied index (R7, R8). The rows stay: the next Primary decides which belong to the
+    /// log.
     fn retire(&mut self, term: Term, applied: LogIndex) {
         self.progress.retired_term = self.progress.retired_term.max(term);
         let Some(primary) = self.progress.leading.take() else { return };
-        // The engine's `Show` may not have been carried out yet. Done later, it would name entries that are rolled back
-        // here as shown, and their writes as done, while readers do not see them.
+        // The engine's command to apply these may still be queued. Executed after the rollback, it would report entries
+        // as applied and acknowledge their writes, although readers cannot see them.
         primary.apply_through(applied);
         let visible = {
             let mut store = self.state.store.write();
@@ -292,14 +291,14 @@ impl LogWorker {
         self.state.compactions.roll_back(visible);
         let end = self.db.end().index;
         if end < visible {
-            // A chunk that landed committed them, and the disk never took them.
+            // An uploaded chunk committed these entries, but they never reached the disk.
             self.driver.halt(format!("entries up to {visible} were applied, but the local database ends at {end}"));
             return;
         }
         self.applier.resume();
     }
 
-    /// The database changed.
+    /// Publishes the log's bounds after a change to the database.
     pub(super) fn changed(&mut self) {
         self.local.observe_database(&self.db);
         let partial = self.db.progress().partial_through;
@@ -309,8 +308,8 @@ impl LogWorker {
         }
     }
 
-    /// Commits to the local database. While its disk is full, or another program is in the way, this is repeated, since others
-    /// build on it; any other failure is one that repeating does not mend.
+    /// Commits to the local database. Retries while the disk is full or another process locks the database, because
+    /// others depend on these entries. Other errors are permanent.
     pub(super) fn commit(&mut self, entries: &[(Position, Arc<Entry>)]) -> Result<(), NotStored> {
         let started = Instant::now();
         loop {
@@ -323,7 +322,7 @@ impl LogWorker {
             match self.db.commit(&batch) {
                 Ok(()) => break self.metrics.usage.commit(),
                 Err(error) if error.may_pass() => {
-                    self.let_pass(&error);
+                    self.back_off(&error);
                     if self.handle.host.is_ended() {
                         return Err(NotStored);
                     }
@@ -334,17 +333,17 @@ impl LogWorker {
                 }
             }
         }
-        self.disk_has_room();
+        self.clear_disk_full();
         let bytes = entries.iter().map(|(_, entry)| entry.payload_bytes()).sum();
         self.metrics.local_commit(started.elapsed(), self.db.last_sync(), entries.len(), bytes);
         Ok(())
     }
 
-    /// What is to be noted of the object log: only where the database holds the same.
+    /// The object log's end, if it is newer than the recorded one and the database has the same entries.
     fn uploaded(&self) -> Option<localdb::Uploaded> {
         let tail = self.local.uploaded();
-        let news = tail.seq > self.db.progress().uploaded.seq;
-        (news && contains(&self.db, &tail)).then(|| to_uploaded(&tail))
+        let is_newer = tail.seq > self.db.progress().uploaded.seq;
+        (is_newer && contains(&self.db, &tail)).then(|| to_uploaded(&tail))
     }
 
     pub(super) fn values(&self) -> StoredValues<'_> {
@@ -357,8 +356,8 @@ impl LogWorker {
     }
 }
 
-/// The engine sees an operation that takes long, as on a disk that hangs: a Primary hands over.
-fn wait_for_others(error: &localdb::Error) {
+/// The engine sees a slow operation, as with a stalled disk, so a Primary transfers leadership.
+fn wait_for_database_lock(error: &localdb::Error) {
     tracing::warn!(
         event = "database_in_use",
         %error,
@@ -395,7 +394,7 @@ mod tests {
         node.finish().await;
     }
 
-    /// The engine asked for none of that, and hears of no write that waits behind it.
+    /// The engine did not request the maintenance task, and does not see the writes queued behind it.
     #[tokio::test]
     async fn a_disk_that_hangs_in_the_upkeep_of_a_primary_costs_it_its_place() {
         let folder = tempfile::tempdir().expect("folder");
@@ -448,8 +447,8 @@ mod tests {
         assert!(futures::poll!(&mut written).is_pending());
         let term = node.term();
         node.0.driver.depose(term);
-        let told = tokio::time::timeout(Duration::from_secs(5), written).await;
-        assert_eq!(told, Ok(Err(Unavailable::NotPrimary.into())), "the next Primary is asked instead");
+        let result = tokio::time::timeout(Duration::from_secs(5), written).await;
+        assert_eq!(result, Ok(Err(Unavailable::NotPrimary.into())), "the next Primary is asked instead");
         disk.mend().await;
         node.serving().await.expect("serves again");
         let key = RangeRequest { key: "k".into(), ..RangeRequest::default() };
