@@ -15,10 +15,10 @@ use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::Semaphore;
 
-/// Answers that may wait for a commit; past it writes are refused.
-const WAITING_ANSWERS_MAX: usize = 100_000;
-/// Bytes of clients' writes that may. In memory they may take twice that, as the cache of values has its own. Where another node
-/// is Primary, as many may wait for that one to do them.
+/// Responses that may wait for a commit. Further writes are refused.
+const WAITING_RESPONSES_MAX: usize = 100_000;
+/// Bytes of client writes that may wait for a commit. They may take twice as much memory, because the value cache has
+/// its own copy. On a replica, the same limit applies to writes that are forwarded to the Primary.
 pub const WAITING_BYTES_MAX: usize = 256 << 20;
 
 pub(crate) struct Proposer {
@@ -42,7 +42,8 @@ impl Proposer {
         Self { driver, log_thread, reader, metrics, txn_ops_max, permits: Arc::new(Semaphore::new(WAITING_BYTES_MAX)) }
     }
 
-    /// Proposes a client's change and waits for it to commit. `reservation` starts empty and covers the result afterwards.
+    /// Proposes a client's change and waits for it to commit. `reservation` starts empty and covers the result
+    /// afterwards.
     pub(crate) async fn propose(
         &self,
         caller: Caller,
@@ -50,10 +51,10 @@ impl Proposer {
         reservation: &mut Reservation,
     ) -> Result<Written, NodeError> {
         let primary = self.driver.role().primary().ok_or(Unavailable::NotPrimary)?;
-        if primary.publisher.waiting() > WAITING_ANSWERS_MAX {
+        if primary.publisher.waiting() > WAITING_RESPONSES_MAX {
             return Err(Unavailable::TooManyRequests.into());
         }
-        // The largest one fits where nothing else waits.
+        // Capped so that even the largest write is admitted when nothing else waits.
         let bytes = change.bytes(quota::waiting_bytes).min(WAITING_BYTES_MAX as u64) as u32;
         let permit = self.permits.clone().try_acquire_many_owned(bytes);
         let permit = permit.map_err(|_| Unavailable::TooManyRequests)?;
@@ -65,33 +66,33 @@ impl Proposer {
             self.reader.budget.resize(reservation, bytes).await?;
         }
         let proposal = self.metrics.proposal();
-        let result = self.write_as(&primary, Proposal { caller, change }, permit, reservation).await;
+        let result = self.send_and_confirm(&primary, Proposal { caller, change }, permit, reservation).await;
         proposal.ended(result.as_ref().err());
         result
     }
 
-    async fn write_as(
+    async fn send_and_confirm(
         &self,
         primary: &Arc<Primary>,
         request: Proposal,
         permit: MemoryPermit,
         reservation: &mut Reservation,
     ) -> Result<Written, NodeError> {
-        let time = WriteTime::begin(&self.metrics, primary);
+        let time = WriteTimer::begin(&self.metrics, primary);
         let result = self.send(primary, request, Some(permit), reservation).await;
         time.ended(&result);
-        let proven = match &result {
+        let confirmed = match &result {
             Ok(written) => written.made,
             Err(error) => !matches!(error, NodeError::Mvcc(_)),
         };
-        if !proven {
-            // Seldom: not part of every write's future.
+        if !confirmed {
+            // Boxed to keep this rare path out of every write's future.
             Box::pin(self.driver.confirm_leadership(primary)).await?;
         }
         result
     }
 
-    /// Has a write of the node's own done.
+    /// Proposes one of the node's own writes and waits for it to commit.
     pub(crate) async fn submit(&self, request: WriteRequest) -> Result<Written, NodeError> {
         let primary = self.driver.role().primary().ok_or(Unavailable::NotPrimary)?;
         let proposal = self.metrics.proposal();
@@ -113,7 +114,7 @@ impl Proposer {
         // The write is committed, so the error must not say that it was refused.
         self.reader.budget.adopt(reservation, written.outcome.own_bytes()).await.map_err(|_| Unavailable::TimedOut)?;
         if let Some(epoch) = epoch {
-            // Seldom: not part of every write's future.
+            // Boxed to keep this rare path out of every write's future.
             Box::pin(self.reader.fill_outcome(&mut written.outcome, epoch, reservation)).await?;
         }
         Ok(written)
@@ -122,21 +123,21 @@ impl Proposer {
 
 enum End {
     Committed,
-    /// Nobody knows what became of it.
+    /// The outcome is unknown.
     Failed,
-    /// It made no entry.
-    Nothing,
+    /// The write produced no log entry.
+    NoEntry,
 }
 
-/// A write on its way. One that is dropped has failed: whoever wanted it gave up.
-struct WriteTime<'a> {
+/// Measures a write's latency. A write that its caller cancels counts as failed.
+struct WriteTimer<'a> {
     metrics: &'a Metrics,
     primary: &'a Primary,
     began: Instant,
     end: End,
 }
 
-impl<'a> WriteTime<'a> {
+impl<'a> WriteTimer<'a> {
     fn begin(metrics: &'a Metrics, primary: &'a Primary) -> Self {
         Self { metrics, primary, began: Instant::now(), end: End::Failed }
     }
@@ -144,20 +145,20 @@ impl<'a> WriteTime<'a> {
     fn ended(mut self, result: &Result<Written, NodeError>) {
         self.end = match result {
             Ok(written) if written.made => End::Committed,
-            Ok(_) | Err(NodeError::Mvcc(_)) => End::Nothing,
-            Err(NodeError::Unavailable(Unavailable::NotPrimary | Unavailable::TooManyRequests)) => End::Nothing,
+            Ok(_) | Err(NodeError::Mvcc(_)) => End::NoEntry,
+            Err(NodeError::Unavailable(Unavailable::NotPrimary | Unavailable::TooManyRequests)) => End::NoEntry,
             Err(_) => End::Failed,
         };
     }
 }
 
-impl Drop for WriteTime<'_> {
+impl Drop for WriteTimer<'_> {
     fn drop(&mut self) {
         let path = self.metrics.path(self.primary.write_path());
         match self.end {
             End::Committed => path.committed.took(self.began.elapsed()),
             End::Failed => path.failed.took(self.began.elapsed()),
-            End::Nothing => {}
+            End::NoEntry => {}
         }
     }
 }
@@ -176,8 +177,8 @@ mod tests {
         let put = |bytes| {
             WriteRequest::Put(PutRequest { key: "k".into(), value: vec![0; bytes].into(), ..PutRequest::default() })
         };
-        let room = node.0.proposer.permits.clone();
-        // What is committed is not shown, nor answered.
+        let permits = node.0.proposer.permits.clone();
+        // Committed writes are now neither applied nor acknowledged.
         let held = node.0.driver.hold_commands().await;
         let (writer, large, before) = (node.clone(), put(1 << 20), node.0.state.applied_index());
         let written = tokio::spawn(async move { writer.write(large).await });
@@ -186,16 +187,16 @@ mod tests {
         }
         written.abort();
         assert!(written.await.is_err(), "the client gave up");
-        let left = room.available_permits();
+        let left = permits.available_permits();
         assert!(left <= WAITING_BYTES_MAX - (1 << 20), "its write is there all the same");
-        let others = room.clone().try_acquire_many_owned(left as u32 - 1_000).expect("what was left");
+        let others = permits.clone().try_acquire_many_owned(left as u32 - 1_000).expect("what was left");
         assert_eq!(node.write(put(1_000)).await, Err(Unavailable::TooManyRequests.into()));
         let delete = DeleteRangeRequest { key: vec![b'k'; 1_000].into(), ..DeleteRangeRequest::default() };
         let refused = node.write(WriteRequest::DeleteRange(delete)).now_or_never();
         assert_eq!(refused, Some(Err(Unavailable::TooManyRequests.into())), "a delete, too");
         drop((held, others));
         node.write(put(1_000)).await.expect("there is room again");
-        assert_eq!(room.available_permits(), WAITING_BYTES_MAX);
+        assert_eq!(permits.available_permits(), WAITING_BYTES_MAX);
         node.finish().await;
     }
 }

@@ -7,14 +7,14 @@ use netsy_peer::{ForwardReply, ForwardRequest, Remote};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Runs requests that other nodes pass on: the server's part.
+/// Executes requests that other nodes forward. The server implements it.
 pub trait Forwarded: Send + Sync + 'static {
-    /// Runs one; called only while this node is Primary.
+    /// Executes one request. Called only while this node is Primary.
     fn run(&self, from: Arc<Remote>, request: ForwardRequest) -> BoxFuture<'static, ForwardReply>;
 }
 
 impl Node {
-    /// Who runs requests that other nodes pass on. To be called once, before this node can be Primary.
+    /// Sets the handler for forwarded requests. Call it once, before this node can become Primary.
     pub fn set_forwarded(&self, forwarded: Arc<dyn Forwarded>) {
         if self.0.forwarded.set(forwarded).is_err() {
             tracing::error!(
@@ -24,37 +24,37 @@ impl Node {
         }
     }
 
-    /// The Primary, if it is another node that is known to serve; `None` where this node is it.
+    /// The Primary, if it is known and is another node.
     pub fn other_primary(&self) -> Option<NodeId> {
         self.0.driver.role().leader().filter(|primary| *primary != self.0.config.node_id)
     }
 
-    /// Whether anybody is known as Primary, this node included.
+    /// Whether a Primary is known, which may be this node.
     pub fn knows_primary(&self) -> bool {
         self.0.driver.role().has_leader()
     }
 
-    /// Whether this node is Primary and takes requests.
+    /// Whether this node is Primary and accepts requests.
     pub fn is_primary(&self) -> bool {
         self.0.driver.role().is_primary()
     }
 
-    /// Waits until somebody is known to lead, or another than before.
+    /// Waits until a leader other than `before` is known.
     pub async fn leader_changed(&self, before: &Option<NodeId>) {
         self.0.driver.role().wait_leader(|leader| leader.is_some() && leader != before).await;
     }
 
-    /// Resolves once nobody was known to lead for as long as a stream that wants a leader goes on without.
+    /// Resolves once no leader has been known for as long as a stream that requires a leader tolerates.
     pub async fn leader_lost(&self) {
         self.0.driver.role().leader_lost().await;
     }
 
-    /// Whether nobody was known to lead for so long that streams that want a leader have ended.
+    /// Whether no leader has been known for so long that streams that require a leader were closed.
     pub fn is_leaderless(&self) -> bool {
         self.0.state.hub.is_leaderless()
     }
 
-    /// Passes a request on to the Primary `to`.
+    /// Forwards a request to the Primary `to`.
     pub async fn forward(
         &self,
         to: &NodeId,

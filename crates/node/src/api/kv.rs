@@ -16,8 +16,8 @@ use std::future::Future;
 use std::sync::Arc;
 
 impl Node {
-    /// Has a write done; returns once it is committed. An `Unavailable` error other than `TooManyRequests` and
-    /// `NotPrimary` leaves its outcome unknown.
+    /// Proposes a write and waits for it to commit. After an `Unavailable` error other than `TooManyRequests` and
+    /// `NotPrimary`, its outcome is unknown.
     pub async fn write(&self, request: WriteRequest) -> Result<Written, NodeError> {
         self.write_reserved(request, &mut Reservation::default()).await
     }
@@ -31,7 +31,8 @@ impl Node {
         self.0.proposer.propose(Caller::Node, Change::Write(request), reservation).await
     }
 
-    /// Like [`Self::write_reserved`], if `caller` has permission when the write is evaluated. The inner error is a refusal.
+    /// Like [`Self::write_reserved`], if `caller` has permission when the write is evaluated. The inner error is a
+    /// refusal.
     pub fn write_for(
         &self,
         caller: Caller,
@@ -44,12 +45,12 @@ impl Node {
         )
     }
 
-    /// A linearizable point: afterwards the visible state includes all that was committed at the call.
+    /// Waits until the applied state includes everything that was committed at the time of the call.
     pub async fn read_index(&self) -> Result<(), NodeError> {
         self.0.driver.read_index().await
     }
 
-    /// Range, linearizable unless asked otherwise; all values are filled in.
+    /// Reads a range with all its values. The read is linearizable unless the request is serializable.
     pub async fn range(&self, request: &RangeRequest) -> Result<RangeResult, NodeError> {
         Ok(self.range_reserved(request, request.serializable).await?.0)
     }
@@ -63,13 +64,13 @@ impl Node {
         linearized(&self.0.driver, serializable, || self.0.reader.range(request)).await
     }
 
-    /// Range of what this node shows. After [`read_index`](Self::read_index) it is linearizable, too, and may take as long as
-    /// it likes: no proof has to last until its end.
+    /// Reads a range from this node's applied state. After [`read_index`](Self::read_index) it is also linearizable,
+    /// however long it takes: no leadership confirmation has to stay valid until it ends.
     pub async fn range_shown(&self, request: &RangeRequest) -> Result<RangeResult, NodeError> {
         Ok(self.0.reader.range(request).await?.0)
     }
 
-    /// Range in slices of one revision; the first step is linearizable unless asked otherwise.
+    /// Reads a range in pages of one revision. The first step is linearizable unless the request is serializable.
     pub async fn range_pages(&self, request: RangeRequest, first_keys: usize) -> Result<RangePages, NodeError> {
         let begin = || std::future::ready(RangePages::begin(&self.0.reader, &request, first_keys));
         linearized(&self.0.driver, request.serializable, begin).await
@@ -80,12 +81,13 @@ impl Node {
         Ok(self.read_txn_reserved(request, netsy_mvcc::all_serializable(request)).await?.0)
     }
 
-    /// The same of what this node shows: see [`range_shown`](Self::range_shown).
+    /// Runs a read-only transaction on this node's applied state; see [`range_shown`](Self::range_shown).
     pub async fn read_txn_shown(&self, request: &TxnRequest) -> Result<(TxnResult, Revision), NodeError> {
         Ok(self.0.reader.txn(request).await?.0)
     }
 
-    /// A read-only transaction, and the reservation to keep until it is sent. `serializable` overrides the request's flags.
+    /// A read-only transaction, and the reservation to keep until it is sent. `serializable` overrides the request's
+    /// flags.
     pub async fn read_txn_reserved(
         &self,
         request: &TxnRequest,

@@ -9,7 +9,7 @@ use netsy_api::ids::LeaseId;
 use netsy_mvcc::auth::{AuthError, Caller};
 
 impl Node {
-    /// Grants a lease; `id` 0: one is chosen.
+    /// Grants a lease. Chooses an id if `id` is 0.
     pub async fn lease_grant(&self, id: LeaseId, ttl_seconds: i64) -> Result<Written, NodeError> {
         self.0.leases.grant(Caller::Node, id, ttl_seconds).await
     }
@@ -35,7 +35,7 @@ impl Node {
         leases.into_iter().flat_map(|id| self.lease_keys(id)).collect()
     }
 
-    /// All leases, those that end first first.
+    /// All leases, ordered by expiry, earliest first.
     pub async fn leases(&self) -> Result<Vec<LeaseId>, NodeError> {
         Ok(self.0.state.store.read().leases())
     }

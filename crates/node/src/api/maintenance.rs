@@ -8,22 +8,22 @@ use netsy_api::ids::{Position, Revision};
 use netsy_mvcc::{HashKv, PrefixScan, PrefixUsage};
 use std::time::Duration;
 
-/// Pages given back in one step of a defragmentation.
+/// Pages freed per defragmentation step.
 const VACUUM_PAGES: u32 = 64;
-/// Pause between two steps, so that writes go on.
+/// Pause between steps, so that writes can proceed.
 const VACUUM_PAUSE: Duration = Duration::from_millis(2);
 /// Rows and bytes read at a time for a hash.
 const HASH_ROWS: usize = 4096;
 const HASH_BYTES: usize = 4 << 20;
 
-/// What HashKV shows.
+/// The result of HashKV.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashKvResult {
     /// The hash.
     pub hash: u32,
-    /// The lowest readable revision when it was taken.
+    /// The lowest readable revision when the hash was computed.
     pub compact_revision: Revision,
-    /// The revision it is of.
+    /// The revision that was hashed.
     pub hash_revision: Revision,
 }
 
@@ -33,7 +33,7 @@ impl Node {
         self.0.row_deleter.wait(revision).await
     }
 
-    /// Gives unused space of the local database back, in steps between which requests go on.
+    /// Frees the local database's unused space, in steps so that requests can proceed.
     pub async fn defragment(&self) -> Result<(), NodeError> {
         loop {
             let step = self.0.log_thread.with(|db| db.vacuum_step(VACUUM_PAGES)).await?;
@@ -46,12 +46,12 @@ impl Node {
         }
     }
 
-    /// A hash of the newest state's keys; equal on nodes with equal state and equal compaction.
+    /// Hashes the keys at the newest revision. Nodes with the same state and compaction revision get the same hash.
     pub async fn hash(&self) -> Result<u32, NodeError> {
         Ok(self.hash_kv(Revision(0)).await?.hash)
     }
 
-    /// A hash of all keys up to `revision` (0: the newest), whatever is physically deleted by now.
+    /// Hashes all keys up to `revision` (0: the newest). The result does not depend on which rows are deleted yet.
     pub async fn hash_kv(&self, revision: Revision) -> Result<HashKvResult, NodeError> {
         loop {
             let (hash, state) = self.hash_kv_once(revision).await?;
@@ -62,15 +62,15 @@ impl Node {
         }
     }
 
-    /// A hash, and the state that it is of, if rows and state belonged together all the time.
+    /// Returns a hash and the generation of its state. The hash is valid only if that state was not replaced meanwhile.
     async fn hash_kv_once(&self, revision: Revision) -> Result<(HashKvResult, Generation), NodeError> {
-        let _rows_stay = self.0.local.deletions.lock().await;
+        let _deletions_guard = self.0.local.deletions.lock().await;
         let (mut hasher, last, state) = {
             let store = self.0.state.store.read();
             let hasher = HashKv::new(&store, revision)?;
             (hasher, store.visible_index(), store.generation())
         };
-        // What is visible may still be on its way to the local database.
+        // Applied entries may not be in the local database yet.
         self.0.local.wait_durable(last).await?;
         let (compact_revision, hash_revision) = (hasher.compact_revision(), hasher.revision());
         let (readers, store) = (self.0.local.readers.clone(), self.0.state.store.clone());
@@ -90,7 +90,8 @@ impl Node {
         Ok((HashKvResult { hash, compact_revision, hash_revision }, state))
     }
 
-    /// Scans the whole index, and releases its lock between steps. The caller must check that the client may read every key.
+    /// Scans the whole index, and releases its lock between steps. The caller must check that the client may read every
+    /// key.
     pub async fn largest_prefixes(&self) -> Vec<PrefixUsage> {
         let mut scan = PrefixScan::default();
         loop {
@@ -112,7 +113,7 @@ mod tests {
     async fn who_waits_for_what_the_disk_does_not_take_is_told_of_the_nodes_end() {
         let folder = tempfile::tempdir().expect("folder");
         let node = alone(folder.path(), |_| ()).await;
-        // As a hash does of what was committed by object storage before the own database had it.
+        // A hash waits like this for an entry that was committed in object storage before the local database had it.
         let mut stored = Box::pin(node.0.local.wait_durable(node.0.state.applied_index().next()));
         assert!(futures::poll!(&mut stored).is_pending());
         node.0.driver.halt("a disk that fails".into());

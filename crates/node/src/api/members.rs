@@ -6,10 +6,10 @@ use netsy_protocol::manifest::Manifest;
 use netsy_protocol::quorum::Voter;
 use std::time::Duration;
 
-/// Registrations older than this are read anew for a list of members.
+/// Listing members reloads the registrations if the cached ones are older than this.
 const MEMBERS_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// A member of the cluster, as MemberList shows it.
+/// A member of the cluster, as MemberList reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberInfo {
     /// etcd's member id.
@@ -24,8 +24,8 @@ pub struct MemberInfo {
     pub learner: bool,
 }
 
-/// Whether a database has no vote where others have one. The last node of a cluster to stop leaves nobody a vote, and
-/// the next Primary serves before it has given itself the first.
+/// Whether there are voters and this incarnation is not one of them. The last node to stop leaves the voter set empty,
+/// and the next Primary serves before it adds itself as the first voter.
 fn is_learner(manifest: Option<&Manifest>, node_id: &NodeId, incarnation: Incarnation) -> bool {
     let database = Voter { node_id: node_id.clone(), incarnation };
     manifest.is_some_and(|m| !m.voters.is_empty() && !m.names(&database))
@@ -48,17 +48,17 @@ impl Node {
         let manifest = node.registry.manifest();
         let voters = manifest.iter().flat_map(|m| &m.voters);
         if !age_max.is_zero() && voters.clone().any(|voter| found.iter().all(|r| r.node_id != voter.node_id)) {
-            // It registered, and was given its vote, since they were read.
+            // A node has registered and become a voter since the registrations were cached.
             found = node.driver.registrations(Duration::ZERO).await;
         }
-        let votes = |name: &NodeId| manifest.as_ref().is_none_or(|m| m.voters.iter().any(|v| v.node_id == *name));
+        let is_voter = |name: &NodeId| manifest.as_ref().is_none_or(|m| m.voters.iter().any(|v| v.node_id == *name));
         let mut members: Vec<MemberInfo> = found
             .iter()
             .filter_map(|r| {
                 let (listed, name, learner) = match r.membership() {
                     Some(member) => (!member.removed, member.name, member.learner),
                     None => (
-                        !r.stopped || (manifest.is_some() && votes(&r.node_id)),
+                        !r.stopped || (manifest.is_some() && is_voter(&r.node_id)),
                         r.node_id.to_string(),
                         is_learner(manifest.as_deref(), &r.node_id, r.incarnation),
                     ),
@@ -94,7 +94,7 @@ impl Node {
         if known.is_some() {
             return known;
         }
-        // It may have registered since: another node may have listed it already.
+        // It may have registered since the last reload, and another node may already have listed it.
         self.members_as_of(Duration::ZERO).await.into_iter().find(wanted)
     }
 
@@ -118,7 +118,7 @@ mod tests {
     use netsy_objects::fault::{BucketFault, BucketOp, FaultBucket};
     use std::sync::Arc;
     use std::time::Instant;
-    /// Longer than a hundred lists take.
+    /// Longer than a hundred listings take.
     const HANGS: Duration = Duration::from_secs(5);
 
     #[tokio::test]
@@ -137,7 +137,7 @@ mod tests {
         for _ in 0..100 {
             assert_eq!(node.members_as_of(Duration::ZERO).await, known);
         }
-        // One of them waited, and not to the end.
+        // Only one call waited, and not for the whole stall.
         assert!(began.elapsed() < HANGS / 2, "{:?}", began.elapsed());
         bucket.clear();
         node.finish().await;
@@ -147,7 +147,7 @@ mod tests {
     async fn where_nobody_votes_nobody_is_a_learner() {
         let folder = tempfile::tempdir().expect("folder");
         let node = alone(folder.path(), |_| ()).await;
-        // As the last node to stop leaves it. No change that is under way is newer.
+        // The manifest as the last node to stop leaves it, with a version above any pending change.
         let mut manifest = Manifest::clone(&node.0.registry.manifest().expect("it serves"));
         manifest.voters.clear();
         manifest.config_version += 1_000;
@@ -165,11 +165,11 @@ mod tests {
         let me = node.identity();
         let mut other = node.0.driver.registrations(Duration::ZERO).await.first().cloned().expect("its own");
         other.node_id = NodeId::new("other").expect("a name");
-        // One that votes is listed, however old the list is.
+        // A voter is listed, however stale the cache is.
         node.0.driver.observe_registrations(vec![other.clone()]);
         let names = |members: Vec<MemberInfo>| members.into_iter().map(|member| member.name).collect::<Vec<_>>();
         assert_eq!(names(node.members().await), [me.node_id.as_str()]);
-        // One that does not is looked for when it is asked for.
+        // A non-voter is looked up when it is requested by id.
         node.0.registry.store.swap_registration(None, &other).await.expect("registered");
         assert_eq!(names(node.members().await), [me.node_id.as_str()], "read a moment ago");
         let found = node.member(node.0.registry.member_id(&other.node_id)).await.expect("registered since");

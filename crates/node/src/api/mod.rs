@@ -86,7 +86,7 @@ impl Node {
         }
     }
 
-    /// What an acknowledged write survives, in one line; `None`: not known yet.
+    /// One line on the durability of an acknowledged write, or `None` if the manifest is not known yet.
     pub fn survives(&self) -> Option<String> {
         let manifest = self.0.registry.manifest()?;
         let bucket = self.0.object_log.bucket().describe();
@@ -110,17 +110,17 @@ impl Node {
         })
     }
 
-    /// Who it is.
+    /// This node's identity.
     pub fn identity(&self) -> &Identity {
         &self.0.registry.identity
     }
 
-    /// The newest term it knows to have a Primary.
+    /// The newest term that is known to have a Primary.
     pub fn term(&self) -> Term {
         self.0.driver.role().term()
     }
 
-    /// The visible revision.
+    /// The applied revision.
     pub fn revision(&self) -> Revision {
         self.0.state.revision()
     }
@@ -130,12 +130,12 @@ impl Node {
         self.0.state.compact_revision()
     }
 
-    /// Where watchers are served from.
+    /// The hub that serves this node's watches.
     pub fn watch_hub(&self) -> &WatchHub {
         &self.0.state.hub
     }
 
-    /// The lowest revision that watches here still need: automatic compaction stays below it.
+    /// The lowest revision that this node's watches still need. Automatic compaction stays below it.
     pub fn oldest_watched(&self) -> Option<Revision> {
         self.0.state.oldest_watched()
     }
@@ -145,7 +145,7 @@ impl Node {
         &self.0.metrics
     }
 
-    /// The settings it runs with.
+    /// The node's configuration.
     pub fn config(&self) -> &NodeConfig {
         &self.0.config
     }

@@ -24,31 +24,31 @@ impl AutoCompactor {
         tokio::join!(biased; self.apply(), self.request());
     }
 
-    /// Compacts by itself every `compaction_interval`, keeping `compaction_retention` and what live watches need, while this
-    /// node is Primary. Revisions are noted before that, too: else nothing would ever be compacted where no Primary stays for as long
-    /// as the retention.
+    /// Requests a compaction every `compaction_interval` while this node is Primary, keeping `compaction_retention` and
+    /// what live watches need. Replicas sample revisions too. Otherwise nothing would be compacted if no Primary lasted
+    /// as long as the retention.
     async fn request(&self) {
         let (interval, retention) = (self.interval, self.retention);
         if interval.is_zero() {
             return;
         }
-        // Samples often enough that the retention is kept to within a tenth.
+        // Sample often enough to keep the retention accurate to within a tenth.
         let pause = (interval.min(retention.max(Duration::from_secs(1))) / 10).max(Duration::from_millis(100));
         let mut samples: VecDeque<(Instant, Revision)> = VecDeque::new();
-        let (mut led, mut next) = (None, Instant::now());
+        let (mut previous_term, mut next) = (None, Instant::now());
         loop {
             tokio::time::sleep(pause).await;
             samples.push_back((Instant::now(), self.state.revision()));
-            // Of those that are old enough the newest counts.
+            // Of the samples older than the retention, keep only the newest.
             while samples.get(1).is_some_and(|(at, _)| at.elapsed() >= retention) {
                 samples.pop_front();
             }
-            let leads = self.driver.role().primary().map(|primary| primary.term);
-            if leads != led {
-                // The other nodes, whose watches count, have time to follow a new Primary.
-                (led, next) = (leads, Instant::now() + interval);
+            let primary_term = self.driver.role().primary().map(|primary| primary.term);
+            if primary_term != previous_term {
+                // Give the other nodes, whose watches count too, time to follow the new Primary.
+                (previous_term, next) = (primary_term, Instant::now() + interval);
             }
-            if leads.is_none() || Instant::now() < next {
+            if primary_term.is_none() || Instant::now() < next {
                 continue;
             }
             next = Instant::now() + interval;
@@ -56,7 +56,7 @@ impl AutoCompactor {
             if target <= self.state.compact_revision() || target.0 <= 1 {
                 continue;
             }
-            // Once no node's watches need what lies below it, the engine says so.
+            // The engine reports agreement once no node's watches need revisions below the target.
             self.driver.request_compaction(target);
         }
     }

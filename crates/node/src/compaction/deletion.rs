@@ -15,16 +15,16 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// Keys of the index looked at under one lock by a compaction.
+/// Index keys that a compaction scans per lock acquisition.
 const COMPACT_KEYS_PER_STEP: usize = 1024;
-/// Rows deleted in one commit, so that writes wait little for it: how many at first, and at most.
+/// Rows deleted per commit (initial, maximum). Small batches keep writes from waiting long.
 const DELETE_ROWS: (usize, usize) = (50, 500);
-/// A delete that takes longer is followed by a smaller one: each row may be a read of a slow disk, and one that took 4 s would
-/// look like a disk that hangs.
+/// A batch that takes longer is followed by a smaller one. Each row may cost a read on a slow disk, and a batch that
+/// took 4 s would look like a stalled disk.
 const DELETE_TIME: Duration = Duration::from_millis(500);
-/// Pause while a long read needs what is to be removed.
+/// Pause while a long read pins the rows to be removed.
 const PIN_PAUSE: Duration = Duration::from_millis(20);
-/// Pause between two deletes.
+/// Pause between batches.
 const DELETE_PAUSE: Duration = Duration::from_millis(2);
 
 pub(crate) struct RowDeleter {
@@ -44,25 +44,25 @@ impl RowDeleter {
         Ok(self.host.wait_for(&self.compacted, |done| *done >= revision).await?)
     }
 
-    /// Removes what compactions let go, first from the index, then from the database.
+    /// Removes compacted rows, first from the index, then from the database.
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut shown = self.state.watch_compact_revision();
+        let mut compact_revisions = self.state.watch_compact_revision();
         loop {
-            let (wanted, visible) = {
+            let (target, visible) = {
                 let store = self.state.store.read();
                 (store.compact_revision(), store.visible_index())
             };
-            if wanted > *self.compacted.borrow() {
+            if target > *self.compacted.borrow() {
                 let began = Instant::now();
-                let removed = self.remove_through(wanted, visible).await;
+                let removed = self.remove_through(target, visible).await;
                 if removed.is_ok() || !self.host.is_stopping() {
                     self.metrics.compactions.ended(began, &removed);
                 }
                 match removed {
                     Ok(()) => {
-                        // Whoever waits for the space may want to use it.
+                        // Update the size first: a waiter may want to use the freed space.
                         self.local.measure_size().await;
-                        self.compacted.send_replace(wanted);
+                        self.compacted.send_replace(target);
                     }
                     Err(reason) => {
                         if self.host.is_stopping() {
@@ -81,21 +81,21 @@ impl RowDeleter {
             }
             tokio::select! {
                 () = self.host.stopping() => return,
-                changed = shown.changed() => if changed.is_err() { return },
+                changed = compact_revisions.changed() => if changed.is_err() { return },
             }
         }
     }
 
-    /// Removes what the compaction at `revision` let go, which is visible at the entry `logged`.
+    /// Removes the rows released by the compaction at `revision`, which is applied as of entry `logged`.
     async fn remove_through(&self, revision: Revision, logged: LogIndex) -> Result<(), String> {
-        let (started, mut rows, mut at_once) = (Instant::now(), 0, DELETE_ROWS.0);
-        // Rows go only once the object log has them: a restore then needs none of them from here.
+        let (started, mut rows, mut batch_rows) = (Instant::now(), 0, DELETE_ROWS.0);
+        // Delete rows only after they are uploaded to the object log, so that a restore needs none from this node.
         self.driver.wait_uploaded(logged).await?;
         failpoint::hit("compaction.logged");
         loop {
-            // The state is that of the local database, whose place a snapshot may have taken.
+            // Wait until the state matches the local database, which a snapshot may have replaced.
             self.state.wait_applied(self.state.store.installed()).await.map_err(|e| e.to_string())?;
-            // Not beyond: what a later compaction lets go, or a later entry, may not be in the object log yet.
+            // Go no further: later entries, and the rows that a later compaction releases, may not be uploaded yet.
             let (step, state) = {
                 let mut store = self.state.store.write();
                 (store.compact_index(COMPACT_KEYS_PER_STEP, revision, logged), store.generation())
@@ -104,7 +104,7 @@ impl RowDeleter {
             if !step.removed.is_empty() {
                 let removed = step.removed.len();
                 self.state.store.readers_passed().await;
-                if !self.delete_rows(state, step.removed, &mut at_once, logged).await? {
+                if !self.delete_rows(state, step.removed, &mut batch_rows, logged).await? {
                     continue; // With the new state.
                 }
                 rows += removed;
@@ -128,45 +128,45 @@ impl RowDeleter {
         }
     }
 
-    /// Deletes rows that are out of the index of `state`. False: a snapshot has taken the local database's place, and its own
-    /// state's compaction does it.
+    /// Deletes rows that were removed from the index of `state`. Returns false if a snapshot has replaced the local
+    /// database; the new state's compaction then deletes them.
     async fn delete_rows(
         &self,
         state: Generation,
         rows: Vec<Position>,
-        at_once: &mut usize,
+        batch_rows: &mut usize,
         visible: LogIndex,
     ) -> Result<bool, String> {
-        // Not while a snapshot, a hash or a new state reads them.
-        let _snapshot_rows_stay = self.local.deletions_during_scan.lock().await;
-        let _rows_stay = self.local.deletions.lock().await;
+        // Wait while a snapshot, a hash or a state load reads the rows.
+        let _scan_guard = self.local.deletions_during_scan.lock().await;
+        let _deletions_guard = self.local.deletions.lock().await;
         let mut rest = &rows[..];
         while !rest.is_empty() {
-            let (rows, later) = rest.split_at(rest.len().min(*at_once));
+            let (rows, later) = rest.split_at(rest.len().min(*batch_rows));
             rest = later;
             failpoint::hit("compaction.before-delete");
             loop {
                 let (delete, store) = (rows.to_vec(), self.state.store.clone());
                 let deleted = self.log_thread.with(move |db| {
-                    // Asked on the thread that installs snapshots. One may still have older rows of the same keys, which are
-                    // gone here: without these, they would count again.
+                    // Check on the thread that installs snapshots. A snapshot may hold older rows of the same keys that
+                    // are already deleted here. Deleting the newer rows would resurrect those.
                     if store.is_replaced(state) {
                         return Ok(None);
                     }
                     let started = Instant::now();
-                    // What it lets go is visible: a restart must not go back behind it (R8).
+                    // The compaction that released the rows is visible: a restart must not roll back past it (R8).
                     let batch =
                         localdb::Batch { delete: &delete, visible_index: Some(visible), ..localdb::Batch::default() };
                     db.commit(&batch).map(|()| Some(started.elapsed()))
                 });
                 match deleted.await {
                     Ok(Ok(Some(took))) => {
-                        *at_once = next_delete(*at_once, took);
+                        *batch_rows = next_batch_rows(*batch_rows, took);
                         break;
                     }
                     Ok(Ok(None)) => return Ok(false),
                     Ok(Err(error)) if error.may_pass() => {
-                        // They are out of the index already, so they must go: nothing else would take them away.
+                        // Keep retrying: the rows are already out of the index, so nothing else would delete them.
                         tracing::warn!(
                             event = "compaction_waits",
                             %error,
@@ -189,8 +189,8 @@ impl RowDeleter {
     }
 }
 
-/// How many rows the next delete may have, after one of up to `rows` that took so long.
-fn next_delete(rows: usize, took: Duration) -> usize {
+/// The size of the next batch, after a batch of up to `rows` rows took `took`.
+fn next_batch_rows(rows: usize, took: Duration) -> usize {
     if took > DELETE_TIME { (rows / 2).max(1) } else { (rows * 2).min(DELETE_ROWS.1) }
 }
 
@@ -200,18 +200,18 @@ mod tests {
     use crate::test_nodes::alone;
     #[test]
     fn deletes_stay_far_below_what_a_hanging_disk_takes() {
-        // Of a disk that reads a hundred pages a second, and of one that does so at once.
+        // A disk that reads a hundred pages per second, and one without latency.
         for (per_row, most) in [(10, 100), (0, 500)] {
             let (mut rows, mut largest) = (DELETE_ROWS.0, 0);
             for _ in 0..20 {
                 let took = Duration::from_millis(per_row * rows as u64);
                 assert!(took <= Duration::from_secs(1), "{rows} rows took {took:?}");
                 largest = largest.max(rows);
-                rows = next_delete(rows, took);
+                rows = next_batch_rows(rows, took);
             }
             assert_eq!(largest, most);
         }
-        assert_eq!((0..20).fold(500, |rows, _| next_delete(rows, Duration::from_secs(2))), 1, "never none");
+        assert_eq!((0..20).fold(500, |rows, _| next_batch_rows(rows, Duration::from_secs(2))), 1, "never none");
     }
 
     #[tokio::test]
@@ -219,11 +219,11 @@ mod tests {
         let folder = tempfile::tempdir().expect("folder");
         let node = alone(folder.path(), |_| ()).await;
         let hash = node.hash().await.expect("a hash");
-        // As while the bucket takes nothing; and a compaction waits for it.
+        // Hold the lock like a snapshot whose upload has stalled, with a compaction waiting behind it.
         let snapshot = node.0.local.deletions_during_scan.lock().await;
         let state = node.0.state.store.read().generation();
-        let mut at_once = DELETE_ROWS.0;
-        let mut compaction = Box::pin(node.0.row_deleter.delete_rows(state, vec![], &mut at_once, LogIndex(0)));
+        let mut batch_rows = DELETE_ROWS.0;
+        let mut compaction = Box::pin(node.0.row_deleter.delete_rows(state, vec![], &mut batch_rows, LogIndex(0)));
         assert!(futures::poll!(&mut compaction).is_pending());
         let again = tokio::time::timeout(Duration::from_secs(30), node.hash()).await;
         assert_eq!(again.expect("it waits for the snapshot"), Ok(hash));

@@ -9,13 +9,13 @@ use netsy_api::ids::LeaseId;
 use netsy_mvcc::WriteRequest;
 use std::time::Duration;
 
-/// How often leases are looked at.
+/// Interval between expiry checks.
 const LEASE_TICK: Duration = Duration::from_millis(500);
-/// Leases ended per tick: a mass expiry is spread, so that it does not hold up writes.
+/// Leases revoked per tick. Spreads out a mass expiry so that it does not delay writes.
 const LEASES_PER_TICK_MAX: usize = 500;
 
 impl Leases {
-    /// Ends leases whose time is over and records how much is left of long ones, while this node is Primary.
+    /// Revokes expired leases and checkpoints the remaining time of long ones, while this node is Primary.
     pub(crate) async fn run(&self, primary: &Primary) {
         let mut tick = tokio::time::interval(LEASE_TICK);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -52,14 +52,14 @@ impl Leases {
         }
     }
 
-    /// Ends leases whose time is over. Of those that could not be ended yet: the first, why, and how many they are.
+    /// Revokes expired leases. If any fail, returns the first of them, its error and the number of failures.
     pub(super) async fn expire_all(
         &self,
         primary: &Primary,
         ids: Vec<LeaseId>,
         now_ms: u64,
     ) -> Option<(LeaseId, NodeError, usize)> {
-        // At once into the writer's queue, so that they share a commit.
+        // Propose them concurrently, so that they share a group commit.
         let ended = futures::future::join_all(ids.into_iter().map(|id| self.expire(id, now_ms))).await;
         if primary.is_retired() {
             return None; // The next Primary does it.
@@ -69,14 +69,14 @@ impl Leases {
         Some((lease, error, 1 + failed.count()))
     }
 
-    /// Ends one, or tells why not.
+    /// Revokes one lease. Returns its id and the error on failure.
     async fn expire(&self, id: LeaseId, now_ms: u64) -> Option<(LeaseId, NodeError)> {
         match self.expire_lease(id, now_ms).await {
             Ok(()) => {
                 failpoint::hit("lease.expired");
                 None
             }
-            // A hand-over: the next Primary does it.
+            // Leadership transfer: the next Primary revokes it.
             Err(NodeError::Unavailable(Unavailable::NotPrimary)) => None,
             Err(error) => Some((id, error)),
         }

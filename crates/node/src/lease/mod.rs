@@ -21,19 +21,19 @@ use netsy_mvcc::{Outcome, Renewal, WriteRequest};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Ids offered for a lease that may choose: with 2^63 of them one is enough, more cost nothing.
+/// Random candidate ids for a grant without an id. With 2^63 ids one is enough, but more cost nothing.
 const LEASE_CANDIDATES: usize = 4;
-/// An answer that tells of a lease's time is late after this.
+/// A response that reports a lease's TTL counts as late after this long.
 const LATE_ANSWER_MS: u64 = 100;
 
-/// A lease, as LeaseTimeToLive shows it.
+/// A lease, as LeaseTimeToLive reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseInfo {
     /// Seconds left, rounded down.
     pub ttl: i64,
     /// Seconds granted.
     pub granted_ttl: i64,
-    /// Keys that hang on it, if asked for.
+    /// The attached keys, if requested.
     pub keys: Vec<Bytes>,
 }
 
@@ -56,29 +56,29 @@ impl Leases {
             }
         }
         let began = boot_millis();
-        // Its time runs from when it is evaluated, which a hand-over or a full disk may hold up.
+        // The TTL starts when the grant is evaluated, which a leadership transfer or a full disk may delay.
         let grant = Change::Write(WriteRequest::LeaseGrant { id, ttl_seconds, candidates, now_ms: 0 });
         let granted = self.proposer.propose(caller, grant, &mut Reservation::default()).await?;
         if let Outcome::LeaseGrant { id, .. } = granted.outcome {
-            // Though its time may be over by now: it does not end before leases were looked at once more.
-            self.lasts_from_now(id, began);
+            // The TTL may have run out by now, but the lease is not revoked before the next expiry check.
+            self.renew_if_late(id, began);
         }
         Ok(granted)
     }
 
-    /// Gives a lease all its time again: seconds, or `None` if there is no such lease.
+    /// Renews a lease. Returns its TTL in seconds, or `None` if it does not exist.
     pub(crate) async fn keep_alive(&self, id: LeaseId) -> Result<Option<i64>, NodeError> {
         let primary = self.driver.role().primary().ok_or(Unavailable::NotPrimary)?;
         let began = boot_millis();
-        let renewed = self.renew_for_sure(&primary, id).await?;
-        if renewed.is_none() || self.lasts_from_now(id, began) {
+        let renewed = self.renew_confirmed(&primary, id).await?;
+        if renewed.is_none() || self.renew_if_late(id, began) {
             return Ok(renewed);
         }
-        // Its time ran out while this waited.
-        self.renew_for_sure(&primary, id).await
+        // The lease expired while the renewal waited.
+        self.renew_confirmed(&primary, id).await
     }
 
-    /// A lease's time, and its keys if asked for.
+    /// Returns a lease's remaining time, and its keys if requested.
     pub(crate) async fn time_to_live(&self, id: LeaseId, keys: bool) -> Result<Option<LeaseInfo>, NodeError> {
         let primary = self.driver.role().primary().ok_or(Unavailable::NotPrimary)?;
         self.driver.confirm_leadership(&primary).await?;
@@ -90,28 +90,28 @@ impl Leases {
                 keys: if keys { store.lease_keys(id) } else { vec![] },
             })
         };
-        // Only the Primary keeps the time of leases, and forgets it when its term ends.
+        // Only the Primary tracks lease deadlines, and it drops them when its term ends.
         let leads = self.driver.leads_term(primary.term);
         if leads { Ok(found) } else { Err(Unavailable::NotPrimary.into()) }
     }
 
-    /// Gives a lease all its time again: seconds, or `None` if there is no such lease. Both are certain.
-    async fn renew_for_sure(&self, primary: &Arc<Primary>, id: LeaseId) -> Result<Option<i64>, NodeError> {
+    /// Renews a lease and confirms the result: its TTL in seconds, or `None` if it does not exist.
+    async fn renew_confirmed(&self, primary: &Arc<Primary>, id: LeaseId) -> Result<Option<i64>, NodeError> {
         let (renewed, depends_on) = self.renew(primary, id).await?;
-        // Its grant, or its end, may be on its way yet (R8).
+        // The lease's grant or revocation may not be committed yet (R8).
         tokio::select! {
         biased;
         applied = self.state.wait_applied(depends_on) => applied?,
         () = primary.ended() => return Err(Unavailable::NotPrimary.into()),
         }
-        // After the renewal: a Primary that was deposed meanwhile renewed nothing.
+        // Confirm after renewing: a renewal by a deposed Primary has no effect.
         self.driver.confirm_leadership(primary).await?;
         Ok(renewed)
     }
 
-    /// Clients count a lease's time from the answer on: one that waited for long, as for a commit, gives all of it again.
-    /// False: it was over before.
-    fn lasts_from_now(&self, id: LeaseId, began_ms: u64) -> bool {
+    /// Renews the lease again if the response is late, for example after waiting for a commit, because clients count
+    /// the TTL from the response. Returns false if the lease has already expired.
+    fn renew_if_late(&self, id: LeaseId, began_ms: u64) -> bool {
         if boot_millis().saturating_sub(began_ms) < LATE_ANSWER_MS {
             return true;
         }
@@ -119,34 +119,34 @@ impl Leases {
         matches!(store.lease_renew(id, boot_millis()), Renewal::Renewed { .. })
     }
 
-    /// Gives a lease all its time again, and the entry up to which the answer depends on the log.
+    /// Renews a lease locally. Also returns the last log index on which the result depends.
     async fn renew(&self, primary: &Primary, id: LeaseId) -> Result<(Option<i64>, LogIndex), NodeError> {
-        let (now, renewal, newest, newest_term) = {
+        let (now, renewal, last_index, last_term) = {
             let mut store = self.state.store.write();
-            // Under the lock: one that had looked at the clock before another one would take back what that one gave.
+            // Read the clock under the lock, or a renewal with an older timestamp could undo a newer one.
             let now = boot_millis();
             (now, store.lease_renew(id, now), store.last_index(), store.last_term())
         };
         match renewal {
-            Renewal::NotFound => Ok((None, newest)),
+            Renewal::NotFound => Ok((None, last_index)),
             Renewal::Expiring => {
-                // Its end is under way: told once it is certain.
+                // The lease is being revoked. Report that only once the revocation is committed.
                 self.expire_lease(id, now).await?;
-                Ok((None, newest))
+                Ok((None, last_index))
             }
             Renewal::Renewed { ttl_seconds, reset_checkpoint } => {
                 self.metrics.leases_renewed.fetch_add(1, Ordering::Relaxed);
-                // A term without entries leaves nothing in the logs that keeps a Primary of before from being elected,
-                // who may have ended this lease by its own clock since.
-                if reset_checkpoint || newest_term != primary.term {
+                // A term without entries leaves nothing in the logs that prevents the election of a former Primary,
+                // which may since have expired this lease by its own clock.
+                if reset_checkpoint || last_term != primary.term {
                     self.proposer.submit(WriteRequest::LeaseCheckpoint { ids: vec![id], now_ms: now }).await?;
                 }
-                Ok((Some(ttl_seconds), newest))
+                Ok((Some(ttl_seconds), last_index))
             }
         }
     }
 
-    /// Ends a lease if its time was over at `now_ms`, in as many entries as its keys need.
+    /// Revokes a lease if it had expired at `now_ms`, in as many entries as its keys need.
     async fn expire_lease(&self, id: LeaseId, now_ms: u64) -> Result<(), NodeError> {
         loop {
             let written = self.proposer.submit(WriteRequest::LeaseExpire { id, now_ms }).await?;

@@ -20,7 +20,7 @@ use netsy_objects::{Buckets, probe};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-/// What a node begins with: a bucket that is fit, and a local database that is registered in it.
+/// What a node starts from: a checked bucket, and a local database that is registered in it.
 pub struct Opened {
     pub(super) config: NodeConfig,
     pub(super) bucket: Arc<dyn Bucket>,
@@ -42,7 +42,7 @@ pub(super) struct Local {
 }
 
 impl Opened {
-    /// One try. Where [`StartError::storage_is_out`], another one later does no harm.
+    /// Makes one attempt to open. If the error is [`StartError::storage_is_out`], it is safe to retry.
     pub async fn open(config: NodeConfig, buckets: Buckets) -> Result<Self, StartError> {
         Self::open_with_feature_level_max(config, buckets, FeatureLevel::MAX).await
     }
@@ -58,11 +58,11 @@ impl Opened {
         let mut manifest = ManifestStore::new(buckets.control);
         manifest.session = Session(random_128()?);
         manifest.feature_level_max = level.clamp(FeatureLevel::MIN, FeatureLevel::MAX);
-        // First, since it is told soonest if nobody answers.
+        // Read the manifest first: this is the quickest way to detect an unreachable bucket.
         let current = manifest.read().await?;
         probe::probe(&*bucket).await?;
         if let Some(current) = &current {
-            check(&config, current)?;
+            check_cluster_id(&config, current)?;
         }
         feature_level::admit(&mut manifest, &config, current.as_ref()).await?;
 
@@ -78,7 +78,8 @@ impl Opened {
     }
 }
 
-/// Opens and registers the database, then loads it. Also returns all registrations, which are read before the slow part.
+/// Opens and registers the database, then loads it. Also returns all registrations, which are read before the slow
+/// load.
 async fn open_local(config: &NodeConfig, manifest: &ManifestStore) -> Result<(Local, Vec<Registration>), StartError> {
     let (mut db, readers, identity) = open_current(config, manifest).await?;
     let registrations = manifest.registrations().await?;
@@ -95,7 +96,7 @@ async fn open_local(config: &NodeConfig, manifest: &ManifestStore) -> Result<(Lo
     Ok((Local { db, readers, identity, commit_mark, point, store }, registrations))
 }
 
-fn check(config: &NodeConfig, found: &ClusterManifest) -> Result<(), StartError> {
+fn check_cluster_id(config: &NodeConfig, found: &ClusterManifest) -> Result<(), StartError> {
     if found.cluster_id != config.cluster_id {
         return Err(StartError::Config(format!(
             "the bucket holds cluster {:?}, but the config has {:?}: use another bucket or storage.key_prefix, or \
@@ -106,13 +107,13 @@ fn check(config: &NodeConfig, found: &ClusterManifest) -> Result<(), StartError>
     Ok(())
 }
 
-/// Opens the database and registers the node; a restored backup is set aside, since it forgot what it promised:
-/// the node then starts from the bucket as a new incarnation (R11).
+/// Opens the database and registers the node. A restored backup is quarantined, because it has lost its promises. The
+/// node then starts from the bucket as a new incarnation (R11).
 pub(super) async fn open_current(
     config: &NodeConfig,
     manifest: &ManifestStore,
 ) -> Result<(localdb::Writer, localdb::Readers, localdb::Identity), StartError> {
-    let mut again = false;
+    let mut retried = false;
     loop {
         let (mut db, readers, mut identity) = open(config).await?;
         match register::register(manifest, config, &identity, &mut db).await {
@@ -120,17 +121,18 @@ pub(super) async fn open_current(
                 identity.boot_counter = boot;
                 return Ok((db, readers, identity));
             }
-            Err(StartError::Behind) if !again => {
-                again = true;
+            Err(StartError::Behind) if !retried => {
+                retried = true;
                 let empty = db.end() == localdb::LogEnd::EMPTY;
                 drop(db);
                 if empty {
-                    // That of a start that ended before it registered, which may happen again and again. Nobody misses it.
+                    // Left by a start that exited before it registered, which may happen repeatedly. It holds nothing
+                    // worth keeping.
                     tracing::debug!("recreating an empty local database");
-                    let folder = config.data_dir.clone();
+                    let data_dir = config.data_dir.clone();
                     let remove = move || {
                         readers.close();
-                        localdb::LocalDb::remove(&folder)
+                        localdb::LocalDb::remove(&data_dir)
                     };
                     blocking(remove).await??;
                     continue;
@@ -145,32 +147,32 @@ pub(super) async fn open_current(
     }
 }
 
-/// Moves a database that may not be used any more, and that nobody reads or writes, out of the way: the next start makes a
-/// new one, as another incarnation (R11).
+/// Quarantines a database that must not be used again. It must have no readers or writers. The next start creates a new
+/// one, as a new incarnation (R11).
 pub(crate) async fn set_aside(config: &NodeConfig, incarnation: Incarnation) -> Result<(), StartError> {
-    let folder = config.data_dir.clone();
-    let mut aside = folder.join(format!("set-aside-{incarnation}"));
-    // A backup has the incarnation of what it was made of: that may have been set aside before, and is not to be lost.
+    let data_dir = config.data_dir.clone();
+    let mut aside = data_dir.join(format!("set-aside-{incarnation}"));
+    // A backup has the same incarnation as its original, which may already be quarantined and must not be overwritten.
     let mut number = 1;
     while localdb::LocalDb::is_in(&aside) {
         number += 1;
-        aside = folder.join(format!("set-aside-{incarnation}-{number}"));
+        aside = data_dir.join(format!("set-aside-{incarnation}-{number}"));
     }
     tracing::warn!(
         event = "database_set_aside",
         folder = %aside.display(),
         "quarantined the local database; restoring from the bucket"
     );
-    blocking(move || localdb::LocalDb::set_aside(&folder, &aside)).await?.map_err(Into::into)
+    blocking(move || localdb::LocalDb::set_aside(&data_dir, &aside)).await?.map_err(Into::into)
 }
 
 async fn open(config: &NodeConfig) -> Result<(localdb::Writer, localdb::Readers, localdb::Identity), StartError> {
-    let (folder, cluster_id, vfs): (PathBuf, _, _) =
+    let (data_dir, cluster_id, vfs): (PathBuf, _, _) =
         (config.data_dir.clone(), config.cluster_id.clone(), config.sqlite_vfs.clone());
     blocking(move || {
         let mut options = localdb::OpenOptions::new(cluster_id);
         options.vfs = vfs;
-        localdb::LocalDb::open(&folder, &options)
+        localdb::LocalDb::open(&data_dir, &options)
     })
     .await?
     .map_err(Into::into)
@@ -186,7 +188,7 @@ mod tests {
         let manifest = ManifestStore::new(buckets(folder.path()).await.control);
         let mut config = crate::config::tests::config(&folder.path().join("node"));
         drop(open_current(&config, &manifest).await.expect("the first start"));
-        // Its disk is lost, and the next process is killed as soon as it has made a database.
+        // The disk is lost, and the next process is killed right after it creates a database.
         config.data_dir = folder.path().join("new");
         let (db, readers, killed) = open(&config).await.expect("a database");
         drop((db, readers));

@@ -20,9 +20,9 @@ use netsy_protocol::manifest::ProcessId;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::net::TcpListener;
-/// Where other nodes connect.
+/// The endpoint on which a node accepts peer connections.
 pub struct PeerListen {
-    /// A port that is listened on.
+    /// The bound listener.
     pub listener: TcpListener,
     /// `None` only on loopback.
     pub tls: Option<PeerTls>,
@@ -103,8 +103,8 @@ impl Handler for PeerHandler {
 
     fn replicate(&self, from: &Arc<Remote>, stream: FollowerStream) -> BoxFuture<'static, ()> {
         let Some(node) = self.node.upgrade() else { return std::future::ready(()).boxed() };
-        // A task of its own: the connection's other messages do not wait for entries to be read and sent, and the engine is
-        // told of the stream's end where the connection is gone before it.
+        // Use a separate task, so that the connection's other messages do not wait for entries to be read and sent, and
+        // the engine learns of the stream's end even if the connection closes first.
         let from = from.clone();
         node.host.clone().spawn("a follower's stream", async move {
             // An unknown replica may be a learner, which the engine must know before it catches up.

@@ -58,8 +58,8 @@ impl Node {
         Self::start_opened(Opened::open(config, buckets).await?, peers).await
     }
 
-    /// Starts a node, which creates or joins its cluster in the background; see [`serving`](Self::serving). Without `peers`
-    /// it runs alone.
+    /// Starts a node, which creates or joins its cluster in the background; see [`serving`](Self::serving). Without
+    /// `peers` it runs alone.
     pub async fn start_opened(opened: Opened, peers: Option<PeerListen>) -> Result<Self, StartError> {
         let node = Self(Arc::new(assemble(opened)?));
         if let Some(listen) = peers {
@@ -110,7 +110,8 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
         wire!(Uploader { object_log, local, log_thread, registry, peers, health, metrics; age_max: config.chunk_age });
     let loader = Arc::new(wire!(Loader { host, object_log, local, log_thread, registry, health, metrics;
         data_dir: config.data_dir.clone(), progress: Default::default() }));
-    let control = wire!(ControlCalls { registry, object_log, peers, health; manifests: Default::default(), locks: Default::default() });
+    let control = wire!(ControlCalls { registry, object_log, peers, health;
+        manifests: Default::default(), locks: Default::default() });
     let workers = wire!(Workers { applier, log_thread, streams, loader, peers; uploader: uploader, control: control });
     let context = wire!(Context { config, host, state, local, registry, health, metrics; });
     let driver = Driver::new(engine, db.end().term, commit_mark, workers, context);
@@ -138,7 +139,8 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
         audit: Default::default(), lost_commit_reports: LOST_COMMIT_REPORTS.watch(&host, config.data_dir.clone()) }));
 
     let worker = wire!(LogWorker { state, applier, local, registry, metrics;
-        db: db, handle: log_thread.clone(), driver: driver.clone(), db_bytes_max: config.db_bytes_max, progress: Default::default() });
+        db: db, handle: log_thread.clone(), driver: driver.clone(), db_bytes_max: config.db_bytes_max,
+        progress: Default::default() });
     std::thread::Builder::new().name("netsy-log".into()).spawn(move || worker.run(commands))?;
     let events = driver.clone();
     std::thread::Builder::new().name("netsy-show".into()).spawn(move || applier.run(&*events))?;
@@ -148,8 +150,8 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
     }
     driver.observe_registrations(registrations);
     Ok(wire!(Components {
-        config, host, metrics, health, local, object_log, registry, peers, state, log_thread, streams, driver, reader, proposer,
-        leases, row_deleter, integrity, bucket_checker;
+        config, host, metrics, health, local, object_log, registry, peers, state, log_thread, streams, driver,
+        reader, proposer, leases, row_deleter, integrity, bucket_checker;
         status_cache: StatusCache::new(), forwarded: OnceLock::new(), membership_change: Default::default()
     }))
 }
@@ -185,7 +187,7 @@ async fn run_terms(driver: Arc<Driver>, proposer: Arc<Proposer>, leases: Arc<Lea
     loop {
         let primary = driver.role().wait_primary().await;
         let bump = async {
-            // A write without effect, so that the bump does not wait for a client's.
+            // A no-op write, so that the revision bump does not wait for a client's write.
             if primary.needs_bump()
                 && let Err(error) = proposer.submit(WriteRequest::LeaseCheckpoint { ids: vec![], now_ms: 0 }).await
             {
@@ -209,7 +211,7 @@ fn new_engine(
         me,
         address: config.advertise_peer.first().cloned().unwrap_or_default(),
         settings: settings(config),
-        stored: Stored { promised: db.promised_term(), runs, visible: applied, led: led(db)? },
+        stored: Stored { promised: db.promised_term(), runs, visible: applied, led: last_led_term(db)? },
         seed: random_128()?,
         nodes: registrations.iter().map(registered).collect(),
     };
@@ -233,11 +235,11 @@ fn settings(config: &NodeConfig) -> Settings {
     }
 }
 
-fn led(db: &localdb::Writer) -> Result<Option<(Session, Term)>, StartError> {
+fn last_led_term(db: &localdb::Writer) -> Result<Option<(Session, Term)>, StartError> {
     let bad = |e: &dyn std::fmt::Display| StartError::Local(format!("the note {LED_NOTE} in the local database: {e}"));
     let Some(note) = db.note(LED_NOTE)? else { return Ok(None) };
     let text = std::str::from_utf8(&note).map_err(|e| bad(&e))?;
-    // Without its term, as it was written once, it says nothing: this node then waits for leases.
+    // The older format has no term and proves nothing, so this node then waits for leases to expire.
     let Some((session, term)) = text.split_once(' ') else { return Ok(None) };
     let session = session.parse::<Session>().map_err(|e| bad(&e))?;
     let term = term.parse::<u64>().map_err(|e| bad(&e))?;
@@ -260,7 +262,7 @@ mod tests {
         config.advertise_peer = vec!["http://127.0.0.1:1".to_string()];
         drop(open_current(&config, &node.0.registry.store).await.expect("it registers"));
         let other = &config.node_id;
-        // Has the engine read the registrations.
+        // Makes the engine read the registrations.
         node.0.driver.peer_up(other.clone());
         while !node.0.registry.registrations().iter().any(|known| known.node_id == *other) {
             tokio::time::sleep(Duration::from_millis(1)).await;

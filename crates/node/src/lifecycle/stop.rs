@@ -1,4 +1,4 @@
-//! A graceful stop (section 4).
+//! Graceful shutdown (section 4).
 
 use crate::api::{Components, Node};
 use crate::error::{Ended, StartError, Unavailable};
@@ -9,13 +9,13 @@ use crate::telemetry::metrics::SET_ASIDE;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Time for a stop beside `drain_timeout`, which is the engine's to keep.
+/// Time allowed for shutdown in addition to `drain_timeout`, which the engine enforces.
 const STOP_GRACE: Duration = Duration::from_secs(5);
 
 impl Node {
-    /// Begins a graceful stop: a Primary hands over, a replica leaves the voters; the last node brings everything to
-    /// object storage. Requests go on meanwhile, and after it, as this node still follows. Returns once the cluster
-    /// does not need it any more; the error says what was left undone.
+    /// Begins a graceful shutdown: a Primary transfers leadership, a replica leaves the voters, and the last node
+    /// uploads everything to object storage. The node keeps following and serves requests during and after the drain.
+    /// Returns once the cluster no longer needs it. The error describes what is unfinished.
     pub async fn drain(&self) -> Result<(), String> {
         let (node, alone) = (&self.0, !self.has_company());
         let deadline = tokio::time::Instant::now() + node.config.drain_timeout;
@@ -28,8 +28,8 @@ impl Node {
         verified.map_err(|_| "the bucket could not be verified within drain_timeout: keep the data directory")?
     }
 
-    /// After [`drain`](Self::drain), once no request is under way here any more: says goodbye. The error says what was
-    /// left undone.
+    /// Marks the node's registration as stopped. Call it after [`drain`](Self::drain), once no request is in flight.
+    /// The error describes what is unfinished.
     pub async fn depart(&self) -> Result<(), String> {
         let Components { host, driver, .. } = &*self.0;
         if host.is_ended() || !driver.has_left() {
@@ -43,7 +43,7 @@ impl Node {
         }
     }
 
-    /// Ends at once, whatever was left undone.
+    /// Stops the node immediately, even if work is unfinished.
     pub async fn finish(&self) {
         let node = &self.0;
         node.driver.end(Unavailable::Stopped, Ended::Stopped);
@@ -54,12 +54,16 @@ impl Node {
         // The next start continues from here.
         let (point, applied) = (node.local.uploaded(), node.state.applied_index());
         if let Err(error) = blocking(move || Ok(save_progress(&mut db, &point, applied)?)).await.flatten() {
-            tracing::warn!(event = "database_end_not_noted", %error, "could not record the shutdown state in the local database");
+            tracing::warn!(
+                event = "database_end_not_noted",
+                %error,
+                "could not record the shutdown state in the local database"
+            );
         }
     }
 
-    /// The same where the process ends next, which a disk that hangs does not hold up: what is stored is whole whenever
-    /// that happens.
+    /// Like [`finish`](Self::finish), with a timeout so that a stalled disk cannot block the process's exit. The stored
+    /// data is consistent whenever the process exits.
     pub async fn finish_in_time(&self) {
         if tokio::time::timeout(STOP_GRACE, self.finish()).await.is_err() {
             tracing::warn!(
@@ -69,7 +73,8 @@ impl Node {
         }
     }
 
-    /// After [`finish`](Self::finish): sets the local database aside, so that the node can start with a new one.
+    /// Quarantines the local database, so that the node can start with a new one. Call it after
+    /// [`finish`](Self::finish).
     pub async fn set_aside(&self) -> Result<(), StartError> {
         let readers = self.0.local.readers.clone();
         blocking(move || readers.close()).await?;
@@ -78,8 +83,8 @@ impl Node {
         Ok(())
     }
 
-    /// Whether nobody will take requests of this node's clients any more, unless it knows a Primary: it was the last one, and
-    /// stops, or the last one stopped before, or it has ended, and hears of no other.
+    /// Whether client requests should stop waiting for a Primary if none is known: this is the last node and it is
+    /// stopping, the last node has already stopped, or this node has ended and cannot learn of a new Primary.
     pub fn is_over(&self) -> bool {
         let node = &self.0;
         let left = node.driver.has_left();
@@ -109,7 +114,7 @@ impl Node {
             )),
         };
         failpoint::hit("stop.drained");
-        left.map_err(|undone| bucket_checker.explain(undone))
+        left.map_err(|reason| bucket_checker.explain(reason))
     }
 }
 
@@ -156,7 +161,7 @@ mod tests {
     #[tokio::test]
     async fn a_node_that_ended_sets_its_database_aside_and_starts_with_another() {
         let folder = tempfile::tempdir().expect("folder");
-        // The first is still there, and so are its tasks, as in a process that starts anew by itself.
+        // The first node and its tasks stay alive, as in a process that restarts its node.
         let first = alone(folder.path(), |_| ()).await;
         first.finish().await;
         first.set_aside().await.expect("nobody uses it any more");

@@ -1,4 +1,5 @@
-//! Reads of the applied state. The index is scanned at one revision in short steps, and values are fetched without a lock.
+//! Reads of the applied state. The index is scanned at one revision in short steps, and values are fetched without a
+//! lock.
 
 pub(crate) mod budget;
 pub(crate) mod pages;
@@ -22,10 +23,10 @@ use netsy_api::ids::{Position, Revision};
 use netsy_mvcc::{KvRef, RangeReader, RangeResult, ResultEstimate, Store, TxnReader, TxnResult, ValueRef};
 use std::future::Future;
 use std::sync::Arc;
-/// Keys looked at under one lock: a long range lets writers in between.
+/// Keys scanned per lock acquisition, so that a long range does not block writers.
 pub const KEYS_PER_STEP: usize = 512;
-/// Such steps before other tasks get a turn, which may mean to wake another thread.
-const STEPS_PER_TURN: usize = 8;
+/// Steps between yields to other tasks. A yield may have to wake another thread.
+const STEPS_PER_YIELD: usize = 8;
 
 /// Executes reads. Callers make them linearizable with [`linearized`].
 pub(crate) struct Reader {
@@ -34,7 +35,8 @@ pub(crate) struct Reader {
     pub(crate) budget: Arc<ResponseBudget>,
 }
 
-/// Makes `read` linearizable (R9), and repeats it if the lease expired meanwhile. Its errors depend on the state too.
+/// Makes `read` linearizable (R9), and retries it if the read lease expired meanwhile. This covers errors too, because
+/// they also depend on the state.
 pub(crate) async fn linearized<T, F: Future<Output = Result<T, NodeError>>>(
     driver: &Driver,
     serializable: bool,
@@ -50,10 +52,10 @@ pub(crate) async fn linearized<T, F: Future<Output = Result<T, NodeError>>>(
     Err(Unavailable::TimedOut.into())
 }
 
-/// What the first step of a range came to.
-enum Begun {
+/// The result of a range's first step.
+enum FirstStep {
     Done(RangeResult),
-    /// Values are to be fetched.
+    /// The scan is complete, but values must still be fetched.
     Unresolved(RangeResult, ReadEpoch),
     More(Box<RangeReader>, ReadEpoch),
 }
@@ -64,7 +66,7 @@ impl Reader {
             let mut reservation = Reservation::default();
             match self.read_txn_once(request, &mut reservation).await {
                 Ok(result) => return Ok((result, reservation)),
-                Err(unread) => self.may_read_again(unread).await?,
+                Err(failure) => self.may_read_again(failure).await?,
             }
         }
     }
@@ -106,7 +108,7 @@ impl Reader {
             let mut reservation = Reservation::default();
             match self.range_once(request, &mut reservation).await {
                 Ok(result) => return Ok((result, reservation)),
-                Err(unread) => self.may_read_again(unread).await?,
+                Err(failure) => self.may_read_again(failure).await?,
             }
         }
     }
@@ -117,26 +119,26 @@ impl Reader {
         reservation: &mut Reservation,
     ) -> Result<RangeResult, ReadFailure> {
         let (mut reader, epoch) = match self.range_begin(request)? {
-            Begun::Done(result) => return Ok(result),
-            Begun::Unresolved(mut result, epoch) => {
+            FirstStep::Done(result) => return Ok(result),
+            FirstStep::Unresolved(mut result, epoch) => {
                 let single = match &result.kvs[..] {
                     [kv] => stored_at(kv),
                     _ => None,
                 };
                 self.fill(result.kvs.iter_mut().collect(), &epoch, reservation).await?;
                 if let (Some(at), [kv]) = (single, &result.kvs[..]) {
-                    self.offer(kv, at);
+                    self.cache_value(kv, at);
                 }
                 return Ok(result);
             }
-            Begun::More(reader, epoch) => (*reader, epoch),
+            FirstStep::More(reader, epoch) => (*reader, epoch),
         };
         let mut steps = 1;
         while !self.step(&epoch, |store| reader.step(store, KEYS_PER_STEP))? {
             self.budget.resize_in(Pool::Shared, reservation, reader.own_bytes()).await?;
             std::thread::yield_now();
             steps += 1;
-            if steps % STEPS_PER_TURN == 0 {
+            if steps % STEPS_PER_YIELD == 0 {
                 tokio::task::yield_now().await;
             }
         }
@@ -154,7 +156,8 @@ impl Reader {
         Ok(result)
     }
 
-    /// A further step of a read that began in the state of `epoch`: in another one its revision may be compacted.
+    /// Runs the next step of a read. Fails if the state of `epoch` was replaced: the new state may have compacted the
+    /// read's revision.
     fn step(
         &self,
         epoch: &ReadEpoch,
@@ -167,24 +170,24 @@ impl Reader {
         Ok(step(&store)?)
     }
 
-    /// The first step, which is all there is to most reads.
-    fn range_begin(&self, request: &RangeRequest) -> Result<Begun, NodeError> {
+    /// Runs the first step, which completes most reads.
+    fn range_begin(&self, request: &RangeRequest) -> Result<FirstStep, NodeError> {
         let store = self.state.store.read();
         let mut reader = RangeReader::new(request, &store)?;
         let done = reader.step(&store, KEYS_PER_STEP)?;
         if !done || !reader.wanted().is_empty() || reader.own_bytes() > EXEMPT_BYTES_MAX {
-            return Ok(Begun::More(Box::new(reader), store.epoch()));
+            return Ok(FirstStep::More(Box::new(reader), store.epoch()));
         }
         let has_stored = reader.has_stored();
         let result = reader.finish();
         if has_stored && result.kvs.iter().any(|kv| stored_at(kv).is_some()) {
-            return Ok(Begun::Unresolved(result, store.epoch()));
+            return Ok(FirstStep::Unresolved(result, store.epoch()));
         }
-        Ok(Begun::Done(result))
+        Ok(FirstStep::Done(result))
     }
 
-    /// Gives a value that was read from disk a place in memory, if there is room.
-    fn offer(&self, kv: &KvRef, at: Position) {
+    /// Adds a value that was read from disk to the value cache, if the cache has space.
+    fn cache_value(&self, kv: &KvRef, at: Position) {
         if let ValueRef::Here(value) = &kv.value {
             self.state.store.write().offer_value(&kv.key, at, value);
         }

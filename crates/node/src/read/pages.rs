@@ -9,13 +9,13 @@ use netsy_api::etcdserverpb::RangeRequest;
 use netsy_api::ids::Revision;
 use netsy_mvcc::{KvRef, RangeReader, RangeResult};
 use std::sync::Arc;
-/// A range in slices, all of one revision. What it reads is not compacted away until its last slice is taken, unless by
-/// a snapshot that takes the place of all that there is.
+/// A range that is read in pages, all at one revision. Compaction keeps its rows until the last page is taken, unless a
+/// snapshot replaces the whole state.
 pub struct RangePages {
     source: Arc<Reader>,
     reading: Option<(RangeReader, ReadEpoch)>,
     done: bool,
-    /// Until the first slice is taken: with which it may be begun again.
+    /// The arguments for restarting the range, kept until the first page is taken.
     first: Option<(RangeRequest, usize)>,
 }
 
@@ -29,32 +29,33 @@ impl RangePages {
         Ok(Self { source: source.clone(), reading: Some((reader, epoch)), done, first })
     }
 
-    /// Whether a compaction has passed what is still to be read here. Its rows stay until then.
+    /// Whether a compaction has passed the revision of this unfinished range. Its rows are kept until it finishes.
     pub fn is_compacted(&self) -> bool {
         let at = self.reading.as_ref().and_then(|(reader, _)| reader.revision());
         at.is_some_and(|at| at < self.source.state.store.read().compact_revision())
     }
 
-    /// The next slice, of at most about `keys` keys; the last one has `count` and `more`. `None`: that was all.
+    /// Returns the next page of up to about `keys` keys, or `None` at the end. The last page carries `count` and
+    /// `more`.
     pub async fn next(&mut self, keys: usize) -> Result<Option<RangeResult>, NodeError> {
         self.next_reserved(keys, &mut Reservation::default()).await
     }
 
-    /// Whether the last slice has been returned.
+    /// Whether the last page has been returned.
     pub fn is_finished(&self) -> bool {
         self.reading.is_none()
     }
 
-    /// Like [`Self::next`], and resizes `reservation` to cover the slice.
+    /// Like [`Self::next`], and resizes `reservation` to cover the page.
     pub async fn next_reserved(
         &mut self,
         keys: usize,
         reservation: &mut Reservation,
     ) -> Result<Option<RangeResult>, NodeError> {
         loop {
-            let page = self.next_now(keys, reservation).await;
+            let page = self.try_next(keys, reservation).await;
             match (page, self.first.take()) {
-                // A revision that nobody named, and of which nothing was told: the newest takes its place.
+                // The client named no revision and has received nothing yet, so restart at the newest revision.
                 (Err(NodeError::Mvcc(netsy_mvcc::Error::Compacted)), Some((request, first)))
                     if request.revision <= 0 =>
                 {
@@ -65,7 +66,7 @@ impl RangePages {
         }
     }
 
-    async fn next_now(&mut self, keys: usize, reservation: &mut Reservation) -> Result<Option<RangeResult>, NodeError> {
+    async fn try_next(&mut self, keys: usize, reservation: &mut Reservation) -> Result<Option<RangeResult>, NodeError> {
         loop {
             let Some((mut reader, epoch)) = self.reading.take() else {
                 return Ok(None);
@@ -87,7 +88,7 @@ impl RangePages {
             };
             self.reading = Some((reader, next));
             if page.kvs.is_empty() {
-                // Counting on beyond the limit.
+                // Past the limit, the scan only counts keys.
                 tokio::task::yield_now().await;
                 continue;
             }
@@ -96,7 +97,7 @@ impl RangePages {
         }
     }
 
-    /// Fills in the values of a slice that was read at `at`.
+    /// Loads the values of a page that was read at revision `at`.
     async fn fill(
         &self,
         page: &mut RangeResult,
@@ -106,9 +107,9 @@ impl RangePages {
     ) -> Result<(), NodeError> {
         let source = &self.source;
         source.budget.resize_in(Pool::Shared, reservation, page.kvs.iter().map(KvRef::own_bytes).sum()).await?;
-        while let Err(unread) = source.fill(page.kvs.iter_mut().collect(), &epoch, reservation).await {
-            source.may_read_again(unread).await?;
-            // What is not compacted has the same rows in every state.
+        while let Err(failure) = source.fill(page.kvs.iter_mut().collect(), &epoch, reservation).await {
+            source.may_read_again(failure).await?;
+            // An uncompacted revision has the same rows in every state.
             let store = source.state.store.read();
             if at.is_some_and(|at| at < store.compact_revision()) {
                 return Err(netsy_mvcc::Error::Compacted.into());

@@ -1,24 +1,25 @@
-//! Reads that a snapshot got in the way of.
+//! Retries reads that a snapshot installation interrupted.
 //!
-//! A snapshot takes the local database's place first, and its state is shown once it is loaded. In between the state in
-//! memory names rows that the snapshot's compaction let go: whoever misses one waits for the new state and begins again.
+//! A snapshot first replaces the local database, and its state becomes visible once it is loaded. In between, the
+//! in-memory state refers to rows that the snapshot's compaction removed. A read that misses such a row waits for the
+//! new state and restarts.
 
 use crate::apply::store::Generation;
 use crate::error::NodeError;
 use crate::read::Reader;
 
-/// Why a read came to nothing.
+/// Why a read attempt failed.
 pub(crate) enum ReadFailure {
-    /// Another state took the place of the one that it began in.
+    /// The state in which the read began was replaced.
     Replaced,
-    /// A row that the state names cannot be read: an error, unless a snapshot has taken the database's place.
+    /// A row that the state refers to is unreadable. This is an error unless a snapshot has replaced the database.
     RowMissing { state: Generation, error: NodeError },
-    /// It would fail again.
+    /// A retry would fail too.
     Failed(NodeError),
 }
 
 impl ReadFailure {
-    /// An error of the state machine, which reads values, too.
+    /// Classifies an error of the state machine, which also reads values.
     pub(crate) fn of(error: netsy_mvcc::Error, state: Generation) -> Self {
         match error {
             netsy_mvcc::Error::ValueUnreadable { .. } => Self::RowMissing { state, error: error.into() },
@@ -40,9 +41,9 @@ impl From<netsy_mvcc::Error> for ReadFailure {
 }
 
 impl Reader {
-    /// Waits until a read that came to nothing may be begun again. Error: there is no use in that.
-    pub(crate) async fn may_read_again(&self, unread: ReadFailure) -> Result<(), NodeError> {
-        match unread {
+    /// Waits until a failed read can be retried. Returns the error if a retry would not help.
+    pub(crate) async fn may_read_again(&self, failure: ReadFailure) -> Result<(), NodeError> {
+        match failure {
             ReadFailure::Replaced => Ok(()),
             ReadFailure::RowMissing { state, .. } if self.state.store.is_replaced(state) => {
                 self.state.wait_installed().await

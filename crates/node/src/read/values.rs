@@ -11,15 +11,16 @@ use bytes::Bytes;
 use netsy_api::ids::Position;
 use netsy_mvcc::{KvRef, OpResult, Outcome, TxnResult, ValueRef};
 use std::sync::Arc;
-/// Values fetched in one go on this thread; more are fetched on a blocking one.
-const VALUES_HERE_MAX: usize = 4;
+/// Up to this many values are read on the calling thread; more are read on a blocking thread.
+const INLINE_VALUES_MAX: usize = 4;
 /// Bytes of values reserved and then read from disk at a time.
 const READ_BYTES: usize = 1 << 20;
 /// Allocation overhead of one value.
 const VALUE_OVERHEAD_BYTES: usize = 64;
 
 impl Reader {
-    /// Replaces stored values by the values. `epoch` was taken under the lock under which the positions were.
+    /// Replaces references to stored values with the values. `epoch` must be taken under the same lock as the
+    /// positions.
     pub(super) async fn fill(
         &self,
         kvs: Vec<&mut KvRef>,
@@ -31,8 +32,8 @@ impl Reader {
             return Ok(());
         }
         let values = self.values(stored, epoch, reservation).await?;
-        let wanting = kvs.into_iter().filter(|kv| stored_at(kv).is_some());
-        for (kv, value) in wanting.zip(values) {
+        let unresolved = kvs.into_iter().filter(|kv| stored_at(kv).is_some());
+        for (kv, value) in unresolved.zip(values) {
             kv.value = ValueRef::Here(value);
         }
         Ok(())
@@ -60,14 +61,14 @@ impl Reader {
         reservation: &mut Reservation,
     ) -> Result<Vec<Bytes>, ReadFailure> {
         let failed = |e: String| NodeError::Storage(e);
-        let few = at.len() <= VALUES_HERE_MAX;
-        let pool = if few { Pool::Reserve } else { Pool::Shared };
+        let inline = at.len() <= INLINE_VALUES_MAX;
+        let pool = if inline { Pool::Reserve } else { Pool::Shared };
         let mut bytes = reservation.bytes();
         let mut values = Vec::with_capacity(at.len());
         while values.len() < at.len() {
             self.budget.resize_in(pool, reservation, bytes + READ_BYTES).await?;
             let from = values.len();
-            let read = if few {
+            let read = if inline {
                 self.local.readers.values(&at[from..], READ_BYTES).map_err(|e| failed(e.to_string()))?
             } else {
                 let (readers, at) = (self.local.readers.clone(), at.clone());
@@ -90,7 +91,7 @@ impl Reader {
         Ok(values)
     }
 
-    /// Fills in what the answer of a write shows of earlier states.
+    /// Loads the stored values that a write's response returns, such as previous values.
     pub(crate) async fn fill_outcome(
         &self,
         outcome: &mut Outcome,
@@ -99,10 +100,10 @@ impl Reader {
     ) -> Result<(), NodeError> {
         let mut stored = vec![];
         outcome_refs(outcome, &mut stored);
-        self.fill(stored, &epoch, reservation).await.map_err(|unread| match unread {
-            // The write has happened, which that text denies.
+        self.fill(stored, &epoch, reservation).await.map_err(|failure| match failure {
+            // The write is committed, so the error must not say that it was refused.
             ReadFailure::Failed(NodeError::Unavailable(Unavailable::TooManyRequests)) => Unavailable::TimedOut.into(),
-            // This node is Primary no more; what the write showed cannot be read again.
+            // This node is no longer Primary, and the write's result cannot be read again.
             ReadFailure::RowMissing { state, .. } if self.state.store.is_replaced(state) => {
                 Unavailable::TimedOut.into()
             }

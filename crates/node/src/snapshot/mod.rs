@@ -1,5 +1,5 @@
-//! Keeps the bucket compact and restorable: merges chunks, writes snapshots and collects garbage (`schedule`, `writer`), and
-//! checks and repairs the result (`check`).
+//! Keeps the bucket compact and restorable: merges chunks, writes snapshots and collects garbage (`schedule`,
+//! `writer`), and checks and repairs the result (`check`, `repair`).
 
 pub(crate) mod check;
 mod last_stop;
@@ -35,12 +35,12 @@ pub(crate) struct Snapshotter {
 /// What the last snapshot covered.
 struct Last {
     covers: LogPoint,
-    /// Rows in it, and their bytes.
+    /// Its row count, and the rows' size in bytes.
     size: (u64, u64),
-    /// What the node had taken in by then, bytes.
+    /// The node's `entry_bytes` counter at that time.
     bytes: u64,
     at: Instant,
-    /// Not before this, whatever the thresholds say.
+    /// The earliest time for the next snapshot, regardless of the thresholds.
     next: Instant,
     checked: Option<CheckedSnapshot>,
 }

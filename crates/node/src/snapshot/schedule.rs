@@ -12,29 +12,29 @@ use netsy_objects::snapshot::CheckedSnapshot;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
-/// For the same reason at least one part in so many of the state has changed by then. Whoever restores has that much more to
-/// read.
-const CHANGED_SHARE: u64 = 10;
-/// How often thresholds are looked at.
+/// A snapshot reads the whole state, so it is due by size only once the state's size divided by this has changed. The
+/// cost is that a restore has that much more log to read.
+const CHANGED_DIVISOR: u64 = 10;
+/// Interval between threshold checks.
 const TICK: Duration = Duration::from_secs(1);
-/// Pause after something failed.
+/// Pause after a failure.
 const RETRY_PAUSE: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 10_000 });
-/// After so many failures in a row another node is to do it.
+/// Consecutive failures after which snapshots are delegated to another node.
 const FAILURES_MAX: u32 = 3;
-/// What is to be done at one time may take so long …
-const WORK_MAX: Duration = Duration::from_secs(600);
-/// … and as long on top as a state of this size takes where everything is slow, in bytes a second: then it hangs.
+/// Base timeout for one round of snapshot, merge and garbage collection.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(600);
+/// The timeout grows by the time that the database takes at this rate. A slower round counts as stalled.
 const SLOWEST_BYTES_PER_SECOND: u64 = 1 << 20;
-/// Clean-up runs this often even if nothing was folded or snapshotted: retention runs by the clock.
-const CLEANUP_EVERY: Duration = Duration::from_secs(3600);
+/// Garbage collection runs this often even without a new segment or snapshot, because retention is time-based.
+const GC_INTERVAL: Duration = Duration::from_secs(3600);
 
 impl Snapshotter {
     pub(crate) async fn run(self: Arc<Self>, host: Arc<Host>) {
         let policy = FoldPolicy::default();
         let mut cleaner = Cleaner::new(self.object_log.clone());
         let mut last: Option<Last> = None;
-        let mut folded_to = ChunkSeq(0);
-        let mut cleaned = Instant::now();
+        let mut merged_to = ChunkSeq(0);
+        let mut last_gc = Instant::now();
         let mut pause = TICK;
         let mut failures = 0;
         loop {
@@ -44,7 +44,7 @@ impl Snapshotter {
             }
             pause = TICK;
             if !self.driver.makes_snapshots() {
-                // Another node makes them: what it made is looked up before this one goes on.
+                // Another node writes the snapshots. Look up its newest one before this node resumes.
                 last = None;
                 *self.metrics.newest_snapshot.lock() = None;
                 continue;
@@ -55,48 +55,48 @@ impl Snapshotter {
                     none => none.insert(self.newest().await?),
                 };
                 let tail = self.local.uploaded();
-                let mut clean = cleaned.elapsed() >= CLEANUP_EVERY;
-                // What cannot be done keeps the rest from being done no more than it must: one damaged object would make the bucket
-                // grow for ever.
-                let mut wrong = None;
+                let mut gc_due = last_gc.elapsed() >= GC_INTERVAL;
+                // A failed step must not block the others, or one damaged object would make the bucket grow forever.
+                let mut first_error = None;
                 if self.due(last, &tail) {
                     let began = Instant::now();
-                    let made = self.snapshot(last).await;
-                    self.metrics.snapshot_times.ended(began, &made);
-                    match made {
-                        Ok(Some(new)) => (*last, clean) = (new, true),
+                    let written = self.snapshot(last).await;
+                    self.metrics.snapshot_times.ended(began, &written);
+                    match written {
+                        Ok(Some(new)) => (*last, gc_due) = (new, true),
                         Ok(None) => *last = self.newest().await?,
-                        Err(reason) => wrong = Some(reason),
+                        Err(reason) => first_error = Some(reason),
                     }
                 }
-                if tail.seq.0.saturating_sub(folded_to.0) > policy.run_chunks_min as u64 {
+                if tail.seq.0.saturating_sub(merged_to.0) > policy.run_chunks_min as u64 {
                     failpoint::hit("segment.before-fold");
                     let (segments, failed) = match fold_all(&self.object_log, &policy).await {
                         Ok(segments) => (segments, None),
-                        Err(unfolded) => (unfolded.folded, Some(unfolded.error)),
+                        Err(partial) => (partial.folded, Some(partial.error)),
                     };
-                    // Also where some could not be folded: they are read again once there are as many new ones.
-                    folded_to = tail.seq;
-                    wrong = wrong.or(failed.map(|e| format!("merging chunks: {e}")));
+                    // Advance even if some chunks failed to merge. They are retried once enough new chunks have
+                    // accumulated.
+                    merged_to = tail.seq;
+                    first_error = first_error.or(failed.map(|e| format!("merging chunks: {e}")));
                     if !segments.is_empty() {
                         failpoint::hit("segment.created");
                         self.metrics.segments.fetch_add(segments.len() as u64, Ordering::Relaxed);
-                        clean = true;
+                        gc_due = true;
                     }
                 }
-                if clean {
+                if gc_due {
                     let began = Instant::now();
-                    let done = self.clean_up(&mut cleaner, last.checked.as_ref()).await;
+                    let done = self.collect_garbage(&mut cleaner, last.checked.as_ref()).await;
                     self.metrics.clean_ups.ended(began, &done);
                     done?;
-                    cleaned = Instant::now();
+                    last_gc = Instant::now();
                 }
-                wrong.map_or(Ok(()), Err)
+                first_error.map_or(Ok(()), Err)
             };
             let size = self.metrics.db_bytes.load(Ordering::Relaxed);
-            let limit = WORK_MAX + Duration::from_secs(size / SLOWEST_BYTES_PER_SECOND);
+            let limit = ROUND_TIMEOUT + Duration::from_secs(size / SLOWEST_BYTES_PER_SECOND);
             let done = tokio::time::timeout(limit, work).await;
-            let hangs = done.is_err();
+            let timed_out = done.is_err();
             let Err(reason) = done.unwrap_or_else(|_| Err(format!("timed out after {limit:?}"))) else {
                 failures = 0;
                 continue;
@@ -109,15 +109,15 @@ impl Snapshotter {
             self.metrics.background_failures.fetch_add(1, Ordering::Relaxed);
             pause = RETRY_PAUSE;
             failures += 1;
-            if hangs || failures >= FAILURES_MAX {
+            if timed_out || failures >= FAILURES_MAX {
                 failures = 0;
-                self.hand_back();
+                self.delegate_snapshots();
             }
         }
     }
 
-    /// Another node is to do it, where there is one: the Primary does it only if no replica can.
-    fn hand_back(&self) {
+    /// Delegates snapshots to another node, if there is one. The Primary writes them only if no replica can.
+    fn delegate_snapshots(&self) {
         if self.driver.role().primary().is_none() {
             tracing::warn!(
                 event = "snapshots_handed_back",
@@ -139,7 +139,7 @@ impl Snapshotter {
                 || last.at.elapsed() >= config.snapshot_age)
     }
 
-    async fn clean_up(&self, cleaner: &mut Cleaner, newest: Option<&CheckedSnapshot>) -> Result<(), String> {
+    async fn collect_garbage(&self, cleaner: &mut Cleaner, newest: Option<&CheckedSnapshot>) -> Result<(), String> {
         let policy =
             CleanupPolicy { retention_ms: self.config.snapshot_retention.as_millis() as i64, now: unix_millis() };
         let report = cleaner.run(newest, &policy).await.map_err(|e| format!("garbage collection: {e}"))?;
@@ -162,9 +162,9 @@ impl Snapshotter {
     }
 }
 
-/// Whether what changed reaches the threshold, and is no small share of what there is.
+/// Whether `changed` reaches both the threshold and the minimum fraction of `all`.
 fn is_enough(changed: u64, threshold: u64, all: u64) -> bool {
-    changed >= threshold.max(all / CHANGED_SHARE)
+    changed >= threshold.max(all / CHANGED_DIVISOR)
 }
 
 #[cfg(test)]
@@ -188,7 +188,7 @@ mod tests {
         let b = member(folder.path(), "b", Buckets { data: Arc::new(refuses), ..buckets(folder.path()).await }, often);
         let b = b.await;
         let put = || WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
-        // It has the task once it keeps up.
+        // The replica is assigned the snapshots once it has caught up.
         while refused.load(Ordering::Relaxed) == 0 {
             a.write(put()).await.expect("a write");
             tokio::time::sleep(Duration::from_millis(100)).await;

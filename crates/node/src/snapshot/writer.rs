@@ -21,18 +21,18 @@ use netsy_objects::snapshot::{
 };
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
-/// A snapshot reads the whole state, however little changed: under load the next one waits this many times as
-/// long as the last one took, so that snapshots take a bounded share of the machine.
+/// A snapshot reads the whole state, however little changed. The next one waits this many times as long as the last one
+/// took, so that snapshots use a bounded share of the machine under load.
 const REST_FACTOR: u32 = 9;
-/// How long a snapshot waits for this node to be where the object log is.
-const REACHED_WITHIN: Duration = Duration::from_secs(2);
-/// Pause between two looks whether the state that is written is still this node's.
-const LOST_LOOK_PAUSE: Duration = Duration::from_millis(100);
-/// Rows and bytes read from the database at a time, …
+/// How long a snapshot waits for this node to catch up with the object log.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval between checks that the state being written has not been replaced.
+const REPLACED_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Rows and bytes per database read.
 const ROWS_PER_READ: usize = 128;
 const BYTES_PER_READ: usize = 256 << 10;
-/// … and so often before they are worked on.
-const READS: usize = 16;
+/// Database reads per batch of rows.
+const READS_PER_BATCH: usize = 16;
 
 impl Snapshotter {
     pub(super) async fn newest(&self) -> Result<Last, String> {
@@ -49,13 +49,13 @@ impl Snapshotter {
         let now = Instant::now();
         let at = now.checked_sub(Duration::from_millis(age_ms as u64)).unwrap_or(now);
         if let Some(manifest) = &found {
-            self.note_newest(manifest, at);
+            self.record_newest(manifest, at);
         }
         Ok(Last { covers, size, bytes: self.entry_bytes(), at, next: now, checked: None })
     }
 
-    /// For metrics.
-    fn note_newest(&self, manifest: &SnapshotManifest, begun: Instant) {
+    /// Records the newest snapshot in the metrics.
+    fn record_newest(&self, manifest: &SnapshotManifest, begun: Instant) {
         let bytes = manifest.parts.iter().map(|part| part.bytes).sum();
         *self.metrics.newest_snapshot.lock() = Some(NewestSnapshot { begun, bytes });
     }
@@ -69,14 +69,14 @@ impl Snapshotter {
         self.snapshot(&self.newest().await?).await.map(drop)
     }
 
-    /// `None`: another node wrote one at the same time, as it had the task before or has it now.
+    /// Writes a snapshot. Returns `None` if the previous or next snapshot writer wrote one concurrently.
     pub(super) async fn snapshot(&self, last: &Last) -> Result<Option<Last>, String> {
         let started = Instant::now();
-        // Rows that this state needs are not deleted while it is read.
-        let rows_stay = self.local.deletions_during_scan.lock().await;
+        // Keeps compaction from deleting this state's rows while they are read.
+        let scan_guard = self.local.deletions_during_scan.lock().await;
         let covers = self.local.uploaded();
         let bytes = self.entry_bytes();
-        self.reached(covers).await?;
+        self.catch_up(covers).await?;
         let (state, compact_revision) = {
             let store = self.state.store.read();
             (store.generation(), self.state.compactions.at(covers.last_index))
@@ -95,8 +95,8 @@ impl Snapshotter {
         };
         failpoint::hit("snapshot.begun");
         let all_read = futures::stream::once(async move {
-            // Others need not wait until it is uploaded and read back.
-            drop(rows_stay);
+            // Release the lock now: deletions need not wait for the upload and the read-back.
+            drop(scan_guard);
             Ok(Vec::new())
         });
         let point = localdb::DigestPoint { index: covers.last_index, revision: covers.revision, compact_revision };
@@ -108,7 +108,7 @@ impl Snapshotter {
             let written =
                 write_snapshot_with_schema(self.object_log.bucket(), spec, rows, known, options, schema).await;
             let (index, checked) = match written {
-                // An earlier try got further than it seemed.
+                // An earlier attempt succeeded although it appeared to fail.
                 Err(WriteError::NotNewer { existing, .. }) => {
                     let checked =
                         check_snapshot(self.object_log.bucket(), &self.config.cluster_id, existing, known).await;
@@ -129,10 +129,10 @@ impl Snapshotter {
                 checked => checked.map(Some).map_err(|e| format!("snapshot {index}: {e}")),
             }
         };
-        // It comes to nothing then, and whoever is to delete rows waits for it.
+        // Abort if the state is replaced: the snapshot cannot succeed, and it blocks row deletion.
         let replaced = async {
             while !self.state.store.is_replaced(state) {
-                tokio::time::sleep(LOST_LOOK_PAUSE).await;
+                tokio::time::sleep(REPLACED_POLL_INTERVAL).await;
             }
         };
         let checked = tokio::select! {
@@ -142,7 +142,7 @@ impl Snapshotter {
         let Some(checked) = checked else { return Ok(None) };
         failpoint::hit("snapshot.manifest-written");
         self.metrics.snapshots.fetch_add(1, Ordering::Relaxed);
-        self.note_newest(checked.manifest(), started);
+        self.record_newest(checked.manifest(), started);
         let took = started.elapsed();
         tracing::info!(
             event = "snapshot_written",
@@ -156,26 +156,26 @@ impl Snapshotter {
         Ok(Some(Last { covers: checked.manifest().covers(), size, bytes, at: started, next, checked: Some(checked) }))
     }
 
-    /// Waits until this node holds and shows what the object log holds up to `covers`: a replica may be a moment behind, and
-    /// what it holds beyond its Primary's word may be no part of the log.
-    async fn reached(&self, covers: LogPoint) -> Result<(), String> {
-        let here = async {
+    /// Waits until the object log's entries up to `covers` are durable and applied on this node. A replica may lag
+    /// briefly, and entries that its Primary has not confirmed may not belong to the log.
+    async fn catch_up(&self, covers: LogPoint) -> Result<(), String> {
+        let caught_up = async {
             self.state.wait_applied(covers.last_index).await?;
             self.local.wait_durable(covers.last_index).await
         };
-        match tokio::time::timeout(REACHED_WITHIN, here).await {
+        match tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await {
             Ok(reached) => reached.map_err(|e| e.to_string())?,
             Err(_) => return Err(format!("entry {} has not reached this node yet", covers.last_index)),
         }
-        let fits = self.log_thread.with(move |db| contains(db, &covers)).await.map_err(|gone| gone.to_string())?;
-        if fits {
+        let in_log = self.log_thread.with(move |db| contains(db, &covers)).await.map_err(|gone| gone.to_string())?;
+        if in_log {
             Ok(())
         } else {
             Err(format!("entry {} does not have term {} on this node", covers.last_index, covers.last_term))
         }
     }
 
-    /// All rows below `end`, in order, as `state` names them. The log has them durably here: they are in the object log.
+    /// Streams all rows of `state` below `end`, in order. They are in the object log, and durable on this node.
     pub(crate) fn rows_before(
         &self,
         state: Generation,
@@ -186,7 +186,8 @@ impl Snapshotter {
             async move {
                 let read = tokio::task::spawn_blocking(move || with_long_rests(|| read_rows(&readers, after)));
                 let mut rows = read.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
-                // The compaction that is to be named is the state's; that of another snapshot may have let rows go.
+                // The snapshot records this state's compaction revision. An installed snapshot may have compacted
+                // further and removed rows.
                 if store.is_replaced(state) {
                     return Err("another snapshot has replaced the local database".to_string());
                 }
@@ -203,14 +204,14 @@ impl Snapshotter {
     }
 }
 
-/// The next rows, in several reads: each holds up others for less than a millisecond.
+/// Reads the next batch of rows in several reads, each of which blocks others for less than a millisecond.
 fn read_rows(readers: &localdb::Readers, mut after: Position) -> Result<Vec<Row>, localdb::Error> {
-    let mut rows = Vec::with_capacity(READS * ROWS_PER_READ);
-    for _ in 0..READS {
-        let few = readers.rows_after(after, ROWS_PER_READ, BYTES_PER_READ)?;
-        let Some(last) = few.last() else { break };
+    let mut rows = Vec::with_capacity(READS_PER_BATCH * ROWS_PER_READ);
+    for _ in 0..READS_PER_BATCH {
+        let page = readers.rows_after(after, ROWS_PER_READ, BYTES_PER_READ)?;
+        let Some(last) = page.last() else { break };
         after = last.position;
-        rows.extend(few);
+        rows.extend(page);
         give_way();
     }
     Ok(rows)

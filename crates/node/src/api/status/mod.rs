@@ -11,12 +11,12 @@ use netsy_api::log::AlarmKind;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-/// What Status and health checks show.
+/// What Status and health checks report.
 #[derive(Clone, Debug)]
 pub struct NodeStatus {
     /// Bytes of the local database's file.
     pub db_size: u64,
-    /// Bytes of it in use.
+    /// Bytes of that file in use.
     pub db_size_in_use: u64,
     /// `limits.db_bytes_max`.
     pub db_quota: u64,
@@ -24,22 +24,22 @@ pub struct NodeStatus {
     pub leader_member_id: u64,
     /// Index of the newest entry known to be committed.
     pub index: LogIndex,
-    /// Index up to which state is shown.
+    /// Index of the newest applied entry.
     pub applied_index: LogIndex,
-    /// The term.
+    /// The newest term that is known to have a Primary.
     pub term: Term,
     /// Active alarms, by member.
     pub alarms: Vec<(u64, AlarmKind)>,
-    /// Keys in the index, deleted ones that are not yet compacted away included.
+    /// Keys in the index, including deleted keys that are not compacted yet.
     pub keys: u64,
-    /// Leases.
+    /// The number of leases.
     pub leases: u64,
-    /// Why it does not serve as it should, if so.
+    /// Whether the node is ready, or the reason why not.
     pub ready: Result<(), String>,
-    /// That object storage does not answer, where this node cannot work without it, or that this node cannot store what it
-    /// reads there.
+    /// Set if object storage is unreachable while this node needs it, or if this node cannot store what it reads from
+    /// there.
     pub storage_missed: Option<String>,
-    /// R12: why there is no Primary and will be none, and what to do.
+    /// R12: why no Primary can be elected, and what the operator should do.
     pub quorum_lost: Option<String>,
     /// R12: how many voters the cluster waits for.
     pub missing_voters: usize,
@@ -66,7 +66,7 @@ impl StatusCache {
 }
 
 impl Node {
-    /// What Status shows.
+    /// The node's current status.
     pub fn status(&self) -> NodeStatus {
         let node = &self.0;
         let metrics = &node.metrics;
@@ -96,8 +96,8 @@ impl Node {
         }
     }
 
-    /// The bucket's failure, if this node needs the bucket now: to commit writes or for an election. A damaged object is
-    /// reported by every node that needs it.
+    /// The bucket's failure, if this node needs the bucket now: to commit writes or for an election. A damaged object
+    /// is reported by every node that needs it.
     fn storage_missed(&self) -> Option<String> {
         let (role, health) = (self.0.driver.role(), &self.0.health);
         let (primary, leaderless) = (role.primary(), !role.has_leader());

@@ -9,25 +9,25 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// Snapshots that are shown.
+/// The number of snapshots to report.
 const SNAPSHOTS_MAX: usize = 5;
-/// The bucket is asked for snapshots this often, while somebody looks.
-const SNAPSHOTS_EVERY: Duration = Duration::from_secs(30);
-/// Who looks first waits this long for what the bucket says.
-const FIRST_LOOK_MAX: Duration = Duration::from_secs(1);
+/// Minimum interval between listings of the bucket. Only a status request triggers one.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+/// How long the request that triggers a listing waits for it.
+const REFRESH_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// A snapshot in the bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotSeen {
     /// The last entry it covers.
     pub index: LogIndex,
-    /// The revision there.
+    /// The revision at that entry.
     pub revision: Revision,
-    /// Its rows.
+    /// The number of rows.
     pub rows: u64,
-    /// Who wrote it.
+    /// The node that wrote it.
     pub node_id: NodeId,
-    /// When it was begun, by the writer's clock.
+    /// When it was started, by the writer's clock.
     pub at: UnixMillis,
 }
 
@@ -38,34 +38,35 @@ pub(super) struct SnapshotList {
     snapshots: watch::Sender<Option<Arc<Vec<SnapshotSeen>>>>,
 }
 
-/// The newest snapshots in the bucket, the newest first, as it said half a minute ago at most where it answers; `None`: it
-/// has not said yet.
+/// The newest snapshots in the bucket, newest first. The list is at most 30 seconds old while the bucket responds.
+/// `None` until the first listing completes.
 pub(crate) async fn snapshots(node: &Arc<Components>) -> Option<Arc<Vec<SnapshotSeen>>> {
     let list = &node.status_cache.snapshots;
     let due = {
         let mut listed_at = list.listed_at.lock();
-        listed_at.take_if(|at| at.elapsed() >= SNAPSHOTS_EVERY);
+        listed_at.take_if(|at| at.elapsed() >= REFRESH_INTERVAL);
         let due = listed_at.is_none();
         listed_at.get_or_insert_with(Instant::now);
         due
     };
     if due {
-        let mut told = list.snapshots.subscribe();
-        let looking = node.clone();
+        let mut updates = list.snapshots.subscribe();
+        let task_node = node.clone();
         node.host.spawn("a look at the snapshots", async move {
             tokio::select! {
-                () = looking.host.wait_ended() => {}
-                found = newest(&looking) => match found {
+                () = task_node.host.wait_ended() => {}
+                found = newest(&task_node) => match found {
                     Ok(found) => {
-                        looking.status_cache.snapshots.snapshots.send_replace(Some(Arc::new(found)));
+                        task_node.status_cache.snapshots.snapshots.send_replace(Some(Arc::new(found)));
                     }
-                    // Whoever looks is told how the bucket is; the log has it from those that need it.
+                    // The status page reports the bucket's health, and the components that need the bucket log its
+                    // failures.
                     Err(error) => tracing::debug!(%error, "could not list the snapshots in the bucket"),
                 },
             }
         });
-        // Too late: whoever looks next sees it.
-        let _ = tokio::time::timeout(FIRST_LOOK_MAX, told.changed()).await;
+        // After a timeout, the next request gets the result.
+        let _ = tokio::time::timeout(REFRESH_WAIT_MAX, updates.changed()).await;
     }
     list.snapshots.borrow().clone()
 }
@@ -74,7 +75,7 @@ async fn newest(node: &Components) -> Result<Vec<SnapshotSeen>, ReadError> {
     let known = node.status_cache.snapshots.snapshots.borrow().clone().unwrap_or_default();
     let mut found = vec![];
     for index in list_snapshots(&**node.object_log.bucket()).await?.into_iter().rev().take(SNAPSHOTS_MAX) {
-        // One that is there never changes.
+        // Snapshots are immutable.
         if let Some(known) = known.iter().find(|known| known.index == index) {
             found.push(known.clone());
             continue;
@@ -88,7 +89,7 @@ async fn newest(node: &Components) -> Result<Vec<SnapshotSeen>, ReadError> {
                 at: manifest.created_at,
             }),
             Err(error @ ReadError::Store(_)) => return Err(error),
-            // Cleaned up since, or damaged, which clean-up and restores tell of.
+            // Garbage-collected since the listing, or corrupt, which garbage collection and restores report.
             Err(error) => tracing::debug!(%error, index = index.0, "could not describe a snapshot"),
         }
     }
