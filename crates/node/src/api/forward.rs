@@ -16,7 +16,10 @@ pub trait Forwarded: Send + Sync + 'static {
 impl Node {
     /// Sets the handler for forwarded requests. Call it once, before this node can become Primary.
     pub fn set_forwarded(&self, forwarded: Arc<dyn Forwarded>) {
-        if self.0.forwarded.set(forwarded).is_err() {
+        let mut handler = self.0.forwarded.write();
+        if handler.is_none() {
+            *handler = Some(forwarded);
+        } else {
             tracing::error!(
                 event = "forwarding_set_twice",
                 "two servers registered for forwarded requests; the first handles them"

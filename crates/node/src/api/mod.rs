@@ -37,7 +37,8 @@ use crate::write::LogThread;
 use netsy_api::ids::{Revision, Term};
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::object_log::ObjectLog;
-use std::sync::{Arc, OnceLock};
+use parking_lot::RwLock;
+use std::sync::Arc;
 
 /// A handle on a running node; clones share it.
 #[derive(Clone)]
@@ -64,7 +65,8 @@ pub(crate) struct Components {
     pub(crate) integrity: Arc<Integrity>,
     pub(crate) bucket_checker: Arc<BucketChecker>,
     pub(crate) status_cache: StatusCache,
-    pub(crate) forwarded: OnceLock<Arc<dyn Forwarded>>,
+    /// Holds a `Node` itself, so `finish` removes it.
+    pub(crate) forwarded: RwLock<Option<Arc<dyn Forwarded>>>,
     /// Held during a membership change, so that its checks stay valid.
     pub(crate) membership_change: tokio::sync::Mutex<()>,
 }

@@ -95,7 +95,8 @@ impl Handler for PeerHandler {
         if node.driver.role().primary().is_none() {
             return std::future::ready(not_run(not_run::Reason::NotPrimary, &node)).boxed();
         }
-        match node.forwarded.get() {
+        let forwarded = node.forwarded.read().clone();
+        match forwarded {
             Some(forwarded) => forwarded.run(from.clone(), request),
             None => std::future::ready(not_run(not_run::Reason::NotPrimary, &node)).boxed(),
         }

@@ -48,7 +48,7 @@ use netsy_objects::object_log::ObjectLog;
 use netsy_protocol::config::{Settings, Start, Stored};
 use netsy_protocol::engine::Engine;
 use netsy_protocol::manifest::ProcessId;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -75,6 +75,9 @@ impl Node {
         );
         driver.start();
         spawn_tasks(&node.0);
+        // The node keeps serving its peers if the caller drops its handle.
+        let running = node.clone();
+        node.0.host.spawn("node", async move { running.0.host.wait_ended().await });
         Ok(node)
     }
 }
@@ -152,7 +155,7 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
     Ok(wire!(Components {
         config, host, metrics, health, local, object_log, registry, peers, state, log_thread, streams, driver,
         reader, proposer, leases, row_deleter, integrity, bucket_checker;
-        status_cache: StatusCache::new(), forwarded: OnceLock::new(), membership_change: Default::default()
+        status_cache: StatusCache::new(), forwarded: Default::default(), membership_change: Default::default()
     }))
 }
 

@@ -1,4 +1,4 @@
-//! Graceful shutdown (section 4).
+//! Graceful shutdown (docs/protocol.md, section 4).
 
 use crate::api::{Components, Node};
 use crate::error::{Ended, StartError, Unavailable};
@@ -50,6 +50,7 @@ impl Node {
         if let Some(peers) = node.peers.get() {
             peers.stop("stopping").await;
         }
+        node.forwarded.write().take();
         let Some(mut db) = node.log_thread.stop().await else { return };
         // The next start continues from here.
         let (point, applied) = (node.local.uploaded(), node.state.applied_index());
@@ -121,7 +122,10 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_nodes::{HungDisk, alone};
+    use crate::test_nodes::{HungDisk, alone, buckets, eventually, member};
+    use futures::future::BoxFuture;
+    use netsy_peer::{ForwardReply, ForwardRequest, Remote};
+    use std::sync::Arc;
 
     #[tokio::test]
     async fn a_disk_that_hangs_does_not_hold_up_the_end_of_the_process() {
@@ -190,5 +194,27 @@ mod tests {
         restored.set_aside().await.expect("set aside, too");
         assert!(std::fs::read(aside.join("db.sqlite3")).expect("the first database") == kept, "it was replaced");
         assert!(data.join(format!("set-aside-{}-2", first.0.registry.me.incarnation)).join("db.sqlite3").exists());
+    }
+
+    /// A process that rebuilds its database starts another node, and must not keep the first one's index.
+    #[tokio::test]
+    async fn a_node_lives_until_it_finishes_and_then_frees_its_state() {
+        struct Server(Node);
+
+        impl crate::Forwarded for Server {
+            fn run(&self, _: Arc<Remote>, _: ForwardRequest) -> BoxFuture<'static, ForwardReply> {
+                Box::pin(std::future::ready(ForwardReply::Answer(self.0.term().to_string().into())))
+            }
+        }
+
+        let folder = tempfile::tempdir().expect("folder");
+        let node = member(folder.path(), "a", buckets(folder.path()).await, |_| ()).await;
+        let (handle, state) = (Arc::downgrade(&node.0), Arc::downgrade(&node.0.state));
+        drop(node);
+        let node = Node(handle.upgrade().expect("it runs without a handle"));
+        node.set_forwarded(Arc::new(Server(node.clone())));
+        node.finish().await;
+        drop(node);
+        eventually("the state to be freed", || state.strong_count() == 0).await;
     }
 }
