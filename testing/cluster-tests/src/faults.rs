@@ -28,12 +28,14 @@ pub struct Faults {
     /// The nodes of the last fault.
     last: Vec<usize>,
     fillers: Vec<std::path::PathBuf>,
+    /// When `netsy recover` was started.
+    pub recovered_at: Option<u64>,
 }
 
 impl Faults {
     /// None yet.
     pub fn new(random: Random) -> Self {
-        Self { random, last: Vec::new(), fillers: Vec::new() }
+        Self { random, last: Vec::new(), fillers: Vec::new(), recovered_at: None }
     }
 
     /// Makes it happen; says what it was.
@@ -136,6 +138,7 @@ impl Faults {
             Fault::Recover { lost, .. } => {
                 let lost = self.nodes(cluster, lost, &[]).await?;
                 let at = *struck.first().context("nobody to ask")?;
+                self.recovered_at = Some(shared.now());
                 operator::recover(cluster, at, &lost).await?;
             }
             Fault::Voters { within, .. } => checks::voters(cluster, &struck, *within).await?,

@@ -2,6 +2,7 @@
 
 use crate::cluster::{Cluster, name};
 use anyhow::{Result, bail};
+use netsy_history::Bump;
 use std::collections::BTreeMap;
 
 /// Kinds of lines shown; a run with more says how many.
@@ -23,6 +24,17 @@ pub fn no_panic(cluster: &Cluster) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// The highest revision bump that any node has logged.
+pub fn revision_bump(cluster: &Cluster) -> Option<Bump> {
+    let parse = |line: &str| {
+        let field = |name: &str| line.split(' ').find_map(|word| word.strip_prefix(name)?.parse().ok());
+        Some(Bump { from: field("from=")?, to: field("to=")? })
+    };
+    let logs: Vec<String> = cluster.nodes.iter().map(|node| text(node.process.log())).collect();
+    let lines = logs.iter().flat_map(|log| log.lines()).filter(|line| line.contains("event=revision_bumped"));
+    lines.filter_map(parse).max_by_key(|bump| bump.to)
 }
 
 /// Lines of errors and warnings, by kind, each with how often it is there.

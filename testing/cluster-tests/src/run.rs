@@ -156,6 +156,10 @@ async fn attempt(scenario: &Scenario, plan: &Plan, cluster: &mut Cluster) -> Res
 
     let mut history = assemble(&shared, records, states, head, scenario.compacts_by_itself(), &mut report);
     history.rules.compactions_wait_for_watches = scenario.expect.watches_whole;
+    if let Some(recovered_at) = faults.recovered_at {
+        history
+            .remove_bump(logs::revision_bump(cluster).context("the recovery did not bump the revision")?, recovered_at);
+    }
     logs::no_panic(cluster)?;
     let unknown = history.ops.iter().filter(|op| op.outcome == Outcome::Unknown).count();
     let refused = history.ops.iter().filter(|op| matches!(op.outcome, Outcome::Refused(_))).count();

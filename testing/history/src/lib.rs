@@ -13,6 +13,7 @@
 #![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::unreachable))]
 
 mod answer;
+mod bump;
 mod check;
 mod leases;
 mod log;
@@ -32,6 +33,7 @@ mod watch_check;
 mod writes;
 
 pub use answer::{Answer, RangeAnswer};
+pub use bump::Bump;
 pub use check::{History, Rules};
 pub use log::{Log, Step, revision_of, steps};
 pub use op::{Done, Op, Outcome, Refusal, Request};

@@ -1,0 +1,163 @@
+//! Removes a revision bump from a history, so that the checks for dense revisions apply to it.
+
+use crate::{Answer, History, Op, Outcome, Request, Told};
+use netsy_api::etcdserverpb::TxnRequest;
+use netsy_api::etcdserverpb::compare::TargetUnion;
+use netsy_api::etcdserverpb::request_op::Request as OpRequest;
+use netsy_api::mvccpb::{Event, KeyValue};
+
+/// A jump of the revision that changed no key and compacted all history, as after a recovery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Bump {
+    /// The revision before it.
+    pub from: i64,
+    /// The revision after it.
+    pub to: i64,
+}
+
+impl History {
+    /// Renumbers the revisions from `bump.to` on to continue at `bump.from`, and allows for the bump's compaction from the time
+    /// `not_before`. A response with a skipped revision keeps it, so the check still reports it.
+    pub fn remove_bump(&mut self, bump: Bump, not_before: u64) {
+        for op in &mut self.ops {
+            bump.request(&mut op.request);
+            if let Outcome::Done(done) = &mut op.outcome {
+                bump.observed(&mut done.revision);
+                bump.answer(&mut done.answer);
+            }
+        }
+        for record in &mut self.watches {
+            record.whole_to.iter_mut().for_each(|revision| bump.observed(revision));
+            for session in &mut record.sessions {
+                bump.next_event(&mut session.request.start_revision);
+                for message in &mut session.messages {
+                    bump.observed(&mut message.revision);
+                    match &mut message.told {
+                        Told::Events { events, .. } => bump.events(events),
+                        Told::Cancelled { compact_revision, .. } => bump.next_event(compact_revision),
+                        Told::Created | Told::Progress => {}
+                    }
+                }
+            }
+        }
+        for step in &mut self.log.steps {
+            bump.observed(&mut step.revision);
+            bump.events(&mut step.events);
+        }
+        let (request, outcome) = (Request::Compact { revision: bump.from + 1 }, Outcome::Unknown);
+        self.ops.push(Op { client: u32::MAX, node: 0, session: 0, invoked: not_before, returned: 0, request, outcome });
+    }
+}
+
+impl Bump {
+    fn observed(self, revision: &mut i64) {
+        if *revision >= self.to {
+            *revision -= self.to - self.from;
+        }
+    }
+
+    /// A skipped revision is as compacted as the one before the bump.
+    fn requested(self, revision: &mut i64) {
+        *revision = (*revision).min(self.from) + (*revision - self.to).max(0);
+    }
+
+    /// A revision from which events are wanted. The bump itself has none.
+    fn next_event(self, revision: &mut i64) {
+        if *revision > self.from {
+            *revision = self.from + (*revision - self.to).max(1);
+        }
+    }
+
+    fn key_values<'a>(self, kvs: impl IntoIterator<Item = &'a mut KeyValue>) {
+        for kv in kvs {
+            self.observed(&mut kv.create_revision);
+            self.observed(&mut kv.mod_revision);
+        }
+    }
+
+    fn events(self, events: &mut [Event]) {
+        self.key_values(events.iter_mut().flat_map(|event| event.kv.iter_mut().chain(&mut event.prev_kv)));
+    }
+
+    fn request(self, request: &mut Request) {
+        match request {
+            Request::Range(range) => self.requested(&mut range.revision),
+            Request::Compact { revision } => self.requested(revision),
+            Request::Txn(txn) => self.txn(txn),
+            _ => {}
+        }
+    }
+
+    fn txn(self, txn: &mut TxnRequest) {
+        for compare in &mut txn.compare {
+            if let Some(TargetUnion::ModRevision(revision) | TargetUnion::CreateRevision(revision)) =
+                &mut compare.target_union
+            {
+                self.observed(revision);
+            }
+        }
+        for op in txn.success.iter_mut().chain(&mut txn.failure) {
+            match &mut op.request {
+                Some(OpRequest::RequestRange(range)) => self.requested(&mut range.revision),
+                Some(OpRequest::RequestTxn(nested)) => self.txn(nested),
+                _ => {}
+            }
+        }
+    }
+
+    fn answer(self, answer: &mut Answer) {
+        match answer {
+            Answer::Put { prev } => self.key_values(prev),
+            Answer::DeleteRange { prevs, .. } => self.key_values(prevs),
+            Answer::Range(range) => self.key_values(&mut range.kvs),
+            Answer::Txn { responses, .. } => responses.iter_mut().for_each(|response| self.answer(response)),
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Done, Log, steps};
+    use netsy_api::etcdserverpb::PutRequest;
+
+    /// One put of a new key at each revision.
+    fn history(revisions: [i64; 2]) -> History {
+        let mut history = History::default();
+        let mut events = Vec::new();
+        for (time, revision) in [10, 20].into_iter().zip(revisions) {
+            let key = bytes::Bytes::from(format!("k{time}"));
+            let request = Request::Put(PutRequest { key: key.clone(), ..PutRequest::default() });
+            let outcome = Outcome::Done(Done { revision, answer: Answer::Put { prev: None } });
+            history.ops.push(Op {
+                client: 1,
+                node: 1,
+                session: 1,
+                invoked: time,
+                returned: time + 1,
+                request,
+                outcome,
+            });
+            let kv =
+                KeyValue { key, create_revision: revision, mod_revision: revision, version: 1, ..KeyValue::default() };
+            events.push(Event { kv: Some(kv), ..Event::default() });
+        }
+        history.log = Log::new(steps(events));
+        history
+    }
+
+    #[test]
+    fn only_the_declared_gap_is_accepted() {
+        let passes = |revisions, bump: Option<Bump>| {
+            let mut history = history(revisions);
+            bump.into_iter().for_each(|bump| history.remove_bump(bump, 15));
+            history.check().is_empty()
+        };
+        let bump = Some(Bump { from: 2, to: 1000 });
+        assert!(passes([2, 1001], bump));
+        assert!(!passes([2, 1001], None));
+        assert!(!passes([2, 1002], bump), "a revision after the bump is missing");
+        assert!(!passes([2, 500], bump), "a skipped revision was issued");
+    }
+}
