@@ -63,19 +63,19 @@ fn rows() -> Vec<Row> {
         row("all lose power", Waits, Waits, &[crash(0, kept), crash(1, kept), crash(2, kept)]),
         Row {
             faults: [(FROM, Fault::StopAll { down: length })].into_iter().chain(thrown_away).collect(),
-            ..row("all are stopped (SIGTERM), and their disks thrown away", Waits, Waits, &[])
+            ..row("all are stopped (SIGTERM), and their disks discarded", Waits, Waits, &[])
         },
         row(
-            "the disks of a majority are lost at once, without a stop",
+            "the disks of a majority are lost at once, without a shutdown",
             Halts,
             GoesOn,
             &[crash(0, wiped), crash(1, wiped)],
         ),
-        row("the bucket is out", GoesOn, Waits, &[Fault::StoreDown { length }]),
-        Row { weather: slow, ..row("the bucket is slow, or fails now and then", GoesOn, GoesOn, &[]) },
-        row("the Primary alone does not reach the bucket", GoesOn, GoesOn, &[Fault::CutStore { node: 0, length }]),
-        row("the network is cut", GoesOn, GoesOn, &[Fault::Isolate { node: 0, length }]),
-        row("a process stands still, and goes on", GoesOn, GoesOn, &[Fault::Pause { node: 0, length }]),
+        row("the bucket is unavailable", GoesOn, Waits, &[Fault::StoreDown { length }]),
+        Row { weather: slow, ..row("the bucket is slow, or fails intermittently", GoesOn, GoesOn, &[]) },
+        row("only the Primary cannot reach the bucket", GoesOn, GoesOn, &[Fault::CutStore { node: 0, length }]),
+        row("the network is partitioned", GoesOn, GoesOn, &[Fault::Isolate { node: 0, length }]),
+        row("a process pauses, then resumes", GoesOn, GoesOn, &[Fault::Pause { node: 0, length }]),
         Row {
             faults: vec![(FROM, crash(0, kept)), jump(0), (FROM + 7_000, crash(1, kept)), (FROM + 7_050, jump(1).1)],
             ..row("a clock is wrong, or jumps", GoesOn, GoesOn, &[])

@@ -95,6 +95,7 @@ pub(crate) struct Driver {
     context: Context,
 }
 
+#[expect(clippy::large_enum_variant, reason = "nearly every output is a command, and a box would cost an allocation")]
 enum Output {
     Engine(Command),
     /// The log thread accepts proposals for this term.

@@ -256,7 +256,7 @@ async fn status_in_a_terminal_is_that_of_the_node_that_is_asked() {
     assert!(seen["cluster"]["quorum_late"].is_boolean() && seen["database"]["keys"] == 1, "{seen:#}");
     assert!(!seen.to_string().contains("app/"), "{seen:#}");
     let shown = nodes.command(plain, &["status"]).expect("a status");
-    assert!(shown.ends_with("  1     1         app/\\x1b/\n"), "{shown}");
+    assert!(shown.ends_with("  1     1         app/\\u{1b}/\n"), "{shown}");
     let health = nodes.node(plain).health_address().to_owned();
     let shown = nodes.program(&["status", "--endpoints", &health]).expect("a status from the health port");
     assert!(shown.contains("largest prefixes\n  unavailable") && !shown.contains("app/"), "{shown}");
