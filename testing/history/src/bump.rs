@@ -30,11 +30,15 @@ impl History {
             record.whole_to.iter_mut().for_each(|revision| bump.observed(revision));
             for session in &mut record.sessions {
                 bump.next_event(&mut session.request.start_revision);
+                // The bump cancels even a watch that is up to date, which no other compaction may do.
+                session.messages.retain(
+                    |message| !matches!(message.told, Told::Cancelled { compact_revision, .. } if compact_revision == bump.to),
+                );
                 for message in &mut session.messages {
                     bump.observed(&mut message.revision);
                     match &mut message.told {
                         Told::Events { events, .. } => bump.events(events),
-                        Told::Cancelled { compact_revision, .. } => bump.next_event(compact_revision),
+                        Told::Cancelled { compact_revision, .. } => bump.observed(compact_revision),
                         Told::Created | Told::Progress => {}
                     }
                 }
