@@ -150,7 +150,7 @@ fn bench(address: SocketAddr, line: &str) -> Output {
         .arg("run")
         .args(line.split_ascii_whitespace())
         .args(["--endpoint", &address.to_string(), "--server-pid", &pid, "--rounds", "1", "--json", "-"])
-        .args(["--warmup", "0.05", "--seconds", "20"])
+        .args(["--warmup", "0.05", "--seconds", "300"])
         .output()
         .unwrap()
 }
