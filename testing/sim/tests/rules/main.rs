@@ -10,4 +10,7 @@ mod logs;
 mod promises;
 mod reads;
 mod recoveries;
+mod replicas;
 mod roles;
+mod stops;
+mod transfers;

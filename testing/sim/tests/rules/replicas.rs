@@ -1,0 +1,229 @@
+//! Section 4 of docs/protocol.md: late quorums, replicas that are far behind, and which replica writes snapshots.
+
+use crate::bench::{Bench, manifest, primary, process, replica, run, welcome};
+use crate::transfers::says_building;
+use crate::transfers::wishes_for_another;
+use netsy_api::ids::{LogIndex, Term};
+use netsy_protocol::command::{Command, Report, StoreCall};
+use netsy_protocol::config::Settings;
+use netsy_protocol::event::{Event, StreamId};
+use netsy_protocol::message::{Alive, Beat, ToPrimary, ToReplica};
+
+#[test]
+fn a_late_quorum_is_forgotten_where_copies_count_no_more() {
+    // An operator changes to quorum 0 because the voters are late. Later the Primary alone loses the bucket.
+    let mut bench = primary(None);
+    bench.hold_uploads = true;
+    assert!(bench.append(11));
+    bench.pass(600);
+    assert!(bench.engine.status(bench.now).quorum_late);
+    bench.hold_uploads = false;
+    bench.tell(Event::SetCluster { quorum: Some(0), copies_min: None });
+    bench.pass(300);
+    assert_eq!(bench.manifest.quorum, 0);
+    assert!(!bench.engine.status(bench.now).quorum_late);
+    (bench.out, bench.hold_uploads) = (true, true);
+    assert!(bench.append(12));
+    bench.pass(5_000);
+    assert!(wishes_for_another(&bench));
+}
+
+/// Writes without a pause: whenever the Primary looks, there is an entry that the replicas do not have yet.
+fn write_on(bench: &mut Bench, entries: std::ops::Range<u64>) {
+    for last in entries {
+        assert!(bench.append(last));
+        bench.pass(50);
+        bench.receipt(1, 1, last);
+        bench.receipt(2, 2, last);
+    }
+}
+
+#[test]
+fn writes_wait_for_the_quorum_again_though_they_never_pause() {
+    let mut bench = primary(None);
+    bench.hold_uploads = true;
+    assert!(bench.append(11));
+    bench.pass(600);
+    assert!(bench.engine.status(bench.now).quorum_late);
+    write_on(&mut bench, 12..52);
+    assert!(!bench.engine.status(bench.now).quorum_late);
+}
+
+#[test]
+fn rare_writes_to_slow_voters_do_not_change_their_way_each_time() {
+    let mut bench = primary(None);
+    // Every three seconds a write, which both replicas have after 0.7 s.
+    for last in 11..31 {
+        assert!(bench.append(last));
+        for tenth in 0..30 {
+            bench.pass(100);
+            for (n, stream) in [(1, 1), (2, 2)] {
+                says_building(&mut bench, stream, false);
+                if tenth == 6 {
+                    bench.receipt(n, stream, last);
+                }
+            }
+        }
+    }
+    let late = bench.seen.iter().filter(|c| matches!(c, Command::Report(Report::QuorumLate))).count();
+    assert!((1..6).contains(&late), "{late} times");
+    assert!(bench.engine.status(bench.now).quorum_late);
+    // It does not stay so.
+    for _ in 0..60 {
+        bench.pass(100);
+        says_building(&mut bench, 1, false);
+        says_building(&mut bench, 2, false);
+    }
+    assert!(!bench.engine.status(bench.now).quorum_late);
+}
+
+#[test]
+fn a_replica_gets_its_vote_though_writes_never_pause() {
+    let mut bench = Bench::new(manifest(5, 0, &[0, 1], -1), &[(1, 10)], 10, None);
+    assert!(bench.append(11));
+    bench.follow(1, 1, &[(1, 10)], 10);
+    bench.follow(2, 2, &[(1, 10)], 10);
+    write_on(&mut bench, 12..52);
+    assert!(bench.manifest.names(&process(2).voter()));
+}
+
+#[test]
+fn a_replica_that_keeps_up_makes_the_snapshots_and_one_that_is_gone_does_not() {
+    let told = |bench: &Bench| -> Vec<(u64, bool)> {
+        let frames = bench.seen.iter().filter_map(|c| match c {
+            Command::ToReplica { stream, frame: ToReplica::Beat(beat) } => Some((stream.0, beat.snapshots)),
+            _ => None,
+        });
+        let all: Vec<_> = frames.collect();
+        all[all.len().saturating_sub(2)..].to_vec()
+    };
+    let mut alone = Bench::new(manifest(5, 0, &[0], -1), &[(1, 10)], 10, None);
+    alone.pass(6_000);
+    assert!(alone.engine.makes_snapshots(), "nobody else is there");
+    let mut bench = primary(None);
+    let alive = |bench: &mut Bench, stream| {
+        bench.tell(Event::FromReplica { stream: StreamId(stream), frame: ToPrimary::Alive(Alive::default()) });
+    };
+    for _ in 0..10 {
+        alive(&mut bench, 1);
+        alive(&mut bench, 2);
+        bench.pass(200);
+    }
+    assert!(!bench.engine.makes_snapshots());
+    assert_eq!(told(&bench), [(1, true), (2, false)]);
+    bench.tell(Event::StreamClosed(StreamId(1)));
+    for _ in 0..10 {
+        alive(&mut bench, 2);
+        bench.pass(200);
+    }
+    assert_eq!(told(&bench)[1], (2, true));
+    bench.tell(Event::StreamClosed(StreamId(2)));
+    bench.pass(1_000);
+    assert!(bench.engine.makes_snapshots());
+}
+
+#[test]
+fn a_replica_that_cannot_make_the_snapshots_hands_them_back() {
+    let mut bench = primary(None);
+    // Who can is asked; nobody: the Primary does it.
+    for (n1, n2, maker) in [(true, true, Some(1)), (false, true, Some(2)), (true, true, Some(2)), (false, false, None)]
+    {
+        for _ in 0..5 {
+            for (stream, can) in [(1, n1), (2, n2)] {
+                let alive = Alive { no_snapshots: !can, ..Alive::default() };
+                bench.tell(Event::FromReplica { stream: StreamId(stream), frame: ToPrimary::Alive(alive) });
+            }
+            bench.pass(200);
+        }
+        let asked = [1, 2].into_iter().find(|stream| bench.engine.beat(StreamId(*stream)).snapshots);
+        assert_eq!((asked, bench.engine.makes_snapshots()), (maker, maker.is_none()), "{n1} {n2}");
+    }
+
+    let (mut bench, stream) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
+    let beat = |bench: &mut Bench| {
+        let beat = Beat { term: Term(5), commit: LogIndex(10), store_age: Some(0), watch_floor: None, snapshots: true };
+        bench.tell(Event::FromPrimary { stream, frame: ToReplica::Beat(beat) });
+        bench.engine.makes_snapshots()
+    };
+    assert!(beat(&mut bench));
+    bench.tell(Event::SnapshotsFailed);
+    assert!(!beat(&mut bench));
+    let told = bench.seen.iter().rev().find_map(|c| match c {
+        Command::ToPrimary { frame: ToPrimary::Alive(alive), .. } => Some(alive.no_snapshots),
+        _ => None,
+    });
+    assert_eq!(told, Some(true), "at once");
+    for _ in 0..600 {
+        bench.pass(1_000);
+        beat(&mut bench);
+    }
+    assert!(beat(&mut bench), "it may be well again");
+}
+
+#[test]
+fn a_replica_that_lacks_much_is_sent_to_object_storage() {
+    let sent_away = |bench: &mut Bench, n, stream, log: &[(u64, u64)], may_load| {
+        bench.hello(n, stream, log, may_load);
+        let to = StreamId(stream);
+        let mut frames = bench.seen.iter().filter_map(|c| match c {
+            Command::ToReplica { stream, frame } if *stream == to => Some(frame),
+            _ => None,
+        });
+        matches!(frames.next_back(), Some(ToReplica::LoadObjectLog))
+    };
+    let mut bench = primary(None);
+    assert!(!sent_away(&mut bench, 3, 3, &[], true), "nobody knows how much that is");
+    // Four entries are not too much, five are.
+    bench.engine.set_entry_bytes(Settings::default().stream_bytes_max / 4);
+    assert!(!sent_away(&mut bench, 3, 4, &[(1, 6)], true));
+    assert!(sent_away(&mut bench, 3, 5, &[(1, 5)], true));
+    assert!(!sent_away(&mut bench, 3, 6, &[(1, 5)], false), "it was there, or does not reach it");
+    // What is not in object storage is not to be had there.
+    bench.hold_uploads = true;
+    assert!(bench.append(20));
+    assert!(!sent_away(&mut bench, 3, 7, &[(1, 6)], true));
+    bench.engine.chunk_failed(bench.now, Term(5));
+    assert!(!sent_away(&mut bench, 3, 8, &[(1, 5)], true), "it does not answer");
+}
+
+#[test]
+fn a_replica_that_was_sent_to_object_storage_is_streamed_the_rest() {
+    let (mut bench, stream) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
+    let last = |bench: &Bench| {
+        let mut hellos = bench.seen.iter().filter_map(|c| match c {
+            Command::Follow { stream, hello, .. } => Some((*stream, hello.may_load)),
+            _ => None,
+        });
+        hellos.next_back().expect("it follows")
+    };
+    assert!(last(&bench).1);
+    bench.tell(Event::FromPrimary { stream, frame: ToReplica::LoadObjectLog });
+    bench.pass(100);
+    assert!(bench.seen.iter().any(|c| matches!(c, Command::Store { what: StoreCall::LoadLog, .. })));
+    let (again, may_load) = last(&bench);
+    assert!(again != stream && !may_load, "once: or it would never follow a Primary that writes faster than it reads");
+    bench.tell(welcome(again, 10, run(1, 10), 10));
+    bench.tell(Event::StreamClosed(again));
+    bench.pass(100);
+    assert!(last(&bench).1, "the next time");
+    // Without object storage it does not ask to be sent there.
+    let (at, _) = last(&bench);
+    bench.engine.chunk_failed(bench.now, Term(5));
+    bench.hold_reads = true;
+    bench.tell(Event::StreamClosed(at));
+    bench.pass(100);
+    assert!(!last(&bench).1);
+}
+
+#[test]
+fn a_primary_whose_long_entry_is_on_its_way_is_not_silent() {
+    let (mut bench, stream) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
+    let left = |bench: &Bench| bench.seen.iter().any(|c| matches!(c, Command::CloseStream(id) if *id == stream));
+    for _ in 0..30 {
+        bench.pass(100);
+        bench.engine.heard(bench.now, stream);
+    }
+    assert!(!left(&bench));
+    bench.pass(1_200);
+    assert!(left(&bench));
+}

@@ -1,0 +1,187 @@
+//! Section 4 of docs/protocol.md: graceful shutdown.
+
+use crate::bench::{Bench, manifest, node, process, run};
+use netsy_api::ids::{LogIndex, Term};
+use netsy_protocol::command::{Command, Report, StoreCall};
+use netsy_protocol::engine::Creating;
+use netsy_protocol::event::{Event, StoreResult};
+use netsy_protocol::message::{HandOverReason, Message, NodeReport};
+
+#[test]
+fn who_has_left_follows_until_it_is_finished_and_takes_part_in_no_election() {
+    let stopping = |voters: &[u8]| {
+        let mut bench = Bench::with(manifest(5, 1, voters, -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
+        bench.pass(100);
+        bench.tell(Event::Stop);
+        bench.pass(500);
+        bench
+    };
+    let left = |bench: &Bench| bench.seen.iter().filter(|c| matches!(c, Command::Left)).count();
+    let elects = |bench: &Bench| bench.seen.iter().any(|c| matches!(c, Command::Report(Report::ElectionBegan { .. })));
+    // Still a voter: it goes nowhere, and elects where that is needed.
+    let mut bench = stopping(&[0, 1]);
+    assert_eq!(left(&bench), 0);
+    bench.message(1, Message::PromiseAsk { election: 1, term: Term(6) });
+    assert!(bench.promised().is_some());
+    // No voter any more. The last Primary goes: the bucket is the whole cluster, and there is nobody to elect.
+    let mut bench = stopping(&[]);
+    assert_eq!(left(&bench), 1);
+    assert!(!bench.seen.iter().any(|c| matches!(c, Command::Stopped { .. })));
+    bench.tell(Event::PeerDown(node(1)));
+    bench.pass(3_000);
+    bench.message(2, Message::PromiseAsk { election: 1, term: Term(6) });
+    assert_eq!(bench.promised(), None);
+    assert!(!elects(&bench) && bench.swaps.is_empty());
+    bench.tell(Event::Finish);
+    assert!(bench.seen.iter().any(|c| matches!(c, Command::Stopped { undone } if undone.is_empty())));
+    assert_eq!(left(&bench), 1);
+}
+
+#[test]
+fn the_last_primary_that_has_paused_writes_to_stop_waits_for_nobody() {
+    let mut bench = Bench::new(manifest(5, 0, &[0], -1), &[(1, 10)], 10, None);
+    // Longer than a new Primary waits for the leases of the one before.
+    bench.pass(5_000);
+    bench.hold_uploads = true;
+    assert!(bench.append(11));
+    bench.tell(Event::Stop);
+    assert_eq!(bench.engine.may_create(Term(5)), Creating::Paused);
+    // Another node is started while the last entries go up.
+    bench.follow(1, 1, &[(1, 10)], 10);
+    let next = bench.log_end.seq.next();
+    bench.engine.chunk_landed(bench.now, Term(5), next, LogIndex(11));
+    bench.pump();
+    bench.pass(500);
+    assert!(bench.manifest.voters.is_empty());
+    assert!(bench.seen.iter().any(|c| matches!(c, Command::Left)));
+}
+
+#[test]
+fn a_stop_does_not_wait_for_a_take_over_that_does_not_come_about() {
+    // After all were stopped, or lost, the bucket has everything. A voter's copies may be needed.
+    let nobody: &[u8] = &[];
+    for (voters, goes) in [(nobody, true), (&[0, 1, 2][..], false)] {
+        let mut bench = Bench::with(manifest(5, 0, voters, -1), &[(1, 10)], 5, None, |bench| {
+            bench.hold_uploads = true;
+            bench.log_end.last_index = LogIndex(8);
+        });
+        bench.tell(Event::Stop);
+        bench.pass(6_000);
+        assert!(!bench.leads());
+        assert_eq!(bench.seen.iter().any(|c| matches!(c, Command::Left)), goes);
+    }
+}
+
+#[test]
+fn a_node_that_stops_does_not_wait_for_a_cluster_that_there_is_not() {
+    // It cannot be made: the file that it is to begin with is none, for example.
+    let mut bench = Bench::with(manifest(5, 1, &[1], -1), &[], 0, None, |bench| bench.hold_reads = true);
+    bench.tell(Event::Stop);
+    for _ in 0..10 {
+        for call in std::mem::take(&mut bench.held_reads) {
+            bench.tell(Event::StoreDone { call, result: StoreResult::Manifest(None) });
+        }
+        bench.pass(100);
+    }
+    assert!(bench.seen.iter().any(|c| matches!(c, Command::Left)));
+}
+
+pub fn report(n: u8) -> NodeReport {
+    NodeReport {
+        process: process(n),
+        address: String::new(),
+        promised: Term(5),
+        end: run(1, 10),
+        leads: None,
+        hears: None,
+        store_age: None,
+        stopping: false,
+    }
+}
+
+#[test]
+fn who_came_is_elected_while_the_last_primary_that_stopped_finishes_its_requests() {
+    let elects = |bench: &Bench| bench.seen.iter().any(|c| matches!(c, Command::Report(Report::ElectionBegan { .. })));
+    // Their answers may take as long as a graceful stop may.
+    for has_left in [false, true] {
+        let mut last = manifest(5, 1, &[], -1);
+        last.released = has_left.then_some(process(1).session);
+        let mut bench = Bench::with(last, &[(1, 10)], 10, None, |bench| bench.elector = true);
+        for _ in 0..20 {
+            let leads = Some((Term(5), true));
+            let report = NodeReport { leads, store_age: Some(0), stopping: has_left, ..report(1) };
+            bench.message(1, Message::Report(report));
+            bench.pass(100);
+        }
+        assert_eq!(elects(&bench), has_left);
+    }
+    // The same where that Primary is the Elector, too.
+    let mut bench = Bench::with(manifest(5, 0, &[0], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
+    bench.pass(5_000);
+    bench.tell(Event::Stop);
+    bench.pass(1_000);
+    assert!(bench.seen.iter().any(|c| matches!(c, Command::Left)));
+    assert!(!elects(&bench), "nobody is there");
+    bench.message(1, Message::Report(report(1)));
+    bench.pass(100);
+    assert!(elects(&bench));
+}
+
+#[test]
+fn an_elector_that_stops_ends_the_election_that_is_under_way() {
+    let mut bench = Bench::with(manifest(5, 1, &[1, 2], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
+    let go_on = |bench: &mut Bench| {
+        for _ in 0..5 {
+            let leads = Some((Term(5), true));
+            bench.message(1, Message::Report(NodeReport { leads, store_age: Some(0), ..report(1) }));
+            bench.pass(100);
+        }
+    };
+    go_on(&mut bench);
+    bench.tell(Event::Stop);
+    go_on(&mut bench);
+    assert!(bench.seen.iter().any(|c| matches!(c, Command::Left)));
+    // The Primary stops, too.
+    bench.message(1, Message::HandOver { term: Term(5), to: Some(node(2)), reason: HandOverReason::Planned });
+    let election = bench.seen.iter().rev().find_map(|c| match c {
+        Command::Send { message: Message::PromiseAsk { election, .. }, .. } => Some(*election),
+        _ => None,
+    });
+    let election = election.expect("an election began");
+    bench.tell(Event::Finish);
+    let ended = |bench: &Bench| bench.seen.iter().any(|c| matches!(c, Command::Stopped { .. }));
+    assert!(!ended(&bench), "n1 and n2 may have promised");
+    for n in [1, 2] {
+        let (term, process, end) = (Term(6), process(n), run(1, 10));
+        let (stopping, store_age, building) = (n == 1, Some(0), false);
+        bench.message(n, Message::Promised { election, term, process, end, stopping, store_age, building });
+    }
+    assert_eq!(bench.manifest.primary, process(2));
+    bench.pass(300);
+    assert!(ended(&bench));
+}
+
+#[test]
+fn an_elector_that_cannot_be_marked_as_stopped_leaves_its_lock_to_others() {
+    let mut bench = Bench::with(manifest(5, 1, &[1, 2], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
+    let go_on = |bench: &mut Bench| {
+        for _ in 0..5 {
+            let leads = Some((Term(5), true));
+            bench.message(1, Message::Report(NodeReport { leads, store_age: Some(0), ..report(1) }));
+            bench.pass(100);
+        }
+    };
+    go_on(&mut bench);
+    bench.tell(Event::Stop);
+    go_on(&mut bench);
+    assert!(bench.seen.iter().any(|c| matches!(c, Command::Left)));
+    bench.out = true;
+    let before = bench.seen.len();
+    bench.tell(Event::Finish);
+    bench.pass(3_000);
+    let after = &bench.seen[before..];
+    assert!(!after.iter().any(|c| matches!(c, Command::Stopped { .. })));
+    assert!(after.iter().any(|c| matches!(c, Command::Send { message: Message::ElectorResigns { .. }, .. })));
+    let renews = |c: &Command| matches!(c, Command::Store { what: StoreCall::SwapLock { .. }, .. });
+    assert!(!after.iter().any(renews), "nobody else could take it");
+}

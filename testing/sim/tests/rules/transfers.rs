@@ -1,0 +1,376 @@
+//! Section 4 of docs/protocol.md: leadership transfer, and the disk and bucket faults that cause it.
+
+use crate::bench::{Bench, holds, manifest, node, primary, process, replica, run};
+use crate::stops::report;
+use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, NodeId, Term};
+use netsy_protocol::command::{Command, Report};
+use netsy_protocol::engine::Creating;
+use netsy_protocol::event::{Event, StoreResult, StreamId};
+use netsy_protocol::message::{Alive, HandOverReason, Message, NodeReport, ToPrimary};
+use netsy_protocol::mutant::Mutant;
+
+/// To whom the Elector was asked to give the next term.
+fn wished(bench: &Bench) -> Option<NodeId> {
+    bench.seen.iter().find_map(|c| match c {
+        Command::Send { message: Message::HandOver { to, .. }, .. } => to.clone(),
+        _ => None,
+    })
+}
+
+#[test]
+fn a_primary_whose_disk_is_full_hands_over_to_one_that_can_write() {
+    let mut bench = primary(None);
+    bench.hold_disk = true;
+    assert!(bench.append(11));
+    // n1 and n2 hold the entry, which is thereby committed; n0's own disk has no room for it.
+    bench.receipt(1, 1, 11);
+    bench.receipt(2, 2, 11);
+    assert_eq!(bench.shown(), 11);
+    bench.tell(Event::DiskFull(true));
+    bench.pass(500);
+    assert_eq!(wished(&bench), None, "a disk may be full for a moment");
+    for _ in 0..40 {
+        bench.pass(100);
+        bench.receipt(1, 1, 11);
+        bench.receipt(2, 2, 11);
+    }
+    assert!(wished(&bench).is_some_and(|to| to != node(0)), "it hands over");
+    assert_eq!(bench.engine.may_create(Term(5)), Creating::Paused);
+}
+
+/// A replica says whether its state is still being built.
+pub fn says_building(bench: &mut Bench, stream: u64, building: bool) {
+    let alive = Alive { building, ..Alive::default() };
+    bench.tell(Event::FromReplica { stream: StreamId(stream), frame: ToPrimary::Alive(alive) });
+}
+
+#[test]
+fn a_primary_hands_over_to_one_whose_state_is_built_if_there_is_one() {
+    let next = |n1, n2| {
+        let mut bench = primary(None);
+        assert!(bench.append(11));
+        bench.tell(Event::DiskFull(true));
+        for _ in 0..40 {
+            for (n, stream, building) in [(1, 1, n1), (2, 2, n2)] {
+                bench.receipt(n, stream, 11);
+                says_building(&mut bench, stream, building);
+            }
+            bench.pass(100);
+        }
+        wished(&bench)
+    };
+    assert_eq!(next(false, false), Some(node(2)));
+    assert_eq!(next(false, true), Some(node(1)));
+    assert_eq!(next(true, true), Some(node(2)), "there is no other");
+    // An operator may want it all the same.
+    let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
+    bench.pass(100);
+    bench.follow(1, 1, &[(1, 10)], 10);
+    bench.follow(2, 2, &[(1, 10)], 10);
+    says_building(&mut bench, 2, true);
+    bench.tell(Event::MovePrimary(Some(node(2))));
+    assert!(!bench.seen.iter().any(|c| matches!(c, Command::Report(Report::Declined(_)))));
+}
+
+#[test]
+fn a_replica_gets_its_vote_once_its_state_is_built_unless_the_primary_is_alone() {
+    let votes = |bench: &Bench, n| bench.manifest.names(&process(n).voter());
+    // Longer than a new Primary waits for the leases of the one before.
+    let go_on = |bench: &mut Bench, replicas: &[(u8, bool)]| {
+        for _ in 0..40 {
+            for (n, building) in replicas {
+                bench.receipt(*n, u64::from(*n), 10);
+                says_building(bench, u64::from(*n), *building);
+            }
+            bench.pass(100);
+        }
+    };
+    let begin = |manifest, replicas: &[(u8, bool)]| {
+        let mut bench = Bench::new(manifest, &[(1, 10)], 10, None);
+        for (n, building) in replicas {
+            bench.follow(*n, u64::from(*n), &[(1, 10)], 10);
+            says_building(&mut bench, u64::from(*n), *building);
+        }
+        go_on(&mut bench, replicas);
+        bench
+    };
+    let mut bench = begin(manifest(5, 0, &[0, 1], -1), &[(1, false), (2, true)]);
+    assert!(votes(&bench, 1) && !votes(&bench, 2));
+    go_on(&mut bench, &[(1, false), (2, false)]);
+    assert!(votes(&bench, 2));
+    go_on(&mut bench, &[(1, true), (2, true)]);
+    assert!(votes(&bench, 1) && votes(&bench, 2), "nobody loses a vote for that");
+    let bench = begin(manifest(5, 0, &[0], -1), &[(1, true)]);
+    assert!(votes(&bench, 1), "nobody else could follow");
+    // A vote that was lost with its database is no better.
+    let mut lost = manifest(5, 0, &[0, 1, 2], -1);
+    lost.voters[2].incarnation = Incarnation(99);
+    let bench = begin(lost, &[(1, false), (2, true)]);
+    assert!(votes(&bench, 2));
+}
+
+#[test]
+fn a_replica_says_at_once_whether_its_state_is_still_being_built() {
+    let (mut bench, stream) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
+    for building in [true, false, true] {
+        let before = bench.seen.len();
+        bench.tell(Event::Building(building));
+        bench.tell(Event::Building(building));
+        let told = bench.seen[before..].iter().filter_map(|c| match c {
+            Command::ToPrimary { frame: ToPrimary::Alive(alive), .. } => Some(alive.building),
+            _ => None,
+        });
+        assert_eq!(told.collect::<Vec<_>>(), [building]);
+    }
+    // The next Primary hears it first of all.
+    bench.tell(Event::StreamClosed(stream));
+    bench.pass(100);
+    let hello = bench.seen.iter().rev().find_map(|c| match c {
+        Command::Follow { hello, .. } => Some(hello),
+        _ => None,
+    });
+    assert!(hello.expect("it follows again").building);
+}
+
+#[test]
+fn a_disk_that_has_room_again_keeps_its_primary() {
+    let mut bench = primary(None);
+    bench.tell(Event::DiskFull(true));
+    bench.pass(800);
+    bench.tell(Event::DiskFull(false));
+    bench.pass(3_000);
+    assert_eq!(wished(&bench), None);
+    assert_eq!(bench.engine.may_create(Term(5)), Creating::Yes);
+}
+
+#[test]
+fn no_hand_over_without_an_elector_or_object_storage() {
+    // Nobody was heard as Elector.
+    let mut bench = primary(None);
+    bench.tell(Event::MovePrimary(Some(node(1))));
+    assert_eq!(bench.engine.may_create(Term(5)), Creating::Yes);
+    assert!(bench.seen.iter().any(|c| matches!(c, Command::Report(Report::Declined(_)))));
+    // With one, writes pause; they go on when nothing comes of it.
+    let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
+    bench.pass(100);
+    bench.follow(1, 1, &[(1, 10)], 10);
+    bench.swap = Some(StoreResult::Unknown);
+    bench.tell(Event::MovePrimary(Some(node(1))));
+    assert_eq!(bench.engine.may_create(Term(5)), Creating::No, "it promised the next term to itself, the Elector");
+    // Without object storage they do not pause.
+    let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
+    bench.pass(100);
+    bench.follow(1, 1, &[(1, 10)], 10);
+    bench.engine.chunk_failed(bench.now, Term(5));
+    bench.tell(Event::MovePrimary(Some(node(1))));
+    assert_eq!(bench.engine.may_create(Term(5)), Creating::Yes);
+}
+
+/// Whether it asked for another Primary, as it does not reach the bucket.
+pub fn wishes_for_another(bench: &Bench) -> bool {
+    bench.seen.iter().any(|c| {
+        matches!(c, Command::Send { message: Message::HandOver { reason, .. }, .. }
+            if *reason == HandOverReason::StoreUnreachable)
+    })
+}
+
+#[test]
+fn a_slow_read_beside_failing_uploads_deposes_no_primary_whose_quorum_commits() {
+    let mut bench = Bench::new(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, None);
+    bench.pass(5_050);
+    bench.follow(1, 1, &[(1, 10)], 10);
+    (bench.hold_uploads, bench.hold_reads) = (true, true);
+    assert!(bench.append(11));
+    for _ in 0..25 {
+        bench.engine.chunk_failed(bench.now, Term(5));
+        bench.pass(100);
+        bench.receipt(1, 1, 11);
+    }
+    assert!(!wishes_for_another(&bench));
+}
+
+#[test]
+fn a_primary_whose_uploads_alone_fail_asks_for_another_where_they_commit() {
+    // The bucket answers everything else. A chunk lands after so many tries.
+    let asks = |mutant, quorum, lands_after| {
+        let mut bench = Bench::new(manifest(5, 0, &[0, 1, 2], quorum), &[(1, 10)], 10, mutant);
+        // Its uploads fail out of step with the reads that succeed.
+        bench.pass(5_050);
+        bench.follow(1, 1, &[(1, 10)], 10);
+        bench.hold_uploads = true;
+        assert!(bench.append(11));
+        for tries in 0..120 {
+            bench.engine.chunk_failed(bench.now, Term(5));
+            if tries == lands_after {
+                bench.engine.chunk_landed(bench.now, Term(5), ChunkSeq(9), LogIndex(11));
+            }
+            bench.pass(100);
+            bench.receipt(1, 1, 11);
+        }
+        wishes_for_another(&bench)
+    };
+    // Flaw 24.
+    holds(Mutant::StoreLossKept, |mutant| asks(mutant, 0, u64::MAX));
+    assert!(!asks(None, 0, 60));
+    assert!(!asks(None, -1, u64::MAX), "the quorum commits: whoever is next would have to upload first");
+}
+
+#[test]
+fn a_primary_whose_uploads_alone_fail_is_replaced_though_it_is_the_elector_too() {
+    let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], 0), &[(1, 10)], 10, None, |bench| bench.elector = true);
+    bench.pass(5_050);
+    bench.follow(1, 1, &[(1, 10)], 10);
+    bench.hold_uploads = true;
+    assert!(bench.append(11));
+    let replaced = (0..150).any(|_| {
+        bench.engine.chunk_failed(bench.now, Term(5));
+        bench.message(1, Message::Report(NodeReport { store_age: Some(0), ..report(1) }));
+        bench.pass(100);
+        bench.seen.iter().any(|c| matches!(c, Command::Report(Report::ElectionBegan { .. })))
+    });
+    assert!(replaced);
+}
+
+#[test]
+fn nobody_is_elected_for_a_primary_without_its_bucket_where_nothing_can_be_written_there() {
+    for read_only in [false, true] {
+        let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], 0), &[(1, 10)], 5, None, |bench| bench.elector = true);
+        bench.read_only = read_only;
+        for _ in 0..30 {
+            let leads = Some((Term(5), true));
+            bench.message(1, Message::Report(NodeReport { leads, ..report(1) }));
+            bench.pass(100);
+        }
+        let before = bench.seen.len();
+        bench.message(1, Message::HandOver { term: Term(5), to: None, reason: HandOverReason::StoreUnreachable });
+        let elects = |c: &Command| matches!(c, Command::Report(Report::ElectionBegan { .. }));
+        assert_eq!(bench.seen[before..].iter().any(elects), !read_only);
+    }
+}
+
+#[test]
+fn no_hand_over_begins_where_its_end_could_not_be_written() {
+    // Its promises would bind the Primary, and writes would wait until another node is Elector.
+    for read_only in [false, true] {
+        let voters = manifest(5, 1, &[0, 1, 2], -1);
+        let mut bench = Bench::with(voters, &[(1, 10)], 5, None, |bench| bench.elector = true);
+        bench.read_only = read_only;
+        for _ in 0..30 {
+            let leads = Some((Term(5), true));
+            bench.message(1, Message::Report(NodeReport { leads, ..report(1) }));
+            bench.pass(100);
+        }
+        bench.message(1, Message::HandOver { term: Term(5), to: Some(node(2)), reason: HandOverReason::Planned });
+        let elects = |c: &Command| matches!(c, Command::Report(Report::ElectionBegan { .. }));
+        assert_eq!(bench.seen.iter().any(elects), !read_only);
+    }
+}
+
+#[test]
+fn a_primary_whose_disk_hangs_hands_over() {
+    let hands_over = |bench: &Bench| {
+        bench.seen.iter().any(|c| matches!(c, Command::Send { message: Message::HandOver { to: Some(_), .. }, .. }))
+    };
+    let mut bench = primary(None);
+    bench.pass(300);
+    bench.hold_disk = true;
+    assert!(bench.append(11));
+    bench.receipt(1, 1, 11);
+    bench.receipt(2, 2, 11);
+    assert_eq!(bench.shown(), 11, "the others are enough");
+    for _ in 0..30 {
+        // They are there, and so is the Elector.
+        bench.pass(100);
+        for (n, stream) in [(1, 1), (2, 2)] {
+            bench.receipt(n, stream, 11);
+        }
+    }
+    let told = |bench: &Bench| {
+        let told = bench.seen.iter().filter_map(|c| match c {
+            Command::Report(Report::DiskHangs(hangs)) => Some(*hangs),
+            _ => None,
+        });
+        told.collect::<Vec<_>>()
+    };
+    assert!(!hands_over(&bench), "it may be slow");
+    assert!(told(&bench).is_empty());
+    for _ in 0..30 {
+        bench.pass(100);
+        for (n, stream) in [(1, 1), (2, 2)] {
+            bench.receipt(n, stream, 11);
+        }
+    }
+    assert!(hands_over(&bench));
+    assert_eq!(told(&bench), [true], "once");
+}
+
+#[test]
+fn a_primary_whose_disk_hangs_with_what_the_engine_did_not_ask_for_hands_over() {
+    let hands_over = |bench: &Bench| {
+        bench.seen.iter().any(|c| matches!(c, Command::Send { message: Message::HandOver { to: Some(_), .. }, .. }))
+    };
+    let mut bench = primary(None);
+    bench.pass(300);
+    let mut go_on = |task: Option<u64>| {
+        bench.tell(Event::DiskTask(task));
+        bench.pass(100);
+        for (n, stream) in [(1, 1), (2, 2)] {
+            bench.receipt(n, stream, 10);
+        }
+        hands_over(&bench)
+    };
+    for task in 0..60 {
+        assert!(!go_on(Some(task)), "it deletes much, and each delete is soon done");
+    }
+    for _ in 0..30 {
+        assert!(!go_on(Some(60)), "it may be slow");
+    }
+    // Writes wait for the log thread: the engine does not hear of them.
+    assert!((0..30).any(|_| go_on(Some(60))));
+}
+
+#[test]
+fn a_disk_does_not_hang_while_the_process_stands_still() {
+    let mut bench = primary(None);
+    bench.pass(300);
+    bench.hold_disk = true;
+    assert!(bench.append(11));
+    bench.pass(300);
+    // It is stopped in the middle of a sync (SIGSTOP), and the first tick comes before the log thread has said anything.
+    bench.now += 60_000;
+    bench.pass(300);
+    bench.sync();
+    bench.pass(300);
+    assert!(!bench.seen.iter().any(|c| matches!(c, Command::Report(Report::DiskHangs(_)))));
+}
+
+#[test]
+fn a_node_whose_disk_takes_nothing_does_not_keep_the_term_that_it_is_to_lead() {
+    let elected = || {
+        let bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, None, |b| b.hold_disk = true);
+        assert!(bench.leads());
+        bench
+    };
+    let steps_down = |bench: &Bench| bench.seen.iter().any(|c| matches!(c, Command::StepDown { term: Term(5), .. }));
+    let followed = |bench: &mut Bench, ms: u64| {
+        for _ in 0..ms / 100 {
+            bench.pass(100);
+            bench.receipt(1, 1, 10);
+        }
+    };
+    let mut hangs = elected();
+    hangs.follow(1, 1, &[(1, 10)], 10);
+    followed(&mut hangs, 3_000);
+    assert!(!steps_down(&hangs), "it may be slow");
+    followed(&mut hangs, 2_000);
+    assert!(steps_down(&hangs));
+    let mut full = elected();
+    full.follow(1, 1, &[(1, 10)], 10);
+    full.tell(Event::DiskFull(true));
+    followed(&mut full, 1_500);
+    assert!(steps_down(&full));
+    let mut alone = elected();
+    alone.tell(Event::DiskFull(true));
+    alone.pass(10_000);
+    assert!(!steps_down(&alone), "nobody else is there: it leads once it can");
+}
