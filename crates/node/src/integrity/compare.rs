@@ -36,7 +36,7 @@ impl Integrity {
         let (mut interval, mut scan_time) = (INTERVAL_MIN, Duration::ZERO);
         loop {
             tokio::time::sleep(interval.max(scan_time * INTERVAL_FACTOR)).await;
-            if self.driver.role().leader().is_none() {
+            if !self.driver.role().has_leader() {
                 continue;
             }
             interval = (interval * 2).min(INTERVAL_MAX);

@@ -72,10 +72,6 @@ impl Handler for PeerHandler {
     }
 
     fn forward(&self, from: &Arc<Remote>, request: ForwardRequest) -> BoxFuture<'static, ForwardReply> {
-        let not_run = |reason: not_run::Reason, node: &Components| {
-            let primary = node.driver.role().leader().as_ref().map(|p| p.as_str().to_string()).unwrap_or_default();
-            ForwardReply::NotRun(NotRun { reason: reason as i32, primary, term: node.driver.role().term().0 })
-        };
         let Some(node) = self.node.upgrade() else {
             return std::future::ready(ForwardReply::NotRun(NotRun::default())).boxed();
         };
@@ -92,14 +88,14 @@ impl Handler for PeerHandler {
             }
             .boxed();
         }
-        if node.driver.role().primary().is_none() {
-            return std::future::ready(not_run(not_run::Reason::NotPrimary, &node)).boxed();
-        }
+        let role = node.driver.role();
         let forwarded = node.forwarded.read().clone();
-        match forwarded {
-            Some(forwarded) => forwarded.run(from.clone(), request),
-            None => std::future::ready(not_run(not_run::Reason::NotPrimary, &node)).boxed(),
+        if let Some(forwarded) = forwarded.filter(|_| role.is_primary()) {
+            return forwarded.run(from.clone(), request);
         }
+        let primary = role.leader().map(|primary| primary.as_str().to_owned()).unwrap_or_default();
+        let not_run = NotRun { reason: not_run::Reason::NotPrimary as i32, primary, term: role.term().0 };
+        std::future::ready(ForwardReply::NotRun(not_run)).boxed()
     }
 
     fn replicate(&self, from: &Arc<Remote>, stream: FollowerStream) -> BoxFuture<'static, ()> {

@@ -118,7 +118,7 @@ impl Snapshotter {
 
     /// Delegates snapshots to another node, if there is one. The Primary writes them only if no replica can.
     fn delegate_snapshots(&self) {
-        if self.driver.role().primary().is_none() {
+        if !self.driver.role().is_primary() {
             tracing::warn!(
                 event = "snapshots_handed_back",
                 "snapshots failed; delegating them to another node for at least 10 minutes"

@@ -44,9 +44,10 @@ pub(crate) async fn snapshots(node: &Arc<Components>) -> Option<Arc<Vec<Snapshot
     let list = &node.status_cache.snapshots;
     let due = {
         let mut listed_at = list.listed_at.lock();
-        listed_at.take_if(|at| at.elapsed() >= REFRESH_INTERVAL);
-        let due = listed_at.is_none();
-        listed_at.get_or_insert_with(Instant::now);
+        let due = listed_at.is_none_or(|at| at.elapsed() >= REFRESH_INTERVAL);
+        if due {
+            *listed_at = Some(Instant::now());
+        }
         due
     };
     if due {
