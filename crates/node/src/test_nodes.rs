@@ -40,7 +40,7 @@ pub(crate) async fn member(folder: &Path, name: &str, buckets: Buckets, adjust: 
 
 /// A node's disk that hangs: its log thread waits for it.
 pub(crate) struct HungDisk {
-    mended: mpsc::Sender<()>,
+    resumed: mpsc::Sender<()>,
     hanging: JoinHandle<Result<(), LogStopped>>,
 }
 
@@ -48,7 +48,7 @@ impl HungDisk {
     /// Once it hangs.
     pub(crate) async fn of(node: &Node) -> Self {
         let (began, begins) = oneshot::channel();
-        let (mended, hangs) = mpsc::channel();
+        let (resumed, hangs) = mpsc::channel();
         let thread = node.0.log_thread.clone();
         let hang = move |_: &mut localdb::Writer| {
             let _ = began.send(());
@@ -57,12 +57,12 @@ impl HungDisk {
         };
         let hanging = tokio::spawn(async move { thread.with(hang).await });
         begins.await.expect("the log thread waits");
-        Self { mended, hanging }
+        Self { resumed, hanging }
     }
 
     /// Returns once the log thread is past it.
-    pub(crate) async fn mend(self) {
-        drop(self.mended);
+    pub(crate) async fn resume(self) {
+        drop(self.resumed);
         self.hanging.await.expect("no panic").expect("the log thread goes on");
     }
 }

@@ -104,7 +104,7 @@ mod tests {
         assert_eq!(loss.update(lost("n3"), at(900)), None);
         assert_eq!(loss.update(None, at(1_000)), None);
         assert_eq!(loss.update(lost("n2"), at(4_000)), None);
-        assert_eq!(loss.update(lost("n2"), at(6_000)), None, "the time runs anew");
+        assert_eq!(loss.update(lost("n2"), at(6_000)), None, "the timer restarts");
         assert_eq!(loss.reported, None);
         // A lasting loss is reported once, and again when it changes.
         assert_eq!(loss.update(lost("n2"), at(9_000)), Some(Change::Lost("n2".into())));

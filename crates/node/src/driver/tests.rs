@@ -145,7 +145,7 @@ async fn writes_wait_for_the_quorum_again_once_it_is_in_time() {
     let disk = HungDisk::of(&b).await;
     a.write(put()).await.expect("the object log has it");
     assert!(a.0.driver.role().primary().is_some_and(|primary| primary.uploads.is_immediate()));
-    disk.mend().await;
+    disk.resume().await;
     by_quorum().await;
     b.finish().await;
     a.finish().await;

@@ -90,7 +90,7 @@ impl Node {
         let node = &self.0;
         let left = node.driver.has_left();
         let empty = || node.registry.manifest().is_some_and(|manifest| manifest.voters.is_empty());
-        left && (node.driver.role().primary().is_some() || empty()) || node.driver.has_stopped() || node.host.is_ended()
+        left && (node.driver.role().is_primary() || empty()) || node.driver.has_stopped() || node.host.is_ended()
     }
 
     /// Whether other nodes are connected.
@@ -134,7 +134,7 @@ mod tests {
         let disk = HungDisk::of(&node).await;
         let ended = tokio::time::timeout(STOP_GRACE * 2, node.finish_in_time()).await;
         assert!(ended.is_ok(), "it waits for the disk");
-        disk.mend().await;
+        disk.resume().await;
     }
 
     #[tokio::test]

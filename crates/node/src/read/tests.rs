@@ -213,7 +213,7 @@ async fn watches_need_what_a_snapshot_is_still_to_show() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(10), told).await.expect("it is told");
+    tokio::time::timeout(Duration::from_secs(10), told).await.expect("the watch catches up");
     node.finish().await;
 }
 

@@ -82,7 +82,7 @@ async fn a_replica_whose_disk_is_slow_does_not_take_its_primary_for_silent() {
     let before = following();
     tokio::time::sleep(2 * b.0.config.heartbeat_interval * b.0.config.degradation_count).await;
     assert_eq!(following(), before, "the stream goes on");
-    disk.mend().await;
+    disk.resume().await;
     b.0.state.wait_applied(a.0.state.applied_index()).await.expect("it has come");
     for node in [b, a] {
         node.finish().await;
@@ -167,7 +167,7 @@ fn a_replica_hears_its_primary_while_entries_are_read_for_it() {
             }
         };
         let (peers, me, mut stream) = stranger(&node, node.0.config.advertise_peer[0].clone()).await;
-        // Nothing is read for now.
+        // Occupy every blocking thread, so that no entries can be read.
         let (release, hangs) = std::sync::mpsc::channel::<()>();
         let hangs = Arc::new(Mutex::new(hangs));
         let (began, mut begins) = mpsc::channel(BLOCKING_THREADS);

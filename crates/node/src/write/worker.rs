@@ -412,7 +412,7 @@ mod tests {
             assert!(began.elapsed() < Duration::from_secs(60), "nobody takes its place");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        disk.mend().await;
+        disk.resume().await;
         for node in [a, b] {
             node.finish().await;
         }
@@ -449,7 +449,7 @@ mod tests {
         node.0.driver.depose(term);
         let result = tokio::time::timeout(Duration::from_secs(5), written).await;
         assert_eq!(result, Ok(Err(Unavailable::NotPrimary.into())), "the next Primary is asked instead");
-        disk.mend().await;
+        disk.resume().await;
         node.serving().await.expect("serves again");
         let key = RangeRequest { key: "k".into(), ..RangeRequest::default() };
         assert_eq!(node.range(&key).await.expect("a read").count, 0, "it is not done later either");
