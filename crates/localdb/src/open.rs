@@ -126,7 +126,10 @@ impl LocalDb {
             damage: OnceLock::new(),
         });
         shared.folder.sync()?;
-        make_room(&conn, path)?;
+        // Preallocation only speeds up syncs, and would dominate a simulated start.
+        if !netsy_runtime::simulation::is_active() {
+            make_room(&conn, path)?;
+        }
         gather_log(&conn).map_err(|e| Error::sqlite(path, "opening", e))?;
         let checkpointer = Checkpointer::start(path, shared.vfs.as_deref())?;
         report_wal_frames(&conn, &checkpointer.state().frames);
@@ -178,7 +181,7 @@ fn check_damage_marker(database: &Path) -> Result<(), Error> {
 
 fn create(conn: &mut Connection, path: &Path, cluster_id: &str) -> Result<State, Error> {
     let mut random = [0; 16];
-    getrandom::fill(&mut random).map_err(Error::Random)?;
+    netsy_runtime::fill_random(&mut random).map_err(Error::Random)?;
     let identity = Identity {
         cluster_id: cluster_id.to_string(),
         incarnation: Incarnation(u128::from_be_bytes(random)),

@@ -290,6 +290,9 @@ impl Writer {
         change: impl FnOnce(&Connection) -> rusqlite::Result<T>,
     ) -> Result<T, Error> {
         self.check_stopped()?;
+        if let Some(error) = netsy_runtime::simulation::disk_error() {
+            return Err(Error::io(self.shared.folder.database(), doing, error));
+        }
         let outcome = {
             let _gate = self.checkpointer.state().gate.lock();
             self.conn.prepare_cached("BEGIN IMMEDIATE").and_then(|mut begin| begin.execute([])).and_then(|_| {

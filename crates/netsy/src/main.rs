@@ -1,9 +1,7 @@
 //! The program: command line, configuration, logs, signals. Nothing here that a library could own.
 
 mod command;
-mod config;
 mod etcd;
-mod input;
 #[cfg(test)]
 mod log_events;
 mod log_filter;
@@ -12,6 +10,7 @@ mod memory;
 mod traces;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
+use netsy::{config, input};
 use std::ffi::OsString;
 use std::process::ExitCode;
 

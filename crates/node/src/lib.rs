@@ -27,6 +27,8 @@
 //!
 //! A component above `driver` reports to it through a trait of its own, such as `write::LogEvents`.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 mod api;
 mod apply;
 mod archive;
@@ -62,11 +64,14 @@ pub use api::{Node, export, membership};
 pub use cluster::identity::Identity;
 pub use config::{NodeConfig, REQUEST_TIMEOUT};
 pub use error::{Ended, ManifestStoreError, NodeError, StartError, Unavailable};
+#[doc(hidden)]
+pub use host::observation::Observation;
 pub use host::{failpoint, open_files};
 pub use integrity::IntegrityStatus;
 pub use lease::LeaseInfo;
 pub use lifecycle::open::Opened;
-pub use lifecycle::peer_handler::PeerListen;
+pub use lifecycle::peer_handler::{PeerEndpoint, PeerListen};
+pub use lifecycle::supervise::{Exit, wait_for_storage};
 pub use propose::WAITING_BYTES_MAX;
 pub use read::KEYS_PER_STEP;
 pub use read::budget::{Reservation, ResponseBudget};

@@ -11,9 +11,10 @@ use crate::write::primary::Primary;
 use crate::write::proposal::{Change, MemoryPermit, Proposal, Response, Written};
 use netsy_mvcc::auth::Caller;
 use netsy_mvcc::{ResultEstimate, WriteRequest};
+use netsy_runtime::simulation::is_mutant;
 use std::sync::Arc;
-use std::time::Instant;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 /// Responses that may wait for a commit. Further writes are refused.
 const WAITING_RESPONSES_MAX: usize = 100_000;
@@ -79,13 +80,15 @@ impl Proposer {
         reservation: &mut Reservation,
     ) -> Result<Written, NodeError> {
         let time = WriteTimer::begin(&self.metrics, primary);
+        let skips_confirmation =
+            is_mutant("UnprovenAnswers") || is_mutant("CommitBeforeProves") && primary.publisher.waiting() > 0;
         let result = self.send(primary, request, Some(permit), reservation).await;
         time.ended(&result);
         let confirmed = match &result {
             Ok(written) => written.made,
             Err(error) => !matches!(error, NodeError::Mvcc(_)),
         };
-        if !confirmed {
+        if !confirmed && !skips_confirmation {
             // Boxed to keep this rare path out of every write's future.
             Box::pin(self.driver.confirm_leadership(primary)).await?;
         }

@@ -206,6 +206,6 @@ fn advised(error: ReadError) -> ReadError {
 
 /// Gigabytes are not for the async threads.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, ReadError> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = netsy_runtime::spawn_blocking(work).await;
     done.map_err(|e| ReadError::bad(keys::BOOTSTRAP, format!("reading it was aborted: {e}")))
 }

@@ -14,6 +14,7 @@ use crate::segment::{CheckedSegment, check_segment};
 use crate::snapshot::{CheckedSnapshot, read_snapshot_manifest};
 use futures::stream::{self, StreamExt};
 use netsy_api::ids::{ChunkSeq, LogIndex, UnixMillis};
+use netsy_runtime::simulation::is_mutant;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 /// Snapshots kept whatever their age: a bad one can be gone around.
@@ -247,7 +248,7 @@ impl Cleaner {
 
     /// The chunks in a segment's range that are still in the log, but for known seals and the newest.
     fn deletable(&self, listing: &LogListing, segment: &ListedSegment) -> Vec<ListedChunk> {
-        let newest = listing.chunks.last().map(|chunk| chunk.seq);
+        let newest = listing.chunks.last().map(|chunk| chunk.seq).filter(|_| !is_mutant("GcNewest"));
         let begin = listing.chunks.partition_point(|chunk| chunk.seq < segment.first);
         let in_range = listing.chunks.iter().skip(begin).take_while(|chunk| chunk.seq <= segment.last);
         in_range.filter(|chunk| Some(chunk.seq) != newest && !self.seals.contains(&chunk.seq)).copied().collect()
@@ -276,7 +277,7 @@ impl Cleaner {
         covered: ChunkSeq,
         report: &mut CleanupReport,
     ) -> Result<(), StoreError> {
-        let newest = listing.chunks.last().map(|chunk| chunk.seq);
+        let newest = listing.chunks.last().map(|chunk| chunk.seq).filter(|_| !is_mutant("GcNewest"));
         let chunks: Vec<ChunkSeq> = listing
             .chunks
             .iter()
@@ -321,7 +322,7 @@ async fn is_seal(log: &ObjectLog, seq: ChunkSeq) -> Result<Option<bool>, ReadErr
         return Ok(None);
     };
     let meta = read_chunk_meta(&bytes).map_err(|e| ReadError::format(&key, &e))?;
-    Ok(Some(meta.is_seal()))
+    Ok(Some(meta.is_seal() && !is_mutant("SealsDeleted")))
 }
 
 /// Which of the older snapshots go. `older` ascends by index and lacks the newest, which stays.

@@ -164,7 +164,7 @@ impl FaultBucket {
             }
             Some(BucketFault::UnclearLate(time)) => {
                 let key_for_log = key.to_string();
-                tokio::spawn(async move {
+                netsy_runtime::spawn(async move {
                     tokio::time::sleep(time).await;
                     if let Err(e) = work.await {
                         tracing::debug!(key = key_for_log, error = %e, "an injected late write failed");

@@ -1,8 +1,8 @@
-//! Counts of observations by size, as Prometheus takes them, without locks.
+//! Prometheus histograms whose buckets follow from a unit.
 
+use prometheus::core::Metric;
 use std::fmt;
 use std::marker::PhantomData;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// What is observed.
@@ -58,33 +58,31 @@ impl Unit for Count {
 
 /// See the module.
 pub struct Histogram<U> {
-    /// By bucket, not cumulative; the last counts those above all bounds.
-    counts: Box<[AtomicU64]>,
-    sum: AtomicU64,
+    /// In the unit that is shown.
+    inner: prometheus::Histogram,
     unit: PhantomData<fn() -> U>,
 }
 
 impl<U: Unit> Default for Histogram<U> {
     fn default() -> Self {
-        let counts = (0..=U::BOUNDS.len()).map(|_| AtomicU64::new(0)).collect();
-        Self { counts, sum: AtomicU64::new(0), unit: PhantomData }
+        let bounds = U::BOUNDS.iter().map(|bound| *bound as f64 / U::SHOWN).collect();
+        // The scrape gives it its real name.
+        let inner =
+            prometheus::Histogram::with_opts(prometheus::HistogramOpts::new("unnamed", "unnamed").buckets(bounds));
+        Self { inner: inner.expect("a unit's bounds ascend"), unit: PhantomData }
     }
 }
 
 impl<U: Unit> fmt::Debug for Histogram<U> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Histogram").field("counts", &self.counts).field("sum", &self.sum).finish()
+        f.debug_struct("Histogram").field("count", &self.count()).field("sum", &self.sum()).finish()
     }
 }
 
 impl<U: Unit> Histogram<U> {
     /// Counts one.
     pub fn observe(&self, value: u64) {
-        let bucket = U::BOUNDS.partition_point(|bound| *bound < value);
-        if let Some(count) = self.counts.get(bucket) {
-            count.fetch_add(1, Ordering::Relaxed);
-        }
-        self.sum.fetch_add(value, Ordering::Relaxed);
+        self.inner.observe(value as f64 / U::SHOWN);
     }
 
     /// Counts one that took so long; for units of time.
@@ -94,22 +92,23 @@ impl<U: Unit> Histogram<U> {
 
     /// How many were counted.
     pub fn count(&self) -> u64 {
-        self.counts.iter().map(|count| count.load(Ordering::Relaxed)).sum()
+        self.inner.get_sample_count()
     }
 
     /// Each upper bound, as it is shown, with how many were not above it.
     pub fn up_to(&self) -> impl Iterator<Item = (f64, u64)> {
-        let bounds = U::BOUNDS.iter().map(|bound| *bound as f64 / U::SHOWN);
-        let mut total = 0;
-        bounds.zip(self.counts.iter()).map(move |(bound, count)| {
-            total += count.load(Ordering::Relaxed);
-            (bound, total)
-        })
+        let buckets = self.metric().get_histogram().get_bucket().to_vec();
+        buckets.into_iter().map(|bucket| (bucket.upper_bound(), bucket.cumulative_count()))
+    }
+
+    /// A consistent copy of all buckets, for a scrape.
+    pub fn metric(&self) -> prometheus::proto::Metric {
+        self.inner.metric()
     }
 
     /// All together, as it is shown.
     pub fn sum(&self) -> f64 {
-        self.sum.load(Ordering::Relaxed) as f64 / U::SHOWN
+        self.inner.get_sample_sum()
     }
 }
 

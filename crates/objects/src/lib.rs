@@ -8,11 +8,14 @@
 //!
 //! Start at [`Bucket`].
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 pub mod bootstrap;
 pub mod bucket;
 pub mod calls;
 pub mod cleanup;
 pub mod config;
+#[allow(clippy::disallowed_methods, reason = "not simulated")]
 mod credentials;
 pub mod fault;
 pub mod feature_level;
@@ -21,6 +24,7 @@ pub mod histogram;
 pub mod inspect;
 pub mod keys;
 pub mod log_reader;
+#[allow(clippy::disallowed_methods, reason = "a simulation never throttles")]
 pub mod low_priority;
 pub mod manifest;
 pub mod member;
@@ -28,6 +32,7 @@ pub mod object_log;
 pub mod placeholder;
 pub mod probe;
 mod process;
+#[allow(clippy::disallowed_methods, reason = "not simulated")]
 mod provider;
 pub mod read;
 pub mod restore;

@@ -52,7 +52,7 @@ pub fn never_throttle() {
 }
 
 pub(crate) fn is_throttled() -> bool {
-    THROTTLED.load(Ordering::Relaxed)
+    THROTTLED.load(Ordering::Relaxed) && !netsy_runtime::simulation::is_active()
 }
 
 /// While there is one, others wait for what this process restores: no work that begins gives way.
@@ -116,7 +116,7 @@ pub(crate) async fn aside<S: Send + 'static, T: Send + 'static>(
         let done = at_low_priority(|| work(&mut on)).unwrap_or_else(|_| work(&mut on));
         (on, done)
     };
-    tokio::task::spawn_blocking(work).await
+    netsy_runtime::spawn_blocking(work).await
 }
 
 /// [`aside`], [with long rests](with_long_rests).

@@ -8,6 +8,7 @@ use crate::settle::{Settled, create_hedged};
 use bytes::Bytes;
 use netsy_api::ids::{ChunkSeq, LogIndex, Position, Revision, Term};
 use netsy_api::log::Entry;
+use netsy_runtime::simulation::is_mutant;
 use serde::{Deserialize, Serialize};
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -246,6 +247,13 @@ impl ObjectLog {
         match create_hedged(&*self.bucket, &key, chunk.file.bytes.clone(), &is_mine).await? {
             Settled::Mine(_) => Ok(Created::Landed),
             Settled::Missing => Ok(Created::CleanedUp),
+            Settled::Theirs(_) if is_mutant("SkipOnConflict") => {
+                let ours = self.decode(&key, chunk.meta.seq, &chunk.file.bytes)?;
+                let next = NewChunk::encode(ChunkMeta { seq: ours.meta.seq.next(), ..ours.meta }, &ours.entries);
+                let next = next.map_err(|e| ReadError::format(&key, &e))?;
+                self.bucket.create(&keys::chunk(next.meta.seq), next.file.bytes).await?;
+                Ok(Created::Landed)
+            }
             Settled::Theirs(theirs) => {
                 let found = match self.decode(&key, chunk.meta.seq, &theirs.object.bytes) {
                     Ok(found) => found,

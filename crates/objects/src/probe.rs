@@ -5,8 +5,6 @@
 //! win. So the probe tries each condition, one by one and then in races, and a store that
 //! fails is refused with the check that it failed. It costs about ten round trips.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use bytes::Bytes;
 use futures::future::join_all;
 
@@ -44,8 +42,9 @@ pub async fn probe(bucket: &dyn Bucket) -> Result<(), ProbeFailed> {
         return Ok(());
     }
     let mut raw = [0u8; 8];
-    getrandom::fill(&mut raw).map_err(|e| fail(bucket, "random numbers", e.to_string(), String::new(), true))?;
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs());
+    netsy_runtime::fill_random(&mut raw)
+        .map_err(|e| fail(bucket, "random numbers", e.to_string(), String::new(), true))?;
+    let now = netsy_runtime::unix_time().as_secs();
     let probe = Probe { bucket, dir: format!("{PROBE_PREFIX}{now:012}-{:016x}/", u64::from_le_bytes(raw)) };
     let outcome = probe.run().await;
     probe.clean_up(now).await;

@@ -11,6 +11,7 @@ use crate::settle::{Settled, create_settled};
 use crate::snapshot::{first_readable, list_snapshots};
 use futures::StreamExt;
 use netsy_api::ids::ChunkSeq;
+use netsy_runtime::simulation::is_mutant;
 use std::collections::HashSet;
 
 /// Objects that may have gone while they were folded, before that is an error.
@@ -223,7 +224,7 @@ async fn write_segment(log: &ObjectLog, chunks: Vec<ChunkFile>) -> Result<Checke
 /// The last chunk of a run is the log's own: the chunk after it goes on from there. A seal that fell into the hole which
 /// another node's folding left there since the LIST has no continuation.
 async fn check_continues(log: &ObjectLog, run: &[ChunkInfo]) -> Result<(), ReadError> {
-    let Some(last) = run.last() else { return Ok(()) };
+    let Some(last) = run.last().filter(|_| !is_mutant("FoldUnchecked")) else { return Ok(()) };
     let next = last.seq.next();
     let after = match log.read_chunk(next).await? {
         Some(chunk) => Some(ChunkInfo::of(&chunk)),

@@ -5,6 +5,8 @@
 //! write landed, and "already exists" may be the writer's own earlier try. Every body
 //! carries its writer's token (term, session, nonce), so reading the object tells.
 
+use crate::keys;
+use netsy_runtime::simulation::is_mutant;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -170,6 +172,12 @@ async fn write_once(
     expected: Option<&Version>,
     bytes: Bytes,
 ) -> Result<Option<Version>> {
+    let blind = match key {
+        keys::CLUSTER => is_mutant(if expected.is_some() { "BlindManifestWrite" } else { "BlindFirstManifest" }),
+        _ => is_mutant("OverwriteChunks") && key.starts_with(keys::LOG),
+    };
+    let current = if blind { bucket.get(key).await?.map(|found| found.version) } else { None };
+    let expected = current.as_ref().or(expected);
     match expected {
         None => match bucket.create(key, bytes).await? {
             CreateOutcome::Created(version) => Ok(Some(version)),
@@ -216,7 +224,7 @@ impl Tries {
     pub(crate) async fn pause(&mut self) -> bool {
         // Between half and the whole of the nominal pause, so that nodes that were
         // slowed down together do not come back together.
-        let jittered = self.pause.mul_f64(0.5 + 0.5 * unit_random());
+        let jittered = self.pause.mul_f64(0.5 + 0.5 * netsy_runtime::jitter());
         self.pause = (self.pause * 2).min(self.policy.pause_max);
         self.count += 1;
         if Instant::now() + jittered >= self.deadline {
@@ -224,14 +232,5 @@ impl Tries {
         }
         tokio::time::sleep(jittered).await;
         true
-    }
-}
-
-/// In [0, 1). Falls back to the middle if the system has no randomness to give.
-fn unit_random() -> f64 {
-    let mut raw = [0u8; 4];
-    match getrandom::fill(&mut raw) {
-        Ok(()) => f64::from(u32::from_le_bytes(raw)) / (f64::from(u32::MAX) + 1.0),
-        Err(_) => 0.5,
     }
 }

@@ -359,7 +359,7 @@ impl Answering {
         }
         let this = self.clone();
         let work = AssertUnwindSafe(async move { this.handler.forward(&this.remote, request).await }).catch_unwind();
-        let work = Abortable::new(work, registration);
+        let work = netsy_runtime::schedulable(Abortable::new(work, registration));
         let this = self.clone();
         self.tasks.spawn(Box::pin(async move {
             let reply = match work.await {

@@ -70,6 +70,7 @@ pub(crate) async fn keep(hub: Arc<Hub>, slot: Arc<Slot>) {
                 last_error = None;
                 let since = Instant::now();
                 let lost = tokio::select! {
+                    biased;
                     lost = &mut connection => lost,
                     () = other_address(&mut addresses, &address) => {
                         link.tasks.end(Lost::Closed("it is not to be called there any more".into()));
@@ -100,6 +101,7 @@ pub(crate) async fn keep(hub: Arc<Hub>, slot: Arc<Slot>) {
             }
         }
         tokio::select! {
+            biased;
             () = tokio::time::sleep(pause(&hub, failures)) => {}
             // That the other node is there, or is needed, is no reason to hurry where connections do not last.
             () = slot.nudge.notified(), if !was_up => {}
@@ -120,8 +122,7 @@ fn pause(hub: &Hub, failures: u32) -> Duration {
         return Duration::ZERO;
     }
     let full = hub.config.backoff_min.saturating_mul(1 << (failures - 1).min(16)).min(hub.config.backoff_max);
-    let random = getrandom::u32().map_or(0.5, |r| f64::from(r) / f64::from(u32::MAX));
-    full.mul_f64(0.75 + 0.25 * random)
+    full.mul_f64(0.75 + 0.25 * netsy_runtime::jitter())
 }
 
 /// Connects and greets. The task it returns ends with the connection.
@@ -129,13 +130,13 @@ async fn dial(hub: &Arc<Hub>, slot: &Arc<Slot>, address: &str) -> Result<(Arc<Li
     let url = hub.tls.as_ref().is_some_and(PeerTls::is_by_url).then(|| address.parse::<Url>().ok()).flatten();
     let stream = match url.as_ref().map(Url::target) {
         Some(socket @ Target::Unix(_)) => connect_unix(address, socket).await?,
-        _ => Stream::Tcp(connect(address, hub.config.connect_timeout).await?),
+        _ => connect(address, hub.config.connect_timeout).await?,
     };
     let deadline = Instant::now() + hub.config.greeting_timeout;
     let greeting = |error: String| DialError::Greeting { address: address.to_owned(), error };
     let addr = match &stream {
         Stream::Tcp(tcp) => tcp.peer_addr().map_err(|e| greeting(e.to_string()))?,
-        Stream::Unix(_) => Address::UNIX,
+        Stream::Unix(_) | Stream::Simulated(_) => Address::UNIX,
     };
     prepare(&stream, hub.config.keepalive_after + hub.config.keepalive_timeout).map_err(|e| greeting(e.to_string()))?;
     let too_late = || greeting(format!("no response within {} ms", hub.config.greeting_timeout.as_millis()));
@@ -187,7 +188,7 @@ async fn dial(hub: &Arc<Hub>, slot: &Arc<Slot>, address: &str) -> Result<(Arc<Li
     let work = opening.run(tasks.clone(), session, greeted_send);
     tasks.spawn(Box::pin(work));
     // Whatever becomes of this future, the end of a connection that was up is told.
-    let connection = tokio::spawn({
+    let connection = netsy_runtime::spawn({
         let hub = hub.clone();
         async move {
             let up = established.clone();
@@ -245,18 +246,23 @@ async fn connect_unix(address: &str, socket: &Target) -> Result<Stream, DialErro
     })
 }
 
-async fn connect(address: &str, limit: Duration) -> Result<TcpStream, DialError> {
+async fn connect(address: &str, limit: Duration) -> Result<Stream, DialError> {
     let deadline = Instant::now() + limit;
     let failed = |error: String| DialError::Connect { address: address.to_owned(), error };
     let silent = || failed(format!("no response within {} ms", limit.as_millis()));
     let unresolved = |error: String| DialError::Resolve { address: address.to_owned(), error };
-    let resolving = tokio::net::lookup_host(host_port(address));
-    let found = timeout_at(deadline, resolving).await.map_err(|_| silent())?.map_err(|e| unresolved(e.to_string()))?;
-    let found: Vec<SocketAddr> = found.collect();
-    if found.is_empty() {
-        return Err(unresolved("the name has no address".to_owned()));
-    }
-    let connected = first_to_answer(found, deadline, TcpStream::connect::<SocketAddr>).await;
+    let connected = if let Some(simulator) = netsy_runtime::simulation::current() {
+        timeout_at(deadline, simulator.connect(address)).await.map_err(|_| silent())?.map(Stream::Simulated)
+    } else {
+        let resolving = tokio::net::lookup_host(host_port(address));
+        let found =
+            timeout_at(deadline, resolving).await.map_err(|_| silent())?.map_err(|e| unresolved(e.to_string()))?;
+        let found: Vec<SocketAddr> = found.collect();
+        if found.is_empty() {
+            return Err(unresolved("the name has no address".to_owned()));
+        }
+        first_to_answer(found, deadline, TcpStream::connect::<SocketAddr>).await.map(Stream::Tcp)
+    };
     connected.map_err(|error| match error.kind() {
         io::ErrorKind::ConnectionRefused => DialError::ConnectionRefused { address: address.to_owned() },
         io::ErrorKind::TimedOut => silent(),

@@ -9,7 +9,7 @@ use crate::tls::PeerTls;
 use crate::traffic::Traffic;
 use netsy_api::ids::NodeId;
 use parking_lot::{Mutex, RwLock};
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{Notify, watch};
@@ -25,7 +25,7 @@ pub(crate) struct Hub {
     pub(crate) tls: Option<PeerTls>,
     /// Connections that failed at TLS or HTTP/2.
     pub(crate) refusals: Seldom,
-    slots: RwLock<HashMap<NodeId, Arc<Slot>>>,
+    slots: RwLock<BTreeMap<NodeId, Arc<Slot>>>,
     next_link: AtomicU64,
     /// The reason to give to others, once this node stops.
     pub(crate) stopping: watch::Sender<Option<String>>,
@@ -108,7 +108,7 @@ impl Hub {
             handler,
             tls,
             refusals: Seldom::default(),
-            slots: RwLock::new(HashMap::new()),
+            slots: RwLock::new(BTreeMap::new()),
             next_link: AtomicU64::new(1),
             stopping: watch::channel(None).0,
         })

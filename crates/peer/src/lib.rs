@@ -7,6 +7,8 @@
 //!
 //! Start reading at [`Peers`], then [`Handler`]; what is on the wire is told by `netsy/peer.proto`.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 mod calls;
 mod config;
 mod connection;
@@ -31,6 +33,7 @@ mod seldom;
 mod session;
 mod socket;
 mod tasks;
+#[allow(clippy::disallowed_methods, reason = "not simulated")]
 pub mod tls;
 mod traffic;
 mod version;

@@ -75,7 +75,7 @@ pub(crate) async fn run(hub: Arc<Hub>, listeners: Listeners) {
                     );
                 }
                 if !refused {
-                    connections.spawn(serve(hub.clone(), connection, newcomers.add()));
+                    connections.spawn(netsy_runtime::schedulable(serve(hub.clone(), connection, newcomers.add())));
                 }
             }
             Err(error) => {
@@ -106,6 +106,7 @@ async fn serve(hub: Arc<Hub>, connection: Connection, newcomer: Newcomer) {
     let addr = connection.remote;
     let deadline = Instant::now() + hub.config.greeting_timeout;
     let greeted = tokio::select! {
+        biased;
         greeted = timeout_at(deadline, greet(&hub, connection)) => greeted,
         () = newcomer.dismissed() => Ok(Err(io::Error::other("evicted by a newer connection"))),
     };

@@ -6,15 +6,16 @@ use crate::error::{CallError, NotSent, Outcome, SendError, StartError};
 use crate::handler::{ForwardRequest, Handler, LocalNode, Remote};
 use crate::hub::{Hub, Slot};
 use crate::listen;
-use crate::net::Address;
+use crate::net::{Address, Listeners};
 use crate::replicate::PrimaryStream;
 use crate::tls::{Expiry, PeerTls};
 use crate::traffic::Traffic;
 use crate::version::VERSION_OF_TRACES;
 use bytes::Bytes;
 use netsy_api::ids::NodeId;
+use netsy_runtime::schedulable;
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::TcpListener;
@@ -55,13 +56,23 @@ impl Peers {
         tls: Option<PeerTls>,
         handler: Arc<dyn Handler>,
     ) -> Result<Self, StartError> {
-        let listeners = tls.as_ref().and_then(PeerTls::take_listeners).unwrap_or_else(|| listener.into());
+        Self::start_with(config, local, listener.into(), tls, handler)
+    }
+
+    /// Like [`start_on`](Self::start_on), with any number of listeners.
+    pub fn start_with(
+        config: PeerConfig,
+        local: LocalNode,
+        listeners: Listeners,
+        tls: Option<PeerTls>,
+        handler: Arc<dyn Handler>,
+    ) -> Result<Self, StartError> {
         let first = listeners.as_slice().first().map(|listener| listener.address()).transpose();
         let first = first.map_err(|source| StartError::Bind { addr: SocketAddr::from(([0, 0, 0, 0], 0)), source })?;
         let addr = first.map_or(Address::UNIX, |address| address.socket_addr());
         let hub = Hub::new(config, local, tls, handler);
         let mut tasks = JoinSet::new();
-        tasks.spawn(listen::run(hub.clone(), listeners));
+        tasks.spawn(schedulable(listen::run(hub.clone(), listeners)));
         Ok(Self(Arc::new(Inner { hub, addr, runtime: Handle::current(), tasks: Mutex::new(tasks) })))
     }
 
@@ -74,7 +85,7 @@ impl Peers {
     /// those to nodes that are not named any more are closed. This node's own name is passed over. Any thread may call.
     pub fn set_addresses(&self, nodes: impl IntoIterator<Item = (NodeId, String)>) {
         let hub = &self.0.hub;
-        let mut named: HashMap<NodeId, String> = nodes.into_iter().collect();
+        let mut named: BTreeMap<NodeId, String> = nodes.into_iter().collect();
         named.remove(&hub.local.node_id);
         for slot in hub.slots() {
             if !named.contains_key(&slot.node_id) && slot.address.send_replace(None).is_some() {
@@ -98,7 +109,7 @@ impl Peers {
                 let mut tasks = self.0.tasks.lock();
                 // Those that ended leave their place.
                 while tasks.try_join_next().is_some() {}
-                tasks.spawn_on(dial::keep(hub.clone(), slot), &self.0.runtime);
+                tasks.spawn_on(schedulable(dial::keep(hub.clone(), slot)), &self.0.runtime);
             }
         }
     }

@@ -3,11 +3,8 @@
 use crate::identity::Identity;
 use crate::net::{Connection, Listener, Listeners, Socket, Stream, Url};
 use crate::tls::{EtcdTls, Expiry, TlsStore};
-use parking_lot::Mutex;
 use std::io;
-use std::net::Ipv4Addr;
 use std::sync::Arc;
-use tokio::net::TcpListener;
 
 /// The TLS settings of a node's peer connections.
 #[derive(Clone)]
@@ -25,8 +22,6 @@ struct Urls {
     tls: Option<Arc<EtcdTls>>,
     /// Whether each listener serves TLS.
     serves_tls: Vec<bool>,
-    /// Taken when the node starts.
-    listeners: Mutex<Listeners>,
 }
 
 impl PeerTls {
@@ -37,33 +32,19 @@ impl PeerTls {
     /// Peer connections as etcd makes them: on any number of listeners, each paired with whether it serves TLS, and
     /// to each peer as the scheme of its URL says.
     ///
-    /// Pass both results to [`Peers::start_on`](crate::Peers::start_on). That function requires a TCP socket even if all
-    /// of `listeners` are unix sockets, so the one returned here is a placeholder, which it closes.
-    ///
     /// # Errors
     ///
-    /// If a listener serves TLS and `tls` is `None`, or the placeholder cannot be bound.
-    pub fn by_url(listeners: Vec<(Listener, bool)>, tls: Option<Arc<EtcdTls>>) -> io::Result<(TcpListener, Self)> {
+    /// If a listener serves TLS and `tls` is `None`.
+    pub fn by_url(listeners: Vec<(Listener, bool)>, tls: Option<Arc<EtcdTls>>) -> io::Result<(Listeners, Self)> {
         let (listeners, serves_tls): (Vec<_>, Vec<_>) = listeners.into_iter().unzip();
         if tls.is_none() && serves_tls.contains(&true) {
             return Err(no_certificate());
         }
-        let placeholder = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        placeholder.set_nonblocking(true)?;
-        let urls = Urls { tls, serves_tls, listeners: Mutex::new(listeners.into_iter().collect()) };
-        Ok((TcpListener::from_std(placeholder)?, Self(Mode::Urls(Arc::new(urls)))))
+        Ok((listeners.into_iter().collect(), Self(Mode::Urls(Arc::new(Urls { tls, serves_tls })))))
     }
 
     pub(crate) fn is_by_url(&self) -> bool {
         matches!(self.0, Mode::Urls(_))
-    }
-
-    /// The listeners that replace the one passed to `start_on`, if any.
-    pub(crate) fn take_listeners(&self) -> Option<Listeners> {
-        match &self.0 {
-            Mode::Identities(_) => None,
-            Mode::Urls(urls) => Some(std::mem::take(&mut urls.listeners.lock())),
-        }
     }
 
     pub(crate) fn expiry(&self) -> Option<Expiry> {

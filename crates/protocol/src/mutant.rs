@@ -1,4 +1,6 @@
-//! Deliberately broken variants of the rules: each weaker wording of protocol-review.md, for the simulator to catch.
+//! Deliberately broken variants of the rules, for the simulator to catch.
+//!
+//! The engine tests for its own with `mutant!`. The other crates use `netsy_runtime::simulation::is_mutant`.
 
 /// `mutant!(self, Name)`: whether this engine breaks the rule of that name. Always false without the feature.
 macro_rules! mutant {
@@ -120,4 +122,14 @@ mutants! {
     RenewalLeavesNoEntry "R9, driver: a lease is renewed in a term that has no entry, so that an end by a Primary of before comes back";
     ClockStopsAsleep "R9, driver: the clock that leases are counted by stops while the machine sleeps";
     RecoverByTimer "R12: a timer gives lost voters up";
+    RollbackBeforeApply "race: a deposed Primary rolls its state back without first applying what was committed";
+    DeposedSendsNewCommit "race: a deposed Primary sends entries of its own term with the commit index that it learned from its successor";
+    CompactionDeletesFromSnapshot "race: a compaction of the previous state goes on deleting rows after a snapshot has replaced the database";
+    ApplyIgnoresInstall "race: the apply thread does not notice that a snapshot replaced the database during its read-back or state load";
+    SnapshotAcrossInstall "race: a replica finishes writing a snapshot although another snapshot replaced its database meanwhile";
+    LeasedReadBeforeApply "race: a Primary that needs no confirmation round reads without waiting until its commit index is applied";
+    DurableAfterFailedCommit "race: the log thread goes on after a failed commit, so a later operation reported as durable covers the lost entries";
+    SealBeforeTruncate "race: a new Primary seals and starts uploading before the truncation of discarded entries has reached its database";
+    ReadAcrossInstall "race: a range or read-only transaction continues in the new state when a snapshot is applied between two of its steps";
+    OwnRegistrationLooksNewer "race: a starting node takes its own registration, marked as stopped meanwhile, for that of a later start";
 }

@@ -14,7 +14,7 @@ use crate::transport::listener::{Acceptor, Listening, Plain};
 use netsy_node::Node;
 use netsy_node::open_files::ConnectionCaps;
 use netsy_peer::net::{Address, Listeners};
-use netsy_service::{Limits, Options, Service};
+use netsy_service::{Client, Limits, Options, Service};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -72,6 +72,7 @@ pub enum ServerError {
 
 /// A running server. Dropping it does not stop it: [`Server::stop`] does.
 pub struct Server {
+    client: Client,
     drain: watch::Sender<bool>,
     client_addr: SocketAddr,
     health_addr: Option<SocketAddr>,
@@ -138,6 +139,7 @@ impl Server {
         let ServerConfig { request_bytes_max, request_timeout, connections_max, drain_timeout } = config;
         let limits = Limits { request_bytes_max, request_timeout, require_certificates };
         let service = Service::start(node, limits, options, (*metrics).clone(), draining.clone());
+        let client = Client::new(service.clone());
         let limits = CallLimits { message_bytes_max: request_bytes_max.saturating_add(MESSAGE_OVERHEAD_BYTES) };
         let site = Arc::new(Site { service: service.clone(), metrics: metrics.clone(), limits, gateway });
         let (client_addr, health_addr) = (clients.first_addr().unwrap_or(Address::UNIX), probes.first_addr());
@@ -154,7 +156,12 @@ impl Server {
             tasks.push(spawner.spawn(half(true), handshake, clients.listeners, connections_max - http_max));
             tasks.push(spawner.spawn(half(false), http.handshake(), http.listeners, http_max));
         }
-        Ok(Self { drain, client_addr, health_addr, tasks })
+        Ok(Self { client, drain, client_addr, health_addr, tasks })
+    }
+
+    /// A client that calls this server without a socket.
+    pub fn client(&self) -> Client {
+        self.client.clone()
     }
 
     /// Where clients are served: the first listener, or [`Address::UNIX`] if that is a unix socket.

@@ -27,6 +27,7 @@ pub(crate) async fn watch(
     let first = if known { serving(service.is_draining()) } else { ServingStatus::ServiceUnknown };
     sink.send_body(Body::of(&answer(first))).await?;
     tokio::select! {
+        biased;
         () = sink.gone() => Err(cancelled()),
         () = service.draining() => {
             if known && first == ServingStatus::Serving {

@@ -5,8 +5,11 @@
 //!
 //! Not here: sockets, HTTP and JSON (`netsy-server`), and the rules of the state machine (`netsy-mvcc`).
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 pub mod auth;
 pub mod body;
+mod client;
 mod cluster;
 mod concurrency;
 mod context;
@@ -24,6 +27,7 @@ mod operator;
 pub mod request;
 pub mod rpc;
 mod service;
+#[allow(clippy::disallowed_methods, reason = "not simulated")]
 mod snapshot;
 pub mod span;
 pub mod status;
@@ -33,6 +37,7 @@ pub mod watch;
 mod write_history;
 
 pub use auth::certificate::Certificate;
+pub use client::{Client, Watch};
 pub use context::{Connection, Metadata};
 pub use maintenance::alarm_name;
 pub use service::{Limits, Options, Service};

@@ -60,7 +60,7 @@ pub struct Service {
     pub(crate) forwarding_bytes: Semaphore,
     /// One permit per Snapshot call in progress.
     pub(crate) snapshots: Arc<Semaphore>,
-    pub(crate) drain: watch::Receiver<bool>,
+    drain: watch::Receiver<bool>,
     /// Turns true once the node has caught up with its cluster since it started.
     pub(crate) caught_up: watch::Sender<bool>,
     /// The same, for the read path.
@@ -99,8 +99,8 @@ impl Service {
             this: this.clone(),
         });
         service.node.set_forwarded(Arc::new(FromPeers { service: service.clone() }));
-        tokio::spawn(service.clone().catch_up());
-        tokio::spawn(write_history::record(service.this.clone()));
+        netsy_runtime::spawn(service.clone().catch_up());
+        netsy_runtime::spawn(write_history::record(service.this.clone()));
         service
     }
 
@@ -126,7 +126,7 @@ impl Service {
 
     /// Whether the server is stopping.
     pub fn is_draining(&self) -> bool {
-        *self.drain.borrow()
+        *self.drain.borrow() || self.drain.has_changed().is_err()
     }
 
     /// Resolves once the server is stopping.
@@ -157,6 +157,7 @@ impl Service {
             }
         };
         tokio::select! {
+            biased;
             () = caught_up => {
                 self.has_caught_up.store(true, Ordering::Release);
                 self.caught_up.send_replace(true);
@@ -182,7 +183,7 @@ pub(crate) async fn apart<T: Send + 'static>(
     work: impl Future<Output = Result<T, Status>> + Send + 'static,
 ) -> Result<T, Status> {
     let mut tasks = JoinSet::new();
-    tasks.spawn(trace::within(trace::current(), work));
+    tasks.spawn(netsy_runtime::schedulable(trace::within(trace::current(), work)));
     match tasks.join_next().await {
         Some(Ok(outcome)) => outcome,
         Some(Err(error)) => match error.try_into_panic() {

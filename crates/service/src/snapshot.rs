@@ -63,6 +63,7 @@ pub(crate) async fn snapshot(
         Ok::<(), Status>(())
     };
     tokio::select! {
+        biased;
         sent = send => sent?,
         () = service.draining() => return Err(server_stopped()),
     }

@@ -3,7 +3,7 @@
 use super::node_client::say;
 use crate::config::{self, Source};
 use crate::logs;
-use anyhow::anyhow;
+use anyhow::{Context, anyhow};
 use clap::Subcommand;
 use std::path::PathBuf;
 
@@ -32,5 +32,14 @@ pub fn run(command: ConfigCommand) -> anyhow::Result<()> {
     }
     say(&lines)?;
     logs::config_warnings(&loaded.warnings);
+    Ok(())
+}
+
+/// Runs [`keep_existing`](config::location::keep_existing) outside a Tokio runtime, and logs its warning.
+pub fn keep_existing_location(loaded: &mut config::Loaded) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting the runtime")?;
+    let warning = runtime.block_on(config::location::keep_existing(loaded));
+    runtime.shutdown_background();
+    crate::logs::config_warnings(warning?.as_slice());
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! The addresses and certificates of a node started by `netsy server` or `netsy dev`.
 
-use super::run_node::{Mode, Prepared, node_config};
+use super::run_node::{Mode, Prepared};
 use crate::config::ClusterConfig;
 use crate::input;
 use anyhow::Context;
@@ -102,9 +102,10 @@ impl Mode for NetsyMode<'_> {
         let config = NodeConfig {
             advertise_client: input::items(&[client_urls]),
             advertise_peer,
-            ..node_config(self.cluster, self.node_id.clone(), self.data_dir.to_path_buf())
+            ..self.cluster.node_config(self.node_id.clone(), self.data_dir.to_path_buf())
         };
-        let peers = peers.map(|listener| PeerListen { listener, tls: listen.tls.as_ref().map(|tls| tls.peers()) });
+        let peers =
+            peers.map(|listener| PeerListen { listener, tls: listen.tls.as_ref().map(|tls| tls.peers()) }.into());
         Ok(Prepared { config, peers })
     }
 }

@@ -1,12 +1,12 @@
 //! How operators' commands talk to a running node: one gRPC call over its client port.
 
 use super::login::Login;
-use super::node_connection::{ANSWER_MAX, Connected, exchange, greet, unary};
+use super::node_connection::{ANSWER_MAX, Connected, RequestMessage};
 use crate::input;
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use clap::Args;
-use http::{Request, StatusCode};
+use http::StatusCode;
 use netsy_api::etcdserverpb::AuthenticateResponse;
 use netsy_api::operator::{ClusterView, LogEnd};
 use netsy_peer::net::{Socket, Stream, Target, Url};
@@ -127,21 +127,33 @@ impl NodeArgs {
     }
 
     /// Asks the first node that answers a greeting. A question that was put is not put to another.
-    pub fn ask<Answer: Message + Default>(&self, method: &str, question: &impl Message) -> anyhow::Result<Answer> {
+    pub fn ask<Answer: Message + Default + 'static>(
+        &self,
+        method: &str,
+        question: &impl RequestMessage,
+    ) -> anyhow::Result<Answer> {
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting the runtime")?;
         runtime.block_on(self.ask_async(method, question))
     }
 
     /// The same within a runtime.
-    pub async fn ask_async<Answer: Message + Default>(
+    pub async fn ask_async<Answer: Message + Default + 'static>(
         &self,
         method: &str,
-        question: &impl Message,
+        question: &impl RequestMessage,
     ) -> anyhow::Result<Answer> {
-        let answer = self.call(method, &question.encode_to_vec()).await?;
-        Answer::decode(answer)
-            .map_err(|e| anyhow!("cannot decode the response; does the node run another release? {e}"))
+        let node = self.connect().await?;
+        let path = format!("/netsy.operator.Operator/{method}");
+        let call = node.unary(&path, question);
+        let response = if method == RECOVER {
+            call.await
+        } else {
+            tokio::time::timeout(ANSWER_MAX, call).await.unwrap_or_else(|_| {
+                Err(anyhow!("no response within {ANSWER_MAX:?}: the requested change may still be applied"))
+            })
+        };
+        response.with_context(|| format!("node at {}", node.endpoint))
     }
 
     /// The same options for a command that is to be run next.
@@ -164,29 +176,10 @@ impl NodeArgs {
     /// needs no user, and the health port has no Auth service.
     pub async fn get(&self, path: &str) -> anyhow::Result<(String, StatusCode, Bytes)> {
         let node = self.connect_anonymously().await?;
-        let endpoint = node.endpoint.clone();
-        let asked = async {
-            let request = Request::get(node.url(path)).body(()).context("invalid endpoint")?;
-            exchange(&node, request, None).await
-        };
-        let answer = tokio::time::timeout(GET_MAX, asked).await.map_err(|_| anyhow!("no response within {GET_MAX:?}"));
-        let answer = answer.and_then(|answer| answer).with_context(|| format!("node at {endpoint}"))?;
-        Ok((endpoint, answer.head.status, answer.body))
-    }
-
-    async fn call(&self, method: &str, body: &[u8]) -> anyhow::Result<Bytes> {
-        let node = self.connect().await?;
-        let endpoint = node.endpoint.clone();
-        let path = format!("/netsy.operator.Operator/{method}");
-        let asked = unary(&node, &path, body);
-        let answer = if method == RECOVER {
-            asked.await
-        } else {
-            tokio::time::timeout(ANSWER_MAX, asked).await.unwrap_or_else(|_| {
-                Err(anyhow!("no response within {ANSWER_MAX:?}: the requested change may still be applied"))
-            })
-        };
-        answer.with_context(|| format!("node at {endpoint}"))
+        let response =
+            tokio::time::timeout(GET_MAX, node.get(path)).await.map_err(|_| anyhow!("no response within {GET_MAX:?}"));
+        let (status, body) = response.flatten().with_context(|| format!("node at {}", node.endpoint))?;
+        Ok((node.endpoint, status, body))
     }
 
     /// Connects to the first node or etcd member that responds, and authenticates if a user is set.
@@ -253,12 +246,10 @@ impl NodeArgs {
                 },
                 None => Socket::Plain(stream),
             };
-            match tokio::time::timeout(CONNECT_MAX, greet(stream)).await {
-                Ok(Ok((requests, connection))) => {
-                    let authority = if matches!(url.target(), Target::Unix(_)) { "localhost" } else { address };
-                    let base = format!("{}://{authority}", if secure { "https" } else { "http" });
-                    return Ok(Connected { endpoint: endpoint.clone(), base, requests, connection, token: None });
-                }
+            let authority = if matches!(url.target(), Target::Unix(_)) { "localhost" } else { address };
+            let origin = format!("{}://{authority}", if secure { "https" } else { "http" });
+            match tokio::time::timeout(CONNECT_MAX, Connected::open(endpoint, &origin, stream)).await {
+                Ok(Ok(node)) => return Ok(node),
                 // A port with TLS ends a connection without.
                 Ok(Err(error)) if !secure => problems
                     .push(format!("{endpoint}: {error:#} (if it serves with TLS, pass --cacert, --cert and --key)")),

@@ -2,24 +2,18 @@
 
 use crate::config::ClusterConfig;
 use crate::traces::Traces;
-use anyhow::{Context, anyhow, bail, ensure};
-use netsy_api::ids::NodeId;
-use netsy_node::{Ended, Node, NodeConfig, Opened, PeerListen, StartError, open_files};
+use anyhow::{Context, anyhow, bail};
+
+use netsy_node::{Exit, Node, NodeConfig, Opened, PeerEndpoint, StartError, failpoint, open_files};
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::{Buckets, StorageConfig};
-use netsy_server::{Endpoints, GatewayOptions, Options, Server, ServerConfig, Sockets};
+use netsy_server::{Endpoints, GatewayOptions, Options, Server, Sockets};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
-/// Bytes of current values kept in memory.
-const VALUE_CACHE_BYTES_MAX: usize = 64 << 20;
-
-/// Between two tries of a start to reach object storage, the first time and at most.
-const STORE_PAUSE_MIN: Duration = Duration::from_millis(500);
-const STORE_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// A start that takes longer than this answers probes.
 const QUIET_START: Duration = Duration::from_secs(2);
 
@@ -58,7 +52,7 @@ pub trait Mode {
 
 pub struct Prepared {
     pub config: NodeConfig,
-    pub peers: Option<PeerListen>,
+    pub peers: Option<PeerEndpoint>,
 }
 
 /// What a running node can say of itself.
@@ -112,6 +106,7 @@ pub fn run(launch: &Launch, mode: &impl Mode, announce: impl FnMut(&Started)) ->
     // The database holds all keys and values: whatever is made from here on, SQLite's files too, is for this user only.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     open_files::raise_limit();
+    failpoint::arm_from_environment().map_err(StartError::Config)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("starting the runtime")?;
     let mut announce = announce;
     let result = runtime.block_on(async {
@@ -160,13 +155,8 @@ async fn serve<M: Mode>(
         _ = terminate.recv() => return stopped_early("stopped by SIGTERM during startup"),
         _ = interrupt.recv() => return stopped_early("stopped during startup"),
     };
-    let limits = ServerConfig {
-        request_bytes_max: cluster.request_bytes_max,
-        request_timeout: netsy_node::REQUEST_TIMEOUT,
-        drain_timeout: cluster.drain_timeout,
-        ..ServerConfig::default()
-    };
-    let started = Server::serve(limits, node.clone(), sockets, launch.options.clone(), launch.gateway.clone());
+    let started =
+        Server::serve(cluster.server_config(), node.clone(), sockets, launch.options.clone(), launch.gateway.clone());
     let server = match started {
         Ok(server) => server,
         Err(error) => {
@@ -177,7 +167,7 @@ async fn serve<M: Mode>(
     let client = server.client_addr();
     let mut announce = Some(announce);
     let mut supervised = std::pin::pin!(mode.supervise(&node));
-    let ended = loop {
+    let requested = loop {
         tokio::select! {
             biased; // Whether it has served is known before a signal is looked at.
             served = node.serving(), if announce.is_some() => {
@@ -192,63 +182,26 @@ async fn serve<M: Mode>(
                     "ready to serve client requests"
                 );
             }
-            _ = terminate.recv() => break None,
-            _ = interrupt.recv() => break None,
-            () = &mut supervised => break None,
-            ended = node.ended() => break Some(ended),
-            () = node.damaged() => break Some(Ended::Stopped),
+            _ = terminate.recv() => break true,
+            _ = interrupt.recv() => break true,
+            () = &mut supervised => break true,
+            () = node.needs_closing() => break false,
         }
     };
-    match ended {
-        // The next start decides whether the database can be quarantined.
-        Some(_) if node.damage().is_some() => {
-            server.stop().await;
-            node.close_damaged().await?;
-            Ok(Next::Again)
+    // No client got a response and no other node can take over, so it is as if the node had not started. A Primary may have
+    // served a client just before the announcement, so it drains.
+    if requested && announce.is_some() && !node.has_company() && !node.is_primary() {
+        node.finish_in_time().await;
+        return stopped_early("stopped during startup");
+    }
+    match node.close(server.stop()).await? {
+        Exit::Restart if requested => {
+            stopped_early("stopped with an unusable local database, which the next start rebuilds")
         }
-        // Nobody was answered anything, and nobody else is there to take over: as if it had not been started.
-        // A Primary may have served a client just before the announcement, so it drains.
-        None if announce.is_some() && !node.has_company() && !node.is_primary() => {
-            node.finish_in_time().await;
-            stopped_early("stopped during startup")
-        }
-        None => {
-            let company = node.has_company();
-            let how = match company {
-                true => "other nodes take over, then in-flight requests finish",
-                false => "in-flight requests finish, then everything is uploaded to object storage",
-            };
-            tracing::info!(event = "drain_begun", "stopping: {how}");
-            let drained = if company {
-                let drained = node.drain().await;
-                // Until the last answer this node still follows, or is the last Primary.
-                server.stop().await;
-                drained
-            } else {
-                server.stop().await;
-                node.drain().await
-            };
-            let departed = node.depart().await;
-            node.finish_in_time().await;
-            if let Err(undone) = drained.and(departed) {
-                tracing::error!(event = "drain_incomplete", %undone, "shutdown incomplete");
-                ensure!(M::STOP_ALWAYS_SUCCEEDS, "shutdown incomplete: {undone}");
-                return Ok(Next::End);
-            }
-            let what = if company { "the other nodes keep serving" } else { "object storage has everything" };
-            tracing::info!(event = "drain_done", "stopped: {what}");
-            Ok(Next::End)
-        }
-        Some(Ended::Stopped) => Ok(Next::End),
-        Some(Ended::Rebuild(why)) => {
-            tracing::error!(event = "database_unusable", %why, "this node cannot use its local database");
-            server.stop().await;
-            node.finish().await;
-            node.set_aside().await?;
-            Ok(Next::Again)
-        }
-        // Clients are to go elsewhere at once; what was promised is in the bucket or on disk.
-        Some(Ended::Failed(why)) => bail!("the node cannot continue: {why}"),
+        Exit::Restart => Ok(Next::Again),
+        Exit::Incomplete(undone) if !M::STOP_ALWAYS_SUCCEEDS => bail!("shutdown incomplete: {undone}"),
+        Exit::Stopped | Exit::Incomplete(_) => Ok(Next::End),
+        Exit::Failed(why) => bail!("the node cannot continue: {why}"),
     }
 }
 
@@ -270,71 +223,28 @@ async fn start(launch: &Launch, mode: &impl Mode, sockets: Sockets) -> anyhow::R
             (opening.await?, starting.resume().await?)
         }
     };
-    Ok((Node::start_opened(opened, peers).await?, sockets))
+    Ok((Node::start_on(opened, peers)?, sockets))
 }
 
-/// Retries while object storage is unreachable. Exiting would cause a restart loop, which tells an operator less.
+/// Retries while object storage is unreachable, and tells probes why the node is not ready.
 async fn wait_for_storage<T>(
     why: &watch::Sender<String>,
     attempt: impl AsyncFn() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
-    let mut pause = STORE_PAUSE_MIN;
-    loop {
-        match attempt().await {
-            Err(error) if error.downcast_ref().is_some_and(StartError::storage_is_out) => {
-                tracing::warn!(
-                    event = "start_waits",
-                    %error,
-                    "object storage is not responding; startup is waiting for it"
-                );
-                why.send_replace(format!("object storage is not responding: {error}"));
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(STORE_PAUSE_MAX);
-            }
-            done => return done,
+    let is_outage = |error: &anyhow::Error| {
+        let is_outage = error.downcast_ref().is_some_and(StartError::storage_is_out);
+        if is_outage {
+            why.send_replace(format!("object storage is not responding: {error}"));
         }
-    }
+        is_outage
+    };
+    netsy_node::wait_for_storage(|| attempt(), is_outage).await
 }
 
 /// What follows a node's end.
 enum Next {
     End,
     Again,
-}
-
-/// The node's settings, without advertised URLs.
-pub fn node_config(cluster: &ClusterConfig, node_id: NodeId, data_dir: PathBuf) -> NodeConfig {
-    NodeConfig {
-        cluster_id: cluster.cluster_id.clone(),
-        node_id,
-        data_dir,
-        advertise_client: vec![],
-        advertise_peer: vec![],
-        quorum: cluster.quorum,
-        copies_min: cluster.copies_min,
-        quorum_timeout: cluster.keys.quorum_timeout,
-        voters_max: cluster.keys.voters_max,
-        heartbeat_interval: cluster.keys.heartbeat_interval,
-        degradation_count: cluster.keys.degradation_count,
-        deregistration_timeout: cluster.keys.deregistration_timeout,
-        leader_timeout: cluster.keys.leader_timeout,
-        read_lease: cluster.read_lease,
-        chunk_bytes: cluster.chunk_bytes,
-        chunk_age: cluster.chunk_age,
-        snapshot_records: cluster.snapshot_records,
-        snapshot_bytes: cluster.snapshot_bytes,
-        snapshot_age: cluster.snapshot_age,
-        snapshot_retention: cluster.snapshot_retention,
-        compaction_interval: cluster.compaction_interval,
-        compaction_retention: cluster.compaction_retention,
-        watch_progress_interval: cluster.watch_progress_interval,
-        drain_timeout: cluster.drain_timeout,
-        request_bytes_max: cluster.request_bytes_max,
-        txn_ops_max: cluster.txn_ops_max,
-        db_bytes_max: cluster.db_bytes_max,
-        value_cache_bytes_max: VALUE_CACHE_BYTES_MAX,
-        sqlite_vfs: None,
-    }
 }
 
 #[cfg(test)]

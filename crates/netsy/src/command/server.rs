@@ -193,7 +193,7 @@ pub fn run(args: ServerArgs) -> anyhow::Result<()> {
     if args.check {
         return say(&format!("the configuration of node {node_id} is valid\n"));
     }
-    config::location::keep_existing(&mut loaded)?;
+    super::config::keep_existing_location(&mut loaded)?;
     loaded.config.storage.extra_latency = run_node::store_latency_from_environment()?;
     let launch = Launch {
         cluster: loaded.config,

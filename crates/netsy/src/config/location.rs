@@ -4,7 +4,7 @@
 //! `"storage.key_prefix": "a"` lives at the bucket's root, and applying the key would start an empty one under `a/`.
 
 use super::{Loaded, storage};
-use anyhow::{Context, bail};
+use anyhow::bail;
 use netsy_objects::manifest::{ClusterManifest, JsonObject};
 use netsy_objects::{Provider, StorageConfig, keys};
 use serde_json::Value;
@@ -66,27 +66,26 @@ fn describe(storage: &StorageConfig) -> String {
 }
 
 /// Switches `loaded` to its previous location if the cluster is there. Reads both locations and writes to neither.
-pub fn keep_existing(loaded: &mut Loaded) -> anyhow::Result<()> {
-    let Some(previous) = loaded.previous_storage.take() else { return Ok(()) };
+/// Returns a warning if it switched.
+pub async fn keep_existing(loaded: &mut Loaded) -> anyhow::Result<Option<String>> {
+    let Some(previous) = loaded.previous_storage.take() else { return Ok(None) };
     let config = &mut loaded.config;
     let id = &config.cluster_id;
-    let runtime = tokio::runtime::Runtime::new().context("starting the runtime")?;
-    let found =
-        runtime.block_on(async { tokio::join!(find_manifest(&previous, id), find_manifest(&config.storage, id)) });
-    runtime.shutdown_background();
+    let found = tokio::join!(find_manifest(&previous, id), find_manifest(&config.storage, id));
     let (old, new) = (describe(&previous), describe(&config.storage));
     match found {
         // Two spellings of one location, such as an endpoint that a variable also sets.
         (Ok(Some(a)), Ok(Some(b))) if a == b => {}
         (Ok(Some(_)), Ok(Some(_))) => bail!("cluster {id} exists both in {old} and in {new}: {REMEDY}"),
         (Ok(Some(_)), _) => {
-            crate::logs::config_warning(&format!("cluster {id} already has data in {old}: using it instead of {new}"));
+            let warning = format!("cluster {id} already has data in {old}: using it instead of {new}");
             config.storage = previous;
+            return Ok(Some(warning));
         }
         (Ok(None), _) | (Err(_), Ok(Some(_))) => {}
         (Err(error), _) => bail!("cannot check whether cluster {id} has data in {old} ({error:#}): {REMEDY}"),
     }
-    Ok(())
+    Ok(None)
 }
 
 /// The manifest at this location, unless there is none or it belongs to another cluster.

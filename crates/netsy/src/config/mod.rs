@@ -3,6 +3,7 @@
 pub mod document;
 mod go_netsy;
 pub mod location;
+mod node;
 mod reader;
 mod storage;
 pub mod values;

@@ -2,7 +2,7 @@
 
 use super::member::{ListenUrl, Member};
 use anyhow::{Context, bail};
-use netsy_node::PeerListen;
+use netsy_node::PeerEndpoint;
 use netsy_peer::net::{Address, Listener};
 use netsy_peer::tls::EtcdTls;
 use netsy_peer::tls::PeerTls;
@@ -38,12 +38,12 @@ fn merged(urls: &[ListenUrl], tls: Option<&Arc<EtcdTls>>) -> anyhow::Result<Vec<
 }
 
 /// Must be called in a Tokio runtime.
-pub fn listen_for_peers(member: &Member, tls: Option<&Arc<EtcdTls>>) -> anyhow::Result<PeerListen> {
+pub fn listen_for_peers(member: &Member, tls: Option<&Arc<EtcdTls>>) -> anyhow::Result<PeerEndpoint> {
     let listeners = member.listen_peer.iter().map(|ListenUrl { url, address }| {
         let listener = Listener::bind(address)
             .with_context(|| format!("cannot listen for peers on {url}; choose another URL or stop what uses it"))?;
         Ok((listener, url.is_tls()))
     });
-    let (listener, tls) = PeerTls::by_url(listeners.collect::<anyhow::Result<_>>()?, tls.cloned())?;
-    Ok(PeerListen { listener, tls: Some(tls) })
+    let (listeners, tls) = PeerTls::by_url(listeners.collect::<anyhow::Result<_>>()?, tls.cloned())?;
+    Ok(PeerEndpoint { listeners, tls: Some(tls) })
 }

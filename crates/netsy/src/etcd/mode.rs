@@ -3,7 +3,7 @@
 use super::cluster::Cluster;
 use super::member::Member;
 use super::{endpoints, guards};
-use crate::command::run_node::{Mode, Prepared, node_config};
+use crate::command::run_node::{Mode, Prepared};
 use anyhow::ensure;
 use netsy_api::ids::Revision;
 use netsy_localdb::LocalDb;
@@ -90,7 +90,7 @@ impl Mode for EtcdMode {
             cluster_id,
             advertise_client: texts(&member.advertise_client),
             advertise_peer: joined.peer_urls,
-            ..node_config(&self.cluster.config, joined.node_id, member.data_dir.clone())
+            ..self.cluster.config.node_config(joined.node_id, member.data_dir.clone())
         };
         // The defaults depend on the size of --initial-cluster, so a member that joins would warn that they differ.
         if !self.cluster.has_explicit_replication

@@ -5,7 +5,7 @@ use futures::future::BoxFuture;
 use netsy_api::ids::NodeId;
 use netsy_peer::{ForwardReply, ForwardRequest, Remote};
 use std::sync::Arc;
-use std::time::Instant;
+use tokio::time::Instant;
 
 /// Executes requests that other nodes forward. The server implements it.
 pub trait Forwarded: Send + Sync + 'static {

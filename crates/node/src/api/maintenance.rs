@@ -74,7 +74,7 @@ impl Node {
         self.0.local.wait_durable(last).await?;
         let (compact_revision, hash_revision) = (hasher.compact_revision(), hasher.revision());
         let (readers, store) = (self.0.local.readers.clone(), self.0.state.store.clone());
-        let hashed = tokio::task::spawn_blocking(move || {
+        let hashed = netsy_runtime::spawn_blocking(move || {
             let mut after = Position(0);
             loop {
                 let rows = readers.rows_after(after, HASH_ROWS, HASH_BYTES)?;

@@ -117,7 +117,7 @@ mod tests {
     use crate::test_nodes::{alone, buckets};
     use netsy_objects::fault::{BucketFault, BucketOp, FaultBucket};
     use std::sync::Arc;
-    use std::time::Instant;
+    use tokio::time::Instant;
     /// Longer than a hundred listings take.
     const HANGS: Duration = Duration::from_secs(5);
 

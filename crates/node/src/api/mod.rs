@@ -83,6 +83,7 @@ impl Node {
         self.read_index().await?;
         // Responses name the term and the leader, which the role takes from the engine a moment later.
         tokio::select! {
+            biased;
             () = self.0.driver.role().wait_leader(Option::is_some) => Ok(()),
             () = self.0.host.wait_ended() => Err(Unavailable::Stopped.into()),
         }

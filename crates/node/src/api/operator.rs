@@ -8,7 +8,8 @@ use netsy_protocol::command::{NO_ELECTOR, NOT_CAUGHT_UP};
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::status::Status;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Pause between two looks at whether a wish came true.
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
@@ -249,7 +250,7 @@ async fn recovered(node: &Components, status: &Status) -> Option<RecoveredView> 
 pub(crate) async fn end_at(node: &Components, index: LogIndex) -> LogEnd {
     let readers = node.local.readers.clone();
     // Its first row tells all that is asked: there may be a million.
-    let read = tokio::task::spawn_blocking(move || match readers.first_of_index(index)? {
+    let read = netsy_runtime::spawn_blocking(move || match readers.first_of_index(index)? {
         Some(first) => readers.rows_after(Position(first.0.saturating_sub(1)), 1, 1),
         None => Ok(vec![]),
     });

@@ -5,7 +5,10 @@
 
 use crate::apply::AppliedState;
 use crate::apply::load::load_snapshot;
-use crate::host::fail_stop::FailStop;
+use crate::host::observation::Observation;
+use netsy_runtime::Signal;
+use netsy_runtime::simulation::{self, Work, is_mutant, limit, observe};
+
 use crate::host::failpoint;
 use crate::log::LocalLog;
 use crate::log::entries::entry_cost;
@@ -15,7 +18,7 @@ use netsy_localdb as localdb;
 use netsy_mvcc::Event;
 use netsy_mvcc::StoreConfig;
 use netsy_objects::low_priority::Awaited;
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 /// Bytes of keys and values kept in memory until they are applied; the rest is read back.
@@ -46,7 +49,7 @@ pub(crate) struct Applier {
     local: Arc<LocalLog>,
     config: StoreConfig,
     queue: Mutex<Queue>,
-    wake: Condvar,
+    wake: Signal,
 }
 
 #[derive(Default)]
@@ -74,7 +77,7 @@ enum Step {
 impl Applier {
     pub(crate) fn new(state: Arc<AppliedState>, local: Arc<LocalLog>, config: StoreConfig) -> Self {
         let queue = Mutex::new(Queue { target: state.applied_index(), ..Queue::default() });
-        Self { state, local, config, queue, wake: Condvar::new() }
+        Self { state, local, config, queue, wake: Signal::default() }
     }
 
     /// Keeps durable entries in memory until they are applied.
@@ -90,7 +93,7 @@ impl Applier {
             queue.bytes += entry_cost(&entry);
             queue.pending.push_back((position, entry));
         }
-        while queue.bytes > PENDING_BYTES_MAX && queue.pending.len() > 1 {
+        while queue.bytes > limit(PENDING_BYTES_MAX, 512) && queue.pending.len() > 1 {
             queue.pop_front();
         }
     }
@@ -120,13 +123,13 @@ impl Applier {
 
     pub(crate) fn resume(&self) {
         self.queue.lock().leading = false;
-        self.wake.notify_all();
+        self.wake.raise();
     }
 
     /// Ends the thread.
     pub(crate) fn stop(&self) {
         self.queue.lock().stopped = true;
-        self.wake.notify_all();
+        self.wake.raise();
     }
 
     /// The index through which entries will be applied.
@@ -137,7 +140,8 @@ impl Applier {
     /// Applies durable entries through `index`: before returning if they are few, otherwise on the thread.
     pub(crate) fn apply_through(&self, index: LogIndex, driver: &dyn ApplyEvents) {
         // The caller must not wait for readers.
-        let may_inline = !self.state.store.is_locked() && self.state.hub.watchers() <= INLINE_WATCHERS_MAX;
+        let is_locked = self.state.store.is_locked() || simulation::is_contended();
+        let may_inline = !is_locked && self.state.hub.watchers() <= INLINE_WATCHERS_MAX;
         let few = {
             let mut queue = self.queue.lock();
             if index <= queue.target {
@@ -149,36 +153,45 @@ impl Applier {
             few
         };
         match few {
-            Some(entries) => self.execute(Step::Apply(entries), driver),
+            Some(entries) => self.finish_step(self.apply(&entries), driver),
             None => {
-                self.wake.notify_all();
+                self.wake.raise();
             }
         }
     }
 
-    /// Blocks until the node ends.
-    pub(crate) fn run(&self, driver: &dyn ApplyEvents) {
-        let _fail_stop = FailStop("showing");
-        let mut queue = self.queue.lock();
-        while !queue.stopped {
-            match queue.next_step(self.state.applied_index().next()) {
-                Some(step) => parking_lot::MutexGuard::unlocked(&mut queue, || self.execute(step, driver)),
-                None => self.wake.wait(&mut queue),
+    /// The apply thread. Returns when the node ends.
+    pub(crate) async fn run(&self, driver: &dyn ApplyEvents) {
+        loop {
+            let step = {
+                let mut queue = self.queue.lock();
+                if queue.stopped {
+                    return;
+                }
+                queue.next_step(self.state.applied_index().next())
+            };
+            match step {
+                Some(step) => self.finish_step(self.execute(step, driver).await, driver),
+                None => self.wake.wait(None).await,
             }
         }
     }
 
-    fn execute(&self, step: Step, driver: &dyn ApplyEvents) {
-        let result = match step {
+    async fn execute(&self, step: Step, driver: &dyn ApplyEvents) -> Result<(), String> {
+        simulation::delay(Work::Apply).await;
+        match step {
             Step::Apply(entries) => self.apply(&entries),
             Step::ReadBack { from, target } => match self.read_back(from, target) {
                 Ok(entries) => self.apply(&entries),
                 // A snapshot has replaced these entries in the meantime.
-                Err(_) if self.state.store.installed() >= from => Ok(()),
+                Err(_) if self.state.store.installed() >= from && !is_mutant("ApplyIgnoresInstall") => Ok(()),
                 Err(why) => Err(why),
             },
-            Step::Load(end) => self.load(end, driver),
-        };
+            Step::Load(end) => self.load(end, driver).await,
+        }
+    }
+
+    fn finish_step(&self, result: Result<(), String>, driver: &dyn ApplyEvents) {
         if let Err(why) = result {
             // `applying` stays set, so nothing is applied after the failure.
             return driver.halt(format!("this node's state does not match the log: {why}"));
@@ -189,19 +202,20 @@ impl Applier {
             queue.target > self.state.applied_index()
         };
         if more {
-            self.wake.notify_all();
+            self.wake.raise();
         }
     }
 
-    fn load(&self, end: localdb::LogEnd, driver: &dyn ApplyEvents) -> Result<(), String> {
+    async fn load(&self, end: localdb::LogEnd, driver: &dyn ApplyEvents) -> Result<(), String> {
         let loaded = {
             let _awaited = driver.is_elected().then(Awaited::begin);
             // The previous state's compaction must not delete rows that this one is reading.
-            let _no_deletions = self.local.deletions.blocking_lock();
+            let _no_deletions = self.local.deletions.lock().await;
+            simulation::delay(Work::Load).await;
             load_snapshot(end, &self.local.readers, self.config)
         };
         // If another snapshot was installed during the load, the rows were a mix of both.
-        if self.state.store.installed() == end.index {
+        if self.state.store.installed() == end.index || is_mutant("ApplyIgnoresInstall") {
             self.state.replace(loaded.map_err(|error| error.to_string())?);
             driver.building_changed();
         }
@@ -222,6 +236,7 @@ impl Applier {
             let mut events: Vec<Vec<Event>> = Vec::with_capacity(entries.len());
             let Some((_, last)) = entries.last() else { continue };
             let index = last.index;
+            observe(|| Observation::Applied { entries: entries.to_vec(), durable: self.local.durable_index() });
             let compacted = {
                 let mut store = self.state.store.write();
                 for (position, entry) in entries {

@@ -9,7 +9,7 @@ use netsy_localdb as localdb;
 use netsy_localdb::{RowMeta, RowWhat, ScanOptions};
 use netsy_mvcc::{LoadEnd, Store, StoreConfig};
 use netsy_objects::low_priority::{at_low_priority, give_way, gives_way_alike, is_left_out};
-use std::time::Instant;
+use tokio::time::Instant;
 
 /// Threads that read the database while this one builds the index.
 const SCAN_THREADS: usize = 2;

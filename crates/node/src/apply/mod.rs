@@ -17,6 +17,7 @@ use crate::watch::{WatchHub, WatchOptions};
 use netsy_api::ids::{LogIndex, Revision};
 use netsy_localdb as localdb;
 use netsy_mvcc::Store;
+use netsy_runtime::simulation::limit;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -41,10 +42,17 @@ impl AppliedState {
     ) -> std::io::Result<Self> {
         let (index, revision, compacted) = (store.visible_index(), store.visible_revision(), store.compact_revision());
         let store = SharedStore::new(store);
-        let options =
+        let usual =
             WatchOptions { progress_notify_interval: config.watch_progress_interval, ..WatchOptions::default() };
+        let options = WatchOptions {
+            watch_backlog_bytes_max: limit(usual.watch_backlog_bytes_max, 2 << 10),
+            recent_revisions_max: limit(usual.recent_revisions_max, 4),
+            replay_batch_bytes_max: limit(usual.replay_batch_bytes_max, 512),
+            ..usual
+        };
+        let history = Arc::new(StoreHistory::new(store.clone(), readers));
         Ok(Self {
-            hub: WatchHub::start(Arc::new(StoreHistory::new(store.clone(), readers)), revision, options)?,
+            hub: WatchHub::start_in(Some(host.clone()), history, revision, options)?,
             store,
             compactions: CompactionHistory::new(index, compacted),
             applied: watch::Sender::new(index),
@@ -85,6 +93,7 @@ impl AppliedState {
         let mut applied = self.watch_applied();
         while self.revision() < revision {
             tokio::select! {
+                biased;
                 changed = applied.changed() => changed.map_err(|_| Unavailable::Stopped)?,
                 () = self.host.wait_ended() => return Err(Unavailable::Stopped.into()),
             }

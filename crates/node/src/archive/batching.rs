@@ -5,7 +5,8 @@
 //! after time. So it waits until as many have come as were just answered, as long as they keep coming faster than
 //! writes do anyway, and never longer than a part of what the call itself takes.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// The whole wait is at most the time of a call divided by this.
 const WAIT_PART: u32 = 2;

@@ -20,9 +20,11 @@ use netsy_objects::object_log::LogPoint;
 use netsy_objects::restore::{RestoreError, RestoreSink, SinkError};
 use netsy_protocol::event::{CallId, ChunkFact, LocalSeq, LogPiece};
 use netsy_protocol::reconcile::Run;
+use netsy_runtime::simulation::limit;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 /// How often progress is logged.
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 /// Snapshot rows or entries added before yielding the CPU.
@@ -171,7 +173,7 @@ impl<'a, 'c> EngineSink<'a, 'c> {
             let empty = |db: &mut localdb::Writer| db.end() == localdb::LogEnd::EMPTY;
             // After a full disk, write through the database instead, which keeps its progress and waits for free space.
             let fits = !self.loader.progress.no_room.load(Ordering::Relaxed);
-            if log_bytes >= BUILT_FROM_BYTES && fits && self.loader.log_thread.with(empty).await? {
+            if log_bytes >= limit(BUILT_FROM_BYTES, 2 << 10) && fits && self.loader.log_thread.with(empty).await? {
                 tracing::info!(event = "restore_from_log_begun", "restoring from the object log alone");
                 let built = self.loader.log_thread.with(|db| db.begin_restore()).await??;
                 self.building = Some(Building { built, covers: Covers::Log(LogPoint::START) });

@@ -13,6 +13,7 @@ use netsy_objects::keys;
 use netsy_objects::log_reader::LogPiece as ReadPiece;
 use netsy_objects::object_log::{Created, NewChunk};
 use netsy_protocol::event::{CallId, StoreResult};
+use netsy_runtime::simulation::is_mutant;
 
 impl Loader {
     /// Creates the seal at the sequence number after the log's end (R4).
@@ -24,7 +25,7 @@ impl Loader {
         term: Term,
     ) -> StoreResult {
         // Entries that the takeover discards must leave the database before anything is uploaded (R12).
-        if self.log_thread.with(|_| ()).await.is_err() {
+        if !is_mutant("SealBeforeTruncate") && self.log_thread.with(|_| ()).await.is_err() {
             return StoreResult::Unknown;
         }
         let state = &self.progress;

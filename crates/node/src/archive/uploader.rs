@@ -23,7 +23,8 @@ use netsy_objects::object_log::{Created, LogPoint, NewChunk, ObjectLog};
 use netsy_objects::read::ReadError;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Chunks with more bytes of keys and values are encoded on a blocking thread.
 const ENCODE_INLINE_BYTES: usize = 64 << 10;
@@ -113,7 +114,7 @@ impl Uploader {
         from: LogIndex,
     ) -> Result<Option<Vec<(Position, Arc<Entry>)>>, UploadEnd> {
         let readers = self.local.readers.clone();
-        let read = tokio::task::spawn_blocking(move || readers.entries_from(from, CHUNK_BYTES_MAX))
+        let read = netsy_runtime::spawn_blocking(move || readers.entries_from(from, CHUNK_BYTES_MAX))
             .await
             .map_err(|e| UploadEnd::Failed(format!("reading entries from {from}: {e}")))?
             .map_err(|e| UploadEnd::Failed(format!("reading entries from {from}: {e}")))?;
@@ -150,7 +151,7 @@ impl Uploader {
         let encoded = if entries.iter().map(|entry| entry_cost(entry)).sum::<usize>() <= ENCODE_INLINE_BYTES {
             NewChunk::encode(meta, &entries)
         } else {
-            tokio::task::spawn_blocking(move || NewChunk::encode(meta, &entries))
+            netsy_runtime::spawn_blocking(move || NewChunk::encode(meta, &entries))
                 .await
                 .map_err(|e| UploadEnd::Failed(e.to_string()))?
         };

@@ -15,8 +15,9 @@ use netsy_objects::member::Membership;
 use netsy_protocol::manifest::{Manifest, ProcessId, usual_member_id};
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 /// After a slow or failed read, the cached registrations are used for this long without another attempt.
 const READ_RETRY_PAUSE: Duration = Duration::from_secs(10);

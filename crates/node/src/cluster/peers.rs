@@ -8,7 +8,8 @@ use netsy_protocol::config::RegisteredNode;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Empty until the node listens, and always on a node that runs alone.
 #[derive(Default)]

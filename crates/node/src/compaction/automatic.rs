@@ -8,7 +8,8 @@ use netsy_api::ids::Revision;
 use netsy_mvcc::WriteRequest;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 pub(crate) struct AutoCompactor {
     pub(crate) state: Arc<AppliedState>,

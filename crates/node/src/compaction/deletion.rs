@@ -10,10 +10,12 @@ use crate::telemetry::metrics::Metrics;
 use crate::write::LogThread;
 use netsy_api::ids::{LogIndex, Position, Revision};
 use netsy_localdb as localdb;
+use netsy_runtime::simulation::{is_mutant, limit};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 /// Index keys that a compaction scans per lock acquisition.
 const COMPACT_KEYS_PER_STEP: usize = 1024;
@@ -80,6 +82,7 @@ impl RowDeleter {
                 continue;
             }
             tokio::select! {
+                biased;
                 () = self.host.stopping() => return,
                 changed = compact_revisions.changed() => if changed.is_err() { return },
             }
@@ -90,15 +93,21 @@ impl RowDeleter {
     async fn remove_through(&self, revision: Revision, logged: LogIndex) -> Result<(), String> {
         let (started, mut rows, mut batch_rows) = (Instant::now(), 0, DELETE_ROWS.0);
         // Delete rows only after they are uploaded to the object log, so that a restore needs none from this node.
-        self.driver.wait_uploaded(logged).await?;
+        if !is_mutant("RowsGoBeforeLogged") {
+            self.driver.wait_uploaded(logged).await?;
+        }
+        let through = if is_mutant("RowsOfNewestGo") { Revision(i64::MAX) } else { revision };
+        let uploaded = if is_mutant("DeadRowsGoBeforeLogged") { LogIndex(u64::MAX) } else { logged };
         failpoint::hit("compaction.logged");
         loop {
             // Wait until the state matches the local database, which a snapshot may have replaced.
-            self.state.wait_applied(self.state.store.installed()).await.map_err(|e| e.to_string())?;
+            if !is_mutant("CompactionDeletesFromSnapshot") {
+                self.state.wait_applied(self.state.store.installed()).await.map_err(|e| e.to_string())?;
+            }
             // Go no further: later entries, and the rows that a later compaction releases, may not be uploaded yet.
             let (step, state) = {
                 let mut store = self.state.store.write();
-                (store.compact_index(COMPACT_KEYS_PER_STEP, revision, logged), store.generation())
+                (store.compact_index(limit(COMPACT_KEYS_PER_STEP, 2), through, uploaded), store.generation())
             };
             failpoint::hit("compaction.index-step");
             if !step.removed.is_empty() {
@@ -150,7 +159,9 @@ impl RowDeleter {
                 let deleted = self.log_thread.with(move |db| {
                     // Check on the thread that installs snapshots. A snapshot may hold older rows of the same keys that
                     // are already deleted here. Deleting the newer rows would resurrect those.
-                    if store.is_replaced(state) {
+                    if store.is_replaced(state)
+                        && (!is_mutant("CompactionDeletesFromSnapshot") || store.read().generation() != state)
+                    {
                         return Ok(None);
                     }
                     let started = Instant::now();

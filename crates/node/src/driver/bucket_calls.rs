@@ -24,6 +24,7 @@ impl Driver {
         }
         self.spawn("a call to object storage", |driver| async move {
             let result = tokio::select! {
+                biased;
                 result = driver.call(call, request) => result,
                 Ok(()) = &mut cancelled, if cancellable => StoreResult::Unknown,
             };

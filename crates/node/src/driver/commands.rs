@@ -4,6 +4,7 @@ use crate::driver::waiting_reads::ReadOutcome;
 use crate::driver::{Context, Driver, Workers};
 use crate::error::{Ended, Unavailable};
 use crate::host::failpoint;
+use crate::host::observation::Observation;
 use crate::telemetry::metrics::WritePath;
 use crate::write::primary::Primary;
 use crate::write::queue::QueueItem;
@@ -11,6 +12,7 @@ use crate::write::upload_buffer::UploadBuffer;
 use netsy_api::ids::{ChunkSeq, LogIndex, Revision, Term};
 use netsy_protocol::command::Command;
 use netsy_protocol::event::Event;
+use netsy_runtime::simulation::observe;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -180,6 +182,7 @@ impl Driver {
 
     pub(super) fn refuse_watches_below(&self, floor: Revision) {
         let state = &self.context.state;
+        observe(|| Observation::WatchFloor(floor));
         state.hub.refuse_below(floor);
         self.watch_floors.fetch_add(1, Ordering::AcqRel);
         // Read after the floor is in force, so that it includes every watch that started below it.

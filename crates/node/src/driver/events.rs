@@ -20,6 +20,7 @@ use netsy_protocol::engine::NotPrimary;
 use netsy_protocol::event::{CallId, Event, LocalSeq, LogPiece, StreamId};
 use netsy_protocol::message::Beat;
 use netsy_protocol::message::{Hello, ToPrimary, ToReplica};
+use netsy_runtime::simulation::is_mutant;
 use std::sync::Arc;
 
 impl LogEvents for Driver {
@@ -133,6 +134,13 @@ impl UploadEvents for Driver {
     }
 
     fn chunk_uploaded(&self, term: Term, end: &LogPoint) {
+        let (mut term, mut end) = (term, *end);
+        if is_mutant("UploadAnswerOfAnyTerm")
+            && let Some(later) = self.role.acting().filter(|acting| acting.term != term)
+        {
+            let local = &self.context.local;
+            (term, end.seq, end.last_index) = (later.term, local.uploaded().seq.next(), local.durable_index());
+        }
         self.step(|engine, now| engine.chunk_landed(now, term, end.seq, end.last_index));
     }
 }

@@ -45,6 +45,7 @@ use netsy_localdb::CommitMark;
 use netsy_protocol::command::Command;
 use netsy_protocol::engine::Engine;
 use netsy_protocol::event::{CallId, Event, LocalSeq};
+use netsy_runtime::simulation::{self, Work};
 use parking_lot::Mutex;
 use quorum_loss::QuorumLoss;
 use role::Role;
@@ -207,12 +208,18 @@ impl Driver {
 
     /// Like [`step`](Self::step), with the data that the input refers to. Also returns the last local operation that results.
     fn step_with<T>(&self, mut payload: Payload, input: impl FnOnce(&mut Engine, u64) -> T) -> (T, Option<LocalSeq>) {
-        let _fail_stop = FailStop("engine");
+        let _fail_stop = FailStop(&self.context.host, "engine");
         let log_thread = &self.workers.log_thread;
         let (mut wake, mut last_local) = (false, None);
         let (result, has_outputs) = {
             let mut engine = self.engine.lock();
+            // Dropped before the lock is released, so that no other caller acts on a half-changed engine.
+            let _fail_stop = FailStop(&self.context.host, "engine");
             let result = input(&mut engine, boot_millis());
+            if self.context.host.has_panicked() {
+                while engine.next_command().is_some() {}
+                return (result, None);
+            }
             let mut outputs = None;
             while let Some(command) = engine.next_command() {
                 match command {
@@ -242,13 +249,21 @@ impl Driver {
 
     /// Executes `output` after those that are already queued.
     fn emit(&self, output: Output) {
-        let _fail_stop = FailStop("engine");
+        let _fail_stop = FailStop(&self.context.host, "engine");
         self.outputs.lock().queue.push_back(output);
         self.drain();
     }
 
     /// Executes the queued outputs, unless another caller is doing so.
     fn drain(&self) {
+        if simulation::is_contended() && !std::mem::replace(&mut self.outputs.lock().draining, true) {
+            // Stands for another thread that is draining.
+            return self.spawn("outputs", |driver| async move {
+                simulation::delay(Work::Preemption).await;
+                driver.outputs.lock().draining = false;
+                driver.drain();
+            });
+        }
         loop {
             let batch = {
                 let mut outputs = self.outputs.lock();

@@ -2,7 +2,8 @@
 
 use netsy_protocol::status::Status;
 use std::fmt::Write as _;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 /// How long the Elector must continuously lack a quorum before that is reported. Nodes that start together or restart
 /// find each other sooner.
 const QUORUM_LOST_AFTER: Duration = Duration::from_secs(5);

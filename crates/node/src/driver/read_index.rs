@@ -7,6 +7,7 @@ use crate::telemetry::trace;
 use crate::write::primary::Primary;
 use netsy_api::ids::{LogIndex, Term};
 use netsy_protocol::read::{ReadStart, ReadTicket};
+use netsy_runtime::simulation::is_mutant;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -26,6 +27,9 @@ impl Driver {
         let Context { host, state, .. } = &self.context;
         let mut leader = self.role.watch_leader();
         loop {
+            if host.has_panicked() {
+                return Err(Unavailable::Stopped.into());
+            }
             leader.mark_unchanged();
             let start = self.step(|engine, now| match engine.read_begin(now) {
                 ReadStart::Now(ticket) => Ok(Start::Leased(ticket, engine.committed())),
@@ -36,12 +40,16 @@ impl Driver {
             match start {
                 Start::Leased(ticket, committed) => {
                     // A replica may apply a committed entry before the Primary does.
-                    state.wait_applied(committed).await?;
+                    if !is_mutant("LeasedReadBeforeApply") {
+                        state.wait_applied(committed).await?;
+                    }
                     return Ok(ReadPermit(Some(ticket)));
                 }
                 Start::Waiting(outcome) => {
                     if let ReadOutcome::Ready(index) = outcome.await.map_err(|_| Unavailable::Stopped)? {
-                        state.wait_applied(index).await?;
+                        if !is_mutant("ReadsBeforeShown") {
+                            state.wait_applied(index).await?;
+                        }
                         return Ok(ReadPermit(None));
                     }
                 }
@@ -57,6 +65,7 @@ impl Driver {
     /// Whether what was read since `permit` was issued may be returned. If not, read again.
     pub(crate) fn is_valid(&self, permit: ReadPermit) -> bool {
         permit.0.is_none_or(|ticket| self.query(|engine, now| engine.read_end(now, ticket)))
+            && !self.context.host.has_panicked()
     }
 
     /// Returns once the applied state includes everything that was committed at the call.

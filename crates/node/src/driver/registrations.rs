@@ -3,8 +3,9 @@
 use crate::driver::Driver;
 use netsy_objects::manifest::Registration;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 /// A listing waits this long for the bucket, and then uses the cached registrations.
 const READ_TIMEOUT: Duration = Duration::from_millis(500);

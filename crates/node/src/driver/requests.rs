@@ -1,11 +1,13 @@
 //! Queries and requests from the rest of the node.
 
 use crate::driver::Driver;
+use crate::host::observation::Observation;
 use crate::telemetry::elections::ElectionSeen;
 use netsy_api::ids::{LogIndex, NodeId, Revision, Term};
 use netsy_protocol::event::Event;
 use netsy_protocol::message::Message;
 use netsy_protocol::status::Status;
+use netsy_runtime::simulation::observe;
 use std::future::Future;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -83,6 +85,7 @@ impl Driver {
 
     /// Asks every node whether its watches allow a compaction at `revision`.
     pub(crate) fn request_compaction(&self, revision: Revision) {
+        observe(|| Observation::CompactionRequested(revision));
         self.handle(Event::CompactWanted(revision));
     }
 
@@ -105,6 +108,7 @@ impl Driver {
             }
             // Both senders live as long as `self`.
             tokio::select! {
+                biased;
                 () = self.context.host.stopping() => return Err("the node is stopping".to_string()),
                 _ = uploaded.changed() => {}
                 _ = leader.changed() => {}
@@ -135,6 +139,7 @@ impl Driver {
                 return Ok(outcome);
             }
             tokio::select! {
+                biased;
                 () = self.context.host.wait_ended() => return Err("the node has stopped".to_string()),
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
@@ -147,6 +152,7 @@ impl Driver {
         let mut left = self.notices.left.subscribe();
         async move {
             tokio::select! {
+                biased;
                 _ = left.wait_for(|left| *left) => Ok(()),
                 stopped = self.wait_stopped() => stopped,
             }

@@ -12,8 +12,9 @@ use netsy_api::etcdserverpb::{PutRequest, RangeRequest};
 use netsy_api::ids::{LogIndex, Revision, Term};
 use netsy_mvcc::WriteRequest;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 /// Keeps the driver from executing its outputs until it is dropped.
 pub(crate) struct HeldCommands(Arc<Driver>);

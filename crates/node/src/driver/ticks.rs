@@ -50,11 +50,12 @@ impl Driver {
             let pause =
                 deadline.map_or(interval, |at| Duration::from_millis(at.saturating_sub(boot_millis())).min(interval));
             tokio::select! {
-                () = self.context.host.wait_ended() => return,
-                () = self.timer.changed.notified() => if let Some(at) = deadline {
-                    self.timer.keep_earlier(at);
-                },
-                () = tokio::time::sleep(pause) => self.tick(),
+            biased;
+            () = self.context.host.wait_ended() => return,
+            () = tokio::time::sleep(pause) => self.tick(),
+            () = self.timer.changed.notified() => if let Some(at) = deadline {
+                self.timer.keep_earlier(at);
+            },
             }
         }
     }

@@ -14,7 +14,7 @@ pub(crate) struct Disk {
 impl Disk {
     pub(crate) async fn of(directory: &Path) -> io::Result<Self> {
         let directory = directory.to_owned();
-        let found = tokio::task::spawn_blocking(move || rustix::fs::statvfs(directory)).await??;
+        let found = netsy_runtime::spawn_blocking(move || rustix::fs::statvfs(directory)).await??;
         let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
         Ok(Self { size: bytes(found.f_blocks), available: bytes(found.f_bavail) })
     }

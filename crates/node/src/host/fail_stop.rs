@@ -1,44 +1,62 @@
-//! A panic in what keeps a node's state ends the process.
+//! A panic in code that keeps a node's state ends the node, and by default its process.
 //!
-//! Whatever panicked half-way may have left the engine, the state machine or the local log between two states; and a node
-//! whose log thread is gone answers nothing, yet looks alive to the others. Ended, it is replaced within a second, and what
-//! it had promised is on its disk. A panic in a handler of one request, outside of all this, ends that request only.
+//! The panic may have left the engine, the state machine or the local log between two states. A node without its log thread
+//! would also look alive to its peers while it serves nothing. Once it has ended, another node takes over, and what it promised
+//! is on its disk. A panic in a request handler fails only that request.
 
-/// Held while state is changed: dropped by a panic, it aborts.
-pub(crate) struct FailStop(pub(crate) &'static str);
+use super::Host;
+use crate::error::Ended;
+use futures::FutureExt;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-impl Drop for FailStop {
+/// Held while the named part changes its state. Fails the node if a panic drops it.
+pub(crate) struct FailStop<'a>(pub(crate) &'a Host, pub(crate) &'static str);
+
+impl Drop for FailStop<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            abort(self.0);
+            fail(Some(self.0), self.1);
         }
     }
 }
 
-pub(super) fn abort(part: &'static str) -> ! {
+/// Runs `work`, and fails the node if it panics. Without a node, the process aborts.
+pub(crate) async fn guarded(host: Option<Arc<Host>>, part: &'static str, work: impl Future<Output = ()>) {
+    // A `FailStop` would also fire when an unrelated panic drops the runtime.
+    if AssertUnwindSafe(work).catch_unwind().await.is_err() {
+        fail(host.as_deref(), part);
+    }
+}
+
+fn fail(host: Option<&Host>, part: &'static str) {
     tracing::error!(event = "fail_stop", part, "internal error: exiting so that another node can take over");
-    std::process::abort();
+    let Some(host) = host.filter(|host| host.contains_panics) else { std::process::abort() };
+    host.panicked.store(true, Ordering::Release);
+    host.begin_stop();
+    host.set_ended(Ended::Failed(format!("internal error: a panic in the node's {part}")));
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_nodes::buckets;
+    use crate::{Node, Opened};
     use std::os::unix::process::ExitStatusExt;
     use std::process::Command;
 
-    /// Runs itself again, as nobody sees the end of their own process.
-    #[test]
-    fn a_panic_ends_the_process() {
+    /// Runs itself in a child process, to see how that exits.
+    #[tokio::test]
+    async fn a_panic_ends_the_process() {
         const WHICH: &str = "NETSY_TEST_FAIL_STOP";
+        let host = Host::new(false);
         match std::env::var(WHICH).as_deref() {
             Ok("held") => {
-                let thread = std::thread::spawn(|| {
-                    let _fail_stop = FailStop("test");
-                    panic!("on purpose");
-                });
-                let _ = thread.join();
+                let _fail_stop = FailStop(&host, "test");
+                panic!("on purpose");
             }
-            Ok(_) => drop(FailStop("test")),
+            Ok(_) => drop(FailStop(&host, "test")),
             Err(_) => {
                 let run = |which| {
                     let mut again = Command::new(std::env::current_exe().expect("this program"));
@@ -46,8 +64,21 @@ mod tests {
                     again.output().expect("runs").status
                 };
                 assert_eq!(run("held").signal(), Some(6), "SIGABRT");
-                assert!(run("let go").success());
+                assert!(run("released").success());
             }
         }
+    }
+
+    #[tokio::test]
+    async fn a_contained_panic_ends_only_the_node() {
+        let folder = tempfile::tempdir().expect("folder");
+        let config = crate::config::tests::config(&folder.path().join("node"));
+        let opened = Opened::open(config, buckets(folder.path()).await).await.expect("opens");
+        let node = Node::start_opened(opened.contain_panics(), None).await.expect("starts");
+        node.serving().await.expect("serves");
+        node.0.log_thread.with::<()>(|_| panic!("on purpose")).await.expect_err("the thread is gone");
+        assert!(matches!(node.ended().await, Ended::Failed(why) if why.contains("netsy-log")));
+        node.read_index().await.expect_err("a failed node confirms no read");
+        node.finish().await;
     }
 }

@@ -4,15 +4,16 @@ pub(crate) mod clock;
 pub(crate) mod disk;
 pub(crate) mod fail_stop;
 pub mod failpoint;
+pub mod observation;
 pub mod open_files;
 pub(crate) mod random;
 pub(crate) mod report_files;
 
 use crate::error::{Ended, LogStopped, StartError};
-use futures::FutureExt;
+
 use std::future::Future;
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::watch;
 
 /// Spawns a node's tasks, and tells them when it stops.
@@ -20,23 +21,35 @@ pub(crate) struct Host {
     runtime: tokio::runtime::Handle,
     stopping: watch::Sender<bool>,
     ended: watch::Sender<Option<Ended>>,
+    /// A [fatal](fail_stop) panic ends only the node, not its process.
+    contains_panics: bool,
+    panicked: AtomicBool,
 }
 
 impl Host {
     /// Uses the current Tokio runtime.
-    pub(crate) fn new() -> Self {
-        let runtime = tokio::runtime::Handle::current();
-        Self { runtime, stopping: watch::Sender::default(), ended: watch::Sender::default() }
+    pub(crate) fn new(contains_panics: bool) -> Self {
+        let (runtime, panicked) = (tokio::runtime::Handle::current(), AtomicBool::new(false));
+        Self { runtime, stopping: watch::Sender::default(), ended: watch::Sender::default(), contains_panics, panicked }
+    }
+
+    /// Whether a contained panic has left the node's state unusable.
+    pub(crate) fn has_panicked(&self) -> bool {
+        self.panicked.load(Ordering::Acquire)
     }
 
     /// Runs `work` in the background. A panic in it is [fatal](fail_stop).
-    pub(crate) fn spawn(&self, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
-        self.runtime.spawn(async move {
-            // A `FailStop` guard would also fire when an unrelated panic drops the runtime.
-            if AssertUnwindSafe(work).catch_unwind().await.is_err() {
-                fail_stop::abort(name);
-            }
-        });
+    pub(crate) fn spawn(self: &Arc<Self>, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+        netsy_runtime::spawn_on(&self.runtime, fail_stop::guarded(Some(self.clone()), name, work));
+    }
+
+    /// Like [`spawn`](Self::spawn), on a dedicated thread that `work` may block.
+    pub(crate) fn spawn_thread(
+        self: &Arc<Self>,
+        name: &'static str,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) -> std::io::Result<()> {
+        netsy_runtime::spawn_thread(name, fail_stop::guarded(Some(self.clone()), name, work))
     }
 
     /// Like [`spawn`](Self::spawn), but cancels `work` when the node stops.
@@ -116,5 +129,5 @@ impl Host {
 
 /// Runs something that blocks where it holds up nothing else.
 pub(crate) async fn blocking<T: Send + 'static>(f: impl FnOnce() -> T + Send + 'static) -> Result<T, StartError> {
-    tokio::task::spawn_blocking(f).await.map_err(|e| StartError::Local(format!("a task was aborted: {e}")))
+    netsy_runtime::spawn_blocking(f).await.map_err(|e| StartError::Local(format!("a task was aborted: {e}")))
 }

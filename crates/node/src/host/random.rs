@@ -5,7 +5,7 @@ use netsy_api::ids::Nonce;
 /// A fresh token; an error where the system gives no randomness.
 pub(crate) fn random_128() -> Result<u128, getrandom::Error> {
     let mut bytes = [0; 16];
-    getrandom::fill(&mut bytes)?;
+    netsy_runtime::fill_random(&mut bytes)?;
     Ok(u128::from_be_bytes(bytes))
 }
 

@@ -45,7 +45,7 @@ impl Integrity {
 /// Adds `rows` to `digest` without blocking the runtime, and returns them.
 pub(super) async fn add(digest: &mut StateDigest, rows: Vec<Row>) -> Result<Vec<Row>, String> {
     let mut taken = std::mem::replace(digest, StateDigest::new(digest.point()));
-    let added = tokio::task::spawn_blocking(move || {
+    let added = netsy_runtime::spawn_blocking(move || {
         rows.iter().for_each(|row| taken.push(row));
         (taken, rows)
     });

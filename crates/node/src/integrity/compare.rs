@@ -6,7 +6,8 @@ use super::bucket_digest::BucketDigest;
 use crate::integrity::Integrity;
 use netsy_localdb::DigestPoint;
 use std::future::Future;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// The interval starts short, because the database may have changed while the node was down, and then doubles.
 const INTERVAL_MIN: Duration = Duration::from_secs(2);

@@ -5,7 +5,8 @@ use crate::host::blocking;
 use crate::integrity::Integrity;
 use netsy_api::ids::Position;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 const FIRST_PASS_DELAY: Duration = Duration::from_secs(3);
 const STEP_ROWS: usize = 512;

@@ -10,6 +10,7 @@ use futures::{FutureExt, TryStreamExt};
 use netsy_api::ids::Position;
 use netsy_api::log::Row;
 use netsy_localdb::{DigestPoint, StateDigest};
+use netsy_runtime::simulation::is_mutant;
 use std::sync::Arc;
 
 pub(crate) struct SnapshotCheck {
@@ -55,6 +56,9 @@ impl SnapshotCheck {
     async fn finish(self) -> Result<(), String> {
         let Self { integrity, state, digest, expected_row_sum, remote } = self;
         if integrity.state.store.is_replaced(state) {
+            if is_mutant("SnapshotAcrossInstall") {
+                return Ok(());
+            }
             return Err("a restore has replaced the local database".to_owned());
         }
         if digest.row_sum() != expected_row_sum {

@@ -21,7 +21,7 @@ impl Leases {
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-
+                biased;
                 () = primary.ended() => return,
                 _ = tick.tick() => {}
             }

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use netsy_api::ids::{LeaseId, LogIndex};
 use netsy_mvcc::auth::Caller;
 use netsy_mvcc::{Outcome, Renewal, WriteRequest};
+use netsy_runtime::simulation::is_mutant;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -138,7 +139,7 @@ impl Leases {
                 self.metrics.leases_renewed.fetch_add(1, Ordering::Relaxed);
                 // A term without entries leaves nothing in the logs that prevents the election of a former Primary,
                 // which may since have expired this lease by its own clock.
-                if reset_checkpoint || last_term != primary.term {
+                if reset_checkpoint || last_term != primary.term && !is_mutant("RenewalLeavesNoEntry") {
                     self.proposer.submit(WriteRequest::LeaseCheckpoint { ids: vec![id], now_ms: now }).await?;
                 }
                 Ok((Some(ttl_seconds), last_index))

@@ -12,7 +12,8 @@ use netsy_api::ids::check_name;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::manifest::{ClusterManifest, Registration};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A stopped node may only be restarting. After this long it no longer holds the level back.

@@ -16,7 +16,8 @@ use netsy_api::ids::{Incarnation, NodeId};
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::quorum::Voter;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The Primary's interval grows to this while a voter stays disconnected.

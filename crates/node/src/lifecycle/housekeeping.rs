@@ -93,7 +93,7 @@ mod tests {
     use crate::test_nodes::alone;
     use netsy_api::etcdserverpb::PutRequest;
     use netsy_mvcc::WriteRequest;
-    use std::time::Instant;
+    use tokio::time::Instant;
     #[tokio::test]
     async fn what_is_shown_is_noted_though_no_entry_follows() {
         let folder = tempfile::tempdir().expect("folder");

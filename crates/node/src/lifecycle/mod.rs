@@ -10,3 +10,4 @@ mod rebuild;
 mod register;
 mod start;
 mod stop;
+pub(crate) mod supervise;

@@ -5,8 +5,8 @@ use crate::apply::load;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::config::NodeConfig;
 use crate::error::StartError;
+use crate::host::blocking;
 use crate::host::random::random_128;
-use crate::host::{blocking, failpoint};
 use crate::log::progress::known_point;
 use crate::telemetry::metrics::{SET_ASIDE, StoreMetrics};
 use netsy_api::ids::{Incarnation, Session};
@@ -29,6 +29,7 @@ pub struct Opened {
     pub(super) current: Option<ClusterManifest>,
     pub(super) registrations: Vec<Registration>,
     pub(super) local: Local,
+    pub(super) contains_panics: bool,
 }
 
 /// The local database and the state that was loaded from it.
@@ -53,7 +54,6 @@ impl Opened {
         buckets: Buckets,
         level: FeatureLevel,
     ) -> Result<Self, StartError> {
-        failpoint::arm_from_environment().map_err(StartError::Config)?;
         let (bucket, store_metrics) = (buckets.data, buckets.metrics);
         let mut manifest = ManifestStore::new(buckets.control);
         manifest.session = Session(random_128()?);
@@ -74,7 +74,14 @@ impl Opened {
             }
             opened => opened?,
         };
-        Ok(Self { config, bucket, store_metrics, manifest, current, registrations, local })
+        Ok(Self { config, bucket, store_metrics, manifest, current, registrations, local, contains_panics: false })
+    }
+
+    /// Makes a panic in the node's own threads and tasks end the node with [`Ended::Failed`](crate::Ended::Failed), instead
+    /// of aborting the process.
+    #[must_use]
+    pub fn contain_panics(self) -> Self {
+        Self { contains_panics: true, ..self }
     }
 }
 

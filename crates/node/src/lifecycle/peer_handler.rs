@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use netsy_api::peer::{NotRun, not_run};
+use netsy_peer::net::Listeners;
 use netsy_peer::tls::PeerTls;
 use netsy_peer::{
     DialError, FollowerStream, ForwardReply, ForwardRequest, Handler, LocalNode, Lost, PeerConfig, PeerEvent, Peers,
@@ -28,6 +29,20 @@ pub struct PeerListen {
     pub tls: Option<PeerTls>,
 }
 
+/// Like [`PeerListen`], with any number of listeners of any kind.
+pub struct PeerEndpoint {
+    /// The bound listeners.
+    pub listeners: Listeners,
+    /// `None` only on loopback.
+    pub tls: Option<PeerTls>,
+}
+
+impl From<PeerListen> for PeerEndpoint {
+    fn from(PeerListen { listener, tls }: PeerListen) -> Self {
+        Self { listeners: listener.into(), tls }
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct PeerHandler {
     /// Weak, because the node owns its connections.
@@ -36,13 +51,13 @@ pub(crate) struct PeerHandler {
 }
 
 /// Listens for other nodes, and connects to them.
-pub(super) fn listen(Node(node): &Node, listen: PeerListen) -> Result<(), StartError> {
+pub(super) fn listen(Node(node): &Node, listen: PeerEndpoint) -> Result<(), StartError> {
     let ProcessId { node_id, incarnation, session } = node.registry.me.clone();
     let local = LocalNode { cluster_id: node.config.cluster_id.clone(), node_id, incarnation, session };
     let handler = Arc::new(PeerHandler { node: Arc::downgrade(node), admission: Arc::default() });
     let mut config = PeerConfig::default();
     config.connections_max = config.connections_max.min(ConnectionCaps::current().peers);
-    let peers = Peers::start_on(config, local, listen.listener, listen.tls, handler);
+    let peers = Peers::start_with(config, local, listen.listeners, listen.tls, handler);
     if !node.peers.set(peers.map_err(|error| StartError::Peers(error.to_string()))?) {
         return Err(StartError::Local("peers were started twice".to_string()));
     }

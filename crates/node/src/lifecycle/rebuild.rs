@@ -22,7 +22,8 @@ use netsy_objects::object_log::{LogPoint, ObjectLog};
 use netsy_objects::restore::{RestoreSink, SinkError, restore};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 const DAMAGE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);

@@ -8,6 +8,7 @@ use crate::host::failpoint;
 use crate::host::random::nonce;
 use netsy_localdb as localdb;
 use netsy_objects::manifest::{Registration, SCHEMA_VERSION};
+use netsy_runtime::simulation::is_mutant;
 
 /// How the registration and the database agree (R11).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +26,13 @@ pub(crate) enum Boot {
 /// never started may be a copy of one that was since.
 pub(crate) fn boot_state(registered: Option<&Registration>, identity: &localdb::Identity) -> Boot {
     match registered {
-        Some(r) if r.incarnation == identity.incarnation && r.boot > identity.boot_counter => Boot::Behind,
+        Some(r)
+            if r.incarnation == identity.incarnation
+                && r.boot > identity.boot_counter
+                && !is_mutant("ForgetBootCounter") =>
+        {
+            Boot::Behind
+        }
         Some(r) if r.incarnation != identity.incarnation && !identity.created => Boot::Behind,
         _ => Boot::Current,
     }
@@ -39,17 +46,23 @@ pub(crate) async fn register(
     identity: &localdb::Identity,
     db: &mut localdb::Writer,
 ) -> Result<u64, StartError> {
+    let mut identity = identity.clone();
+    if is_mutant("RaiseBootFirst") {
+        identity.boot_counter = db.count_start()?;
+    }
+    let identity = &identity;
     if !identity.created {
         former_vote::check_renamed(config, store, identity.incarnation).await?;
     }
-    let (mut counted, mut tried) = (None, None);
+    let (mut counted, mut tried) = (is_mutant("RaiseBootFirst").then_some(identity.boot_counter), None);
     loop {
         let found = store.registration(&config.node_id).await?;
         if found.is_none() && db.end() != localdb::LogEnd::EMPTY {
             check_known(store, config, identity).await?;
         }
         // It was written, without an answer, and marked as stopped before it was looked for.
-        let is_own = found.as_ref().is_some_and(|(r, _)| tried == Some(r.nonce));
+        let is_own =
+            found.as_ref().is_some_and(|(r, _)| tried == Some(r.nonce)) && !is_mutant("OwnRegistrationLooksNewer");
         // After a lost swap, too: another process that was started on a copy may have registered meanwhile.
         if !is_own && boot_state(found.as_ref().map(|(r, _)| r), identity) == Boot::Behind {
             return Err(StartError::Behind);

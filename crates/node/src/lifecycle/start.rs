@@ -18,14 +18,14 @@ use crate::compaction::deletion::RowDeleter;
 use crate::config::NodeConfig;
 use crate::driver::lost_commits::LOST_COMMIT_REPORTS;
 use crate::driver::{Context, Driver, Workers};
-use crate::error::StartError;
+use crate::error::{StartError, Unavailable};
 use crate::host::Host;
 use crate::host::clock::boot_millis;
 use crate::host::random::random_128;
 use crate::integrity::{DAMAGE_REPORTS, Integrity};
 use crate::lease::Leases;
 use crate::lifecycle::open::Opened;
-use crate::lifecycle::peer_handler::PeerListen;
+use crate::lifecycle::peer_handler::{PeerEndpoint, PeerListen};
 use crate::log::LocalLog;
 use crate::log::entries::engine_runs;
 use crate::propose::Proposer;
@@ -48,6 +48,7 @@ use netsy_objects::object_log::ObjectLog;
 use netsy_protocol::config::{Settings, Start, Stored};
 use netsy_protocol::engine::Engine;
 use netsy_protocol::manifest::ProcessId;
+use netsy_runtime::simulation::limit;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -61,6 +62,11 @@ impl Node {
     /// Starts a node, which creates or joins its cluster in the background; see [`serving`](Self::serving). Without
     /// `peers` it runs alone.
     pub async fn start_opened(opened: Opened, peers: Option<PeerListen>) -> Result<Self, StartError> {
+        Self::start_on(opened, peers.map(PeerEndpoint::from))
+    }
+
+    /// Like [`start_opened`](Self::start_opened), with any listeners. Must be called in a Tokio runtime.
+    pub fn start_on(opened: Opened, peers: Option<PeerEndpoint>) -> Result<Self, StartError> {
         let node = Self(Arc::new(assemble(opened)?));
         if let Some(listen) = peers {
             peer_handler::listen(&node, listen)?;
@@ -77,7 +83,12 @@ impl Node {
         spawn_tasks(&node.0);
         // The node keeps serving its peers if the caller drops its handle.
         let running = node.clone();
-        node.0.host.spawn("node", async move { running.0.host.wait_ended().await });
+        node.0.host.spawn("node", async move {
+            let ended = running.ended().await;
+            if running.0.host.has_panicked() {
+                running.0.driver.end(Unavailable::Stopped, ended);
+            }
+        });
         Ok(node)
     }
 }
@@ -91,13 +102,14 @@ macro_rules! wire {
 
 /// Builds the components in the order of their dependencies, and starts the log and apply threads.
 fn assemble(opened: Opened) -> Result<Components, StartError> {
-    let Opened { config, bucket, store_metrics, manifest, current, registrations, local } = opened;
+    let Opened { config, bucket, store_metrics, manifest, current, registrations, local, contains_panics } = opened;
     let Local { db, readers, identity, commit_mark, point, store } = local;
     let me =
         ProcessId { node_id: config.node_id.clone(), incarnation: identity.incarnation, session: manifest.session };
     let engine = new_engine(&config, me.clone(), &db, store.visible_index(), &registrations)?;
 
-    let (config, host, health) = (Arc::new(config), Arc::new(Host::new()), Arc::new(BucketHealth::new()));
+    let (config, host, health) =
+        (Arc::new(config), Arc::new(Host::new(contains_panics)), Arc::new(BucketHealth::new()));
     let (metrics, peers) = (Arc::new(Metrics::with(store_metrics)), Arc::new(PeerLinks::default()));
     let object_log = ObjectLog::new(bucket, &config.cluster_id);
     let registry = Arc::new(Registry::new(&config, me, identity.boot_counter, manifest));
@@ -144,9 +156,9 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
     let worker = wire!(LogWorker { state, applier, local, registry, metrics;
         db: db, handle: log_thread.clone(), driver: driver.clone(), db_bytes_max: config.db_bytes_max,
         progress: Default::default() });
-    std::thread::Builder::new().name("netsy-log".into()).spawn(move || worker.run(commands))?;
+    host.spawn_thread("netsy-log", worker.run(commands))?;
     let events = driver.clone();
-    std::thread::Builder::new().name("netsy-show".into()).spawn(move || applier.run(&*events))?;
+    host.spawn_thread("netsy-show", async move { applier.run(&*events).await })?;
 
     if let Some(current) = &current {
         registry.observe_manifest(&from_stored(current));
@@ -218,6 +230,12 @@ fn new_engine(
         seed: random_128()?,
         nodes: registrations.iter().map(registered).collect(),
     };
+    #[cfg(feature = "simulation")]
+    if let Some((mutant, ..)) =
+        netsy_protocol::mutant::Mutant::ALL.iter().find(|(_, name, _)| netsy_runtime::simulation::is_mutant(name))
+    {
+        return Ok(Engine::broken(boot_millis(), start, Some(*mutant)));
+    }
     Ok(Engine::new(boot_millis(), start))
 }
 
@@ -234,7 +252,7 @@ fn settings(config: &NodeConfig) -> Settings {
         deregistration_timeout: millis(config.deregistration_timeout),
         leader_timeout: millis(config.leader_timeout),
         drain_timeout: millis(config.drain_timeout),
-        stream_bytes_max: WINDOW_BYTES_MAX as u64,
+        stream_bytes_max: limit(WINDOW_BYTES_MAX, 16 << 10) as u64,
     }
 }
 
@@ -271,7 +289,7 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        peer_handler::listen(&node, PeerListen { listener, tls: None }).expect("listens");
+        peer_handler::listen(&node, PeerListen { listener, tls: None }.into()).expect("listens");
         assert!(node.0.peers.get().is_some_and(|peers| peers.peer(other).is_some()));
         node.finish().await;
     }

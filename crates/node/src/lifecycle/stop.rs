@@ -37,6 +37,7 @@ impl Node {
             return Ok(());
         }
         tokio::select! {
+        biased;
         stopped = driver.deregister() => stopped,
         () = host.wait_ended() => Ok(()),
         () = tokio::time::sleep(STOP_GRACE) => Err("the registration is not marked as stopped".to_string()),
@@ -106,6 +107,7 @@ impl Node {
         }
         let limit = config.drain_timeout + STOP_GRACE;
         let left = tokio::select! {
+            biased;
             left = driver.leave() => left,
             () = host.wait_ended() => host.failure().map_or(Ok(()), Err),
             unrepaired = bucket_checker.guard_last_vote() => return Err(unrepaired),

@@ -14,8 +14,9 @@
 use crate::error::{NodeError, Unavailable};
 use bytes::Bytes;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::Instant;
 
 /// The shared pool is as large as the value cache, and at least this large.
 pub(crate) const POOL_BYTES_MIN: usize = 256 << 20;

@@ -21,6 +21,7 @@ use budget::{EXEMPT_BYTES_MAX, Pool};
 use netsy_api::etcdserverpb::{RangeRequest, TxnRequest};
 use netsy_api::ids::{Position, Revision};
 use netsy_mvcc::{KvRef, RangeReader, RangeResult, ResultEstimate, Store, TxnReader, TxnResult, ValueRef};
+use netsy_runtime::simulation::{is_mutant, limit};
 use std::future::Future;
 use std::sync::Arc;
 /// Keys scanned per lock acquisition, so that a long range does not block writers.
@@ -80,7 +81,7 @@ impl Reader {
             let store = self.state.store.read();
             let mut reader = TxnReader::new(request, &store, &StoredValues(&self.local.readers))
                 .map_err(|error| ReadFailure::of(error, store.generation()))?;
-            let done = reader.step(&store, KEYS_PER_STEP)?;
+            let done = reader.step(&store, limit(KEYS_PER_STEP, 2))?;
             (reader, done, store.epoch())
         };
         loop {
@@ -89,7 +90,7 @@ impl Reader {
                 break;
             }
             tokio::task::yield_now().await;
-            done = self.step(&epoch, |store| reader.step(store, KEYS_PER_STEP))?;
+            done = self.step(&epoch, |store| reader.step(store, limit(KEYS_PER_STEP, 2)))?;
         }
         let wanted = reader.wanted();
         if !wanted.is_empty() {
@@ -164,7 +165,7 @@ impl Reader {
         step: impl FnOnce(&Store) -> Result<bool, netsy_mvcc::Error>,
     ) -> Result<bool, ReadFailure> {
         let store = self.state.store.read();
-        if store.generation() != epoch.state() {
+        if store.generation() != epoch.state() && !is_mutant("ReadAcrossInstall") {
             return Err(ReadFailure::Replaced);
         }
         Ok(step(&store)?)
@@ -174,7 +175,7 @@ impl Reader {
     fn range_begin(&self, request: &RangeRequest) -> Result<FirstStep, NodeError> {
         let store = self.state.store.read();
         let mut reader = RangeReader::new(request, &store)?;
-        let done = reader.step(&store, KEYS_PER_STEP)?;
+        let done = reader.step(&store, limit(KEYS_PER_STEP, 2))?;
         if !done || !reader.wanted().is_empty() || reader.own_bytes() > EXEMPT_BYTES_MAX {
             return Ok(FirstStep::More(Box::new(reader), store.epoch()));
         }

@@ -72,7 +72,7 @@ impl Reader {
                 self.local.readers.values(&at[from..], READ_BYTES).map_err(|e| failed(e.to_string()))?
             } else {
                 let (readers, at) = (self.local.readers.clone(), at.clone());
-                tokio::task::spawn_blocking(move || readers.values(&at[from..], READ_BYTES))
+                netsy_runtime::spawn_blocking(move || readers.values(&at[from..], READ_BYTES))
                     .await
                     .map_err(|e| failed(e.to_string()))?
                     .map_err(|e| failed(e.to_string()))?

@@ -12,11 +12,13 @@ use netsy_peer::{FollowerStream, FrameReceiver, FrameSender, Remote};
 use netsy_protocol::event::StreamId;
 use netsy_protocol::message::{Append, ToReplica};
 use netsy_protocol::reconcile::Run;
+use netsy_runtime::simulation::is_mutant;
+use netsy_runtime::spawn_blocking;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::JoinHandle;
 /// Bytes of entries read back for a follower at a time.
 const READ_BACK_BYTES: usize = 2 << 20;
 /// The first id of accepted streams. The engine numbers the streams that it opens from the other end of the range.
@@ -81,6 +83,7 @@ impl Streams {
         let entry_bytes = self.entry_bytes(driver.acting(), hello.runs.end().last_index);
         driver.accepted(id, hello, entry_bytes);
         tokio::select! {
+            biased;
             () = self.send_to_follower(driver, id, sender, queue) => {}
             () = receive_from_follower(driver, id, from, receiver) => {}
             _ = stopping.wait_for(|stop| *stop) => {}
@@ -142,6 +145,7 @@ impl Streams {
                         continue;
                     }
                     let frame = tokio::select! {
+                        biased;
                         frame = queue.recv() => frame,
                         changed = cursor.ends.changed() => match changed {
                             Ok(()) => continue,
@@ -178,7 +182,7 @@ impl Streams {
                 }
             }
             let beat = driver.heartbeat(stream);
-            if beat.term != cursor.primary.term {
+            if beat.term != cursor.primary.term && !is_mutant("DeposedSendsNewCommit") {
                 // Deposed in the meantime: the commit index no longer refers to the log that these entries came from.
                 return;
             }

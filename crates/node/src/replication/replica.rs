@@ -9,11 +9,11 @@ use netsy_api::peer::{PrimaryFrame, primary_frame};
 use netsy_peer::FrameReceiver;
 use netsy_protocol::event::StreamId;
 use netsy_protocol::message::{Hello, ToPrimary};
+use netsy_runtime::spawn_blocking;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-use tokio::task::spawn_blocking;
 /// Pause after a stream fails to open, to avoid a busy loop against a Primary that is down.
 const OPEN_PAUSE: Duration = Duration::from_millis(20);
 
@@ -35,6 +35,7 @@ impl Streams {
         let streams = self.clone();
         self.host.spawn("following", async move {
             tokio::select! {
+                biased;
                 () = streams.run_following(&*driver, stream, &primary, hello, queue) => {}
                 _ = stopping.wait_for(|stop| *stop) => {}
                 () = streams.host.wait_ended() => return,
@@ -79,6 +80,7 @@ impl Streams {
             }
         };
         tokio::select! {
+            biased;
             () = send => {}
             () = self.receive_from_primary(driver,stream, receiver) => {}
         }

@@ -18,7 +18,7 @@ use crate::write::LogThread;
 use netsy_objects::object_log::{LogPoint, ObjectLog};
 use netsy_objects::snapshot::CheckedSnapshot;
 use std::sync::Arc;
-use std::time::Instant;
+use tokio::time::Instant;
 
 pub(crate) struct Snapshotter {
     pub(crate) config: Arc<NodeConfig>,

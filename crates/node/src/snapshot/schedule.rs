@@ -9,9 +9,11 @@ use netsy_objects::cleanup::{Cleaner, CleanupPolicy};
 use netsy_objects::object_log::LogPoint;
 use netsy_objects::segment::{FoldPolicy, fold_all};
 use netsy_objects::snapshot::CheckedSnapshot;
+use netsy_runtime::simulation::limit;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 /// A snapshot reads the whole state, so it is due by size only once the state's size divided by this has changed. The
 /// cost is that a restore has that much more log to read.
 const CHANGED_DIVISOR: u64 = 10;
@@ -30,7 +32,8 @@ const GC_INTERVAL: Duration = Duration::from_secs(3600);
 
 impl Snapshotter {
     pub(crate) async fn run(self: Arc<Self>, host: Arc<Host>) {
-        let policy = FoldPolicy::default();
+        let usual = FoldPolicy::default();
+        let policy = limit(usual, FoldPolicy { run_chunks_min: 3, run_chunks_max: 12, ..usual });
         let mut cleaner = Cleaner::new(self.object_log.clone());
         let mut last: Option<Last> = None;
         let mut merged_to = ChunkSeq(0);
@@ -39,6 +42,7 @@ impl Snapshotter {
         let mut failures = 0;
         loop {
             tokio::select! {
+                biased;
                 () = host.stopping() => return,
                 () = tokio::time::sleep(pause) => {}
             }
@@ -88,8 +92,10 @@ impl Snapshotter {
                     let began = Instant::now();
                     let done = self.collect_garbage(&mut cleaner, last.checked.as_ref()).await;
                     self.metrics.clean_ups.ended(began, &done);
-                    done?;
-                    last_gc = Instant::now();
+                    match done {
+                        Ok(()) => last_gc = Instant::now(),
+                        Err(reason) => first_error = first_error.or(Some(reason)),
+                    }
                 }
                 first_error.map_or(Ok(()), Err)
             };

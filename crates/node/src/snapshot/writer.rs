@@ -19,8 +19,10 @@ use netsy_objects::object_log::LogPoint;
 use netsy_objects::snapshot::{
     NotChecked, SnapshotOptions, SnapshotSpec, WriteError, check_snapshot, newest_snapshot, write_snapshot_with_schema,
 };
+use netsy_runtime::simulation::{is_mutant, limit};
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 /// A snapshot reads the whole state, however little changed. The next one waits this many times as long as the last one
 /// took, so that snapshots use a bounded share of the machine under load.
 const REST_FACTOR: u32 = 9;
@@ -57,7 +59,7 @@ impl Snapshotter {
     /// Records the newest snapshot in the metrics.
     fn record_newest(&self, manifest: &SnapshotManifest, begun: Instant) {
         let bytes = manifest.parts.iter().map(|part| part.bytes).sum();
-        *self.metrics.newest_snapshot.lock() = Some(NewestSnapshot { begun, bytes });
+        *self.metrics.newest_snapshot.lock() = Some(NewestSnapshot { begun: begun.into_std(), bytes });
     }
 
     pub(super) fn entry_bytes(&self) -> u64 {
@@ -74,7 +76,12 @@ impl Snapshotter {
         let started = Instant::now();
         // Keeps compaction from deleting this state's rows while they are read.
         let scan_guard = self.local.deletions_during_scan.lock().await;
-        let covers = self.local.uploaded();
+        let mut covers = self.local.uploaded();
+        if is_mutant("SnapshotPastObjectLog") {
+            let store = self.state.store.read();
+            (covers.last_index, covers.last_term) = (store.last_index(), store.last_term());
+            (covers.next_position, covers.revision) = (store.next_position(), store.head_revision());
+        }
         let bytes = self.entry_bytes();
         self.catch_up(covers).await?;
         let (state, compact_revision) = {
@@ -103,7 +110,8 @@ impl Snapshotter {
         let check = SnapshotCheck::begin(&self.integrity, state, point, covers.next_position).await?;
         let rows = check.guard(self.rows_before(state, covers.next_position).chain(all_read));
         let write = async {
-            let (known, options) = (last.checked.as_ref(), SnapshotOptions::default());
+            let (known, mut options) = (last.checked.as_ref(), SnapshotOptions::default());
+            options.part_bytes_target = limit(options.part_bytes_target, 1 << 10);
             let schema = self.registry.store.feature_level().schema_version();
             let written =
                 write_snapshot_with_schema(self.object_log.bucket(), spec, rows, known, options, schema).await;
@@ -131,11 +139,12 @@ impl Snapshotter {
         };
         // Abort if the state is replaced: the snapshot cannot succeed, and it blocks row deletion.
         let replaced = async {
-            while !self.state.store.is_replaced(state) {
+            while !self.state.store.is_replaced(state) || is_mutant("SnapshotAcrossInstall") {
                 tokio::time::sleep(REPLACED_POLL_INTERVAL).await;
             }
         };
         let checked = tokio::select! {
+            biased;
             written = write => written?,
             () = replaced => return Err("another snapshot has replaced the local database".to_string()),
         };
@@ -184,11 +193,11 @@ impl Snapshotter {
         futures::stream::try_unfold(Position(0), move |after| {
             let (readers, store) = (self.local.readers.clone(), self.state.store.clone());
             async move {
-                let read = tokio::task::spawn_blocking(move || with_long_rests(|| read_rows(&readers, after)));
+                let read = netsy_runtime::spawn_blocking(move || with_long_rests(|| read_rows(&readers, after)));
                 let mut rows = read.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
                 // The snapshot records this state's compaction revision. An installed snapshot may have compacted
                 // further and removed rows.
-                if store.is_replaced(state) {
+                if store.is_replaced(state) && !is_mutant("SnapshotAcrossInstall") {
                     return Err("another snapshot has replaced the local database".to_string());
                 }
                 rows.truncate(rows.partition_point(|row| row.position < end));

@@ -4,7 +4,8 @@ use crate::host::clock::unix_millis;
 use netsy_api::ids::{NodeId, Term, UnixMillis};
 use netsy_protocol::status::Status;
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Elections that are remembered.
 const ELECTIONS_MAX: usize = 10;

@@ -9,7 +9,8 @@ use netsy_protocol::command::StoreCall;
 use netsy_protocol::event::StoreResult;
 use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// How often the log says that it is still so.
 const SAID_EVERY: Duration = Duration::from_secs(60);

@@ -13,7 +13,8 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// What commits writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,7 +111,7 @@ impl WorkMetrics {
 #[derive(Clone, Copy, Debug)]
 pub struct NewestSnapshot {
     /// When it was begun.
-    pub begun: Instant,
+    pub begun: std::time::Instant,
     /// Stored bytes of all its parts.
     pub bytes: u64,
 }

@@ -4,7 +4,8 @@
 //! another that fails. Any answer ends it, whatever it says.
 
 use parking_lot::Mutex;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Without an answer for so long, object storage counts as silent: longer than a call takes that is only slow.
 const SILENT_AFTER: Duration = Duration::from_secs(5);

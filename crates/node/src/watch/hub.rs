@@ -7,12 +7,15 @@ use super::options::WatchOptions;
 use super::resolve::Resolver;
 use super::state::State;
 use super::stream::{NewWatch, StreamQueue, WatchStream, header_revision};
+use crate::host::Host;
+use crate::host::fail_stop::guarded;
 use netsy_api::ids::Revision;
 use netsy_mvcc::Event;
-use parking_lot::{Condvar, Mutex};
+use netsy_runtime::Signal;
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::task::Waker;
-use std::time::Instant;
+use tokio::time::Instant;
 
 /// Watchers of a closing stream removed under one hold of the lock.
 const CLOSE_WATCHERS_MAX: usize = 256;
@@ -40,7 +43,7 @@ pub(super) struct Shared {
     pub(super) history: Arc<dyn History>,
     pub(super) state: Mutex<State>,
     /// Somebody waits for replay, a tick was added, or the hub stops.
-    pub(super) replay: Condvar,
+    pub(super) replay: Signal,
     pub(super) resolver: Resolver,
 }
 
@@ -59,11 +62,20 @@ pub struct WatchHub(Arc<Handle>);
 impl WatchHub {
     /// A hub at `published`, the visible revision, and its two threads. Errors: a thread cannot be started.
     pub fn start(history: Arc<dyn History>, published: Revision, options: WatchOptions) -> std::io::Result<Self> {
+        Self::start_in(None, history, published, options)
+    }
+
+    /// Like [`start`](Self::start). A panic on one of the threads fails the node of `host`.
+    pub(crate) fn start_in(
+        host: Option<Arc<Host>>,
+        history: Arc<dyn History>,
+        published: Revision,
+        options: WatchOptions,
+    ) -> std::io::Result<Self> {
         let hub = Self::without_threads(history, published, options);
-        let shared = hub.0.0.clone();
-        std::thread::Builder::new().name("watch-replay".into()).spawn(move || shared.run_replay())?;
-        let shared = hub.0.0.clone();
-        std::thread::Builder::new().name("watch-values".into()).spawn(move || shared.run_resolver())?;
+        let (replay, values) = (hub.0.0.clone(), hub.0.0.clone());
+        netsy_runtime::spawn_thread("watch-replay", guarded(host.clone(), "watch replay", replay.run_replay()))?;
+        netsy_runtime::spawn_thread("watch-values", guarded(host, "watch values", values.run_resolver()))?;
         Ok(hub)
     }
 
@@ -71,7 +83,7 @@ impl WatchHub {
     /// of everything.
     pub fn without_threads(history: Arc<dyn History>, published: Revision, options: WatchOptions) -> Self {
         let state = Mutex::new(State::new(published, &options));
-        let shared = Shared { options, history, state, replay: Condvar::new(), resolver: Resolver::default() };
+        let shared = Shared { options, history, state, replay: Signal::default(), resolver: Resolver::default() };
         Self(Arc::new(Handle(Arc::new(shared))))
     }
 
@@ -91,7 +103,7 @@ impl WatchHub {
         let replay = state.anyone_waits();
         drop(state);
         if replay {
-            self.0.0.replay.notify_one();
+            self.0.0.replay.raise();
         }
         wakers.into_iter().for_each(Waker::wake);
     }
@@ -100,7 +112,7 @@ impl WatchHub {
     pub fn skip_to(&self, revision: Revision) {
         let mut wakers = Vec::new();
         self.0.0.state.lock().skip_to(revision, &mut wakers);
-        self.0.0.replay.notify_one();
+        self.0.0.replay.raise();
         wakers.into_iter().for_each(Waker::wake);
     }
 
@@ -180,9 +192,9 @@ impl WatchHub {
     }
 
     /// Does one round of what the hub's threads do; `false`: there was nothing to do.
-    pub fn step(&self, now: Instant) -> bool {
+    pub fn step(&self, now: std::time::Instant) -> bool {
         let shared = &self.0.0;
-        shared.tick(now);
+        shared.tick(now.into());
         let resolved = shared.resolve_round();
         shared.replay_round() == super::replay::Round::Worked || resolved
     }
@@ -201,7 +213,7 @@ impl Shared {
         let waker = state.stream(slot).and_then(|s| s.queue.append().waker());
         drop(state);
         if replay || new.progress_notify {
-            self.replay.notify_one();
+            self.replay.raise();
         }
         waker.into_iter().for_each(Waker::wake);
     }
@@ -232,7 +244,7 @@ impl Shared {
 
     pub(super) fn unpark(&self, slot: u32) {
         if self.state.lock().unpark(slot) {
-            self.replay.notify_one();
+            self.replay.raise();
         }
     }
 
@@ -262,7 +274,7 @@ impl Shared {
     fn stop(&self) {
         self.state.lock().stopped = true;
         self.end_streams(StreamEnd::Stopped, false);
-        self.replay.notify_all();
+        self.replay.raise();
         self.resolver.stop();
     }
 }

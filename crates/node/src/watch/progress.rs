@@ -3,7 +3,7 @@
 use super::item::{ALL_WATCHES, WatchItem};
 use super::state::{Phase, State};
 use std::task::Waker;
-use std::time::Instant;
+use tokio::time::Instant;
 
 impl State {
     /// Whether a watcher has been told everything up to the published revision, and that is not below

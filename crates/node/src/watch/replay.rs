@@ -6,15 +6,16 @@ use super::history::HistoryError;
 use super::hub::Shared;
 use super::item::{Replayed, StreamEnd, WatchItem};
 use super::state::{Phase, State, Wanted, Watcher};
-use crate::host::fail_stop::FailStop;
 use bytes::Bytes;
 use netsy_api::ids::Revision;
 use netsy_mvcc::watch_match::Matcher;
 use netsy_mvcc::{EventKind, KeyRange};
+use netsy_runtime::simulation::{self, Work};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::task::Waker;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Revisions taken from the recent ones in one round.
 const RECENT_ROUND_REVISIONS_MAX: usize = 1024;
@@ -68,30 +69,23 @@ struct Found {
 }
 
 impl Shared {
-    pub(super) fn run_replay(&self) {
-        let _fail_stop = FailStop("replay of watches");
+    pub(super) async fn run_replay(self: Arc<Self>) {
         loop {
+            simulation::delay(Work::Preemption).await;
             self.tick(Instant::now());
             let round = self.replay_round();
-            let mut state = self.state.lock();
-            if state.stopped {
-                return;
-            }
-            if round == Round::Worked {
-                drop(state);
-                std::thread::yield_now();
-                continue;
-            }
-            let lag = (round == Round::Lagging).then(|| Instant::now() + LAG_WAIT);
-            if lag.is_none() && state.anyone_waits() {
-                continue;
-            }
-            match [lag, state.ticks.next()].into_iter().flatten().min() {
-                Some(at) => {
-                    self.replay.wait_until(&mut state, at);
+            let deadline = {
+                let state = self.state.lock();
+                if state.stopped {
+                    return;
                 }
-                None => self.replay.wait(&mut state),
-            }
+                if round == Round::Idle && state.anyone_waits() {
+                    continue;
+                }
+                let lag = (round == Round::Lagging).then(|| Instant::now() + LAG_WAIT);
+                [lag, state.ticks.next()].into_iter().flatten().min()
+            };
+            if round == Round::Worked { std::thread::yield_now() } else { self.replay.wait(deadline).await }
         }
     }
 

@@ -3,9 +3,10 @@
 use super::events::RevisionEvents;
 use super::history::HistoryError;
 use super::hub::Shared;
-use crate::host::fail_stop::FailStop;
 use netsy_api::ids::Position;
-use parking_lot::{Condvar, Mutex};
+use netsy_runtime::Signal;
+use netsy_runtime::simulation::{self, Work};
+use parking_lot::Mutex;
 use std::sync::Arc;
 
 /// Events whose values are read together.
@@ -22,18 +23,18 @@ struct Inbox {
 #[derive(Default)]
 pub(super) struct Resolver {
     inbox: Mutex<Inbox>,
-    ready: Condvar,
+    ready: Signal,
 }
 
 impl Resolver {
     pub(super) fn push(&self, events: Arc<RevisionEvents>) {
         self.inbox.lock().waiting.push(events);
-        self.ready.notify_one();
+        self.ready.raise();
     }
 
     pub(super) fn stop(&self) {
         self.inbox.lock().stopped = true;
-        self.ready.notify_all();
+        self.ready.raise();
     }
 
     fn take(&self) -> Vec<Arc<RevisionEvents>> {
@@ -42,13 +43,10 @@ impl Resolver {
         inbox.waiting.drain(..some).collect()
     }
 
-    /// Waits for work; `false`: there will be none.
-    fn wait(&self) -> bool {
-        let mut inbox = self.inbox.lock();
-        while inbox.waiting.is_empty() && !inbox.stopped {
-            self.ready.wait(&mut inbox);
-        }
-        !inbox.stopped
+    /// Whether there is work, or `None` once the hub has stopped.
+    fn has_work(&self) -> Option<bool> {
+        let inbox = self.inbox.lock();
+        (!inbox.stopped).then_some(!inbox.waiting.is_empty())
     }
 }
 
@@ -82,10 +80,14 @@ impl Shared {
         !some.is_empty()
     }
 
-    pub(super) fn run_resolver(&self) {
-        let _fail_stop = FailStop("values of watches");
-        while self.resolver.wait() {
-            self.resolve_round();
+    pub(super) async fn run_resolver(self: Arc<Self>) {
+        while let Some(has_work) = self.resolver.has_work() {
+            if has_work {
+                simulation::delay(Work::Blocking).await;
+                self.resolve_round();
+            } else {
+                self.resolver.ready.wait(None).await;
+            }
         }
     }
 }

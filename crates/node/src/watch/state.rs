@@ -13,7 +13,8 @@ use netsy_mvcc::{EventKind, KeyRange};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::task::Waker;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// The first revision that has events: an empty store is at 1.
 const FIRST_CHANGE: Revision = Revision(2);

@@ -1,7 +1,8 @@
 //! When which stream's quiet watchers are told the revision.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Streams by the time of their next progress notice.
 pub(super) struct Ticks {

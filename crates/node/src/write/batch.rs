@@ -19,6 +19,7 @@ use netsy_api::ids::{LogIndex, Position, Revision};
 use netsy_api::log::{AlarmKind, Entry, Mutation};
 use netsy_mvcc::{Evaluated, Outcome, TxnResult, WriteRequest};
 use netsy_protocol::engine::Creating;
+use netsy_runtime::simulation::{self, Work, is_mutant};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -42,7 +43,7 @@ struct Batch {
 }
 
 impl LogWorker {
-    pub(super) fn batch(&mut self, requests: &mut Vec<(Proposal, Responder)>) -> Result<(), NotStored> {
+    pub(super) async fn batch(&mut self, requests: &mut Vec<(Proposal, Responder)>) -> Result<(), NotStored> {
         if requests.is_empty() {
             return Ok(());
         }
@@ -103,7 +104,7 @@ impl LogWorker {
                     }
                 }
             }
-            self.finish(&primary, batch)?;
+            self.finish(&primary, batch).await?;
         }
         Ok(())
     }
@@ -155,8 +156,9 @@ impl LogWorker {
         })
     }
 
-    fn finish(&mut self, primary: &Primary, batch: Batch) -> Result<(), NotStored> {
+    async fn finish(&mut self, primary: &Primary, batch: Batch) -> Result<(), NotStored> {
         failpoint::hit("write.evaluated");
+        simulation::delay(Work::Preemption).await;
         let Batch { entries, waiting, events, traced, .. } = batch;
         let last = entries.last().map(|(first, entry)| (entry.index, end_position(*first, entry)));
         let Some((last_index, last_position)) = last else {
@@ -168,17 +170,21 @@ impl LogWorker {
             self.drop_batch(&entries, waiting);
             return Ok(());
         };
+        simulation::delay(Work::Preemption).await;
         primary.publisher.enqueue(waiting, events);
         // Replicate in parallel with the local sync.
         primary.append(&entries);
         failpoint::hit("write.handed-to-uploader");
         // A promise requested before this batch must be durable before it (R2).
-        self.locals(Some(seq))?;
+        self.locals(Some(seq)).await?;
         failpoint::hit("write.before-local-commit");
         let count = entries.len() as i64;
         let commit = |span: &Span| span.part("local commit", [("netsy.entries", count.into())]);
         let commits: Vec<Span> = traced.iter().map(commit).collect();
-        self.commit(&entries)?;
+        match self.commit(&entries).await {
+            Err(NotStored) if is_mutant("DurableAfterFailedCommit") => return Ok(()),
+            result => result?,
+        }
         drop(commits);
         failpoint::hit("write.after-local-commit");
         self.state.store.write().written_through(last_position);

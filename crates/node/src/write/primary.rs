@@ -2,12 +2,14 @@
 
 use crate::apply::AppliedState;
 use crate::error::Unavailable;
+use crate::host::observation::Observation;
 use crate::telemetry::metrics::WritePath;
 use crate::write::publisher::Publisher;
 use crate::write::upload_buffer::UploadBuffer;
 use crate::write::window::Window;
 use netsy_api::ids::{LogIndex, Position, Term};
 use netsy_api::log::Entry;
+use netsy_runtime::simulation::observe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::watch;
@@ -61,6 +63,7 @@ impl Primary {
 
     /// Passes new entries to the replicas and the uploader. They are not durable yet.
     pub(super) fn append(&self, entries: &[(Position, Arc<Entry>)]) {
+        observe(|| Observation::Created(entries.to_vec()));
         self.window.push(entries);
         self.uploads.push(entries);
     }

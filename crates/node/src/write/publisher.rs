@@ -3,11 +3,13 @@
 use crate::apply::AppliedState;
 use crate::error::{NodeError, Unavailable};
 use crate::host::failpoint;
+use crate::host::observation::Observation;
 use crate::telemetry::metrics::WritePath;
 use crate::telemetry::trace::Span;
 use crate::write::proposal::{Responder, Response};
 use netsy_api::ids::LogIndex;
 use netsy_mvcc::Event;
+use netsy_runtime::simulation::{is_mutant, observe};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -59,7 +61,9 @@ impl Publisher {
         state.events.extend(events);
         let committed = state.committed;
         for pending in waiting {
-            if pending.index <= committed && state.waiting.is_empty() {
+            let is_early =
+                is_mutant("ProofAlone") && !pending.answer.as_ref().is_ok_and(|response| response.written.made);
+            if pending.index <= committed && state.waiting.is_empty() || is_early {
                 pending.reply.send(pending.answer);
             } else {
                 state.waiting.push_back(pending);
@@ -74,6 +78,7 @@ impl Publisher {
             return;
         }
         failpoint::hit("write.before-publish");
+        observe(|| Observation::Published(committed));
         state.committed = committed;
         let compacted = {
             let mut store = self.applied.store.write();

@@ -4,12 +4,14 @@ use crate::host::clock::unix_millis;
 use crate::log::entries::entry_cost;
 use netsy_api::ids::{LogIndex, Position, UnixMillis};
 use netsy_api::log::Entry;
+use netsy_runtime::simulation::limit;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 /// Bytes of keys and values kept in memory for the uploader; the rest is read back from the local database.
 const BUFFER_BYTES_MAX: usize = 64 << 20;
@@ -162,7 +164,7 @@ impl UploadBuffer {
             state.entries.push_back((*first, entry.clone()));
         }
         // Evict the oldest first: the local database has had them the longest.
-        while state.bytes > BUFFER_BYTES_MAX && state.entries.len() > entries.len() {
+        while state.bytes > limit(BUFFER_BYTES_MAX, 2 << 10) && state.entries.len() > entries.len() {
             if let Some((_, entry)) = state.entries.pop_front() {
                 state.bytes -= entry_cost(&entry);
                 state.evicted_bytes += entry_cost(&entry);

@@ -4,6 +4,7 @@ use crate::log::entries::entry_cost;
 use netsy_api::ids::{LogIndex, Position};
 use netsy_api::log::Entry;
 use netsy_peer::EncodedEntries;
+use netsy_runtime::simulation::limit;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -135,7 +136,7 @@ impl Window {
         batch.before = state.batches.back().map_or(0, |batch| batch.through());
         state.bytes += batch.bytes;
         state.batches.push_back(Arc::new(batch));
-        while state.bytes > WINDOW_BYTES_MAX && state.batches.len() > 1 {
+        while state.bytes > limit(WINDOW_BYTES_MAX, 1 << 10) && state.batches.len() > 1 {
             state.leave();
         }
         drop(state);

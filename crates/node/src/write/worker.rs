@@ -7,7 +7,10 @@ use crate::apply::applier::Applier;
 use crate::apply::history::StoredValues;
 use crate::cluster::Registry;
 use crate::host::clock::boot_millis;
-use crate::host::fail_stop::FailStop;
+use crate::host::observation::Observation;
+use netsy_runtime::simulation::{self, Work, is_mutant, observe};
+use netsy_runtime::sleep_thread;
+
 use crate::host::failpoint;
 use crate::log::LocalLog;
 use crate::log::entries::entry_cost;
@@ -22,8 +25,9 @@ use netsy_localdb as localdb;
 use netsy_protocol::event::LocalSeq;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 /// Pause before a failed local commit is retried.
 const COMMIT_RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Key of the note that records the last process on this database to lead a term (R9).
@@ -63,18 +67,17 @@ pub(crate) struct WorkerProgress {
 }
 
 impl LogWorker {
-    /// Blocks its thread until it is stopped, all senders are dropped, or an operation cannot be stored.
-    pub(crate) fn run(self, mut commands: mpsc::Receiver<Command>) {
-        let _fail_stop = FailStop("log");
+    /// The log thread. Runs until it is stopped, all senders are dropped, or an operation cannot be stored.
+    pub(crate) async fn run(self, mut commands: mpsc::Receiver<Command>) {
         // A failure is logged where it occurs. The database closes before the queue does, because quarantining the
         // database waits for the queue to close.
-        let _ = self.run_loop(&mut commands);
+        let _ = self.run_loop(&mut commands).await;
     }
 
-    fn run_loop(mut self, commands: &mut mpsc::Receiver<Command>) -> Result<(), NotStored> {
+    async fn run_loop(mut self, commands: &mut mpsc::Receiver<Command>) -> Result<(), NotStored> {
         self.changed();
         let mut requests = Vec::with_capacity(BATCH_REQUESTS_MAX);
-        while let Some(first) = commands.blocking_recv() {
+        while let Some(first) = commands.recv().await {
             let mut next = Some(first);
             while let Some(command) = next.take() {
                 match command {
@@ -87,27 +90,28 @@ impl LogWorker {
                     }
                     Command::Wake => {}
                     Command::Run(task) => {
-                        self.batch(&mut requests)?;
-                        self.locals(None)?;
+                        self.batch(&mut requests).await?;
+                        self.locals(None).await?;
                         self.handle.tasks.fetch_add(1, Ordering::AcqRel);
+                        simulation::delay(Work::DiskWrite).await;
                         task(&mut self.db);
                         self.handle.tasks.fetch_add(1, Ordering::AcqRel);
                         self.changed();
                     }
                     Command::Stop { done } => {
-                        self.batch(&mut requests)?;
-                        self.locals(None)?;
+                        self.batch(&mut requests).await?;
+                        self.locals(None).await?;
                         // If the caller is gone, the database just closes.
                         let _ = done.send(self.db);
                         return Ok(());
                     }
                 }
             }
-            self.batch(&mut requests)?;
-            self.locals(None)?;
+            self.batch(&mut requests).await?;
+            self.locals(None).await?;
             if self.progress.leading.is_none() {
                 // Reject the paused proposals, so that they go to the new Primary.
-                self.batch(&mut requests)?;
+                self.batch(&mut requests).await?;
             }
         }
         Ok(())
@@ -115,7 +119,7 @@ impl LogWorker {
 
     /// Executes the engine's queued operations; with `before`, only those that precede it. Consecutive entries share a
     /// sync.
-    pub(super) fn locals(&mut self, before: Option<LocalSeq>) -> Result<(), NotStored> {
+    pub(super) async fn locals(&mut self, before: Option<LocalSeq>) -> Result<(), NotStored> {
         if before.is_none() {
             self.handle.queue.notified.store(false, Ordering::Release);
         }
@@ -129,15 +133,16 @@ impl LogWorker {
                 stored = Some(seq);
                 if bytes >= BATCH_BYTES_MAX {
                     bytes = 0;
-                    self.store(&mut entries, stored.take())?;
+                    self.store(&mut entries, stored.take()).await?;
                 }
                 continue;
             }
-            self.store(&mut entries, stored.take())?;
+            self.store(&mut entries, stored.take()).await?;
             bytes = 0;
             match item {
-                QueueItem::Op { seq, op } => match self.execute(op) {
+                QueueItem::Op { seq, op } => match self.execute(op).await {
                     Ok(()) => {
+                        simulation::delay(Work::Preemption).await;
                         self.changed();
                         self.report_durable(seq);
                     }
@@ -150,22 +155,22 @@ impl LogWorker {
                 QueueItem::StepDown { term, applied } => self.retire(term, applied),
             }
         }
-        self.store(&mut entries, stored)
+        self.store(&mut entries, stored).await
     }
 
-    fn execute(&mut self, op: Op) -> Result<(), String> {
+    async fn execute(&mut self, op: Op) -> Result<(), String> {
         match op {
             Op::Promise(term) => {
-                self.write_with_retry(|db| db.set_promised_term(term))?;
+                self.write_with_retry(|db| db.set_promised_term(term)).await?;
                 failpoint::hit("start.promised");
             }
             Op::Truncate(after) => {
                 self.applier.truncate(after);
-                self.write_with_retry(|db| db.truncate_after(after))?;
+                self.write_with_retry(|db| db.truncate_after(after)).await?;
             }
             Op::Led(session, term) => {
                 let note = format!("{session} {term}");
-                self.write_with_retry(|db| db.set_note(LED_NOTE, note.as_bytes()))?;
+                self.write_with_retry(|db| db.set_note(LED_NOTE, note.as_bytes())).await?;
             }
             Op::Install(snapshot) => {
                 let snapshot_end = snapshot.built.end();
@@ -176,7 +181,7 @@ impl LogWorker {
                 // Report it before it is durable, so that the Primary knows before it gets a receipt for the snapshot's
                 // entries.
                 self.driver.installing();
-                self.write_with_retry(|db| db.install(&restored))?;
+                self.write_with_retry(|db| db.install(&restored)).await?;
             }
             Op::Missing(what) => return Err(what),
             Op::Store(_) => {}
@@ -185,35 +190,36 @@ impl LogWorker {
     }
 
     /// Retries a change while the disk is full or another process locks the database. Other errors are permanent.
-    fn write_with_retry(
+    async fn write_with_retry(
         &mut self,
         mut change: impl FnMut(&mut localdb::Writer) -> Result<(), localdb::Error>,
     ) -> Result<(), String> {
         loop {
+            simulation::delay(Work::DiskWrite).await;
             match change(&mut self.db) {
                 Ok(()) => {
                     self.clear_disk_full();
                     return Ok(());
                 }
-                Err(error) if error.may_pass() && !self.handle.host.is_ended() => self.back_off(&error),
+                Err(error) if error.may_pass() && !self.handle.host.is_ended() => self.back_off(&error).await,
                 Err(error) => return Err(error.to_string()),
             }
         }
     }
 
     /// Waits before a retry after a [transient](localdb::Error::may_pass) error.
-    fn back_off(&mut self, error: &localdb::Error) {
-        if error.is_busy() { wait_for_database_lock(error) } else { self.wait_for_disk_space(error) }
+    async fn back_off(&mut self, error: &localdb::Error) {
+        if error.is_busy() { wait_for_database_lock(error).await } else { self.wait_for_disk_space(error).await }
     }
 
     /// Meanwhile the local disk acknowledges nothing, readiness reports the cause, and a Primary transfers leadership.
-    fn wait_for_disk_space(&mut self, error: &localdb::Error) {
+    async fn wait_for_disk_space(&mut self, error: &localdb::Error) {
         if !std::mem::replace(&mut self.progress.disk_full, true) {
             tracing::error!(event = "disk_full", %error, "local database: not writable; writes are blocked until it is");
         }
         self.metrics.set_local_fault(Some(error.to_string()));
         self.driver.disk_full(true);
-        std::thread::sleep(COMMIT_RETRY_PAUSE);
+        sleep_thread(COMMIT_RETRY_PAUSE).await;
     }
 
     fn clear_disk_full(&mut self) {
@@ -225,7 +231,7 @@ impl LogWorker {
     }
 
     /// Commits entries from the Primary or the object log, with one sync.
-    fn store(&mut self, entries: &mut Vec<Arc<Entry>>, seq: Option<LocalSeq>) -> Result<(), NotStored> {
+    async fn store(&mut self, entries: &mut Vec<Arc<Entry>>, seq: Option<LocalSeq>) -> Result<(), NotStored> {
         let Some(seq) = seq else { return Ok(()) };
         let mut position = self.db.end().position.next();
         let mut positioned: Vec<(Position, Arc<Entry>)> = Vec::with_capacity(entries.len());
@@ -235,7 +241,10 @@ impl LogWorker {
             position = next;
         }
         failpoint::hit("follow.before-local-commit");
-        self.commit(&positioned)?;
+        match self.commit(&positioned).await {
+            Err(NotStored) if is_mutant("DurableAfterFailedCommit") => return Ok(()),
+            result => result?,
+        }
         failpoint::hit("follow.after-local-commit");
         self.changed();
         self.applier.keep(positioned);
@@ -262,6 +271,7 @@ impl LogWorker {
             ));
             return;
         }
+        observe(|| Observation::Leads { term: primary.term, runs: self.db.term_runs().to_vec(), end });
         let bump = self.due_revision_bump();
         primary.begin(end, bump.is_some());
         self.measure();
@@ -276,7 +286,9 @@ impl LogWorker {
         let Some(primary) = self.progress.leading.take() else { return };
         // The engine's command to apply these may still be queued. Executed after the rollback, it would report entries
         // as applied and acknowledge their writes, although readers cannot see them.
-        primary.apply_through(applied);
+        if !is_mutant("RollbackBeforeApply") {
+            primary.apply_through(applied);
+        }
         let visible = {
             let mut store = self.state.store.write();
             let visible = store.visible_index();
@@ -303,6 +315,7 @@ impl LogWorker {
         self.local.observe_database(&self.db);
         let partial = self.db.progress().partial_through;
         if partial != self.progress.partial {
+            observe(|| Observation::Trimmed(partial));
             self.progress.partial = partial;
             self.driver.first_entry_changed(partial.next());
         }
@@ -310,7 +323,7 @@ impl LogWorker {
 
     /// Commits to the local database. Retries while the disk is full or another process locks the database, because
     /// others depend on these entries. Other errors are permanent.
-    pub(super) fn commit(&mut self, entries: &[(Position, Arc<Entry>)]) -> Result<(), NotStored> {
+    pub(super) async fn commit(&mut self, entries: &[(Position, Arc<Entry>)]) -> Result<(), NotStored> {
         let started = Instant::now();
         loop {
             let batch = localdb::Batch {
@@ -319,10 +332,11 @@ impl LogWorker {
                 uploaded: self.uploaded(),
                 ..localdb::Batch::default()
             };
+            simulation::delay(Work::DiskWrite).await;
             match self.db.commit(&batch) {
                 Ok(()) => break self.metrics.usage.commit(),
                 Err(error) if error.may_pass() => {
-                    self.back_off(&error);
+                    self.back_off(&error).await;
                     if self.handle.host.is_ended() {
                         return Err(NotStored);
                     }
@@ -336,6 +350,7 @@ impl LogWorker {
         self.clear_disk_full();
         let bytes = entries.iter().map(|(_, entry)| entry.payload_bytes()).sum();
         self.metrics.local_commit(started.elapsed(), self.db.last_sync(), entries.len(), bytes);
+        simulation::delay(Work::Preemption).await;
         Ok(())
     }
 
@@ -357,13 +372,13 @@ impl LogWorker {
 }
 
 /// The engine sees a slow operation, as with a stalled disk, so a Primary transfers leadership.
-fn wait_for_database_lock(error: &localdb::Error) {
+async fn wait_for_database_lock(error: &localdb::Error) {
     tracing::warn!(
         event = "database_in_use",
         %error,
         "local database: locked by another process; waiting for the lock"
     );
-    std::thread::sleep(COMMIT_RETRY_PAUSE);
+    sleep_thread(COMMIT_RETRY_PAUSE).await;
 }
 
 #[cfg(test)]

@@ -134,7 +134,7 @@ pub(super) fn read_parts(
         .map(move |(number, fetched, room)| {
             let read = read.clone();
             // Begun at once: the stream is not polled while a part is taken in.
-            let decoded = tokio::spawn(async move {
+            let decoded = netsy_runtime::spawn(async move {
                 let part = read.decode_fetched(number, fetched?).await;
                 part.map(|part| (part, room))
             });

@@ -311,7 +311,7 @@ impl<'a> PartsWriter<'a> {
             self.take_upload().await?;
         }
         let (bucket, index) = (self.bucket.clone(), self.index);
-        self.uploads.push(tokio::spawn(async move { Ok((number, upload(&*bucket, index, finished).await?)) }));
+        self.uploads.push(netsy_runtime::spawn(async move { Ok((number, upload(&*bucket, index, finished).await?)) }));
         Ok(())
     }
 

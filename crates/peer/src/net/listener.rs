@@ -1,6 +1,8 @@
 //! Listening sockets, alone and in sets that share one accept loop.
 
 use super::stream::Stream;
+use netsy_runtime::simulation::Socket;
+use parking_lot::Mutex;
 use socket2::SockRef;
 use std::fmt;
 use std::future::poll_fn;
@@ -12,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
+use tokio::sync::mpsc;
 
 /// Connections that may wait to be accepted. The kernel lowers this to `somaxconn`.
 const BACKLOG: u32 = 4_096;
@@ -55,6 +58,7 @@ pub struct Listener(Kind);
 enum Kind {
     Tcp(TcpListener),
     Unix(UnixListener, Arc<SocketFile>),
+    Simulated(Mutex<mpsc::Receiver<Box<dyn Socket>>>),
 }
 
 #[derive(Debug)]
@@ -92,11 +96,17 @@ impl Listener {
         }
     }
 
+    /// Accepts the connections that a simulator sends.
+    pub fn simulated(incoming: mpsc::Receiver<Box<dyn Socket>>) -> Self {
+        Self(Kind::Simulated(Mutex::new(incoming)))
+    }
+
     /// The bound address, with the port that the system chose if 0 was requested.
     pub fn address(&self) -> io::Result<Address> {
         match &self.0 {
             Kind::Tcp(listener) => listener.local_addr().map(Address::Tcp),
             Kind::Unix(_, file) => Ok(Address::Unix(file.0.clone())),
+            Kind::Simulated(_) => Ok(Address::Tcp(Address::UNIX)),
         }
     }
 
@@ -104,34 +114,36 @@ impl Listener {
     pub fn as_tcp(&self) -> Option<&TcpListener> {
         match &self.0 {
             Kind::Tcp(listener) => Some(listener),
-            Kind::Unix(..) => None,
+            Kind::Unix(..) | Kind::Simulated(_) => None,
         }
     }
 
     /// A second handle to the same socket.
     pub fn try_clone(&self) -> io::Result<Self> {
-        let socket = self.socket().try_clone()?;
+        let socket = self.socket()?.try_clone()?;
         Ok(Self(match &self.0 {
             Kind::Tcp(_) => Kind::Tcp(TcpListener::from_std(socket.into())?),
             Kind::Unix(_, file) => Kind::Unix(UnixListener::from_std(socket.into())?, file.clone()),
+            Kind::Simulated(_) => return Err(io::ErrorKind::Unsupported.into()),
         }))
     }
 
     /// Accepts a queued connection without waiting. Unlike a poll, it also finds those that the runtime has not been
     /// notified of yet. The inner error concerns only that connection.
     pub fn accept_queued(&self) -> io::Result<io::Result<(Stream, SocketAddr)>> {
-        let (socket, remote) = self.socket().accept()?;
+        let (socket, remote) = self.socket()?.accept()?;
         let stream = socket.set_nonblocking(true).and_then(|()| match &self.0 {
             Kind::Tcp(_) => TcpStream::from_std(socket.into()).map(Stream::Tcp),
-            Kind::Unix(..) => UnixStream::from_std(socket.into()).map(Stream::Unix),
+            Kind::Unix(..) | Kind::Simulated(_) => UnixStream::from_std(socket.into()).map(Stream::Unix),
         });
         Ok(stream.map(|stream| (stream, remote.as_socket().unwrap_or(Address::UNIX))))
     }
 
-    fn socket(&self) -> SockRef<'_> {
+    fn socket(&self) -> io::Result<SockRef<'_>> {
         match &self.0 {
-            Kind::Tcp(listener) => listener.into(),
-            Kind::Unix(listener, _) => listener.into(),
+            Kind::Tcp(listener) => Ok(listener.into()),
+            Kind::Unix(listener, _) => Ok(listener.into()),
+            Kind::Simulated(_) => Err(io::ErrorKind::Unsupported.into()),
         }
     }
 
@@ -139,6 +151,10 @@ impl Listener {
         match &self.0 {
             Kind::Tcp(listener) => listener.poll_accept(cx).map_ok(|(tcp, remote)| (Stream::Tcp(tcp), remote)),
             Kind::Unix(listener, _) => listener.poll_accept(cx).map_ok(|(unix, _)| (Stream::Unix(unix), Address::UNIX)),
+            Kind::Simulated(incoming) => incoming
+                .lock()
+                .poll_recv(cx)
+                .map(|socket| Ok((Stream::Simulated(socket.ok_or(io::ErrorKind::NotConnected)?), Address::UNIX))),
         }
     }
 }

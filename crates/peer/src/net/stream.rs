@@ -15,6 +15,8 @@ pub enum Stream {
     Tcp(TcpStream),
     /// Over a unix socket.
     Unix(UnixStream),
+    /// Over a simulator's network.
+    Simulated(Box<dyn netsy_runtime::simulation::Socket>),
 }
 
 impl Stream {
@@ -90,5 +92,5 @@ macro_rules! delegate_io {
     };
 }
 
-delegate_io!(Stream: Tcp, Unix);
+delegate_io!(Stream: Tcp, Unix, Simulated);
 delegate_io!(Socket: Plain, Tls);

@@ -1,100 +1,116 @@
-//! Metrics in Prometheus' text format, as they are written.
+//! Collects the values that are read at scrape time into metric families.
 
 use netsy_node::metrics::{Histogram, Unit};
-use std::fmt::{Display, Write as _};
+use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
+use prometheus::{Encoder, TextEncoder};
+use std::io::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The page so far. Label values are names that were checked when they were read, or texts of this program: none has a
-/// character that would have to be escaped.
-pub(super) struct Page(String);
+/// Samples belong to the family that was begun last.
+pub(super) struct Page(pub(super) Vec<MetricFamily>);
 
 type Labels<'a> = &'a [(&'a str, &'a str)];
 
+/// A sample's value.
+pub(super) trait Number {
+    fn value(self) -> f64;
+}
+
+macro_rules! numbers {
+    ($($number:ty),*) => {
+        $(impl Number for $number {
+            fn value(self) -> f64 {
+                self as f64
+            }
+        })*
+    };
+}
+numbers!(u8, i32, u32, i64, u64, usize, f64);
+
 impl Page {
-    pub(super) fn new() -> Self {
-        Self(String::with_capacity(32 << 10))
-    }
-
-    pub(super) fn into_bytes(self) -> Vec<u8> {
-        self.0.into_bytes()
-    }
-
-    /// A metric begins. It may have no sample: then it is known, and says nothing now.
-    pub(super) fn head(&mut self, kind: &str, name: &str, help: &str) {
-        // Writing into a String cannot fail.
-        let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}");
-    }
-
-    pub(super) fn sample(&mut self, name: &str, labels: Labels<'_>, value: impl Display) {
-        self.series(name, labels, None);
-        let _ = writeln!(self.0, " {value}");
-    }
-
-    fn series(&mut self, name: &str, labels: Labels<'_>, bound: Option<&dyn Display>) {
-        self.0.push_str(name);
-        let mut before = '{';
-        for (label, value) in labels {
-            let _ = write!(self.0, "{before}{label}=\"{value}\"");
-            before = ',';
+    /// The text format.
+    pub(super) fn encode(&self) -> prometheus::Result<Vec<u8>> {
+        let mut out = Vec::with_capacity(32 << 10);
+        for family in &self.0 {
+            if family.get_metric().is_empty() {
+                // The encoder refuses these, but every node lists every metric, whatever its role.
+                let (name, kind) = (family.name(), format!("{:?}", family.get_field_type()).to_lowercase());
+                writeln!(out, "# HELP {name} {}\n# TYPE {name} {kind}", family.help())?;
+            } else {
+                TextEncoder::new().encode(std::slice::from_ref(family), &mut out)?;
+            }
         }
-        if let Some(bound) = bound {
-            let _ = write!(self.0, "{before}le=\"{bound}\"");
-            before = ',';
-        }
-        if before == ',' {
-            self.0.push('}');
+        Ok(out)
+    }
+
+    /// Begins a family, which may stay without samples.
+    pub(super) fn head(&mut self, kind: MetricType, name: &str, help: &str) {
+        let mut family = MetricFamily::default();
+        family.set_field_type(kind);
+        family.set_name(name.to_owned());
+        family.set_help(help.to_owned());
+        self.0.push(family);
+    }
+
+    /// Adds a series to a counter or a gauge. The encoder reads the value that matches the family's type.
+    pub(super) fn sample(&mut self, labels: Labels<'_>, value: impl Number) {
+        let (value, mut counter, mut gauge) = (value.value(), Counter::default(), Gauge::default());
+        counter.set_value(value);
+        gauge.set_value(value);
+        let mut metric = Metric::from_gauge(gauge);
+        metric.set_counter(counter);
+        self.push(labels, metric);
+    }
+
+    /// Adds a series to a histogram.
+    pub(super) fn buckets<U: Unit>(&mut self, labels: Labels<'_>, histogram: &Histogram<U>) {
+        self.push(labels, histogram.metric());
+    }
+
+    fn push(&mut self, labels: Labels<'_>, mut metric: Metric) {
+        let pair = |(name, value): &(&str, &str)| {
+            let mut pair = LabelPair::default();
+            pair.set_name((*name).to_owned());
+            pair.set_value((*value).to_owned());
+            pair
+        };
+        metric.set_label(labels.iter().map(pair).collect());
+        if let Some(family) = self.0.last_mut() {
+            family.mut_metric().push(metric);
         }
     }
 
-    pub(super) fn gauge(&mut self, name: &str, help: &str, value: impl Display) {
+    pub(super) fn gauge(&mut self, name: &str, help: &str, value: impl Number) {
         self.gauge_if(name, help, Some(value));
     }
 
-    /// One that there may be nothing to say of.
-    pub(super) fn gauge_if(&mut self, name: &str, help: &str, value: Option<impl Display>) {
-        self.head("gauge", name, help);
+    pub(super) fn gauge_if(&mut self, name: &str, help: &str, value: Option<impl Number>) {
+        self.head(MetricType::GAUGE, name, help);
         if let Some(value) = value {
-            self.sample(name, &[], value);
+            self.sample(&[], value);
         }
     }
 
-    /// 1 for the state that is, 0 for the others; `None`: nothing.
+    /// 1 for the current state and 0 for the others, or no samples if there is none.
     pub(super) fn state(&mut self, name: &str, help: &str, label: &str, all: &[&str], now: Option<&str>) {
-        self.head("gauge", name, help);
+        self.head(MetricType::GAUGE, name, help);
         for state in all.iter().copied().filter(|_| now.is_some()) {
-            self.sample(name, &[(label, state)], u8::from(now == Some(state)));
+            self.sample(&[(label, state)], u8::from(now == Some(state)));
         }
     }
 
-    pub(super) fn counter(&mut self, name: &str, help: &str, value: impl Display) {
-        self.head("counter", name, help);
-        self.sample(name, &[], value);
+    pub(super) fn counter(&mut self, name: &str, help: &str, value: impl Number) {
+        self.head(MetricType::COUNTER, name, help);
+        self.sample(&[], value);
     }
 
     pub(super) fn count(&mut self, name: &str, help: &str, value: &AtomicU64) {
         self.counter(name, help, value.load(Ordering::Relaxed));
     }
 
-    pub(super) fn histogram<U: Unit>(&mut self, name: &str, help: &str, found: &Histogram<U>) {
-        self.head("histogram", name, help);
-        self.buckets(name, &[], found);
-    }
-
-    /// One series of a histogram.
-    pub(super) fn buckets<U: Unit>(&mut self, name: &str, labels: Labels<'_>, found: &Histogram<U>) {
-        let mut total = 0;
-        let bucket = format!("{name}_bucket");
-        for (bound, count) in found.up_to() {
-            total = count;
-            self.series(&bucket, labels, Some(&bound));
-            let _ = writeln!(self.0, " {count}");
-        }
-        // After the others: what came meanwhile must not make it less than they are.
-        total = total.max(found.count());
-        self.series(&bucket, labels, Some(&"+Inf"));
-        let _ = writeln!(self.0, " {total}");
-        self.sample(&format!("{name}_sum"), labels, found.sum());
-        self.sample(&format!("{name}_count"), labels, total);
+    pub(super) fn histogram<U: Unit>(&mut self, name: &str, help: &str, histogram: &Histogram<U>) {
+        self.head(MetricType::HISTOGRAM, name, help);
+        self.buckets(&[], histogram);
     }
 }
 
@@ -105,15 +121,15 @@ mod tests {
 
     #[test]
     fn what_prometheus_reads() {
-        let mut page = Page::new();
+        let mut page = Page(vec![]);
         page.state("s", "A state.", "state", &["on", "off"], Some("on"));
         page.state("t", "Unknown.", "state", &["on", "off"], None);
         page.gauge("g", "A gauge.", 1.5);
         let sizes = Histogram::<Bytes>::default();
         sizes.observe(2_000);
         sizes.observe(1 << 40);
-        page.head("histogram", "h", "Sizes.");
-        page.buckets("h", &[("kind", "chunk")], &sizes);
+        page.head(MetricType::HISTOGRAM, "h", "Sizes.");
+        page.buckets(&[("kind", "chunk")], &sizes);
         let expected = "# HELP s A state.\n# TYPE s gauge\ns{state=\"on\"} 1\ns{state=\"off\"} 0\n\
                         # HELP t Unknown.\n# TYPE t gauge\n# HELP g A gauge.\n# TYPE g gauge\ng 1.5\n\
                         # HELP h Sizes.\n# TYPE h histogram\nh_bucket{kind=\"chunk\",le=\"1000\"} 0\n\
@@ -121,6 +137,6 @@ mod tests {
                         h_bucket{kind=\"chunk\",le=\"1000000\"} 1\nh_bucket{kind=\"chunk\",le=\"10000000\"} 1\n\
                         h_bucket{kind=\"chunk\",le=\"100000000\"} 1\nh_bucket{kind=\"chunk\",le=\"+Inf\"} 2\n\
                         h_sum{kind=\"chunk\"} 1099511629776\nh_count{kind=\"chunk\"} 2\n";
-        assert_eq!(String::from_utf8(page.into_bytes()).unwrap(), expected);
+        assert_eq!(String::from_utf8(page.encode().unwrap()).unwrap(), expected);
     }
 }

@@ -12,17 +12,12 @@ use netsy_node::figures::{ElectionEnd, Expiry, Figures, Health, Role};
 use netsy_node::metrics::{CallCounts, CallEnd, KindCounts, Metrics, ObjectKind, SET_ASIDE, StoreMetrics, WritePath};
 use netsy_node::trace::SPANS;
 use netsy_service::{Service, alarm_name, versions};
-use prometheus::{Encoder, TextEncoder};
+use prometheus::proto::MetricType;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub(super) fn scrape(service: &Service) -> Response<Bytes> {
-    let mut out = Vec::new();
-    if let Err(error) = TextEncoder::new().encode(&service.metrics().registry().gather(), &mut out) {
-        tracing::error!(event = "metrics_not_encoded", %error, "metrics could not be encoded");
-        return answer(StatusCode::INTERNAL_SERVER_ERROR, TEXT, "metrics could not be encoded\n");
-    }
-    let mut page = Page::new();
+    let mut page = Page(service.metrics().registry().gather());
     let (metrics, figures) = (service.node().metrics(), service.node().figures());
     node(service, &mut page);
     states(service, &figures, &mut page);
@@ -39,8 +34,13 @@ pub(super) fn scrape(service: &Service) -> Response<Bytes> {
     leases(service, &mut page);
     traces(&mut page);
     process(&mut page);
-    out.extend(page.into_bytes());
-    answer(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", out)
+    match page.encode() {
+        Ok(text) => answer(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text),
+        Err(error) => {
+            tracing::error!(event = "metrics_not_encoded", %error, "metrics could not be encoded");
+            answer(StatusCode::INTERNAL_SERVER_ERROR, TEXT, "metrics could not be encoded\n")
+        }
+    }
 }
 
 fn node(service: &Service, page: &mut Page) {
@@ -76,16 +76,16 @@ fn node(service: &Service, page: &mut Page) {
         "The lowest readable revision.",
         service.node().compact_revision().0,
     );
-    page.head("gauge", "netsy_alarm", "Active alarms.");
+    page.head(MetricType::GAUGE, "netsy_alarm", "Active alarms.");
     for kind in [AlarmKind::NoSpace, AlarmKind::Corrupt] {
         let active = status.alarms.iter().filter(|(_, found)| *found == kind).count();
-        page.sample("netsy_alarm", &[("alarm", alarm_name(kind))], active);
+        page.sample(&[("alarm", alarm_name(kind))], active);
     }
     page.gauge("netsy_ready", "Whether the node can serve.", u8::from(status.ready.is_ok()));
-    page.head("gauge", "etcd_server_version", "The etcd version reported to clients.");
-    page.sample("etcd_server_version", &[("server_version", versions::of(service.node()).server)], 1);
-    page.head("gauge", "etcd_cluster_version", "The cluster version reported to clients.");
-    page.sample("etcd_cluster_version", &[("cluster_version", versions::of(service.node()).cluster)], 1);
+    page.head(MetricType::GAUGE, "etcd_server_version", "The etcd version reported to clients.");
+    page.sample(&[("server_version", versions::of(service.node()).server)], 1);
+    page.head(MetricType::GAUGE, "etcd_cluster_version", "The cluster version reported to clients.");
+    page.sample(&[("cluster_version", versions::of(service.node()).cluster)], 1);
 }
 
 fn states(service: &Service, figures: &Figures, page: &mut Page) {
@@ -101,8 +101,8 @@ fn states(service: &Service, figures: &Figures, page: &mut Page) {
         ("node_id", identity.node_id.as_str()),
         ("quorum_config", quorum.as_str()),
     ];
-    page.head("gauge", "netsy_info", "This node's version, identity and quorum configuration.");
-    page.sample("netsy_info", &labels, 1);
+    page.head(MetricType::GAUGE, "netsy_info", "This node's version, identity and quorum configuration.");
+    page.sample(&labels, 1);
     let health = match figures.health {
         Health::Loading => "loading",
         Health::Healthy => "healthy",
@@ -162,9 +162,9 @@ fn storage(metrics: &Metrics, page: &mut Page) {
         ("netsy_clean_up_duration_seconds", "Duration of bucket garbage collection.", &metrics.clean_ups),
         ("netsy_log_read_duration_seconds", "Time to load missing entries from the object log.", &metrics.log_reads),
     ] {
-        page.head("histogram", name, help);
-        page.buckets(name, &[("result", "success")], &work.done);
-        page.buckets(name, &[("result", "failure")], &work.failed);
+        page.head(MetricType::HISTOGRAM, name, help);
+        page.buckets(&[("result", "success")], &work.done);
+        page.buckets(&[("result", "failure")], &work.failed);
     }
     let newest = *metrics.newest_snapshot.lock();
     let age = newest.map(|snapshot| snapshot.begun.elapsed().as_secs_f64());
@@ -175,11 +175,11 @@ fn storage(metrics: &Metrics, page: &mut Page) {
 fn integrity(service: &Service, page: &mut Page) {
     let status = service.node().integrity_status();
     let name = "netsy_local_db_rebuilds_total";
-    page.head("counter", name, "Local databases that were quarantined and rebuilt.");
+    page.head(MetricType::COUNTER, name, "Local databases that were quarantined and rebuilt.");
     for (reason, count) in [("backup", &SET_ASIDE.backups), ("given_up", &SET_ASIDE.given_up)] {
-        page.sample(name, &[("reason", reason)], count.load(Ordering::Relaxed));
+        page.sample(&[("reason", reason)], count.load(Ordering::Relaxed));
     }
-    page.sample(name, &[("reason", "damaged")], status.rebuilds);
+    page.sample(&[("reason", "damaged")], status.rebuilds);
     let help = "Reports of damaged databases in the data directory.";
     page.gauge("netsy_local_db_damage_reports", help, status.damage_reports.len());
     page.counter(
@@ -189,10 +189,10 @@ fn integrity(service: &Service, page: &mut Page) {
     );
     page.counter("netsy_local_db_scrub_passes_total", "Completed scrubs of the local database.", status.scrub_passes);
     let name = "netsy_state_digest_checks_total";
-    page.head("counter", name, "Comparisons of this node's state digest with other nodes or the bucket.");
-    page.sample(name, &[("result", "match")], status.digests_matched);
-    page.sample(name, &[("result", "mismatch")], status.digests_mismatched);
-    page.sample(name, &[("result", "skipped")], status.digests_skipped);
+    page.head(MetricType::COUNTER, name, "Comparisons of this node's state digest with other nodes or the bucket.");
+    page.sample(&[("result", "match")], status.digests_matched);
+    page.sample(&[("result", "mismatch")], status.digests_mismatched);
+    page.sample(&[("result", "skipped")], status.digests_skipped);
     let help = "Whether this node's state digest differs from another source's without a majority for it.";
     page.gauge("netsy_state_digest_mismatch", help, u8::from(status.mismatch.is_some()));
     page.gauge("netsy_feature_level", "The cluster's feature level.", service.node().feature_level().0);
@@ -205,10 +205,10 @@ fn archive(service: &Service, page: &mut Page) {
     let help = "Whether an object that a restore reads is missing or damaged, and not repaired yet.";
     page.gauge("netsy_bucket_damaged", help, u8::from(status.damage.is_some()));
     let name = "netsy_bucket_checks_total";
-    page.head("counter", name, "Checks that the bucket can be restored from.");
-    page.sample(name, &[("result", "intact")], status.checks_intact);
-    page.sample(name, &[("result", "damaged")], status.checks_damaged);
-    page.sample(name, &[("result", "failure")], status.checks_failed);
+    page.head(MetricType::COUNTER, name, "Checks that the bucket can be restored from.");
+    page.sample(&[("result", "intact")], status.checks_intact);
+    page.sample(&[("result", "damaged")], status.checks_damaged);
+    page.sample(&[("result", "failure")], status.checks_failed);
     page.counter("netsy_bucket_repairs_total", "Times that damage to the bucket was repaired.", status.repairs);
     let help = "Reports of lost committed writes in the data directory.";
     page.gauge("netsy_lost_commit_reports", help, status.lost_commit_reports.len());
@@ -225,20 +225,20 @@ fn writes(metrics: &Metrics, figures: &Figures, page: &mut Page) {
     page.state("netsy_primary_write_path", "The current commit path.", "path", &PATHS, now);
     let paths = || WritePath::ALL.into_iter().zip(PATHS).filter(move |_| primary.is_some());
     let name = "netsy_primary_write_path_switches_total";
-    page.head("counter", name, "Switches to this path.");
+    page.head(MetricType::COUNTER, name, "Switches to this path.");
     for (path, label) in paths() {
-        page.sample(name, &[("path", label)], metrics.path(path).switches.load(Ordering::Relaxed));
+        page.sample(&[("path", label)], metrics.path(path).switches.load(Ordering::Relaxed));
     }
     let name = "netsy_primary_write_duration_seconds";
-    page.head("histogram", name, "Time from a write's arrival at the Primary to its commit.");
+    page.head(MetricType::HISTOGRAM, name, "Time from a write's arrival at the Primary to its commit.");
     for (path, label) in paths() {
-        page.buckets(name, &[("path", label), ("result", "success")], &metrics.path(path).committed);
-        page.buckets(name, &[("path", label), ("result", "failure")], &metrics.path(path).failed);
+        page.buckets(&[("path", label), ("result", "success")], &metrics.path(path).committed);
+        page.buckets(&[("path", label), ("result", "failure")], &metrics.path(path).failed);
     }
     let name = "netsy_primary_late_quorums_total";
-    page.head("counter", name, "Quorum timeouts that moved writes to the object log.");
+    page.head(MetricType::COUNTER, name, "Quorum timeouts that moved writes to the object log.");
     if primary.is_some() {
-        page.sample(name, &[], metrics.late_quorums.load(Ordering::Relaxed));
+        page.sample(&[], metrics.late_quorums.load(Ordering::Relaxed));
     }
     let archived = primary.map(|primary| primary.archived.0);
     page.gauge_if("netsy_primary_object_storage_revision", "The newest revision that is in the bucket.", archived);
@@ -265,58 +265,58 @@ fn replication(metrics: &Metrics, figures: &Figures, page: &mut Page) {
     let help = "Replicas that have every committed entry.";
     page.gauge_if("netsy_primary_receipted_replicas", help, count(receipted.count()));
     let name = "netsy_primary_replica_lag_entries";
-    page.head("gauge", name, "Entries that the replica has not acknowledged.");
+    page.head(MetricType::GAUGE, name, "Entries that the replica has not acknowledged.");
     for (replica, lag) in replicas().filter_map(|replica| Some((replica, replica.lag?))) {
-        page.sample(name, &[("node_id", replica.node_id.as_str())], lag.entries);
+        page.sample(&[("node_id", replica.node_id.as_str())], lag.entries);
     }
     let name = "netsy_primary_replica_lag_bytes";
-    page.head("gauge", name, "Bytes that the replica has not acknowledged.");
+    page.head(MetricType::GAUGE, name, "Bytes that the replica has not acknowledged.");
     for (replica, lag) in replicas().filter_map(|replica| Some((replica, replica.lag?))) {
-        page.sample(name, &[("node_id", replica.node_id.as_str())], lag.bytes);
+        page.sample(&[("node_id", replica.node_id.as_str())], lag.bytes);
     }
     let name = "netsy_primary_replica_receipt_age_seconds";
-    page.head("gauge", name, "Time since the replica's last receipt or heartbeat.");
+    page.head(MetricType::GAUGE, name, "Time since the replica's last receipt or heartbeat.");
     for (replica, silent) in replicas().filter_map(|replica| Some((replica, replica.silent_for?))) {
-        page.sample(name, &[("node_id", replica.node_id.as_str())], silent.as_secs_f64());
+        page.sample(&[("node_id", replica.node_id.as_str())], silent.as_secs_f64());
     }
     let age = figures.receipt_age.as_ref().map(Duration::as_secs_f64);
     page.gauge_if("netsy_replica_receipt_age_seconds", "Time since this replica sent a receipt or heartbeat.", age);
     let name = "netsy_replica_proxy_request_duration_seconds";
-    page.head("histogram", name, "Latency of requests forwarded to the Primary.");
+    page.head(MetricType::HISTOGRAM, name, "Latency of requests forwarded to the Primary.");
     let passed_on = &metrics.passed_on;
     let results = [("success", &passed_on.answered), ("not_run", &passed_on.not_run), ("unknown", &passed_on.unknown)];
     for (label, took) in results.into_iter().filter(|_| age.is_some()) {
-        page.buckets(name, &[("result", label)], took);
+        page.buckets(&[("result", label)], took);
     }
 }
 
 fn peers(figures: &Figures, page: &mut Page) {
     let peers: Vec<_> = figures.peers.iter().map(|peer| (format!("{:x}", peer.member_id), peer)).collect();
     let name = "etcd_network_peer_sent_bytes_total";
-    page.head("counter", name, "Bytes sent to other nodes.");
+    page.head(MetricType::COUNTER, name, "Bytes sent to other nodes.");
     for (id, peer) in &peers {
-        page.sample(name, &[("To", id)], peer.traffic.sent());
+        page.sample(&[("To", id)], peer.traffic.sent());
     }
     let name = "etcd_network_peer_received_bytes_total";
-    page.head("counter", name, "Bytes received from other nodes.");
+    page.head(MetricType::COUNTER, name, "Bytes received from other nodes.");
     for (id, peer) in &peers {
-        page.sample(name, &[("From", id)], peer.traffic.received());
+        page.sample(&[("From", id)], peer.traffic.received());
     }
     let name = "etcd_network_peer_round_trip_time_seconds";
-    page.head("histogram", name, "Peer round-trip time.");
+    page.head(MetricType::HISTOGRAM, name, "Peer round-trip time.");
     for (id, peer) in &peers {
-        page.buckets(name, &[("To", id)], &peer.round_trips);
+        page.buckets(&[("To", id)], &peer.round_trips);
     }
 }
 
 fn certificates(figures: &Figures, page: &mut Page) {
     let name = "netsy_certificate_ttl_seconds";
-    page.head("gauge", name, "Time until a certificate expires.");
+    page.head(MetricType::GAUGE, name, "Time until a certificate expires.");
     let Some(Expiry { server, client, ca }) = figures.certificates else { return };
     // Before 1970 only with a broken clock.
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() as i64;
     for (certificate, end) in [("server", server), ("client", client), ("ca", ca)] {
-        page.sample(name, &[("certificate", certificate)], end - now);
+        page.sample(&[("certificate", certificate)], end - now);
     }
 }
 
@@ -332,25 +332,25 @@ fn elections(metrics: &Metrics, figures: &Figures, page: &mut Page) {
     let (elections, elector) = (&metrics.elections, figures.elector);
     let ends = || ELECTION_ENDS.into_iter().filter(move |_| elector.is_some());
     let name = "netsy_elector_primary_elections_total";
-    page.head("counter", name, "Finished Primary elections.");
+    page.head(MetricType::COUNTER, name, "Finished Primary elections.");
     for (end, label) in ends() {
-        page.sample(name, &[("result", label)], elections.ended(end).count());
+        page.sample(&[("result", label)], elections.ended(end).count());
     }
     let name = "netsy_elector_primary_election_duration_seconds";
-    page.head("histogram", name, "Election duration.");
+    page.head(MetricType::HISTOGRAM, name, "Election duration.");
     for (end, label) in ends() {
-        page.buckets(name, &[("result", label)], elections.ended(end));
+        page.buckets(&[("result", label)], elections.ended(end));
     }
     let name = "netsy_elector_primary_election_contacts_total";
-    page.head("counter", name, "Promise requests sent to nodes.");
+    page.head(MetricType::COUNTER, name, "Promise requests sent to nodes.");
     let contacts = [("success", &elections.promised), ("refused", &elections.refused), ("failure", &elections.silent)];
     for (label, count) in contacts.into_iter().filter(|_| elector.is_some()) {
-        page.sample(name, &[("result", label)], count.load(Ordering::Relaxed));
+        page.sample(&[("result", label)], count.load(Ordering::Relaxed));
     }
     let name = "netsy_elector_auto_deregistrations_total";
-    page.head("counter", name, "Nodes removed after the deregistration timeout.");
+    page.head(MetricType::COUNTER, name, "Nodes removed after the deregistration timeout.");
     if elector.is_some() {
-        page.sample(name, &[], elections.deregistered.load(Ordering::Relaxed));
+        page.sample(&[], elections.deregistered.load(Ordering::Relaxed));
     }
     let name = "netsy_elector_registered_nodes";
     page.gauge_if(name, "Registered nodes that have not shut down.", elector.map(|e| e.registered));
@@ -358,9 +358,9 @@ fn elections(metrics: &Metrics, figures: &Figures, page: &mut Page) {
     let degraded = elector.map(|e| e.registered - e.healthy);
     page.gauge_if("netsy_elector_degraded_nodes", "Unresponsive registered nodes.", degraded);
     let name = "netsy_primary_take_over_duration_seconds";
-    page.head("histogram", name, "Time from election to serving requests.");
+    page.head(MetricType::HISTOGRAM, name, "Time from election to serving requests.");
     if figures.primary.is_some() {
-        page.buckets(name, &[], &metrics.take_overs);
+        page.buckets(&[], &metrics.take_overs);
     }
 }
 
@@ -373,10 +373,10 @@ fn object_storage(store: &StoreMetrics, page: &mut Page) {
         ("netsy_object_storage_reads_total", "Object reads and lists.", reads, CallEnd::OF_READS),
         ("netsy_object_storage_deletes_total", "Objects deleted.", deletes, CallEnd::OF_DELETES),
     ] {
-        page.head("counter", name, help);
+        page.head(MetricType::COUNTER, name, help);
         for (kind, counts) in kinds() {
             for end in ends {
-                page.sample(name, &[("kind", kind), ("result", end.label())], calls(counts).ended(*end));
+                page.sample(&[("kind", kind), ("result", end.label())], calls(counts).ended(*end));
             }
         }
     }
@@ -385,29 +385,29 @@ fn object_storage(store: &StoreMetrics, page: &mut Page) {
         ("netsy_object_storage_write_duration_seconds", "Write latency, including failures.", writes),
         ("netsy_object_storage_read_duration_seconds", "Read and list latency, including failures.", reads),
     ] {
-        page.head("histogram", name, help);
+        page.head(MetricType::HISTOGRAM, name, help);
         for (kind, counts) in kinds().filter(|(_, counts)| calls(counts).seconds.count() > 0) {
-            page.buckets(name, &[("kind", kind)], &calls(counts).seconds);
+            page.buckets(&[("kind", kind)], &calls(counts).seconds);
         }
     }
     for (name, help, calls) in [
         ("netsy_object_storage_write_bytes", "Bytes of an object written.", writes),
         ("netsy_object_storage_read_bytes", "Bytes of an object read.", reads),
     ] {
-        page.head("histogram", name, help);
+        page.head(MetricType::HISTOGRAM, name, help);
         for (kind, counts) in kinds().filter(|(_, counts)| calls(counts).bytes.count() > 0) {
-            page.buckets(name, &[("kind", kind)], &calls(counts).bytes);
+            page.buckets(&[("kind", kind)], &calls(counts).bytes);
         }
     }
     let name = "netsy_object_storage_retries_total";
-    page.head("counter", name, "Retried operations.");
+    page.head(MetricType::COUNTER, name, "Retried operations.");
     for (kind, counts) in kinds() {
-        page.sample(name, &[("kind", kind)], counts.retries.load(Ordering::Relaxed));
+        page.sample(&[("kind", kind)], counts.retries.load(Ordering::Relaxed));
     }
     let name = "netsy_object_storage_requests_total";
-    page.head("counter", name, "HTTP requests to the store.");
+    page.head(MetricType::COUNTER, name, "HTTP requests to the store.");
     for (method, code, count) in store.requests.counts() {
-        page.sample(name, &[("method", method), ("code", code)], count);
+        page.sample(&[("method", method), ("code", code)], count);
     }
 }
 
@@ -439,9 +439,9 @@ fn leases(service: &Service, page: &mut Page) {
 
 fn traces(page: &mut Page) {
     let name = "netsy_trace_spans_total";
-    page.head("counter", name, "Finished spans, by result.");
+    page.head(MetricType::COUNTER, name, "Finished spans, by result.");
     for (result, count) in [("success", &SPANS.sent), ("failure", &SPANS.failed), ("dropped", &SPANS.dropped)] {
-        page.sample(name, &[("result", result)], count.load(Ordering::Relaxed));
+        page.sample(&[("result", result)], count.load(Ordering::Relaxed));
     }
 }
 

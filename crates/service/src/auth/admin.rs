@@ -93,7 +93,7 @@ async fn change_of(service: &Service, request: Request) -> Result<AuthChange, St
     Ok(match request {
         Request::AuthEnable(_) => {
             let mut token_key = vec![0; TOKEN_KEY_BYTES];
-            getrandom::fill(&mut token_key)
+            netsy_runtime::fill_random(&mut token_key)
                 .map_err(|error| Status::internal(format!("netsy: cannot generate random bytes: {error}")))?;
             AuthChange::Enable { token_key: token_key.into() }
         }

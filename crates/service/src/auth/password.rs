@@ -32,7 +32,10 @@ impl Passwords {
             return Err(Status::new(Code::InvalidArgument, "bcrypt: password length exceeds 72 bytes"));
         }
         let cost = self.cost;
-        let hashed = self.compute(move || bcrypt::hash_with_result(password, cost)).await?;
+        let mut salt = [0; 16];
+        netsy_runtime::fill_random(&mut salt)
+            .map_err(|error| Status::internal(format!("netsy: cannot generate random bytes: {error}")))?;
+        let hashed = self.compute(move || bcrypt::hash_with_salt(password, cost, salt)).await?;
         let parts = hashed.map_err(|_| Status::internal("netsy: the password could not be hashed"))?;
         Ok(parts.format_for_version(bcrypt::Version::TwoA))
     }
@@ -58,7 +61,7 @@ impl Passwords {
         let _queued = self.queued.try_acquire().map_err(|_| status(Unavailable::TooManyRequests.into()))?;
         // The thread keeps its permit even if the request is abandoned. The semaphore is never closed.
         let thread = self.threads.clone().acquire_owned().await.ok();
-        let computed = tokio::task::spawn_blocking(move || {
+        let computed = netsy_runtime::spawn_blocking(move || {
             let _thread = thread;
             work()
         });

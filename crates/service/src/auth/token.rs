@@ -10,7 +10,7 @@ use netsy_mvcc::auth::{AuthError, AuthState, Caller};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 /// Verified tokens that are remembered. One that is dropped is verified again, and expires as it was issued.
 const REMEMBERED_MAX: usize = 16_384;
@@ -81,7 +81,7 @@ impl Tokens {
 }
 
 fn now() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
+    netsy_runtime::unix_time().as_secs()
 }
 
 #[cfg(test)]

@@ -96,9 +96,10 @@ pub(crate) async fn observe(
                 sent = current.kv;
             }
             let revision = tokio::select! {
-                revision = changes.next() => revision?,
+                biased;
                 () = responses.gone() => return Err(crate::errors::cancelled()),
                 () = service.draining() => return Err(server_stopped()),
+                revision = changes.next() => revision?,
             };
             let Some(revision) = revision else { break };
             current = match leader_at(service, cx, &name, Some(revision)).await {

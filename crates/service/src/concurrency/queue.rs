@@ -46,7 +46,7 @@ pub(super) async fn acquire(
 ) -> Result<(Ticket, ResponseHeader), Status> {
     let (service, cx) = (service.this.upgrade().ok_or_else(server_stopped)?, cx.clone());
     let (mut result, waited) = oneshot::channel();
-    tokio::spawn(async move {
+    netsy_runtime::spawn(async move {
         let ticket = match enqueue(&service, &cx, &name, lease, value).await {
             Ok(ticket) => ticket,
             Err(status) => return drop(result.send(Err(status))),

@@ -56,7 +56,6 @@ pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope:
         }
     }
     let mut asked: Option<Asked<'_>> = None;
-    let mut drain = service.drain.clone();
     loop {
         let mut before: Option<NodeId>;
         if service.node.is_primary() {
@@ -93,7 +92,7 @@ pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope:
             return Err(if is_operators(rpc) && !service.has_leader() { no_primary(service) } else { timed_out() });
         }
         // Nobody to pass it on to any more, and this node is about to end: better told now than later.
-        let draining = *drain.borrow_and_update();
+        let draining = service.is_draining();
         if draining && service.node.other_primary().is_none() && service.node.is_over() {
             return Err(server_stopped());
         }
@@ -110,10 +109,10 @@ pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope:
             (false, false) => cx.deadline - Instant::now(),
         };
         tokio::select! {
+            biased;
             () = service.node.leader_changed(&before) => {}
             () = tokio::time::sleep(pause) => {}
-            // The sender lives as long as the server.
-            _ = drain.changed() => {}
+            () = service.draining(), if !draining => {}
         }
     }
 }

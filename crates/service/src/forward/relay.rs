@@ -19,6 +19,7 @@ use netsy_api::ids::{NodeId, Revision};
 use netsy_node::Reservation;
 use netsy_node::trace::{self, Span};
 use netsy_peer::{CallError, ForwardRequest, Outcome, Unanswered};
+use netsy_runtime::simulation::is_mutant;
 use prost::Message;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -132,7 +133,7 @@ async fn send_on(
         Err(CallError::Unknown(Unanswered::Deadline)) => Passed::Answered(Err(timed_out())),
         Err(CallError::Unknown(reason)) => {
             tracing::debug!(%primary, %reason, "a forwarded request got no response");
-            if is_repeatable(rpc) {
+            if is_repeatable(rpc) || is_mutant("ForwardAgain") {
                 return Passed::Again;
             }
             // It may have happened: the text by which etcd says so.

@@ -70,6 +70,7 @@ pub(crate) async fn watch(
 async fn caught_up(service: &Service, require_leader: bool, responses: &mut dyn Responses) -> Result<(), Status> {
     let mut caught_up = service.caught_up.subscribe();
     tokio::select! {
+        biased;
         // The sender lives as long as the service.
         _ = caught_up.wait_for(|&caught_up| caught_up) => Ok(()),
         () = responses.gone() => Err(cancelled()),

@@ -40,7 +40,7 @@ impl BucketArgs {
 pub fn cluster_file(path: &Path) -> anyhow::Result<ClusterConfig> {
     let mut loaded = config::load(path).map_err(|problems| anyhow!(problems))?;
     logs::config_warnings(&loaded.warnings);
-    config::location::keep_existing(&mut loaded)?;
+    crate::command::config::keep_existing_location(&mut loaded)?;
     Ok(loaded.config)
 }
 

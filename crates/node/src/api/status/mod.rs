@@ -9,7 +9,7 @@ use crate::api::Node;
 use netsy_api::ids::{LogIndex, Term};
 use netsy_api::log::AlarmKind;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use tokio::time::Instant;
 
 /// What Status and health checks report.
 #[derive(Clone, Debug)]

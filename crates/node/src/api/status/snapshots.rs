@@ -6,8 +6,9 @@ use netsy_objects::read::ReadError;
 use netsy_objects::snapshot::{list_snapshots, read_snapshot_manifest};
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 /// The number of snapshots to report.
 const SNAPSHOTS_MAX: usize = 5;
@@ -55,6 +56,7 @@ pub(crate) async fn snapshots(node: &Arc<Components>) -> Option<Arc<Vec<Snapshot
         let task_node = node.clone();
         node.host.spawn("a look at the snapshots", async move {
             tokio::select! {
+                biased;
                 () = task_node.host.wait_ended() => {}
                 found = newest(&task_node) => match found {
                     Ok(found) => {

@@ -1,0 +1,57 @@
+//! A cluster's settings as the node and the server take them.
+
+use super::ClusterConfig;
+use netsy_api::ids::NodeId;
+use netsy_node::NodeConfig;
+use netsy_server::ServerConfig;
+use std::path::PathBuf;
+
+/// Bytes of current values kept in memory.
+const VALUE_CACHE_BYTES_MAX: usize = 64 << 20;
+
+impl ClusterConfig {
+    /// The node's settings, without advertised URLs.
+    pub fn node_config(&self, node_id: NodeId, data_dir: PathBuf) -> NodeConfig {
+        NodeConfig {
+            cluster_id: self.cluster_id.clone(),
+            node_id,
+            data_dir,
+            advertise_client: vec![],
+            advertise_peer: vec![],
+            quorum: self.quorum,
+            copies_min: self.copies_min,
+            quorum_timeout: self.keys.quorum_timeout,
+            voters_max: self.keys.voters_max,
+            heartbeat_interval: self.keys.heartbeat_interval,
+            degradation_count: self.keys.degradation_count,
+            deregistration_timeout: self.keys.deregistration_timeout,
+            leader_timeout: self.keys.leader_timeout,
+            read_lease: self.read_lease,
+            chunk_bytes: self.chunk_bytes,
+            chunk_age: self.chunk_age,
+            snapshot_records: self.snapshot_records,
+            snapshot_bytes: self.snapshot_bytes,
+            snapshot_age: self.snapshot_age,
+            snapshot_retention: self.snapshot_retention,
+            compaction_interval: self.compaction_interval,
+            compaction_retention: self.compaction_retention,
+            watch_progress_interval: self.watch_progress_interval,
+            drain_timeout: self.drain_timeout,
+            request_bytes_max: self.request_bytes_max,
+            txn_ops_max: self.txn_ops_max,
+            db_bytes_max: self.db_bytes_max,
+            value_cache_bytes_max: VALUE_CACHE_BYTES_MAX,
+            sqlite_vfs: None,
+        }
+    }
+
+    /// The server's limits.
+    pub fn server_config(&self) -> ServerConfig {
+        ServerConfig {
+            request_bytes_max: self.request_bytes_max,
+            request_timeout: netsy_node::REQUEST_TIMEOUT,
+            drain_timeout: self.drain_timeout,
+            ..ServerConfig::default()
+        }
+    }
+}

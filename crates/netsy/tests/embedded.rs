@@ -1,0 +1,103 @@
+//! Nodes embedded in the test's process, through the public API alone.
+
+use netsy::pb::{
+    AuthEnableResponse, AuthUserAddRequest, AuthUserAddResponse, AuthUserGrantRoleRequest, AuthUserGrantRoleResponse,
+};
+use netsy::pb::{PutRequest, WatchCreateRequest};
+use netsy::{Builder, Code, Embedded, Error, Request};
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+fn builder(directory: &Path, name: &str) -> Builder {
+    let bucket = directory.join("bucket");
+    let config = format!(r#"{{ "cluster_id": "app", "storage": {{ "provider": "file", "path": {bucket:?} }} }}"#);
+    Builder::new(&config, name, directory.join(name)).unwrap()
+}
+
+async fn member(directory: &Path, name: &str) -> Embedded {
+    builder(directory, name).peers("127.0.0.1:0".parse().unwrap(), None).start().await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_role_serves_writes_reads_watches_and_leases() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = vec![];
+    for name in ["a", "b", "c"] {
+        nodes.push(member(directory.path(), name).await);
+    }
+    for (index, node) in nodes.iter().enumerate() {
+        let (client, other, key) = (node.client(), nodes[(index + 1) % 3].client(), format!("key{index}"));
+        let mut watch =
+            other.watch(WatchCreateRequest { key: key.clone().into(), ..Default::default() }).await.unwrap();
+        let lease = client.lease_grant(60).await.unwrap().id;
+        client
+            .put_with(PutRequest { key: key.clone().into(), value: "v".into(), lease, ..Default::default() })
+            .await
+            .unwrap();
+        assert_eq!(other.get(key.clone()).await.unwrap().unwrap(), "v");
+        assert_eq!(other.lease_keep_alive(lease).await.unwrap().ttl, 60);
+        assert!(watch.next().await.unwrap().created);
+        assert_eq!(watch.next().await.unwrap().events[0].kv.as_ref().unwrap().lease, lease);
+        other.lease_revoke(lease).await.unwrap();
+        assert_eq!(client.get(key).await.unwrap(), None);
+    }
+    // The first node created the cluster, so this stop transfers leadership.
+    let first = nodes.remove(0);
+    let mut watch = first.client().watch(WatchCreateRequest { key: "k".into(), ..Default::default() }).await.unwrap();
+    first.stop().await.unwrap();
+    assert!(watch.next().await.unwrap().created);
+    assert_eq!(watch.next().await.unwrap_err().code, Code::Unavailable);
+    nodes[0].client().put("after", "transfer").await.unwrap();
+    for node in nodes {
+        node.stop().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_stopped_node_frees_its_directory_and_leaves_everything_in_the_bucket() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = builder(directory.path(), "a").start().await.unwrap();
+    let kept_client = node.client();
+    kept_client.put("k", "v").await.unwrap();
+    let in_use = builder(directory.path(), "a").start().await.err().unwrap();
+    assert!(matches!(in_use, Error::Start(_)), "{in_use}");
+    node.stop().await.unwrap();
+    assert_eq!(kept_client.put("k", "late").await.unwrap_err().code, Code::Unavailable);
+    assert_eq!(directory.path().join("a").metadata().unwrap().permissions().mode() & 0o077, 0);
+
+    for name in ["a", "new"] {
+        let node = builder(directory.path(), name).start().await.unwrap();
+        assert_eq!(node.client().get("k").await.unwrap().unwrap(), "v");
+        node.stop().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn embedded_callers_are_authorized_like_any_other() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = builder(directory.path(), "a").start().await.unwrap();
+    let client = node.client();
+    let user = AuthUserAddRequest { name: "root".into(), password: "secret".into(), ..Default::default() };
+    client.call::<AuthUserAddResponse>(Request::UserAdd(user)).await.unwrap();
+    let role = AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
+    client.call::<AuthUserGrantRoleResponse>(Request::UserGrantRole(role)).await.unwrap();
+    client.call::<AuthEnableResponse>(Request::AuthEnable(Default::default())).await.unwrap();
+    assert_eq!(client.put("k", "v").await.unwrap_err().message, "etcdserver: user name is empty");
+    client.login("root", "secret").await.unwrap().put("k", "v").await.unwrap();
+    node.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn bad_settings_are_errors_that_name_the_value() {
+    let directory = tempfile::tempdir().unwrap();
+    assert!(Builder::new("{}", "a", "data").err().unwrap().to_string().contains("cluster_id"));
+    let peers = async |bind: &str, advertise| {
+        builder(directory.path(), "a").peers(bind.parse().unwrap(), advertise).start().await.err().unwrap().to_string()
+    };
+    assert!(peers("0.0.0.0:0", None).await.contains("0.0.0.0:0 is not a loopback address"));
+    assert!(peers("127.0.0.1:0", Some("http://host")).await.contains("\"http://host\" is invalid"));
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = taken.local_addr().unwrap().to_string();
+    assert!(peers(&address, None).await.contains(&address));
+}

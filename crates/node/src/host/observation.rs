@@ -1,0 +1,25 @@
+//! What a node reports to a simulator, which checks invariants that no client can see.
+
+use netsy_api::ids::{LogIndex, Position, Revision, Term};
+use netsy_api::log::Entry;
+use netsy_localdb::TermRun;
+use std::sync::Arc;
+
+/// Passed to [`netsy_runtime::simulation::observe`].
+#[doc(hidden)]
+pub enum Observation {
+    /// The node starts to lead, with the log that `runs` and `end` describe.
+    Leads { term: Term, runs: Vec<TermRun>, end: LogIndex },
+    /// The Primary appended these entries.
+    Created(Vec<(Position, Arc<Entry>)>),
+    /// The Primary applied its entries through this index.
+    Published(LogIndex),
+    /// A replica applied these entries while its database ended at `durable`.
+    Applied { entries: Vec<(Position, Arc<Entry>)>, durable: LogIndex },
+    /// The database lacks rows of entries through this index.
+    Trimmed(LogIndex),
+    /// The node asked the cluster to compact at this revision.
+    CompactionRequested(Revision),
+    /// The node refuses watches below this revision.
+    WatchFloor(Revision),
+}

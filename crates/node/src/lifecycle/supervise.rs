@@ -1,0 +1,136 @@
+//! What every program that runs a node does before it starts and after it ends.
+
+use crate::api::Node;
+use crate::error::{Ended, StartError};
+use crate::lifecycle::open::Opened;
+use netsy_objects::Buckets;
+use netsy_objects::feature_level::FeatureLevel;
+use std::fmt::Display;
+use std::time::Duration;
+
+/// The pause between attempts to reach object storage at startup doubles between these bounds.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(500);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// The result of [`Node::close`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Exit {
+    /// The node has stopped, and the cluster no longer needs it.
+    Stopped,
+    /// The node has stopped with this work undone. Keep its data directory.
+    Incomplete(String),
+    /// The local database was unusable. Start the node again to rebuild it from the bucket.
+    Restart,
+    /// The node cannot continue, for this reason. It is not closed: exit, or call [`Node::finish_in_time`].
+    Failed(String),
+}
+
+impl Opened {
+    /// Like [`open`](Self::open), but retries while object storage is unreachable.
+    pub async fn open_when_reachable(config: crate::NodeConfig, buckets: Buckets) -> Result<Self, StartError> {
+        let open = || Self::open_with_feature_level_max(config.clone(), buckets.clone(), FeatureLevel::MAX);
+        wait_for_storage(open, StartError::storage_is_out).await
+    }
+}
+
+/// Repeats `attempt` while `is_outage` accepts its error. Exiting would cause a restart loop, which tells an operator less.
+pub async fn wait_for_storage<T, E: Display, F: Future<Output = Result<T, E>>>(
+    attempt: impl Fn() -> F,
+    is_outage: impl Fn(&E) -> bool,
+) -> Result<T, E> {
+    let mut pause = RETRY_PAUSE_MIN;
+    loop {
+        match attempt().await {
+            Err(error) if is_outage(&error) => {
+                tracing::warn!(
+                    event = "start_waits",
+                    %error,
+                    "object storage is not responding; startup is waiting for it"
+                );
+            }
+            done => return done,
+        }
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(RETRY_PAUSE_MAX);
+    }
+}
+
+impl Node {
+    /// Resolves when the node has ended or its database is damaged. Call [`close`](Self::close) then.
+    pub async fn needs_closing(&self) {
+        tokio::select! {
+            biased;
+            () = self.0.host.wait_ended() => {}
+            () = self.damaged() => {}
+        }
+    }
+
+    /// Whether the node has ended with an error or needs a rebuild, so that its state cannot be trusted.
+    pub fn has_failed(&self) -> bool {
+        self.0.host.ended().is_some_and(|ended| !matches!(ended, Ended::Stopped))
+    }
+
+    /// Closes the node, gracefully if it is healthy. `stop_serving` must turn clients away and wait for their requests; it is
+    /// awaited at the point where that loses nothing.
+    pub async fn close(&self, stop_serving: impl Future<Output = ()>) -> Result<Exit, StartError> {
+        if self.damage().is_some() {
+            // The next start decides whether the database can be quarantined.
+            stop_serving.await;
+            self.close_damaged().await?;
+            return Ok(Exit::Restart);
+        }
+        Ok(match self.0.host.ended() {
+            None => self.stop_gracefully(stop_serving).await,
+            Some(Ended::Stopped) => Exit::Stopped,
+            Some(Ended::Rebuild(why)) => {
+                tracing::error!(event = "database_unusable", %why, "this node cannot use its local database");
+                stop_serving.await;
+                self.finish().await;
+                self.set_aside().await?;
+                Exit::Restart
+            }
+            // Clients must go elsewhere at once. What was promised is in the bucket or on disk.
+            Some(Ended::Failed(why)) => Exit::Failed(why),
+        })
+    }
+
+    async fn stop_gracefully(&self, stop_serving: impl Future<Output = ()>) -> Exit {
+        let company = self.has_company();
+        let how = match company {
+            true => "other nodes take over, then in-flight requests finish",
+            false => "in-flight requests finish, then everything is uploaded to object storage",
+        };
+        tracing::info!(event = "drain_begun", "stopping: {how}");
+        let drained = if company {
+            let drained = self.drain().await;
+            // Until the last response this node still follows, or is the last Primary.
+            stop_serving.await;
+            drained
+        } else {
+            stop_serving.await;
+            self.drain().await
+        };
+        let departed = self.depart().await;
+        self.finish_in_time().await;
+        if let Err(undone) = drained.and(departed) {
+            tracing::error!(event = "drain_incomplete", %undone, "shutdown incomplete");
+            return Exit::Incomplete(undone);
+        }
+        let what = if company { "the other nodes keep serving" } else { "object storage has everything" };
+        tracing::info!(event = "drain_done", "stopped: {what}");
+        Exit::Stopped
+    }
+
+    /// Releases the data directory and the node's memory without waiting, as the end of a process does. Call it after
+    /// [`finish`](Self::finish), or once a simulator has dropped the node's tasks.
+    pub fn release(&self) {
+        self.0.forwarded.write().take();
+        self.0.local.readers.close();
+    }
+
+    /// The engine's view of the cluster.
+    #[cfg(feature = "simulation")]
+    pub fn engine_status(&self) -> netsy_protocol::status::Status {
+        self.0.driver.status()
+    }
+}

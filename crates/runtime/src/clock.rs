@@ -1,0 +1,29 @@
+//! A node's own clocks. Timeouts and measurements use Tokio's clock, which a simulation pauses.
+
+use crate::simulation::{self, Clock, is_mutant};
+use rustix::time::ClockId;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// Read leases are unsafe without a clock that includes time spent suspended, so there is no fallback for other systems.
+#[cfg(not(target_vendor = "apple"))]
+const BOOT_CLOCK: ClockId = ClockId::Boottime;
+/// On Darwin, `CLOCK_MONOTONIC` includes time spent asleep.
+#[cfg(target_vendor = "apple")]
+const BOOT_CLOCK: ClockId = ClockId::Monotonic;
+
+/// A monotonic clock that keeps running while the machine is suspended.
+pub fn boot_time() -> Duration {
+    if let Some(simulator) = simulation::current() {
+        return simulator.clock(if is_mutant("ClockStopsAsleep") { Clock::Awake } else { Clock::Boot });
+    }
+    let time = rustix::time::clock_gettime(BOOT_CLOCK);
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
+/// Wall-clock time since 1970, or zero if the clock is set earlier. It can jump in both directions.
+pub fn unix_time() -> Duration {
+    match simulation::current() {
+        Some(simulator) => simulator.clock(Clock::Wall),
+        None => SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(),
+    }
+}
