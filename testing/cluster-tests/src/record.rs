@@ -233,16 +233,10 @@ fn told(status: &Status) -> String {
     }
 }
 
-/// With these etcd says that nothing was done, and there are clients that write again by themselves after them.
-const UNDONE: [&str; 2] = ["etcdserver: leader changed", "etcdserver: no leader"];
-
 /// Only what is said before anything is done is sure; everything else may have been done.
 fn outcome_of(status: &Status) -> Outcome {
-    if let Some(refusal) = Refusal::of_text(status.message()) {
+    if let Some(refusal) = Refusal::of_error(status.message()) {
         return Outcome::Refused(refusal);
-    }
-    if UNDONE.contains(&status.message()) {
-        return Outcome::Refused(Refusal::Other(status.to_string()));
     }
     match status.code() {
         Code::InvalidArgument | Code::FailedPrecondition | Code::Unimplemented => {

@@ -131,7 +131,7 @@ impl Watcher {
                 }
                 Ok(Ok(Some(answer))) => {
                     heard = Instant::now();
-                    let message = self.message(answer);
+                    let message = WatchMessage::of(answer, self.shared.now());
                     if let Told::Cancelled { compact_revision, .. } = message.told {
                         *compacted = (compact_revision > 0).then_some(compact_revision);
                         session.messages.push(message);
@@ -157,20 +157,6 @@ impl Watcher {
                 }
             }
         }
-    }
-
-    fn message(&self, answer: pb::WatchResponse) -> WatchMessage {
-        let revision = answer.header.as_ref().map_or(0, |header| header.revision);
-        let told = if answer.canceled {
-            Told::Cancelled { compact_revision: answer.compact_revision, reason: answer.cancel_reason }
-        } else if answer.created {
-            Told::Created
-        } else if answer.events.is_empty() {
-            Told::Progress
-        } else {
-            Told::Events { events: answer.events, fragment: answer.fragment }
-        };
-        WatchMessage { at: self.shared.now(), revision, told }
     }
 
     fn follow(&self, message: &WatchMessage) {

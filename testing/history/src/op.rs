@@ -115,6 +115,12 @@ impl Refusal {
             _ => return None,
         })
     }
+
+    /// Like [`of_text`](Self::of_text), with the two errors after which etcd's clients may safely retry a write.
+    pub fn of_error(text: &str) -> Option<Self> {
+        let is_undone = ["etcdserver: leader changed", "etcdserver: no leader"].contains(&text);
+        Self::of_text(text).or_else(|| is_undone.then(|| Self::Other(text.to_owned())))
+    }
 }
 
 impl Op {

@@ -1,6 +1,6 @@
 //! What watches were told.
 
-use netsy_api::etcdserverpb::WatchCreateRequest;
+use netsy_api::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use netsy_api::mvccpb::Event;
 
 /// One watcher over its whole life: when a stream breaks it goes on at another, from the revision after the last told.
@@ -34,6 +34,23 @@ pub struct WatchMessage {
     pub revision: i64,
     /// The rest.
     pub told: Told,
+}
+
+impl WatchMessage {
+    /// The message for a response that arrived at the time `at`.
+    pub fn of(response: WatchResponse, at: u64) -> Self {
+        let revision = response.header.as_ref().map_or(0, |header| header.revision);
+        let told = if response.canceled {
+            Told::Cancelled { compact_revision: response.compact_revision, reason: response.cancel_reason }
+        } else if response.created {
+            Told::Created
+        } else if response.events.is_empty() {
+            Told::Progress
+        } else {
+            Told::Events { events: response.events, fragment: response.fragment }
+        };
+        Self { at, revision, told }
+    }
 }
 
 /// What an answer says.

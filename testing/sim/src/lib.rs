@@ -1,32 +1,16 @@
-//! The simulator: nodes that run the real `protocol` and `mvcc` code, object storage, clients and watchers in one thread,
-//! with all chance from one seed. A run is data ([`scenario::Scenario`]); what it breaks is found by [`run::run`].
+//! The deterministic simulator (docs/simulator.md): production nodes, clients and faults in one thread, with every choice
+//! drawn from one seed.
 //!
-//! Not here: anything that runs in production.
-//!
-//! Start reading at [`run::run`], then [`world::World`].
+//! A [`scenario::Scenario`] describes a run, and [`run::run`] executes and checks it.
 
-#![allow(missing_docs)]
-
-mod background;
-mod boot;
-pub mod bucket;
-mod client;
-mod convert;
-pub mod disk;
-mod driver;
+mod checks;
+mod environment;
 mod faults;
-mod network;
-pub mod process;
+mod journal;
+mod node;
 pub mod rare;
-mod requests;
 pub mod rng;
-mod rows;
 pub mod run;
 pub mod scenario;
-mod storage;
-mod streams;
-mod throttle;
-pub mod truth;
-mod uploads;
-mod visible;
-pub mod world;
+mod workload;
+mod world;

@@ -120,7 +120,7 @@ struct Sweep {
     faults_min: Option<u64>,
     /// Runs that had too little of either.
     short: Vec<String>,
-    counters: BTreeMap<&'static str, u64>,
+    counters: BTreeMap<String, u64>,
 }
 
 impl Sweep {

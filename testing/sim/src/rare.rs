@@ -1,23 +1,20 @@
-//! Paths that few runs take, and that a sweep must have taken all of: counters are by these names.
+//! Coverage checks for a sweep. A counter is a node's log event, the reason for an election, or an event of the simulator.
 
 use std::collections::BTreeMap;
 
-/// A sweep of so many runs reaches all of [`RARE`].
+/// A sweep of this many runs must reach all of [`RARE`].
 pub const RUNS_MIN: u64 = 3_000;
-/// And one of so many those of [`RAREST`].
+/// A sweep of this many runs must reach all of [`RAREST`].
 pub const RUNS_MANY: u64 = 10_000;
 
-/// See above.
+/// Paths that a change to the workload could silently stop reaching.
 pub const RARE: &[&str] = &[
     // Terms and the object log (R1 to R4).
-    "seal taken",
-    "chunk taken",
-    "chunk repeated",
-    "landed in a hole",
-    "landed in a hole below a segment",
-    "landed unanswered",
-    "store call lands late",
-    "late swap",
+    "seal_taken",
+    "write into a gap",
+    "write without a response",
+    "late write",
+    "late_swap",
     // Elections and roles (R6, section 4).
     "an election was left incomplete",
     "a node promised a higher term and cannot follow",
@@ -31,63 +28,60 @@ pub const RARE: &[&str] = &[
     "the Primary's heartbeat timed out",
     "the connection to the Primary was lost",
     "the Primary is transferring leadership",
-    "elector lost",
-    "stepped down",
-    "declined",
-    "stopped gracefully",
-    "stop left undone",
-    // Commits, visibility, reads (R5, R8, R9).
-    "quorum late",
-    "quorum in time",
-    "proven before it was committed",
-    "read at once",
-    "lease expired",
-    // Voters, disks, operators (R10 to R12).
-    "change cut short",
-    "removal",
-    "restored backup set aside",
+    "elector_ended",
+    "primary_ended",
+    "operator request rejected",
+    "drain_done",
+    "drain_incomplete",
+    // Commits (R5).
+    "quorum_late",
+    "quorum_in_time",
+    // Voters, disks and operators (R10 to R12).
+    "voters_change_lost",
+    "node_deregistered",
+    "database_is_backup",
     "disk lost",
-    "disk full",
-    "quorum lost",
-    "quorum back",
+    "disk_full",
+    "exit after a disk error",
+    "quorum_lost",
+    "quorum_back",
     "quorum lost for good",
     "recovered",
     "recovery lost entries",
-    // Catching up and clean-up (sections 5, 6).
-    "log listed ahead",
-    "far behind",
-    "snapshot loaded",
-    "segment loaded",
-    "state loaded anew",
-    "state built in its own time",
-    "fold broken off",
+    "revision_bumped",
+    // Catching up and garbage collection (sections 5 and 6).
+    "follower_far_behind",
+    "follower_too_far_behind",
+    "restore_begun",
+    "snapshot_written",
+    "segment written",
     "chunk deleted",
-    "folded chunk deleted",
-    "rows compacted",
-    "entries compacted below a slow replica",
-    // Watches.
+    "compaction_done",
+    // Clients.
     "watch compacted",
-    "watch too slow",
+    "auth enabled",
 ];
 
-/// About one run in a thousand reaches them.
-pub const RAREST: &[&str] = &["seal in a hole", "rebuild"];
+/// About one run in a thousand reaches these.
+pub const RAREST: &[&str] = &["seal_in_hole", "database_unusable"];
 
-/// Counts operations that came to a result which no node gives alone: all but serializable reads.
+/// Counts the operations sent.
+pub const OPS: &str = "ops";
+/// Counts the successful operations, except serializable reads.
 pub const SERVED: &str = "op served";
-/// Of all operations of a sweep at least one in so many is.
+/// In a sweep, at least one operation in this many must be served.
 pub const SERVED_ONE_IN: u64 = 10;
 
-/// Whether clients got so little done that histories say nothing: `Finding::ops` are those asked for, whatever came of them.
-pub fn hardly_served(runs: u64, counters: &BTreeMap<&'static str, u64>) -> Option<String> {
+/// Reports a sweep in which too few operations succeeded for the histories to prove anything.
+pub fn hardly_served(runs: u64, counters: &BTreeMap<String, u64>) -> Option<String> {
     let count = |what: &str| counters.get(what).copied().unwrap_or(0);
-    let (all, served) = (count("ops"), count(SERVED));
+    let (all, served) = (count(OPS), count(SERVED));
     let hardly = runs >= RUNS_MIN && served.saturating_mul(SERVED_ONE_IN) < all;
     hardly.then(|| format!("only {served} of {all} operations were served"))
 }
 
-/// Those that so many runs were to reach and did not.
-pub fn unreached(runs: u64, counters: &BTreeMap<&'static str, u64>) -> Vec<&'static str> {
+/// The paths that a sweep of `runs` runs should have reached, but did not.
+pub fn unreached(runs: u64, counters: &BTreeMap<String, u64>) -> Vec<&'static str> {
     let rare = RARE.iter().filter(|_| runs >= RUNS_MIN);
     let wanted = rare.chain(RAREST.iter().filter(|_| runs >= RUNS_MANY));
     wanted.filter(|path| counters.get(**path).is_none_or(|n| *n == 0)).copied().collect()

@@ -22,11 +22,6 @@ impl Rng {
         self.0.next_u64()
     }
 
-    /// 128 bits.
-    pub fn wide(&mut self) -> u128 {
-        (u128::from(self.bits()) << 64) | u128::from(self.bits())
-    }
-
     /// From 0 to below `bound`.
     pub fn below(&mut self, bound: u64) -> u64 {
         if bound == 0 { 0 } else { self.bits() % bound }

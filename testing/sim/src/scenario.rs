@@ -27,6 +27,8 @@ pub enum DiskFate {
 pub enum Fault {
     /// kill -9; starts again later.
     Crash { node: usize, down: u64, disk: DiskFate },
+    /// Like a crash, but connections get no reset and unsynced files are lost.
+    PowerLoss { node: usize, down: u64 },
     /// Whoever is Primary.
     CrashPrimary { down: u64, disk: DiskFate },
     /// Whoever is Elector.
@@ -37,7 +39,7 @@ pub enum Fault {
     PausePrimary { length: u64 },
     /// A node hears nobody and nobody hears it.
     Isolate { node: usize, length: u64 },
-    /// Messages from one to another are lost.
+    /// Packets from one to another do not arrive meanwhile.
     Cut { from: usize, to: usize, length: u64 },
     /// A node does not reach object storage.
     CutStore { node: usize, length: u64 },
@@ -49,6 +51,8 @@ pub enum Fault {
     SlowDisk { node: usize, length: u64 },
     /// A disk takes nothing: for want of space, as its node sees.
     FullDisk { node: usize, length: u64 },
+    /// The next write fails with an I/O error.
+    DiskError { node: usize },
     /// SIGTERM; starts again later.
     Stop { node: usize, down: u64 },
     /// SIGTERM to all at once, or nearly; each starts again later.
@@ -65,31 +69,31 @@ pub enum Fault {
     SetCopies { copies: usize },
     /// A copy of a disk is made.
     Backup { node: usize },
-    /// A snapshot is written and chunks are deleted.
-    Snapshot { node: usize },
-    /// A run of chunks becomes a segment, and those chunks are deleted.
-    Fold { slow: bool },
-    /// Every chunk before the newest snapshot that may be deleted is.
-    CleanUp { slow: bool },
-    /// Entries before the newest snapshot are at hand on no node any more.
-    ForgetEntries,
+    /// The newest snapshot part disappears from the bucket. In scripts.
+    LoseSnapshotPart,
     /// An operator gives up every voter that is not running, or whose disk is another one by now.
     Recover,
     /// The disk of a node that is not running is gone.
     Wipe { node: usize },
     /// A node's clock jumps by this much (never back).
     Clock { node: usize, by: u64 },
-    /// What a node creates in the object log in this time is there as ever, and is answered later by so much. In scripts.
+    /// The next chunk that a node writes within `length` is stored, but its responses are delayed by `by`. In scripts.
     LateAnswers { node: usize, length: u64, by: u64 },
 }
 
 /// How calls, messages and disks behave.
 #[derive(Clone, Copy, Debug)]
 pub struct Weather {
-    /// Per mille of messages that are lost, doubled, very late.
-    pub lost: u64,
-    pub doubled: u64,
-    pub late: u64,
+    /// Of 10,000 packets, those that are delayed by up to seconds.
+    pub late_packets: u64,
+    /// Of 10,000 packets, those that reset their connection.
+    pub resets: u64,
+    /// Per mille of connections that buffer only a few bytes.
+    pub narrow_connections: u64,
+    /// Per mille of preemptions that stall a thread for milliseconds or seconds.
+    pub stalls: u64,
+    /// Per mille of lock acquisitions that find another thread at work.
+    pub contention: u64,
     /// Per mille of store calls that end without an answer, unlanded or landed; that land long after.
     pub store_lost: u64,
     pub store_unanswered: u64,
@@ -102,22 +106,20 @@ pub struct Weather {
     pub sync_ms: (u64, u64),
     /// The same of a slow disk.
     pub slow_sync_ms: (u64, u64),
-    /// Per mille of streams' frames that break the stream.
-    pub breaks: u64,
-    /// Per mille of appends that a connection takes long for.
-    pub slow_streams: u64,
-    /// Milliseconds that a replica's state takes to come to what it may show; 0: none, it is shown at once.
-    pub show_ms: (u64, u64),
-    /// The same where it is built anew from a snapshot, which the engine is told of then.
-    pub build_ms: (u64, u64),
+    /// Milliseconds that the apply thread takes for one step.
+    pub apply_ms: (u64, u64),
+    /// Milliseconds that building the index from a snapshot takes.
+    pub load_ms: (u64, u64),
 }
 
 impl Weather {
     /// Nothing goes wrong.
     pub const FAIR: Weather = Weather {
-        lost: 0,
-        doubled: 0,
-        late: 0,
+        late_packets: 0,
+        resets: 0,
+        narrow_connections: 0,
+        stalls: 0,
+        contention: 0,
         store_lost: 0,
         store_unanswered: 0,
         store_late: 0,
@@ -125,11 +127,21 @@ impl Weather {
         write_interval_ms: 0,
         sync_ms: (1, 6),
         slow_sync_ms: (100, 1_500),
-        breaks: 0,
-        slow_streams: 0,
-        show_ms: (0, 0),
-        build_ms: (0, 0),
+        apply_ms: (0, 0),
+        load_ms: (0, 0),
     };
+}
+
+/// How often nodes upload, write snapshots and compact. Times are in milliseconds.
+#[derive(Clone, Copy, Debug)]
+pub struct Upkeep {
+    pub chunk_age: u64,
+    pub snapshot_records: u64,
+    pub snapshot_retention: u64,
+    pub compaction_interval: u64,
+    pub compaction_retention: u64,
+    /// Shrinks buffers, caches and batches, so that the workload overflows them.
+    pub small_limits: bool,
 }
 
 /// A run.
@@ -139,7 +151,11 @@ pub struct Scenario {
     pub nodes: usize,
     /// Nodes that start at first; the others come by `Crash` with `down`.
     pub started: usize,
+    /// All but `stream_bytes_max`, which follows `upkeep.small_limits`.
     pub settings: Settings,
+    pub upkeep: Upkeep,
+    /// Authentication is enabled during the run.
+    pub auth: bool,
     /// Every second process starts with this `read_lease`, as while it is being changed.
     pub other_lease: Option<u64>,
     pub weather: Weather,
@@ -174,6 +190,15 @@ impl Scenario {
             nodes,
             started: nodes,
             settings,
+            upkeep: Upkeep {
+                chunk_age: 1_000,
+                snapshot_records: 10_000,
+                snapshot_retention: 0,
+                compaction_interval: 5_000,
+                compaction_retention: 2_000,
+                small_limits: false,
+            },
+            auth: false,
             other_lease: None,
             weather: Weather::FAIR,
             faults: faults.to_vec(),
@@ -207,16 +232,16 @@ impl Scenario {
             leader_timeout: 5_000,
             drain_timeout: 8_000,
             quorum_timeout: *rng.pick(&[100, 500, 500]).unwrap_or(&500),
-            // In entries, as each counts as one byte here.
-            stream_bytes_max: *rng.pick(&[0, 10, 50, 200]).unwrap_or(&50),
             ..Settings::default()
         };
         let bad = rng.below(4);
         let scale = |rng: &mut Rng, most: u64| if bad == 0 { 0 } else { rng.below(most * bad / 3 + 1) };
         let weather = Weather {
-            lost: scale(&mut rng, 30),
-            doubled: scale(&mut rng, 30),
-            late: scale(&mut rng, 20),
+            late_packets: scale(&mut rng, 20),
+            resets: scale(&mut rng, 20),
+            narrow_connections: if rng.chance(250) { rng.range(1, 500) } else { 0 },
+            stalls: scale(&mut rng, 30),
+            contention: *rng.pick(&[0, 100, 500]).unwrap_or(&0),
             store_lost: scale(&mut rng, 60),
             store_unanswered: scale(&mut rng, 60),
             store_late: scale(&mut rng, 60),
@@ -224,11 +249,16 @@ impl Scenario {
             write_interval_ms: 0,
             sync_ms: *rng.pick(&[(1, 3), (1, 10), (2, 60)]).unwrap_or(&(1, 10)),
             slow_sync_ms: Weather::FAIR.slow_sync_ms,
-            breaks: scale(&mut rng, 5),
-            slow_streams: if rng.chance(250) { rng.range(1, 300) } else { 0 },
-            show_ms: (0, 0),
-            // Drawn apart: all else that a seed stands for is as it was without it.
-            build_ms: *Rng::new(!seed).pick(&[(0, 0), (20, 300), (200, 4_000)]).unwrap_or(&(0, 0)),
+            apply_ms: *rng.pick(&[(0, 0), (0, 5), (5, 80)]).unwrap_or(&(0, 0)),
+            load_ms: *rng.pick(&[(0, 0), (20, 300), (200, 4_000)]).unwrap_or(&(0, 0)),
+        };
+        let upkeep = Upkeep {
+            chunk_age: *rng.pick(&[100, 300, 1_000]).unwrap_or(&1_000),
+            snapshot_records: *rng.pick(&[10, 10, 40, 200]).unwrap_or(&40),
+            snapshot_retention: *rng.pick(&[0, 0, 5_000, 86_400_000]).unwrap_or(&0),
+            compaction_interval: rng.range(1_000, 6_000),
+            compaction_retention: rng.range(200, 4_000),
+            small_limits: rng.chance(700),
         };
         let mut faults = vec![];
         let wipes = rng.chance(300);
@@ -236,7 +266,7 @@ impl Scenario {
         let recovers = rng.chance(150);
         let mut at = rng.range(1_000, 4_000);
         // A node or two have to be left alone a little, or they never serve.
-        let gap = rng.range(250, 1_000) * if nodes < 3 { 2 } else { 1 };
+        let gap = rng.range(350, 1_300) * if nodes < 3 { 2 } else { 1 };
         // Some are to spare: a run in which little was done goes on, with fewer of them.
         while at < calm_at + EXTENSION_MAX {
             let what = if recovers && rng.chance(60) { Fault::Recover } else { fault(&mut rng, nodes, wipes, stops) };
@@ -248,6 +278,8 @@ impl Scenario {
             nodes,
             started: nodes,
             settings,
+            upkeep,
+            auth: rng.chance(200),
             weather,
             faults,
             clients: rng.range(8, 14) as usize,
@@ -276,7 +308,7 @@ fn fault(rng: &mut Rng, nodes: usize, wipes: bool, stops: bool) -> Fault {
         2 if wipes => DiskFate::Old,
         _ => DiskFate::Kept,
     };
-    match rng.below(41) {
+    match rng.below(35) {
         0..=2 => Fault::Crash { node, down, disk },
         3..=5 => Fault::CrashPrimary { down, disk },
         6 => Fault::CrashElector { down },
@@ -295,13 +327,12 @@ fn fault(rng: &mut Rng, nodes: usize, wipes: bool, stops: bool) -> Fault {
         24 => Fault::SetQuorum { quorum: *rng.pick(&[-1, 0, 1, 2]).unwrap_or(&-1) },
         25 => Fault::SetCopies { copies: rng.range(1, 2) as usize },
         26 => Fault::Backup { node },
-        27 | 28 => Fault::Snapshot { node },
-        29..=31 => Fault::CleanUp { slow: rng.chance(300) },
-        32 => Fault::ForgetEntries,
-        33..=35 => Fault::Fold { slow: rng.chance(300) },
-        36 => Fault::Remove { node },
-        38 => Fault::FullDisk { node, length },
-        37 if nodes > 2 => Fault::Crash { node, down: down * 5, disk },
+        27 | 28 => Fault::PowerLoss { node, down },
+        29 => Fault::DiskError { node },
+
+        30 => Fault::Remove { node },
+        31 => Fault::FullDisk { node, length },
+        32 if nodes > 2 => Fault::Crash { node, down: down * 5, disk },
         _ => Fault::Clock { node, by: length },
     }
 }

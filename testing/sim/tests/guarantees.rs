@@ -9,11 +9,13 @@ use netsy_sim::scenario::{DiskFate, Fault, Scenario, Weather};
 /// The fault begins then, in milliseconds. n0 is Primary.
 const FROM: u64 = 8_000;
 /// It lasts so long.
-const LENGTH: u64 = 6_000;
+const LENGTH: u64 = 9_000;
 /// So long it is looked at.
-const END: u64 = FROM + 2 * LENGTH;
+const END: u64 = FROM + LENGTH + 3_000;
 /// What is to go on by itself does so within this, the fault over or not.
 const PAUSE_MAX: u64 = 5_000;
+/// With object storage alone, a survivor may have to wait out the Elector's lock and then the read lease.
+const STORE_PAUSE_MAX: u64 = 8_000;
 
 /// What clients see of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,7 +79,7 @@ fn rows() -> Vec<Row> {
         row("the network is partitioned", GoesOn, GoesOn, &[Fault::Isolate { node: 0, length }]),
         row("a process pauses, then resumes", GoesOn, GoesOn, &[Fault::Pause { node: 0, length }]),
         Row {
-            faults: vec![(FROM, crash(0, kept)), jump(0), (FROM + 7_000, crash(1, kept)), (FROM + 7_050, jump(1).1)],
+            faults: vec![(FROM, crash(0, kept)), jump(0), (FROM + 10_000, crash(1, kept)), (FROM + 10_050, jump(1).1)],
             ..row("a clock is wrong, or jumps", GoesOn, GoesOn, &[])
         },
         row("a disk is full", GoesOn, GoesOn, &[Fault::FullDisk { node: 0, length }]),
@@ -85,16 +87,16 @@ fn rows() -> Vec<Row> {
     ]
 }
 
-/// Runs a row with a put through each node ten times a second.
+/// Runs a row with a put through each node four times a second.
 fn see(row: &Row, quorum: i32) -> Finding {
     let mut scenario = Scenario::scripted(31, row.nodes, quorum, END + 1_000, &[(4_000, Fault::MoveTo { node: 0 })]);
     scenario.faults.extend(row.faults.iter().copied());
-    scenario.weather = row.weather;
+    (scenario.weather, scenario.think) = (row.weather, 300);
     let put = |at: u64, node: usize| {
         let (key, value) = (format!("row{node}"), at.to_string());
         (at, node, Request::Put(PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() }))
     };
-    scenario.asks = (FROM..END).step_by(100).flat_map(|at| (0..row.nodes).map(move |node| put(at, node))).collect();
+    scenario.asks = (FROM..END).step_by(250).flat_map(|at| (0..row.nodes).map(move |node| put(at, node))).collect();
     run(scenario, None, false)
 }
 
@@ -120,7 +122,7 @@ fn each_row_of_the_guarantees_in_each_mode() {
             if !finding.breaches.is_empty() {
                 wrong.push(format!("{}, quorum {quorum}: not kept: {:?}", row.what, finding.breaches));
             }
-            if seen != expected || seen == GoesOn && pause > PAUSE_MAX {
+            if seen != expected || seen == GoesOn && pause > if quorum == 0 { STORE_PAUSE_MAX } else { PAUSE_MAX } {
                 wrong.push(format!("{}, quorum {quorum}: {seen:?}, with a pause of {pause} ms", row.what));
             }
         }

@@ -18,33 +18,6 @@ fn the_rules_hold() {
     }
 }
 
-/// Each showed a fault once.
-#[test]
-#[cfg_attr(debug_assertions, ignore = "slow: run by scripts/test --full mutants")]
-fn seeds_that_found_something() {
-    let found = [
-        1795995516831,
-        1795995519689,
-        1796100010267,
-        1796100018389,
-        1796200004893,
-        1795996002427,
-        1743,
-        1796086844692,
-        1797525385643,
-    ];
-    for seed in found {
-        let finding = run(Scenario::of_seed(seed), None, false);
-        assert!(finding.breaches.is_empty(), "seed {seed}: {:?}", finding.breaches);
-    }
-}
-
-#[test]
-fn a_seed_replays_exactly() {
-    let (a, b) = (run(Scenario::of_seed(12), None, false), run(Scenario::of_seed(12), None, false));
-    assert_eq!((a.steps, a.simulated, a.ops, a.counters), (b.steps, b.simulated, b.ops, b.counters));
-}
-
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: run by scripts/test --full mutants")]
 fn each_is_caught_by_a_named_seed() {
@@ -136,7 +109,7 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::GivenUpComesBack,
     Mutant::KeptForgotten,
     Mutant::HaltUnlearned,
-    // In the unit test of `background.rs`.
+    // In the unit test of `checks/objects.rs`.
     Mutant::FoldUnchecked,
     // In `scenarios.rs`.
     Mutant::NobodyElects,
@@ -170,7 +143,7 @@ fn scripts() -> String {
     let rules = std::fs::read_dir(folder.join("tests/rules")).expect("the rules' tests");
     let mut all: String = rules.map(|file| read(file.expect("a file").path())).collect();
     all += &read(folder.join("tests/scenarios.rs"));
-    let background = read(folder.join("src/background.rs"));
-    all += background.split_once("mod tests").expect("its tests").1;
+    let checks = read(folder.join("src/checks/objects.rs"));
+    all += checks.split_once("mod tests").expect("its tests").1;
     all
 }

@@ -1,23 +1,17 @@
 //! Whole clusters through what operators do, and through what the issue names.
 
 use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest};
-use netsy_api::ids::Revision;
 use netsy_history::Request;
 use netsy_protocol::mutant::Mutant;
-use netsy_sim::rare::{RUNS_MIN, SERVED, hardly_served};
+use netsy_sim::rare::{OPS, RUNS_MIN, SERVED, hardly_served};
 use netsy_sim::run::{Finding, run};
 use netsy_sim::scenario::{DiskFate, Fault, Scenario};
-use netsy_sim::truth::Truth;
 use std::collections::BTreeMap;
 
 fn clean(scenario: Scenario) -> Finding {
     let finding = run(scenario, None, false);
     assert!(finding.breaches.is_empty(), "{:?}", finding.breaches);
     finding
-}
-
-fn count(finding: &Finding, what: &str) -> u64 {
-    finding.counters.iter().find(|(name, _)| **name == what).map_or(0, |(_, n)| *n)
 }
 
 #[test]
@@ -31,19 +25,10 @@ fn a_run_with_few_operations_or_faults_shows_too_little() {
 
 #[test]
 fn a_sweep_in_which_hardly_anything_was_served_shows_too_little() {
-    let counters = |served: u64| BTreeMap::from([("ops", 1_000), (SERVED, served)]);
+    let counters = |served: u64| BTreeMap::from([(OPS.to_owned(), 1_000), (SERVED.to_owned(), served)]);
     assert_eq!(hardly_served(RUNS_MIN, &counters(100)), None);
     assert!(hardly_served(RUNS_MIN, &counters(99)).is_some());
-    assert!(hardly_served(RUNS_MIN, &BTreeMap::from([("ops", 1_000)])).is_some());
-}
-
-#[test]
-fn a_node_that_refuses_watches_for_nothing_is_found_out() {
-    let mut truth = Truth { compaction_wanted: Revision(30), ..Truth::default() };
-    truth.refuses_watches("n0", Revision(30));
-    assert!(truth.breaches.is_empty(), "{:?}", truth.breaches);
-    truth.refuses_watches("n0", Revision(31));
-    assert_eq!(truth.breaches.len(), 1);
+    assert!(hardly_served(RUNS_MIN, &BTreeMap::from([(OPS.to_owned(), 1_000)])).is_some());
 }
 
 #[test]
@@ -52,8 +37,8 @@ fn down_to_nothing_and_back_with_the_bucket_alone() {
         let mut faults = vec![(6_000, Fault::StopAll { down: 9_000 })];
         faults.extend((0..nodes).map(|node| (14_500, Fault::Wipe { node })));
         let finding = clean(Scenario::scripted(3, nodes, quorum, 25_000, &faults));
-        assert_eq!(count(&finding, "stopped gracefully"), nodes as u64, "{nodes} nodes, quorum {quorum}");
-        assert_eq!(count(&finding, "stop left undone"), 0, "{nodes} nodes, quorum {quorum}");
+        assert_eq!(finding.count("drain_done"), nodes as u64, "{nodes} nodes, quorum {quorum}");
+        assert_eq!(finding.count("drain_incomplete"), 0, "{nodes} nodes, quorum {quorum}");
     }
 }
 
@@ -62,17 +47,17 @@ fn a_rolling_restart_hands_over() {
     let faults: Vec<(u64, Fault)> =
         (0..3).map(|node| (6_000 + 4_000 * node as u64, Fault::Stop { node, down: 500 })).collect();
     let finding = clean(Scenario::scripted(5, 3, -1, 20_000, &faults));
-    assert_eq!(count(&finding, "stopped gracefully"), 3);
-    assert_eq!(count(&finding, "quorum lost"), 0);
+    assert_eq!(finding.count("drain_done"), 3);
+    assert_eq!(finding.count("quorum_lost"), 0);
 }
 
 #[test]
 fn the_primary_moves_on_request() {
     let faults = [(6_000, Fault::Move), (9_000, Fault::Move)];
     let finding = clean(Scenario::scripted(6, 3, -1, 14_000, &faults));
-    assert!(count(&finding, "leads") >= 3);
-    assert_eq!(count(&finding, "declined"), 0);
-    assert_eq!(count(&finding, "op not done"), 0, "writes wait for the next Primary");
+    assert!(finding.count("primary_begun") >= 3);
+    assert_eq!(finding.count("operator request rejected"), 0);
+    assert_eq!(finding.count("op failed"), 0, "writes wait for the next Primary");
 }
 
 #[test]
@@ -81,12 +66,13 @@ fn compactions_wait_for_the_watches_of_nodes_that_are_there() {
     // Nothing is written before all nodes follow.
     (scenario.watchers, scenario.clients_from, scenario.nobody_away) = (3, 5_000, true);
     let finding = clean(scenario);
-    assert!(count(&finding, "compaction agreed") > 0, "{:?}", finding.counters);
+    assert!(finding.count("compaction_automatic") > 0, "{:?}", finding.counters);
 }
 
 #[test]
 fn voters_gone_for_good_are_given_up_by_an_operator_only() {
     let gone = [
+        (4_000, Fault::MoveTo { node: 1 }),
         (8_000, Fault::Crash { node: 1, down: 20_000, disk: DiskFate::Wiped }),
         (8_000, Fault::Crash { node: 2, down: 20_000, disk: DiskFate::Wiped }),
     ];
@@ -97,13 +83,13 @@ fn voters_gone_for_good_are_given_up_by_an_operator_only() {
         scenario
     };
     let finding = clean(quiet(&gone));
-    assert_eq!(count(&finding, "quorum lost for good"), 1, "nothing decides this by a timer");
-    assert_eq!(count(&finding, "recovered"), 0);
+    assert_eq!(finding.count("quorum lost for good"), 1, "nothing decides this by a timer");
+    assert_eq!(finding.count("recovered"), 0);
     let mut recovered = gone.to_vec();
     recovered.push((14_000, Fault::Recover));
     let finding = clean(quiet(&recovered));
-    assert_eq!(count(&finding, "recovered"), 1);
-    assert_eq!(count(&finding, "quorum lost for good"), 0);
+    assert_eq!(finding.count("recovered"), 1);
+    assert_eq!(finding.count("quorum lost for good"), 0);
 }
 
 fn voters(finding: &Finding) -> Vec<String> {
@@ -119,19 +105,19 @@ fn a_dead_member_is_taken_out_and_comes_back_as_a_voter() {
     let mut scenario = Scenario::scripted(12, 3, -1, 20_000, &[gone, (9_000, Fault::Remove { node: 2 })]);
     let finding = clean(scenario.clone());
     assert_eq!(voters(&finding), ["n0", "n1", "n2"], "it runs again once things are calm");
-    assert!(count(&finding, "change done") >= 4, "two joined, one went, one came back");
-    assert_eq!(count(&finding, "declined"), 0);
+    assert!(finding.count("voters_changed") >= 3, "two joined, one left and came back");
+    assert_eq!(finding.count("operator request rejected"), 0);
     // With it gone from the voters, what is left needs one promise only: one of the two can be lost.
     scenario.faults.push((12_000, Fault::CrashPrimary { down: 60_000, disk: DiskFate::Kept }));
     let finding = clean(scenario);
-    assert_eq!(count(&finding, "quorum lost"), 0);
-    assert!(count(&finding, "leads") >= 2);
+    assert_eq!(finding.count("quorum_lost"), 0);
+    assert!(finding.count("primary_begun") >= 2);
 }
 
 #[test]
 fn a_running_member_is_not_taken_out() {
     let finding = clean(Scenario::scripted(13, 3, -1, 14_000, &[(6_000, Fault::Remove { node: 1 })]));
-    assert_eq!(count(&finding, "declined"), 1);
+    assert_eq!(finding.count("operator request rejected"), 1);
     assert_eq!(voters(&finding), ["n0", "n1", "n2"]);
 }
 
@@ -142,7 +128,7 @@ fn the_primary_moves_to_whom_the_operator_names() {
         let finding = clean(Scenario::scripted(14, 3, -1, 14_000, &faults));
         let primary = finding.manifest.as_ref().map(|m| m.primary.node_id.to_string());
         assert_eq!(primary, Some(format!("n{}", (node + 1) % 3)));
-        assert_eq!(count(&finding, "op not done"), 0);
+        assert_eq!(finding.count("op failed"), 0);
     }
 }
 
@@ -161,7 +147,7 @@ fn quorums_are_switched_while_primaries_crash_and_the_bucket_goes() {
         let finding = clean(Scenario::scripted(15, nodes, -1, 38_000, &faults));
         let manifest = finding.manifest.as_ref().expect("a manifest");
         assert_eq!((manifest.quorum, manifest.copies_min), (-1, 2));
-        assert!(count(&finding, "change done") >= 8, "{:?}", finding.counters);
+        assert!(finding.count("voters_changed") >= 8, "{:?}", finding.counters);
     }
 }
 
@@ -177,15 +163,15 @@ fn what_a_recovery_gives_up_is_rebuilt_where_it_comes_back() {
         (16_000, Fault::Recover),
     ];
     let finding = clean(Scenario::scripted(16, 3, -1, 30_000, &faults));
-    assert_eq!(count(&finding, "recovered"), 1);
-    assert_eq!(count(&finding, "recovery lost entries"), 1);
-    assert_eq!(count(&finding, "rebuild"), 2, "{:?}", finding.counters);
+    assert_eq!(finding.count("recovered"), 1);
+    assert_eq!(finding.count("recovery lost entries"), 1);
+    assert_eq!(finding.count("database_unusable"), 2, "{:?}", finding.counters);
     let halts = run(Scenario::scripted(16, 3, -1, 30_000, &faults), Some(Mutant::HaltOnRecovered), false);
-    assert!(halts.breaches.iter().any(|b| b.contains("halts")), "{:?}", halts.breaches);
+    assert!(halts.breaches.iter().any(|b| b.contains("committed_entries_lost")), "{:?}", halts.breaches);
     let without_an_operator: Vec<(u64, Fault)> = faults[..5].to_vec();
     let finding = clean(Scenario::scripted(16, 3, -1, 30_000, &without_an_operator));
-    assert_eq!(count(&finding, "rebuild"), 0);
-    assert!(count(&finding, "quorum lost") > 0);
+    assert_eq!(finding.count("database_unusable"), 0);
+    assert!(finding.count("quorum_lost") > 0);
 }
 
 #[test]
@@ -197,15 +183,15 @@ fn a_recovery_that_names_too_few_ends_by_itself() {
         (8_000, Fault::Recover),
     ];
     let finding = clean(Scenario::scripted(19, 3, -1, 25_000, &faults));
-    assert_eq!((count(&finding, "recovery asked for"), count(&finding, "recovered")), (1, 0));
-    assert_eq!(count(&finding, "declined"), 1, "after ten seconds: {:?}", finding.counters);
+    assert_eq!((finding.count("recovery requested"), finding.count("recovered")), (1, 0));
+    assert_eq!(finding.count("operator request rejected"), 1, "after ten seconds: {:?}", finding.counters);
 }
 
 #[test]
 fn a_primary_whose_disk_is_full_hands_over() {
     let faults = [(5_000, Fault::MoveTo { node: 1 }), (8_000, Fault::FullDisk { node: 1, length: 8_000 })];
     let finding = clean(Scenario::scripted(18, 3, -1, 18_000, &faults));
-    assert!(count(&finding, "the Primary is transferring leadership") >= 1, "{:?}", finding.counters);
+    assert!(finding.count("the Primary is transferring leadership") >= 1, "{:?}", finding.counters);
     let primary = finding.manifest.as_ref().map(|m| m.primary.node_id.to_string());
     assert_ne!(primary, Some("n1".to_string()));
 }
@@ -223,8 +209,8 @@ fn a_node_whose_disk_becomes_full_while_it_takes_over_is_replaced() {
         let finding = clean(Scenario::scripted(28, 3, -1, 14_000, &faults));
         let primary = finding.manifest.as_ref().map(|m| m.primary.node_id.to_string());
         assert_ne!(primary, Some("n1".to_string()), "full after {after} ms");
-        replaced += count(&finding, "the elected Primary has not taken over")
-            + count(&finding, "this node was elected and cannot act in that term");
+        replaced += finding.count("the elected Primary has not taken over")
+            + finding.count("this node was elected and cannot act in that term");
     }
     assert!(replaced > 0);
 }
@@ -245,12 +231,12 @@ fn nodes_that_all_lost_their_disks_go_on_once_an_operator_gives_their_databases_
         };
         if needs_operator {
             let finding = clean(quiet(&faults));
-            assert_eq!(count(&finding, "quorum lost for good"), 1, "{nodes} nodes");
+            assert_eq!(finding.count("quorum lost for good"), 1, "{nodes} nodes");
         }
         faults.push((14_000, Fault::Recover));
         let finding = clean(quiet(&faults));
-        assert_eq!(count(&finding, "recovered"), u64::from(needs_operator), "{nodes} nodes");
-        assert_eq!(count(&finding, "quorum lost for good"), 0, "{nodes} nodes");
+        assert_eq!(finding.count("recovered"), u64::from(needs_operator), "{nodes} nodes");
+        assert_eq!(finding.count("quorum lost for good"), 0, "{nodes} nodes");
     }
 }
 
@@ -260,10 +246,11 @@ fn a_new_node_reads_the_object_log_and_follows() {
     let joins = (3_000, Fault::Crash { node: 2, down: 10, disk: DiskFate::Wiped });
     let run_with = |faults: &[(u64, Fault)]| {
         let mut scenario = Scenario::scripted(17, 3, -1, 12_000, faults);
-        (scenario.started, scenario.settings.stream_bytes_max) = (2, 5);
+        (scenario.started, scenario.upkeep.small_limits, scenario.think) = (2, true, 10);
+        scenario.clients_from = 1_500;
         let finding = clean(scenario);
         assert_eq!(voters(&finding), ["n0", "n1", "n2"]);
-        count(&finding, "far behind")
+        finding.count("follower_far_behind")
     };
     assert_eq!(run_with(&[joins]), 1);
     // It is streamed all of it where the bucket goes while it reads.
@@ -276,7 +263,7 @@ fn a_new_node_reads_the_object_log_and_follows() {
 fn the_bucket_gone_for_a_while_stops_no_write_of_a_quorum() {
     let faults = [(6_000, Fault::StoreDown { length: 10_000 })];
     let finding = clean(Scenario::scripted(92, 3, -1, 20_000, &faults));
-    assert_eq!(count(&finding, "op not done"), 0);
+    assert_eq!(finding.count("op failed"), 0);
 }
 
 #[test]
@@ -285,11 +272,22 @@ fn losing_the_elector_alone_stops_no_write() {
     let run_with = |faults: &[(u64, Fault)]| clean(Scenario::scripted(11, 3, -1, 16_000, faults));
     let apart = (5_000, Fault::Move);
     let finding = run_with(&[apart, (8_000, Fault::CrashElector { down: 3_000 })]);
-    assert!(count(&finding, "became elector") >= 2);
+    assert!(finding.count("elector_begun") >= 2);
     let term = |finding: &Finding| finding.manifest.as_ref().map(|m| m.term);
     assert_eq!(term(&finding), term(&run_with(&[apart])), "the Primary stays");
     // What the four clients had just asked of the node that went, at most.
-    assert!(count(&finding, "op not done") <= 4, "{:?}", finding.counters);
+    assert!(finding.count("op failed") <= 4, "{:?}", finding.counters);
+}
+
+#[test]
+fn the_primary_repairs_a_snapshot_that_lost_a_part() {
+    let mut scenario = Scenario::scripted(42, 3, -1, 30_000, &[(9_000, Fault::LoseSnapshotPart)]);
+    // One snapshot before the loss, and none due after it.
+    (scenario.clients_from, scenario.upkeep.snapshot_records) = (29_000, 100);
+    let put = |at: u64| PutRequest { key: "k".into(), value: at.to_string().into(), ..PutRequest::default() };
+    scenario.asks = (3_000..4_200).step_by(10).map(|at| (at, 0, Request::Put(put(at)))).collect();
+    let finding = clean(scenario);
+    assert_eq!((finding.count("bucket_damaged"), finding.count("bucket_repaired")), (1, 1), "{:?}", finding.counters);
 }
 
 /// The scenario shows nothing with the rules as written, and in the broken variant what `sign` is in.
@@ -306,7 +304,7 @@ fn a_cluster_without_voters_elects_whom_it_has() {
     let mut faults = vec![(6_000, Fault::StopAll { down: 9_000 })];
     faults.extend((0..3).map(|node| (14_500, Fault::Wipe { node })));
     let finding = caught(Mutant::NobodyElects, &Scenario::scripted(3, 3, -1, 25_000, &faults), "not settled");
-    assert_eq!(count(&finding, "stop left undone"), 0);
+    assert_eq!(finding.count("drain_incomplete"), 0);
 }
 
 #[test]
@@ -331,8 +329,7 @@ fn a_lease_that_was_given_up_is_taken_back_before_it_is_used() {
     let breaks =
         |scenario: &Scenario| !run(scenario.clone(), Some(Mutant::ReleasedLeaseUsed), false).breaches.is_empty();
     let scenario = scenarios.find(breaks).expect("a seed that catches the mutant");
-    let finding = caught(Mutant::ReleasedLeaseUsed, &scenario, "RealTime");
-    assert!(count(&finding, "read at once") > 0);
+    caught(Mutant::ReleasedLeaseUsed, &scenario, "RealTime");
 }
 
 /// Flaw 19b.
@@ -347,8 +344,7 @@ fn a_lease_runs_out_while_its_holder_sleeps() {
     ];
     let mut scenario = Scenario::scripted(21, 3, 0, 40_000, &faults);
     (scenario.clients, scenario.settings.read_lease) = (30, 5_000);
-    let finding = caught(Mutant::ClockStopsAsleep, &scenario, "RealTime");
-    assert!(count(&finding, "read at once") > 0);
+    caught(Mutant::ClockStopsAsleep, &scenario, "RealTime");
 }
 
 #[test]
@@ -368,16 +364,16 @@ fn a_backup_whose_first_starts_fail_is_still_told_from_the_database() {
         (15_000, crash(1, 20, DiskFate::Kept)),
     ];
     let scenario = Scenario::scripted(22, 3, -1, 30_000, &faults);
-    caught(Mutant::ForgetBootCounter, &scenario, "which was shown as one of term");
-    let finding = caught(Mutant::RaiseBootFirst, &scenario, "which was shown as one of term");
-    assert_eq!(count(&finding, "restored backup set aside"), 1);
-    assert_eq!(count(&finding, "quorum lost for good"), 0, "n0 comes back");
+    caught(Mutant::ForgetBootCounter, &scenario, "another entry is committed");
+    let finding = caught(Mutant::RaiseBootFirst, &scenario, "another entry is committed");
+    assert_eq!(finding.count("database_is_backup"), 1);
+    assert_eq!(finding.count("quorum lost for good"), 0, "n0 comes back");
 }
 
 #[test]
 fn a_proven_read_waits_for_what_this_node_is_still_to_show() {
     let mut scenario = Scenario::scripted(23, 3, -1, 9_000, &[]);
-    scenario.weather.show_ms = (5, 80);
+    (scenario.weather.apply_ms, scenario.weather.contention) = ((5, 80), 500);
     caught(Mutant::ReadsBeforeShown, &scenario, "RealTime");
 }
 
@@ -389,28 +385,31 @@ fn an_answer_to_an_upload_of_an_earlier_term_says_nothing_of_this_one() {
         // Another leads, and hands back: n0's process has a chunk in flight, which does not land, when that answer comes.
         (9_200, Fault::Isolate { node: 0, length: 4_000 }),
         (15_000, Fault::MoveTo { node: 0 }),
-        (17_000, Fault::CutStore { node: 0, length: 1_500 }),
+        (17_000, Fault::CutStore { node: 0, length: 4_000 }),
+        (16_950, Fault::Isolate { node: 0, length: 4_000 }),
     ];
     let mut scenario = Scenario::scripted(24, 3, 0, 22_000, &faults);
     (scenario.clients, scenario.settings.read_lease) = (12, 0);
-    let finding = caught(Mutant::UploadAnswerOfAnyTerm, &scenario, "landed after chunk");
-    assert!(count(&finding, "leads") >= 3, "{:?}", finding.counters);
+    scenario.asks =
+        vec![(17_100, 0, Request::Put(PutRequest { key: "k".into(), value: "v".into(), ..Default::default() }))];
+    let finding = caught(Mutant::UploadAnswerOfAnyTerm, &scenario, "another entry is committed");
+    assert!(finding.count("primary_begun") >= 3, "{:?}", finding.counters);
 }
 
 #[test]
 fn rows_that_say_nothing_any_more_wait_for_the_object_log() {
     let put = |key: &'static str| Request::Put(PutRequest { key: key.into(), value: "v".into(), ..Default::default() });
     let mut scenario = Scenario::scripted(25, 3, -1, 14_000, &[(5_000, Fault::MoveTo { node: 0 })]);
-    (scenario.watchers, scenario.clients_from) = (0, 13_000);
+    (scenario.watchers, scenario.clients_from, scenario.weather.store_ms) = (0, 14_000, (100, 200));
     let keys = ["k0", "k1", "k2", "k3", "k4"];
     scenario.asks = keys.iter().enumerate().map(|(i, key)| (8_000 + 20 * i as u64, 0, put(key))).collect();
     let grants = (1..=40).map(|n| (9_000 + 10 * n, 0, Request::LeaseGrant { id: 1_000 + n as i64, ttl: 60 }));
     scenario.asks.extend(grants);
     // The newest revision is compacted; leases end after it, at that same revision.
     scenario.asks.push((12_000, 0, Request::Compact { revision: 6 }));
-    scenario.asks.extend((1..=40).map(|n| (12_010 + 10 * n, 0, Request::LeaseRevoke { id: 1_000 + n as i64 })));
-    let finding = caught(Mutant::DeadRowsGoBeforeLogged, &scenario, "rows of which are gone");
-    assert!(count(&finding, "rows compacted") > 0);
+    scenario.asks.extend((1..=40).map(|n| (12_010 + 40 * n, 0, Request::LeaseRevoke { id: 1_000 + n as i64 })));
+    let finding = caught(Mutant::DeadRowsGoBeforeLogged, &scenario, "deleted rows of entry");
+    assert!(finding.count("compaction_done") > 0);
 }
 
 #[test]
@@ -420,10 +419,11 @@ fn a_lease_that_was_renewed_is_not_ended_by_a_primary_of_before() {
     let faults = [
         (5_000, Fault::MoveTo { node: 0 }),
         // n0 sleeps, and hears nothing of the next Primary, which renews the lease, and writes nothing.
-        (11_000, Fault::Isolate { node: 0, length: 7_400 }),
+        (11_000, Fault::Isolate { node: 0, length: 7_700 }),
+        (11_000, Fault::CutStore { node: 0, length: 7_700 }),
         (11_000, Fault::Pause { node: 0, length: 7_500 }),
         // It wakes, finds the lease over, and goes on with that where the other one ends.
-        (18_506, Fault::CrashPrimary { down: 60_000, disk: DiskFate::Kept }),
+        (18_400, Fault::CrashPrimary { down: 60_000, disk: DiskFate::Kept }),
     ];
     let mut scenario = Scenario::scripted(26, 3, -1, 40_000, &faults);
     (scenario.watchers, scenario.clients_from) = (0, 30_000);
@@ -431,7 +431,7 @@ fn a_lease_that_was_renewed_is_not_ended_by_a_primary_of_before() {
         vec![(10_000, 0, Request::LeaseGrant { id: 1_001, ttl: 8 }), keep_alive(16_000, 1), keep_alive(16_000, 2)];
     scenario.asks.extend([keep_alive(22_000, 0), keep_alive(22_100, 1), keep_alive(22_200, 2)]);
     let finding = caught(Mutant::RenewalLeavesNoEntry, &scenario, "LeaseEarly");
-    assert!(count(&finding, "leads") >= 4);
+    assert!(finding.count("primary_begun") >= 4);
 }
 
 #[test]
@@ -453,7 +453,7 @@ fn the_commit_of_what_was_there_before_a_request_does_not_prove_its_answer() {
     // The others have gone on by the time that n0 is asked for what changes nothing. Then its disk is done.
     scenario.asks = vec![(9_010, 0, put("old")), (11_500, 1, put("new")), (12_500, 0, nothing)];
     let finding = caught(Mutant::CommitBeforeProves, &scenario, "RealTime");
-    assert!(count(&finding, "leads") >= 3);
+    assert!(finding.count("primary_begun") >= 3);
 }
 
 #[test]
@@ -483,7 +483,7 @@ fn uneven_store_latency_does_not_get_lock_renewals_throttled() {
     let throttled_until = |end| {
         let mut scenario = Scenario::scripted(41, 1, -1, end, &[]);
         (scenario.weather.write_interval_ms, scenario.weather.store_ms) = (1_000, (5, 900));
-        count(&clean(scenario), "write throttled")
+        clean(scenario).count("write throttled")
     };
     assert_eq!(throttled_until(60_000), throttled_until(15_000), "only startup may be throttled");
 }

@@ -1,0 +1,111 @@
+//! Checks what clients saw against the committed log, with `netsy_history`.
+
+use super::log::Entries;
+use crate::world::World;
+use netsy_api::log::{Entry, Mutation};
+use netsy_api::mvccpb::event::EventType;
+use netsy_api::mvccpb::{Event, KeyValue};
+use netsy_history::{Bump, History, Log, NodeState, Op, Outcome, Rules, WatchRecord, check_told, steps};
+
+/// How long a forwarded write waits for its own node to apply it (`service/src/forward/relay.rs`).
+const CATCH_UP_MS: u64 = 4_000;
+
+pub(crate) fn check(world: &World, states: Vec<NodeState>) {
+    let (ops, watches) = {
+        let clients = &mut *world.clients.lock();
+        (
+            std::mem::take(&mut clients.ops),
+            clients.watchers.drain(..).flat_map(|watcher| watcher.records).collect::<Vec<_>>(),
+        )
+    };
+    let rules = Rules {
+        units_per_second: Some(1_000),
+        lease_slack: 100 + world.scenario.drift_ppm / 100,
+        auto_compaction: true,
+        compactions_wait_for_watches: world.scenario.nobody_away,
+        nodes_never_go_back: false,
+        catch_up_max: Some(CATCH_UP_MS),
+    };
+    let mut log = world.log.lock();
+    log.finish();
+    let lossy = log.branches.iter().filter(|branch| branch.entries.values().any(|entry| branch.lost(entry)));
+    let logs: Vec<_> = lossy.map(|branch| (&branch.entries, branch.until)).chain([(&log.entries, u64::MAX)]).collect();
+    let mut reports = vec![];
+    if logs.len() == 1 {
+        reports
+            .push(without_bumps(History { ops, watches, states, rules, ..History::default() }, &log.entries).check());
+    } else {
+        world.journal.count("recovery lost entries");
+        // No revision is issued twice, so a response's revision identifies the log of the node that sent it.
+        let log_of = |revision: i64| {
+            let has = |(entries, _): &(&Entries, u64)| entries.values().any(|entry| entry.revision.0 == revision);
+            logs.iter().rposition(has).unwrap_or(logs.len() - 1)
+        };
+        let mut since = 0;
+        for (number, (entries, until)) in logs.iter().enumerate() {
+            let history = |ops, watches| {
+                let history =
+                    History { ops, watches, states: states.clone(), rules: rules.clone(), ..History::default() };
+                without_bumps(history, entries)
+            };
+            reports.push(history(during(&ops, since, *until), vec![]).check());
+            since = *until;
+            // Serializable reads and watches may come from a node that has not learned of a recovery.
+            let is_here = |op: &&Op| {
+                op.request.is_serializable() && op.done().is_some_and(|done| log_of(done.revision) == number)
+            };
+            let streams = streams(&watches, |newest| log_of(newest) == number);
+            let stale = history(ops.iter().filter(is_here).cloned().collect(), streams);
+            reports.push(check_told(&stale.ops, &stale.watches, &[stale.log], &rules));
+        }
+    }
+    for report in reports.iter().filter(|report| !report.is_empty()) {
+        world.journal.violation(format!("history: {report}"));
+    }
+}
+
+/// Adds the log of `entries` to `history`, and makes its revisions dense.
+fn without_bumps(mut history: History, entries: &Entries) -> History {
+    history.log = Log::new(steps(entries.values().flat_map(|entry| events(entry))));
+    for entry in entries.values().rev() {
+        if let Some(from) = entry.bumped_from() {
+            history.remove_bump(Bump { from: from.0, to: entry.revision.0 }, 0);
+        }
+    }
+    history
+}
+
+/// The linearizable operations of one period between recoveries. Those that cross its bounds have an unknown outcome.
+fn during(ops: &[Op], since: u64, until: u64) -> Vec<Op> {
+    let is_known = |op: &Op| op.returned < until && (op.invoked >= since || matches!(op.outcome, Outcome::Refused(_)));
+    let begun = ops.iter().filter(|op| op.invoked < until && !op.request.is_serializable());
+    begun.map(|op| if is_known(op) { op.clone() } else { Op { outcome: Outcome::Unknown, ..op.clone() } }).collect()
+}
+
+/// The streams whose newest revision is `wanted`, each as a watcher of its own.
+fn streams(watches: &[WatchRecord], wanted: impl Fn(i64) -> bool) -> Vec<WatchRecord> {
+    let mut found = vec![];
+    for record in watches {
+        for session in &record.sessions {
+            if session.messages.iter().map(|message| message.revision).max().is_some_and(&wanted) {
+                found.push(WatchRecord { name: record.name.clone(), sessions: vec![session.clone()], whole_to: None });
+            }
+        }
+    }
+    found
+}
+
+fn events(entry: &Entry) -> impl Iterator<Item = Event> {
+    let mod_revision = entry.revision.0;
+    entry.mutations.iter().filter(|mutation| mutation.is_key_change()).filter_map(move |mutation| {
+        let (kind, kv) = match mutation.clone() {
+            Mutation::Put { key, value, create_revision, version, lease } => (
+                EventType::Put,
+                KeyValue { key, value, create_revision: create_revision.0, mod_revision, version, lease: lease.0 },
+            ),
+            Mutation::Delete { key } => (EventType::Delete, KeyValue { key, mod_revision, ..KeyValue::default() }),
+            _ => return None,
+        };
+        Some(Event { r#type: kind as i32, kv: Some(kv), prev_kv: None })
+    })
+}

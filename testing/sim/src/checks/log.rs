@@ -1,0 +1,210 @@
+//! The committed log, assembled from what nodes apply and upload. Any disagreement is a violation.
+
+use crate::journal::Journal;
+use netsy_api::ids::{LogIndex, Revision, Term};
+use netsy_api::log::Entry;
+use netsy_node::Observation;
+use netsy_objects::manifest::{ClusterManifest, Recovered};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub(crate) type Entries = BTreeMap<LogIndex, Arc<Entry>>;
+
+pub(crate) struct CommittedLog {
+    journal: Arc<Journal>,
+    pub(crate) entries: Entries,
+    /// The entries of the object log.
+    pub(crate) uploaded: Vec<Arc<Entry>>,
+    /// The log as it was before each recovery (R12).
+    pub(crate) branches: Vec<Branch>,
+    pub(crate) recovery_requested: bool,
+    /// A recovery after which no Primary has led yet.
+    recovery: Option<Recovery>,
+    /// Each Primary's entries that it has not applied yet.
+    created: BTreeMap<(Term, LogIndex), Arc<Entry>>,
+    compaction_requested: Revision,
+}
+
+struct Recovery {
+    recovered: Recovered,
+    /// The machine whose log was kept.
+    kept: String,
+    at: u64,
+    /// Entries committed meanwhile. Only the next Primary's log tells on which side of the recovery they belong.
+    undecided: Vec<Arc<Entry>>,
+}
+
+pub(crate) struct Branch {
+    pub(crate) entries: Entries,
+    /// When the recovery reached the bucket.
+    pub(crate) until: u64,
+    /// The recovery's term.
+    term: Term,
+    /// The log with which the cluster continued: the first index of each term, and its end.
+    runs: Vec<(LogIndex, Term)>,
+    end: LogIndex,
+}
+
+impl Branch {
+    /// Whether the recovery discarded `entry`.
+    pub(crate) fn lost(&self, entry: &Entry) -> bool {
+        let kept = self.runs.iter().rfind(|(first, _)| *first <= entry.index).map(|(_, term)| *term);
+        entry.term < self.term && (entry.index > self.end || kept != Some(entry.term))
+    }
+}
+
+impl CommittedLog {
+    pub(crate) fn new(journal: Arc<Journal>) -> Self {
+        Self {
+            journal,
+            entries: Entries::new(),
+            uploaded: vec![],
+            branches: vec![],
+            recovery_requested: false,
+            recovery: None,
+            created: BTreeMap::new(),
+            compaction_requested: Revision(0),
+        }
+    }
+
+    pub(crate) fn last_index(&self) -> LogIndex {
+        self.entries.keys().next_back().copied().unwrap_or_default()
+    }
+
+    pub(crate) fn revision(&self) -> i64 {
+        self.entries.values().next_back().map_or(1, |entry| entry.revision.0)
+    }
+
+    /// `led` is the last term in which the observing process began to lead.
+    pub(crate) fn observe(&mut self, machine: usize, led: &mut Term, observation: Observation) {
+        let node = format!("n{machine}");
+        match observation {
+            Observation::Leads { term, runs, end } => {
+                *led = term;
+                self.leads(&node, term, runs.iter().map(|run| (run.first_index, run.term)).collect(), end);
+            }
+            Observation::Created(entries) => {
+                self.created.extend(entries.into_iter().map(|(_, entry)| ((entry.term, entry.index), entry)));
+            }
+            Observation::Published(index) => {
+                let published: Vec<_> =
+                    self.created.extract_if((*led, LogIndex(0))..=(*led, index), |_, _| true).collect();
+                published.into_iter().for_each(|(_, entry)| self.commit(&node, entry));
+            }
+            Observation::Applied { entries, durable } => {
+                for (_, entry) in entries {
+                    if entry.index > durable {
+                        self.journal
+                            .violation(format!("{node} applies entry {}, but its log ends at {durable}", entry.index));
+                    }
+                    self.commit(&node, entry);
+                }
+            }
+            Observation::Trimmed(index) if index.0 > self.uploaded.len() as u64 => {
+                let uploaded = self.uploaded.len();
+                self.journal
+                    .violation(format!("{node} deleted rows of entry {index}, but the object log ends at {uploaded}"));
+            }
+            Observation::CompactionRequested(revision) => {
+                self.compaction_requested = self.compaction_requested.max(revision)
+            }
+            // The history checker allows any automatic compaction, so it would miss a watch that is refused for no reason.
+            Observation::WatchFloor(floor) if floor > self.compaction_requested => {
+                self.journal
+                    .violation(format!("{node} refuses watches below {floor}, but no such compaction was requested"));
+            }
+            Observation::Trimmed(_) | Observation::WatchFloor(_) => {}
+        }
+    }
+
+    /// Entries that extend the object log are committed (R5).
+    pub(crate) fn upload(&mut self, entries: &[Arc<Entry>]) {
+        self.uploaded.extend_from_slice(entries);
+        entries.iter().for_each(|entry| self.commit("the object log", entry.clone()));
+    }
+
+    pub(crate) fn manifest_written(&mut self, before: &ClusterManifest, new: &ClusterManifest) {
+        if new.term < before.term || new.config_version <= before.config_version {
+            self.journal.violation(format!(
+                "the manifest went from term {} version {} to term {} version {}",
+                before.term, before.config_version, new.term, new.config_version
+            ));
+        }
+        let Some(recovered) = new.recovered else { return };
+        if before.recovered.is_some_and(|before| before.term == recovered.term) {
+            // R4 may correct the index.
+            self.recovery.iter_mut().for_each(|recovery| recovery.recovered = recovered);
+            return;
+        }
+        if !self.recovery_requested {
+            self.journal.violation(format!("voters were given up in term {} without an operator", recovered.term));
+        }
+        // Of several recoveries without a Primary in between, the first one ended the old log.
+        let (at, undecided) =
+            self.recovery.take().map_or((self.journal.now(), vec![]), |first| (first.at, first.undecided));
+        self.recovery = Some(Recovery { recovered, kept: new.primary.node_id.to_string(), at, undecided });
+    }
+
+    /// Decides a recovery after which no Primary ever led: nothing was discarded yet.
+    pub(crate) fn finish(&mut self) {
+        for entry in self.recovery.take().into_iter().flat_map(|recovery| recovery.undecided) {
+            self.entries.entry(entry.index).or_insert(entry);
+        }
+    }
+
+    /// The first Primary after a recovery decides which entries are lost. None may be lost later.
+    fn leads(&mut self, node: &str, term: Term, runs: Vec<(LogIndex, Term)>, end: LogIndex) {
+        let Some(Recovery { recovered, kept, at, undecided }) =
+            self.recovery.take_if(|recovery| recovery.recovered.term <= term)
+        else {
+            return;
+        };
+        if kept != node && end < recovered.index {
+            self.journal
+                .violation(format!("a recovery kept entries through {}, but {node} leads with {end}", recovered.index));
+        }
+        let branch = Branch { entries: self.entries.clone(), until: at, term: recovered.term, runs, end };
+        self.entries.retain(|_, entry| !branch.lost(entry));
+        if let Some(entry) = self.uploaded.iter().find(|entry| branch.lost(entry)) {
+            self.journal.violation(format!("a recovery lost entry {}, which was uploaded", entry.index));
+        }
+        self.branches.push(branch);
+        undecided.into_iter().for_each(|entry| self.commit(node, entry));
+    }
+
+    fn commit(&mut self, by: &str, entry: Arc<Entry>) {
+        if let Some(recovery) = &mut self.recovery {
+            return recovery.undecided.push(entry);
+        }
+        // A node that has not learned of a recovery may still apply what it discarded.
+        let log = match self.branches.iter_mut().find(|branch| branch.lost(&entry)) {
+            Some(_) if by == "the object log" => {
+                return self
+                    .journal
+                    .violation(format!("entry {} was uploaded after a recovery discarded it", entry.index));
+            }
+            Some(branch) => &mut branch.entries,
+            None => &mut self.entries,
+        };
+        let known = log.entry(entry.index).or_insert_with(|| entry.clone());
+        if *known != entry {
+            self.journal.violation(format!("{by} has {entry:?} where another entry is committed: {known:?}"));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_watch_floor_without_a_compaction_is_a_violation() {
+        let journal = Journal::new(false);
+        let mut log = CommittedLog::new(journal.clone());
+        log.observe(0, &mut Term(0), Observation::CompactionRequested(Revision(30)));
+        log.observe(1, &mut Term(0), Observation::WatchFloor(Revision(30)));
+        assert!(!journal.has_failed());
+        log.observe(1, &mut Term(0), Observation::WatchFloor(Revision(31)));
+        assert!(journal.has_failed());
+    }
+}

@@ -1,0 +1,6 @@
+//! The invariants of a run.
+
+pub(crate) mod history;
+pub(crate) mod log;
+pub(crate) mod objects;
+pub(crate) mod replicas;

@@ -1,0 +1,214 @@
+//! Checks every change to the bucket (docs/protocol.md, R1 to R4 and section 6).
+
+use super::log::CommittedLog;
+use crate::journal::Journal;
+use bytes::Bytes;
+use netsy_api::ids::{ChunkSeq, Revision};
+use netsy_api::log::{Entry, Mutation, Row};
+use netsy_objects::format::{ChunkFile, ChunkInfo, decode_chunk, decode_part, decode_segment};
+use netsy_objects::keys::SnapshotKey;
+use netsy_objects::manifest::{ClusterManifest, JsonObject, SnapshotManifest};
+use netsy_objects::{Object, keys};
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::sync::Arc;
+
+type Checked = Result<(), Box<dyn Error>>;
+
+pub(crate) struct ObjectChecks {
+    journal: Arc<Journal>,
+    /// Every chunk of the object log, deleted or not. Chunk `n` is at `n - 1`.
+    chunks: Vec<ChunkFile>,
+}
+
+impl ObjectChecks {
+    pub(crate) fn new(journal: Arc<Journal>) -> Self {
+        Self { journal, chunks: vec![] }
+    }
+
+    /// `objects` does not include the write yet.
+    pub(crate) fn written(
+        &mut self,
+        log: &mut CommittedLog,
+        objects: &BTreeMap<String, Object>,
+        key: &str,
+        bytes: &Bytes,
+    ) {
+        let checked = if keys::parse_chunk(key).is_some() {
+            if objects.contains_key(key) {
+                Err("a chunk was overwritten".into())
+            } else {
+                self.chunk_written(log, bytes)
+            }
+        } else if keys::parse_segment(key).is_some() {
+            self.segment_written(bytes)
+        } else if let Some(SnapshotKey::Manifest(_)) = keys::parse_snapshot(key) {
+            self.snapshot_written(log, objects, bytes)
+        } else if let Some(before) = objects.get(key).filter(|_| key == keys::CLUSTER) {
+            let read = ClusterManifest::from_json(&before.bytes)
+                .and_then(|before| Ok((before, ClusterManifest::from_json(bytes)?)));
+            read.map(|(before, new)| log.manifest_written(&before, &new)).map_err(Into::into)
+        } else {
+            Ok(())
+        };
+        if let Err(error) = checked {
+            self.journal.violation(format!("{key}: {error}"));
+        }
+    }
+
+    pub(crate) fn deleted(&self, key: &str) {
+        let Some(seq) = keys::parse_chunk(key) else { return };
+        self.journal.count("chunk deleted");
+        if self.chunk(seq).is_some_and(|chunk| chunk.meta.is_seal()) {
+            self.journal.violation(format!("seal {seq} was deleted"));
+        }
+        if seq.0 == self.chunks.len() as u64 {
+            self.journal.violation(format!("chunk {seq} was deleted although it is the newest"));
+        }
+    }
+
+    fn chunk(&self, seq: ChunkSeq) -> Option<&ChunkFile> {
+        self.chunks.get(seq.0.checked_sub(1)? as usize)
+    }
+
+    fn chunk_written(&mut self, log: &mut CommittedLog, bytes: &Bytes) -> Checked {
+        let chunk = decode_chunk(bytes)?;
+        if let Some(first) = self.chunk(chunk.meta.seq) {
+            // Garbage collection left a gap. Only a late retry or a stale seal may fill it.
+            self.journal.count("write into a gap");
+            let is_harmless = chunk.meta.is_seal() || chunk.checksum == first.checksum;
+            return if is_harmless { Ok(()) } else { Err("other entries replaced a deleted chunk".into()) };
+        }
+        let (meta, term) = (&chunk.meta, self.chunks.last().map(|last| last.meta.term));
+        let (seq, index) = (self.chunks.len() as u64, log.uploaded.len() as u64);
+        if meta.seq.0 != seq + 1 || meta.first_index.0 != index + 1 || Some(meta.term) < term {
+            let ends = format!("ends at chunk {seq}, entry {index} and term {term:?}");
+            return Err(
+                format!("it starts at entry {} in term {}, but the log {ends}", meta.first_index, meta.term).into()
+            );
+        }
+        log.upload(&chunk.entries);
+        self.chunks.push(chunk);
+        Ok(())
+    }
+
+    fn segment_written(&self, bytes: &Bytes) -> Checked {
+        self.journal.count("segment written");
+        let is_foreign = |info: &&ChunkInfo| self.chunk(info.seq).is_none_or(|chunk| ChunkInfo::of(chunk) != **info);
+        match decode_segment(bytes)?.chunks.iter().find(is_foreign) {
+            Some(info) => Err(format!("its chunk {} is not the object log's", info.seq).into()),
+            None => Ok(()),
+        }
+    }
+
+    fn snapshot_written(&self, log: &CommittedLog, objects: &BTreeMap<String, Object>, bytes: &Bytes) -> Checked {
+        let manifest = SnapshotManifest::from_json(bytes)?;
+        if self.chunk(manifest.seq).is_none_or(|chunk| chunk.meta.last_index != manifest.last_index) {
+            return Err(format!("chunk {} does not end at entry {}", manifest.seq, manifest.last_index).into());
+        }
+        let mut rows = vec![];
+        for part in &manifest.parts {
+            // A manifest that arrives late may have lost parts. Loaders skip it.
+            let Some(object) = objects.get(&part.key) else { return Ok(()) };
+            rows.extend(decode_part(&object.bytes)?.rows);
+        }
+        check_rows(&rows, &log.uploaded[..manifest.last_index.0 as usize], manifest.compact_revision)
+    }
+}
+
+/// Whether `rows` are mutations of `entries`, and give the same keys at every revision from `compacted` on.
+fn check_rows(rows: &[Row], entries: &[Arc<Entry>], compacted: Revision) -> Checked {
+    let log: Vec<_> =
+        entries.iter().flat_map(|entry| entry.mutations.iter().map(|mutation| (entry.revision, mutation))).collect();
+    let logged = |row: &Row| log.get(row.position.0 as usize - 1).copied();
+    if let Some(row) = rows.iter().find(|row| logged(row) != Some((row.revision, &row.mutation))) {
+        return Err(format!("{row:?} differs from the log's {:?}", logged(row)).into());
+    }
+    let (found, expected) = (
+        history(rows.iter().map(|row| (row.revision, &row.mutation)), compacted),
+        history(log.iter().copied(), compacted),
+    );
+    if found == expected {
+        Ok(())
+    } else {
+        Err(format!("its rows give {found:?}, but the log gives {expected:?}").into())
+    }
+}
+
+/// The revision of each key at `compacted`, and the revisions of all later changes.
+fn history<'a>(
+    mutations: impl Iterator<Item = (Revision, &'a Mutation)>,
+    compacted: Revision,
+) -> (BTreeMap<&'a Bytes, i64>, Vec<i64>) {
+    let (mut keys, mut later) = (BTreeMap::new(), vec![]);
+    for (revision, mutation) in mutations.filter(|(_, mutation)| mutation.is_key_change()) {
+        match mutation {
+            _ if revision > compacted => later.push(revision.0),
+            Mutation::Put { key, .. } => drop(keys.insert(key, revision.0)),
+            Mutation::Delete { key } => drop(keys.remove(key)),
+            _ => {}
+        }
+    }
+    (keys, later)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::environment::bucket::buckets;
+    use crate::environment::process::Process;
+    use crate::node::{CLUSTER_ID, node_id};
+    use crate::run::{Finding, simulate};
+    use crate::scenario::Scenario;
+    use netsy_api::ids::{LeaseId, LogIndex, Position, Session, Term, UnixMillis};
+    use netsy_objects::format::ChunkMeta;
+    use netsy_objects::object_log::{NewChunk, ObjectLog};
+    use netsy_objects::segment::{FoldPolicy, FoldRun, fold};
+    use netsy_protocol::mutant::Mutant;
+
+    /// Chunk `n` with entry `n`, or a seal in its place.
+    fn chunk(n: u64, is_seal: bool) -> NewChunk {
+        let (index, term, time) = (LogIndex(n), Term(1), UnixMillis(0));
+        let mutations = vec![Mutation::LeaseGrant { id: LeaseId(n as i64), ttl_seconds: 5 }];
+        let entries = [Arc::new(Entry { index, term, time, revision: Revision(1), mutations })];
+        let meta = ChunkMeta {
+            cluster_id: CLUSTER_ID.to_owned(),
+            node_id: node_id(0),
+            session: Session(1),
+            seq: ChunkSeq(n),
+            term,
+            first_index: index,
+            last_index: LogIndex(n - 1),
+            first_position: Position(n),
+            last_position: Position(n - 1),
+            created_at: time,
+        };
+        NewChunk::encode(meta, if is_seal { &[] } else { &entries }).unwrap()
+    }
+
+    /// After the chunks were listed, another node deletes the last one of the run, and a stale seal fills the gap.
+    fn merge_across_a_stale_seal(mutant: Option<Mutant>) -> Finding {
+        simulate(Scenario::scripted(1, 1, -1, 0, &[]), mutant, false, |world| async move {
+            let process = Process::new(&world, 0);
+            let log = ObjectLog::new(buckets(&process).data, CLUSTER_ID);
+            let merge = async move {
+                for n in 1..=4 {
+                    log.create(&chunk(n, false)).await.unwrap();
+                }
+                log.bucket().delete(&keys::chunk(ChunkSeq(3))).await.unwrap();
+                log.create(&chunk(3, true)).await.unwrap();
+                let run = FoldRun { first: ChunkSeq(1), last: ChunkSeq(3), bytes: 0 };
+                fold(&log, run, &FoldPolicy { run_chunks_min: 2, ..FoldPolicy::default() }, &mut vec![]).await
+            };
+            assert!(process.run(merge).await.unwrap().is_err());
+            Finding::default()
+        })
+    }
+
+    #[test]
+    fn a_seal_in_a_gap_is_not_merged_into_a_segment() {
+        assert_eq!(merge_across_a_stale_seal(None).breaches, [""; 0]);
+        let breaches = merge_across_a_stale_seal(Some(Mutant::FoldUnchecked)).breaches;
+        assert!(breaches.iter().any(|breach| breach.contains("is not the object log's")), "{breaches:?}");
+    }
+}

@@ -1,0 +1,74 @@
+//! At the end of a run: all nodes hold the same state, and the bucket alone restores it.
+
+use crate::environment::bucket;
+use crate::environment::process::Process;
+use crate::node::{CLUSTER_ID, node_id};
+use crate::workload::{auth, client};
+use crate::world::World;
+use async_trait::async_trait;
+use netsy_api::etcdserverpb as pb;
+use netsy_api::log::{Entry, Row};
+use netsy_history::{NodeState, Request};
+use netsy_objects::format::ChunkInfo;
+use netsy_objects::manifest::SnapshotManifest;
+use netsy_objects::object_log::{LogPoint, ObjectLog};
+use netsy_objects::restore::{RestoreSink, SinkError, restore};
+use netsy_service::request::Request as Call;
+use std::sync::Arc;
+
+/// Reads all keys from each node into the history, and returns each node's leases and hash.
+pub(crate) async fn states(world: &Arc<World>) -> Vec<NodeState> {
+    let mut states = vec![];
+    for process in world.started() {
+        let all = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
+        client::send(world, u32::MAX, &process, Request::Range(all)).await;
+        let Some(running) = process.state.lock().running.clone() else { continue };
+        let client = auth::authorized(world, &running.client);
+        let state = async move {
+            let hash: pb::HashKvResponse = client.call(Call::HashKv(Default::default())).await?;
+            let leases: pb::LeaseLeasesResponse = client.call(Call::LeaseLeases(Default::default())).await?;
+            Ok::<_, netsy_service::status::Status>((hash, leases, running.node.status().applied_index))
+        };
+        let name = node_id(process.machine).to_string();
+        match process.run(state).await {
+            Some(Ok((hash, leases, index))) => {
+                let mut leases: Vec<_> = leases.leases.iter().map(|lease| lease.id).collect();
+                leases.sort_unstable();
+                let at =
+                    format!("entry {index}, revision {}, compacted at {}", hash.hash_revision, hash.compact_revision);
+                states.push(NodeState { name, at, digest: format!("{} {leases:?}", hash.hash).into_bytes() });
+            }
+            failed => world.journal.violation(format!("{name} does not report its state: {failed:?}")),
+        }
+    }
+    states
+}
+
+/// Restores the bucket. Snapshots were checked when they were written, so only the path to the log's end remains.
+pub(crate) async fn check_restore(world: &Arc<World>) {
+    let (auditor, uploaded) = (Process::new(world, world.scenario.nodes), world.log.lock().uploaded.clone());
+    let (log, end) = (ObjectLog::new(bucket::buckets(&auditor).data, CLUSTER_ID), uploaded.len() as u64);
+    match auditor.run(async move { restore(&log, &mut Compare(uploaded)).await }).await {
+        Some(Ok(restored)) if restored.end.last_index.0 >= end => {}
+        other => world.journal.violation(format!("the bucket does not restore entries through {end}: {other:?}")),
+    }
+    auditor.kill();
+}
+
+struct Compare(Vec<Arc<Entry>>);
+
+#[async_trait]
+impl RestoreSink for Compare {
+    async fn begin(&mut self, _: Option<&SnapshotManifest>, _: u64) -> Result<(), SinkError> {
+        Ok(())
+    }
+
+    async fn rows(&mut self, _: Vec<Row>) -> Result<(), SinkError> {
+        Ok(())
+    }
+
+    async fn entries(&mut self, entries: &[Arc<Entry>], _: &[ChunkInfo], _: &LogPoint) -> Result<(), SinkError> {
+        let differs = |entry: &&Arc<Entry>| self.0.get(entry.index.0 as usize - 1).is_some_and(|known| known != *entry);
+        entries.iter().find(differs).map_or(Ok(()), |entry| Err(SinkError(format!("entry {} differs", entry.index))))
+    }
+}

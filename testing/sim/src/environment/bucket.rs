@@ -1,0 +1,214 @@
+//! A process's requests to the bucket: delayed, lost, left without a response, or applied long after they timed out.
+
+use super::process::Process;
+use super::store::Store;
+use crate::world::{World, sleep};
+use async_trait::async_trait;
+use bytes::{Bytes, BytesMut};
+use futures::StreamExt;
+use netsy_objects::{
+    Bucket, Buckets, CreateOutcome, Download, Listed, Object, Result, RetryPolicy, StoreError, SwapOutcome, Upload,
+    Version, keys,
+};
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// Milliseconds after which a request without a response fails.
+const TIMEOUT_MS: (u64, u64) = (500, 3_000);
+/// Like a cloud provider's client, this one retries reads for a while.
+const READ_RETRY_MS: u64 = 3_000;
+/// The longest that a write takes effect after its timeout.
+const LATE_MS_MAX: u64 = 20_000;
+
+pub(crate) fn buckets(process: &Arc<Process>) -> Buckets {
+    let client = |seconds| -> Arc<dyn Bucket> {
+        Arc::new(Client { process: process.clone(), retry_age_max: Duration::from_secs(seconds) })
+    };
+    Buckets { data: client(30), control: client(10), metrics: Arc::default() }
+}
+
+#[derive(Clone)]
+struct Client {
+    process: Arc<Process>,
+    retry_age_max: Duration,
+}
+
+impl Client {
+    async fn read<T: Send>(&self, op: &'static str, key: &str, read: impl Fn(&Store) -> T + Send) -> Result<T> {
+        let world = &self.process.world;
+        let deadline = world.now() + READ_RETRY_MS;
+        while world.now() < deadline {
+            let weather = world.weather();
+            if self.is_cut() || world.chance(weather.store_lost + weather.store_unanswered) {
+                sleep(world.between(if world.chance(500) { TIMEOUT_MS } else { (50, 200) })).await;
+                continue;
+            }
+            sleep(self.one_way()).await;
+            let found = read(&world.store.lock());
+            self.respond(key).await;
+            return Ok(found);
+        }
+        Err(StoreError::unavailable(op, key, "no response"))
+    }
+
+    /// The write takes effect in a task of its own, so neither a cancellation nor a crash stops it.
+    async fn write<T: Send + 'static>(
+        &self,
+        op: &'static str,
+        key: &str,
+        apply: impl FnOnce(&mut Store, &World, &str) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let (world, weather) = (&self.process.world, self.process.world.weather());
+        if self.is_cut() && world.chance(500) {
+            sleep(5).await;
+            return Err(StoreError::unavailable(op, key, "connection refused"));
+        }
+        let (timeout, is_late) = (world.between(TIMEOUT_MS), world.chance(weather.store_late));
+        let (sender, applied) = oneshot::channel();
+        let is_lost = self.is_cut() || world.chance(weather.store_lost);
+        if !is_lost {
+            let delay = if is_late { timeout + world.between((1, LATE_MS_MAX)) } else { self.one_way() };
+            let key = key.to_owned();
+            world.spawn(|world| async move {
+                sleep(delay).await;
+                let result = apply(&mut world.store.lock(), &world, &key);
+                if sender.send(result).is_err() {
+                    world.journal.count(if is_late { "late write" } else { "write without a response" });
+                }
+            });
+        }
+        if is_lost || is_late || world.chance(weather.store_unanswered) {
+            drop(applied);
+            sleep(timeout).await;
+            return Err(StoreError::unclear(op, key, "no response"));
+        }
+        let result = applied.await.map_err(|_| StoreError::unclear(op, key, "the run has ended"))?;
+        self.respond(key).await;
+        result
+    }
+
+    fn is_cut(&self) -> bool {
+        self.process.world.machine(self.process.machine).faults.store_cut > self.process.world.now()
+    }
+
+    fn one_way(&self) -> u64 {
+        self.process.world.between(self.process.world.weather().store_ms) / 2 + 1
+    }
+
+    async fn respond(&self, key: &str) {
+        let world = &self.process.world;
+        let held_until = {
+            let faults = &mut world.machine(self.process.machine).faults;
+            let (until, by) = faults.late_responses;
+            if world.now() < until && keys::parse_chunk(key).is_some() {
+                (faults.late_responses, faults.late_chunk) = ((0, 0), (key.to_owned(), world.now() + by));
+            }
+            if faults.late_chunk.0 == key { faults.late_chunk.1 } else { 0 }
+        };
+        world.sleep_until(held_until.max(world.now() + self.one_way())).await;
+    }
+
+    async fn swap_version(&self, key: &str, expected: Option<Version>, bytes: Bytes) -> Result<Option<Version>> {
+        self.write("swap", key, move |store, world, key| store.swap(world, key, expected.as_ref(), bytes)).await
+    }
+}
+
+impl fmt::Debug for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.describe())
+    }
+}
+
+#[async_trait]
+impl Bucket for Client {
+    async fn get(&self, key: &str) -> Result<Option<Object>> {
+        self.read("get", key, |store| store.objects.get(key).cloned()).await
+    }
+
+    async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
+        let cut =
+            |bytes: Bytes| bytes.slice((range.start as usize).min(bytes.len())..(range.end as usize).min(bytes.len()));
+        Ok(self.get(key).await?.map(|object| cut(object.bytes)))
+    }
+
+    async fn create(&self, key: &str, bytes: Bytes) -> Result<CreateOutcome> {
+        Ok(self.swap_version(key, None, bytes).await?.map_or(CreateOutcome::Exists, CreateOutcome::Created))
+    }
+
+    async fn swap(&self, key: &str, expected: Option<&Version>, bytes: Bytes) -> Result<SwapOutcome> {
+        Ok(self.swap_version(key, expected.cloned(), bytes).await?.map_or(SwapOutcome::Conflict, SwapOutcome::Swapped))
+    }
+
+    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>> {
+        self.read("list", prefix, |store| store.list(prefix, after.unwrap_or_default(), limit)).await
+    }
+
+    async fn delete(&self, key: &str) -> Result<()> {
+        self.delete_many(&[key.to_owned()]).await
+    }
+
+    async fn delete_many(&self, keys: &[String]) -> Result<()> {
+        let delete = |key| {
+            self.write("delete", key, |store, _, key| {
+                store.delete(key);
+                Ok(())
+            })
+        };
+        let mut deletes = Vec::new();
+        for key in keys {
+            deletes.push(delete(key));
+        }
+        futures::future::join_all(deletes).await.into_iter().collect()
+    }
+
+    async fn upload(&self, key: &str) -> Result<Box<dyn Upload>> {
+        Ok(Box::new(PendingUpload { client: self.clone(), key: key.to_owned(), bytes: BytesMut::new() }))
+    }
+
+    async fn download(&self, key: &str) -> Result<Option<Download>> {
+        Ok(self.get(key).await?.map(|Object { bytes, version }| Download {
+            size: bytes.len() as u64,
+            version,
+            body: futures::stream::iter([Ok(bytes)]).boxed(),
+        }))
+    }
+
+    fn retry_policy(&self) -> RetryPolicy {
+        RetryPolicy { max_age: self.retry_age_max, ..RetryPolicy::default() }
+    }
+
+    /// Skips the probe at startup, which rarely passes while requests fail at random. Afterwards this enables hedged writes.
+    fn needs_probe(&self) -> bool {
+        self.process.node().is_some()
+    }
+
+    fn describe(&self) -> String {
+        "sim://bucket".to_owned()
+    }
+}
+
+struct PendingUpload {
+    client: Client,
+    key: String,
+    bytes: BytesMut,
+}
+
+#[async_trait]
+impl Upload for PendingUpload {
+    async fn write(&mut self, bytes: Bytes) -> Result<()> {
+        self.bytes.extend_from_slice(&bytes);
+        Ok(())
+    }
+
+    async fn finish(self: Box<Self>) -> Result<()> {
+        let Self { client, key, bytes } = *self;
+        client.write("upload", &key, |store, world, key| Ok(store.put(world, key, bytes.freeze()))).await.map(drop)
+    }
+
+    async fn abort(self: Box<Self>) -> Result<()> {
+        Ok(())
+    }
+}

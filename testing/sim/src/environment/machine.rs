@@ -1,0 +1,101 @@
+//! What outlives a node's process: its disk, its clocks, and the faults that are in force.
+
+use super::process::Process;
+use crate::rng::Rng;
+use crate::scenario::Scenario;
+use netsy_api::ids::Incarnation;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+pub(crate) struct Machine {
+    pub(crate) process: Option<Arc<Process>>,
+    directory: PathBuf,
+    /// The registration that the database had when it was copied.
+    backup: Option<(Incarnation, u64)>,
+    /// Databases that were wiped or replaced with a backup.
+    pub(crate) lost_databases: Vec<Incarnation>,
+    /// Milliseconds by which the clocks are ahead.
+    pub(crate) clock_offset: u64,
+    pub(crate) clock_rate_ppm: u64,
+    /// Until this time the machine is off, so connections to it get no response, not even a reset.
+    pub(crate) off_until: u64,
+    pub(crate) faults: Faults,
+}
+
+/// When each fault ends, in the run's milliseconds.
+#[derive(Default)]
+pub(crate) struct Faults {
+    /// For packets to each other machine.
+    pub(crate) cut: Vec<u64>,
+    pub(crate) store_cut: u64,
+    pub(crate) slow_disk: u64,
+    pub(crate) full_disk: u64,
+    /// The next write fails with an I/O error.
+    pub(crate) disk_error: bool,
+    /// Until when responses to new chunks are delayed, and by how much.
+    pub(crate) late_responses: (u64, u64),
+    /// The chunk for which all responses are held back, and until when.
+    pub(crate) late_chunk: (String, u64),
+}
+
+impl Faults {
+    pub(crate) fn none(nodes: usize) -> Self {
+        Self { cut: vec![0; nodes], ..Self::default() }
+    }
+}
+
+impl Machine {
+    pub(crate) fn new(directory: PathBuf, scenario: &Scenario, rng: &mut Rng) -> Self {
+        Self {
+            process: None,
+            directory,
+            backup: None,
+            lost_databases: vec![],
+            clock_offset: rng.range(1, 1_000),
+            clock_rate_ppm: 1_000_000 - scenario.drift_ppm / 2 + rng.below(scenario.drift_ppm + 1),
+            off_until: 0,
+            faults: Faults::none(scenario.nodes),
+        }
+    }
+
+    pub(crate) fn data_dir(&self) -> PathBuf {
+        self.directory.join("data")
+    }
+
+    /// The commit mark is never synced, so a power loss may take it.
+    pub(crate) fn lose_unsynced_files(&self) -> io::Result<()> {
+        ignore_missing(std::fs::remove_file(self.data_dir().join("commit-mark")))
+    }
+
+    pub(crate) fn wipe(&mut self, database: Option<Incarnation>) -> io::Result<()> {
+        self.lost_databases.extend(database);
+        ignore_missing(std::fs::remove_dir_all(self.data_dir()))
+    }
+
+    /// Copies the data directory of a running node, whose registration is `registered`.
+    pub(crate) fn back_up(&mut self, registered: (Incarnation, u64)) -> io::Result<()> {
+        self.backup = Some(registered);
+        copy_database(&self.data_dir(), &self.directory.join("backup"))
+    }
+
+    /// Restores the backup if it is from an earlier start than `registered`. A later one cannot be told from a crash (R11).
+    pub(crate) fn restore(&mut self, registered: (Incarnation, u64)) -> io::Result<()> {
+        if self.backup.is_none_or(|backup| backup == registered) {
+            return Ok(());
+        }
+        self.wipe(Some(registered.0))?;
+        copy_database(&self.directory.join("backup"), &self.data_dir())
+    }
+}
+
+fn copy_database(from: &Path, to: &Path) -> io::Result<()> {
+    ignore_missing(std::fs::remove_dir_all(to))?;
+    std::fs::create_dir_all(to)?;
+    // The log last: it still holds whatever a checkpoint writes during the first copy.
+    ["db.sqlite3", "db.sqlite3-wal"].iter().try_for_each(|name| std::fs::copy(from.join(name), to.join(name)).map(drop))
+}
+
+fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}

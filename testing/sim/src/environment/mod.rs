@@ -1,0 +1,8 @@
+//! What replaces the operating system and the object store.
+
+pub(crate) mod bucket;
+pub(crate) mod machine;
+pub(crate) mod network;
+pub(crate) mod process;
+pub(crate) mod scheduler;
+pub(crate) mod store;

@@ -1,0 +1,74 @@
+//! The objects in the bucket.
+
+use crate::checks::objects::ObjectChecks;
+use crate::journal::Journal;
+use crate::world::World;
+use bytes::Bytes;
+use netsy_api::ids::NodeId;
+use netsy_objects::manifest::{JsonObject, Registration};
+use netsy_objects::{Listed, Object, Result, StoreError, Version, keys};
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::sync::Arc;
+
+pub(crate) struct Store {
+    pub(crate) objects: BTreeMap<String, Object>,
+    pub(crate) checks: ObjectChecks,
+    /// When each rate-limited object accepts its next write.
+    next_write: BTreeMap<String, u64>,
+}
+
+impl Store {
+    pub(crate) fn new(journal: Arc<Journal>) -> Self {
+        Self { objects: BTreeMap::new(), checks: ObjectChecks::new(journal), next_write: BTreeMap::new() }
+    }
+
+    pub(crate) fn read<T: JsonObject>(&self, key: &str) -> Option<T> {
+        T::from_json(&self.objects.get(key)?.bytes).ok()
+    }
+
+    pub(crate) fn registration(&self, node: &NodeId) -> Option<Registration> {
+        self.read(&keys::node(node))
+    }
+
+    pub(super) fn list(&self, prefix: &str, after: &str, limit: usize) -> Vec<Listed> {
+        let below = self.objects.range(prefix.to_owned()..).take_while(|(key, _)| key.starts_with(prefix));
+        let listed = below.filter(|(key, _)| key.as_str() > after).take(limit);
+        listed.map(|(key, object)| Listed { key: key.clone(), size: object.bytes.len() as u64 }).collect()
+    }
+
+    /// Writes the object if its version is `expected`. Returns the new version, or `None` on a conflict.
+    pub(super) fn swap(
+        &mut self,
+        world: &World,
+        key: &str,
+        expected: Option<&Version>,
+        bytes: Bytes,
+    ) -> Result<Option<Version>> {
+        if self.next_write.get(key).is_some_and(|at| world.now() < *at) {
+            world.journal.count("write throttled");
+            return Err(StoreError::unavailable("swap", key, "status code: 429"));
+        }
+        if self.objects.get(key).map(|object| &object.version) != expected {
+            return Ok(None);
+        }
+        if [keys::CLUSTER, keys::ELECTOR].contains(&key) {
+            self.next_write.insert(key.to_owned(), world.now() + world.weather().write_interval_ms);
+        }
+        Ok(Some(self.put(world, key, bytes)))
+    }
+
+    pub(super) fn put(&mut self, world: &World, key: &str, bytes: Bytes) -> Version {
+        self.checks.written(&mut world.log.lock(), &self.objects, key, &bytes);
+        // As with S3's ETags, equal contents have equal versions.
+        let version = Version::new(BuildHasherDefault::<DefaultHasher>::new().hash_one(&bytes).to_string());
+        self.objects.insert(key.to_owned(), Object { bytes, version: version.clone() });
+        version
+    }
+
+    pub(super) fn delete(&mut self, key: &str) {
+        if self.objects.remove(key).is_some() {
+            self.checks.deleted(key);
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! The main function of a simulated process: it runs a production node as the binary does, without the network server.
+
+use crate::environment::process::Process;
+use crate::environment::{bucket, network};
+use crate::world::{World, sleep, within};
+use netsy_api::ids::NodeId;
+use netsy_node::{Exit, Node, NodeConfig, Opened, PeerEndpoint, REQUEST_TIMEOUT, StartError};
+use netsy_peer::net::Listener;
+use netsy_runtime::simulation::Simulator;
+use netsy_service::auth::AuthOptions;
+use netsy_service::metrics::Metrics;
+use netsy_service::{Client, Limits, Options, Service};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, mpsc, watch};
+
+pub(crate) const CLUSTER_ID: &str = "sim";
+const REQUEST_BYTES_MAX: usize = 1 << 20;
+/// The pause before a process that failed is started again.
+const RESTART_MS: u64 = 500;
+
+/// A node that has started.
+#[derive(Clone)]
+pub(crate) struct Running {
+    pub(crate) node: Node,
+    pub(crate) client: Client,
+    /// Distinguishes the starts of one machine's node.
+    pub(crate) start: u64,
+    /// Cloned for each request in flight.
+    pub(crate) requests: Arc<()>,
+    pub(crate) draining: watch::Receiver<bool>,
+    stop: Arc<Notify>,
+}
+
+pub(crate) fn node_id(machine: usize) -> NodeId {
+    NodeId::new(format!("n{machine}")).expect("a valid name")
+}
+
+/// Starts a process on `machine` after `delay` milliseconds, unless one runs there by then.
+pub(crate) fn boot_after(world: &Arc<World>, machine: usize, delay: u64) {
+    world.spawn(|world| async move {
+        sleep(delay).await;
+        if world.process(machine).is_none() {
+            let process = Process::new(&world, machine);
+            world.machine(machine).process = Some(process.clone());
+            process.spawn(Box::pin(main(process.clone())));
+        }
+    });
+}
+
+/// Sends SIGTERM. The machine boots again `down` milliseconds after the exit.
+pub(crate) fn terminate(process: &Process, down: u64) -> bool {
+    let mut state = process.state.lock();
+    let Some(running) = state.running.as_ref().filter(|_| state.stop.is_none()) else { return false };
+    running.stop.notify_one();
+    state.stop = Some(down);
+    true
+}
+
+async fn main(process: Arc<Process>) {
+    let (world, name) = (&process.world, node_id(process.machine));
+    let exit = loop {
+        match serve(&process).await {
+            Ok(Exit::Restart) if process.state.lock().stop.is_none() => process.state.lock().running = None,
+            exit => break exit,
+        }
+    };
+    let (disk_failed, stop) = {
+        let state = process.state.lock();
+        (state.disk_failed, state.stop)
+    };
+    match exit {
+        Ok(Exit::Stopped | Exit::Restart | Exit::Incomplete(_)) => {}
+        Ok(Exit::Failed(_)) | Err(_) if disk_failed => world.journal.count("exit after a disk error"),
+        Err(StartError::Database(error)) if error.is_disk_full() => world.journal.count("start on a full disk"),
+        Ok(Exit::Failed(why)) => world.journal.violation(format!("{name} halts: {why}")),
+        Err(error) => world.journal.violation(format!("{name} cannot start: {error}")),
+    }
+    // A real exit takes a moment, in which the node's other threads keep running.
+    sleep(world.between((0, 20))).await;
+    process.kill();
+    let is_calm = world.clients.lock().calm;
+    boot_after(world, process.machine, stop.filter(|_| !is_calm).unwrap_or(RESTART_MS));
+}
+
+async fn serve(process: &Arc<Process>) -> Result<Exit, StartError> {
+    let world = &process.world;
+    world.journal.count("start");
+    let start = world.journal.counted("start");
+    let (listener, incoming) = mpsc::channel(64);
+    process.state.lock().listener = Some(listener);
+    let config = config(world, process.machine, start);
+    let opened = Opened::open_when_reachable(config, bucket::buckets(process)).await?;
+    let peers = PeerEndpoint { listeners: [Listener::simulated(incoming)].into_iter().collect(), tls: None };
+    let node = Node::start_on(opened.contain_panics(), Some(peers))?;
+
+    let (drain, draining) = watch::channel(false);
+    let limits =
+        Limits { request_bytes_max: REQUEST_BYTES_MAX, request_timeout: REQUEST_TIMEOUT, require_certificates: false };
+    let auth = AuthOptions::new("simple", Duration::from_secs(300), 4).expect("valid options");
+    let metrics = Metrics::new().expect("distinct metrics");
+    let service =
+        Service::start(node.clone(), limits, Options { auth, ..Options::default() }, metrics, draining.clone());
+    let (requests, stop) = (Arc::new(()), Arc::new(Notify::new()));
+    let in_flight = Arc::downgrade(&requests);
+    process.state.lock().running = Some(Running {
+        node: node.clone(),
+        client: Client::new(service),
+        start,
+        requests,
+        draining,
+        stop: stop.clone(),
+    });
+
+    tokio::select! {
+        biased;
+        () = stop.notified() => {}
+        () = node.needs_closing() => {}
+    }
+    let stop_serving = async {
+        drain.send_replace(true);
+        let finished = async {
+            while in_flight.strong_count() > 1 {
+                sleep(5).await;
+            }
+        };
+        within(world.scenario.settings.drain_timeout, finished).await;
+    };
+    node.close(stop_serving).await
+}
+
+fn config(world: &World, machine: usize, start: u64) -> NodeConfig {
+    let (scenario, ms) = (&world.scenario, Duration::from_millis);
+    let (settings, upkeep) = (&scenario.settings, &scenario.upkeep);
+    NodeConfig {
+        cluster_id: CLUSTER_ID.to_owned(),
+        node_id: node_id(machine),
+        data_dir: world.machine(machine).data_dir(),
+        advertise_client: vec![],
+        advertise_peer: vec![network::url(machine)],
+        quorum: settings.quorum,
+        copies_min: settings.copies_min,
+        quorum_timeout: ms(settings.quorum_timeout),
+        voters_max: settings.voters_max,
+        heartbeat_interval: ms(settings.heartbeat_interval),
+        degradation_count: settings.degradation_count,
+        deregistration_timeout: ms(settings.deregistration_timeout),
+        leader_timeout: ms(settings.leader_timeout),
+        read_lease: ms(scenario.other_lease.filter(|_| start.is_multiple_of(2)).unwrap_or(settings.read_lease)),
+        chunk_bytes: 4 << 20,
+        chunk_age: ms(upkeep.chunk_age),
+        snapshot_records: upkeep.snapshot_records,
+        snapshot_bytes: 256 << 20,
+        snapshot_age: Duration::from_secs(3_600),
+        snapshot_retention: ms(upkeep.snapshot_retention),
+        compaction_interval: ms(upkeep.compaction_interval),
+        compaction_retention: ms(upkeep.compaction_retention),
+        watch_progress_interval: Duration::from_secs(1),
+        drain_timeout: ms(settings.drain_timeout),
+        request_bytes_max: REQUEST_BYTES_MAX,
+        txn_ops_max: 128,
+        db_bytes_max: 8 << 30,
+        value_cache_bytes_max: if upkeep.small_limits { 64 } else { 1 << 20 },
+        sqlite_vfs: None,
+    }
+}
