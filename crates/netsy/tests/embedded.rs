@@ -3,7 +3,7 @@
 use netsy::pb::{
     AuthEnableResponse, AuthUserAddRequest, AuthUserAddResponse, AuthUserGrantRoleRequest, AuthUserGrantRoleResponse,
 };
-use netsy::pb::{PutRequest, WatchCreateRequest};
+use netsy::pb::{PutRequest, RangeRequest, WatchCreateRequest};
 use netsy::{Builder, Code, Embedded, Error, Request};
 
 use std::os::unix::fs::PermissionsExt;
@@ -64,6 +64,8 @@ async fn a_stopped_node_frees_its_directory_and_leaves_everything_in_the_bucket(
     assert!(matches!(in_use, Error::Start(_)), "{in_use}");
     node.stop().await.unwrap();
     assert_eq!(kept_client.put("k", "late").await.unwrap_err().code, Code::Unavailable);
+    let local_read = RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
+    assert_eq!(kept_client.range(local_read).await.unwrap_err().code, Code::Unavailable);
     assert_eq!(directory.path().join("a").metadata().unwrap().permissions().mode() & 0o077, 0);
 
     for name in ["a", "new"] {
@@ -71,6 +73,27 @@ async fn a_stopped_node_frees_its_directory_and_leaves_everything_in_the_bucket(
         assert_eq!(node.client().get("k").await.unwrap().unwrap(), "v");
         node.stop().await.unwrap();
     }
+}
+
+#[test]
+fn dropping_the_runtime_frees_the_directory() {
+    let directory = tempfile::tempdir().unwrap();
+    let runtime = || tokio::runtime::Runtime::new().unwrap();
+    let _never_stopped = runtime().block_on(async {
+        let node = builder(directory.path(), "a").start().await.unwrap();
+        node.client().put("k", "v").await.unwrap();
+        node
+    });
+    runtime().block_on(async {
+        for _ in 0..100 {
+            if let Ok(node) = builder(directory.path(), "a").start().await {
+                assert_eq!(node.client().get("k").await.unwrap().unwrap(), "v");
+                return node.stop().await.unwrap();
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
+        panic!("the directory is still locked");
+    });
 }
 
 #[tokio::test]

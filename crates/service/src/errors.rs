@@ -1,9 +1,18 @@
 //! What the node could not do, as codes and texts that etcd clients match.
 
+use crate::metrics::Metrics;
+use crate::rpc::Rpc;
 use crate::status::{Code, Status};
 use netsy_mvcc::ErrorKind;
 use netsy_mvcc::auth::AuthError;
 use netsy_node::{NodeError, Unavailable};
+
+/// Reports a handler's panic, which ends only its call. The panic hook has logged the message.
+pub fn panicked(metrics: &Metrics, rpc: Rpc) -> Status {
+    metrics.panicked();
+    tracing::error!(event = "handler_panicked", rpc = rpc.method(), "a handler panicked: please report this");
+    Status::internal("netsy: internal error: the handler panicked")
+}
 
 /// The status for an error of the node.
 pub fn status(error: NodeError) -> Status {

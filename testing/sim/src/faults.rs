@@ -128,6 +128,10 @@ impl World {
                 }
                 return nodes > 1;
             }
+            Fault::Weather(weather) => *self.weather.lock() = weather,
+            Fault::IsolatePrimary { length } => return on_primary(&|node| Fault::Isolate { node, length }),
+            Fault::Starve { node, length } => extend(&mut self.machine(node).faults.starved, length),
+            Fault::StarvePrimary { length } => return on_primary(&|node| Fault::Starve { node, length }),
             Fault::Cut { from, to, length } => {
                 extend(&mut self.machine(from).faults.cut[to], length);
                 return from != to;
@@ -193,7 +197,7 @@ impl World {
             (DiskFate::Old, Some(registered)) => self.machine(node).restore(registered),
         };
         changed.expect("a writable directory");
-        self.journal.count("disk lost");
+        self.journal.count(if disk == DiskFate::Old { "backup restored" } else { "disk lost" });
     }
 
     /// A node's database and boot counter, according to the bucket.

@@ -6,6 +6,7 @@
 mod checks;
 mod environment;
 mod faults;
+mod generate;
 mod journal;
 mod node;
 pub mod rare;

@@ -142,6 +142,9 @@ async fn direct(world: &Arc<World>) -> Finding {
         quiesce(world).await;
         replicas::states(world).await
     };
+    if world.journal.counted("database_is_backup") > 0 && world.journal.counted("backup restored") == 0 {
+        world.journal.violation("a node took its intact database for a backup".to_owned());
+    }
     replicas::check_restore(world).await;
     wait_until(QUIET_MAX, || world.clients.lock().in_flight == 0).await;
 

@@ -1,6 +1,5 @@
 //! A run as data: nodes, settings, weather, faults, clients.
 
-use crate::rng::Rng;
 use netsy_history::Request;
 use netsy_protocol::config::Settings;
 
@@ -39,6 +38,14 @@ pub enum Fault {
     PausePrimary { length: u64 },
     /// A node hears nobody and nobody hears it.
     Isolate { node: usize, length: u64 },
+    /// The weather changes. In scripts.
+    Weather(Weather),
+    /// Isolates the Primary.
+    IsolatePrimary { length: u64 },
+    /// A node's threads often stall, for up to seconds.
+    Starve { node: usize, length: u64 },
+    /// Starves the Primary.
+    StarvePrimary { length: u64 },
     /// Packets from one to another do not arrive meanwhile.
     Cut { from: usize, to: usize, length: u64 },
     /// A node does not reach object storage.
@@ -82,7 +89,7 @@ pub enum Fault {
 }
 
 /// How calls, messages and disks behave.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Weather {
     /// Of 10,000 packets, those that are delayed by up to seconds.
     pub late_packets: u64,
@@ -214,125 +221,5 @@ impl Scenario {
             client_compactions: false,
             nobody_away: false,
         }
-    }
-
-    /// What a seed stands for.
-    pub fn of_seed(seed: u64) -> Self {
-        let mut rng = Rng::new(seed);
-        let nodes = *rng.pick(&[3, 3, 3, 3, 5, 5, 1, 2, 4]).unwrap_or(&3);
-        let quorum = *rng.pick(&[-1, -1, -1, -1, 0, 0, 1, 2]).unwrap_or(&-1);
-        let calm_at = rng.range(25_000, 45_000);
-        let read_lease = *rng.pick(&[0, 2_000, 2_000, 5_000]).unwrap_or(&2_000);
-        let settings = Settings {
-            quorum,
-            copies_min: if rng.chance(200) { 1 } else { 2 },
-            voters_max: if rng.chance(200) { 3 } else { 5 },
-            read_lease,
-            deregistration_timeout: *rng.pick(&[0, 5_000, 15_000, 180_000]).unwrap_or(&180_000),
-            leader_timeout: 5_000,
-            drain_timeout: 8_000,
-            quorum_timeout: *rng.pick(&[100, 500, 500]).unwrap_or(&500),
-            ..Settings::default()
-        };
-        let bad = rng.below(4);
-        let scale = |rng: &mut Rng, most: u64| if bad == 0 { 0 } else { rng.below(most * bad / 3 + 1) };
-        let weather = Weather {
-            late_packets: scale(&mut rng, 20),
-            resets: scale(&mut rng, 20),
-            narrow_connections: if rng.chance(250) { rng.range(1, 500) } else { 0 },
-            stalls: scale(&mut rng, 30),
-            contention: *rng.pick(&[0, 100, 500]).unwrap_or(&0),
-            store_lost: scale(&mut rng, 60),
-            store_unanswered: scale(&mut rng, 60),
-            store_late: scale(&mut rng, 60),
-            store_ms: *rng.pick(&[(2, 10), (5, 40), (20, 200)]).unwrap_or(&(5, 40)),
-            write_interval_ms: 0,
-            sync_ms: *rng.pick(&[(1, 3), (1, 10), (2, 60)]).unwrap_or(&(1, 10)),
-            slow_sync_ms: Weather::FAIR.slow_sync_ms,
-            apply_ms: *rng.pick(&[(0, 0), (0, 5), (5, 80)]).unwrap_or(&(0, 0)),
-            load_ms: *rng.pick(&[(0, 0), (20, 300), (200, 4_000)]).unwrap_or(&(0, 0)),
-        };
-        let upkeep = Upkeep {
-            chunk_age: *rng.pick(&[100, 300, 1_000]).unwrap_or(&1_000),
-            snapshot_records: *rng.pick(&[10, 10, 40, 200]).unwrap_or(&40),
-            snapshot_retention: *rng.pick(&[0, 0, 5_000, 86_400_000]).unwrap_or(&0),
-            compaction_interval: rng.range(1_000, 6_000),
-            compaction_retention: rng.range(200, 4_000),
-            small_limits: rng.chance(700),
-        };
-        let mut faults = vec![];
-        let wipes = rng.chance(300);
-        let stops = rng.chance(300);
-        let recovers = rng.chance(150);
-        let mut at = rng.range(1_000, 4_000);
-        // A node or two have to be left alone a little, or they never serve.
-        let gap = rng.range(350, 1_300) * if nodes < 3 { 2 } else { 1 };
-        // Some are to spare: a run in which little was done goes on, with fewer of them.
-        while at < calm_at + EXTENSION_MAX {
-            let what = if recovers && rng.chance(60) { Fault::Recover } else { fault(&mut rng, nodes, wipes, stops) };
-            faults.push((at, what));
-            at += rng.range(1, gap * if at < calm_at { 2 } else { 6 });
-        }
-        Self {
-            seed,
-            nodes,
-            started: nodes,
-            settings,
-            upkeep,
-            auth: rng.chance(200),
-            weather,
-            faults,
-            clients: rng.range(8, 14) as usize,
-            clients_from: 0,
-            asks: vec![],
-            watchers: rng.range(1, 3) as usize,
-            think: *rng.pick(&[20, 50, 200]).unwrap_or(&50),
-            keys: *rng.pick(&[3, 8, 30]).unwrap_or(&8),
-            drift_ppm: *rng.pick(&[0, 500, 4_000]).unwrap_or(&0),
-            calm_at,
-            least: (OPS_MIN, FAULTS_MIN),
-            client_compactions: rng.chance(300),
-            nobody_away: false,
-            other_lease: if rng.chance(200) { rng.pick(&[0, 1_000, 8_000]).copied() } else { None },
-        }
-    }
-}
-
-fn fault(rng: &mut Rng, nodes: usize, wipes: bool, stops: bool) -> Fault {
-    let node = rng.below(nodes as u64) as usize;
-    let other = rng.below(nodes as u64) as usize;
-    let down = rng.range(20, 4_000);
-    let length = rng.range(50, 5_000);
-    let disk = match rng.below(10) {
-        0 | 1 if wipes => DiskFate::Wiped,
-        2 if wipes => DiskFate::Old,
-        _ => DiskFate::Kept,
-    };
-    match rng.below(35) {
-        0..=2 => Fault::Crash { node, down, disk },
-        3..=5 => Fault::CrashPrimary { down, disk },
-        6 => Fault::CrashElector { down },
-        7 => Fault::Pause { node, length },
-        8..=10 => Fault::PausePrimary { length },
-        11 | 12 => Fault::Isolate { node, length },
-        13..=15 => Fault::Cut { from: node, to: other, length },
-        16 => Fault::CutStore { node, length },
-        17 | 18 => Fault::CutStoreOfPrimary { length },
-        19 => Fault::StoreDown { length: length / 2 },
-        20 => Fault::SlowDisk { node, length },
-        21 if stops => Fault::Stop { node, down },
-        22 if stops => Fault::StopAll { down },
-        21 | 22 => Fault::Move,
-        23 => Fault::MoveTo { node },
-        24 => Fault::SetQuorum { quorum: *rng.pick(&[-1, 0, 1, 2]).unwrap_or(&-1) },
-        25 => Fault::SetCopies { copies: rng.range(1, 2) as usize },
-        26 => Fault::Backup { node },
-        27 | 28 => Fault::PowerLoss { node, down },
-        29 => Fault::DiskError { node },
-
-        30 => Fault::Remove { node },
-        31 => Fault::FullDisk { node, length },
-        32 if nodes > 2 => Fault::Crash { node, down: down * 5, disk },
-        _ => Fault::Clock { node, by: length },
     }
 }

@@ -34,7 +34,6 @@ struct Row {
     what: &'static str,
     nodes: usize,
     faults: Vec<(u64, Fault)>,
-    weather: Weather,
     /// With a majority, or the receipts of one replica of two.
     quorum: Seen,
     /// With object storage alone.
@@ -43,7 +42,7 @@ struct Row {
 
 fn row(what: &'static str, quorum: Seen, store: Seen, faults: &[Fault]) -> Row {
     let faults = faults.iter().map(|fault| (FROM, *fault)).collect();
-    Row { what, nodes: 3, faults, weather: Weather::FAIR, quorum, store }
+    Row { what, nodes: 3, faults, quorum, store }
 }
 
 fn crash(node: usize, disk: DiskFate) -> Fault {
@@ -74,7 +73,7 @@ fn rows() -> Vec<Row> {
             &[crash(0, wiped), crash(1, wiped)],
         ),
         row("the bucket is unavailable", GoesOn, Waits, &[Fault::StoreDown { length }]),
-        Row { weather: slow, ..row("the bucket is slow, or fails intermittently", GoesOn, GoesOn, &[]) },
+        row("the bucket is slow, or fails intermittently", GoesOn, GoesOn, &[Fault::Weather(slow)]),
         row("only the Primary cannot reach the bucket", GoesOn, GoesOn, &[Fault::CutStore { node: 0, length }]),
         row("the network is partitioned", GoesOn, GoesOn, &[Fault::Isolate { node: 0, length }]),
         row("a process pauses, then resumes", GoesOn, GoesOn, &[Fault::Pause { node: 0, length }]),
@@ -91,7 +90,7 @@ fn rows() -> Vec<Row> {
 fn see(row: &Row, quorum: i32) -> Finding {
     let mut scenario = Scenario::scripted(31, row.nodes, quorum, END + 1_000, &[(4_000, Fault::MoveTo { node: 0 })]);
     scenario.faults.extend(row.faults.iter().copied());
-    (scenario.weather, scenario.think) = (row.weather, 300);
+    scenario.think = 300;
     let put = |at: u64, node: usize| {
         let (key, value) = (format!("row{node}"), at.to_string());
         (at, node, Request::Put(PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() }))
@@ -111,7 +110,7 @@ fn each_row_of_the_guarantees_in_each_mode() {
             let marks: Vec<u64> = [FROM].into_iter().chain(inside.iter().copied()).chain([END]).collect();
             let pause = marks.windows(2).map(|two| two[1] - two[0]).max().unwrap_or_default();
             // What was under way when it began may be answered a moment later.
-            let meanwhile = inside.iter().filter(|at| (FROM + 500..FROM + LENGTH - 500).contains(at)).count();
+            let meanwhile = inside.iter().filter(|at| (FROM + 1_500..FROM + LENGTH - 500).contains(at)).count();
             let later = inside.iter().filter(|at| **at >= FROM + LENGTH).count();
             let seen = match (meanwhile, later) {
                 _ if finding.halted => Halts,

@@ -2,9 +2,9 @@
 
 use anyhow::{Context, anyhow};
 use bytes::Bytes;
-use http::{HeaderValue, Request, Response, StatusCode, Uri};
-use http_body_util::{BodyExt, Limited};
-use hyper::body::Incoming;
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, Request, StatusCode, Uri};
+use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use netsy_peer::net::Socket;
@@ -74,19 +74,23 @@ impl Connected {
             requests,
             token: None,
         };
-        if let Err(error) = node.send_get("/version").await {
+        // Any response will do, but etcd 3.4 resets a request that is not gRPC.
+        let check = Request::post(node.uri("/grpc.health.v1.Health/Check")?).header(CONTENT_TYPE, "application/grpc");
+        let empty_message = Body::new(Full::new(Bytes::from_static(&[0; 5])));
+        if let Err(error) = node.requests.clone().send_request(check.body(empty_message)?).await {
             if node.requests.is_closed() {
                 // The connection's task has the cause, such as a refused certificate.
                 connection.await??;
             }
-            return Err(error.context("is it a node's client port?"));
+            return Err(error).context("is it a node's client port?");
         }
         Ok(node)
     }
 
     /// A plain HTTP request.
     pub(super) async fn get(&self, path: &str) -> anyhow::Result<(StatusCode, Bytes)> {
-        let (head, body) = self.send_get(path).await?.into_parts();
+        let request = Request::get(self.uri(path)?).body(Body::empty())?;
+        let (head, body) = self.requests.clone().send_request(request).await?.into_parts();
         let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(anyhow::Error::from_boxed)?;
         Ok((head.status, body.to_bytes()))
     }
@@ -154,10 +158,10 @@ impl Connected {
             .into_inner())
     }
 
-    async fn send_get(&self, path: &str) -> anyhow::Result<Response<Incoming>> {
+    fn uri(&self, path: &str) -> anyhow::Result<Uri> {
         let mut uri = self.origin.clone().into_parts();
         uri.path_and_query = Some(path.parse()?);
-        Ok(self.requests.clone().send_request(Request::get(Uri::from_parts(uri)?).body(Body::empty())?).await?)
+        Ok(Uri::from_parts(uri)?)
     }
 }
 

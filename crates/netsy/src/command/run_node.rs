@@ -195,6 +195,9 @@ async fn serve<M: Mode>(
         return stopped_early("stopped during startup");
     }
     match node.close(server.stop()).await? {
+        Exit::Restart if requested && node.damage().is_some() && !M::STOP_ALWAYS_SUCCEEDS => {
+            bail!("shutdown incomplete: the local database is damaged")
+        }
         Exit::Restart if requested => {
             stopped_early("stopped with an unusable local database, which the next start rebuilds")
         }

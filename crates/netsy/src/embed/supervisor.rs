@@ -13,6 +13,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
 const READY_RETRY_PAUSE: Duration = Duration::from_millis(100);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn start(settings: Builder) -> Result<Embedded, Error> {
     let (node, server) = open(&settings).await?;
@@ -41,14 +42,24 @@ pub(super) async fn start(settings: Builder) -> Result<Embedded, Error> {
     Ok(embedded)
 }
 
+/// Frees a node's threads and data directory even if the runtime drops the supervisor.
+struct Owned(Node);
+
+impl Drop for Owned {
+    fn drop(&mut self) {
+        drop(self.0.abandon());
+    }
+}
+
 async fn supervise(
     settings: &Builder,
-    mut node: Node,
+    mut owned: Owned,
     mut server: Server,
     clients: &watch::Sender<Client>,
     mut stop: oneshot::Receiver<()>,
 ) -> Result<(), Error> {
     loop {
+        let node = &owned.0;
         let requested = tokio::select! {
             _ = &mut stop => true,
             () = node.needs_closing() => false,
@@ -57,9 +68,12 @@ async fn supervise(
         let exit = node.close(stop_server(&mut serving)).await;
         if !matches!(exit, Ok(Exit::Restart)) {
             // Unlike a process, the host outlives a failed node, so its ports, threads and files must be released.
-            node.finish_in_time().await;
-            stop_server(&mut serving).await;
-            let _ = tokio::task::spawn_blocking(move || node.release()).await;
+            let release = async {
+                tokio::join!(stop_server(&mut serving), node.finish());
+                node.abandon().await;
+            };
+            // A stalled disk or client must not block the host.
+            let _ = tokio::time::timeout(RELEASE_TIMEOUT, release).await;
         }
         match exit.map_err(|error| Error::Failed(error.to_string()))? {
             Exit::Restart if requested => {
@@ -70,7 +84,7 @@ async fn supervise(
             Exit::Incomplete(undone) => return Err(Error::Incomplete(undone)),
             Exit::Failed(why) => return Err(Error::Failed(why)),
         }
-        (node, server) = tokio::select! {
+        (owned, server) = tokio::select! {
             opened = open(settings) => opened?,
             _ = &mut stop => return Err(Error::Incomplete("the node was stopped while it rebuilt its database".to_owned())),
         };
@@ -84,14 +98,14 @@ async fn stop_server(server: &mut Option<Server>) {
     }
 }
 
-async fn open(settings: &Builder) -> Result<(Node, Server), Error> {
+async fn open(settings: &Builder) -> Result<(Owned, Server), Error> {
     try_open(settings).await.map_err(|error| {
         let cause = error.source().map(ToString::to_string).filter(|cause| !error.to_string().contains(cause));
         Error::Start(cause.map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}")))
     })
 }
 
-async fn try_open(settings: &Builder) -> Result<(Node, Server), Box<dyn StdError + Send + Sync>> {
+async fn try_open(settings: &Builder) -> Result<(Owned, Server), Box<dyn StdError + Send + Sync>> {
     let Builder { loaded, node_id, data_dir, tls, .. } = settings;
     // The ports first, so that one in use fails the start before the node takes part in anything.
     let sockets = Sockets::listen(&endpoints(settings))?;
@@ -110,17 +124,17 @@ async fn try_open(settings: &Builder) -> Result<(Node, Server), Box<dyn StdError
     created.map_err(|error| format!("cannot create the data directory {}: {error}", data_dir.display()))?;
 
     let opened = Opened::open_when_reachable(config, netsy_objects::open(&loaded.config.storage).await?).await?;
-    let node = Node::start_on(opened.contain_panics(), peers)?;
+    let node = Owned(Node::start_on(opened.contain_panics(), peers)?);
     match Server::serve(
         loaded.config.server_config(),
-        node.clone(),
+        node.0.clone(),
         sockets,
         Options::default(),
         GatewayOptions::default(),
     ) {
         Ok(server) => Ok((node, server)),
         Err(error) => {
-            node.finish_in_time().await;
+            node.0.finish_in_time().await;
             Err(error.into())
         }
     }

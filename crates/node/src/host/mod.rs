@@ -46,10 +46,11 @@ impl Host {
     /// Like [`spawn`](Self::spawn), on a dedicated thread that `work` may block.
     pub(crate) fn spawn_thread(
         self: &Arc<Self>,
+        thread: &str,
         name: &'static str,
         work: impl Future<Output = ()> + Send + 'static,
     ) -> std::io::Result<()> {
-        netsy_runtime::spawn_thread(name, fail_stop::guarded(Some(self.clone()), name, work))
+        netsy_runtime::spawn_thread(thread, fail_stop::guarded(Some(self.clone()), name, work))
     }
 
     /// Like [`spawn`](Self::spawn), but cancels `work` when the node stops.

@@ -156,9 +156,9 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
     let worker = wire!(LogWorker { state, applier, local, registry, metrics;
         db: db, handle: log_thread.clone(), driver: driver.clone(), db_bytes_max: config.db_bytes_max,
         progress: Default::default() });
-    host.spawn_thread("netsy-log", worker.run(commands))?;
+    host.spawn_thread("netsy-log", "log", worker.run(commands))?;
     let events = driver.clone();
-    host.spawn_thread("netsy-show", async move { applier.run(&*events).await })?;
+    host.spawn_thread("netsy-show", "showing", async move { applier.run(&*events).await })?;
 
     if let Some(current) = &current {
         registry.observe_manifest(&from_stored(current));

@@ -1,7 +1,8 @@
 //! What every program that runs a node does before it starts and after it ends.
 
 use crate::api::Node;
-use crate::error::{Ended, StartError};
+use crate::config::NodeConfig;
+use crate::error::{Ended, StartError, Unavailable};
 use crate::lifecycle::open::Opened;
 use netsy_objects::Buckets;
 use netsy_objects::feature_level::FeatureLevel;
@@ -27,7 +28,7 @@ pub enum Exit {
 
 impl Opened {
     /// Like [`open`](Self::open), but retries while object storage is unreachable.
-    pub async fn open_when_reachable(config: crate::NodeConfig, buckets: Buckets) -> Result<Self, StartError> {
+    pub async fn open_when_reachable(config: NodeConfig, buckets: Buckets) -> Result<Self, StartError> {
         let open = || Self::open_with_feature_level_max(config.clone(), buckets.clone(), FeatureLevel::MAX);
         wait_for_storage(open, StartError::storage_is_out).await
     }
@@ -67,7 +68,12 @@ impl Node {
 
     /// Whether the node has ended with an error or needs a rebuild, so that its state cannot be trusted.
     pub fn has_failed(&self) -> bool {
-        self.0.host.ended().is_some_and(|ended| !matches!(ended, Ended::Stopped))
+        self.0.host.ended().is_some_and(|ended| !matches!(ended, Ended::Stopped)) || self.damage().is_some()
+    }
+
+    /// Whether the node has ended, for any reason.
+    pub fn has_ended(&self) -> bool {
+        self.0.host.is_ended()
     }
 
     /// Closes the node, gracefully if it is healthy. `stop_serving` must turn clients away and wait for their requests; it is
@@ -121,8 +127,21 @@ impl Node {
         Exit::Stopped
     }
 
-    /// Releases the data directory and the node's memory without waiting, as the end of a process does. Call it after
-    /// [`finish`](Self::finish), or once a simulator has dropped the node's tasks.
+    /// Ends the node, and releases its data directory once the log thread has closed the database. That needs no runtime, and
+    /// never happens while the disk is stalled. The returned future tells when it has.
+    pub fn abandon(&self) -> impl Future<Output = ()> + use<> {
+        self.0.driver.end(Unavailable::Stopped, Ended::Stopped);
+        let (node, (done, released)) = (self.clone(), tokio::sync::oneshot::channel::<()>());
+        // Without a thread the directory stays locked, which is safe.
+        let _ = netsy_runtime::spawn_thread("netsy-release", async move {
+            drop(node.0.log_thread.stop().await);
+            node.release();
+            drop(done);
+        });
+        async { drop(released.await) }
+    }
+
+    /// Releases the data directory and the node's memory, as the end of a process does. The log thread must have ended.
     pub fn release(&self) {
         self.0.forwarded.write().take();
         self.0.local.readers.close();

@@ -21,7 +21,7 @@ use budget::{EXEMPT_BYTES_MAX, Pool};
 use netsy_api::etcdserverpb::{RangeRequest, TxnRequest};
 use netsy_api::ids::{Position, Revision};
 use netsy_mvcc::{KvRef, RangeReader, RangeResult, ResultEstimate, Store, TxnReader, TxnResult, ValueRef};
-use netsy_runtime::simulation::{is_mutant, limit};
+use netsy_runtime::simulation::{self, Work, is_mutant, limit};
 use std::future::Future;
 use std::sync::Arc;
 /// Keys scanned per lock acquisition, so that a long range does not block writers.
@@ -90,6 +90,7 @@ impl Reader {
                 break;
             }
             tokio::task::yield_now().await;
+            simulation::delay(Work::Preemption).await;
             done = self.step(&epoch, |store| reader.step(store, limit(KEYS_PER_STEP, 2)))?;
         }
         let wanted = reader.wanted();
@@ -135,9 +136,10 @@ impl Reader {
             FirstStep::More(reader, epoch) => (*reader, epoch),
         };
         let mut steps = 1;
-        while !self.step(&epoch, |store| reader.step(store, KEYS_PER_STEP))? {
+        while !self.step(&epoch, |store| reader.step(store, limit(KEYS_PER_STEP, 2)))? {
             self.budget.resize_in(Pool::Shared, reservation, reader.own_bytes()).await?;
             std::thread::yield_now();
+            simulation::delay(Work::Preemption).await;
             steps += 1;
             if steps % STEPS_PER_YIELD == 0 {
                 tokio::task::yield_now().await;

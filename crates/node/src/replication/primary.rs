@@ -12,7 +12,7 @@ use netsy_peer::{FollowerStream, FrameReceiver, FrameSender, Remote};
 use netsy_protocol::event::StreamId;
 use netsy_protocol::message::{Append, ToReplica};
 use netsy_protocol::reconcile::Run;
-use netsy_runtime::simulation::is_mutant;
+use netsy_runtime::simulation::{self, Work, is_mutant};
 use netsy_runtime::spawn_blocking;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -181,6 +181,7 @@ impl Streams {
                     return;
                 }
             }
+            simulation::delay(Work::Preemption).await;
             let beat = driver.heartbeat(stream);
             if beat.term != cursor.primary.term && !is_mutant("DeposedSendsNewCommit") {
                 // Deposed in the meantime: the commit index no longer refers to the log that these entries came from.

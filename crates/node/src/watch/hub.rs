@@ -74,8 +74,8 @@ impl WatchHub {
     ) -> std::io::Result<Self> {
         let hub = Self::without_threads(history, published, options);
         let (replay, values) = (hub.0.0.clone(), hub.0.0.clone());
-        netsy_runtime::spawn_thread("watch-replay", guarded(host.clone(), "watch replay", replay.run_replay()))?;
-        netsy_runtime::spawn_thread("watch-values", guarded(host, "watch values", values.run_resolver()))?;
+        netsy_runtime::spawn_thread("watch-replay", guarded(host.clone(), "replay of watches", replay.run_replay()))?;
+        netsy_runtime::spawn_thread("watch-values", guarded(host, "values of watches", values.run_resolver()))?;
         Ok(hub)
     }
 

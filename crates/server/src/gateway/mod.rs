@@ -8,7 +8,7 @@ mod transcode;
 
 pub use policy::GatewayOptions;
 
-use crate::grpc::call::{metadata, panicked};
+use crate::grpc::call::metadata;
 use crate::grpc::deadline::timeout_of;
 use crate::site::Site;
 use crate::transport::exchange::{Content, Exchange};
@@ -22,6 +22,7 @@ use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{HeaderMap, Method, Response, StatusCode};
 use netsy_node::trace::within;
 use netsy_service::body::PREFIX_BYTES;
+use netsy_service::errors::panicked;
 use netsy_service::errors::{cancelled, no_message};
 use netsy_service::request::Envelope;
 use netsy_service::rpc::{Flow, Rpc};

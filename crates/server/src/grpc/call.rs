@@ -14,7 +14,7 @@ use h2::server::SendResponse;
 use http::HeaderMap;
 use netsy_node::trace::within;
 use netsy_service::body::Body;
-use netsy_service::errors::{cancelled, no_message};
+use netsy_service::errors::{cancelled, no_message, panicked};
 use netsy_service::rpc::{Flow, Rpc};
 use netsy_service::{Metadata, span};
 use pin_project_lite::pin_project;
@@ -172,13 +172,6 @@ pub(crate) fn metadata(
         token: token.map(|token| Bytes::copy_from_slice(token.as_bytes())),
         connection: shared.connection.clone(),
     }
-}
-
-/// A panic in a handler ends the call, not the connection. What it said is in the line of the panic itself.
-pub(crate) fn panicked(metrics: &Metrics, rpc: Rpc) -> Status {
-    metrics.panicked();
-    tracing::error!(event = "handler_panicked", rpc = rpc.method(), "a handler panicked: please report this");
-    Status::internal("netsy: internal error: the handler panicked")
 }
 
 pin_project! {

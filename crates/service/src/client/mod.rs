@@ -4,12 +4,16 @@ mod watch;
 
 pub use watch::Watch;
 
+use crate::errors::{panicked, server_stopped};
 use crate::request::Request;
+use crate::rpc::Rpc;
 use crate::status::Status;
-use crate::{Connection, Metadata, Service};
+use crate::{Certificate, Connection, Metadata, Service};
 use bytes::Bytes;
+use futures::FutureExt;
 use netsy_api::etcdserverpb as pb;
 use prost::Message;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -27,7 +31,9 @@ pub struct Client {
 impl Client {
     /// An anonymous client. If authentication is enabled, call [`login`](Self::login).
     pub fn new(service: Arc<Service>) -> Self {
-        Self { service, connection: Connection::new(None), token: None }
+        // A Primary that requires certificates rejects requests that are forwarded without one.
+        let nameless = Certificate::Plain { common_name: "".into() };
+        Self { service, connection: Connection::new(Some(nameless)), token: None }
     }
 
     /// A client that sends `token`, which any node of the cluster may have issued.
@@ -55,12 +61,16 @@ impl Client {
 
     /// Makes any unary request. `M` must be the response type of its RPC.
     pub async fn call<M: Message + Default>(&self, request: Request) -> Result<M, Status> {
-        let body = Box::pin(self.service.call(self.metadata(), request.into())).await?;
-        // A connection would be closed by now. The state of a node that failed must not be served.
-        if self.service.node.has_failed() {
-            return Err(crate::errors::server_stopped());
-        }
-        body.decode(self.service.node.response_budget()).await
+        let node = &self.service.node;
+        serve(&self.service, request.rpc(), async {
+            let body = Box::pin(self.service.call(self.metadata(), request.into())).await?;
+            // The node may have failed during the call.
+            if node.has_failed() {
+                return Err(server_stopped());
+            }
+            body.decode(node.response_budget()).await
+        })
+        .await
     }
 
     /// Sets `key` to `value`.
@@ -118,4 +128,12 @@ impl Client {
         let (token, connection) = (self.token.clone(), self.connection.clone());
         Metadata { started: Instant::now(), timeout: None, require_leader: false, token, connection }
     }
+}
+
+/// Does what a transport would: refuses calls to a node that has ended, and keeps a handler's panic from the caller.
+async fn serve<T>(service: &Service, rpc: Rpc, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    if service.node.has_ended() || service.node.has_failed() {
+        return Err(server_stopped());
+    }
+    AssertUnwindSafe(call).catch_unwind().await.unwrap_or_else(|_| Err(panicked(&service.metrics, rpc)))
 }

@@ -37,7 +37,12 @@ impl Watch {
         let ((requests, incoming), (outgoing, responses)) = (mpsc::channel(1), mpsc::channel(0));
         let call = async move {
             let mut outgoing = Outgoing { responses: outgoing, service: &service };
-            service.stream(metadata, Rpc::Watch, &mut Incoming(incoming), &mut outgoing).await
+            super::serve(
+                &service,
+                Rpc::Watch,
+                service.stream(metadata, Rpc::Watch, &mut Incoming(incoming), &mut outgoing),
+            )
+            .await
         };
         let mut watch =
             Self { call: call.boxed().fuse(), end: server_stopped(), requests, responses, received: BytesMut::new() };

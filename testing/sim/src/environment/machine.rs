@@ -30,6 +30,7 @@ pub(crate) struct Faults {
     pub(crate) cut: Vec<u64>,
     pub(crate) store_cut: u64,
     pub(crate) slow_disk: u64,
+    pub(crate) starved: u64,
     pub(crate) full_disk: u64,
     /// The next write fails with an I/O error.
     pub(crate) disk_error: bool,

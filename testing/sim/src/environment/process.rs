@@ -147,10 +147,12 @@ impl Simulator for Process {
     fn duration(&self, work: Work) -> Duration {
         let (world, weather) = (&self.world, self.world.weather());
         let is_slow = world.machine(self.machine).faults.slow_disk > world.now();
+        let is_starved = world.machine(self.machine).faults.starved > world.now();
         let range = match work {
             Work::DiskWrite if is_slow => weather.slow_sync_ms,
             Work::DiskWrite => weather.sync_ms,
             Work::Load => weather.load_ms,
+            _ if is_starved && world.chance(100) => (1, if world.chance(500) { 4_000 } else { 200 }),
             _ if world.chance(weather.stalls) => (1, if world.chance(100) { 2_000 } else { 50 }),
             Work::Apply => weather.apply_ms,
             Work::Blocking => (0, 1),

@@ -28,7 +28,8 @@ pub(super) fn random(world: &World) -> Request {
         80..=82 => {
             Request::Range(RangeRequest { revision: recent_revision(world), serializable: world.chance(300), ..all() })
         }
-        83..=90 => Request::Range(RangeRequest { serializable: true, ..get(key(world)) }),
+        83..=85 => Request::Range(RangeRequest { serializable: true, ..all() }),
+        86..=90 => Request::Range(RangeRequest { serializable: true, ..get(key(world)) }),
         91 | 92 => {
             let mut clients = world.clients.lock();
             clients.leases += 1;
