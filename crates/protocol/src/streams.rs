@@ -81,9 +81,12 @@ impl Engine {
         // R11: a database that holds less than it once acknowledged is not the database it says it is.
         let seen = primary.tracker.as_ref().and_then(|t| t.held_by(&voter)).unwrap_or_default();
         if common < seen && !mutant!(self, IgnoreIncarnation) {
-            let frame = ToReplica::Refused { higher: None, forgetful: true };
-            self.outbox.push(Command::ToReplica { stream, frame });
-            self.outbox.report(Report::Forgetful(hello.process.node_id));
+            // A Hello that was delayed can arrive after the same process has sent receipts on a newer stream.
+            let forgetful = !primary.streams.values().any(|replica| replica.process == hello.process);
+            self.outbox.push(Command::ToReplica { stream, frame: ToReplica::Refused { higher: None, forgetful } });
+            if forgetful {
+                self.outbox.report(Report::Forgetful(hello.process.node_id));
+            }
             return;
         }
         // One stream per node: an older one is over.

@@ -4,6 +4,7 @@ use crate::bench::{Bench, election, holds, manifest, primary, process, replica, 
 use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, Term};
 use netsy_protocol::command::{Command, LocalOp};
 use netsy_protocol::engine::Creating;
+use netsy_protocol::event::StreamId;
 use netsy_protocol::event::{ChunkFact, Event, LogPiece, StoreResult};
 use netsy_protocol::manifest::ProcessId;
 use netsy_protocol::message::{Append, HandOverReason, Message, ToReplica};
@@ -224,12 +225,17 @@ fn a_database_that_lost_what_it_had_acknowledged_is_set_aside() {
     let mut bench = primary(None);
     assert!(bench.append(12));
     bench.receipt(1, 1, 12);
-    bench.follow(1, 3, &[(1, 10)], 10);
-    let told = bench
-        .seen
-        .iter()
-        .any(|c| matches!(c, Command::ToReplica { frame: ToReplica::Refused { forgetful: true, .. }, .. }));
-    assert!(told);
+    let is_accused = |bench: &Bench| {
+        bench
+            .seen
+            .iter()
+            .any(|c| matches!(c, Command::ToReplica { frame: ToReplica::Refused { forgetful: true, .. }, .. }))
+    };
+    bench.hello(1, 3, &[(1, 10)], false);
+    assert!(!is_accused(&bench), "while its stream is open, this is a Hello that was delayed");
+    bench.tell(Event::StreamClosed(StreamId(1)));
+    bench.hello(1, 4, &[(1, 10)], false);
+    assert!(is_accused(&bench));
     // What it does then.
     let (mut bench, stream) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
     bench.tell(Event::FromPrimary { stream, frame: ToReplica::Refused { higher: None, forgetful: true } });
