@@ -28,15 +28,16 @@ impl Scenario {
             compaction_retention: rng.range(50, 300),
             small_limits: true,
         };
-        let load_ms = *rng.pick(&[(0, 50), (200, 2_000), (1_000, 6_000)]).unwrap_or(&(0, 0));
-        self.weather = Weather { store_ms: (2, 10), load_ms, contention: self.weather.contention, ..Weather::FAIR };
-        self.replace_faults(rng, (1_500, 4_000), |rng| {
-            let (node, length) = (2, rng.range(1_000, 3_000));
-            let other = match rng.below(3) {
-                0 => Fault::SlowDisk { node, length },
-                _ => Fault::Starve { node, length: length * 2 },
-            };
-            vec![Fault::Isolate { node, length }, other]
+        let load_ms = *rng.pick(&[(0, 50), (200, 2_000), (6_000, 14_000)]).unwrap_or(&(0, 0));
+        (self.watchers, self.lagging_node) = (usize::from(rng.chance(200)), Some(2));
+        self.weather = Weather { store_ms: (2, 10), load_ms, ..Weather::FAIR };
+        self.replace_faults(rng, (6_500, 8_000), |rng| {
+            let (node, length) = (2, rng.range(4_500, 6_000));
+            vec![
+                Fault::Isolate { node, length },
+                Fault::Starve { node, length: 8_000 },
+                Fault::SlowDisk { node, length: if rng.chance(200) { 8_000 } else { 0 } },
+            ]
         });
     }
 
@@ -148,6 +149,7 @@ impl Scenario {
             least: (OPS_MIN, FAULTS_MIN),
             client_compactions: rng.chance(300),
             nobody_away: false,
+            lagging_node: None,
             other_lease: if rng.chance(200) { rng.pick(&[0, 1_000, 8_000]).copied() } else { None },
         }
     }

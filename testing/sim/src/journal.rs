@@ -42,6 +42,7 @@ pub(crate) struct Record {
     pub(crate) digest: DefaultHasher,
     /// The machine whose task is running.
     machine: Option<usize>,
+    pub(crate) task: u64,
 }
 
 impl Journal {
@@ -63,7 +64,7 @@ impl Journal {
     pub(crate) fn begin_step(&self, task: u64, machine: Option<usize>) {
         let mut record = self.record.lock();
         (self.now(), task).hash(&mut record.digest);
-        (record.steps, record.machine) = (record.steps + 1, machine);
+        (record.steps, record.machine, record.task) = (record.steps + 1, machine, task);
     }
 
     pub(crate) fn count(&self, what: &str) {

@@ -42,7 +42,7 @@ pub enum Fault {
     Weather(Weather),
     /// Isolates the Primary.
     IsolatePrimary { length: u64 },
-    /// A node's threads often stall, for up to seconds.
+    /// A third of a node's threads often stall, for up to seconds.
     Starve { node: usize, length: u64 },
     /// Starves the Primary.
     StarvePrimary { length: u64 },
@@ -186,6 +186,8 @@ pub struct Scenario {
     pub client_compactions: bool,
     /// No node is ever away from its Primary: the cluster's own compactions then overtake no watch.
     pub nobody_away: bool,
+    /// During the faults, this node gets only serializable reads, so that clients keep the other nodes busy.
+    pub lagging_node: Option<usize>,
 }
 
 impl Scenario {
@@ -220,6 +222,7 @@ impl Scenario {
             least: (0, 0),
             client_compactions: false,
             nobody_away: false,
+            lagging_node: None,
         }
     }
 }

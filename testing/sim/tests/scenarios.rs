@@ -1,6 +1,6 @@
 //! Whole clusters through what operators do, and through what the issue names.
 
-use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest};
+use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use netsy_history::Request;
 use netsy_protocol::mutant::Mutant;
 use netsy_sim::rare::{OPS, RUNS_MIN, SERVED, hardly_served};
@@ -296,6 +296,33 @@ fn caught(mutant: Mutant, scenario: &Scenario, sign: &str) -> Finding {
     let breaches = run(scenario.clone(), Some(mutant), false).breaches;
     assert!(breaches.iter().any(|b| b.contains(sign)), "{mutant:?} shows {breaches:?}");
     finding
+}
+
+/// The Primary loses its peers and the bucket. Afterwards another node takes a write, and the old Primary gets `request`.
+fn deposed_unawares(request: Request) -> Scenario {
+    let faults = [
+        (5_000, Fault::MoveTo { node: 0 }),
+        (9_000, Fault::Isolate { node: 0, length: 12_000 }),
+        (9_000, Fault::CutStore { node: 0, length: 12_000 }),
+    ];
+    let mut scenario = Scenario::scripted(30, 3, -1, 22_000, &faults);
+    (scenario.watchers, scenario.clients_from) = (0, 21_000);
+    let put = PutRequest { key: "k".into(), value: "v".into(), ..Default::default() };
+    scenario.asks = vec![(16_000, 1, Request::Put(put)), (17_000, 0, request)];
+    scenario
+}
+
+#[test]
+fn a_deposed_primary_serves_no_read() {
+    let scenario = deposed_unawares(Request::Range(RangeRequest { key: "k".into(), ..Default::default() }));
+    caught(Mutant::NoReadCheck, &scenario, "RealTime");
+    caught(Mutant::ConfirmQuorumMinusOne, &scenario, "RealTime");
+}
+
+#[test]
+fn a_deposed_primary_does_not_report_that_a_write_changed_nothing() {
+    let delete = Request::DeleteRange(DeleteRangeRequest { key: "k".into(), ..Default::default() });
+    caught(Mutant::UnprovenAnswers, &deposed_unawares(delete), "RealTime");
 }
 
 /// Flaw 22.

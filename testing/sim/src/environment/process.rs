@@ -147,12 +147,14 @@ impl Simulator for Process {
     fn duration(&self, work: Work) -> Duration {
         let (world, weather) = (&self.world, self.world.weather());
         let is_slow = world.machine(self.machine).faults.slow_disk > world.now();
-        let is_starved = world.machine(self.machine).faults.starved > world.now();
+        // Only some tasks starve, so that the others overtake them.
+        let until = world.machine(self.machine).faults.starved;
+        let is_starved = until > world.now() && (until + world.journal.record.lock().task).is_multiple_of(3);
         let range = match work {
             Work::DiskWrite if is_slow => weather.slow_sync_ms,
             Work::DiskWrite => weather.sync_ms,
             Work::Load => weather.load_ms,
-            _ if is_starved && world.chance(100) => (1, if world.chance(500) { 4_000 } else { 200 }),
+            _ if is_starved && world.chance(100) => (1, world.pick(&[200, 200, 3_000, 9_000]).unwrap_or(200)),
             _ if world.chance(weather.stalls) => (1, if world.chance(100) { 2_000 } else { 50 }),
             Work::Apply => weather.apply_ms,
             Work::Blocking => (0, 1),

@@ -29,8 +29,12 @@ pub(super) async fn run(world: Arc<World>, number: u32) {
         if world.clients.lock().stopped {
             return;
         }
-        if let Some(process) = world.pick(&world.started()) {
-            send(&world, number, &process, requests::random(&world)).await;
+        let (Some(process), request) = (world.pick(&world.started()), requests::random(&world)) else { continue };
+        let is_lagging = world.scenario.lagging_node == Some(process.machine) && !world.clients.lock().calm;
+        if !is_lagging || request.is_serializable() {
+            send(&world, number, &process, request).await;
+        } else if world.chance(300) {
+            send(&world, number, &process, requests::local_list(&world)).await;
         }
     }
 }

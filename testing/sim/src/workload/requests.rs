@@ -8,7 +8,6 @@ use netsy_api::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequ
 use netsy_history::Request;
 
 pub(super) fn random(world: &World) -> Request {
-    let all = || RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
     match world.between((0, 99)) {
         0..=31 => Request::Put(put(world)),
         32..=35 => Request::DeleteRange(DeleteRangeRequest { key: key(world), prev_kv: true, ..Default::default() }),
@@ -28,7 +27,7 @@ pub(super) fn random(world: &World) -> Request {
         80..=82 => {
             Request::Range(RangeRequest { revision: recent_revision(world), serializable: world.chance(300), ..all() })
         }
-        83..=85 => Request::Range(RangeRequest { serializable: true, ..all() }),
+        83..=85 => local_list(world),
         86..=90 => Request::Range(RangeRequest { serializable: true, ..get(key(world)) }),
         91 | 92 => {
             let mut clients = world.clients.lock();
@@ -41,6 +40,15 @@ pub(super) fn random(world: &World) -> Request {
         98 | 99 if world.scenario.client_compactions => Request::Compact { revision: recent_revision(world) },
         _ => Request::Range(get(key(world))),
     }
+}
+
+/// A serializable read of all keys, which takes several steps.
+pub(super) fn local_list(world: &World) -> Request {
+    Request::Range(RangeRequest { serializable: true, keys_only: world.chance(700), ..all() })
+}
+
+fn all() -> RangeRequest {
+    RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() }
 }
 
 fn key(world: &World) -> Bytes {

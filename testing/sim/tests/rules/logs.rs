@@ -9,6 +9,18 @@ use netsy_protocol::mutant::Mutant;
 use netsy_protocol::reconcile::Run;
 
 #[test]
+fn no_replica_is_welcomed_before_the_seal() {
+    holds(Mutant::ServeBeforeSeal, |mutant| {
+        let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, mutant, |bench| {
+            bench.seal_answers = vec![StoreResult::Unknown];
+        });
+        bench.hello(1, 1, &[(1, 12)], false);
+        assert!(!bench.leads());
+        !bench.seen.iter().any(|c| matches!(c, Command::ToReplica { frame: ToReplica::Welcome(_), .. }))
+    });
+}
+
+#[test]
 fn a_seal_in_a_hole_counts_for_nothing() {
     // Flaw 1.
     holds(Mutant::NoCheckAfterSeal, |mutant| {
