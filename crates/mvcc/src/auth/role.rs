@@ -33,6 +33,7 @@ impl Spans {
             _ => End::Before(permission.range_end.clone()),
         };
         let mut ranges: Vec<_> = permissions.map(|permission| (permission.key.clone(), end(permission))).collect();
+        ranges.retain(|(start, end)| End::Before(&start[..]) < end.as_slice());
         ranges.sort();
         let mut merged: Vec<(Bytes, End<Bytes>)> = Vec::new();
         for (start, end) in ranges {
@@ -72,5 +73,16 @@ impl Role {
     /// As they were granted, sorted by key.
     pub fn permissions(&self) -> &[Permission] {
         &self.record.permissions
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_range_without_keys_gives_no_span() {
+        let inverted = Permission { key: "d".into(), range_end: "c".into(), ..Default::default() };
+        assert_eq!(Spans::merge([inverted].iter()), Spans::default());
     }
 }
