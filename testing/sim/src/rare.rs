@@ -14,7 +14,6 @@ pub const RARE: &[&str] = &[
     "write into a gap",
     "write without a response",
     "late write",
-    "late_swap",
     // Elections and roles (R6, section 4).
     "an election was left incomplete",
     "a node promised a higher term and cannot follow",

@@ -77,7 +77,7 @@ mod tests {
         let node = Node::start_opened(opened.contain_panics(), None).await.expect("starts");
         node.serving().await.expect("serves");
         node.0.log_thread.with::<()>(|_| panic!("on purpose")).await.expect_err("the thread is gone");
-        assert!(matches!(node.ended().await, Ended::Failed(why) if why.contains("netsy-log")));
+        assert!(matches!(node.ended().await, Ended::Failed(why) if why.ends_with("the node's log")));
         node.read_index().await.expect_err("a failed node confirms no read");
         node.finish().await;
     }
