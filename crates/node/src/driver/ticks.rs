@@ -50,12 +50,12 @@ impl Driver {
             let pause =
                 deadline.map_or(interval, |at| Duration::from_millis(at.saturating_sub(boot_millis())).min(interval));
             tokio::select! {
-            biased;
-            () = self.context.host.wait_ended() => return,
-            () = tokio::time::sleep(pause) => self.tick(),
-            () = self.timer.changed.notified() => if let Some(at) = deadline {
-                self.timer.keep_earlier(at);
-            },
+                biased;
+                () = self.context.host.wait_ended() => return,
+                () = tokio::time::sleep(pause) => self.tick(),
+                () = self.timer.changed.notified() => if let Some(at) = deadline {
+                    self.timer.keep_earlier(at);
+                },
             }
         }
     }

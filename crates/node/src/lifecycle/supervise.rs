@@ -5,7 +5,6 @@ use crate::config::NodeConfig;
 use crate::error::{Ended, StartError, Unavailable};
 use crate::lifecycle::open::Opened;
 use netsy_objects::Buckets;
-use netsy_objects::feature_level::FeatureLevel;
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -29,8 +28,7 @@ pub enum Exit {
 impl Opened {
     /// Like [`open`](Self::open), but retries while object storage is unreachable.
     pub async fn open_when_reachable(config: NodeConfig, buckets: Buckets) -> Result<Self, StartError> {
-        let open = || Self::open_with_feature_level_max(config.clone(), buckets.clone(), FeatureLevel::MAX);
-        wait_for_storage(open, StartError::storage_is_out).await
+        wait_for_storage(|| Self::open(config.clone(), buckets.clone()), StartError::storage_is_out).await
     }
 }
 

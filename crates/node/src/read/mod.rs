@@ -61,6 +61,10 @@ enum FirstStep {
     More(Box<RangeReader>, ReadEpoch),
 }
 
+fn keys_per_step() -> usize {
+    limit(KEYS_PER_STEP, 2)
+}
+
 impl Reader {
     pub(crate) async fn txn(&self, request: &TxnRequest) -> Result<((TxnResult, Revision), Reservation), NodeError> {
         loop {
@@ -81,7 +85,7 @@ impl Reader {
             let store = self.state.store.read();
             let mut reader = TxnReader::new(request, &store, &StoredValues(&self.local.readers))
                 .map_err(|error| ReadFailure::of(error, store.generation()))?;
-            let done = reader.step(&store, limit(KEYS_PER_STEP, 2))?;
+            let done = reader.step(&store, keys_per_step())?;
             (reader, done, store.epoch())
         };
         loop {
@@ -91,7 +95,7 @@ impl Reader {
             }
             tokio::task::yield_now().await;
             simulation::delay(Work::Preemption).await;
-            done = self.step(&epoch, |store| reader.step(store, limit(KEYS_PER_STEP, 2)))?;
+            done = self.step(&epoch, |store| reader.step(store, keys_per_step()))?;
         }
         let wanted = reader.wanted();
         if !wanted.is_empty() {
@@ -136,7 +140,7 @@ impl Reader {
             FirstStep::More(reader, epoch) => (*reader, epoch),
         };
         let mut steps = 1;
-        while !self.step(&epoch, |store| reader.step(store, limit(KEYS_PER_STEP, 2)))? {
+        while !self.step(&epoch, |store| reader.step(store, keys_per_step()))? {
             self.budget.resize_in(Pool::Shared, reservation, reader.own_bytes()).await?;
             std::thread::yield_now();
             simulation::delay(Work::Preemption).await;
@@ -177,7 +181,7 @@ impl Reader {
     fn range_begin(&self, request: &RangeRequest) -> Result<FirstStep, NodeError> {
         let store = self.state.store.read();
         let mut reader = RangeReader::new(request, &store)?;
-        let done = reader.step(&store, limit(KEYS_PER_STEP, 2))?;
+        let done = reader.step(&store, keys_per_step())?;
         if !done || !reader.wanted().is_empty() || reader.own_bytes() > EXEMPT_BYTES_MAX {
             return Ok(FirstStep::More(Box::new(reader), store.epoch()));
         }

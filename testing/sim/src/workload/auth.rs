@@ -18,7 +18,6 @@ pub(crate) fn authorized(world: &World, client: &Client) -> Client {
 pub(super) async fn run(world: Arc<World>) {
     sleep(world.between((1_000, 15_000))).await;
     loop {
-        let recoveries = world.journal.counted("recovery requested");
         while on_any_node(&world, enable)
             .await
             .and_then(Result::ok)
@@ -27,7 +26,7 @@ pub(super) async fn run(world: Arc<World>) {
         {}
         world.journal.count("auth enabled");
         // A recovery may discard any of the steps.
-        while world.journal.counted("recovery requested") == 0 && recoveries == 0 {
+        while world.journal.counted("recovery requested") == 0 {
             let served = on_any_node(&world, |client| async move { client.get("k0").await }).await;
             if matches!(served, Some(Ok(_))) && world.journal.counted("recovery requested") == 0 {
                 world.journal.violation("an anonymous read succeeded after authentication was enabled".to_owned());

@@ -127,8 +127,8 @@ fn who_came_is_elected_while_the_last_primary_that_stopped_finishes_its_requests
     assert!(elects(&bench));
 }
 
-#[test]
-fn an_elector_that_stops_ends_the_election_that_is_under_way() {
+/// n0 is the Elector, and has left the cluster that n1 leads.
+fn stopping_elector() -> Bench {
     let mut bench = Bench::with(manifest(5, 1, &[1, 2], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
     let go_on = |bench: &mut Bench| {
         for _ in 0..5 {
@@ -141,6 +141,12 @@ fn an_elector_that_stops_ends_the_election_that_is_under_way() {
     bench.tell(Event::Stop);
     go_on(&mut bench);
     assert!(bench.seen.iter().any(|c| matches!(c, Command::Left)));
+    bench
+}
+
+#[test]
+fn an_elector_that_stops_ends_the_election_that_is_under_way() {
+    let mut bench = stopping_elector();
     // The Primary stops, too.
     bench.message(1, Message::HandOver { term: Term(5), to: Some(node(2)), reason: HandOverReason::Planned });
     let election = bench.seen.iter().rev().find_map(|c| match c {
@@ -163,18 +169,7 @@ fn an_elector_that_stops_ends_the_election_that_is_under_way() {
 
 #[test]
 fn an_elector_that_cannot_be_marked_as_stopped_leaves_its_lock_to_others() {
-    let mut bench = Bench::with(manifest(5, 1, &[1, 2], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
-    let go_on = |bench: &mut Bench| {
-        for _ in 0..5 {
-            let leads = Some((Term(5), true));
-            bench.message(1, Message::Report(NodeReport { leads, store_age: Some(0), ..report(1) }));
-            bench.pass(100);
-        }
-    };
-    go_on(&mut bench);
-    bench.tell(Event::Stop);
-    go_on(&mut bench);
-    assert!(bench.seen.iter().any(|c| matches!(c, Command::Left)));
+    let mut bench = stopping_elector();
     bench.out = true;
     let before = bench.seen.len();
     bench.tell(Event::Finish);
