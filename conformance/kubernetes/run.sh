@@ -4,7 +4,8 @@
 #   conformance/kubernetes/run.sh [-run REGEX] [PACKAGE...]   etcd3, cacher; default: both
 #
 # NETSY_BIN      the server program; default: the release or debug build in target/, or the pinned etcd
-# NETSY_SERVER   which arguments to start it with: a file name in conformance/servers without `.args`; default: netsy
+# NETSY_SERVER   which server that is: netsy (default) or etcd
+# NETSY_HARNESS_BIN    the harness that starts it; default: target/debug/netsy-harness
 # NETSY_SERVER_LOG=1   print a server's output where its test failed
 set -euo pipefail
 
@@ -29,13 +30,14 @@ for package; do
     fi
 done
 
-server=${NETSY_SERVER:-netsy}
-export NETSY_SERVER_ARGS=$root/conformance/servers/$server.args
-if [ ! -r "$NETSY_SERVER_ARGS" ]; then
-    echo "NETSY_SERVER is $server: there is no $NETSY_SERVER_ARGS" >&2
+export NETSY_SERVER=${NETSY_SERVER:-netsy}
+if [ "$NETSY_SERVER" != netsy ] && [ "$NETSY_SERVER" != etcd ]; then
+    echo "NETSY_SERVER is '$NETSY_SERVER': choose netsy or etcd" >&2
     exit 2
 fi
-if [ -z "${NETSY_BIN:-}" ] && [ "$server" = etcd ]; then
+NETSY_HARNESS_BIN=$("$root/scripts/harness-path")
+export NETSY_HARNESS_BIN
+if [ -z "${NETSY_BIN:-}" ] && [ "$NETSY_SERVER" = etcd ]; then
     NETSY_BIN=$("$root/scripts/tools.sh" etcd37)/etcd37/bin/etcd
 elif [ -z "${NETSY_BIN:-}" ]; then
     for candidate in "$root/target/release/netsy" "$root/target/debug/netsy"; do

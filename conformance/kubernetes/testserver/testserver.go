@@ -2,25 +2,18 @@
 // compiled: same functions, but the server is a program of its own, started once per test.
 //
 // The environment says which one:
+//   - NETSY_HARNESS_BIN: netsy-harness, which starts it
 //   - NETSY_BIN: the program
-//   - NETSY_SERVER_ARGS: a file of arguments, see conformance/servers/README.md
+//   - NETSY_SERVER: netsy or etcd
 package testserver
 
 import (
-	"bytes"
 	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
-	"net"
-	"net/url"
 	"os"
 	"os/exec"
-	"path/filepath"
-	"regexp"
-	"runtime"
-	"strconv"
-	"strings"
-	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -32,46 +25,30 @@ import (
 	storagetesting "k8s.io/apiserver/pkg/storage/testing"
 )
 
-// How long a server may take from its start to its first answer. The machine may be busy building.
-const readyWithin = 60 * time.Second
-
-var placeholder = regexp.MustCompile(`\{([a-z_]+)\}`)
-
-// Ports are picked by asking the kernel and letting go again, so only one server at a time may be
-// between picking and listening.
-var portPicking sync.Mutex
-
-// NewTestConfig gives a configuration with free loopback ports and a folder of its own. Of its fields
-// RunEtcd reads the ports, the folder, WatchProgressNotifyInterval and QuotaBackendBytes.
-func NewTestConfig(t testing.TB) *embed.Config {
-	t.Helper()
-	cfg := embed.NewConfig()
-	client, peer := freeURL(t), freeURL(t)
-	cfg.ListenClientUrls, cfg.AdvertiseClientUrls = []url.URL{client}, []url.URL{client}
-	cfg.ListenPeerUrls, cfg.AdvertisePeerUrls = []url.URL{peer}, []url.URL{peer}
-	cfg.Dir = filepath.Join(t.TempDir(), "data")
-	return cfg
-}
+// NewTestConfig returns a configuration, of which RunEtcd reads WatchProgressNotifyInterval and QuotaBackendBytes.
+func NewTestConfig(testing.TB) *embed.Config { return embed.NewConfig() }
 
 // RunEtcd starts the server, waits until it answers, and gives a client for it. Both end with the test.
 func RunEtcd(t testing.TB, cfg *embed.Config) *kubernetes.Client {
 	t.Helper()
-	portPicking.Lock()
-	defer portPicking.Unlock()
 	if cfg == nil {
 		cfg = NewTestConfig(t)
 	}
-	server := start(t, cfg)
+	url := start(t, cfg)
 	client, err := kubernetes.New(clientv3.Config{
-		Endpoints:   []string{cfg.ListenClientUrls[0].String()},
+		Endpoints:   []string{url},
 		DialTimeout: 10 * time.Second,
 		Logger:      zaptest.NewLogger(t, zaptest.Level(zapcore.FatalLevel)),
 	})
 	if err != nil {
-		t.Fatalf("make a client for %s: %v", cfg.ListenClientUrls[0].Host, err)
+		t.Fatalf("make a client for %s: %v", url, err)
 	}
 	t.Cleanup(func() { client.Close() })
-	server.awaitReady(t, client.Client)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	if response, err := client.KV.Get(ctx, "ready?"); err != nil || response.Header.Revision != 1 {
+		t.Fatalf("the tests need a new server at revision 1, got %v, %v", response, err)
+	}
 
 	lists := storagetesting.NewKubernetesRecorder(client.Kubernetes)
 	client.KV = storagetesting.NewKVRecorder(client.KV, lists)
@@ -79,139 +56,42 @@ func RunEtcd(t testing.TB, cfg *embed.Config) *kubernetes.Client {
 	return client
 }
 
-type process struct {
-	log    bytes.Buffer  // what it printed; read only once ended is closed
-	ended  chan struct{} // closed when the process is gone
-	result error         // set before ended is closed
-}
-
-func start(t testing.TB, cfg *embed.Config) *process {
+// Starts one server through the harness and returns its URL.
+func start(t testing.TB, cfg *embed.Config) string {
 	t.Helper()
-	program := os.Getenv("NETSY_BIN")
-	if program == "" {
-		t.Fatal("NETSY_BIN is empty: set it to the server program to test")
-	}
-	values := map[string]string{
-		"data":   cfg.Dir,
-		"client": cfg.ListenClientUrls[0].Host,
-		"peer":   cfg.ListenPeerUrls[0].Host,
-	}
-	if usual := embed.NewConfig(); cfg.WatchProgressNotifyInterval != usual.WatchProgressNotifyInterval {
-		values["progress_interval"] = cfg.WatchProgressNotifyInterval.String()
+	cmd := exec.Command(os.Getenv("NETSY_HARNESS_BIN"), "--nodes=1", "--command-line=dev",
+		"--server="+os.Getenv("NETSY_SERVER"), "--dir="+t.TempDir())
+	if cfg.WatchProgressNotifyInterval != embed.NewConfig().WatchProgressNotifyInterval {
+		cmd.Args = append(cmd.Args, "--progress-interval="+cfg.WatchProgressNotifyInterval.String())
 	}
 	if cfg.QuotaBackendBytes > 0 {
-		values["quota_bytes"] = strconv.FormatInt(cfg.QuotaBackendBytes, 10)
+		cmd.Args = append(cmd.Args, fmt.Sprint("--quota-bytes=", cfg.QuotaBackendBytes))
 	}
-	argsFile := os.Getenv("NETSY_SERVER_ARGS")
-	configTemplate := strings.TrimSuffix(argsFile, ".args") + ".jsonc"
-	if _, err := os.Stat(configTemplate); err == nil {
-		lines, err := filled(configTemplate, values)
-		if err != nil {
-			t.Fatal(err)
-		}
-		values["config"] = cfg.Dir + ".jsonc"
-		if err := os.WriteFile(values["config"], []byte(strings.Join(lines, "\n")), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	args, err := filled(argsFile, values)
-	if err != nil {
-		t.Fatalf("NETSY_SERVER_ARGS: %v", err)
-	}
-
-	p := &process{ended: make(chan struct{})}
-	cmd := exec.Command(program, args...)
-	cmd.Stdout, cmd.Stderr = &p.log, &p.log
-	// The kernel ends the server when the thread that started it ends, hence the locked thread.
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	started := make(chan error)
-	go func() {
-		runtime.LockOSThread()
-		defer runtime.UnlockOSThread()
-		if err := cmd.Start(); err != nil {
-			started <- err
-			return
-		}
-		close(started)
-		p.result = cmd.Wait()
-		close(p.ended)
-	}()
-	if err := <-started; err != nil {
-		t.Fatalf("start %s: %v", program, err)
+	cmd.Stderr = os.Stderr
+	commands, inputErr := cmd.StdinPipe()
+	output, outputErr := cmd.StdoutPipe()
+	if err := errors.Join(inputErr, outputErr, cmd.Start()); err != nil {
+		t.Fatalf("start NETSY_HARNESS_BIN: %v", err)
 	}
 	t.Cleanup(func() {
-		select {
-		case <-p.ended:
-			t.Errorf("the server ended before its test did (%v); it printed:\n%s", p.result, p.log.String())
-		default:
-			cmd.Process.Kill()
-			<-p.ended
+		commands.Close()
+		cmd.Wait()
+	})
+	responses := json.NewDecoder(output)
+	var cluster struct{ Nodes [1]struct{ URL, Log string } }
+	if err := responses.Decode(&cluster); err != nil {
+		t.Fatalf("the harness started no server: %v", err)
+	}
+	t.Cleanup(func() {
+		var response struct{ Error string }
+		fmt.Fprintln(commands, "check")
+		if err := responses.Decode(&response); err != nil || response.Error != "" {
+			t.Errorf("the server exited before its test ended: %v %s", err, response.Error)
 		}
 		if t.Failed() && os.Getenv("NETSY_SERVER_LOG") != "" {
-			t.Logf("server log:\n%s", p.log.String())
+			log, _ := os.ReadFile(cluster.Nodes[0].Log)
+			t.Logf("server log:\n%s", log)
 		}
 	})
-	return p
-}
-
-func (p *process) awaitReady(t testing.TB, client *clientv3.Client) {
-	t.Helper()
-	deadline := time.Now().Add(readyWithin)
-	for {
-		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-		answer, err := client.Get(ctx, "ready?")
-		cancel()
-		if err == nil {
-			if answer.Header.Revision != 1 {
-				t.Fatalf("a new server is at revision %d, the tests need 1", answer.Header.Revision)
-			}
-			return
-		}
-		select {
-		case <-p.ended:
-			t.Fatalf("the server ended before it was ready (%v); it printed:\n%s", p.result, p.log.String())
-		case <-time.After(20 * time.Millisecond):
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("the server gave no answer within %s: %v", readyWithin, err)
-		}
-	}
-}
-
-// The lines of a template with its placeholders filled in.
-func filled(file string, values map[string]string) ([]string, error) {
-	text, err := os.ReadFile(file)
-	if err != nil {
-		return nil, err
-	}
-	var lines []string
-lines:
-	for _, line := range strings.Split(string(text), "\n") {
-		line = strings.TrimSpace(line)
-		if line == "" || strings.HasPrefix(line, "#") {
-			continue
-		}
-		for _, found := range placeholder.FindAllStringSubmatch(line, -1) {
-			value, known := values[found[1]]
-			if !known {
-				continue lines
-			}
-			line = strings.ReplaceAll(line, found[0], value)
-		}
-		lines = append(lines, line)
-	}
-	if len(lines) == 0 {
-		return nil, fmt.Errorf("%s has no line in it", file)
-	}
-	return lines, nil
-}
-
-func freeURL(t testing.TB) url.URL {
-	t.Helper()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatalf("find a free port: %v", err)
-	}
-	defer listener.Close()
-	return url.URL{Scheme: "http", Host: listener.Addr().String()}
+	return cluster.Nodes[0].URL
 }

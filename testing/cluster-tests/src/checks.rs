@@ -1,15 +1,11 @@
 //! What a scenario expects between its faults.
 
-use crate::cluster::{Cluster, name};
 use crate::record::Shared;
-use anyhow::{Context, Result, bail, ensure};
-use std::net::SocketAddr;
+use anyhow::{Result, bail, ensure};
+use netsy_harness::{Cluster, Server, http, name};
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const PAUSE: Duration = Duration::from_millis(50);
-/// One answer of a health port: its own checks may take a request's time.
-const HTTP_WITHIN: Duration = Duration::from_secs(10);
 
 /// The manifest names these voters and no others.
 pub async fn voters(cluster: &Cluster, wanted: &[usize], within: f64) -> Result<()> {
@@ -33,11 +29,7 @@ pub async fn says(cluster: &Cluster, nodes: &[usize], place: &str, text: &str, w
     let start = Instant::now();
     for node in nodes {
         loop {
-            let found = match place {
-                "log" => std::fs::read(cluster.nodes[*node].process.log())?,
-                path => get(cluster.health_address(*node), path).await.unwrap_or_default(),
-            };
-            let found = String::from_utf8_lossy(&found);
+            let found = read(&cluster.nodes[*node], place).await.unwrap_or_default();
             if found.contains(text) {
                 break;
             }
@@ -54,11 +46,7 @@ pub async fn says(cluster: &Cluster, nodes: &[usize], place: &str, text: &str, w
 /// None of the nodes says something.
 pub async fn says_not(cluster: &Cluster, nodes: &[usize], place: &str, text: &str) -> Result<()> {
     for node in nodes {
-        let found = match place {
-            "log" => std::fs::read(cluster.nodes[*node].process.log())?,
-            path => get(cluster.health_address(*node), path).await?,
-        };
-        let found = String::from_utf8_lossy(&found);
+        let found = read(&cluster.nodes[*node], place).await?;
         if let Some(line) = found.lines().find(|line| line.contains(text)) {
             bail!("{} says in {place}: {line}", name(*node));
         }
@@ -66,16 +54,12 @@ pub async fn says_not(cluster: &Cluster, nodes: &[usize], place: &str, text: &st
     Ok(())
 }
 
-async fn get(address: SocketAddr, path: &str) -> Result<Vec<u8>> {
-    let asked = async {
-        let mut socket = tokio::net::TcpStream::connect(address).await?;
-        let head = format!("GET {path} HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n");
-        socket.write_all(head.as_bytes()).await?;
-        let mut answer = Vec::new();
-        socket.read_to_end(&mut answer).await?;
-        anyhow::Ok(answer)
-    };
-    tokio::time::timeout(HTTP_WITHIN, asked).await.context("no answer")?
+/// The node's log, or the response to a path of its health port.
+async fn read(node: &Server, place: &str) -> Result<String> {
+    match place {
+        "log" => Ok(String::from_utf8_lossy(&std::fs::read(node.process.log())?).into_owned()),
+        path => http::get(node.health_address(), path).await,
+    }
 }
 
 /// A write that is sent from now on is acknowledged. One that was sent before says nothing: a replica gives the Primary's

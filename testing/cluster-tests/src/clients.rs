@@ -6,7 +6,7 @@ use crate::steady::{self, Waits};
 use crate::watcher::Watcher;
 use crate::workload::Worker;
 use anyhow::{Context, Result};
-use netsy_e2e::random::Random;
+use netsy_harness::random::Random;
 use netsy_history::{Kind, Report, WatchRecord};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -109,13 +109,13 @@ impl Clients {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::NodeView;
+    use netsy_harness::NodeView;
 
     #[tokio::test]
     async fn a_watcher_that_is_never_let_in_is_in_the_report() {
         // Nobody listens there.
         let address = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
-        let node = NodeView { address, life: Arc::default() };
+        let node = NodeView { address, starts: Arc::default() };
         let shared = Shared::new(vec![node]);
         let workload = Workload { clients: 0, steady: 0, watchers: 0, ..Workload::default() };
         let mut clients = Clients::start(&shared, &workload, 0, &mut Random::new(1));

@@ -1,16 +1,17 @@
 //! Makes faults happen.
 
 use crate::checks;
-use crate::cluster::{Cluster, name};
-use crate::net::Place;
 use crate::operator;
-use crate::proxy::Mode;
 use crate::record::Shared;
 use crate::scenario::{Fault, ServerKind};
+use crate::setup::Programs;
 use crate::upgrade;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use netsy_api::etcdserverpb::MoveLeaderRequest;
-use netsy_e2e::random::Random;
+use netsy_harness::net::Host;
+use netsy_harness::proxy::Mode;
+use netsy_harness::random::Random;
+use netsy_harness::{Cluster, name};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -25,6 +26,7 @@ const FILL_BYTES: usize = 1 << 20;
 /// What a run has done so far to its cluster.
 pub struct Faults {
     random: Random,
+    programs: Programs,
     /// The nodes of the last fault.
     last: Vec<usize>,
     fillers: Vec<std::path::PathBuf>,
@@ -34,8 +36,8 @@ pub struct Faults {
 
 impl Faults {
     /// None yet.
-    pub fn new(random: Random) -> Self {
-        Self { random, last: Vec::new(), fillers: Vec::new(), recovered_at: None }
+    pub fn new(random: Random, programs: &Programs) -> Self {
+        Self { random, programs: programs.clone(), last: Vec::new(), fillers: Vec::new(), recovered_at: None }
     }
 
     /// Makes it happen; says what it was.
@@ -77,24 +79,25 @@ impl Faults {
             Fault::Start { .. } => {
                 for node in &struck {
                     if !cluster.nodes[*node].process.is_running() {
-                        cluster.nodes[*node].process.kill()?;
                         cluster.start(*node)?;
                     }
                 }
             }
-            Fault::Roll { to, .. } => upgrade::roll(cluster, &struck, *to).await?,
-            Fault::RollbackRefused { text, .. } => upgrade::rollback_refused(cluster, &struck, text).await?,
+            Fault::Roll { to, .. } => upgrade::roll(cluster, &self.programs, &struck, *to).await?,
+            Fault::RollbackRefused { text, .. } => {
+                upgrade::rollback_refused(cluster, &self.programs, &struck, text).await?
+            }
             Fault::Pause { .. } => each(&struck, |node| cluster.nodes[node].process.pause())?,
             Fault::Resume { .. } => each(&struck, |node| cluster.nodes[node].process.resume())?,
             Fault::Wipe { .. } => each(&struck, |node| cluster.wipe(node))?,
             Fault::Isolate { clients, .. } => {
                 for node in &struck {
-                    let others = (0..cluster.nodes.len()).filter(|other| !struck.contains(other)).map(Place::Node);
-                    let mut places: Vec<Place> = others.chain([Place::Store]).collect();
-                    places.extend(clients.then_some(Place::Clients));
+                    let others = (0..cluster.nodes.len()).filter(|other| !struck.contains(other)).map(Host::Node);
+                    let mut places: Vec<Host> = others.chain([Host::Store]).collect();
+                    places.extend(clients.then_some(Host::Clients));
                     for place in places {
-                        cluster.net.cut(Place::Node(*node), place)?;
-                        cluster.net.cut(place, Place::Node(*node))?;
+                        cluster.net.cut(Host::Node(*node), place)?;
+                        cluster.net.cut(place, Host::Node(*node))?;
                     }
                 }
             }
@@ -112,25 +115,24 @@ impl Faults {
             Fault::Heal => cluster.net.heal()?,
             Fault::DiskFull { .. } => {
                 for node in &struck {
-                    let home = cluster.nodes[*node].data.parent().context("a node's data has a folder")?.to_owned();
-                    self.fillers.push(fill(&home.join(FILLER))?);
+                    self.fillers.push(fill(&cluster.nodes[*node].data_dir().join(FILLER))?);
                 }
             }
             Fault::DiskFree { .. } => self.free()?,
             Fault::DiskSlow { ms, .. } => each(&struck, |node| {
-                let told = cluster.nodes[node].told.as_mut().context("no library is preloaded")?;
-                told.set_fsync_delay(*ms)
+                let shim = cluster.nodes[node].shim.as_mut().context("no library is preloaded")?;
+                shim.set_fsync_delay(*ms)
             })?,
             Fault::Clock { seconds, .. } => each(&struck, |node| {
-                let told = cluster.nodes[node].told.as_mut().context("no library is preloaded")?;
-                told.set_clock_offset(*seconds)
+                let shim = cluster.nodes[node].shim.as_mut().context("no library is preloaded")?;
+                shim.set_clock_offset(*seconds)
             })?,
             Fault::StoreDown => cluster.store.set(Mode::Refuse)?,
             Fault::StoreHangs => cluster.store.set(Mode::Hang)?,
             Fault::StoreSlow { ms } => cluster.store.set(Mode::Slow(Duration::from_millis(*ms)))?,
             Fault::StoreFails { percent } => cluster.store.fail(*percent)?,
             Fault::StoreThrottles => cluster.store.throttle()?,
-            Fault::StoreOk => cluster.store.well(),
+            Fault::StoreOk => cluster.store.heal(),
             Fault::MovePrimary { apart, to } => return self.move_primary(cluster, *apart, to.as_deref()).await,
             Fault::Cure => self.cure(cluster)?,
             Fault::Rest => shared.rest.store(true, Ordering::SeqCst),
@@ -139,12 +141,14 @@ impl Faults {
                 let lost = self.nodes(cluster, lost, &[]).await?;
                 let at = *struck.first().context("nobody to ask")?;
                 self.recovered_at = Some(shared.now());
-                operator::recover(cluster, at, &lost).await?;
+                operator::recover(cluster, &self.programs.netsy, at, &lost).await?;
             }
             Fault::Voters { within, .. } => checks::voters(cluster, &struck, *within).await?,
             Fault::Says { place, text, within, .. } => checks::says(cluster, &struck, place, text, *within).await?,
             Fault::SaysNot { place, text, .. } => checks::says_not(cluster, &struck, place, text).await?,
-            Fault::Renew { within, .. } => cluster.renew(&struck, Duration::from_secs_f64(*within)).await?,
+            Fault::Renew { within, .. } => {
+                crate::connection::renew(cluster, &struck, Duration::from_secs_f64(*within)).await?
+            }
             Fault::Serves { within } => return checks::serves(shared, *within).await,
             Fault::Halted { seconds } => checks::halted(shared, *seconds).await?,
         }
@@ -158,18 +162,16 @@ impl Faults {
     /// Puts everything right.
     pub fn cure(&mut self, cluster: &mut Cluster) -> Result<()> {
         cluster.net.heal()?;
-        cluster.store.well();
+        cluster.store.heal();
         self.free()?;
         for node in 0..cluster.nodes.len() {
             let one = &mut cluster.nodes[node];
             one.process.resume()?;
-            if let Some(told) = &mut one.told {
-                told.set_fsync_delay(0)?;
-                told.set_clock_offset(0.0)?;
+            if let Some(shim) = &mut one.shim {
+                shim.set_fsync_delay(0)?;
+                shim.set_clock_offset(0.0)?;
             }
             if !one.process.is_running() {
-                // One that has ended by itself is waited for.
-                one.process.kill()?;
                 cluster.start(node)?;
             }
         }
@@ -188,20 +190,20 @@ impl Faults {
         Ok(())
     }
 
-    async fn places(&mut self, cluster: &mut Cluster, who: &str, named: &[Place]) -> Result<Vec<Place>> {
+    async fn places(&mut self, cluster: &mut Cluster, who: &str, named: &[Host]) -> Result<Vec<Host>> {
         match who {
-            "store" => Ok(vec![Place::Store]),
-            "clients" => Ok(vec![Place::Clients]),
+            "store" => Ok(vec![Host::Store]),
+            "clients" => Ok(vec![Host::Clients]),
             who => {
                 let nodes = self.nodes(cluster, who, named).await?;
                 self.last.clone_from(&nodes);
-                Ok(nodes.into_iter().map(Place::Node).collect())
+                Ok(nodes.into_iter().map(Host::Node).collect())
             }
         }
     }
 
     /// Those that are meant.
-    pub async fn nodes(&mut self, cluster: &mut Cluster, who: &str, named: &[Place]) -> Result<Vec<usize>> {
+    pub async fn nodes(&mut self, cluster: &mut Cluster, who: &str, named: &[Host]) -> Result<Vec<usize>> {
         let mut all = Vec::new();
         for who in who.split('+') {
             all.extend(self.some(cluster, who, named).await?);
@@ -211,7 +213,7 @@ impl Faults {
         Ok(all)
     }
 
-    async fn some(&mut self, cluster: &mut Cluster, who: &str, named: &[Place]) -> Result<Vec<usize>> {
+    async fn some(&mut self, cluster: &mut Cluster, who: &str, named: &[Host]) -> Result<Vec<usize>> {
         let all = 0..cluster.nodes.len();
         let mut any = |of: Vec<usize>| -> Result<Vec<usize>> {
             ensure!(!of.is_empty(), "there is no node that is {who:?}");
@@ -221,7 +223,7 @@ impl Faults {
             "all" => all.collect(),
             "none" => Vec::new(),
             "last" => self.last.clone(),
-            "rest" => all.filter(|node| !named.contains(&Place::Node(*node))).collect(),
+            "rest" => all.filter(|node| !named.contains(&Host::Node(*node))).collect(),
             "stopped" => all.filter(|node| !cluster.nodes[*node].process.is_running()).collect(),
             "any" => {
                 let running = all.filter(|node| cluster.nodes[*node].process.is_running()).collect();
@@ -294,9 +296,9 @@ pub async fn primary(cluster: &Cluster) -> Result<usize> {
 /// Asks the Primary to make another node Primary, by etcd's MoveLeader.
 pub async fn hand_over(cluster: &Cluster, from: usize, to: usize) -> Result<()> {
     let asked = async {
-        let client = crate::cluster::connect(cluster.nodes[to].view.address).await?;
+        let client = crate::connection::connect(cluster.nodes[to].view.address).await?;
         let target_id = client.status().await?.header.context("a status without a header")?.member_id;
-        let client = crate::cluster::connect(cluster.nodes[from].view.address).await?;
+        let client = crate::connection::connect(cluster.nodes[from].view.address).await?;
         client.maintenance().move_leader(MoveLeaderRequest { target_id }).await?;
         anyhow::Ok(())
     };

@@ -3,7 +3,7 @@
 use crate::record::Recorder;
 use anyhow::{Result, bail};
 use netsy_api::etcdserverpb as pb;
-use netsy_e2e::ops;
+use netsy_harness::ops;
 use netsy_history::{Answer, Outcome, Request};
 
 /// Its id.

@@ -8,14 +8,14 @@
 //!   done and seen is judged.
 
 use crate::clients::Clients;
-use crate::cluster::NodeView;
 use crate::record::{Recorder, Shared, UNITS_PER_SECOND};
 use crate::run::{assemble, last_client, last_look, longest_pause};
 use crate::scenario::Workload;
-use crate::{kept, tls};
+use crate::{connection, kept};
 use anyhow::{Context, Result, bail, ensure};
-use netsy_e2e::ops;
-use netsy_e2e::random::Random;
+use netsy_harness::NodeView;
+use netsy_harness::ops;
+use netsy_harness::random::Random;
 use netsy_history::{Op, Outcome, Refusal, Report, Request};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -34,18 +34,18 @@ pub struct LoadArgs {
     #[arg(long, required = true, value_delimiter = ',')]
     endpoints: Vec<String>,
     #[command(flatten)]
-    files: tls::Files,
+    files: connection::Files,
 }
 
 /// Until told to end, or nobody is left to tell.
 pub async fn run(args: LoadArgs) -> Result<()> {
-    args.files.show()?;
+    args.files.install()?;
     let mut nodes = Vec::new();
     for endpoint in &args.endpoints {
         let host = endpoint.strip_prefix("https://").unwrap_or(endpoint);
         let address = host.to_socket_addrs().with_context(|| format!("--endpoints: {endpoint}"))?.next();
         let address = address.with_context(|| format!("--endpoints: {endpoint} has no address"))?;
-        nodes.push(NodeView { address, life: Arc::default() });
+        nodes.push(NodeView { address, starts: Arc::default() });
     }
     // Compactions by the age of what was written are the cluster's own.
     let workload = Workload { clients: 12, compactions: false, ..Workload::default() };
@@ -60,7 +60,7 @@ pub async fn run(args: LoadArgs) -> Result<()> {
         match words[..] {
             ["put", key, value] => shared.add(of_another(key, value)),
             ["started", node] => {
-                shared.nodes[number(node, &shared)?].life.fetch_add(1, Ordering::SeqCst);
+                shared.nodes[number(node, &shared)?].starts.fetch_add(1, Ordering::SeqCst);
             }
             ["look"] => {
                 let now = shared.now();

@@ -1,7 +1,7 @@
 //! What the nodes' logs say that they should not.
 
-use crate::cluster::{Cluster, name};
 use anyhow::{Result, bail};
+use netsy_harness::{Cluster, name};
 use netsy_history::Bump;
 use std::collections::BTreeMap;
 

@@ -9,31 +9,27 @@
 mod bench;
 mod checks;
 mod clients;
-mod cluster;
+mod connection;
 mod faults;
 mod kept;
 mod load;
 mod logs;
-mod net;
 mod operator;
-mod process;
-mod proxy;
 mod record;
 mod run;
 mod scenario;
-mod shim;
+mod setup;
 mod steady;
-mod store;
-mod tls;
 mod upgrade;
 mod watcher;
 mod workload;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Parser, Subcommand};
-use cluster::Programs;
+use netsy_harness::net;
 use run::{Plan, Verdict};
 use scenario::{Scenario, ServerKind, StoreKind};
+use setup::Programs;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -216,7 +212,7 @@ fn run_all(args: &RunArgs) -> Result<Ran> {
     }
     let (mut bad, mut good, mut skipped) = (Vec::new(), 0, 0);
     for (name, number) in wanted.iter().flat_map(|name| (0..args.times).map(move |number| (name, number))) {
-        let seed = args.seed.unwrap_or_else(netsy_e2e::random::Random::seed_of_run) + u64::from(number);
+        let seed = args.seed.unwrap_or_else(netsy_harness::random::Random::seed_of_run) + u64::from(number);
         let (ran, why) = run_apart(name, seed, args)?;
         match ran {
             Ran::Good => good += 1,
@@ -309,7 +305,7 @@ fn store_name(store: StoreKind) -> &'static str {
 fn run_one(name: &str, args: &RunArgs, isolation: net::Isolation) -> Result<Ran> {
     let mut scenario = Scenario::read(&args.common.scenarios.join(format!("{name}.json")))?;
     scenario.store = args.store.unwrap_or(scenario.store);
-    let seed = args.seed.unwrap_or_else(netsy_e2e::random::Random::seed_of_run);
+    let seed = args.seed.unwrap_or_else(netsy_harness::random::Random::seed_of_run);
     let server = if args.server == ServerKind::Etcd { " --server etcd" } else { "" };
     let nodes = args.nodes.map(|nodes| format!(" --nodes {nodes}")).unwrap_or_default();
     let store = args.store.map(|store| format!(" --store {}", store_name(store))).unwrap_or_default();

@@ -1,15 +1,16 @@
 //! Every operation of every client, as it was sent and answered.
 
-use crate::cluster::{NodeView, connect};
-use netsy_api::etcdserverpb::ResponseHeader;
-use netsy_e2e::Client;
-use netsy_history::{Answer, Done, Op, Outcome, Refusal, Request};
+use crate::connection::connect;
+use netsy_harness::Client;
+use netsy_harness::NodeView;
+use netsy_harness::record::{outcome_of, send};
+use netsy_history::{Op, Outcome, Request};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use tonic::{Code, Status};
+use tonic::Status;
 
 /// Units of all times.
 pub const UNITS_PER_SECOND: u64 = 1_000_000;
@@ -143,7 +144,7 @@ impl Recorder {
     /// Asks a node. `None`: it was not sent, as there is no connection, or none any more.
     pub async fn ask(&mut self, node: usize, request: Request) -> Option<Outcome> {
         let client = self.connection(node).await?;
-        let life = &self.shared.nodes[node].life;
+        let life = &self.shared.nodes[node].starts;
         let (life_before, invoked) = (life.load(Ordering::SeqCst), self.shared.now());
         let answer = tokio::time::timeout(self.timeout, send(&client, &request)).await;
         let (returned, life_after) = (self.shared.now(), life.load(Ordering::SeqCst));
@@ -172,30 +173,6 @@ impl Recorder {
         let outcome = op.outcome.clone();
         self.shared.add(op);
         Some(outcome)
-    }
-}
-
-async fn send(client: &Client, request: &Request) -> Result<Done, Status> {
-    fn done(header: Option<ResponseHeader>, answer: impl Into<Answer>) -> Result<Done, Status> {
-        let header = header.ok_or_else(|| Status::internal("an answer without a header"))?;
-        Ok(Done { revision: header.revision, answer: answer.into() })
-    }
-    macro_rules! ask {
-        ($call:expr) => {{
-            let mut answer = $call.await?;
-            done(answer.header.take(), answer)
-        }};
-    }
-    match request {
-        Request::Put(put) => ask!(client.try_put(put.clone())),
-        Request::DeleteRange(delete) => ask!(client.delete_range(delete.clone())),
-        Request::Txn(txn) => ask!(client.txn(txn.clone())),
-        Request::Range(range) => ask!(client.range(range.clone())),
-        Request::LeaseGrant { id, ttl } => ask!(client.try_grant(*ttl, *id)),
-        Request::LeaseRevoke { id } => ask!(client.revoke(*id)),
-        Request::LeaseKeepAlive { id } => ask!(client.keep_alive(*id)),
-        Request::LeaseTimeToLive { id, .. } => ask!(client.time_to_live(*id)),
-        Request::Compact { revision } => ask!(client.compact(*revision, false)),
     }
 }
 
@@ -233,35 +210,12 @@ fn told(status: &Status) -> String {
     }
 }
 
-/// Only what is said before anything is done is sure; everything else may have been done.
-fn outcome_of(status: &Status) -> Outcome {
-    if let Some(refusal) = Refusal::of_error(status.message()) {
-        return Outcome::Refused(refusal);
-    }
-    match status.code() {
-        Code::InvalidArgument | Code::FailedPrecondition | Code::Unimplemented => {
-            Outcome::Refused(Refusal::Other(status.to_string()))
-        }
-        Code::ResourceExhausted if status.message().starts_with("etcdserver: ") => {
-            Outcome::Refused(Refusal::Other(status.to_string()))
-        }
-        _ => Outcome::Unknown,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use hyper_util::rt::TokioIo;
     use tokio::net::TcpStream;
     use tonic::transport::Endpoint;
-
-    #[test]
-    fn after_what_clients_take_for_undone_nothing_may_have_happened() {
-        let outcome = |text: &str| outcome_of(&Status::unavailable(text));
-        assert!(matches!(outcome("etcdserver: leader changed"), Outcome::Refused(_)));
-        assert_eq!(outcome("etcdserver: request timed out, possibly due to previous leader failure"), Outcome::Unknown);
-    }
 
     #[tokio::test]
     async fn a_connection_that_takes_too_long_has_sent_nothing() {

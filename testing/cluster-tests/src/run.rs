@@ -1,19 +1,21 @@
 //! One run of one scenario: start, load, faults, cure, last reads, judgement.
 
 use crate::clients::Clients;
-use crate::cluster::{Cluster, Programs, connect, name};
+use crate::connection::connect;
 use crate::faults::Faults;
 use crate::kept;
 use crate::logs;
-use crate::net::Isolation;
 use crate::record::{Recorder, Shared, UNITS_PER_SECOND};
 use crate::scenario::{Fault, Scenario, ServerKind};
+use crate::setup::{self, Programs};
 use crate::watcher::is_of_everything;
 use crate::workload::read_all;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use netsy_api::etcdserverpb::{HashKvRequest, LeaseLeasesRequest};
-use netsy_e2e::ops;
-use netsy_e2e::random::Random;
+use netsy_harness::net::Isolation;
+use netsy_harness::ops;
+use netsy_harness::random::Random;
+use netsy_harness::{Cluster, name};
 use netsy_history::{History, Log, NodeState, Outcome, Report, Request, Rules, Step, Told, WatchRecord, steps};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -70,7 +72,7 @@ pub async fn run(scenario: &Scenario, plan: &Plan) -> Result<Verdict> {
     if let Some(why) = skipped(&scenario, plan) {
         return Ok(Verdict::Skipped(why));
     }
-    let mut cluster = Cluster::new(plan.kind, &plan.programs, &scenario, &plan.isolation, &plan.data_root).await?;
+    let mut cluster = setup::cluster(plan.kind, &plan.programs, &scenario, &plan.isolation, &plan.data_root).await?;
     let done = attempt(&scenario, plan, &mut cluster).await;
     if plan.keep {
         eprintln!("    files are kept in {}", cluster.keep().display());
@@ -82,7 +84,7 @@ pub async fn run(scenario: &Scenario, plan: &Plan) -> Result<Verdict> {
     };
     let mut text = format!("{wrong}\n{figures}\n");
     for node in &cluster.nodes {
-        text += &format!("--- the end of {}:\n{}\n", node.process.log().display(), node.process.log_tail(3000));
+        text += &format!("--- the end of {}:\n{}\n", node.process.log().display(), node.process.log_tail());
     }
     let folder = cluster.keep();
     std::fs::write(folder.join("report.txt"), &text)?;
@@ -115,7 +117,7 @@ fn skipped(scenario: &Scenario, plan: &Plan) -> Option<String> {
 
 async fn attempt(scenario: &Scenario, plan: &Plan, cluster: &mut Cluster) -> Result<(Report, String)> {
     let mut random = Random::new(plan.seed);
-    let mut faults = Faults::new(random.fork());
+    let mut faults = Faults::new(random.fork(), &plan.programs);
     let first = faults.nodes(cluster, &scenario.starts, &[]).await?;
     cluster.start_some(&first).await?;
     let shared = Shared::new(cluster.views());
@@ -179,7 +181,7 @@ async fn attempt(scenario: &Scenario, plan: &Plan, cluster: &mut Cluster) -> Res
     let figures = format!("{figures}{}{}", unknown_texts(&shared), logs::troubles(cluster));
     report.extend(history.check());
     if plan.keep || !report.is_empty() {
-        dump(&history, &cluster.folder().join("history.txt"))?;
+        dump(&history, &cluster.directory().join("history.txt"))?;
     }
     ensure!(
         !scenario.expect.no_failures || waits.failed == 0,

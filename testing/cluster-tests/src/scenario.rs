@@ -1,6 +1,7 @@
 //! A scenario: topology, workload and faults, as data (`scenarios/*.json`).
 
 use anyhow::{Context, Result, ensure};
+pub use netsy_harness::{Kind as ServerKind, StoreKind};
 use serde::Deserialize;
 use std::path::Path;
 
@@ -75,16 +76,6 @@ fn all() -> Who {
     "all".into()
 }
 
-/// What is tested.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, clap::ValueEnum)]
-#[serde(rename_all = "snake_case")]
-pub enum ServerKind {
-    /// What this project builds.
-    Netsy,
-    /// A real etcd, to check the tests themselves.
-    Etcd,
-}
-
 /// Which netsy binary a node runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -94,19 +85,6 @@ pub enum Build {
     Current,
     /// The last release (`scripts/build-released`).
     Released,
-}
-
-/// Where netsy keeps its objects.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, clap::ValueEnum)]
-#[serde(rename_all = "snake_case")]
-pub enum StoreKind {
-    /// A folder that all nodes share.
-    #[default]
-    File,
-    /// The project's own S3 look-alike, which can fail in more ways.
-    Fake,
-    /// SeaweedFS (scripts/tools.sh).
-    Seaweedfs,
 }
 
 /// Clients and what they do.

@@ -2,7 +2,7 @@
 //! the next node where one does not take a request, and measures how long it had to wait.
 
 use crate::record::{Recorder, Shared};
-use netsy_e2e::ops;
+use netsy_harness::ops;
 use netsy_history::{Outcome, Request};
 use std::sync::Arc;
 use std::time::{Duration, Instant};

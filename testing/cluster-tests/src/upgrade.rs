@@ -1,31 +1,32 @@
 //! Moves nodes between the released and the current binary.
 
-use crate::cluster::{Cluster, name};
 use crate::scenario::Build;
+use crate::setup::Programs;
 use anyhow::{Result, ensure};
+use netsy_harness::{Cluster, name};
 use std::time::Duration;
 
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Restarts the nodes on `build`, one at a time.
-pub async fn roll(cluster: &mut Cluster, nodes: &[usize], build: Build) -> Result<()> {
+pub async fn roll(cluster: &mut Cluster, programs: &Programs, nodes: &[usize], build: Build) -> Result<()> {
     for &node in nodes {
         if cluster.nodes[node].process.is_running() {
             cluster.stop(node, false).await?;
         }
-        cluster.nodes[node].process.set_program(cluster.programs.of(build)?);
+        cluster.nodes[node].set_program(programs.of(build)?)?;
         cluster.start_some(&[node]).await?;
     }
     Ok(())
 }
 
 /// Checks that the released binary logs `text` and exits with an error on each of these stopped nodes.
-pub async fn rollback_refused(cluster: &mut Cluster, nodes: &[usize], text: &str) -> Result<()> {
+pub async fn rollback_refused(cluster: &mut Cluster, programs: &Programs, nodes: &[usize], text: &str) -> Result<()> {
     for &node in nodes {
+        let log_start = std::fs::read(cluster.nodes[node].process.log())?.len();
+        cluster.nodes[node].set_program(programs.of(Build::Released)?)?;
+        cluster.start(node)?;
         let process = &mut cluster.nodes[node].process;
-        let log_start = std::fs::read(process.log())?.len();
-        process.set_program(cluster.programs.of(Build::Released)?);
-        process.start(&cluster.net)?;
         let status = process.wait(REFUSAL_TIMEOUT).await?;
         let log = std::fs::read(process.log())?;
         let log = String::from_utf8_lossy(&log[log_start..]);

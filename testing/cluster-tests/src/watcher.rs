@@ -1,12 +1,12 @@
 //! Watchers that go on, at the same node or another, from where their stream broke.
 
-use crate::cluster::connect;
+use crate::connection::connect;
 use crate::record::Shared;
 use bytes::Bytes;
 use netsy_api::etcdserverpb as pb;
 use netsy_api::etcdserverpb::watch_request::RequestUnion;
-use netsy_e2e::random::Random;
-use netsy_e2e::{WatchStream, ops};
+use netsy_harness::random::Random;
+use netsy_harness::{WatchStream, ops};
 use netsy_history::{Told, WatchMessage, WatchRecord, WatchSession};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};

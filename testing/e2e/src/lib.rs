@@ -7,22 +7,61 @@
 //!
 //! Functions here panic where something is not as a test needs it: a panic is how a test fails.
 //!
-//! Start reading at [`Server`] and [`Client`]; the crash test at [`crash::run`].
+//! Servers and clients come from [`netsy_harness`]. The crash test starts at [`crash::run`].
 
-pub mod arguments;
 pub mod browser;
-pub mod client;
 pub mod crash;
 pub mod etcdctl;
 pub mod nodes;
-pub mod ops;
-pub mod ports;
-pub mod random;
 pub mod raw_grpc;
 pub mod raw_h2;
-pub mod server;
-pub mod watch;
 
-pub use client::Client;
-pub use server::{Kind, Options, Server};
-pub use watch::WatchStream;
+use std::time::{Duration, Instant};
+
+pub use netsy_harness::{Client, Kind, Options, Server, WatchStream, client, http, ops, ports, random, server, watch};
+
+/// Returns from a test unless netsy is the server under test.
+#[macro_export]
+macro_rules! netsy_only {
+    () => {
+        if $crate::Kind::under_test() != $crate::Kind::Netsy {
+            return;
+        }
+    };
+}
+
+/// Retries `attempt` until it succeeds. After `seconds` it panics with the last error.
+pub async fn retry<T>(seconds: u64, mut attempt: impl AsyncFnMut() -> Result<T, String>) -> T {
+    let start = Instant::now();
+    loop {
+        match attempt().await {
+            Ok(value) => return value,
+            Err(error) => assert!(start.elapsed().as_secs() < seconds, "after {seconds} s: {error}"),
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// Polls `condition` until it holds, for at most a minute.
+pub async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
+    retry(60, async || condition().then_some(()).ok_or_else(|| format!("still waiting for {what}"))).await;
+}
+
+/// Waits for a line of the server's log that contains all of `texts`, and returns the last such line.
+pub async fn logged(server: &Server, seconds: u64, texts: &[&str]) -> String {
+    retry(seconds, async || {
+        let log = server.log_tail();
+        let line = log.lines().rfind(|line| texts.iter().all(|text| line.contains(text)));
+        line.map(str::to_owned).ok_or_else(|| format!("{texts:?} is not in the log:\n{log}"))
+    })
+    .await
+}
+
+/// Waits until the response to an HTTP GET on the client port contains `text`, and returns it.
+pub async fn served(server: &Server, seconds: u64, path: &str, text: &str) -> String {
+    retry(seconds, async || match http::get(server.address(), path).await {
+        Ok(response) if response.contains(text) => Ok(response),
+        other => Err(format!("{text:?} is not in {path}: {other:?}")),
+    })
+    .await
+}

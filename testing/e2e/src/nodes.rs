@@ -1,50 +1,48 @@
-//! A cluster of real processes on loopback, with one folder as its object store.
+//! A harness cluster with a file store, and the operator's view of it.
 
-use crate::server::{Options, Server};
+use crate::retry;
+use netsy_harness::net::Net;
+use netsy_harness::{Cluster, Directory, Kind, Server, Spec, Store, name};
+use serde_json::Value;
 use std::path::{Path, PathBuf};
 
-const ARGS: &str = "server\n--config={config}\n--data-dir={data}/node\n--bind-client={client}\n--bind-peer={peer}\n\
-                    --bind-health={health}\n";
+const STORE: &str = "objects";
 
 /// Nodes n1, n2, … and what they share. Dropping it kills them.
 pub struct Nodes {
-    servers: Vec<Server>,
-    store: tempfile::TempDir,
+    cluster: Cluster,
 }
 
 impl Nodes {
-    /// Nodes that are not started yet. `settings` are further lines of the cluster file.
+    /// Nodes that are not started yet. `settings` are further members of the cluster file's JSON object.
     pub fn new(count: usize, settings: &str) -> Self {
-        Self::with(count, settings, |_| vec!["--insecure-loopback-only".to_owned()])
+        let mut spec = Spec::new(Kind::Netsy, &Kind::Netsy.program(), count);
+        spec.config = format!(r#"{{ {settings} "cluster_id": "e2e" }}"#).parse::<Value>().expect("the settings");
+        let directory = Directory::temporary_in(&std::env::temp_dir()).expect("the cluster's directory");
+        let store = Store::File(directory.path().join(STORE));
+        Self { cluster: Cluster::new(&spec, directory, Net::loopback(), store).expect("a cluster") }
     }
 
-    /// The same with what each node gets as further arguments.
+    /// The same, with each node's own arguments in place of `--insecure-loopback-only`.
     pub fn with(count: usize, settings: &str, arguments: impl Fn(&str) -> Vec<String>) -> Self {
-        let store = tempfile::tempdir().expect("make a folder for the object store");
-        let path = store.path().join("objects").display().to_string();
-        let config = format!(
-            "{{\n\"cluster_id\": \"e2e\",\n\"storage\": {{ \"provider\": \"file\", \"path\": {path:?} }},\n{settings}\n}}"
-        );
-        let servers = (1..=count).map(|number| {
-            let name = format!("n{number}");
-            let mut extra_args = vec![format!("--node-id={name}")];
-            extra_args.extend(arguments(&name));
-            Server::new(Options { template: Some((ARGS, config.clone())), extra_args, ..Options::default() })
-        });
-        Self { servers: servers.collect(), store }
+        let mut nodes = Self::new(count, settings);
+        for (index, node) in nodes.cluster.nodes.iter_mut().enumerate() {
+            node.options_mut().extra_args.splice(1.., arguments(&name(index)));
+        }
+        nodes
     }
 
     /// Starts all at once and waits until all answer.
     pub async fn start(&mut self) {
         self.spawn();
-        for server in &mut self.servers {
+        for server in &mut self.cluster.nodes {
             server.await_ready().await;
         }
     }
 
     /// Starts all that do not run and does not wait.
     pub fn spawn(&mut self) {
-        for server in self.servers.iter_mut() {
+        for server in self.cluster.nodes.iter_mut() {
             if !server.is_running() {
                 server.spawn();
             }
@@ -53,33 +51,33 @@ impl Nodes {
 
     /// kill -9 to all.
     pub fn kill_all(&mut self) {
-        self.servers.iter_mut().for_each(Server::kill);
+        self.cluster.nodes.iter_mut().for_each(Server::kill);
     }
 
     /// The node n`number`.
     pub fn node(&mut self, number: usize) -> &mut Server {
-        &mut self.servers[number - 1]
+        &mut self.cluster.nodes[number - 1]
     }
 
     /// `--endpoints` of all nodes.
     pub fn endpoints(&self) -> String {
-        let addresses: Vec<&str> = self.servers.iter().map(Server::address).collect();
+        let addresses: Vec<&str> = self.cluster.nodes.iter().map(Server::address).collect();
         addresses.join(",")
     }
 
     /// Where the objects are.
     pub fn store(&self) -> PathBuf {
-        self.store.path().join("objects")
+        self.folder().join(STORE)
     }
 
     /// A folder of the test's own beside them.
     pub fn folder(&self) -> &Path {
-        self.store.path()
+        self.cluster.directory()
     }
 
     /// Runs an operator's command against node n`number`; gives what it printed.
     pub fn command(&self, number: usize, args: &[&str]) -> Result<String, String> {
-        let server = &self.servers[number - 1];
+        let server = &self.cluster.nodes[number - 1];
         let mut all = args.to_vec();
         all.extend(["--endpoints", server.address()]);
         server.command(&all)
@@ -87,44 +85,36 @@ impl Nodes {
 
     /// Runs the program; gives what it printed.
     pub fn program(&self, args: &[&str]) -> Result<String, String> {
-        self.servers[0].command(args)
+        self.cluster.nodes[0].command(args)
     }
 
     /// The number of the node that n1, or the first that runs, sees as Primary; waits for one.
     pub async fn primary(&mut self) -> usize {
-        for _ in 0..400 {
-            let running = (1..=self.servers.len()).find(|number| self.servers[number - 1].is_running());
-            let number = running.expect("a node runs");
-            let list = self.command(number, &["member", "list"]).unwrap_or_default();
+        retry(30, async || {
+            let running = self.cluster.nodes.iter_mut().position(Server::is_running).expect("a node runs");
+            let list = self.command(running + 1, &["member", "list"])?;
             let primary = list.lines().next().and_then(|line| line.split_once("Primary n"));
             let found = primary.and_then(|(_, rest)| rest.split(',').next()?.parse::<usize>().ok());
             // One that a test killed may still be taken for it.
-            if let Some(found) = found.filter(|found| self.servers[found - 1].is_running()) {
-                return found;
-            }
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-        }
-        panic!("no Primary in time");
+            found.filter(|found| self.node(*found).is_running()).ok_or_else(|| format!("no Primary: {list}"))
+        })
+        .await
     }
 
     /// Waits until as many vote as `member list` of node n`number` shows.
     pub async fn await_voters(&mut self, number: usize, voters: usize) {
-        let mut list = String::new();
-        for _ in 0..400 {
-            list = self.command(number, &["member", "list"]).unwrap_or_default();
-            let voting = |line: &&str| line.contains("  voter  ") || line.contains("  Primary  ");
-            if list.lines().filter(voting).count() == voters {
-                return;
-            }
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-        }
-        panic!("{voters} voters were to be, this is seen:\n{list}");
+        retry(30, async || {
+            let list = self.command(number, &["member", "list"])?;
+            let voting = list.lines().filter(|line| line.contains("  voter  ") || line.contains("  Primary  "));
+            if voting.count() == voters { Ok(()) } else { Err(format!("expected {voters} voters:\n{list}")) }
+        })
+        .await;
     }
 }
 
 /// Edits a JSON object in a file store as an operator would: as schema 2, which has no checksum.
-pub fn edit_object(path: &Path, edit: impl FnOnce(&mut serde_json::Value)) {
-    let mut object: serde_json::Value = serde_json::from_slice(&std::fs::read(path).expect("read")).expect("JSON");
+pub fn edit_object(path: &Path, edit: impl FnOnce(&mut Value)) {
+    let mut object: Value = serde_json::from_slice(&std::fs::read(path).expect("read")).expect("JSON");
     object.as_object_mut().expect("an object").remove("checksum");
     object["schema_version"] = 2.into();
     edit(&mut object);

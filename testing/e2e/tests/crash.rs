@@ -94,5 +94,5 @@ fn crashfs() -> PathBuf {
 #[tokio::test]
 async fn a_server_that_forgets_is_found_out() {
     let wrong = run(Plan { kills: 10, forget_after: Some(6), ..plan() }).await.expect_err("the loss went unnoticed");
-    assert!(wrong.contains("went back from revision") || wrong.contains("is lost"), "{wrong}");
+    assert!(wrong.contains("LostWrite") || wrong.contains("before the first"), "{wrong}");
 }

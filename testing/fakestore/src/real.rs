@@ -3,6 +3,7 @@
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -40,7 +41,8 @@ fn tool(name: &str, path: &str) -> PathBuf {
         Some(tools) => PathBuf::from(tools),
         None => root.join(".tools"),
     };
-    let tool = tools.join(path);
+    // Servers run in their own directory.
+    let tool = std::path::absolute(tools.join(path)).unwrap();
     if !tool.exists() {
         // It may be building them just now (`scripts/test`), and is waited for.
         let installed = Command::new(root.join("scripts/tools.sh")).arg(name).stdout(Stdio::null()).status();
@@ -98,6 +100,13 @@ server.main(sys.argv[1:])
 impl RealServer {
     fn start(name: &'static str, port: u16, dir: tempfile::TempDir, command: &mut Command) -> RealServer {
         let log = File::create(dir.path().join("server.log")).unwrap();
+        // SAFETY: prctl is async-signal-safe. The kernel kills the server when the calling thread exits.
+        unsafe {
+            command.pre_exec(|| match libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) {
+                0 => Ok(()),
+                _ => Err(std::io::Error::last_os_error()),
+            });
+        }
         let child = command
             .env("AWS_ACCESS_KEY_ID", KEY_ID)
             .env("AWS_SECRET_ACCESS_KEY", SECRET)
@@ -108,9 +117,8 @@ impl RealServer {
             .spawn()
             .unwrap_or_else(|e| panic!("{name} cannot be started: {e}"));
         let mut server = RealServer { name, child, port, path: String::new(), dir };
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let give_up = Instant::now() + START_TIMEOUT;
-        while TcpStream::connect_timeout(&address, Duration::from_secs(1)).is_err() {
+        while TcpStream::connect_timeout(&server.address(), Duration::from_secs(1)).is_err() {
             let ended = server.child.try_wait().unwrap();
             assert!(ended.is_none() && Instant::now() < give_up, "{} does not listen: {}", server.name, server.log());
             std::thread::sleep(Duration::from_millis(50));
@@ -122,6 +130,18 @@ impl RealServer {
         std::fs::read_to_string(self.dir.path().join("server.log")).unwrap_or_default()
     }
 
+    /// Fails, with the log, if the server has exited.
+    pub fn check(&mut self) -> Result<(), String> {
+        match self.child.try_wait() {
+            Ok(None) => Ok(()),
+            status => Err(format!("{} exited ({status:?}): {}", self.name, self.log())),
+        }
+    }
+
+    pub fn address(&self) -> SocketAddr {
+        SocketAddr::from((Ipv4Addr::LOCALHOST, self.port))
+    }
+
     /// `http://127.0.0.1:port`, followed by the account for Azurite.
     pub fn endpoint(&self) -> String {
         format!("http://127.0.0.1:{}{}", self.port, self.path)
@@ -129,7 +149,17 @@ impl RealServer {
 
     /// SeaweedFS, which is fit.
     pub fn seaweedfs() -> RealServer {
-        let dir = tempfile::tempdir().unwrap();
+        Self::seaweedfs_with(tempfile::tempdir().unwrap())
+    }
+
+    /// SeaweedFS, with data and a log that stay in `directory`.
+    pub fn seaweedfs_in(directory: &Path) -> RealServer {
+        let mut dir = tempfile::tempdir_in(directory).unwrap();
+        dir.disable_cleanup(true);
+        Self::seaweedfs_with(dir)
+    }
+
+    fn seaweedfs_with(dir: tempfile::TempDir) -> RealServer {
         let [s3, master, volume, filer, admin, iceberg] = free_ports();
         let mut command = Command::new(tool("seaweedfs", "bin/weed"));
         command.args(["mini", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-admin.ui=false", "-webdav=false"]);
@@ -222,7 +252,7 @@ impl RealServer {
     /// SeaweedFS listens before it can make one.
     fn make_bucket(&self) {
         let give_up = Instant::now() + START_TIMEOUT;
-        while !signed::make_bucket(SocketAddr::from((Ipv4Addr::LOCALHOST, self.port)), BUCKET) {
+        while !signed::make_bucket(self.address(), BUCKET) {
             assert!(Instant::now() < give_up, "{} makes no bucket: {}", self.name, self.log());
             std::thread::sleep(Duration::from_millis(50));
         }

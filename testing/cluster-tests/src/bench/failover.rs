@@ -3,11 +3,11 @@
 use super::Bench;
 use super::pulse::{Pulse, longest, next_acknowledged};
 use super::table::{Goal, Measured, Row};
-use crate::cluster::Cluster;
 use crate::faults::{Faults, hand_over, primary};
 use crate::scenario::ServerKind;
 use anyhow::{Context, Result};
-use netsy_e2e::random::Random;
+use netsy_harness::Cluster;
+use netsy_harness::random::Random;
 use std::time::{Duration, Instant};
 
 /// One write at each node.
@@ -95,7 +95,7 @@ async fn rounds(bench: &Bench, kind: ServerKind, event: Event) -> Result<Measure
     let mut measured = Measured::default();
     let mut cluster = bench.cluster(kind, 3).await?;
     cluster.start_all().await?;
-    let mut faults = Faults::new(Random::new(bench.seed));
+    let mut faults = Faults::new(Random::new(bench.seed), &bench.programs);
     for number in 0..bench.rounds {
         tokio::time::sleep(REST).await;
         let struck = prepare(&mut cluster, event).await?;

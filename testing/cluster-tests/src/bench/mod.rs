@@ -8,12 +8,13 @@ mod restore;
 mod table;
 mod throughput;
 
-use crate::cluster::{Cluster, Programs};
-use crate::net::Isolation;
 use crate::scenario::{Scenario, ServerKind};
+use crate::setup::{self, Programs};
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use failover::Event;
+use netsy_harness::Cluster;
+use netsy_harness::net::Isolation;
 use std::path::PathBuf;
 
 /// What is to be measured, and how.
@@ -87,7 +88,7 @@ impl Bench {
         scenario.store_latency_ms = self.store_latency_ms;
         // As by default: other clusters of this program leave it to their clients.
         scenario.config = serde_json::json!({ "compaction_interval": "5m" });
-        Cluster::new(kind, &self.programs, &scenario, &self.isolation, &self.data_root).await
+        setup::cluster(kind, &self.programs, &scenario, &self.isolation, &self.data_root).await
     }
 }
 

@@ -1,8 +1,9 @@
 //! Writes at a steady beat through every node, whatever becomes of them: what is measured is when one gets through.
 
-use crate::cluster::{NodeView, connect};
+use crate::connection::connect;
 use anyhow::{Context, Result, anyhow};
-use netsy_e2e::{Client, ops};
+use netsy_harness::NodeView;
+use netsy_harness::{Client, ops};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;

@@ -3,12 +3,14 @@
 use super::Bench;
 use super::pulse::{Beat, Pulse, quantile};
 use super::table::{Goal, Measured, Row};
-use crate::cluster::{Cluster, connect};
+use crate::connection::connect;
 use crate::faults::primary;
 use crate::scenario::ServerKind;
 use anyhow::{Context, Result, ensure};
 use netsy_api::etcdserverpb::RangeRequest;
-use netsy_e2e::ops;
+use netsy_api::etcdserverpb::{MemberAddRequest, MemberListRequest, MemberRemoveRequest};
+use netsy_harness::ops;
+use netsy_harness::{Cluster, name};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Stdio;
@@ -55,7 +57,7 @@ pub async fn rows(bench: &Bench) -> Result<Vec<Row>> {
             first_write.values.push(first.as_secs_f64() * 1e3);
             all_nodes.values.push(all.as_secs_f64() * 1e3);
             if bench.remove_aside {
-                cluster.remove_aside()?;
+                std::fs::remove_dir_all(cluster.directory().join(TRASH))?;
             }
         }
     }
@@ -170,7 +172,7 @@ async fn compact(cluster: &Cluster, node: usize) -> Result<()> {
 }
 
 async fn idle(cluster: &Cluster) -> Result<()> {
-    let used = || cluster.nodes.iter().map(|node| node.process.processor_time()).sum::<Result<Duration>>();
+    let used = || cluster.nodes.iter().map(|node| node.process.cpu_time()).sum::<Result<Duration>>();
     let start = Instant::now();
     loop {
         let before = used()?;
@@ -182,6 +184,34 @@ async fn idle(cluster: &Cluster) -> Result<()> {
     }
 }
 
+/// The cluster's subdirectory for discarded databases.
+const TRASH: &str = "trash";
+
+/// Kills a node and moves its database away. Deleting gigabytes would keep the disk busy during the measurement.
+fn move_to_trash(cluster: &mut Cluster, node: usize) -> Result<()> {
+    let trash = cluster.directory().join(TRASH);
+    let node = &mut cluster.nodes[node];
+    node.process.kill()?;
+    std::fs::create_dir_all(&trash)?;
+    Ok(std::fs::rename(node.database_dir(), tempfile::tempdir_in(trash)?.keep().join("data"))?)
+}
+
+/// Lets a node without data rejoin. netsy does that by itself; etcd needs the member removed and added.
+async fn rejoin(cluster: &mut Cluster, node: usize) -> Result<()> {
+    if cluster.kind == ServerKind::Netsy {
+        return Ok(());
+    }
+    let other = (node + 1) % cluster.nodes.len();
+    let mut members = connect(cluster.nodes[other].view.address).await?.cluster();
+    let found = members.member_list(MemberListRequest { linearizable: true }).await?.into_inner().members;
+    let id = found.iter().find(|member| member.name == name(node)).context("the node is not a member")?.id;
+    members.member_remove(MemberRemoveRequest { id }).await?;
+    let peer_ur_ls = vec![format!("http://{}", cluster.nodes[node].peer_address())];
+    members.member_add(MemberAddRequest { peer_ur_ls, is_learner: false }).await?;
+    cluster.nodes[node].options_mut().env.push(("ETCD_INITIAL_CLUSTER_STATE".into(), "existing".into()));
+    Ok(())
+}
+
 /// How long it took, the p99 of writes before and meanwhile in milliseconds, and the slowest ones.
 async fn empty_node(cluster: &mut Cluster, disk: Option<&Path>) -> Result<(Duration, [f64; 2], String)> {
     let primary = primary(cluster).await?;
@@ -189,10 +219,10 @@ async fn empty_node(cluster: &mut Cluster, disk: Option<&Path>) -> Result<(Durat
     let keys = count(cluster, primary).await?;
     compact(cluster, primary).await?;
     idle(cluster).await?;
-    cluster.set_aside(node)?;
-    cluster.let_in_anew(node).await?;
+    move_to_trash(cluster, node)?;
+    rejoin(cluster, node).await?;
     if let Some(disk) = disk {
-        std::os::unix::fs::symlink(disk, &cluster.nodes[node].data)?;
+        std::os::unix::fs::symlink(disk, cluster.nodes[node].database_dir())?;
     }
     // What the steps before left to be written would go to the disk, slowly, in the middle of this one.
     let synced = Command::new("sync").status().await.context("run sync")?;
@@ -237,7 +267,7 @@ async fn empty_cluster(cluster: &mut Cluster) -> Result<(Duration, Duration)> {
     }
     for node in 0..cluster.nodes.len() {
         cluster.stop(node, false).await?;
-        cluster.set_aside(node)?;
+        move_to_trash(cluster, node)?;
     }
     let started = Instant::now();
     for node in 0..cluster.nodes.len() {

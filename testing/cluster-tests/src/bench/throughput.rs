@@ -2,10 +2,10 @@
 
 use super::Bench;
 use super::table::{Goal, Measured, Row};
-use crate::cluster::Cluster;
 use crate::faults::primary;
 use crate::scenario::ServerKind;
 use anyhow::{Context, Result, bail, ensure};
+use netsy_harness::Cluster;
 use serde_json::Value;
 use std::process::Stdio;
 use std::time::Duration;

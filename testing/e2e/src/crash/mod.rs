@@ -1,11 +1,11 @@
-//! The crash test: a server is killed again and again under load, and after each restart everything a client was told
-//! is held against what is there.
+//! The crash test: kills a server repeatedly under load, and after each restart checks every response that clients got
+//! against the recovered state.
 
-pub mod checker;
-pub mod history;
 mod load;
 mod observe;
+pub mod recovery;
 mod run;
 pub mod watch_checker;
 
+pub use load::LONG_TTL;
 pub use run::{Plan, Report, is_netsy, run};

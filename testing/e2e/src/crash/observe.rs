@@ -1,12 +1,13 @@
 //! Looks at a server from outside: its log, its keys, its leases; and keeps watches.
 
-use super::history::Seen;
+use super::load::{call, now};
+use super::recovery::Observation;
 use crate::client::Client;
 use crate::ops;
 use netsy_api::etcdserverpb as pb;
-use netsy_api::mvccpb::{Event, KeyValue};
-use netsy_history::{revision_of, steps};
-use std::collections::BTreeMap;
+use netsy_api::mvccpb::Event;
+use netsy_history::{Answer, Done, Request, WatchMessage, WatchRecord, WatchSession, revision_of, steps};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -15,73 +16,61 @@ const SILENT_AT_MOST: Duration = Duration::from_secs(10);
 /// Keys of one page.
 const PAGE_KEYS: i64 = 1000;
 
-/// Everything at the revision of one read. `from` is the revision after the last one seen before.
-pub async fn observe(client: &Client, from: i64) -> Result<Seen, String> {
-    let leases = leases(client).await?;
-    let head = client
-        .try_get("no such key")
-        .await
-        .map_err(|status| format!("read: {status}"))?
-        .header
-        .map_or(0, |header| header.revision);
-    let log = if head >= from { read_log(client, from, head).await? } else { Vec::new() };
-    let state = read_state(client, head).await?;
-    Ok(Seen { head, log: steps(log), state, leases })
-}
-
-async fn leases(client: &Client) -> Result<BTreeMap<i64, i64>, String> {
-    let listed = client
-        .lease()
-        .lease_leases(pb::LeaseLeasesRequest {})
-        .await
-        .map_err(|status| format!("list leases: {status}"))?;
-    let mut leases = BTreeMap::new();
-    for lease in listed.into_inner().leases {
-        let answer =
-            client.time_to_live(lease.id).await.map_err(|status| format!("time to live of {}: {status}", lease.id))?;
-        // Gone since it was listed.
-        if answer.ttl >= 0 {
-            leases.insert(lease.id, answer.granted_ttl);
-        }
-    }
-    Ok(leases)
-}
-
-async fn read_log(client: &Client, from: i64, head: i64) -> Result<Vec<Event>, String> {
-    let mut stream = client.watch().await;
-    let created =
-        stream.create(pb::WatchCreateRequest { start_revision: from, prev_kv: true, ..ops::watch_all() }).await;
-    if created.canceled {
-        return Err(format!("a watch from revision {from} was refused: {created:?}"));
-    }
-    let mut events = Vec::new();
-    // What is missing after the silence, the checker will find.
-    while let Some(answer) = stream.next_within(SILENT_AT_MOST).await {
-        if answer.canceled {
-            return Err(format!("a watch from revision {from} was canceled: {answer:?}"));
-        }
-        let reached = answer.events.iter().any(|event| revision_of(event) >= head);
-        events.extend(answer.events.into_iter().filter(|event| revision_of(event) <= head));
-        if reached {
-            break;
-        }
-    }
-    Ok(events)
-}
-
-async fn read_state(client: &Client, revision: i64) -> Result<Vec<KeyValue>, String> {
-    let mut state: Vec<KeyValue> = Vec::new();
-    let mut from = ops::OPEN.to_vec();
+/// Reads all keys, the listed and the `expected` leases, and the log from the revision `from`.
+pub async fn observe(client: &Client, from: i64, expected: BTreeSet<i64>) -> Result<Observation, String> {
+    let mut seen = Observation::default();
+    let mut page = pb::RangeRequest { limit: PAGE_KEYS, ..ops::range(ops::OPEN, ops::OPEN) };
     loop {
-        let request = pb::RangeRequest { revision, limit: PAGE_KEYS, ..ops::range(from.clone(), ops::OPEN) };
-        let page = client.range(request).await.map_err(|status| format!("range at revision {revision}: {status}"))?;
-        let more = page.more;
-        state.extend(page.kvs);
-        match state.last() {
-            Some(last) if more => from = [&last.key[..], b"\0"].concat(),
-            _ => return Ok(state),
+        let done = read(client, Request::Range(page.clone()), &mut seen).await?;
+        let Answer::Range(found) = done.answer else { break };
+        let Some(last) = found.kvs.last().filter(|_| found.more) else { break };
+        page.key = [&last.key[..], b"\0"].concat().into();
+        if page.revision == 0 {
+            page.revision = done.revision;
         }
     }
+    let listed = client.lease().lease_leases(pb::LeaseLeasesRequest {}).await;
+    let listed = listed.map_err(|status| format!("list leases: {status}"))?.into_inner().leases;
+    seen.listed = listed.iter().map(|lease| lease.id).collect();
+    for id in &expected | &seen.listed {
+        read(client, Request::LeaseTimeToLive { id, keys: true }, &mut seen).await?;
+    }
+    seen.head = read(client, Request::Range(ops::get("no such key")), &mut seen).await?.revision;
+    if seen.head >= from {
+        read_log(client, from, &mut seen).await?;
+    }
+    Ok(seen)
+}
+
+async fn read(client: &Client, request: Request, seen: &mut Observation) -> Result<Done, String> {
+    let op = call(client, request).await;
+    let done = op.done().cloned().ok_or_else(|| format!("a read failed: {op}"))?;
+    seen.reads.push(op);
+    Ok(done)
+}
+
+async fn read_log(client: &Client, from: i64, seen: &mut Observation) -> Result<(), String> {
+    let request = pb::WatchCreateRequest { start_revision: from, prev_kv: true, ..ops::watch_all() };
+    let mut stream = client.watch().await;
+    let mut next = Some(stream.create(request.clone()).await);
+    let (mut events, mut messages) = (Vec::new(), Vec::new());
+    while let Some(mut response) = next {
+        if response.canceled {
+            return Err(format!("a watch from revision {from} was canceled: {response:?}"));
+        }
+        let reached = response.events.iter().any(|event| revision_of(event) >= seen.head);
+        // A lease may have expired since the last read. That belongs to the next observation.
+        response.events.retain(|event| revision_of(event) <= seen.head);
+        response.header.iter_mut().for_each(|header| header.revision = header.revision.min(seen.head));
+        events.extend(response.events.clone());
+        messages.push(WatchMessage::of(response, now()));
+        // The checker reports whatever is missing after a silence.
+        next = if reached { None } else { stream.next_within(SILENT_AT_MOST).await };
+    }
+    seen.log = steps(events);
+    let sessions = vec![WatchSession { node: 0, request, messages }];
+    seen.watch = Some(WatchRecord { name: "the log".to_owned(), sessions, whole_to: Some(seen.head) });
+    Ok(())
 }
 
 /// A watch kept by a task until its stream ends.

@@ -1,17 +1,16 @@
 //! The driver: starts, loads, kills, restarts, and has the checkers judge.
 
-use super::checker::Checker;
-use super::history::{Op, Outcome};
 use super::load::{Holdings, Shared, Writer};
 use super::observe::{Watching, observe};
+use super::recovery::Verified;
 use super::watch_checker::WatchChecker;
 use crate::client::Client;
 use crate::ops;
 use crate::random::Random;
-use crate::server::{Kind, Options, Server};
+use crate::server::{Kind, Options, READY_TIMEOUT, Server};
 use netsy_api::etcdserverpb as pb;
 use netsy_api::mvccpb::Event;
-use netsy_history::{Step, revision_of};
+use netsy_history::{Op, Outcome, Step, revision_of};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,7 +22,6 @@ const FAILPOINT_WITHIN: Duration = Duration::from_secs(15);
 /// For a second pass over the same place, which not every run comes to.
 const FAILPOINT_AGAIN_WITHIN: Duration = Duration::from_secs(2);
 const CATCH_UP_WITHIN: Duration = Duration::from_secs(20);
-const READY_WITHIN: Duration = Duration::from_secs(60);
 
 /// What a run does.
 #[derive(Clone, Debug)]
@@ -92,7 +90,7 @@ struct Run {
     plan: Plan,
     random: Random,
     server: Server,
-    checker: Checker,
+    verified: Verified,
     shared: Arc<Shared>,
     life: u32,
     ops: Vec<Op>,
@@ -127,7 +125,7 @@ pub async fn run(plan: Plan) -> Result<Report, String> {
     let mut run = Run {
         random: Random::new(seed),
         server: Server::new(options),
-        checker: Checker::default(),
+        verified: Verified::default(),
         shared: Arc::default(),
         life: 0,
         ops: Vec::new(),
@@ -147,7 +145,7 @@ pub async fn run(plan: Plan) -> Result<Report, String> {
         Ok(()) if run.report.problems.is_empty() => Ok(run.report),
         Ok(()) => Err(format!("NETSY_SEED={seed}: {:#?}", run.report)),
         Err(wrong) => {
-            let folder = run.server.keep_folder().display().to_string();
+            let folder = run.server.keep_directory().display().to_string();
             Err(format!("NETSY_SEED={seed}, life {}, folder {folder}, so far {:?}\n{wrong}", run.life, run.report))
         }
     }
@@ -176,7 +174,7 @@ impl Run {
     /// One start of the server, its work and its end.
     async fn life(&mut self, end: End) -> Result<(), String> {
         self.life += 1;
-        self.prepare_data()?;
+        self.prepare_data();
         self.server.spawn();
         if let End::KillAtStart = end {
             tokio::time::sleep(Duration::from_micros(self.random.below(60_000))).await;
@@ -186,7 +184,7 @@ impl Run {
             self.after_kill()?;
             return Ok(());
         }
-        self.server.try_await_ready(READY_WITHIN).await?;
+        self.await_ready().await?;
         let client = self.server.client().await;
         self.judge(&client).await?;
         let work = self.start_work(&client);
@@ -241,10 +239,10 @@ impl Run {
     /// True: the process ended itself.
     async fn failpoint_life(&mut self, within: Duration) -> Result<bool, String> {
         self.life += 1;
-        self.prepare_data()?;
+        self.prepare_data();
         self.server.spawn();
-        let ready = self.server.try_await_ready(READY_WITHIN).await;
-        if self.server.ended().is_some() {
+        let ready = self.await_ready().await;
+        if self.server.process.exit_status().is_some() {
             self.server.kill();
             self.after_kill()?;
             return Ok(true);
@@ -257,7 +255,7 @@ impl Run {
         // It may end while it is looked at; then the next life looks.
         let judged = self.judge(&client).await;
         if let Err(wrong) = judged {
-            if self.server.wait_for_end(Duration::from_millis(500)).await.is_none() {
+            if self.server.wait_for_exit(Duration::from_millis(500)).await.is_none() {
                 return Err(wrong);
             }
             self.drop_watches().await;
@@ -277,13 +275,13 @@ impl Run {
         let mut ended = false;
         while start.elapsed() < within && !ended {
             tokio::time::sleep(Duration::from_millis(5)).await;
-            ended = self.server.ended().is_some();
+            ended = self.server.process.exit_status().is_some();
         }
         if !ended {
             // Places on the way of a graceful stop.
             self.shared.stop.store(true, Ordering::SeqCst);
             self.server.signal(libc::SIGTERM);
-            let status = self.server.wait_for_end(Duration::from_secs(20)).await;
+            let status = self.server.wait_for_exit(Duration::from_secs(20)).await;
             ended = status.is_some_and(|status| !status.success());
         }
         self.server.kill();
@@ -294,7 +292,7 @@ impl Run {
 
     async fn last_life(&mut self) -> Result<(), String> {
         self.life += 1;
-        self.prepare_data()?;
+        self.prepare_data();
         self.server.start_again().await;
         let client = self.server.client().await;
         self.judge(&client).await?;
@@ -309,17 +307,20 @@ impl Run {
         self.end_work(Vec::new()).await;
         self.judge(&client).await?;
         self.drop_watches().await;
-        self.report.revision = self.checker.revision();
+        self.report.revision = self.verified.revision();
         self.server.kill();
         Ok(())
     }
 
-    fn prepare_data(&mut self) -> Result<(), String> {
+    async fn await_ready(&mut self) -> Result<(), String> {
+        self.server.try_await_ready(READY_TIMEOUT).await.map_err(|error| error.to_string())
+    }
+
+    fn prepare_data(&mut self) {
         if std::mem::take(&mut self.wipe_next) {
             self.server.wipe_local_database();
             self.report.wipes += 1;
         }
-        Ok(())
     }
 
     fn after_kill(&mut self) -> Result<(), String> {
@@ -347,16 +348,16 @@ impl Run {
 
     /// Looks at everything and holds it against what was done; then has the watches catch up.
     async fn judge(&mut self, client: &Client) -> Result<(), String> {
-        let seen = observe(client, self.checker.revision() + 1).await?;
-        let ops = std::mem::take(&mut self.ops);
-        let mut wrong = self.checker.check(&ops, &seen);
-        for op in ops.iter().filter(|op| !op.changes.is_empty()) {
+        let seen = observe(client, self.verified.revision() + 1, self.verified.expected_leases(&self.ops)).await?;
+        for op in self.ops.iter().filter(|op| op.request.may_write()) {
             match op.outcome {
-                Outcome::Acked { .. } => self.report.acked += 1,
+                Outcome::Done(_) => self.report.acked += 1,
                 Outcome::Unknown => self.report.unknown += 1,
-                Outcome::Refused => {}
+                Outcome::Refused(_) => {}
             }
         }
+        let report = self.verified.check(std::mem::take(&mut self.ops), &seen);
+        let mut wrong: Vec<String> = report.violations().iter().map(ToString::to_string).collect();
         self.log.extend(seen.log);
         for watcher in &mut self.watchers {
             let answers = std::mem::take(&mut watcher.answers);
@@ -440,8 +441,8 @@ impl Run {
                 tokio::spawn(writer.run())
             })
             .collect();
-        if (compacting || self.random.chance(40)) && self.checker.revision() > self.compacted + 1 {
-            let span = (self.checker.revision() - self.compacted) as u64;
+        if (compacting || self.random.chance(40)) && self.verified.revision() > self.compacted + 1 {
+            let span = (self.verified.revision() - self.compacted) as u64;
             let revision = self.compacted + 1 + self.random.below(span) as i64;
             self.compacted = revision;
             work.push(tokio::spawn(maintain(client.clone(), self.shared.clone(), revision, self.random.fork())));
@@ -452,22 +453,15 @@ impl Run {
     /// Keys and leases of earlier lives, dealt out so that each has one owner.
     fn holdings(&mut self) -> Vec<Holdings> {
         let mut holdings = vec![Holdings::default(); WRITERS];
-        for (at, (id, _)) in self.checker.leases().enumerate() {
-            holdings[at % WRITERS].leases.insert(id, Default::default());
+        for (at, id) in self.verified.long_leases().enumerate() {
+            holdings[at % WRITERS].leases.insert(id);
         }
-        for (key, kv) in self.checker.keys() {
-            if kv.lease != 0 {
-                if let Some(keys) = holdings.iter_mut().find_map(|own| own.leases.get_mut(&kv.lease)) {
-                    keys.insert(key.clone());
-                }
-            } else if key.starts_with("o/") {
-                // By life and writer, so that a range delete of one group meets one owner.
-                let group = key.rsplit_once('/').map_or(key.as_str(), |(group, _)| group);
-                let owner =
-                    group.bytes().fold(0usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(usize::from(byte)))
-                        % WRITERS;
-                holdings[owner].keys.insert(key.clone());
-            }
+        for kv in self.verified.keys().iter().filter(|kv| kv.key.starts_with(b"o/")) {
+            let key = String::from_utf8_lossy(&kv.key);
+            // By life and writer, so that a range delete of one group meets one owner.
+            let group = key.rsplit_once('/').map_or(&*key, |(group, _)| group);
+            let hash = group.bytes().fold(0usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(usize::from(byte)));
+            holdings[hash % WRITERS].keys.insert(key.into_owned());
         }
         holdings
     }
@@ -477,7 +471,6 @@ impl Run {
         for task in work {
             self.ops.extend(task.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic())));
         }
-        self.ops.sort_by_key(|op| op.invoked);
         if !self.server.is_running() {
             self.drop_watches().await;
         }

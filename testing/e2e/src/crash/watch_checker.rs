@@ -1,5 +1,5 @@
 //! Judges what one watch was told, over all its resumptions, against the log: by the rules of [`netsy_history`], after
-//! each restart anew. Pure, as [`super::checker`].
+//! each restart anew.
 
 use crate::ops;
 use netsy_api::etcdserverpb::WatchCreateRequest;

@@ -1,14 +1,13 @@
 //! What a client is told does not depend on the node it asks.
 
 use netsy_api::etcdserverpb as pb;
+use netsy_e2e::netsy_only;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::ops;
 
 #[tokio::test]
 async fn a_long_answer_of_a_write_comes_whole_through_any_node() {
-    if netsy_e2e::Kind::under_test() != netsy_e2e::Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     // More than one message between nodes may have.
     const KEYS: usize = 76;
     const VALUE_BYTES: usize = 1 << 20;
@@ -32,9 +31,7 @@ async fn a_long_answer_of_a_write_comes_whole_through_any_node() {
 
 #[tokio::test]
 async fn what_was_done_through_a_replica_is_seen_there() {
-    if netsy_e2e::Kind::under_test() != netsy_e2e::Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     // A replica is seldom behind when it is asked next.
     const ROUNDS: usize = 200;
     let mut nodes = Nodes::new(3, "");

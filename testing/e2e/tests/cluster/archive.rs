@@ -2,10 +2,9 @@
 
 use crate::metrics::{figures, until};
 use netsy_e2e::nodes::Nodes;
-use netsy_e2e::{Kind, Server, ops};
+use netsy_e2e::{Kind, Server, eventually, netsy_only, ops};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 const FREQUENT_SNAPSHOTS: &str = r#""snapshot": { "threshold_records": 1, "retention": "0s" },"#;
 const LATE_UPLOADS: &str = r#""replication": { "quorum_timeout": "30s", "chunk_buffer": { "threshold_age": "60s" } },"#;
@@ -38,7 +37,7 @@ fn flip_bit(path: &Path) {
 }
 
 pub fn log(server: &Server) -> String {
-    fs::read_to_string(server.data_dir().with_file_name("server.log")).expect("server log")
+    fs::read_to_string(server.process.log()).expect("server log")
 }
 
 pub fn status(server: &Server) -> String {
@@ -48,14 +47,6 @@ pub fn status(server: &Server) -> String {
     let mut response = String::new();
     socket.read_to_string(&mut response).expect("response");
     response
-}
-
-pub async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !condition() {
-        assert!(start.elapsed() < Duration::from_secs(60), "timed out waiting for {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
 }
 
 /// Starts a cluster and writes `keys` keys, each in a chunk of its own.
@@ -88,9 +79,7 @@ async fn assert_stop_repairs(server: &mut Server, keys: usize) {
 
 #[tokio::test]
 async fn the_last_stop_repairs_chunks() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     for damage in [delete, flip_bit] {
         // The seal, a chunk in the middle, and the newest chunk.
         for chunk in [0, 2, 3] {
@@ -104,9 +93,7 @@ async fn the_last_stop_repairs_chunks() {
 
 #[tokio::test]
 async fn an_empty_node_on_a_damaged_bucket_yields_to_one_with_a_database() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = Nodes::new(2, "");
     nodes.node(1).start_again().await;
     nodes.node(1).client().await.put("k0", "v").await;
@@ -121,9 +108,7 @@ async fn an_empty_node_on_a_damaged_bucket_yields_to_one_with_a_database() {
 
 #[tokio::test]
 async fn the_last_stop_repairs_segments() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     for damage in [delete, flip_bit] {
         let mut nodes = loaded(1, "", 70).await;
         eventually("merged chunks to be deleted", || chunks(&nodes).len() < 10).await;
@@ -134,9 +119,7 @@ async fn the_last_stop_repairs_segments() {
 
 #[tokio::test]
 async fn the_last_stop_repairs_the_snapshot_of_an_idle_cluster() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     for damage in [delete, flip_bit] {
         for suffix in [".netsy", "manifest.json"] {
             let mut nodes = loaded(1, FREQUENT_SNAPSHOTS, 3).await;
@@ -152,9 +135,7 @@ async fn the_last_stop_repairs_the_snapshot_of_an_idle_cluster() {
 
 #[tokio::test]
 async fn a_nospace_alarm_does_not_block_a_repair() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = loaded(1, r#""limits": { "db_bytes_max": 1048576 },"#, 3).await;
     let large = ops::put("large", "x".repeat(1_200_000));
     nodes.node(1).client().await.try_put(large).await.expect_err("over the quota");
@@ -165,9 +146,7 @@ async fn a_nospace_alarm_does_not_block_a_repair() {
 
 #[tokio::test]
 async fn a_running_cluster_repairs_the_bucket() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = loaded(3, "", 3).await;
     flip_bit(chunks(&nodes).iter().nth_back(1).expect("a chunk"));
     let primary = nodes.primary().await;
@@ -178,9 +157,7 @@ async fn a_running_cluster_repairs_the_bucket() {
 
 #[tokio::test]
 async fn a_node_that_cannot_repair_the_bucket_fails_its_stop_and_keeps_its_vote() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = Nodes::new(1, r#""replication": { "copies_min": 1 },"#);
     nodes.start().await;
     nodes.node(1).client().await.put("k0", "v").await;
@@ -195,7 +172,7 @@ async fn a_node_that_cannot_repair_the_bucket_fails_its_stop_and_keeps_its_vote(
     until(server, "damage", |found| found["netsy_bucket_damaged"] == 1.0).await;
     assert!(status(server).contains("the bucket is damaged"));
 
-    assert!(server.try_stop().await.expect_err("a failed stop").contains("exit status: 1"));
+    assert!(server.try_stop().await.expect_err("a failed stop").to_string().contains("exit status: 1"));
     let log = log(server);
     assert!(log.contains("was not repaired") && !log.contains("has everything"), "{log}");
     let manifest: serde_json::Value = serde_json::from_slice(&fs::read(manifest).expect("read")).expect("JSON");
@@ -277,9 +254,7 @@ async fn a_crashed_replica_reports_the_write_that_a_rolled_back_primary_lost() {
 
 #[tokio::test]
 async fn an_uncommitted_entry_is_dropped_without_an_error() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let (mut nodes, [primary, a, b]) = three_voters().await;
     let client = nodes.node(primary).client().await;
     let durable = figures(nodes.node(primary)).await["netsy_entries_total"];

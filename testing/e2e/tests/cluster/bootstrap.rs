@@ -2,15 +2,13 @@
 
 use netsy_api::etcdserverpb::{PutRequest, RangeRequest};
 use netsy_e2e::nodes::Nodes;
-use netsy_e2e::{Kind, ops};
+use netsy_e2e::{netsy_only, ops};
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 #[tokio::test]
 async fn a_new_cluster_goes_on_with_the_keys_of_another() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut old = Nodes::new(1, "");
     old.start().await;
     let client = old.node(1).client().await;
@@ -66,16 +64,14 @@ async fn a_new_cluster_goes_on_with_the_keys_of_another() {
 
 #[tokio::test]
 async fn no_cluster_is_made_without_what_it_is_to_begin_with() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = Nodes::new(1, "");
     std::fs::create_dir_all(nodes.store()).expect("the store's folder");
     let file = nodes.store().join("bootstrap.netsy");
     std::fs::write(&file, "no such file").expect("put there");
     nodes.spawn();
     let said = nodes.node(1).try_await_ready(Duration::from_secs(3)).await.expect_err("it must not begin");
-    assert!(said.contains("bootstrap.netsy"), "{said}");
+    assert!(said.to_string().contains("bootstrap.netsy"), "{said}");
     std::fs::remove_file(&file).expect("removed");
     nodes.node(1).await_ready().await;
 }

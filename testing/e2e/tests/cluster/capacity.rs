@@ -1,6 +1,7 @@
 //! What docs/capacity.md says the bucket is asked, which is what it costs, against what nodes count.
 
 use super::metrics::figures;
+use netsy_e2e::netsy_only;
 use netsy_e2e::nodes::Nodes;
 use std::time::{Duration, Instant};
 
@@ -55,9 +56,7 @@ fn compare(what: &str, said: Requests, before: Requests, after: Requests, second
 
 #[tokio::test]
 async fn the_bucket_is_asked_as_often_as_the_page_says() {
-    if netsy_e2e::Kind::under_test() != netsy_e2e::Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
     nodes.await_voters(1, 3).await;

@@ -9,7 +9,7 @@ use netsy_api::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use netsy_api::mvccpb::KeyValue;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::random::Random;
-use netsy_e2e::{Client, Kind, ops};
+use netsy_e2e::{Client, netsy_only, ops};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Read;
@@ -183,7 +183,7 @@ impl Cluster {
             while self.verify(number).await.is_none() {
                 assert!(started.elapsed() < RECOVERY_TIMEOUT, "n{number} did not recover");
                 for number in 1..=3 {
-                    self.nodes.node(number).wait_for_end(Duration::ZERO).await;
+                    self.nodes.node(number).wait_for_exit(Duration::ZERO).await;
                 }
                 self.nodes.spawn();
                 sleep(Duration::from_millis(50)).await;
@@ -291,9 +291,7 @@ async fn run_cases(seed: u64, target: Target) -> u64 {
 
 #[test]
 fn no_wrong_value_is_served_or_archived() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let cases = std::env::var("NETSY_CORRUPTIONS").map_or(12, |text| text.parse::<u64>().expect("NETSY_CORRUPTIONS"));
     let (clusters, first_seed) = (cases.div_ceil(DAMAGES.len() as u64), Random::seed_of_run());
     println!("NETSY_SEED={first_seed}");

@@ -1,10 +1,10 @@
 //! When a node with a damaged database rebuilds itself, and when it refuses to.
 
-use crate::archive::{eventually, files, log, status};
+use crate::archive::{files, log, status};
 use crate::metrics::until;
 use netsy_api::etcdserverpb::HashRequest;
 use netsy_e2e::nodes::Nodes;
-use netsy_e2e::{Kind, Server};
+use netsy_e2e::{Server, eventually, netsy_only};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -69,7 +69,7 @@ async fn assert_rebuilt(server: &mut Server) {
 }
 
 async fn assert_refuses(server: &mut Server, reason: &str) {
-    let exit = server.wait_for_end(Duration::from_secs(60)).await.expect("the node exits");
+    let exit = server.wait_for_exit(Duration::from_secs(60)).await.expect("the node exits");
     let log = log(server);
     assert!(!exit.success() && log.contains("was not rebuilt") && log.contains(reason), "{log}");
     assert_eq!(files(&directory(server), "db.sqlite3"), [directory(server).join("db.sqlite3")]);
@@ -86,9 +86,7 @@ async fn meet_damage(server: &Server) {
 
 #[tokio::test]
 async fn a_running_primary_transfers_leadership_and_rebuilds() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = loaded(3, "").await;
     let primary = nodes.primary().await;
     flip_balance(nodes.node(primary));
@@ -99,9 +97,7 @@ async fn a_running_primary_transfers_leadership_and_rebuilds() {
 
 #[tokio::test]
 async fn a_crashed_voter_rebuilds_once_the_primary_has_removed_it() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = loaded(3, "").await;
     let primary = nodes.primary().await;
     let server = nodes.node(primary);
@@ -114,9 +110,7 @@ async fn a_crashed_voter_rebuilds_once_the_primary_has_removed_it() {
 
 #[tokio::test]
 async fn a_running_lone_node_uploads_its_last_writes_before_it_rebuilds() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = loaded(1, DISK_ONLY).await;
     flip_balance(nodes.node(1));
     meet_damage(nodes.node(1)).await;
@@ -125,9 +119,7 @@ async fn a_running_lone_node_uploads_its_last_writes_before_it_rebuilds() {
 
 #[tokio::test]
 async fn the_only_copy_of_acknowledged_writes_is_not_quarantined() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = loaded(1, DISK_ONLY).await;
     let server = nodes.node(1);
     server.kill();
@@ -140,9 +132,7 @@ async fn the_only_copy_of_acknowledged_writes_is_not_quarantined() {
 
 #[tokio::test]
 async fn a_voter_waits_for_the_other_voters_before_it_rebuilds() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = loaded(3, r#""elector": { "leader_timeout": "4s" },"#).await;
     nodes.kill_all();
     flip_balance(nodes.node(1));
@@ -158,9 +148,7 @@ async fn a_voter_waits_for_the_other_voters_before_it_rebuilds() {
 
 #[tokio::test]
 async fn a_lone_node_rebuilds_only_from_an_intact_bucket() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = loaded(1, "").await;
     nodes.kill_all();
     flip_balance(nodes.node(1));

@@ -1,6 +1,7 @@
 //! `netsy dev --nodes 3`, as somebody at a terminal uses it.
 
 use netsy_e2e::Client;
+use netsy_e2e::netsy_only;
 use netsy_e2e::ports::free_ports;
 use netsy_e2e::server::Kind;
 use std::io::{BufRead, BufReader, Write};
@@ -88,9 +89,7 @@ fn pid_in(line: &str) -> i32 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_in_one_command_to_try_failover_by_hand() {
-    if netsy_e2e::Kind::under_test() != netsy_e2e::Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let folder = tempfile::tempdir().expect("a folder");
     let port = free_ports(6);
     let first = format!("127.0.0.1:{port}");

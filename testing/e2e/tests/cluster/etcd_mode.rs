@@ -6,11 +6,11 @@ mod members;
 mod membership;
 mod pki;
 
-use members::{Members, await_log, member, until};
+use members::{Members, await_log, member};
 use netsy_e2e::etcdctl::Etcdctl;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::ports::free_address;
-use netsy_e2e::{Kind, Server};
+use netsy_e2e::{Kind, Server, eventually};
 use pki::Ca;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -56,7 +56,7 @@ async fn three_members_with_separate_cas_stay_listed_and_stop_together() {
     let command =
         |words: &[&str]| members.servers[0].command(&[words, &strs(&clients.options(&endpoints, "app"))].concat());
     command(&["status"]).unwrap();
-    until("a plain certificate may transfer leadership", || command(&["member", "move-primary"]).is_ok()).await;
+    eventually("a plain certificate may transfer leadership", || command(&["member", "move-primary"]).is_ok()).await;
 
     members.servers[2].stop().await;
     let listed = clients.etcdctl(members.servers[0].address(), "app").run(&["member", "list"]);
@@ -80,7 +80,7 @@ async fn members_with_self_signed_certificates_form_a_cluster() {
     let endpoint = format!("--endpoints=https://{}", server.address());
     let ca = format!("--cacert={}", server.data_dir().join("fixtures/client/cert.pem").display());
     for trust in [&ca, "--insecure-skip-tls-verify"] {
-        until("both are listed", || {
+        eventually("both are listed", || {
             let listed = server.command(&["member", "list", &endpoint, trust]).unwrap();
             listed.contains("member-0") && listed.contains("member-1")
         })
@@ -105,7 +105,7 @@ async fn a_member_joins_and_exits_when_it_is_removed() {
     assert!(!second.log_tail().contains("config_differs"));
 
     etcdctl.run(&["member", "remove", added.split_whitespace().nth(1).unwrap()]);
-    assert!(second.wait_for_end(Duration::from_secs(30)).await.expect("it exits").success());
+    assert!(second.wait_for_exit(Duration::from_secs(30)).await.expect("it exits").success());
     assert!(second.log_tail().contains("the member has been permanently removed from the cluster"));
 }
 

@@ -1,6 +1,7 @@
 //! What clients store is in no log.
 
 use netsy_api::etcdserverpb::PutRequest;
+use netsy_e2e::netsy_only;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::ops;
 
@@ -9,9 +10,7 @@ const VALUE: &str = "what-ails-the-patient";
 
 #[tokio::test]
 async fn no_key_and_no_value_is_logged_at_any_level() {
-    if netsy_e2e::Kind::under_test() != netsy_e2e::Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let arguments = |_: &str| vec!["--insecure-loopback-only".to_owned(), "--log=trace".to_owned()];
     let mut nodes = Nodes::with(3, "", arguments);
     nodes.start().await;

@@ -3,10 +3,9 @@
 use netsy_api::etcdserverpb::MemberListRequest;
 use netsy_e2e::Server;
 use netsy_e2e::nodes::Nodes;
+use netsy_e2e::{http, netsy_only, retry};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 pub async fn figures(server: &Server) -> BTreeMap<String, f64> {
     figures_at(server.address()).await
@@ -14,11 +13,7 @@ pub async fn figures(server: &Server) -> BTreeMap<String, f64> {
 
 /// Values by series.
 pub async fn figures_at(address: &str) -> BTreeMap<String, f64> {
-    let mut socket = TcpStream::connect(address).await.expect("connect");
-    let request = "GET /metrics HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n";
-    socket.write_all(request.as_bytes()).await.expect("ask");
-    let mut page = String::new();
-    socket.read_to_string(&mut page).await.expect("an answer");
+    let page = http::get(address, "/metrics").await.expect("the metrics");
     let (_, body) = page.split_once("\r\n\r\n").expect("a body");
     let samples = body.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.rsplit_once(' '));
     samples.filter_map(|(series, value)| Some((series.to_owned(), value.parse().ok()?))).collect()
@@ -26,15 +21,11 @@ pub async fn figures_at(address: &str) -> BTreeMap<String, f64> {
 
 /// Asks until it is so.
 pub async fn until(server: &Server, what: &str, so: impl Fn(&BTreeMap<String, f64>) -> bool) -> BTreeMap<String, f64> {
-    let mut found = BTreeMap::new();
-    for _ in 0..1_200 {
-        found = figures(server).await;
-        if so(&found) {
-            return found;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    panic!("{what}: never, but {found:#?}");
+    retry(60, async || match figures(server).await {
+        found if so(&found) => Ok(found),
+        found => Err(format!("{what}: never, but {found:#?}")),
+    })
+    .await
 }
 
 /// Waits until a node tells of the newest snapshot; gives the names of those metrics.
@@ -55,9 +46,7 @@ async fn snapshot_told_of(nodes: &mut Nodes) -> BTreeSet<String> {
 
 #[tokio::test]
 async fn each_node_says_what_its_role_has_to_say() {
-    if netsy_e2e::Kind::under_test() != netsy_e2e::Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = Nodes::new(3, "\"snapshot\": { \"threshold_records\": 10 },");
     nodes.start().await;
     nodes.await_voters(1, 3).await;

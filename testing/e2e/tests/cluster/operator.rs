@@ -1,15 +1,14 @@
 //! Moving the Primary, changing settings, taking nodes out: by netsy's commands and by etcd's API.
 
 use netsy_api::etcdserverpb as pb;
+use netsy_e2e::netsy_only;
 use netsy_e2e::nodes::Nodes;
 use std::time::Duration;
 use tonic::Code;
 
 #[tokio::test]
 async fn the_primary_moves_on_request_and_no_write_is_lost() {
-    if netsy_e2e::Kind::under_test() != netsy_e2e::Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
     nodes.await_voters(1, 3).await;
@@ -65,9 +64,7 @@ async fn the_primary_moves_on_request_and_no_write_is_lost() {
 
 #[tokio::test]
 async fn another_leader_than_the_one_asked_for_is_no_success() {
-    if netsy_e2e::Kind::under_test() != netsy_e2e::Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
     nodes.await_voters(1, 3).await;
@@ -100,9 +97,7 @@ async fn another_leader_than_the_one_asked_for_is_no_success() {
 
 #[tokio::test]
 async fn settings_are_changed_while_the_cluster_serves() {
-    if netsy_e2e::Kind::under_test() != netsy_e2e::Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
     nodes.await_voters(2, 3).await;
@@ -135,9 +130,7 @@ async fn settings_are_changed_while_the_cluster_serves() {
 
 #[tokio::test]
 async fn a_node_that_is_gone_is_taken_out_and_one_that_runs_is_not() {
-    if netsy_e2e::Kind::under_test() != netsy_e2e::Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
     nodes.await_voters(1, 3).await;
@@ -202,9 +195,7 @@ async fn a_node_that_is_gone_is_taken_out_and_one_that_runs_is_not() {
 
 #[tokio::test]
 async fn a_learner_is_not_promoted_by_hand() {
-    if netsy_e2e::Kind::under_test() != netsy_e2e::Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = Nodes::new(2, "\"replication\": { \"voters_max\": 1, \"copies_min\": 1 },");
     nodes.start().await;
     nodes.await_voters(1, 1).await;

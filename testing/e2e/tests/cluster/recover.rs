@@ -4,8 +4,7 @@ use netsy_api::etcdserverpb::WatchCreateRequest;
 use netsy_api::etcdserverpb::watch_request::RequestUnion;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::ops::watch_all;
-use netsy_e2e::{Client, Server};
-use std::time::Duration;
+use netsy_e2e::{Client, Server, logged, netsy_only, retry};
 
 /// Uploads are far apart, so that acknowledged writes are on disks only.
 const LATE_UPLOADS: &str =
@@ -21,28 +20,18 @@ fn word(plan: &str) -> String {
     rest.split_whitespace().next().expect("a word").to_owned()
 }
 
-async fn halted(server: &mut Server) -> String {
-    for _ in 0..600 {
-        let log = server.log_tail();
-        if let Some(line) = log.lines().rev().find(|line| line.contains("quorum lost")) {
-            return line.to_owned();
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    panic!("it does not say that quorum is lost:\n{}", server.log_tail());
+/// Waits until the node logs that quorum is lost, and returns that line.
+async fn halted(server: &Server) -> String {
+    logged(server, 30, &["quorum lost"]).await
 }
 
 /// Waits until the node's plan is what a test can go on from: nodes may still be starting.
 async fn plan(nodes: &Nodes, asked: usize, lost: &str) -> String {
-    let mut said = String::new();
-    for _ in 0..200 {
-        match nodes.command(asked, &["recover", "--lost", lost]) {
-            Ok(plan) if plan.contains("--confirm ") => return plan,
-            Ok(other) | Err(other) => said = other,
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-    panic!("no plan: {said}");
+    retry(30, async || match nodes.command(asked, &["recover", "--lost", lost]) {
+        Ok(plan) if plan.contains("--confirm ") => Ok(plan),
+        Ok(other) | Err(other) => Err(format!("no plan: {other}")),
+    })
+    .await
 }
 
 fn kept(said: &str) -> u64 {
@@ -52,9 +41,7 @@ fn kept(said: &str) -> u64 {
 
 #[tokio::test]
 async fn a_cluster_that_lost_all_its_disks_goes_on_at_an_operators_word_only() {
-    if netsy_e2e::Kind::under_test() != netsy_e2e::Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = Nodes::new(3, &late_uploads(2));
     nodes.start().await;
     nodes.await_voters(1, 3).await;
@@ -136,9 +123,7 @@ async fn a_cluster_that_lost_all_its_disks_goes_on_at_an_operators_word_only() {
 
 #[tokio::test]
 async fn a_lone_node_that_acknowledged_from_its_own_disk_and_lost_it_goes_on_at_an_operators_word() {
-    if netsy_e2e::Kind::under_test() != netsy_e2e::Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = Nodes::new(1, &late_uploads(1));
     nodes.start().await;
     let client = nodes.node(1).client().await;
@@ -159,9 +144,7 @@ async fn a_lone_node_that_acknowledged_from_its_own_disk_and_lost_it_goes_on_at_
 
 #[tokio::test]
 async fn a_node_that_was_given_up_and_comes_back_starts_anew() {
-    if netsy_e2e::Kind::under_test() != netsy_e2e::Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = Nodes::new(3, &late_uploads(2));
     nodes.start().await;
     nodes.await_voters(1, 3).await;
@@ -216,9 +199,7 @@ async fn a_node_that_was_given_up_and_comes_back_starts_anew() {
 
 #[tokio::test]
 async fn a_node_whose_log_a_recovery_kept_is_waited_for_until_it_is_given_up_too() {
-    if netsy_e2e::Kind::under_test() != netsy_e2e::Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
     nodes.await_voters(1, 3).await;

@@ -2,7 +2,7 @@
 
 use crate::archive::log;
 use netsy_e2e::nodes::Nodes;
-use netsy_e2e::{Kind, Server};
+use netsy_e2e::{Server, netsy_only};
 use std::time::Duration;
 
 fn restart_as(server: &mut Server, name: &str) {
@@ -13,15 +13,13 @@ fn restart_as(server: &mut Server, name: &str) {
 
 #[tokio::test]
 async fn the_only_voter_refuses_another_name_and_says_its_own() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = Nodes::new(1, r#""replication": { "copies_min": 1, "chunk_buffer": { "threshold_age": "60s" } },"#);
     nodes.start().await;
     let server = nodes.node(1);
     server.client().await.put("key", "kept").await;
     restart_as(server, "other");
-    let exit = server.wait_for_end(Duration::from_secs(30)).await.expect("the node exits");
+    let exit = server.wait_for_exit(Duration::from_secs(30)).await.expect("the node exits");
     assert!(!exit.success() && log(server).contains("start it with --node-id n1"), "{}", log(server));
     restart_as(server, "n1");
     server.await_ready().await;
@@ -33,9 +31,7 @@ async fn the_only_voter_refuses_another_name_and_says_its_own() {
 
 #[tokio::test]
 async fn a_primary_replaces_the_old_name_of_a_voter() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
     nodes.await_voters(1, 3).await;

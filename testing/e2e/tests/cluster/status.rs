@@ -1,8 +1,9 @@
 //! The status page in a real browser, and `netsy status`.
 
 use netsy_e2e::browser::Browser;
+use netsy_e2e::netsy_only;
 use netsy_e2e::nodes::Nodes;
-use netsy_e2e::server::free_address;
+use netsy_e2e::ports::free_address;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -60,9 +61,7 @@ async fn shows_the_truth(browser: &mut Browser, store: &Path, seen_by: usize, go
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_status_page_shows_the_true_roles_and_asks_nobody_else() {
-    if netsy_e2e::Kind::under_test() != netsy_e2e::Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let Some(mut browser) = Browser::start() else {
         eprintln!("skipped: there is no Chromium here; install Debian's package `chromium`, or set CHROMIUM_BIN");
         return;
@@ -203,9 +202,7 @@ async fn the_status_page_shows_the_true_roles_and_asks_nobody_else() {
 
 #[tokio::test]
 async fn status_in_a_terminal_is_that_of_the_node_that_is_asked() {
-    if netsy_e2e::Kind::under_test() != netsy_e2e::Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
     nodes.await_voters(1, 3).await;
@@ -287,9 +284,7 @@ async fn await_rows(nodes: &Nodes, observers: [usize; 2], subject: usize, wanted
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_follows_a_node_that_stops_and_returns_with_a_new_database() {
-    if netsy_e2e::Kind::under_test() != netsy_e2e::Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
     nodes.await_voters(1, 3).await;

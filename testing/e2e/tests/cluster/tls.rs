@@ -3,6 +3,7 @@
 
 use netsy_e2e::etcdctl::Etcdctl;
 use netsy_e2e::nodes::Nodes;
+use netsy_e2e::{eventually, netsy_only};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -94,23 +95,14 @@ async fn days_left(nodes: &mut Nodes) -> [f64; 3] {
 /// Waits until each node has read its certificates anew for the `times`th time.
 async fn reloaded(nodes: &mut Nodes, times: usize) {
     for number in 1..=3 {
-        let mut seen = 0;
-        for _ in 0..600 {
-            seen = nodes.node(number).log_tail().matches("certificates reloaded").count();
-            if seen >= times {
-                break;
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-        assert!(seen >= times, "n{number} has read them {seen} times:\n{}", nodes.node(number).log_tail());
+        let reloads = || nodes.node(number).log_tail().matches("certificates reloaded").count() >= times;
+        eventually(&format!("reload {times} of the certificates of n{number}"), reloads).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_with_mtls_and_certificates_that_change_under_load() {
-    if netsy_e2e::Kind::under_test() != netsy_e2e::Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let root = tempfile::tempdir().expect("a folder");
     let root = root.path().to_path_buf();
     let dir = root.clone();
@@ -229,9 +221,7 @@ async fn three_nodes_with_mtls_and_certificates_that_change_under_load() {
 /// docs/decisions/0010: what changes the cluster takes an operator's certificate, or a node's.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_does_not_change_the_cluster() {
-    if netsy_e2e::Kind::under_test() != netsy_e2e::Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let root = tempfile::tempdir().expect("a folder");
     let dir = root.path().to_path_buf();
     let mut nodes = Nodes::with(3, "", move |name| node_arguments(&dir, name));

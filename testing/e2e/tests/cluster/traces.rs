@@ -3,8 +3,8 @@
 use crate::metrics::{figures, until};
 use netsy_api::etcdserverpb::PutResponse;
 use netsy_e2e::nodes::Nodes;
-use netsy_e2e::server::free_address;
-use netsy_e2e::{Client, Kind, Options, Server, ops};
+use netsy_e2e::ports::free_address;
+use netsy_e2e::{Client, Options, Server, netsy_only, ops};
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{TraceService, TraceServiceServer};
 use opentelemetry_proto::tonic::collector::trace::v1::{ExportTraceServiceRequest, ExportTraceServiceResponse};
 use opentelemetry_proto::tonic::common::v1::{KeyValue, any_value};
@@ -119,9 +119,7 @@ fn endpoint(url: &str) -> (String, String) {
 
 #[tokio::test]
 async fn a_request_through_a_replica_is_one_trace_over_both_nodes() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let address = free_address();
     let collector = Collector::start(&address, None).await;
     let mut nodes = Nodes::new(3, "");
@@ -192,9 +190,7 @@ async fn a_request_through_a_replica_is_one_trace_over_both_nodes() {
 
 #[tokio::test]
 async fn nothing_is_traced_unless_it_is_asked_for() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut server = Server::start().await;
     put(&server.client().await, 1, true).await;
     server.stop().await;
@@ -232,9 +228,7 @@ async fn nothing_is_traced_unless_it_is_asked_for() {
 
 #[tokio::test]
 async fn a_collector_that_is_away_holds_nothing_up_and_is_told_of_once() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let address = free_address();
     let env = vec![endpoint(&format!("http://{address}"))];
     let server = Server::start_with(Options { env, ..Options::default() }).await;

@@ -3,31 +3,17 @@
 use netsy_api::etcdserverpb as pb;
 use netsy_api::etcdserverpb::watch_request::RequestUnion;
 use netsy_e2e::nodes::Nodes;
-use netsy_e2e::{Client, Server, ops};
+use netsy_e2e::{Client, Server, netsy_only, ops, served};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::sync::mpsc::Sender;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Streaming};
 
 /// Asks for the metrics until they have this line.
 async fn counted(server: &Server, line: &str) {
-    let mut page = String::new();
-    for _ in 0..600 {
-        page.clear();
-        let mut socket = TcpStream::connect(server.address()).await.expect("connect");
-        let request = "GET /metrics HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n";
-        socket.write_all(request.as_bytes()).await.expect("ask");
-        socket.read_to_string(&mut page).await.expect("an answer");
-        if page.lines().any(|found| found == line) {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    panic!("{line} never came: {page}");
+    served(server, 30, "/metrics", &format!("\n{line}\n")).await;
 }
 
 /// Opens a stream of renewals that wants a leader.
@@ -40,9 +26,7 @@ async fn renewals(client: &Client) -> (Sender<pb::LeaseKeepAliveRequest>, Stream
 
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_that_want_a_leader_end_when_it_is_lost_for_long() {
-    if netsy_e2e::Kind::under_test() != netsy_e2e::Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
     nodes.await_voters(1, 3).await;
@@ -137,9 +121,7 @@ async fn streams_that_want_a_leader_end_when_it_is_lost_for_long() {
 /// etcd serves nobody before it has caught up.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_from_now_on_is_told_nothing_from_before_by_a_node_that_begins() {
-    if netsy_e2e::Kind::under_test() != netsy_e2e::Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
     nodes.await_voters(1, 3).await;

@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use netsy_e2e::ops::put;
 use netsy_e2e::raw_h2::{RawH2, encode, frame, literal_header};
-use netsy_e2e::{Kind, Server};
+use netsy_e2e::{Server, logged, netsy_only};
 use prost::Message;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -110,19 +110,9 @@ async fn any_authority_is_served() {
     }
 }
 
-async fn await_refusal(server: &Server, reason: &str) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !server.log_tail().lines().any(|line| line.contains("request_refused") && line.contains(reason)) {
-        assert!(Instant::now() < deadline, "not logged: {reason}\n{}", server.log_tail());
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
-
 #[tokio::test]
 async fn stream_resets_are_logged_with_a_rate_limit() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let server = Server::start().await;
     let mut connection = Connection::open(&server, usize::MAX).await;
     assert!(connection.put(&indexed_authority("/run/etcd.sock"), "k").await);
@@ -134,19 +124,17 @@ async fn stream_resets_are_logged_with_a_rate_limit() {
         // A second `:path`, late enough to be in the CONTINUATION frame.
         assert!(!connection.put(b"\x01\x01h\x84", "k").await);
     }
-    await_refusal(&server, "stream reset with PROTOCOL_ERROR").await;
+    logged(&server, TIMEOUT.as_secs(), &["request_refused", "stream reset with PROTOCOL_ERROR"]).await;
     let lines = server.log_tail().matches("request_refused").count() as u64;
     assert!(lines <= 1 + start.elapsed().as_secs(), "{}", server.log_tail());
 }
 
 #[tokio::test]
 async fn connection_errors_are_logged() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let server = Server::start().await;
     let mut raw = RawH2::connect(server.address()).await.unwrap();
     raw.send(frame::CONTINUATION, frame::END_HEADERS, 1, &[]).await.unwrap();
     assert!(raw.hung_up_within(TIMEOUT).await);
-    await_refusal(&server, "connection closed with PROTOCOL_ERROR").await;
+    logged(&server, TIMEOUT.as_secs(), &["request_refused", "connection closed with PROTOCOL_ERROR"]).await;
 }

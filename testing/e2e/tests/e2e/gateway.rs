@@ -10,7 +10,7 @@ use hyper_util::client::legacy::Client as HttpClient;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use netsy_api::etcdserverpb as pb;
-use netsy_e2e::{Kind, Server, ops};
+use netsy_e2e::{Kind, Server, netsy_only, ops};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -289,9 +289,7 @@ async fn large_and_deep_requests_are_served_up_to_a_limit() {
 #[tokio::test]
 async fn a_request_from_a_web_page_is_refused() {
     // etcd allows every origin by default.
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let server = Server::start().await;
     for gateway in gateways(&server) {
         for (method, origin) in

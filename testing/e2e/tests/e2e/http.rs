@@ -6,7 +6,7 @@ use hyper_util::rt::TokioExecutor;
 use netsy_api::etcdserverpb as pb;
 use netsy_api::health::HealthCheckRequest;
 use netsy_api::health::health_check_response::ServingStatus;
-use netsy_e2e::{Kind, Server};
+use netsy_e2e::{Kind, Server, netsy_only};
 use std::collections::{BTreeMap, BTreeSet};
 use tonic::Code;
 
@@ -134,9 +134,7 @@ async fn version_and_metrics() {
 /// docs/metrics.md and a running node name the same metrics, of the same kinds, and none has an odd name.
 #[tokio::test]
 async fn every_metric_is_documented() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let server = Server::start().await;
     let client = server.client().await;
     client.put("a", "1").await;

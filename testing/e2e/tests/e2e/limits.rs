@@ -5,7 +5,7 @@ use netsy_api::etcdserverpb as pb;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::ops::{self, delete_range, get, op, prefix, put, txn};
 use netsy_e2e::raw_h2::{RawH2, frame};
-use netsy_e2e::{Client, Kind, Options, Server, raw_grpc};
+use netsy_e2e::{Client, Kind, Options, Server, netsy_only, raw_grpc};
 use prost::Message;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -154,9 +154,7 @@ async fn still_serves(client: &Client) {
 /// The quota counts what is on its way: writers at the same time do not get past it together.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_burst_stops_at_the_quota() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     const QUOTA: u64 = 8 << 20;
     // Small ones and ones that fill pages, since they take up room in different ways.
     for length in [100, 2_500, 20_000] {
@@ -230,9 +228,7 @@ async fn await_marker(client: &Client, key: &str) {
 
 #[tokio::test]
 async fn reading_writing_and_forwarded_transactions_share_one_memory_budget() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = Nodes::new(2, "");
     nodes.start().await;
     let primary = nodes.primary().await;
@@ -257,9 +253,7 @@ async fn reading_writing_and_forwarded_transactions_share_one_memory_budget() {
 
 #[tokio::test]
 async fn stalled_clients_are_evicted_only_when_another_needs_their_memory() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     for open_window in [false, true] {
         let server = Server::start().await;
         let client = server.client().await;
@@ -310,9 +304,7 @@ async fn probe(address: &str, path: &str) -> Option<TcpStream> {
 
 #[tokio::test]
 async fn the_soft_open_file_limit_is_raised_and_the_hard_one_keeps_a_reserve() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     for (ulimit, expected) in [("-Sn 128", 140..=140), ("-n 128", 29..=31)] {
         let server = start_under_ulimit(ulimit).await;
         let client = server.client().await;

@@ -5,7 +5,7 @@ use netsy_api::v3electionpb::election_client::ElectionClient;
 use netsy_api::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest};
 use netsy_api::v3lockpb::lock_client::LockClient;
 use netsy_api::v3lockpb::{LockRequest, UnlockRequest};
-use netsy_e2e::{Client, Kind, Server, ops};
+use netsy_e2e::{Client, Server, netsy_only, ops};
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
@@ -117,9 +117,7 @@ async fn an_abandoned_or_expired_waiter_leaves_the_queue() {
 #[tokio::test]
 async fn an_abandoned_reentry_keeps_the_lock() {
     // etcd releases it.
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let (_server, client) = start(1).await;
     finish(lock(&client, 1)).await.expect("lock");
     for micros in (1..40).map(|step| step * 25) {

@@ -1,6 +1,6 @@
 //! `scripts/release-archive`, and the binary that it packs.
 
-use netsy_e2e::{Kind, Options, Server};
+use netsy_e2e::{Kind, Options, Server, netsy_only};
 use std::path::Path;
 use std::process::Command;
 
@@ -21,9 +21,7 @@ fn succeed(command: &mut Command) -> String {
 
 #[tokio::test]
 async fn the_unpacked_binary_serves_outside_the_checkout() {
-    if Kind::under_test() == Kind::Etcd {
-        return;
-    }
+    netsy_only!();
     let (packed, unpacked) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let archive = succeed(release_archive(packed.path()).env("NETSY_BIN", Kind::Netsy.program()));
     succeed(Command::new("sha256sum").args(["--check", &format!("{archive}.sha256")]).current_dir(packed.path()));
@@ -45,9 +43,7 @@ async fn the_unpacked_binary_serves_outside_the_checkout() {
 
 #[test]
 fn the_binary_is_taken_from_where_cargo_reports_it() {
-    if Kind::under_test() == Kind::Etcd {
-        return;
-    }
+    netsy_only!();
     // An exported bash function stands in for cargo. The file that it reports does not exist, so the error names it.
     let cargo = r#"() { printf '%s\n' '{"executable":null}' '{"executable":"/no \"such\"/triple/netsy"}' '{}'; }"#;
     let packed = tempfile::tempdir().unwrap();

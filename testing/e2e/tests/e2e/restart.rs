@@ -5,7 +5,7 @@ use netsy_api::etcdserverpb as pb;
 use netsy_api::mvccpb::KeyValue;
 use netsy_e2e::ops::{self, get, op, prefix, put, txn, watch_all};
 use netsy_e2e::watch::all_short;
-use netsy_e2e::{Client, Kind, Options, Server};
+use netsy_e2e::{Client, Options, Server, netsy_only};
 use tonic::Code;
 
 /// A store with history, deletions, a lease, a compaction and an alarm; gives the lease.
@@ -95,9 +95,7 @@ async fn everything_is_there_after_a_stop() {
 
 #[tokio::test]
 async fn everything_comes_back_from_the_object_store() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     for snapshot_records in [None, Some(20)] {
         let mut server =
             Server::start_with(Options { copies_min: Some(2), snapshot_records, ..Options::default() }).await;
@@ -124,9 +122,7 @@ async fn everything_comes_back_from_the_object_store() {
 /// A stop hands everything to the bucket, also where writes were acknowledged from the local disk.
 #[tokio::test]
 async fn a_stopped_node_leaves_all_in_the_object_store() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut server = Server::start_with(Options { copies_min: Some(1), ..Options::default() }).await;
     let client = server.client().await;
     let lease = fill(&client).await;
@@ -176,14 +172,12 @@ async fn the_revision_survives_compaction_of_everything() {
 
 #[tokio::test]
 async fn a_port_that_is_taken_ends_a_start_at_once() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut server = Server::new(Options::default());
     let taken = std::net::TcpListener::bind(server.address()).expect("take the port");
     server.spawn();
     // It takes part in nothing before, so there is nothing to wait for: a stop in an election would take half a minute.
-    let ended = server.wait_for_end(std::time::Duration::from_secs(20)).await.expect("an end");
+    let ended = server.wait_for_exit(std::time::Duration::from_secs(20)).await.expect("an end");
     assert!(!ended.success());
     let told = server.log_tail();
     assert!(told.contains(&format!("cannot listen on {}; choose another address", server.address())), "{told}");

@@ -1,6 +1,6 @@
 //! Flags, variables and cluster files as people write them, through the real binary.
 
-use netsy_e2e::{Kind, Options, Server};
+use netsy_e2e::{Kind, Options, Server, netsy_only};
 use serde_json::{Value, json};
 use std::process::Command;
 use std::time::Duration;
@@ -38,9 +38,7 @@ async fn stopped_server_with_a_key() -> Server {
 
 #[tokio::test]
 async fn a_dotted_prefix_applies_to_new_clusters_and_never_moves_an_existing_one() {
-    if Kind::under_test() == Kind::Etcd {
-        return;
-    }
+    netsy_only!();
     let mut server = stopped_server_with_a_key().await;
     let store = server.data_dir().with_file_name("store");
     let mut config = cluster_file("store");
@@ -63,15 +61,13 @@ async fn a_dotted_prefix_applies_to_new_clusters_and_never_moves_an_existing_one
     config["cluster_id"] = "c".into();
     *server.options_mut() = options(&config, &[]);
     server.spawn();
-    let error = server.try_await_ready(Duration::from_secs(60)).await.unwrap_err();
+    let error = server.try_await_ready(Duration::from_secs(60)).await.unwrap_err().to_string();
     assert!(error.contains("exists both in"), "{error}");
 }
 
 #[tokio::test]
 async fn directories_with_stray_whitespace_stay_in_use() {
-    if Kind::under_test() == Kind::Etcd {
-        return;
-    }
+    netsy_only!();
     let mut server = stopped_server_with_a_key().await;
     let home = server.data_dir().with_file_name("");
     std::fs::rename(home.join("store"), home.join("store ")).unwrap();
@@ -86,9 +82,7 @@ async fn directories_with_stray_whitespace_stay_in_use() {
 
 #[tokio::test]
 async fn a_node_named_after_its_host_starts_from_a_crlf_environment_file() {
-    if Kind::under_test() == Kind::Etcd {
-        return;
-    }
+    netsy_only!();
     let variables = [
         ("NETSY_NODE_ID", "IP-10-0--1_a.eu-central-1.compute.example.\r"),
         ("NETSY_DATA_DIR", " node\r"),
@@ -112,9 +106,7 @@ async fn a_node_named_after_its_host_starts_from_a_crlf_environment_file() {
 
 #[test]
 fn variables_apply_or_are_reported_by_name() {
-    if Kind::under_test() == Kind::Etcd {
-        return;
-    }
+    netsy_only!();
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("cluster.jsonc");
     std::fs::write(&path, cluster_file("store").to_string()).unwrap();
@@ -151,9 +143,7 @@ fn variables_apply_or_are_reported_by_name() {
 
 #[tokio::test]
 async fn commands_fall_back_to_the_variables_of_etcds_client() {
-    if Kind::under_test() == Kind::Etcd {
-        return;
-    }
+    netsy_only!();
     let server = Server::start().await;
     let list = format!(" ,{},\r", server.address());
     let endpoints = ("ETCDCTL_ENDPOINTS", list.as_str());
@@ -168,9 +158,7 @@ async fn commands_fall_back_to_the_variables_of_etcds_client() {
 
 #[tokio::test]
 async fn status_on_the_health_port_does_not_log_in() {
-    if Kind::under_test() == Kind::Etcd {
-        return;
-    }
+    netsy_only!();
     let server = Server::start_with(options(&cluster_file("store"), &[])).await;
     for user in ["root:secret", "root"] {
         let (succeeded, output) = netsy(&["status", "--endpoints", server.health_address()], &[("ETCDCTL_USER", user)]);
@@ -180,9 +168,7 @@ async fn status_on_the_health_port_does_not_log_in() {
 
 #[test]
 fn completions_cover_subcommands_and_flags() {
-    if Kind::under_test() == Kind::Etcd {
-        return;
-    }
+    netsy_only!();
     for shell in ["bash", "zsh", "fish"] {
         let (succeeded, script) = netsy(&["completions", shell], &[]);
         assert!(succeeded && script.contains("move-primary") && script.contains("advertise-peer"), "{shell}");

@@ -2,7 +2,7 @@
 
 use crate::everything::write;
 use crate::setup::{Setting, environment, server};
-use netsy_e2e::{Kind, Server};
+use netsy_e2e::{Server, netsy_only};
 use netsy_fakestore::{BUCKET, Dialect, FakeStore};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -58,9 +58,7 @@ fn inspect(server: &Server, env: &[(&str, &str)], args: &[&str]) -> (bool, Strin
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_kind_of_object_by_its_url() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     for (dialect, scheme, variable) in [
         (Dialect::S3, "s3", "AWS_ENDPOINT_URL"),
         (Dialect::Gcs, "gs", "STORAGE_EMULATOR_HOST"),
@@ -96,9 +94,7 @@ async fn every_kind_of_object_by_its_url() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn files_of_every_version_by_their_paths() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let server = server(Dialect::S3, "http://127.0.0.1:9", SETTING);
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/objects/tests/fixtures");
     let mut files: Vec<_> =

@@ -2,7 +2,7 @@
 
 use crate::everything::{look, write};
 use crate::setup::{Setting, metric, server};
-use netsy_e2e::{Kind, Server};
+use netsy_e2e::{Kind, Server, netsy_only};
 use netsy_fakestore::real::RealServer;
 use netsy_fakestore::{Calls, Dialect, FakeStore, Fault, FaultKind, Op};
 use std::time::{Duration, Instant};
@@ -101,9 +101,7 @@ async fn fake_gcs() {
 /// The store loses answers, slows down, breaks off and asks to come again, all the time: nothing of that may show.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_with_every_fault() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     for dialect in [Dialect::S3, Dialect::Gcs, Dialect::Azure] {
         let store = FakeStore::start(dialect).await.expect("the fake starts");
         store.set_page_size(7);
@@ -142,13 +140,11 @@ async fn a_store_with_every_fault() {
 /// A store that does not do what is needed is refused at the start, with the check that it failed.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unfit_store_is_refused_with_rclone() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let store = RealServer::rclone();
     let mut server = server(Dialect::S3, &store.endpoint(), SETTINGS[0]);
     server.spawn();
-    let ended = server.wait_for_end(Duration::from_secs(60)).await.expect("it ends by itself");
+    let ended = server.wait_for_exit(Duration::from_secs(60)).await.expect("it ends by itself");
     let log = server.log_tail();
     assert!(!ended.success() && log.contains("failed the start-up check \"create-only write"), "{log}");
     assert!(log.contains("not Garage, s3s-fs or rclone serve s3"), "it says what to do: {log}");

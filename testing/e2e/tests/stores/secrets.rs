@@ -1,7 +1,7 @@
 //! What opens the bucket is in no log.
 
 use crate::setup::{Setting, server};
-use netsy_e2e::Kind;
+use netsy_e2e::netsy_only;
 use netsy_fakestore::{Calls, Dialect, FakeStore, Fault, FaultKind, Op};
 
 const SETTING: Setting = Setting { prefix: "secrets", quorum: 0, snapshot_records: 1_000 };
@@ -10,9 +10,7 @@ const TOKEN: &str = "token-of-a-session";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_credential_of_the_bucket_is_logged_at_any_level() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let store = FakeStore::start(Dialect::S3).await.expect("the fake starts");
     let mut server = server(Dialect::S3, &store.endpoint(), SETTING);
     // The store's library logs less than the rest unless it is named.
@@ -35,9 +33,7 @@ async fn no_credential_of_the_bucket_is_logged_at_any_level() {
 /// A SAS token is part of every request's URL.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_sas_token_is_logged_when_requests_fail() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let store = FakeStore::start(Dialect::Azure).await.expect("the fake starts");
     for op in [Op::Get, Op::Put, Op::List, Op::Delete] {
         for kind in [FaultKind::CloseBefore, FaultKind::StatusBefore(500)] {

@@ -1,10 +1,8 @@
 //! A netsy whose bucket is somewhere else.
 
-use netsy_e2e::{Options, Server};
+use netsy_e2e::{Options, Server, http};
 use netsy_fakestore::real::{KEY_ID, SECRET};
 use netsy_fakestore::{BUCKET, Dialect, azure};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 const ARGS: &str = "server\n--config={config}\n--node-id=n1\n--data-dir={data}/node\n--bind-client={client}\n\
                     --bind-health={peer}\n--bind-peer=127.0.0.1:0\n--insecure-loopback-only\n";
@@ -34,11 +32,7 @@ pub fn environment() -> Vec<(String, String)> {
 
 /// A figure of `/metrics`.
 pub async fn metric(server: &Server, name: &str) -> f64 {
-    let mut socket = TcpStream::connect(server.address()).await.expect("connect");
-    let request = "GET /metrics HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n";
-    socket.write_all(request.as_bytes()).await.expect("ask");
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).await.expect("an answer");
+    let answer = http::get(server.address(), "/metrics").await.expect("the metrics");
     let line = answer.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.unwrap_or_else(|| panic!("{name} is not in {answer}")).trim().parse().expect("a number")
 }

@@ -1,7 +1,7 @@
 //! Chunk uploads that get no response.
 
 use crate::setup::{Setting, server};
-use netsy_e2e::Kind;
+use netsy_e2e::netsy_only;
 use netsy_e2e::ops::put;
 use netsy_fakestore::{Calls, Dialect, FakeStore, Fault, FaultKind, Op};
 use std::time::Duration;
@@ -11,9 +11,7 @@ const STALL: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stuck_or_slow_uploads_fail_no_write() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let store = FakeStore::start(Dialect::S3).await.expect("the fake starts");
     let mut server = server(Dialect::S3, &store.endpoint(), SETTING);
     server.start_again().await;

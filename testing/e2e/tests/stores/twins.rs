@@ -2,7 +2,7 @@
 
 use crate::setup::{Setting, server};
 use netsy_e2e::ops::put;
-use netsy_e2e::{Kind, Server};
+use netsy_e2e::{Server, netsy_only};
 use netsy_fakestore::{Dialect, FakeStore};
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ const SETTING: Setting = Setting { prefix: "twins", quorum: -1, snapshot_records
 /// The older one says so and ends; the newer one goes on.
 async fn ends_for(older: &mut Server, newer: &mut Server, how: &str) {
     newer.start_again().await;
-    let ended = older.wait_for_end(Duration::from_secs(60)).await.expect("it ends");
+    let ended = older.wait_for_exit(Duration::from_secs(60)).await.expect("it ends");
     assert!(!ended.success());
     let log = older.log_tail();
     assert!(log.contains(&format!("another process has since started as node n1, {how}")), "{log}");
@@ -20,9 +20,7 @@ async fn ends_for(older: &mut Server, newer: &mut Server, how: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_older_process_of_a_name_ends() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let store = FakeStore::start(Dialect::S3).await.expect("the fake starts");
     let mut first = server(Dialect::S3, &store.endpoint(), SETTING);
     first.start_again().await;

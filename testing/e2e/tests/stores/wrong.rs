@@ -1,38 +1,12 @@
 //! What stands in the bucket cannot be used: the node says so, once, names it, and goes on once it is mended.
 
 use crate::setup::{Setting, server};
-use netsy_e2e::{Kind, Server, ops};
+use netsy_e2e::{Server, logged, netsy_only, ops, served};
 use netsy_fakestore::{Calls, Dialect, FakeStore, Fault, FaultKind, Op};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
+const READINESS: &str = "/readyz/storage";
 const SETTING: Setting = Setting { prefix: "wrong", quorum: 0, snapshot_records: 1_000_000 };
-
-/// Code and body of a readiness check.
-async fn readiness(server: &Server) -> String {
-    // Not before the process listens.
-    let Ok(mut socket) = TcpStream::connect(server.address()).await else { return String::new() };
-    let request = "GET /readyz/storage HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n";
-    let mut answer = String::new();
-    if socket.write_all(request.as_bytes()).await.is_err() || socket.read_to_string(&mut answer).await.is_err() {
-        return String::new();
-    }
-    answer
-}
-
-/// Asks until the answer holds this text.
-async fn told(server: &Server, text: &str) -> String {
-    let mut answer = String::new();
-    for _ in 0..1_200 {
-        answer = readiness(server).await;
-        if answer.contains(text) {
-            return answer;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    panic!("{text:?} is never told, but {answer}; it printed:\n{}", server.log_tail());
-}
 
 /// Until so many more of these calls were made.
 async fn called(store: &FakeStore, calls: &Calls, more: u64) {
@@ -50,9 +24,7 @@ fn lines(server: &Server, holding: &str) -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bucket_that_cannot_be_restored_from() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let store = FakeStore::start(Dialect::S3).await.expect("the fake starts");
     let mut server = server(Dialect::S3, &store.endpoint(), SETTING);
     server.start_again().await;
@@ -66,7 +38,7 @@ async fn a_bucket_that_cannot_be_restored_from() {
     store.put_object(&last, damaged);
     server.spawn();
     let name = last.rsplit('/').next().expect("a name");
-    let answer = told(&server, name).await;
+    let answer = served(&server, 60, READINESS, name).await;
     assert!(answer.contains("[-]storage failed: object storage: "), "{answer}");
     // Each try reads it twice.
     called(&store, &Calls::new(Op::Get, &last), 4).await;
@@ -79,9 +51,7 @@ async fn a_bucket_that_cannot_be_restored_from() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn small_objects_that_are_no_json() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let store = FakeStore::start(Dialect::S3).await.expect("the fake starts");
     let mut server = server(Dialect::S3, &store.endpoint(), SETTING);
     server.start_again().await;
@@ -89,12 +59,12 @@ async fn small_objects_that_are_no_json() {
         let key = store.keys().into_iter().find(|key| key.ends_with(name)).expect("it is there");
         let whole = store.object(&key).expect("it is there");
         store.put_object(&key, "{ no");
-        let answer = told(&server, name).await;
+        let answer = served(&server, 60, READINESS, name).await;
         assert!(answer.contains("[-]storage failed: object storage: "), "{answer}");
         called(&store, &Calls::new(Op::Get, &key), 2).await;
         assert_eq!(lines(&server, name), 1, "{}", server.log_tail());
         store.put_object(&key, whole);
-        told(&server, "200 OK").await;
+        served(&server, 60, READINESS, "200 OK").await;
     }
     server.client().await.put("a", "1").await;
 }
@@ -102,9 +72,7 @@ async fn small_objects_that_are_no_json() {
 /// Made anew by a node that has a cluster's data, it would name that node as the only voter.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_manifest_that_is_gone_is_not_made_anew() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let store = FakeStore::start(Dialect::S3).await.expect("the fake starts");
     let mut server = server(Dialect::S3, &store.endpoint(), SETTING);
     server.start_again().await;
@@ -119,7 +87,7 @@ async fn a_manifest_that_is_gone_is_not_made_anew() {
         if restarted {
             server.spawn();
         }
-        let answer = told(&server, "cluster.json is missing, but").await;
+        let answer = served(&server, 60, READINESS, "cluster.json is missing, but").await;
         assert!(answer.contains("[-]storage failed: object storage: "), "{answer}");
         if !restarted {
             let recover = ["recover", "--lost", "gone", "--endpoints", server.address()];
@@ -129,7 +97,7 @@ async fn a_manifest_that_is_gone_is_not_made_anew() {
         called(&store, &Calls::new(Op::Get, &key), 2).await;
         assert!(store.object(&key).is_none(), "another cluster was made; it printed:\n{}", server.log_tail());
         store.put_object(&key, whole.clone());
-        told(&server, "200 OK").await;
+        served(&server, 60, READINESS, "200 OK").await;
     }
     server.await_ready().await;
     assert_eq!(server.client().await.put("a", "2").await, at + 1);
@@ -138,9 +106,7 @@ async fn a_manifest_that_is_gone_is_not_made_anew() {
 /// As docs/troubleshooting.md has it done where that object is gone for good.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_data_makes_the_manifest_anew_from_the_log() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let store = FakeStore::start(Dialect::S3).await.expect("the fake starts");
     let mut server = server(Dialect::S3, &store.endpoint(), SETTING);
     let mut at = 0;
@@ -169,9 +135,7 @@ async fn a_node_without_data_makes_the_manifest_anew_from_the_log() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_says_that_storage_is_out_and_that_it_is_back() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let store = FakeStore::start(Dialect::S3).await.expect("the fake starts");
     let mut server = server(Dialect::S3, &store.endpoint(), SETTING);
     server.start_again().await;
@@ -182,24 +146,13 @@ async fn the_log_says_that_storage_is_out_and_that_it_is_back() {
     }
     // Waits for the object log.
     let write = tokio::spawn(async move { client.try_put(ops::put("a", "2")).await });
-    printed(&server, "object log", "no response for ").await;
+    logged(&server, 60, &["object log", "no response for "]).await;
     store.clear_faults();
-    printed(&server, "object log", "responding again").await;
+    logged(&server, 60, &["object log", "responding again"]).await;
     // It may have been told that it takes too long.
     let _ = write.await.expect("no panic");
     for text in ["no response for ", "responding again"] {
         let said = server.log_tail().lines().filter(|l| l.contains("object log") && l.contains(text)).count();
         assert_eq!(said, 1, "{text}: {}", server.log_tail());
     }
-}
-
-/// Until a line has both.
-async fn printed(server: &Server, of: &str, text: &str) {
-    for _ in 0..1_200 {
-        if server.log_tail().lines().any(|line| line.contains(of) && line.contains(text)) {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    panic!("{text:?} is never said:\n{}", server.log_tail());
 }

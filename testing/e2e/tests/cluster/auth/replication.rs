@@ -2,11 +2,11 @@
 
 use super::user::User;
 use super::{ALICE_PASSWORD, ALLOWED, BAD_TOKEN, Cluster, DENIED, NO_USER, ROOT_PASSWORD, outcome};
-use crate::archive::{eventually, files};
+use crate::archive::files;
 use netsy_api::authpb::permission::Type;
 use netsy_api::etcdserverpb as pb;
 use netsy_e2e::watch::all_short;
-use netsy_e2e::{Client, Server, ops};
+use netsy_e2e::{Client, Server, eventually, ops};
 use prost::Message;
 use std::time::{Duration, Instant};
 

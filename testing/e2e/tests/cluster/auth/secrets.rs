@@ -2,12 +2,12 @@
 
 use super::user::User;
 use super::{ALICE_PASSWORD, ALLOWED, Cluster, DENIED, ROOT_PASSWORD, outcome};
-use crate::archive::{eventually, log};
+use crate::archive::log;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use netsy_e2e::etcdctl::Etcdctl;
 use netsy_e2e::nodes::Nodes;
-use netsy_e2e::{Kind, ops};
+use netsy_e2e::{eventually, netsy_only, ops};
 use std::cell::Cell;
 use std::future::ready;
 
@@ -38,9 +38,7 @@ async fn no_password_hash_or_token_is_logged() {
 #[tokio::test]
 async fn a_flood_of_logins_does_not_block_a_put() {
     const LOGINS: usize = 400;
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let mut nodes = Nodes::new(1, "");
     nodes.start().await;
     let anonymous = User::anonymous(nodes.node(1).client().await);
@@ -67,9 +65,7 @@ async fn a_flood_of_logins_does_not_block_a_put() {
 
 #[tokio::test]
 async fn a_client_certificate_names_a_user() {
-    if Kind::under_test() != Kind::Netsy {
-        return;
-    }
+    netsy_only!();
     let directory = tempfile::tempdir().expect("a directory");
     let file = |name: &str| directory.path().join(name);
     let mut nodes = Nodes::with(2, "", |node| {

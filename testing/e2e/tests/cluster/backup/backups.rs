@@ -136,7 +136,7 @@ async fn targets_that_hold_something_else_are_refused_and_no_node_starts_on_a_ba
         assert!(restore_into(target, source.store(), &[]).unwrap_err().contains("is not empty"));
     }
     on_backup.spawn();
-    assert!(!on_backup.node(1).wait_for_end(Duration::from_secs(30)).await.unwrap().success());
+    assert!(!on_backup.node(1).wait_for_exit(Duration::from_secs(30)).await.unwrap().success());
     assert!(on_backup.node(1).log_tail().contains("it marks a backup"));
     assert_eq!(files(&on_backup.store()), objects);
 }

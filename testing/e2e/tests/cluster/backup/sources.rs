@@ -89,7 +89,7 @@ async fn a_stopped_nodes_data_directory_replaces_an_emptied_bucket() {
 
     // The old database belongs to the old history.
     source.spawn();
-    assert!(!source.node(1).wait_for_end(Duration::from_secs(30)).await.unwrap().success());
+    assert!(!source.node(1).wait_for_exit(Duration::from_secs(30)).await.unwrap().success());
     source.node(1).wipe_local_database();
     source.start().await;
     let client = source.node(1).client().await;
@@ -113,7 +113,7 @@ async fn a_killed_restore_starts_no_cluster_and_can_be_run_again() {
         restore.kill().unwrap();
         restore.wait().unwrap();
         target.spawn();
-        assert!(!target.node(1).wait_for_end(Duration::from_secs(30)).await.unwrap().success());
+        assert!(!target.node(1).wait_for_exit(Duration::from_secs(30)).await.unwrap().success());
         assert!(target.node(1).log_tail().contains("it marks an unfinished restore"));
     }
     run(&args).unwrap();

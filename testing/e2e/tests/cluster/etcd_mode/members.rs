@@ -2,8 +2,8 @@
 
 use netsy_e2e::etcdctl::Etcdctl;
 use netsy_e2e::ports::free_address;
-use netsy_e2e::{Options, Server};
-use std::time::{Duration, Instant};
+use netsy_e2e::{Options, Server, eventually};
+use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -70,14 +70,14 @@ impl Members {
     /// For restarts, where the log already has a `ready` line.
     pub async fn await_serving(&self, etcdctl: impl Fn(&str) -> Etcdctl) {
         for server in &self.servers {
-            until("it serves", || etcdctl(server.address()).try_run(&["get", "ready?"]).ok).await;
+            eventually("it serves", || etcdctl(server.address()).try_run(&["get", "ready?"]).ok).await;
         }
     }
 }
 
 pub async fn await_log(server: &mut Server, text: &str) {
-    until(text, || {
-        let ended = server.ended();
+    eventually(text, || {
+        let ended = server.process.exit_status();
         let found = server.log_tail().contains(text);
         assert!(found || ended.is_none(), "it exited with {ended:?} before it logged {text:?}");
         found
@@ -85,17 +85,9 @@ pub async fn await_log(server: &mut Server, text: &str) {
     .await;
 }
 
-pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !holds() {
-        assert!(began.elapsed() < PATIENCE, "timed out waiting for: {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
-
 /// Starts the member and expects it to exit with an error that contains `text`.
 pub async fn assert_refused(server: &mut Server, text: &str) {
     server.spawn();
-    let status = server.wait_for_end(PATIENCE).await.expect("it exits");
+    let status = server.wait_for_exit(PATIENCE).await.expect("it exits");
     assert!(!status.success() && server.log_tail().contains(text), "{status}, expected {text:?}");
 }

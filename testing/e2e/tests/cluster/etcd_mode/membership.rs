@@ -1,11 +1,11 @@
 //! MemberAdd, MemberPromote, MemberUpdate and MemberRemove.
 
-use super::members::{Members, assert_refused, member, member_at, until};
+use super::members::{Members, assert_refused, member, member_at};
 use netsy_api::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
 };
-use netsy_e2e::Server;
 use netsy_e2e::ports::free_address;
+use netsy_e2e::{Server, eventually};
 use std::time::Duration;
 
 fn voters(server: &Server) -> usize {
@@ -49,7 +49,7 @@ async fn a_learner_keeps_its_id_and_votes_only_after_its_promotion() {
 
     let mut cluster = client.cluster();
     cluster.member_promote(MemberPromoteRequest { id }).await.unwrap();
-    until("it votes", || voters(&members.servers[0]) == 2).await;
+    eventually("it votes", || voters(&members.servers[0]) == 2).await;
     let settings = second.command(&["cluster", "show", "--endpoints", members.servers[0].address()]).unwrap();
     assert!(settings.contains("copies_min 2:"), "{settings}");
     let again = cluster.member_promote(MemberPromoteRequest { id }).await.unwrap_err();
@@ -65,10 +65,10 @@ async fn a_learner_keeps_its_id_and_votes_only_after_its_promotion() {
     assert_eq!((&*own.name, own.is_learner, &own.peer_ur_ls), ("second", false, &renamed));
 
     // The Primary's removal goes through a replica, as in `kubeadm reset`.
-    until("it votes again", || voters(&members.servers[0]) == 2).await;
+    eventually("it votes again", || voters(&members.servers[0]) == 2).await;
     let first = listed.iter().find(|member| member.id != id).unwrap().id;
     cluster.member_remove(MemberRemoveRequest { id: first }).await.unwrap();
-    assert!(members.servers[0].wait_for_end(Duration::from_secs(30)).await.expect("it exits").success());
+    assert!(members.servers[0].wait_for_exit(Duration::from_secs(30)).await.expect("it exits").success());
     assert_refused(&mut members.servers[0], "permanently removed").await;
     assert!(second.client().await.get("key").await.is_some());
     let last = cluster.member_remove(MemberRemoveRequest { id }).await.unwrap_err();
@@ -96,7 +96,7 @@ async fn a_process_that_was_not_added_cannot_join_or_take_a_running_members_name
 async fn a_member_that_is_removed_while_it_hangs_loses_its_vote() {
     let mut members = Members::new(3, "http", &["--strict-reconfig-check=false".into()]);
     members.start().await;
-    until("all vote", || voters(&members.servers[0]) == 3).await;
+    eventually("all vote", || voters(&members.servers[0]) == 3).await;
     let mut ids = vec![];
     for server in &members.servers {
         let status = server.client().await.status().await.unwrap();
@@ -108,5 +108,5 @@ async fn a_member_that_is_removed_while_it_hangs_loses_its_vote() {
     let mut cluster = members.servers[primary].client().await.cluster();
     cluster.member_remove(MemberRemoveRequest { id: ids[hung].0 }).await.unwrap();
     members.servers[hung].kill();
-    until("two vote", || voters(&members.servers[primary]) == 2).await;
+    eventually("two vote", || voters(&members.servers[primary]) == 2).await;
 }

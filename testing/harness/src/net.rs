@@ -1,9 +1,9 @@
-//! The network of a cluster: every node and the object store at an address of its own, in a network namespace of its
-//! own where the machine allows it, so that who hears whom can be cut, in one direction too.
+//! A cluster's network. With isolation, each node has its own address and network namespace, so that links can be cut,
+//! also in one direction. Without it, everything is on 127.0.0.1.
 //!
-//! The addresses are loopback ones even between namespaces (`route_localnet`), so that nodes without TLS serve there.
-//! A cut is a wrong permanent neighbour entry at the sender: packets leave and arrive nowhere, as with a dead switch.
-//! All namespaces are nameless and end with the processes in them.
+//! Addresses are loopback addresses even between namespaces (`route_localnet`), so that nodes without TLS accept them.
+//! A cut is a wrong permanent neighbour entry at the sender, which drops packets as a dead switch would.
+//! The namespaces are anonymous and disappear with their processes.
 
 use anyhow::{Context, Result, bail};
 use std::fs::File;
@@ -11,11 +11,12 @@ use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use std::sync::Arc;
 
-/// One end.
+/// One end of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Place {
-    /// Where the clients are: this process.
+pub enum Host {
+    /// This process.
     Clients,
     /// A node, from 0.
     Node(usize),
@@ -23,23 +24,23 @@ pub enum Place {
     Store,
 }
 
-/// What this process could get for itself.
+/// Whether this process has its own namespaces.
 #[derive(Clone, Debug)]
 pub enum Isolation {
-    /// A network and mounts of its own.
+    /// Its own network and mount namespaces.
     Own,
     /// Neither, and why.
     None(String),
 }
 
-/// All kinds of things that a cluster needs of its namespaces: containers may have some without the others.
+/// Everything that a cluster does in its namespaces. A container may allow only some of it.
 const TRIAL: &str = "mount --make-rprivate /; mount -t tmpfs tmpfs /tmp; \
      echo 1 >/proc/sys/net/ipv4/conf/all/route_localnet; \
      ip link add hub type bridge; ip link add n0 type veth peer name e0";
 
-/// Leaves the machine's network and mounts for ones of this process alone. To be called before any thread is started.
+/// Moves this process to new network and mount namespaces. Call it before starting any thread.
 pub fn isolate() -> Isolation {
-    // There is no way back from a network that cannot be set up, so others try it first.
+    // unshare cannot be undone, so a child process tries first.
     for program in ["ip", "mount", "unshare"] {
         if !on_path(program) {
             return Isolation::None(format!("no namespaces: there is no program {program:?}"));
@@ -56,7 +57,7 @@ pub fn isolate() -> Isolation {
     match prepared {
         Ok(()) => Isolation::Own,
         Err(error) => {
-            eprintln!("netsy-cluster-tests: {error:#}");
+            eprintln!("cannot set up the namespaces: {error:#}");
             std::process::exit(1)
         }
     }
@@ -64,10 +65,10 @@ pub fn isolate() -> Isolation {
 
 fn on_path(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).any(|folder| folder.join(program).is_file())
+    std::env::split_paths(&path).any(|directory| directory.join(program).is_file())
 }
 
-/// Of the calling thread's namespace.
+/// Routes loopback addresses in the calling thread's namespace.
 fn prepare() -> Result<()> {
     for of in ["all", "default"] {
         let path = format!("/proc/sys/net/ipv4/conf/{of}/route_localnet");
@@ -99,7 +100,7 @@ fn ip(namespace: Option<&File>, args: &str) -> Result<()> {
     run(namespace, "ip", &args.split_ascii_whitespace().collect::<Vec<_>>())
 }
 
-fn enter(command: &mut Command, namespace: &File) {
+pub(crate) fn enter(command: &mut Command, namespace: &File) {
     let file = namespace.as_raw_fd();
     // SAFETY: setns is async-signal-safe; the file stays open in `Net`, which outlives the start of the command.
     unsafe {
@@ -110,7 +111,7 @@ fn enter(command: &mut Command, namespace: &File) {
     }
 }
 
-/// A namespace of nobody's yet.
+/// Creates an empty network namespace.
 fn namespace() -> Result<File> {
     let made = std::thread::spawn(|| {
         // SAFETY: unshare takes flags only, and concerns this thread alone, which ends here.
@@ -123,39 +124,37 @@ fn namespace() -> Result<File> {
     made.join().map_err(|_| anyhow::anyhow!("the thread that makes a namespace panicked"))?
 }
 
-/// All places of a cluster.
+/// The hosts of a cluster and the links between them.
 pub struct Net {
     isolation: Isolation,
     /// By node; empty without isolation.
-    namespaces: Vec<File>,
-    /// Without isolation: what tells this run's addresses from others'.
-    second: u8,
-    cuts: Vec<(Place, Place)>,
+    namespaces: Vec<Arc<File>>,
+    cuts: Vec<(Host, Host)>,
     unplugged: Vec<usize>,
 }
 
-/// Second number of all addresses where nobody else has any.
-const SECOND: u8 = 77;
-/// Where packets go that are to get lost.
-const NOBODY: &str = "02:00:00:00:00:01";
+/// A MAC address that no host has.
+const BLACK_HOLE: &str = "02:00:00:00:00:01";
 
 impl Net {
-    /// Places for so many nodes.
+    /// The machine's own loopback interface.
+    pub fn loopback() -> Self {
+        Self::empty(Isolation::None("the cluster is on the machine's loopback interface".to_owned()))
+    }
+
+    fn empty(isolation: Isolation) -> Self {
+        Self { isolation, namespaces: Vec::new(), cuts: Vec::new(), unplugged: Vec::new() }
+    }
+
+    /// A network for this many nodes. An isolated process can have one at a time.
     pub fn new(isolation: &Isolation, nodes: usize) -> Result<Self> {
-        let mut net = Self {
-            isolation: isolation.clone(),
-            namespaces: Vec::new(),
-            second: SECOND,
-            cuts: Vec::new(),
-            unplugged: Vec::new(),
-        };
+        let mut net = Self::empty(isolation.clone());
         if let Isolation::None(_) = isolation {
-            net.second = 128 + (std::process::id() % 127) as u8;
             return Ok(net);
         }
         ip(None, "link add hub type bridge")?;
-        for place in [Place::Clients, Place::Store] {
-            ip(None, &format!("addr add {}/16 dev hub", net.address(place)))?;
+        for host in [Host::Clients, Host::Store] {
+            ip(None, &format!("addr add {}/16 dev hub", net.address(host)))?;
         }
         ip(None, "link set hub up")?;
         for node in 0..nodes {
@@ -165,70 +164,62 @@ impl Net {
             ip(None, &format!("link set n{node} master hub up"))?;
             let inside = Some(&namespace);
             loopback(inside)?;
-            ip(inside, &format!("addr add {}/16 dev e0", net.address(Place::Node(node))))?;
+            ip(inside, &format!("addr add {}/16 dev e0", net.address(Host::Node(node))))?;
             ip(inside, "link set e0 up")?;
-            net.namespaces.push(namespace);
+            net.namespaces.push(Arc::new(namespace));
         }
         Ok(net)
     }
 
-    /// Why nothing can be cut; `None`: everything can.
-    pub fn cannot_cut(&self) -> Option<&str> {
+    pub(crate) fn require_isolation(&self) -> Result<()> {
         match &self.isolation {
-            Isolation::Own => None,
-            Isolation::None(why) => Some(why),
+            Isolation::Own => Ok(()),
+            Isolation::None(why) => bail!("this needs namespaces: {why}"),
         }
     }
 
-    /// Where it is.
-    pub fn address(&self, place: Place) -> Ipv4Addr {
-        let last = match place {
-            Place::Clients => 1,
-            Place::Store => 2,
-            Place::Node(node) => 10 + node as u8,
+    pub fn address(&self, host: Host) -> Ipv4Addr {
+        let last = match host {
+            _ if matches!(self.isolation, Isolation::None(_)) => return Ipv4Addr::LOCALHOST,
+            Host::Clients => 1,
+            Host::Store => 2,
+            Host::Node(node) => 10 + node as u8,
         };
-        Ipv4Addr::new(127, self.second, 0, last)
+        Ipv4Addr::new(127, 77, 0, last)
     }
 
-    /// Makes the command run where the node is.
-    pub fn place(&self, command: &mut Command, node: usize) {
-        if let Some(namespace) = self.namespaces.get(node) {
-            enter(command, namespace);
-        }
+    pub(crate) fn namespace(&self, node: usize) -> Option<Arc<File>> {
+        self.namespaces.get(node).cloned()
     }
 
-    /// What `from` sends to `to` is lost from now on.
-    pub fn cut(&mut self, from: Place, to: Place) -> Result<()> {
-        if let Some(why) = self.cannot_cut() {
-            bail!("nothing can be cut: {why}");
-        }
-        // The store is where the clients are; whom it cannot hear it does not answer, and that is enough.
-        if from == Place::Store || from == to || self.cuts.contains(&(from, to)) {
+    /// Drops what `from` sends to `to`.
+    pub fn cut(&mut self, from: Host, to: Host) -> Result<()> {
+        self.require_isolation()?;
+        // The store shares the clients' namespace. It only responds, so cutting its requests is enough.
+        if from == Host::Store || from == to || self.cuts.contains(&(from, to)) {
             return Ok(());
         }
         let (namespace, device) = self.sender(from)?;
-        ip(namespace, &format!("neigh replace {} lladdr {NOBODY} dev {device} nud permanent", self.address(to)))?;
+        ip(namespace, &format!("neigh replace {} lladdr {BLACK_HOLE} dev {device} nud permanent", self.address(to)))?;
         self.cuts.push((from, to));
         Ok(())
     }
 
-    /// The node's cable is pulled: nobody hears it, nor it anybody.
+    /// Takes the node's link down.
     pub fn unplug(&mut self, node: usize) -> Result<()> {
-        if let Some(why) = self.cannot_cut() {
-            bail!("nothing can be cut: {why}");
-        }
+        self.require_isolation()?;
         self.unplugged.push(node);
         ip(None, &format!("link set n{node} down"))
     }
 
-    fn sender(&self, from: Place) -> Result<(Option<&File>, &'static str)> {
+    fn sender(&self, from: Host) -> Result<(Option<&File>, &'static str)> {
         match from {
-            Place::Node(node) => Ok((Some(self.namespaces.get(node).context("no such node")?), "e0")),
-            Place::Clients | Place::Store => Ok((None, "hub")),
+            Host::Node(node) => Ok((Some(self.namespaces.get(node).context("no such node")?), "e0")),
+            Host::Clients | Host::Store => Ok((None, "hub")),
         }
     }
 
-    /// Everybody hears everybody.
+    /// Restores all links.
     pub fn heal(&mut self) -> Result<()> {
         for node in std::mem::take(&mut self.unplugged) {
             ip(None, &format!("link set n{node} up"))?;
@@ -237,7 +228,7 @@ impl Net {
             let (namespace, device) = self.sender(from)?;
             let to = self.address(to);
             // Another cut of the same sender may have named it too.
-            ip(namespace, &format!("neigh replace {to} lladdr {NOBODY} dev {device} nud stale"))?;
+            ip(namespace, &format!("neigh replace {to} lladdr {BLACK_HOLE} dev {device} nud stale"))?;
             ip(namespace, &format!("neigh del {to} dev {device}"))?;
         }
         Ok(())
@@ -251,7 +242,7 @@ impl Drop for Net {
         }
         let nodes = (0..self.namespaces.len()).map(|node| format!("n{node}"));
         for device in nodes.chain(["hub".to_owned()]) {
-            // Another cluster of this process would say so; without one nobody minds.
+            // A failure matters only to this process's next cluster, which reports it.
             let _ = ip(None, &format!("link del {device}"));
         }
     }

@@ -1,4 +1,4 @@
-//! What is told to the library that is preloaded into nodes (`shim/shim.c`): slow fsyncs, a wrong clock.
+//! The library that is preloaded into nodes (`shim/shim.c`) to delay fsync and shift the clock.
 
 use anyhow::{Context, Result, bail};
 use std::path::{Path, PathBuf};
@@ -12,9 +12,9 @@ pub struct Shim {
 }
 
 impl Shim {
-    /// Builds it into a folder; needs a C compiler.
-    pub fn build(folder: &Path) -> Result<Self> {
-        let (source, library) = (folder.join("shim.c"), folder.join("shim.so"));
+    /// Builds it into a directory; needs a C compiler.
+    pub fn build(directory: &Path) -> Result<Self> {
+        let (source, library) = (directory.join("shim.c"), directory.join("shim.so"));
         std::fs::write(&source, SOURCE)?;
         let mut command = Command::new(std::env::var_os("CC").unwrap_or_else(|| "cc".into()));
         command.args(["-shared", "-fPIC", "-O1", "-o"]).arg(&library).arg(&source).arg("-ldl");
@@ -25,37 +25,32 @@ impl Shim {
         Ok(Self { library })
     }
 
-    /// What a node's environment must hold.
-    pub fn environment(&self, told: &Told) -> [(String, String); 2] {
-        [
-            ("LD_PRELOAD".to_owned(), self.library.display().to_string()),
-            ("NETSY_SHIM_FILE".to_owned(), told.path.display().to_string()),
-        ]
+    /// Adds the library to a node's environment.
+    pub fn preload(&self, node: &str, env: &mut Vec<(String, String)>) -> Result<ShimControl> {
+        let path = self.library.with_file_name(format!("{node}.shim"));
+        env.push(("LD_PRELOAD".to_owned(), self.library.display().to_string()));
+        env.push(("NETSY_SHIM_FILE".to_owned(), path.display().to_string()));
+        let control = ShimControl { path, fsync_delay_us: 0, clock_offset_ns: 0 };
+        control.write()?;
+        Ok(control)
     }
 }
 
-/// What one node is told.
-pub struct Told {
+/// The file through which one node's shim is controlled.
+pub struct ShimControl {
     path: PathBuf,
     fsync_delay_us: i64,
     clock_offset_ns: i64,
 }
 
-impl Told {
-    /// Nothing.
-    pub fn new(path: PathBuf) -> Result<Self> {
-        let told = Self { path, fsync_delay_us: 0, clock_offset_ns: 0 };
-        told.write()?;
-        Ok(told)
-    }
-
-    /// Each fsync takes so much longer.
+impl ShimControl {
+    /// Delays each fsync.
     pub fn set_fsync_delay(&mut self, milliseconds: u64) -> Result<()> {
         self.fsync_delay_us = i64::try_from(milliseconds)?.saturating_mul(1000);
         self.write()
     }
 
-    /// The wall clock is so far ahead.
+    /// Moves the wall clock ahead.
     pub fn set_clock_offset(&mut self, seconds: f64) -> Result<()> {
         self.clock_offset_ns = (seconds * 1e9) as i64;
         self.write()

@@ -1,7 +1,6 @@
-//! Between the nodes and the object store: passes bytes on, or does not.
+//! A TCP proxy between the nodes and the object store that injects faults.
 
 use anyhow::{Context, Result};
-use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,50 +12,55 @@ use tokio::sync::watch;
 /// Bytes of one read.
 const BUFFER: usize = 64 << 10;
 
-/// What it does.
+/// The current fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// Nothing to be seen.
+    /// None.
     Pass,
     /// Connections are closed, old ones and new ones.
     Refuse,
-    /// Nothing gets through, and nobody is told.
+    /// Connections stay open but stall.
     Hang,
-    /// Each piece of an answer comes so much later.
+    /// Delays each read of a response.
     Slow(Duration),
-    /// So many of 100 connections are answered with 503 and closed.
+    /// This share of connections gets a 503 response and is closed.
     Fail { percent: u64 },
 }
 
 /// A running proxy; it ends when dropped.
 pub struct Proxy {
+    address: SocketAddr,
     mode: watch::Sender<Mode>,
     accepting: tokio::task::JoinHandle<()>,
 }
 
 impl Proxy {
-    /// Listens at `at` for what is behind.
-    pub async fn start(at: SocketAddr, behind: SocketAddr) -> Result<Self> {
+    /// Forwards from `at` to `upstream`.
+    pub async fn start(at: SocketAddr, upstream: SocketAddr) -> Result<Self> {
         let listener = TcpListener::bind(at).await.with_context(|| format!("listen at {at}"))?;
-        let (mode, told) = watch::channel(Mode::Pass);
+        let address = listener.local_addr()?;
+        let (mode, modes) = watch::channel(Mode::Pass);
         let count = Arc::new(AtomicU64::new(0));
         let accepting = tokio::spawn(async move {
-            let connections = Mutex::new(tokio::task::JoinSet::new());
+            let mut connections = tokio::task::JoinSet::new();
             loop {
                 let Ok((client, _)) = listener.accept().await else { continue };
-                let (mut told, count) = (told.clone(), Arc::clone(&count));
-                let mut connections = connections.lock();
+                let (mut modes, count) = (modes.clone(), Arc::clone(&count));
                 connections.spawn(async move {
-                    // How a connection ended is the business of its ends.
-                    let _ = serve(client, behind, &mut told, &count).await;
+                    // Both sides see the closed connection.
+                    let _ = serve(client, upstream, &mut modes, &count).await;
                 });
                 while connections.try_join_next().is_some() {}
             }
         });
-        Ok(Self { mode, accepting })
+        Ok(Self { address, mode, accepting })
     }
 
-    /// Changes what it does; connections that are there are closed where that is how the new mode begins.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Changes the mode. `Refuse` and `Fail` close existing connections.
     pub fn set(&self, mode: Mode) {
         self.mode.send_replace(mode);
     }
@@ -70,11 +74,11 @@ impl Drop for Proxy {
 
 async fn serve(
     mut client: TcpStream,
-    behind: SocketAddr,
-    told: &mut watch::Receiver<Mode>,
+    upstream: SocketAddr,
+    modes: &mut watch::Receiver<Mode>,
     count: &AtomicU64,
 ) -> Result<()> {
-    let mode = *told.borrow_and_update();
+    let mode = *modes.borrow_and_update();
     match mode {
         Mode::Refuse => return Ok(()),
         Mode::Fail { percent } if count.fetch_add(37, Ordering::Relaxed) % 100 < percent => {
@@ -87,20 +91,20 @@ async fn serve(
     }
     // Small answers must not wait for acknowledgements.
     client.set_nodelay(true)?;
-    while *told.borrow_and_update() == Mode::Hang {
-        told.changed().await?;
+    while *modes.borrow_and_update() == Mode::Hang {
+        modes.changed().await?;
     }
-    let server = TcpStream::connect(behind).await?;
+    let server = TcpStream::connect(upstream).await?;
     server.set_nodelay(true)?;
     let (mut from_client, mut to_client) = client.into_split();
     let (mut from_server, mut to_server) = server.into_split();
-    let mut told_there = told.clone();
-    let there = async {
+    let mut request_mode = modes.clone();
+    let requests = async {
         let mut buffer = vec![0; BUFFER];
         loop {
             let length = from_client.read(&mut buffer).await?;
-            while *told_there.borrow_and_update() == Mode::Hang {
-                told_there.changed().await?;
+            while *request_mode.borrow_and_update() == Mode::Hang {
+                request_mode.changed().await?;
             }
             if length == 0 {
                 return anyhow::Ok(());
@@ -108,15 +112,15 @@ async fn serve(
             to_server.write_all(&buffer[..length]).await?;
         }
     };
-    let mut told_back = told.clone();
-    let back = async {
+    let mut response_mode = modes.clone();
+    let responses = async {
         let mut buffer = vec![0; BUFFER];
         loop {
             let length = from_server.read(&mut buffer).await?;
-            while *told_back.borrow_and_update() == Mode::Hang {
-                told_back.changed().await?;
+            while *response_mode.borrow_and_update() == Mode::Hang {
+                response_mode.changed().await?;
             }
-            let mode = *told_back.borrow();
+            let mode = *response_mode.borrow();
             if let Mode::Slow(delay) = mode {
                 tokio::time::sleep(delay).await;
             }
@@ -128,15 +132,15 @@ async fn serve(
     };
     let ended = async {
         loop {
-            told.changed().await?;
-            if matches!(*told.borrow_and_update(), Mode::Refuse | Mode::Fail { .. }) {
+            modes.changed().await?;
+            if matches!(*modes.borrow_and_update(), Mode::Refuse | Mode::Fail { .. }) {
                 return anyhow::Ok(());
             }
         }
     };
     tokio::select! {
-        done = there => done,
-        done = back => done,
+        done = requests => done,
+        done = responses => done,
         done = ended => done,
     }
 }

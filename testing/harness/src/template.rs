@@ -1,6 +1,6 @@
-//! How a server is started: the files of `conformance/servers`, see the README there.
+//! Templates of command lines and configuration files, such as those in `templates/`.
 
-/// The arguments in `template`, with the placeholders filled in. A line whose placeholder has no value is left out.
+/// The lines of `template` with the placeholders filled in. Drops comments, and lines whose placeholder has no value.
 pub fn fill(template: &str, values: &[(&str, Option<String>)]) -> Vec<String> {
     template
         .lines()
@@ -21,7 +21,7 @@ fn fill_line(line: &str, values: &[(&str, Option<String>)]) -> Option<String> {
                 filled.push_str(value.as_deref()?);
                 rest = after;
             }
-            // A brace of the file's own.
+            // A literal brace.
             _ => {
                 filled.push('{');
                 rest = from;

@@ -1,0 +1,67 @@
+//! The harness cluster that a scenario describes.
+
+use crate::connection::Files;
+use crate::scenario::{Build, Fault, Scenario, ServerKind};
+use anyhow::{Context, Result};
+use netsy_harness::net::{Host, Isolation, Net};
+use netsy_harness::{Cluster, Directory, Spec, Store};
+use std::path::{Path, PathBuf};
+
+/// The binaries under test.
+#[derive(Clone, Debug)]
+pub struct Programs {
+    pub netsy: PathBuf,
+    pub etcd: PathBuf,
+    /// The last release of netsy, for upgrade scenarios.
+    pub released: Option<PathBuf>,
+}
+
+impl Programs {
+    /// The netsy binary of that build.
+    pub fn of(&self, build: Build) -> Result<&Path> {
+        match build {
+            Build::Current => Ok(&self.netsy),
+            Build::Released => self
+                .released
+                .as_deref()
+                .context("no released binary: set NETSY_RELEASED_BIN to the path that scripts/build-released prints"),
+        }
+    }
+}
+
+/// Starts the store and prepares the nodes. With TLS, this process connects as the cluster's operator from now on.
+pub async fn cluster(
+    kind: ServerKind,
+    programs: &Programs,
+    scenario: &Scenario,
+    isolation: &Isolation,
+    data_root: &Path,
+) -> Result<Cluster> {
+    let program = if kind == ServerKind::Etcd { &programs.etcd } else { programs.of(scenario.build)? };
+    let mut spec = Spec {
+        config: scenario.config.clone(),
+        tls: scenario.tls,
+        disk_mib: scenario.disk_mib,
+        shim: scenario.all_faults().any(Fault::needs_shim),
+        ..Spec::new(kind, program, scenario.nodes)
+    };
+    // By default only clients compact, so that the history contains every compaction.
+    if spec.config["compaction_interval"].is_null() {
+        spec.config["compaction_interval"] = "0s".into();
+    }
+    if kind == ServerKind::Etcd {
+        spec.options.progress_interval = Some("1s");
+        spec.options.quota_bytes = Some(8 << 30);
+    } else if scenario.store_latency_ms > 0 {
+        spec.options.env.push(("NETSY_TEST_STORE_LATENCY".into(), format!("{}ms", scenario.store_latency_ms)));
+    }
+    let directory = Directory::temporary_in(data_root)?;
+    let net = Net::new(isolation, scenario.nodes)?;
+    let store = Store::start(scenario.store, (net.address(Host::Store), 0).into(), directory.path()).await?;
+    let cluster = Cluster::new(&spec, directory, net, store)?;
+    if let Some(certificates) = &cluster.certificates {
+        let [cacert, cert, key] = certificates.operator();
+        Files { cacert, cert, key }.install()?;
+    }
+    Ok(cluster)
+}

@@ -1,0 +1,154 @@
+//! A child process that can be restarted, and its log.
+
+use anyhow::{Context, Result, bail, ensure};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::{Duration, Instant};
+
+/// Dropping it kills the process.
+pub struct Process {
+    name: String,
+    log: PathBuf,
+    child: Option<Child>,
+    paused: bool,
+}
+
+impl Process {
+    /// Does not start it. `name` appears in errors.
+    pub fn new(name: &str, log: PathBuf) -> Self {
+        Self { name: name.to_owned(), log, child: None, paused: false }
+    }
+
+    /// Runs `command` with its output appended to the log. The kernel kills it when the calling thread exits.
+    pub fn start(&mut self, command: &mut Command) -> Result<()> {
+        ensure!(!self.is_running(), "{} is already running", self.name);
+        let log = std::fs::OpenOptions::new().create(true).append(true).open(&self.log)?;
+        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        // SAFETY: prctl is async-signal-safe.
+        unsafe {
+            command.pre_exec(|| match libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) {
+                0 => Ok(()),
+                _ => Err(std::io::Error::last_os_error()),
+            });
+        }
+        self.child = Some(command.spawn().with_context(|| format!("start {}", command.get_program().display()))?);
+        self.paused = false;
+        Ok(())
+    }
+
+    /// Sends SIGKILL and waits for the exit.
+    pub fn kill(&mut self) -> Result<()> {
+        self.paused = false;
+        if let Some(mut child) = self.child.take() {
+            // An error means that it has already exited.
+            let _ = child.kill();
+            child.wait()?;
+        }
+        Ok(())
+    }
+
+    /// Sends SIGTERM and waits for the exit. After `limit` it kills the process and fails.
+    pub async fn stop(&mut self, limit: Duration) -> Result<ExitStatus> {
+        ensure!(self.child.is_some(), "{} is not running", self.name);
+        self.terminate()?;
+        let status = self.wait(limit).await?;
+        self.kill()?;
+        status.with_context(|| format!("{} was still running {limit:?} after SIGTERM", self.name))
+    }
+
+    /// Sends SIGTERM without waiting.
+    pub fn terminate(&mut self) -> Result<()> {
+        self.signal(libc::SIGTERM)
+    }
+
+    /// Sends SIGSTOP.
+    pub fn pause(&mut self) -> Result<()> {
+        self.paused = true;
+        self.signal(libc::SIGSTOP)
+    }
+
+    /// Sends SIGCONT if it is paused.
+    pub fn resume(&mut self) -> Result<()> {
+        if std::mem::take(&mut self.paused) { self.signal(libc::SIGCONT) } else { Ok(()) }
+    }
+
+    /// Does nothing unless it was started.
+    pub fn signal(&self, signal: i32) -> Result<()> {
+        let Some(pid) = self.pid() else { return Ok(()) };
+        // SAFETY: kill takes two numbers; the process is our child.
+        if unsafe { libc::kill(pid as i32, signal) } != 0 {
+            bail!("signal {signal} to {}: {}", self.name, std::io::Error::last_os_error());
+        }
+        Ok(())
+    }
+
+    /// The process ID, between a start and a kill or wait.
+    pub fn pid(&self) -> Option<u32> {
+        self.child.as_ref().map(Child::id)
+    }
+
+    /// CPU time used so far; zero while it is not running.
+    pub fn cpu_time(&self) -> Result<Duration> {
+        let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+        let Some(pid) = self.pid() else { return Ok(Duration::ZERO) };
+        let mut clock = 0;
+        // SAFETY: both calls write only to their arguments.
+        let known = unsafe {
+            libc::clock_getcpuclockid(pid as i32, &mut clock) == 0 && libc::clock_gettime(clock, &mut time) == 0
+        };
+        ensure!(known, "cannot read the CPU time of {}", self.name);
+        Ok(Duration::new(time.tv_sec as u64, time.tv_nsec as u32))
+    }
+
+    pub fn is_running(&mut self) -> bool {
+        matches!(self.child.as_mut().map(Child::try_wait), Some(Ok(None)))
+    }
+
+    /// The status of an exit that nobody has waited for.
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
+        self.child.as_mut()?.try_wait().ok()?
+    }
+
+    /// Fails, with the end of the log, if the process has exited and nobody has waited for it.
+    pub fn check(&mut self) -> Result<()> {
+        match self.exit_status() {
+            Some(status) => bail!("{} exited ({status}); its log ends with:\n{}", self.name, self.log_tail()),
+            None => Ok(()),
+        }
+    }
+
+    /// Waits for the exit. Returns `None` after `limit`.
+    pub async fn wait(&mut self, limit: Duration) -> Result<Option<ExitStatus>> {
+        let start = Instant::now();
+        while let Some(child) = &mut self.child {
+            if let Some(status) = child.try_wait()? {
+                self.child = None;
+                return Ok(Some(status));
+            }
+            if start.elapsed() > limit {
+                return Ok(None);
+            }
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        Ok(None)
+    }
+
+    /// The file with the output of every start.
+    pub fn log(&self) -> &Path {
+        &self.log
+    }
+
+    /// The last 8 KiB of the log.
+    pub fn log_tail(&self) -> String {
+        let text = std::fs::read(&self.log).unwrap_or_default();
+        String::from_utf8_lossy(&text[text.len().saturating_sub(8 << 10)..]).into_owned()
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // Nothing more can be done about a process that cannot be killed.
+        let _ = self.kill();
+    }
+}
