@@ -39,9 +39,10 @@ pub struct Connected {
 pub struct CallError(Status);
 
 impl CallError {
-    /// True for a response above the size limit, and for a revision that is compacted or in the future.
-    pub fn is_out_of_range(&self) -> bool {
-        self.0.code() == Code::OutOfRange
+    /// Whether the response exceeded the client's size limit. A compacted or future revision has the same code, but comes from the
+    /// server, and etcd's errors all have its prefix.
+    pub fn is_too_large(&self) -> bool {
+        self.0.code() == Code::OutOfRange && !self.0.message().starts_with("etcdserver: ")
     }
 }
 

@@ -32,7 +32,7 @@ impl RangePages {
         let Some(mut request) = self.next.take() else { return Ok(None) };
         let page = loop {
             match send(request.clone()).await {
-                Err(error) if request.limit > 1 && error.downcast_ref().is_some_and(CallError::is_out_of_range) => {
+                Err(error) if request.limit > 1 && error.downcast_ref().is_some_and(CallError::is_too_large) => {
                     request.limit /= 2
                 }
                 page => break page?,
