@@ -61,6 +61,7 @@ pub use api::status::overview::{BucketView, KnownBy, Overview, Progress, Restora
 pub use api::status::snapshots::SnapshotSeen;
 pub use api::status::{NodeStatus, figures};
 pub use api::{Node, export, membership};
+pub use cluster::cache::ClusterCache;
 pub use cluster::identity::Identity;
 pub use config::{NodeConfig, REQUEST_TIMEOUT};
 pub use error::{Ended, ManifestStoreError, NodeError, StartError, Unavailable};

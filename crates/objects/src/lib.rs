@@ -20,6 +20,7 @@ mod credentials;
 pub mod fault;
 pub mod feature_level;
 pub mod format;
+pub mod gated;
 pub mod histogram;
 pub mod inspect;
 pub mod keys;

@@ -19,7 +19,7 @@ use wire::message::Kind;
 #[error("invalid message: {0}")]
 pub struct InvalidMessage(String);
 
-fn bad(what: impl Into<String>) -> InvalidMessage {
+pub(crate) fn bad(what: impl Into<String>) -> InvalidMessage {
     InvalidMessage(what.into())
 }
 
@@ -103,7 +103,7 @@ pub fn run_from_wire(run: Option<peer::Run>) -> Result<Run, InvalidMessage> {
     Ok(Run { term: term_from_wire(run.term)?, last_index: index_from_wire(run.last_index)? })
 }
 
-fn node_id(text: String) -> Result<NodeId, InvalidMessage> {
+pub(crate) fn node_id(text: String) -> Result<NodeId, InvalidMessage> {
     NodeId::new(text).map_err(|e| bad(e.to_string()))
 }
 

@@ -38,6 +38,7 @@ pub mod tls;
 mod traffic;
 mod version;
 mod wire;
+pub mod witness_wire;
 
 pub use config::PeerConfig;
 pub use error::{CallError, DialError, Lost, NotSent, Outcome, SendError, StartError, Unanswered};

@@ -42,6 +42,8 @@ pub(crate) struct Change {
     from: Nonce,
     /// The log's end as of (1).
     target: LogIndex,
+    /// Must be in the object log, because unregistered voters acknowledged it with witnesses under the old rule (R11).
+    upload_target: LogIndex,
     since: Millis,
     step: Step,
     flushed: bool,
@@ -55,7 +57,7 @@ impl Engine {
         let mut nonce = self.random.nonce();
         let target = self.log.end().last_index;
         let (now, committed) = (self.now, self.committed());
-        let early = mutant!(self, ChangeBeforeReady);
+        let (early, keeps_witnesses) = (mutant!(self, ChangeBeforeReady), mutant!(self, WitnessesSurviveChange));
         let Some(primary) = &mut self.primary else { return false };
         // Only after R4, one at a time; and nothing by who promised above its term.
         let ready = primary.phase == Phase::Ready || early && primary.uploads();
@@ -73,13 +75,22 @@ impl Engine {
         new.nonce = nonce;
         let target = if early { committed } else { target };
         let from = primary.manifest.nonce;
-        let change =
-            Change { new: new.clone(), from, target, since: now, step: Step::Waiting, flushed: false, unclear: false };
-        let primary = match &mut self.primary {
-            Some(primary) => primary,
-            None => return false,
-        };
-        primary.change = Some(change);
+        let mut upload_target = LogIndex(0);
+        if !keeps_witnesses {
+            upload_target = primary.stamped.acknowledged;
+            primary.stamped.revoke();
+        }
+        let step = Step::Waiting;
+        primary.change = Some(Change {
+            new: new.clone(),
+            from,
+            target,
+            upload_target,
+            since: now,
+            step,
+            flushed: false,
+            unclear: false,
+        });
         // R9 (iii): no lease from here until it is known to be done.
         if !mutant!(self, LeaseDuringChange)
             && let Some(primary) = &mut self.primary
@@ -93,6 +104,7 @@ impl Engine {
             tracker.begin_joint(electorate);
         }
         self.outbox.report(Report::ChangeBegan);
+        self.ask_witnesses();
         self.update_upload_mode();
         self.change_may_go_on();
         true
@@ -110,7 +122,8 @@ impl Engine {
         }
         let electorate: Electorate = self.electorate(&change.new);
         tracker.in_object_log() >= change.target
-            || tracker.counted_by(&electorate).is_some_and(|counted| counted >= change.target)
+            || tracker.in_object_log() >= change.upload_target
+                && tracker.counted_by(&electorate).is_some_and(|counted| counted >= change.target)
     }
 
     pub(crate) fn change_may_go_on(&mut self) {

@@ -11,6 +11,7 @@ use crate::outbox::{Outbox, Purpose};
 use crate::quorum::Voter;
 use crate::reconcile::Run;
 use crate::status::QuorumLost;
+use crate::witness::{Stamp, Stamps, WitnessMessage};
 use netsy_api::ids::{NodeId, Term};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,6 +44,8 @@ pub(crate) struct Promise {
     pub(crate) stopping: bool,
     pub(crate) store_age: Option<u64>,
     pub(crate) building: bool,
+    /// The promiser's own stamp (R11).
+    stamp: Option<Stamp>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,6 +67,8 @@ pub(crate) struct Election {
     asked: BTreeSet<NodeId>,
     ask_at: Millis,
     promises: BTreeMap<NodeId, Promise>,
+    /// The stamps of all promises.
+    stamps: Stamps,
     refused: BTreeSet<NodeId>,
     enough_since: Option<Millis>,
     step: Step,
@@ -171,6 +176,7 @@ impl Engine {
             asked,
             ask_at: self.now,
             promises: BTreeMap::new(),
+            stamps: Stamps::default(),
             refused: BTreeSet::new(),
             enough_since: None,
             step: Step::Asking,
@@ -181,7 +187,11 @@ impl Engine {
         self.tick_election();
     }
 
-    pub(crate) fn on_promised(&mut self, from: NodeId, election: u64, term: Term, promise: Promise) {
+    pub(crate) fn on_promise_message(&mut self, from: NodeId, message: Message, stamps: Vec<Stamp>) {
+        let Message::Promised { election, term, process, end, stopping, store_age, building } = message else { return };
+        let stamp = stamps.iter().find(|stamp| stamp.voter == process.voter()).cloned();
+        let promise = Promise { process, end, stopping, store_age, building, stamp };
+        let ignores_stamps = mutant!(self, StampsIgnored);
         let Some(current) = self.failover.election.as_mut().filter(|e| e.id == election && e.term == term) else {
             return;
         };
@@ -194,8 +204,15 @@ impl Engine {
                 "node {from} responds with the database that holds its vote: it is not lost"
             ));
         }
-        let stopping = promise.stopping;
         current.promises.insert(from.clone(), promise);
+        for stamp in stamps.into_iter().filter(|_| !ignores_stamps) {
+            current.stamps.merge(stamp);
+        }
+        // R11: such a promise is from an earlier process or from a backup. Its node is asked again.
+        current.promises.retain(|node, promise| {
+            let newer = current.stamps.of(&promise.process.voter()).filter(|s| s.supersedes(promise.stamp.as_ref()));
+            newer.map(|stamp| self.outbox.send_witness(node, WitnessMessage::Superseded(stamp.clone()))).is_none()
+        });
         if !stopping {
             self.nodes.mark_running(&from, &mut self.outbox);
         }

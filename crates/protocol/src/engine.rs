@@ -6,7 +6,7 @@
 //! [`Engine`] is a set of sub-states. Logic that stays within one of them is a method of that sub-state and borrows what
 //! else it needs. Handlers that span several are `impl Engine` blocks in the file of their rule: `manifest_view` (R1),
 //! `promise` (R2), `take_over` (R4), `primary` (R5, R8), `election` (R6, R12), `streams` and `follower` (R7, R8), `reads`
-//! (R9), `change` and `voter_plan` (R10), `lock`, `health`, `hand_over` and `disk` (section 4), `snapshots` and
+//! (R9), `change` and `voter_plan` (R10), `witness` (R11), `lock`, `health`, `hand_over` and `disk` (section 4), `snapshots` and
 //! `watch_floor`.
 
 use crate::command::Command;
@@ -29,6 +29,7 @@ use crate::reads::ReplicaReads;
 use crate::registry::Registry;
 use crate::store_health::StoreHealth;
 use crate::watch_floor::WatchFloor;
+use crate::witness::Witness;
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Term};
 
 /// Whether the writer may create entries now.
@@ -65,6 +66,7 @@ pub struct Engine {
     pub(crate) primary: Option<Box<Primary>>,
     pub(crate) reads: ReplicaReads,
     pub(crate) watches: WatchFloor,
+    pub(crate) witness: Witness,
     #[cfg(feature = "mutants")]
     pub(crate) mutant: Option<crate::mutant::Mutant>,
 }
@@ -105,6 +107,7 @@ impl Engine {
             primary: None,
             reads,
             watches: WatchFloor::default(),
+            witness: Witness::default(),
             config: Config { me, cluster_id, address, settings },
             #[cfg(feature = "mutants")]
             mutant: None,
@@ -159,10 +162,15 @@ impl Engine {
         self.drain_loopback();
     }
 
-    fn drain_loopback(&mut self) {
-        while let Some(message) = self.outbox.next_loopback() {
-            let me = self.config.me.node_id.clone();
-            self.on_message(me, message);
+    pub(crate) fn drain_loopback(&mut self) {
+        loop {
+            if let Some(message) = self.outbox.next_loopback() {
+                self.on_message(self.config.me.node_id.clone(), message);
+            } else if let Some(message) = self.outbox.next_witness_loopback() {
+                self.on_witness_message(self.config.me.node_id.clone(), message);
+            } else {
+                return;
+            }
         }
     }
 
@@ -176,10 +184,7 @@ impl Engine {
             Message::Beat(beat) => self.on_beat(from, beat),
             Message::Report(report) => self.on_report(from, report),
             Message::PromiseAsk { election, term } => self.on_promise_ask(from, election, term),
-            Message::Promised { election, term, process, end, stopping, store_age, building } => {
-                let promise = crate::election::Promise { process, end, stopping, store_age, building };
-                self.on_promised(from, election, term, promise);
-            }
+            promised @ Message::Promised { .. } => self.on_promise_message(from, promised, vec![]),
             Message::PromiseRefused { election, promised } => self.on_promise_refused(from, election, promised),
             Message::HearsAsk { query, term } => self.on_hears_ask(from, query, term),
             Message::Hears { query, incarnation, hears, primary_store_age } => {
@@ -222,6 +227,7 @@ impl Engine {
         self.tick_stop();
         self.tick_reads();
         self.tick_watch_floor();
+        self.tick_witness();
     }
 
     // ---- object-store answers ----
@@ -233,6 +239,9 @@ impl Engine {
             Purpose::Learn => {
                 self.on_manifest_read(&result);
                 self.manifest.refresh_if_behind(self.now, &mut self.outbox);
+                if self.primary.as_ref().is_some_and(|primary| !primary.leaving.is_empty()) {
+                    self.plan_voters();
+                }
             }
             Purpose::ReadProof { term, covers, sent } => {
                 self.on_manifest_read(&result);
@@ -387,6 +396,11 @@ impl Engine {
             Some(primary) => primary.committed(),
             None => self.follower.told_commit.max(self.log.visible()),
         }
+    }
+
+    /// The last entry that this node may report as durable (R2).
+    pub fn durable(&self) -> LogIndex {
+        self.log.durable()
     }
 
     /// The end of the accepted log: what goes down the streams.

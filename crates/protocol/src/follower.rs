@@ -259,6 +259,7 @@ impl Engine {
         self.follower.snapshots = false;
         self.follower.receipted = LogIndex(0);
         self.send_alive();
+        self.request_stamp();
         self.send_receipt();
         self.show_told();
         self.reads_visible();
@@ -375,7 +376,7 @@ impl Engine {
             self.follower.verified.min(self.log.durable())
         };
         let kept = self.log.promised() <= stream.term || mutant!(self, AcceptBelowPromise);
-        if held > self.follower.receipted && kept {
+        if held > self.follower.receipted && kept && self.witness.counts_in(stream.term) {
             let receipt = Receipt { term: stream.term, incarnation: self.config.me.incarnation, held };
             self.follower.receipted = held;
             let (stream, frame) = (stream.id, ToPrimary::Receipt(receipt));

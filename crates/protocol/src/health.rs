@@ -179,6 +179,10 @@ impl Engine {
     pub(crate) fn on_hears_ask(&mut self, from: NodeId, query: u64, term: Term) {
         let leads = self.primary.as_ref().is_some_and(|p| p.term == term && p.serves()) && !self.is_bound();
         let hears = self.hears(term) || leads;
+        if self.witness.unregistered && !(hears && self.witness.counts_in(term)) {
+            // A response would make the Elector expect a promise.
+            return;
+        }
         let primary_store_age = if leads { self.store.age(self.now) } else { self.told_store_age() };
         let incarnation = self.config.me.incarnation;
         self.outbox.send(&from, Message::Hears { query, incarnation, hears, primary_store_age });

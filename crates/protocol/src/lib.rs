@@ -49,3 +49,4 @@ mod streams;
 mod take_over;
 mod voter_plan;
 mod watch_floor;
+pub mod witness;

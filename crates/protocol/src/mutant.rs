@@ -115,6 +115,13 @@ mutants! {
     ForwardAgain "R8, driver: a request that was sent on without an answer is sent on again";
     UploadAnswerOfAnyTerm "R3, driver: an upload's answer is taken for that of the chunk in flight, whichever it was of";
     RaiseBootFirst "R11, driver: the stored boot counter is raised before it is compared";
+    UnregisteredCounts "R11: a process that started without the bucket votes like a registered one";
+    UnregisteredWitness "R11: an unregistered process that has no witnesses itself is a witness for another";
+    WitnessesItself "R11: an unregistered process is one of its own witnesses";
+    WitnessBelowPromise "R11: a voter that promised a later term is a witness";
+    StampsStayForgotten "R11: a backup that gets a new stamp is not sent the stamps that it had witnessed";
+    StampsIgnored "R11: an election counts a promise that lacks its voter's newest stamp";
+    WitnessesSurviveChange "R10 and R11: a change of voters relies on receipts that only the old voters have witnessed";
     RowsGoBeforeLogged "section 6, driver: a compaction deletes rows that the object log does not have yet";
     DeadRowsGoBeforeLogged "section 6, driver: rows of leases and compactions that say nothing any more go before the object log has their entries";
     RowsOfNewestGo "section 6, driver: rows of a compaction go that became visible after it was asked what the object log has";

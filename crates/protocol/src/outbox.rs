@@ -6,6 +6,7 @@ use crate::event::{CallId, LocalSeq, StreamId};
 use crate::manifest::{ElectorLock, Manifest};
 use crate::message::Message;
 use crate::read::ReadId;
+use crate::witness::WitnessMessage;
 use netsy_api::ids::{ChunkSeq, NodeId, Nonce, Term};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -39,6 +40,7 @@ pub(crate) struct Outbox {
     commands: VecDeque<Command>,
     /// Messages to this node itself. The engine handles them before it returns to the driver.
     loopback: VecDeque<Message>,
+    witness_messages: VecDeque<(NodeId, WitnessMessage)>,
     calls: BTreeMap<CallId, Purpose>,
     last_call: CallId,
     last_stream: StreamId,
@@ -50,6 +52,7 @@ impl Outbox {
             me,
             commands: VecDeque::new(),
             loopback: VecDeque::new(),
+            witness_messages: VecDeque::new(),
             calls: BTreeMap::new(),
             last_call: CallId(0),
             last_stream: StreamId(0),
@@ -74,6 +77,19 @@ impl Outbox {
 
     pub(crate) fn next_loopback(&mut self) -> Option<Message> {
         self.loopback.pop_front()
+    }
+
+    pub(crate) fn send_witness(&mut self, to: &NodeId, message: WitnessMessage) {
+        self.witness_messages.push_back((to.clone(), message));
+    }
+
+    pub(crate) fn next_witness_loopback(&mut self) -> Option<WitnessMessage> {
+        let own = self.witness_messages.iter().position(|(to, _)| *to == self.me)?;
+        self.witness_messages.remove(own).map(|(_, message)| message)
+    }
+
+    pub(crate) fn next_witness_message(&mut self) -> Option<(NodeId, WitnessMessage)> {
+        self.witness_messages.pop_front()
     }
 
     pub(crate) fn report(&mut self, report: Report) {

@@ -16,7 +16,8 @@ use crate::reads::{RemoteAsk, Round};
 use crate::snapshots::SnapshotMaker;
 use crate::streams::Replica;
 use crate::watch_floor::FloorRound;
-use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Revision, Term};
+use crate::witness::Stamped;
+use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Revision, Session, Term};
 use std::collections::BTreeMap;
 
 /// Late again so soon after it was in time, the quorum is waited for twice as long as before, up to the second of these.
@@ -66,6 +67,8 @@ pub(crate) struct Primary {
     pub(crate) waiting_hellos: BTreeMap<StreamId, Hello>,
     /// When each voter was last heard from.
     pub(crate) voter_heard: BTreeMap<Voter, Millis>,
+    /// The process that last sent receipts for each node.
+    pub(crate) receipts_from: BTreeMap<NodeId, Session>,
     /// When this node last could hear them.
     pub(crate) listened: Millis,
     next_beat: Millis,
@@ -110,6 +113,7 @@ pub(crate) struct Primary {
     pub(crate) wanted: crate::change::Wanted,
     /// Who makes the snapshots.
     pub(crate) snapshot_maker: Option<SnapshotMaker>,
+    pub(crate) stamped: Stamped,
 }
 
 impl Primary {
@@ -129,6 +133,7 @@ impl Primary {
             streams: BTreeMap::new(),
             waiting_hellos: BTreeMap::new(),
             voter_heard,
+            receipts_from: BTreeMap::new(),
             listened: now,
             next_beat: now,
             mark: None,
@@ -159,6 +164,7 @@ impl Primary {
             replaced: BTreeMap::new(),
             wanted: Default::default(),
             snapshot_maker: None,
+            stamped: Stamped::default(),
         }
     }
 
@@ -263,6 +269,7 @@ impl Engine {
         if now >= primary.next_beat {
             primary.next_beat = now + self.config.settings.heartbeat_interval;
             self.beat_replicas();
+            self.announce_during_outage();
         }
         self.drop_silent_replicas();
         let timeout = self.config.settings.quorum_timeout;

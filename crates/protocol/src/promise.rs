@@ -5,6 +5,7 @@ use crate::event::LocalSeq;
 use crate::message::Message;
 use crate::mutant::mutant;
 use crate::reconcile::Run;
+use crate::witness::WitnessMessage;
 use netsy_api::ids::{NodeId, Term};
 
 /// A promise that is answered once it, and all that was accepted before it, is durable.
@@ -52,7 +53,8 @@ impl Engine {
 
     pub(crate) fn on_promise_ask(&mut self, from: NodeId, election: u64, term: Term) {
         // One that has left is no voter, and cannot act in a term: it takes part in no election.
-        if self.lifecycle.has_left() {
+        // R11: an unregistered database may be a backup.
+        if self.lifecycle.has_left() || self.witness.unregistered {
             return;
         }
         // Granted again for the same term: a lost answer must not block the election for ever.
@@ -96,13 +98,17 @@ impl Engine {
                 store_age: self.store.age(self.now),
                 building: self.follower.building,
             };
-            self.outbox.send(&answer.to, message);
+            match self.witness.stamps.to_vec() {
+                stamps if stamps.is_empty() => self.outbox.send(&answer.to, message),
+                stamps => self.outbox.send_witness(&answer.to, WitnessMessage::Promised(Box::new(message), stamps)),
+            }
         }
     }
 
     pub(crate) fn on_local_done(&mut self, seq: LocalSeq) {
         self.log.done(seq);
         self.answer_promises();
+        self.report_stored_stamps();
         self.own_copy();
         self.send_receipt();
     }

@@ -338,8 +338,9 @@ impl Engine {
             let exists = self.follower.target.as_ref().is_some_and(|(known, _)| *known >= promised);
             return self.outbox.send(&from, Message::HigherTerm { term: promised, exists });
         }
-        let incarnation = self.config.me.incarnation;
-        self.outbox.send(&from, Message::Confirmed { term, round, incarnation });
+        if self.witness.counts_in(term) {
+            self.outbox.send(&from, Message::Confirmed { term, round, incarnation: self.config.me.incarnation });
+        }
     }
 
     // ---- on a replica ----

@@ -5,7 +5,7 @@ use crate::config::Millis;
 use crate::engine::Engine;
 use crate::event::StreamId;
 use crate::manifest::ProcessId;
-use crate::message::{Alive, Beat, Hello, Receipt, ToReplica, Welcome};
+use crate::message::{Alive, Beat, Hello, Message, Receipt, ToReplica, Welcome};
 use crate::mutant::mutant;
 use crate::reconcile::with_object_log;
 use netsy_api::ids::{LogIndex, Revision};
@@ -82,7 +82,7 @@ impl Engine {
         let seen = primary.tracker.as_ref().and_then(|t| t.held_by(&voter)).unwrap_or_default();
         if common < seen && !mutant!(self, IgnoreIncarnation) {
             // A Hello that was delayed can arrive after the same process has sent receipts on a newer stream.
-            let forgetful = !primary.streams.values().any(|replica| replica.process == hello.process);
+            let forgetful = primary.receipts_from.get(&voter.node_id) != Some(&hello.process.session);
             self.outbox.push(Command::ToReplica { stream, frame: ToReplica::Refused { higher: None, forgetful } });
             if forgetful {
                 self.outbox.report(Report::Forgetful(hello.process.node_id));
@@ -159,6 +159,17 @@ impl Engine {
         }
     }
 
+    /// Without the bucket, a node that restarts finds neither a manifest nor an Elector to name the Primary.
+    pub(crate) fn announce_during_outage(&mut self) {
+        let Some(primary) = self.primary.as_ref().filter(|_| self.store.is_failing()) else { return };
+        let me = &self.config.me;
+        for node in self.nodes.iter().map(|node| &node.node_id).filter(|node| **node != me.node_id) {
+            if primary.streams.values().all(|replica| replica.process.node_id != *node) {
+                self.outbox.send(node, Message::Elected { term: primary.term, primary: me.clone() });
+            }
+        }
+    }
+
     pub(crate) fn drop_silent_replicas(&mut self) {
         let (now, silence) = (self.now, self.config.silence() * 2);
         let Some(primary) = &mut self.primary else { return };
@@ -200,7 +211,6 @@ impl Engine {
     /// R5: what a voter durably holds, as verified with this term's Primary.
     pub(crate) fn on_receipt(&mut self, stream: StreamId, receipt: Receipt) {
         let (now, end) = (self.now, self.log.end().last_index);
-        let ignore = mutant!(self, IgnoreIncarnation);
         let Some(primary) = &mut self.primary else { return };
         if receipt.term != primary.term || receipt.held > end {
             return;
@@ -211,9 +221,21 @@ impl Engine {
             return;
         }
         replica.last_heard = now;
+        if replica.held == LogIndex(0) {
+            primary.receipts_from.insert(replica.process.node_id.clone(), replica.process.session);
+        }
         replica.held = replica.held.max(receipt.held);
-        let mut voter = replica.process.voter();
-        let held = replica.held;
+        self.count_receipts(stream);
+    }
+
+    pub(crate) fn count_receipts(&mut self, stream: StreamId) {
+        let (now, ignore) = (self.now, mutant!(self, IgnoreIncarnation));
+        let Some(primary) = &mut self.primary else { return };
+        let Some(replica) = primary.streams.get(&stream) else { return };
+        let (mut voter, held) = (replica.process.voter(), replica.held);
+        if !primary.stamped.admit_receipt(&replica.process, held) {
+            return;
+        }
         if ignore && let Some(named) = primary.manifest.voters.iter().find(|v| v.node_id == voter.node_id) {
             voter = named.clone();
         }

@@ -99,6 +99,17 @@ impl Engine {
         if !numbers && !other_lease && plan.is_none() && !lease_back && recovered.is_none() && !safe && !rewrite {
             return self.answer_leavers();
         }
+        // A swap that is sent into an outage leaves the change joint until the bucket is back, and then both sets of voters
+        // are needed. A voter that restarts should not cause that, so the bucket must respond first.
+        if self.store.calls_failing_since().is_some() {
+            return;
+        }
+        if let Some(primary) = self.primary.as_mut().filter(|primary| !primary.leaving.is_empty())
+            && self.store.age(now).is_none_or(|age| age > PLAN_PAUSE)
+        {
+            primary.next_plan = now;
+            return self.manifest.refresh(now, &mut self.outbox);
+        }
         let spare: Vec<u64> = plan.iter().flat_map(|p| &p.members).map(|_| self.random.next() >> 1).collect();
         if let (Some(plan), Some(primary)) = (&plan, &mut self.primary) {
             let before = &primary.manifest.voters;

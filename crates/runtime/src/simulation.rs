@@ -48,7 +48,7 @@ pub enum Clock {
 }
 
 /// What takes time on a real machine, during which other threads run.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
     /// The thread loses its processor.
     Preemption,

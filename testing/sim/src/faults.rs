@@ -1,6 +1,6 @@
 //! Injects faults and operator requests, and ends them.
 
-use crate::environment::machine::Faults;
+use crate::environment::machine::{Backup, Faults};
 use crate::environment::process::Process;
 use crate::node::{boot_after, node_id, terminate};
 use crate::scenario::{DiskFate, Fault, Weather};
@@ -131,6 +131,7 @@ impl World {
             Fault::Weather(weather) => *self.weather.lock() = weather,
             Fault::IsolatePrimary { length } => return on_primary(&|node| Fault::Isolate { node, length }),
             Fault::Starve { node, length } => extend(&mut self.machine(node).faults.starved, length),
+            Fault::Stall { node, work, length } => self.machine(node).faults.stall = Some((until(1_500), work, length)),
             Fault::StarvePrimary { length } => return on_primary(&|node| Fault::Starve { node, length }),
             Fault::Cut { from, to, length } => {
                 extend(&mut self.machine(from).faults.cut[to], length);
@@ -160,7 +161,7 @@ impl World {
                     self.process(node).and_then(|process| process.status()).is_some_and(|status| !status.stopping);
                 let Some(registered) = self.registered(node).filter(|_| is_running) else { return false };
                 // It fails while the node is quarantining its database.
-                return self.machine(node).back_up(registered).is_ok();
+                return self.machine(node).back_up(Backup::Running(registered)).is_ok();
             }
             Fault::Wipe { node } | Fault::Clock { node, .. } if self.process(node).is_some() => return false,
             Fault::Wipe { node } => self.change_disk(node, DiskFate::Wiped),
@@ -193,6 +194,8 @@ impl World {
         let registered = self.registered(node);
         let changed = match (disk, registered) {
             (DiskFate::Kept, _) | (DiskFate::Old, None) => return,
+            // It fails if the node has no database yet.
+            (DiskFate::BackedUp, _) => return drop(self.machine(node).back_up(Backup::Stopped)),
             (DiskFate::Wiped, _) => self.machine(node).wipe(registered.map(|(database, _)| database)),
             (DiskFate::Old, Some(registered)) => self.machine(node).restore(registered),
         };

@@ -3,15 +3,19 @@
 use crate::rng::Rng;
 use crate::scenario::{DiskFate, EXTENSION_MAX, FAULTS_MIN, Fault, OPS_MIN, Scenario, Upkeep, Weather};
 use netsy_protocol::config::Settings;
+use netsy_runtime::simulation::Work;
 
 impl Scenario {
     /// The scenario of a seed. Half of them concentrate on one subject, because a race needs several faults to coincide.
     pub fn of_seed(seed: u64) -> Self {
         let mut rng = Rng::new(!seed);
         let mut scenario = Self::mixed(seed);
-        match seed % 4 {
-            0 => scenario.focus_on_catching_up(&mut rng),
-            1 => scenario.focus_on_failover(&mut rng),
+        match seed % 16 {
+            0 | 8 => scenario.focus_on_catching_up(&mut rng),
+            4 | 12 => scenario.focus_on_stalled_replicas(&mut rng),
+            1 | 9 => scenario.focus_on_failover(&mut rng),
+            2 => scenario.focus_on_outages(&mut rng),
+            10 => scenario.focus_on_restarts(&mut rng),
             _ => {}
         }
         scenario
@@ -29,7 +33,7 @@ impl Scenario {
             small_limits: true,
         };
         let load_ms = *rng.pick(&[(0, 50), (200, 2_000), (6_000, 14_000)]).unwrap_or(&(0, 0));
-        (self.watchers, self.lagging_node) = (usize::from(rng.chance(200)), Some(2));
+        (self.watchers, self.lagging_nodes) = (usize::from(rng.chance(200)), vec![2]);
         self.weather = Weather { store_ms: (2, 10), load_ms, ..Weather::FAIR };
         self.replace_faults(rng, (6_500, 8_000), |rng| {
             let (node, length) = (2, rng.range(4_500, 6_000));
@@ -38,6 +42,61 @@ impl Scenario {
                 Fault::Starve { node, length: 8_000 },
                 Fault::SlowDisk { node, length: if rng.chance(200) { 8_000 } else { 0 } },
             ]
+        });
+    }
+
+    /// One of a replica's threads stalls until the replica has fallen behind and installed a snapshot.
+    fn focus_on_stalled_replicas(&mut self, rng: &mut Rng) {
+        self.focus_on_catching_up(rng);
+        (self.lagging_nodes, self.clients, self.think) = (vec![0, 1], 8, 60);
+        (self.weather.load_ms, self.weather.apply_ms, self.weather.contention) = ((0, 50), (5, 80), 500);
+        self.faults.clear();
+        // An isolated replica hands snapshots to the other one, so this always hits the one that writes them.
+        for (round, at) in (3_000..self.calm_at + EXTENSION_MAX).step_by(9_000).enumerate() {
+            let (node, work) = (round % 2, if rng.chance(500) { Work::Apply } else { Work::Blocking });
+            self.faults.push((at - 1_000, Fault::MoveTo { node: 2 }));
+            self.faults.push((at, Fault::Stall { node, work, length: rng.range(8_000, 11_000) }));
+            self.faults.push((at + 1_500, Fault::Isolate { node, length: rng.range(4_500, 6_000) }));
+        }
+    }
+
+    /// Nodes restart during long bucket outages, some of them from backups (R11).
+    fn focus_on_outages(&mut self, rng: &mut Rng) {
+        let nodes = self.nodes.max(3);
+        (self.nodes, self.started, self.settings.quorum) = (nodes, nodes, -1);
+        self.faults.retain(|(_, fault)| matches!(fault, Fault::Cut { .. } | Fault::SlowDisk { .. } | Fault::Move));
+        let mut at = 3_000;
+        while at < self.calm_at + EXTENSION_MAX {
+            let end = at + rng.range(20_000, 40_000);
+            // Most restarts spare the Primary, without which nothing happens until the outage ends.
+            self.faults.extend([(at - 1_000, Fault::MoveTo { node: 0 }), (at, Fault::StoreDown { length: end - at })]);
+            let mut node = 1;
+            while at < end {
+                at += rng.range(2_000, 12_000);
+                let first = u64::from(rng.chance(900));
+                node = if rng.chance(400) { node } else { rng.range(first, nodes as u64 - 1) as usize };
+                let down = rng.range(20, 1_000);
+                let disk =
+                    *rng.pick(&[DiskFate::BackedUp, DiskFate::BackedUp, DiskFate::Old]).unwrap_or(&DiskFate::Kept);
+                let restart =
+                    if rng.chance(150) { Fault::Stop { node, down } } else { Fault::Crash { node, down, disk } };
+                self.faults.push((at, restart));
+            }
+            if rng.chance(500) {
+                let (down, disk) = (rng.range(20, 1_000), DiskFate::Old);
+                self.faults.push((end, Fault::Crash { node, down, disk }));
+                self.faults.push((end, Fault::CrashPrimary { down: 5_000, disk: DiskFate::Kept }));
+            }
+            at += rng.range(5_000, 10_000);
+        }
+    }
+
+    /// Nodes restart just as the Elector deregisters them, and many writes to the bucket get no response.
+    fn focus_on_restarts(&mut self, rng: &mut Rng) {
+        (self.nodes, self.started, self.settings.deregistration_timeout) = (5, 5, 2_000);
+        self.weather = Weather { store_unanswered: 200, ..Weather::FAIR };
+        self.replace_faults(rng, (1_000, 3_000), |rng| {
+            vec![Fault::Crash { node: rng.below(5) as usize, down: rng.range(1_500, 4_000), disk: DiskFate::Kept }]
         });
     }
 
@@ -56,8 +115,8 @@ impl Scenario {
                 3 => vec![Fault::Cut { from: node, to: (node + 1) % nodes, length }, starve],
                 4 => vec![Fault::Move, starve],
                 5 => vec![Fault::CrashPrimary { down: rng.range(1, 100), disk: DiskFate::Kept }],
-                6 => vec![Fault::DiskError { node }, Fault::Move],
-                _ => vec![starve],
+                6 => vec![Fault::DiskError { node }, Fault::CrashPrimary { down: length, disk: DiskFate::Kept }],
+                _ => vec![Fault::Move, Fault::Stall { node, work: Work::Preemption, length: rng.range(50, 400) }],
             }
         });
     }
@@ -149,7 +208,7 @@ impl Scenario {
             least: (OPS_MIN, FAULTS_MIN),
             client_compactions: rng.chance(300),
             nobody_away: false,
-            lagging_node: None,
+            lagging_nodes: vec![],
             other_lease: if rng.chance(200) { rng.pick(&[0, 1_000, 8_000]).copied() } else { None },
         }
     }

@@ -13,14 +13,13 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
 /// Log events that no simulated fault justifies.
-const FORBIDDEN_EVENTS: [&str; 11] = [
+const FORBIDDEN_EVENTS: [&str; 10] = [
     "committed_entries_lost",
     "database_damaged",
     "fail_stop",
     "forwarded_request_panicked",
     "handler_panicked",
     "peer_connection_panicked",
-    "peer_forgetful",
     "primary_not_understood",
     "replica_not_understood",
     "replica_stream_panicked",

@@ -77,7 +77,7 @@ async fn main(process: Arc<Process>) {
         Err(error) => world.journal.violation(format!("{name} cannot start: {error}")),
     }
     // A real exit takes a moment, in which the node's other threads keep running.
-    sleep(world.between((0, 20))).await;
+    sleep(world.between((0, if world.chance(300) { 1_000 } else { 20 }))).await;
     process.kill();
     let is_calm = world.clients.lock().calm;
     boot_after(world, process.machine, stop.filter(|_| !is_calm).unwrap_or(RESTART_MS));

@@ -142,7 +142,8 @@ async fn direct(world: &Arc<World>) -> Finding {
         quiesce(world).await;
         replicas::states(world).await
     };
-    if world.journal.counted("database_is_backup") > 0 && world.journal.counted("backup restored") == 0 {
+    let backups = ["database_is_backup", "peer_forgetful"].map(|event| world.journal.counted(event));
+    if backups != [0, 0] && world.journal.counted("backup restored") == 0 {
         world.journal.violation("a node took its intact database for a backup".to_owned());
     }
     replicas::check_restore(world).await;

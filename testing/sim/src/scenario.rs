@@ -2,6 +2,7 @@
 
 use netsy_history::Request;
 use netsy_protocol::config::Settings;
+use netsy_runtime::simulation::Work;
 
 /// Every run of a seed has at least so many operations, and so many faults that did something.
 pub const OPS_MIN: u64 = 1_000;
@@ -15,6 +16,8 @@ pub const EXTENSION_MAX: u64 = 300_000;
 pub enum DiskFate {
     /// With its disk.
     Kept,
+    /// With its disk, of which a backup is made while the node is down.
+    BackedUp,
     /// Without.
     Wiped,
     /// With a copy of it that was made earlier.
@@ -44,6 +47,8 @@ pub enum Fault {
     IsolatePrimary { length: u64 },
     /// A third of a node's threads often stall, for up to seconds.
     Starve { node: usize, length: u64 },
+    /// For a moment, a third of the work of this kind that a node begins takes `length`.
+    Stall { node: usize, work: Work, length: u64 },
     /// Starves the Primary.
     StarvePrimary { length: u64 },
     /// Packets from one to another do not arrive meanwhile.
@@ -186,8 +191,8 @@ pub struct Scenario {
     pub client_compactions: bool,
     /// No node is ever away from its Primary: the cluster's own compactions then overtake no watch.
     pub nobody_away: bool,
-    /// During the faults, this node gets only serializable reads, so that clients keep the other nodes busy.
-    pub lagging_node: Option<usize>,
+    /// During the faults, these nodes get only serializable reads, so that clients keep the other nodes busy.
+    pub lagging_nodes: Vec<usize>,
 }
 
 impl Scenario {
@@ -222,7 +227,7 @@ impl Scenario {
             least: (0, 0),
             client_compactions: false,
             nobody_away: false,
-            lagging_node: None,
+            lagging_nodes: vec![],
         }
     }
 }

@@ -110,6 +110,13 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::GivenUpComesBack,
     Mutant::KeptForgotten,
     Mutant::HaltUnlearned,
+    Mutant::UnregisteredCounts,
+    Mutant::UnregisteredWitness,
+    Mutant::WitnessesItself,
+    Mutant::WitnessBelowPromise,
+    Mutant::StampsStayForgotten,
+    Mutant::StampsIgnored,
+    Mutant::WitnessesSurviveChange,
     // In the unit test of `checks/objects.rs`.
     Mutant::FoldUnchecked,
     // In `scenarios.rs`.

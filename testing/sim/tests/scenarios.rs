@@ -514,3 +514,49 @@ fn uneven_store_latency_does_not_get_lock_renewals_throttled() {
     };
     assert_eq!(throttled_until(60_000), throttled_until(15_000), "only startup may be throttled");
 }
+
+/// n0 is Primary, and the bucket is down from 6 s to 60 s.
+fn outage(faults: &[(u64, Fault)]) -> Finding {
+    let mut all = vec![(3_000, Fault::MoveTo { node: 0 }), (6_000, Fault::StoreDown { length: 54_000 })];
+    all.extend(faults);
+    clean(Scenario::scripted(1, 3, -1, 62_000, &all))
+}
+
+fn puts_between(finding: &Finding, from: u64, to: u64) -> usize {
+    finding.puts.iter().filter(|at| (from..to).contains(at)).count()
+}
+
+#[test]
+fn replicas_restart_one_after_the_other_during_an_outage() {
+    let crash = |node, down| Fault::Crash { node, down, disk: DiskFate::Kept };
+    let stop = Fault::Stop { node: 1, down: 100 };
+    // In the end only n0 and n2 are left.
+    let finding = outage(&[(7_000, stop), (28_000, crash(2, 100)), (42_000, crash(1, 30_000))]);
+    assert_eq!((finding.count("start_without_bucket"), finding.count("witnessed")), (2, 2));
+    assert!(puts_between(&finding, 30_000, 35_000) > 0 && puts_between(&finding, 50_000, 60_000) > 0);
+    assert_eq!((finding.count("registered_late"), finding.count("database_set_aside")), (1, 0));
+}
+
+#[test]
+fn two_replicas_of_three_that_restart_together_wait_for_the_bucket() {
+    let finding = outage(&[1, 2].map(|node| (10_000, Fault::Crash { node, down: 100, disk: DiskFate::Kept })));
+    assert_eq!(finding.count("start_without_bucket"), 2);
+    assert_eq!(puts_between(&finding, 11_000, 60_000), 0);
+}
+
+#[test]
+fn a_backup_from_before_a_start_without_the_bucket_elects_nobody() {
+    let crash = |node, down, disk| Fault::Crash { node, down, disk };
+    // n0 and n1 alone commit writes. Then n0 is away, and n1 has forgotten them.
+    let faults = [
+        (3_000, Fault::MoveTo { node: 0 }),
+        (6_000, Fault::StoreDown { length: 24_000 }),
+        (8_000, crash(1, 100, DiskFate::BackedUp)),
+        (20_000, Fault::Cut { from: 0, to: 2, length: 10_000 }),
+        (29_000, crash(0, 15_000, DiskFate::Kept)),
+        (29_000, crash(1, 2_000, DiskFate::Old)),
+    ];
+    let scenario = Scenario::scripted(1, 3, -1, 50_000, &faults);
+    assert_eq!(clean(scenario.clone()).count("database_unusable"), 1);
+    assert!(!run(scenario, Some(Mutant::StampsIgnored), false).breaches.is_empty());
+}

@@ -214,9 +214,8 @@ async fn start(launch: &Launch, mode: &impl Mode, sockets: Sockets) -> anyhow::R
     let mut opening = std::pin::pin!(async {
         let Prepared { config, peers } = wait_for_storage(&why, async || mode.prepare(&buckets).await).await?;
         let config = NodeConfig { sqlite_vfs, ..config };
-        let open = async || {
-            Ok(Opened::open_with_feature_level_max(config.clone(), buckets.clone(), launch.feature_level_max).await?)
-        };
+        let open =
+            async || Ok(Opened::open_despite_outage(config.clone(), buckets.clone(), launch.feature_level_max).await?);
         anyhow::Ok((wait_for_storage(&why, open).await?, peers))
     });
     let ((opened, peers), sockets) = match tokio::time::timeout(QUIET_START, &mut opening).await {

@@ -8,8 +8,8 @@ use anyhow::ensure;
 use netsy_api::ids::Revision;
 use netsy_localdb::LocalDb;
 use netsy_mvcc::WriteRequest;
-use netsy_node::membership::{self, Join};
-use netsy_node::{Node, NodeConfig};
+use netsy_node::membership::{self, Join, Joined};
+use netsy_node::{ClusterCache, Node, NodeConfig, StartError};
 use netsy_objects::manifest::{ClusterManifest, JsonObject};
 use netsy_objects::{Buckets, keys};
 use netsy_peer::net::Url;
@@ -47,6 +47,34 @@ impl EtcdMode {
         );
         Ok(found)
     }
+
+    /// Takes the member's identity from its data directory, if the bucket cannot supply it.
+    fn prepare_from_cache(&self) -> anyhow::Result<Option<Prepared>> {
+        let Self { member, cluster, .. } = self;
+        let Some(cache) = ClusterCache::read(&member.data_dir) else { return Ok(None) };
+        let own = cache.own().and_then(|own| Some((own, own.membership().filter(|known| known.name == member.name)?)));
+        let Some((own, membership)) = own else { return Ok(None) };
+        let peer_urls =
+            if membership.peer_urls_updated { own.peer_urls.clone() } else { texts(&member.advertise_peer) };
+        let cluster_id = if cluster.has_explicit_id { &cluster.config.cluster_id } else { &cache.manifest.cluster_id };
+        let joined = Joined { node_id: own.node_id.clone(), peer_urls };
+        let config = self.node_config(cluster_id.clone(), joined, Some(&cache.manifest));
+        Ok(Some(Prepared { config, peers: Some(endpoints::listen_for_peers(member, self.peer_tls.as_ref())?) }))
+    }
+
+    fn node_config(&self, cluster_id: String, joined: Joined, manifest: Option<&ClusterManifest>) -> NodeConfig {
+        let mut config = NodeConfig {
+            cluster_id,
+            advertise_client: texts(&self.member.advertise_client),
+            advertise_peer: joined.peer_urls,
+            ..self.cluster.config.node_config(joined.node_id, self.member.data_dir.clone())
+        };
+        // The defaults depend on the size of --initial-cluster, so a member that joins would warn that they differ.
+        if let Some(manifest) = manifest.filter(|_| !self.cluster.has_explicit_replication) {
+            (config.quorum, config.copies_min) = (manifest.quorum as i32, manifest.copies_min as usize);
+        }
+        config
+    }
 }
 
 impl Mode for EtcdMode {
@@ -74,7 +102,12 @@ impl Mode for EtcdMode {
             // Before this member listens: members that start together would wait for each other's response.
             guards::check_peers(member, self.peer_tls.as_ref()).await?;
         }
-        let cluster_id = self.cluster_id(buckets, has_data).await?;
+        let cluster_id = match self.cluster_id(buckets, has_data).await {
+            Err(error) if has_data && error.downcast_ref().is_some_and(StartError::storage_is_out) => {
+                return self.prepare_from_cache()?.ok_or(error);
+            }
+            found => found?,
+        };
         // Before it joins, so that a port that is taken leaves no trace in the bucket.
         let peers = endpoints::listen_for_peers(member, self.peer_tls.as_ref())?;
         let join = Join {
@@ -86,18 +119,7 @@ impl Mode for EtcdMode {
             has_data,
         };
         let joined = join.resolve(buckets).await?;
-        let mut config = NodeConfig {
-            cluster_id,
-            advertise_client: texts(&member.advertise_client),
-            advertise_peer: joined.peer_urls,
-            ..self.cluster.config.node_config(joined.node_id, member.data_dir.clone())
-        };
-        // The defaults depend on the size of --initial-cluster, so a member that joins would warn that they differ.
-        if !self.cluster.has_explicit_replication
-            && let Some(manifest) = read_manifest(buckets).await
-        {
-            (config.quorum, config.copies_min) = (manifest.quorum as i32, manifest.copies_min as usize);
-        }
+        let config = self.node_config(cluster_id, joined, read_manifest(buckets).await.as_ref());
         Ok(Prepared { config, peers: Some(peers) })
     }
 

@@ -223,8 +223,10 @@ impl<'a, 'c> EngineSink<'a, 'c> {
         });
         let (built, covers) = ready.await??;
         let runs = engine_runs(built.term_runs(), built.end().index)?;
-        let payload =
-            Payload { entries: vec![], snapshot: Some(Box::new(Snapshot { built, uploaded: to_uploaded(&covers) })) };
+        let payload = Payload {
+            snapshot: Some(Box::new(Snapshot { built, uploaded: to_uploaded(&covers) })),
+            ..Payload::default()
+        };
         self.offer(LogPiece::Snapshot { covers: fact(&covers), runs }, payload).await
     }
 
@@ -254,7 +256,7 @@ impl<'a, 'c> EngineSink<'a, 'c> {
             .map(|chunk| ChunkFact { seq: chunk.seq, term: chunk.term, last_index: chunk.last_index })
             .collect();
         let prev = Run { term: prev_term, last_index: before };
-        let payload = Payload { entries: entries.to_vec(), snapshot: None };
+        let payload = Payload { entries: entries.to_vec(), ..Payload::default() };
         self.offer(LogPiece::Chunks { chunks, prev, runs }, payload).await
     }
 

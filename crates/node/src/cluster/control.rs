@@ -197,7 +197,7 @@ impl ControlCalls {
     async fn list_nodes(&self, driver: &dyn ControlEvents) -> Result<StoreResult, StartError> {
         let found = self.registry.store.registrations().await?;
         if let Some(why) =
-            displaced(&self.registry.me.node_id, self.registry.me.incarnation, self.registry.boot, &found)
+            displaced(&self.registry.me.node_id, self.registry.me.incarnation, self.registry.boot(), &found)
         {
             driver.displaced(why);
         }
@@ -217,7 +217,7 @@ impl ControlCalls {
         let Some((found, version)) = self.registry.store.registration(&self.registry.me.node_id).await? else {
             return Ok(());
         };
-        let mine = (found.incarnation, found.boot) == (self.registry.me.incarnation, self.registry.boot);
+        let mine = (found.incarnation, found.boot) == (self.registry.me.incarnation, self.registry.boot());
         if mine && found.stopped && !driver.is_leaving() {
             tracing::info!(event = "registered_again", "this node was deregistered; registering again");
             let runs = stored::Registration { stopped: false, nonce: nonce()?, ..found };

@@ -7,6 +7,7 @@ use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::manifest::{ClusterManifest, ElectorLock, JsonObject, ManifestError, Registration};
 use netsy_objects::settle::{Settled, create_settled, swap_settled};
 use netsy_objects::{Bucket, Version, keys};
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -35,6 +36,7 @@ pub(crate) struct ManifestStore {
     pub(crate) initial_feature_level: FeatureLevel,
     /// The process that registers through this store.
     pub(crate) session: Session,
+    newest: Mutex<Option<ClusterManifest>>,
 }
 
 impl ManifestStore {
@@ -47,7 +49,13 @@ impl ManifestStore {
             level_approved: min(),
             initial_feature_level: FeatureLevel::MIN,
             session: Session(0),
+            newest: Mutex::default(),
         }
+    }
+
+    /// For a node's process that keeps its cluster from rising above `level`.
+    pub(crate) fn for_process(bucket: Arc<dyn Bucket>, session: Session, level: FeatureLevel) -> Self {
+        Self { session, feature_level_max: level.clamp(FeatureLevel::MIN, FeatureLevel::MAX), ..Self::new(bucket) }
     }
 
     /// The cluster's level, which decides the format of everything that this node writes.
@@ -60,8 +68,17 @@ impl ManifestStore {
         self.level_approved.store(level.0, Ordering::Relaxed);
     }
 
-    fn saw(&self, manifest: &ClusterManifest) {
+    pub(crate) fn saw(&self, manifest: &ClusterManifest) {
         self.level_seen.fetch_max(manifest.feature_level().0, Ordering::Relaxed);
+        let mut newest = self.newest.lock();
+        if newest.as_ref().is_none_or(|known| known.config_version < manifest.config_version) {
+            *newest = Some(manifest.clone());
+        }
+    }
+
+    /// The newest manifest read or written.
+    pub(crate) fn newest(&self) -> Option<ClusterManifest> {
+        self.newest.lock().clone()
     }
 
     /// The manifest; `None` where no cluster was ever made.

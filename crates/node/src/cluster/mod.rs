@@ -1,5 +1,6 @@
 //! This node's view of the cluster: the manifest, the registrations and the peer connections.
 
+pub(crate) mod cache;
 pub(crate) mod control;
 pub(crate) mod convert;
 pub(crate) mod identity;
@@ -15,6 +16,7 @@ use netsy_objects::member::Membership;
 use netsy_protocol::manifest::{Manifest, ProcessId, usual_member_id};
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -27,7 +29,7 @@ pub(crate) struct Registry {
     /// R1, R11.
     pub(crate) me: ProcessId,
     /// How often this database has been started.
-    pub(crate) boot: u64,
+    pub(crate) boot: AtomicU64,
     pub(crate) identity: Identity,
     pub(crate) store: ManifestStore,
     manifest: Mutex<Option<Arc<Manifest>>>,
@@ -47,13 +49,17 @@ impl Registry {
     pub(crate) fn new(config: &NodeConfig, me: ProcessId, boot: u64, store: ManifestStore) -> Self {
         Self {
             me,
-            boot,
+            boot: AtomicU64::new(boot),
             identity: Identity::new(config),
             store,
             manifest: Mutex::default(),
             registrations: Mutex::default(),
             removed: watch::Sender::default(),
         }
+    }
+
+    pub(crate) fn boot(&self) -> u64 {
+        self.boot.load(Ordering::Acquire)
     }
 
     /// The newest manifest observed.

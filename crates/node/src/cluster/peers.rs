@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use netsy_api::ids::NodeId;
 use netsy_peer::Outcome;
-use netsy_peer::{ForwardRequest, Peers, Remote, engine_wire};
+use netsy_peer::{ForwardRequest, Peers, Remote};
 use netsy_protocol::config::RegisteredNode;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -50,9 +50,9 @@ impl PeerLinks {
     }
 
     /// Sends one of the engine's messages, which may be lost.
-    pub(crate) fn send(&self, to: &NodeId, message: &netsy_protocol::message::Message) {
+    pub(crate) fn send(&self, to: &NodeId, message: Bytes) {
         if let Some(peers) = self.get()
-            && let Err(error) = peers.send_engine(to, engine_wire::encode(message))
+            && let Err(error) = peers.send_engine(to, message)
         {
             tracing::trace!(%to, %error, "a message was not sent");
         }

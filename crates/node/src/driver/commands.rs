@@ -10,6 +10,7 @@ use crate::write::primary::Primary;
 use crate::write::queue::QueueItem;
 use crate::write::upload_buffer::UploadBuffer;
 use netsy_api::ids::{ChunkSeq, LogIndex, Revision, Term};
+use netsy_peer::engine_wire;
 use netsy_protocol::command::Command;
 use netsy_protocol::event::Event;
 use netsy_runtime::simulation::observe;
@@ -22,7 +23,7 @@ impl Driver {
         let Workers { streams, peers, loader, .. } = &self.workers;
         match command {
             Command::Local { .. } => {}
-            Command::Send { to, message } => peers.send(&to, &message),
+            Command::Send { to, message } => peers.send(&to, engine_wire::encode(&message)),
             Command::Nodes(nodes) => peers.set_nodes(nodes),
             Command::Store { call, what } => self.begin_call(call, what),
             Command::Abandon(call) => self.cancel_call(call),

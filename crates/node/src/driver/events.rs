@@ -7,6 +7,7 @@ use crate::archive::uploader::{UploadEnd, UploadEvents};
 use crate::cluster::control::ControlEvents;
 use crate::driver::Driver;
 use crate::error::{Ended, Unavailable};
+use crate::host::observation::Observation;
 use crate::replication::StreamEvents;
 use crate::write::LogEvents;
 use crate::write::primary::Primary;
@@ -21,6 +22,7 @@ use netsy_protocol::event::{CallId, Event, LocalSeq, LogPiece, StreamId};
 use netsy_protocol::message::Beat;
 use netsy_protocol::message::{Hello, ToPrimary, ToReplica};
 use netsy_runtime::simulation::is_mutant;
+use netsy_runtime::simulation::observe;
 use std::sync::Arc;
 
 impl LogEvents for Driver {
@@ -33,7 +35,10 @@ impl LogEvents for Driver {
     }
 
     fn durable(&self, seq: LocalSeq) {
-        self.step(|engine, now| engine.local_done(now, seq));
+        self.step(|engine, now| {
+            engine.local_done(now, seq);
+            observe(|| Observation::Durable { reported: engine.durable(), stored: self.context.local.durable_index() });
+        });
     }
 
     fn first_entry_changed(&self, index: LogIndex) {
@@ -97,7 +102,7 @@ impl StreamEvents for Driver {
 
     fn primary_frame(&self, stream: StreamId, frame: ToReplica, entries: Vec<Arc<Entry>>) {
         let changes_leader = matches!(frame, ToReplica::Welcome(_) | ToReplica::Refused { .. });
-        let payload = Payload { entries, snapshot: None };
+        let payload = Payload { entries, ..Payload::default() };
         self.step_with(payload, |engine, now| engine.handle(now, Event::FromPrimary { stream, frame }));
         if changes_leader {
             self.emit(Output::RefreshRole);

@@ -40,11 +40,13 @@ use crate::telemetry::metrics::Metrics;
 use crate::write::LogThread;
 use crate::write::primary::Primary;
 use crate::write::queue::{Payload, QueueItem};
-use netsy_api::ids::{Revision, Term};
+use netsy_api::ids::{NodeId, Revision, Term};
 use netsy_localdb::CommitMark;
+use netsy_peer::witness_wire;
 use netsy_protocol::command::Command;
 use netsy_protocol::engine::Engine;
 use netsy_protocol::event::{CallId, Event, LocalSeq};
+use netsy_protocol::witness::WitnessMessage;
 use netsy_runtime::simulation::{self, Work};
 use parking_lot::Mutex;
 use quorum_loss::QuorumLoss;
@@ -99,6 +101,7 @@ pub(crate) struct Driver {
 #[expect(clippy::large_enum_variant, reason = "nearly every output is a command, and a box would cost an allocation")]
 enum Output {
     Engine(Command),
+    Witness(NodeId, WitnessMessage),
     /// The log thread accepts proposals for this term.
     Leading(Arc<Primary>),
     /// Takes the term and the Primary from the engine's status.
@@ -220,6 +223,7 @@ impl Driver {
                 while engine.next_command().is_some() {}
                 return (result, None);
             }
+            payload.stamps = engine.take_unsaved_stamps();
             let mut outputs = None;
             while let Some(command) = engine.next_command() {
                 match command {
@@ -235,6 +239,9 @@ impl Driver {
                     _ => {}
                 }
                 outputs.get_or_insert_with(|| self.outputs.lock()).queue.push_back(Output::Engine(command));
+            }
+            while let Some((to, message)) = engine.next_witness_message() {
+                outputs.get_or_insert_with(|| self.outputs.lock()).queue.push_back(Output::Witness(to, message));
             }
             (result, outputs.is_some())
         };
@@ -276,6 +283,7 @@ impl Driver {
             for output in batch {
                 match output {
                     Output::Engine(command) => self.execute(command),
+                    Output::Witness(to, message) => self.workers.peers.send(&to, witness_wire::encode(&message)),
                     Output::Leading(primary) => self.begin_serving(&primary),
                     Output::RefreshRole => self.refresh_role(),
                 }

@@ -7,6 +7,7 @@ use netsy_api::ids::{LogIndex, NodeId, Revision, Term};
 use netsy_protocol::event::Event;
 use netsy_protocol::message::Message;
 use netsy_protocol::status::Status;
+use netsy_protocol::witness::WitnessMessage;
 use netsy_runtime::simulation::observe;
 use std::future::Future;
 use std::time::Duration;
@@ -58,6 +59,22 @@ impl Driver {
 
     pub(crate) fn peer_message(&self, from: NodeId, message: Message) {
         self.handle(Event::Message { from, message });
+    }
+
+    pub(crate) fn witness_message(&self, from: NodeId, message: WitnessMessage) {
+        let became_witnessed = self.step(|engine, now| {
+            let before = engine.is_witnessed();
+            engine.witness_message(now, from, message);
+            !before && engine.is_witnessed()
+        });
+        if became_witnessed {
+            tracing::info!(event = "witnessed", "other voters have witnessed this start; this node counts in quorums");
+        }
+    }
+
+    /// A process that started without the bucket has now registered.
+    pub(crate) fn registered(&self) {
+        self.step(|engine, _| engine.registered());
     }
 
     pub(crate) fn peer_up(&self, peer: NodeId) {

@@ -16,6 +16,10 @@ pub enum Observation {
     Published(LogIndex),
     /// A replica applied these entries while its database ended at `durable`.
     Applied { entries: Vec<(Position, Arc<Entry>)>, durable: LogIndex },
+    /// The engine takes the log for durable through `reported`, and the database ends at `stored`.
+    Durable { reported: LogIndex, stored: LogIndex },
+    /// The Primary of `term` sent entries with this commit index.
+    Sent { term: Term, commit: LogIndex },
     /// The database lacks rows of entries through this index.
     Trimmed(LogIndex),
     /// The node asked the cluster to compact at this revision.

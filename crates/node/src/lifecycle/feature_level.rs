@@ -112,7 +112,7 @@ async fn accepted_level(
 /// Writes this node's registration in the current format. Returns whether nothing is left to do.
 async fn rewrite_registration(registry: &Registry) -> Result<bool, StartError> {
     let Some((own, version)) = registry.store.registration(&registry.me.node_id).await? else { return Ok(true) };
-    let is_mine = (own.incarnation, own.boot) == (registry.me.incarnation, registry.boot) && !own.stopped;
+    let is_mine = (own.incarnation, own.boot) == (registry.me.incarnation, registry.boot()) && !own.stopped;
     if !is_mine || own.schema_version >= registry.store.feature_level().schema_version() {
         return Ok(true);
     }

@@ -11,3 +11,4 @@ mod register;
 mod start;
 mod stop;
 pub(crate) mod supervise;
+mod unregistered;

@@ -1,5 +1,6 @@
 //! Checks the bucket, then opens, registers and loads the local database (R11).
 
+use super::unregistered::PendingRegistration;
 use super::{feature_level, rebuild, register};
 use crate::apply::load;
 use crate::cluster::manifest_store::ManifestStore;
@@ -20,7 +21,7 @@ use netsy_objects::{Buckets, probe};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-/// What a node starts from: a checked bucket, and a local database that is registered in it.
+/// What a node starts from: a local database and, except during an outage, a checked bucket in which it is registered.
 pub struct Opened {
     pub(super) config: NodeConfig,
     pub(super) bucket: Arc<dyn Bucket>,
@@ -30,6 +31,7 @@ pub struct Opened {
     pub(super) registrations: Vec<Registration>,
     pub(super) local: Local,
     pub(super) contains_panics: bool,
+    pub(super) pending_registration: Option<PendingRegistration>,
 }
 
 /// The local database and the state that was loaded from it.
@@ -55,9 +57,7 @@ impl Opened {
         level: FeatureLevel,
     ) -> Result<Self, StartError> {
         let (bucket, store_metrics) = (buckets.data, buckets.metrics);
-        let mut manifest = ManifestStore::new(buckets.control);
-        manifest.session = Session(random_128()?);
-        manifest.feature_level_max = level.clamp(FeatureLevel::MIN, FeatureLevel::MAX);
+        let mut manifest = ManifestStore::for_process(buckets.control, Session(random_128()?), level);
         // Read the manifest first: this is the quickest way to detect an unreachable bucket.
         let current = manifest.read().await?;
         probe::probe(&*bucket).await?;
@@ -74,7 +74,17 @@ impl Opened {
             }
             opened => opened?,
         };
-        Ok(Self { config, bucket, store_metrics, manifest, current, registrations, local, contains_panics: false })
+        Ok(Self {
+            config,
+            bucket,
+            store_metrics,
+            manifest,
+            current,
+            registrations,
+            local,
+            contains_panics: false,
+            pending_registration: None,
+        })
     }
 
     /// Makes a panic in the node's own threads and tasks end the node with [`Ended::Failed`](crate::Ended::Failed), instead
@@ -88,8 +98,17 @@ impl Opened {
 /// Opens and registers the database, then loads it. Also returns all registrations, which are read before the slow
 /// load.
 async fn open_local(config: &NodeConfig, manifest: &ManifestStore) -> Result<(Local, Vec<Registration>), StartError> {
-    let (mut db, readers, identity) = open_current(config, manifest).await?;
+    let (db, readers, identity) = open_current(config, manifest).await?;
     let registrations = manifest.registrations().await?;
+    Ok((load_local(config, db, readers, identity).await?, registrations))
+}
+
+pub(super) async fn load_local(
+    config: &NodeConfig,
+    mut db: localdb::Writer,
+    readers: localdb::Readers,
+    identity: localdb::Identity,
+) -> Result<Local, StartError> {
     let point = known_point(&db, &readers)?.unwrap_or(LogPoint::START);
     let commit_mark = localdb::CommitMark::recover(&config.data_dir, identity.incarnation, &mut db)?;
     let migrated = db.is_migration_unconfirmed();
@@ -100,10 +119,10 @@ async fn open_local(config: &NodeConfig, manifest: &ManifestStore) -> Result<(Lo
         }
         other => other,
     })?;
-    Ok((Local { db, readers, identity, commit_mark, point, store }, registrations))
+    Ok(Local { db, readers, identity, commit_mark, point, store })
 }
 
-fn check_cluster_id(config: &NodeConfig, found: &ClusterManifest) -> Result<(), StartError> {
+pub(super) fn check_cluster_id(config: &NodeConfig, found: &ClusterManifest) -> Result<(), StartError> {
     if found.cluster_id != config.cluster_id {
         return Err(StartError::Config(format!(
             "the bucket holds cluster {:?}, but the config has {:?}: use another bucket or storage.key_prefix, or \
@@ -144,14 +163,18 @@ pub(super) async fn open_current(
                     blocking(remove).await??;
                     continue;
                 }
-                tracing::warn!(event = "database_is_backup", "the local database is a restored backup");
+                report_backup();
                 blocking(move || readers.close()).await?;
                 set_aside(config, identity.incarnation).await?;
-                SET_ASIDE.backups.fetch_add(1, Ordering::Relaxed);
             }
             Err(e) => return Err(e),
         }
     }
+}
+
+pub(super) fn report_backup() {
+    tracing::warn!(event = "database_is_backup", "the local database is a restored backup");
+    SET_ASIDE.backups.fetch_add(1, Ordering::Relaxed);
 }
 
 /// Quarantines a database that must not be used again. It must have no readers or writers. The next start creates a new
@@ -173,7 +196,9 @@ pub(crate) async fn set_aside(config: &NodeConfig, incarnation: Incarnation) -> 
     blocking(move || localdb::LocalDb::set_aside(&data_dir, &aside)).await?.map_err(Into::into)
 }
 
-async fn open(config: &NodeConfig) -> Result<(localdb::Writer, localdb::Readers, localdb::Identity), StartError> {
+pub(super) async fn open(
+    config: &NodeConfig,
+) -> Result<(localdb::Writer, localdb::Readers, localdb::Identity), StartError> {
     let (data_dir, cluster_id, vfs): (PathBuf, _, _) =
         (config.data_dir.clone(), config.cluster_id.clone(), config.sqlite_vfs.clone());
     blocking(move || {

@@ -15,7 +15,7 @@ use netsy_peer::net::Listeners;
 use netsy_peer::tls::PeerTls;
 use netsy_peer::{
     DialError, FollowerStream, ForwardReply, ForwardRequest, Handler, LocalNode, Lost, PeerConfig, PeerEvent, Peers,
-    Remote, engine_wire,
+    Remote, engine_wire, witness_wire,
 };
 use netsy_protocol::manifest::ProcessId;
 use std::sync::{Arc, Weak};
@@ -75,9 +75,13 @@ impl Handler for PeerHandler {
 
     fn engine(&self, from: &Arc<Remote>, message: Bytes) {
         let Some(node) = self.node.upgrade() else { return };
-        match engine_wire::decode(message) {
-            Ok(message) => node.driver.peer_message(from.node_id.clone(), message),
-            Err(error) => tracing::error!(
+        let error = match engine_wire::decode(message.clone()) {
+            Ok(message) => return node.driver.peer_message(from.node_id.clone(), message),
+            Err(error) => error,
+        };
+        match witness_wire::decode(message) {
+            Ok(message) => node.driver.witness_message(from.node_id.clone(), message),
+            Err(_) => tracing::error!(
                 event = "peer_message_unknown",
                 peer = %from.node_id,
                 %error,

@@ -46,9 +46,22 @@ pub(crate) async fn register(
     identity: &localdb::Identity,
     db: &mut localdb::Writer,
 ) -> Result<u64, StartError> {
+    let has_entries = db.end() != localdb::LogEnd::EMPTY;
+    register_with(store, config, identity, has_entries, || std::future::ready(db.count_start().map_err(Into::into)))
+        .await
+}
+
+/// Like [`register`], for a database that the caller reaches only through `count_start`.
+pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
+    store: &ManifestStore,
+    config: &NodeConfig,
+    identity: &localdb::Identity,
+    has_entries: bool,
+    mut count_start: impl FnMut() -> F,
+) -> Result<u64, StartError> {
     let mut identity = identity.clone();
     if is_mutant("RaiseBootFirst") {
-        identity.boot_counter = db.count_start()?;
+        identity.boot_counter = count_start().await?;
     }
     let identity = &identity;
     if !identity.created {
@@ -57,7 +70,7 @@ pub(crate) async fn register(
     let (mut counted, mut tried) = (is_mutant("RaiseBootFirst").then_some(identity.boot_counter), None);
     loop {
         let found = store.registration(&config.node_id).await?;
-        if found.is_none() && db.end() != localdb::LogEnd::EMPTY {
+        if found.is_none() && has_entries {
             check_known(store, config, identity).await?;
         }
         // It was written, without an answer, and marked as stopped before it was looked for.
@@ -69,7 +82,7 @@ pub(crate) async fn register(
         }
         let boot = match counted {
             Some(boot) => boot,
-            None => *counted.insert(db.count_start()?),
+            None => *counted.insert(count_start().await?),
         };
         failpoint::hit("start.counted");
         let extra = found.as_ref().map(|(r, _)| r.extra.clone()).unwrap_or_default();

@@ -10,6 +10,7 @@ use crate::apply::load::store_config;
 use crate::archive::loader::Loader;
 use crate::archive::uploader::Uploader;
 use crate::cluster::Registry;
+use crate::cluster::cache;
 use crate::cluster::control::ControlCalls;
 use crate::cluster::convert::{from_stored, registered};
 use crate::cluster::peers::PeerLinks;
@@ -38,13 +39,14 @@ use crate::telemetry::BucketHealth;
 use crate::telemetry::metrics::Metrics;
 use crate::write::LogThread;
 use crate::write::window::WINDOW_BYTES_MAX;
-use crate::write::worker::{LED_NOTE, LogWorker};
+use crate::write::worker::{LED_NOTE, LogWorker, STAMPS_NOTE};
 use netsy_api::ids::{LogIndex, Revision, Session, Term};
 use netsy_localdb as localdb;
 use netsy_mvcc::WriteRequest;
 use netsy_objects::Buckets;
 use netsy_objects::manifest::Registration;
 use netsy_objects::object_log::ObjectLog;
+use netsy_peer::witness_wire::decode_stamps;
 use netsy_protocol::config::{Settings, Start, Stored};
 use netsy_protocol::engine::Engine;
 use netsy_protocol::manifest::ProcessId;
@@ -66,12 +68,13 @@ impl Node {
     }
 
     /// Like [`start_opened`](Self::start_opened), with any listeners. Must be called in a Tokio runtime.
-    pub fn start_on(opened: Opened, peers: Option<PeerEndpoint>) -> Result<Self, StartError> {
-        let node = Self(Arc::new(assemble(opened)?));
+    pub fn start_on(mut opened: Opened, peers: Option<PeerEndpoint>) -> Result<Self, StartError> {
+        let pending = opened.pending_registration.take();
+        let node = Self(Arc::new(assemble(opened, pending.is_none())?));
         if let Some(listen) = peers {
             peer_handler::listen(&node, listen)?;
         }
-        let Components { registry, object_log, driver, .. } = &*node.0;
+        let Components { config, host, registry, object_log, log_thread, driver, .. } = &*node.0;
         tracing::info!(
             event = "node_started",
             node = %registry.me.node_id,
@@ -81,6 +84,10 @@ impl Node {
         );
         driver.start();
         spawn_tasks(&node.0);
+        if let Some(pending) = pending {
+            let registration = pending.complete(config.clone(), registry.clone(), log_thread.clone(), driver.clone());
+            host.spawn_until_stop("registration", registration);
+        }
         // The node keeps serving its peers if the caller drops its handle.
         let running = node.clone();
         node.0.host.spawn("node", async move {
@@ -101,12 +108,19 @@ macro_rules! wire {
 }
 
 /// Builds the components in the order of their dependencies, and starts the log and apply threads.
-fn assemble(opened: Opened) -> Result<Components, StartError> {
-    let Opened { config, bucket, store_metrics, manifest, current, registrations, local, contains_panics } = opened;
+fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartError> {
+    let Opened { config, bucket, store_metrics, manifest, current, registrations, local, contains_panics, .. } = opened;
     let Local { db, readers, identity, commit_mark, point, store } = local;
     let me =
         ProcessId { node_id: config.node_id.clone(), incarnation: identity.incarnation, session: manifest.session };
-    let engine = new_engine(&config, me.clone(), &db, store.visible_index(), &registrations)?;
+    let mut engine = new_engine(&config, me.clone(), &db, store.visible_index(), &registrations)?;
+    let stamps = decode_stamps(&db.note(STAMPS_NOTE)?.unwrap_or_default());
+    engine.restore_stamps(
+        stamps.map_err(|e| StartError::Local(format!("the note {STAMPS_NOTE} in the local database: {e}")))?,
+    );
+    if !is_registered {
+        engine.start_unregistered();
+    }
 
     let (config, host, health) =
         (Arc::new(config), Arc::new(Host::new(contains_panics)), Arc::new(BucketHealth::new()));
@@ -193,6 +207,7 @@ fn spawn_tasks(node: &Components) {
     );
     let progress = housekeeping::save_idle_progress(state.clone(), local.clone(), log_thread.clone(), driver.clone());
     host.spawn_until_stop("saving progress", progress);
+    host.spawn_until_stop("cluster cache", cache::save_changes(registry.clone(), config.data_dir.clone()));
     host.spawn_until_stop("bucket outages", housekeeping::log_outages(health.clone()));
     host.spawn_until_stop("waiting for a leader", housekeeping::end_leaderless_watches(state.clone(), driver.clone()));
 }

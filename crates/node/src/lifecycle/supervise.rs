@@ -5,6 +5,7 @@ use crate::config::NodeConfig;
 use crate::error::{Ended, StartError, Unavailable};
 use crate::lifecycle::open::Opened;
 use netsy_objects::Buckets;
+use netsy_objects::feature_level::FeatureLevel;
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -26,9 +27,10 @@ pub enum Exit {
 }
 
 impl Opened {
-    /// Like [`open`](Self::open), but retries while object storage is unreachable.
+    /// Like [`open_despite_outage`](Self::open_despite_outage), but retries while the node cannot start without object storage.
     pub async fn open_when_reachable(config: NodeConfig, buckets: Buckets) -> Result<Self, StartError> {
-        wait_for_storage(|| Self::open(config.clone(), buckets.clone()), StartError::storage_is_out).await
+        let open = || Self::open_despite_outage(config.clone(), buckets.clone(), FeatureLevel::MAX);
+        wait_for_storage(open, StartError::storage_is_out).await
     }
 }
 

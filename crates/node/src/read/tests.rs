@@ -178,7 +178,7 @@ async fn the_engine_knows_of_a_state_that_is_still_being_built() {
     let building = || inner.driver.status().building;
     let (index, built) = snapshot(inner).await;
     let ready = Snapshot { built, uploaded: Uploaded::default() };
-    let mut payload = Payload { entries: vec![], snapshot: Some(Box::new(ready)) };
+    let mut payload = Payload { snapshot: Some(Box::new(ready)), ..Payload::default() };
     inner.log_thread.queue.push(LocalSeq(0), LocalOp::InstallSnapshot { index }, &mut payload);
     inner.log_thread.with(|_| ()).await.expect("the log thread");
     assert!(building(), "it is durable, and not shown");

@@ -1,6 +1,7 @@
 //! The Primary's end of a stream.
 
 use super::{FRAMES_MAX, Handle, wire};
+use crate::host::observation::Observation;
 use crate::log::entries::runs_of;
 use crate::replication::{StreamEvents, Streams};
 use crate::write::primary::Primary;
@@ -190,6 +191,7 @@ impl Streams {
             let runs = runs_of(&batch.entries);
             let Some(last) = runs.last().copied() else { return };
             let head = Append { term: cursor.primary.term, prev: cursor.prev, runs, commit: beat.commit };
+            simulation::observe(|| Observation::Sent { term: head.term, commit: head.commit });
             cursor.commit = head.commit;
             let head = wire::append_head(&head, self.tail_update(&mut sent_tail));
             if sender.append(&head, batch.encoded()).await.is_err() {

@@ -7,6 +7,7 @@ use netsy_api::log::Entry;
 use netsy_localdb as localdb;
 use netsy_protocol::command::LocalOp;
 use netsy_protocol::event::LocalSeq;
+use netsy_protocol::witness::Stamp;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,6 +24,8 @@ pub(crate) struct Payload {
     pub(crate) entries: Vec<Arc<Entry>>,
     /// The snapshot that the event describes, built beside the database.
     pub(crate) snapshot: Option<Box<Snapshot>>,
+    /// The engine's stamps, if they have changed. They are stored with a promise.
+    pub(crate) stamps: Option<Vec<Stamp>>,
 }
 
 /// A snapshot that is ready to replace the database.
@@ -43,7 +46,7 @@ pub(crate) enum QueueItem {
 }
 
 pub(crate) enum Op {
-    Promise(Term),
+    Promise(Term, Option<Vec<Stamp>>),
     Truncate(LogIndex),
     Led(netsy_api::ids::Session, Term),
     Store(Vec<Arc<Entry>>),
@@ -78,7 +81,7 @@ impl OpQueue {
     /// Call it under the engine's lock, to preserve the engine's order. Returns whether to wake the log thread.
     pub(crate) fn push(&self, seq: LocalSeq, op: LocalOp, payload: &mut Payload) -> bool {
         let op = match op {
-            LocalOp::Promise(term) => Op::Promise(term),
+            LocalOp::Promise(term) => Op::Promise(term, payload.stamps.take()),
             LocalOp::Truncate { after } => Op::Truncate(after),
             LocalOp::Led(session, term) => Op::Led(session, term),
             LocalOp::Store { from, through } => {

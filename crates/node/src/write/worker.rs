@@ -8,6 +8,7 @@ use crate::apply::history::StoredValues;
 use crate::cluster::Registry;
 use crate::host::clock::boot_millis;
 use crate::host::observation::Observation;
+use netsy_peer::witness_wire::encode_stamps;
 use netsy_runtime::simulation::{self, Work, is_mutant, observe};
 use netsy_runtime::sleep_thread;
 
@@ -32,6 +33,8 @@ use tokio::time::Instant;
 const COMMIT_RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Key of the note that records the last process on this database to lead a term (R9).
 pub(crate) const LED_NOTE: &str = "led";
+/// Key of the note that holds the stamps of voters that started without the bucket (R11).
+pub(crate) const STAMPS_NOTE: &str = "stamps";
 
 /// An operation failed and the node is halting. The thread must exit, because reporting a later operation as durable
 /// would imply that all earlier ones are.
@@ -160,7 +163,10 @@ impl LogWorker {
 
     async fn execute(&mut self, op: Op) -> Result<(), String> {
         match op {
-            Op::Promise(term) => {
+            Op::Promise(term, stamps) => {
+                if let Some(note) = stamps.as_deref().map(encode_stamps) {
+                    self.write_with_retry(|db| db.set_note(STAMPS_NOTE, &note)).await?;
+                }
                 self.write_with_retry(|db| db.set_promised_term(term)).await?;
                 failpoint::hit("start.promised");
             }
@@ -399,7 +405,7 @@ mod tests {
         // An entry that does not follow the log, then a promise.
         let (index, seq) = (LogIndex(1 << 40), LocalSeq(1 << 40));
         let entry = Entry { index, term: Term(1), time: UnixMillis(0), revision: Revision(1 << 40), mutations: vec![] };
-        let mut payload = Payload { entries: vec![Arc::new(entry)], snapshot: None };
+        let mut payload = Payload { entries: vec![Arc::new(entry)], ..Payload::default() };
         let locals = &node.0.log_thread.queue;
         locals.push(seq, LocalOp::Store { from: index, through: index }, &mut payload);
         locals.push(LocalSeq(seq.0 + 1), LocalOp::Promise(Term(1 << 40)), &mut payload);

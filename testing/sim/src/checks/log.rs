@@ -100,6 +100,17 @@ impl CommittedLog {
                     self.commit(&node, entry);
                 }
             }
+            Observation::Durable { reported, stored } if reported > stored => {
+                self.journal
+                    .violation(format!("{node} takes entry {reported} for durable, but its log ends at {stored}"));
+            }
+            // After a recovery, a deposed Primary's index may belong to an earlier branch.
+            Observation::Sent { term, commit } if self.branches.is_empty() => {
+                if let Some(entry) = self.entries.get(&commit).filter(|entry| entry.term > term) {
+                    self.journal
+                        .violation(format!("{node} reports entry {commit} of term {} in term {term}", entry.term));
+                }
+            }
             Observation::Trimmed(index) if index.0 > self.uploaded.len() as u64 => {
                 let uploaded = self.uploaded.len();
                 self.journal
@@ -113,7 +124,10 @@ impl CommittedLog {
                 self.journal
                     .violation(format!("{node} refuses watches below {floor}, but no such compaction was requested"));
             }
-            Observation::Trimmed(_) | Observation::WatchFloor(_) => {}
+            Observation::Durable { .. }
+            | Observation::Sent { .. }
+            | Observation::Trimmed(_)
+            | Observation::WatchFloor(_) => {}
         }
     }
 

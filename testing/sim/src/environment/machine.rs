@@ -4,6 +4,7 @@ use super::process::Process;
 use crate::rng::Rng;
 use crate::scenario::Scenario;
 use netsy_api::ids::Incarnation;
+use netsy_runtime::simulation::Work;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,8 +12,7 @@ use std::sync::Arc;
 pub(crate) struct Machine {
     pub(crate) process: Option<Arc<Process>>,
     directory: PathBuf,
-    /// The registration that the database had when it was copied.
-    backup: Option<(Incarnation, u64)>,
+    backup: Option<Backup>,
     /// Databases that were wiped or replaced with a backup.
     pub(crate) lost_databases: Vec<Incarnation>,
     /// Milliseconds by which the clocks are ahead.
@@ -23,6 +23,14 @@ pub(crate) struct Machine {
     pub(crate) faults: Faults,
 }
 
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Backup {
+    /// Made of a running node that had this registration.
+    Running((Incarnation, u64)),
+    /// Made between two processes.
+    Stopped,
+}
+
 /// When each fault ends, in the run's milliseconds.
 #[derive(Default)]
 pub(crate) struct Faults {
@@ -31,6 +39,8 @@ pub(crate) struct Faults {
     pub(crate) store_cut: u64,
     pub(crate) slow_disk: u64,
     pub(crate) starved: u64,
+    /// Until when work of this kind may stall, and for how long.
+    pub(crate) stall: Option<(u64, Work, u64)>,
     pub(crate) full_disk: u64,
     /// The next write fails with an I/O error.
     pub(crate) disk_error: bool,
@@ -74,15 +84,16 @@ impl Machine {
         ignore_missing(std::fs::remove_dir_all(self.data_dir()))
     }
 
-    /// Copies the data directory of a running node, whose registration is `registered`.
-    pub(crate) fn back_up(&mut self, registered: (Incarnation, u64)) -> io::Result<()> {
-        self.backup = Some(registered);
-        copy_database(&self.data_dir(), &self.directory.join("backup"))
+    pub(crate) fn back_up(&mut self, backup: Backup) -> io::Result<()> {
+        self.backup = None;
+        copy_database(&self.data_dir(), &self.directory.join("backup"))?;
+        self.backup = Some(backup);
+        Ok(())
     }
 
-    /// Restores the backup if it is from an earlier start than `registered`. A later one cannot be told from a crash (R11).
+    /// Restores the backup, unless it was made during the start that is `registered`: that cannot be told from a crash (R11).
     pub(crate) fn restore(&mut self, registered: (Incarnation, u64)) -> io::Result<()> {
-        if self.backup.is_none_or(|backup| backup == registered) {
+        if self.backup.is_none_or(|backup| backup == Backup::Running(registered)) {
             return Ok(());
         }
         self.wipe(Some(registered.0))?;
@@ -93,8 +104,10 @@ impl Machine {
 fn copy_database(from: &Path, to: &Path) -> io::Result<()> {
     ignore_missing(std::fs::remove_dir_all(to))?;
     std::fs::create_dir_all(to)?;
+    let copy = |name| std::fs::copy(from.join(name), to.join(name)).map(drop);
+    copy("db.sqlite3")?;
     // The log last: it still holds whatever a checkpoint writes during the first copy.
-    ["db.sqlite3", "db.sqlite3-wal"].iter().try_for_each(|name| std::fs::copy(from.join(name), to.join(name)).map(drop))
+    ["db.sqlite3-wal", "cluster-cache.json"].into_iter().try_for_each(|name| ignore_missing(copy(name)))
 }
 
 fn ignore_missing(result: io::Result<()>) -> io::Result<()> {

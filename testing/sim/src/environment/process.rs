@@ -150,7 +150,11 @@ impl Simulator for Process {
         // Only some tasks starve, so that the others overtake them.
         let until = world.machine(self.machine).faults.starved;
         let is_starved = until > world.now() && (until + world.journal.record.lock().task).is_multiple_of(3);
+        let stall =
+            world.machine(self.machine).faults.stall.filter(|(until, kind, _)| *kind == work && *until > world.now());
+        let stall = stall.map_or(0, |(.., length)| length);
         let range = match work {
+            _ if stall > 0 && world.chance(333) => (stall, stall),
             Work::DiskWrite if is_slow => weather.slow_sync_ms,
             Work::DiskWrite => weather.sync_ms,
             Work::Load => weather.load_ms,
@@ -160,7 +164,11 @@ impl Simulator for Process {
             Work::Blocking => (0, 1),
             Work::Preemption => (0, 0),
         };
-        Duration::from_millis(world.between(range))
+        let millis = world.between(range);
+        if work == Work::Preemption && millis > 0 {
+            world.scheduler.preempt(world.journal.record.lock().task, world.now() + millis);
+        }
+        Duration::from_millis(millis)
     }
 
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Socket>>> {

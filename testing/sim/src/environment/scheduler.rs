@@ -21,6 +21,8 @@ const STEPS_PER_INSTANT_MAX: u64 = 200_000;
 #[derive(Default)]
 pub(crate) struct Scheduler {
     tasks: Mutex<BTreeMap<u64, Task>>,
+    /// Until when tasks have no processor.
+    preempted: Mutex<BTreeMap<u64, u64>>,
     spawned: AtomicU64,
     ready: Arc<Ready>,
 }
@@ -56,6 +58,17 @@ impl Scheduler {
         let waker = Waker::from(Arc::new(TaskWaker(id, self.ready.clone())));
         waker.wake_by_ref();
         self.tasks.lock().insert(id, Task { process, future, waker });
+    }
+
+    /// Stops all of a task, including the other branches of a `select!` that could cancel it. A timer must wake it at `until`.
+    pub(super) fn preempt(&self, task: u64, until: u64) {
+        self.preempted.lock().insert(task, until);
+    }
+
+    fn is_preempted(&self, world: &World, task: u64) -> bool {
+        let mut preempted = self.preempted.lock();
+        preempted.retain(|_, until| *until > world.now());
+        preempted.contains_key(&task)
     }
 
     /// Drops the tasks of `process`, or with `None` those that belong to no process.
@@ -97,7 +110,7 @@ impl Scheduler {
     fn step(&self, world: &World, id: u64) {
         let Some(mut task) = self.tasks.lock().remove(&id) else { return };
         let process = task.process.clone();
-        if process.as_ref().is_some_and(|process| process.park_if_paused(&task.waker)) {
+        if process.as_ref().is_some_and(|process| process.park_if_paused(&task.waker)) || self.is_preempted(world, id) {
             self.tasks.lock().insert(id, task);
             return;
         }

@@ -30,7 +30,7 @@ pub(super) async fn run(world: Arc<World>, number: u32) {
             return;
         }
         let (Some(process), request) = (world.pick(&world.started()), requests::random(&world)) else { continue };
-        let is_lagging = world.scenario.lagging_node == Some(process.machine) && !world.clients.lock().calm;
+        let is_lagging = world.scenario.lagging_nodes.contains(&process.machine) && !world.clients.lock().calm;
         if !is_lagging || request.is_serializable() {
             send(&world, number, &process, request).await;
         } else if world.chance(300) {

@@ -242,18 +242,22 @@ impl Bench {
 
     /// A replica wants to follow.
     pub(crate) fn hello(&mut self, n: u8, stream: u64, log: &[(u64, u64)], may_load: bool) {
-        let term = self.manifest.term;
-        let hello = Hello {
+        let hello = Hello { may_load, ..self.hello_of(n, log) };
+        self.tell(Event::StreamHello { stream: StreamId(stream), hello: Box::new(hello) });
+    }
+
+    pub(crate) fn hello_of(&self, n: u8, log: &[(u64, u64)]) -> Hello {
+        let (term, session, runs) = (self.manifest.term, process(0).session, runs(log));
+        Hello {
             process: process(n),
             term,
-            session: process(0).session,
+            session,
             promised: term,
-            runs: runs(log),
+            runs,
             stopping: false,
-            may_load,
+            may_load: false,
             building: false,
-        };
-        self.tell(Event::StreamHello { stream: StreamId(stream), hello: Box::new(hello) });
+        }
     }
 
     pub(crate) fn receipt(&mut self, n: u8, stream: u64, held: u64) {

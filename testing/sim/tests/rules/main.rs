@@ -14,3 +14,4 @@ mod replicas;
 mod roles;
 mod stops;
 mod transfers;
+mod witnesses;

@@ -1,13 +1,13 @@
 //! R2 and R11: promises, and whose they are.
 
 use crate::bench::{Bench, election, holds, manifest, primary, process, replica, run};
-use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, Term};
+use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, Session, Term};
 use netsy_protocol::command::{Command, LocalOp};
 use netsy_protocol::engine::Creating;
 use netsy_protocol::event::StreamId;
 use netsy_protocol::event::{ChunkFact, Event, LogPiece, StoreResult};
 use netsy_protocol::manifest::ProcessId;
-use netsy_protocol::message::{Append, HandOverReason, Message, ToReplica};
+use netsy_protocol::message::{Append, HandOverReason, Hello, Message, ToReplica};
 use netsy_protocol::mutant::Mutant;
 use netsy_protocol::quorum::Voter;
 use netsy_protocol::read::ReadStart;
@@ -231,10 +231,12 @@ fn a_database_that_lost_what_it_had_acknowledged_is_set_aside() {
             .iter()
             .any(|c| matches!(c, Command::ToReplica { frame: ToReplica::Refused { forgetful: true, .. }, .. }))
     };
-    bench.hello(1, 3, &[(1, 10)], false);
-    assert!(!is_accused(&bench), "while its stream is open, this is a Hello that was delayed");
     bench.tell(Event::StreamClosed(StreamId(1)));
-    bench.hello(1, 4, &[(1, 10)], false);
+    bench.hello(1, 3, &[(1, 10)], false);
+    assert!(!is_accused(&bench), "the process that sent the receipt cannot forget it, so its Hello was delayed");
+    let restarted = ProcessId { session: Session(1), ..process(1) };
+    let hello = Hello { process: restarted, ..bench.hello_of(1, &[(1, 10)]) };
+    bench.tell(Event::StreamHello { stream: StreamId(4), hello: Box::new(hello) });
     assert!(is_accused(&bench));
     // What it does then.
     let (mut bench, stream) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);

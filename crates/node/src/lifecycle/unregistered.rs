@@ -1,0 +1,143 @@
+//! Starts a node from its disk alone during a bucket outage, and registers it once the bucket is back (R11).
+
+use super::open::{self, Opened};
+use super::register::register_with;
+use super::supervise::wait_for_storage;
+use crate::cluster::Registry;
+use crate::cluster::cache::ClusterCache;
+use crate::cluster::manifest_store::ManifestStore;
+use crate::config::NodeConfig;
+use crate::driver::Driver;
+use crate::error::{Ended, StartError, Unavailable};
+use crate::host::blocking;
+use crate::host::random::random_128;
+use crate::write::LogThread;
+use netsy_api::ids::Session;
+use netsy_localdb as localdb;
+use netsy_objects::feature_level::FeatureLevel;
+use netsy_objects::gated::Gate;
+use netsy_objects::{Buckets, probe};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// The work that a start without the bucket has left undone.
+pub(super) struct PendingRegistration {
+    /// Unlike the node's own, these are not behind the gate.
+    buckets: Buckets,
+    gate: Arc<Gate>,
+    identity: localdb::Identity,
+}
+
+impl Opened {
+    /// Like [`open_with_feature_level_max`](Self::open_with_feature_level_max). But if the bucket is unreachable and the node
+    /// has run before, opens the local database alone. The node then registers in the background.
+    pub async fn open_despite_outage(
+        config: NodeConfig,
+        buckets: Buckets,
+        level: FeatureLevel,
+    ) -> Result<Self, StartError> {
+        let outage = match Self::open_with_feature_level_max(config.clone(), buckets.clone(), level).await {
+            Err(error) if error.storage_is_out() => error,
+            opened => return opened,
+        };
+        match open_unregistered(config, buckets, level).await {
+            Ok(Some(opened)) => {
+                tracing::warn!(
+                    event = "start_without_bucket",
+                    error = %outage,
+                    "object storage is not responding; starting from the local database"
+                );
+                Ok(opened)
+            }
+            // Only the bucket can tell whether a damaged database may be rebuilt.
+            Ok(None) | Err(StartError::Database(localdb::Error::Damaged { .. })) => Err(outage),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Returns `None` unless the data directory holds this node's database and its cache.
+async fn open_unregistered(
+    config: NodeConfig,
+    buckets: Buckets,
+    level: FeatureLevel,
+) -> Result<Option<Opened>, StartError> {
+    let data_dir = config.data_dir.clone();
+    let cache = blocking(move || ClusterCache::read(&data_dir).filter(|_| localdb::LocalDb::is_in(&data_dir))).await?;
+    let is_own =
+        |cache: &ClusterCache| cache.node_id == config.node_id && cache.manifest.cluster_id == config.cluster_id;
+    let Some(cache) = cache.filter(is_own) else { return Ok(None) };
+    let (db, readers, identity) = open::open(&config).await?;
+    if cache.own().is_none_or(|own| own.incarnation != identity.incarnation) {
+        return Ok(None);
+    }
+
+    let gate = Arc::new(Gate::default());
+    let manifest = ManifestStore::for_process(gate.guard(buckets.control.clone()), Session(random_128()?), level);
+    manifest.saw(&cache.manifest);
+    Ok(Some(Opened {
+        local: open::load_local(&config, db, readers, identity.clone()).await?,
+        config,
+        bucket: gate.guard(buckets.data.clone()),
+        store_metrics: buckets.metrics.clone(),
+        manifest,
+        current: Some(cache.manifest),
+        registrations: cache.registrations,
+        contains_panics: false,
+        pending_registration: Some(PendingRegistration { buckets, gate, identity }),
+    }))
+}
+
+impl PendingRegistration {
+    /// Waits for the bucket and makes the checks of an ordinary start. Ends the node if they fail.
+    pub(super) async fn complete(
+        self,
+        config: Arc<NodeConfig>,
+        registry: Arc<Registry>,
+        log_thread: Arc<LogThread>,
+        driver: Arc<Driver>,
+    ) {
+        let is_transient =
+            |error: &StartError| error.storage_is_out() || matches!(error, StartError::Database(e) if e.may_pass());
+        match wait_for_storage(|| self.register(&config, &registry, &log_thread), is_transient).await {
+            Ok(_) => {
+                self.gate.open();
+                driver.registered();
+                tracing::info!(
+                    event = "registered_late",
+                    "object storage is responding again; this node has registered"
+                );
+            }
+            Err(StartError::Behind) => {
+                open::report_backup();
+                let why = "its boot counter is behind its registration".to_owned();
+                driver.end(Unavailable::LeaderChanged, Ended::Rebuild(why));
+            }
+            Err(error) => driver.halt(error.to_string()),
+        }
+    }
+
+    async fn register(
+        &self,
+        config: &NodeConfig,
+        registry: &Registry,
+        log_thread: &LogThread,
+    ) -> Result<u64, StartError> {
+        let level = registry.store.feature_level_max;
+        let store = ManifestStore::for_process(self.buckets.control.clone(), registry.me.session, level);
+        let current = store.read().await?;
+        probe::probe(&*self.buckets.data).await?;
+        current.iter().try_for_each(|current| open::check_cluster_id(config, current))?;
+
+        let stopped = |_| StartError::Local("the node stopped before it registered".to_owned());
+        let has_entries = log_thread.with(|db| db.end() != localdb::LogEnd::EMPTY).await.map_err(stopped)?;
+        // An earlier attempt may have raised the counter, and its write may have taken effect.
+        let identity = localdb::Identity { boot_counter: registry.boot(), ..self.identity.clone() };
+        let count_start = || async {
+            let boot = log_thread.with(localdb::Writer::count_start).await.map_err(stopped)??;
+            registry.boot.store(boot, Ordering::Release);
+            Ok(boot)
+        };
+        register_with(&store, config, &identity, has_entries, count_start).await
+    }
+}

@@ -1,0 +1,367 @@
+//! Witnesses let a voter count in quorums although it started without the bucket and could not register (R11).
+//!
+//! Its database may be a backup that has forgotten a promise, or a backup may replace it later. So the Primary gives the process a
+//! [`Stamp`], and the voter counts once it and `Qc` other voters have stored that stamp. Every election quorum contains one of
+//! them, and ignores the voter's promise unless it carries the stamp. See `docs/decisions/0027-witnesses.md`.
+//!
+//! The driver exchanges [`WitnessMessage`]s like other messages, and stores [`Engine::take_unsaved_stamps`] with the next promise.
+
+use crate::command::Command;
+use crate::commit::Electorate;
+use crate::config::Millis;
+use crate::engine::Engine;
+use crate::event::LocalSeq;
+use crate::manifest::ProcessId;
+use crate::message::Message;
+use crate::mutant::mutant;
+use crate::primary::Primary;
+use crate::quorum::Voter;
+use netsy_api::ids::{LogIndex, NodeId, Session, Term};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Requests without a response are repeated after this long.
+const RETRY_INTERVAL: Millis = 200;
+
+/// Names one unregistered process of a voter. A later process gets a greater `(term, number)`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stamp {
+    /// The voter that started without the bucket.
+    pub voter: Voter,
+    /// The term of the Primary that issued the stamp.
+    pub term: Term,
+    /// Counts the stamps of that term.
+    pub number: u64,
+}
+
+/// The messages of this module. They may be lost, delayed, duplicated or reordered.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WitnessMessage {
+    /// An unregistered process asks its Primary for a stamp.
+    Request(ProcessId),
+    /// The Primary asks a node to store a stamp.
+    Store {
+        /// The stamp.
+        stamp: Stamp,
+        /// The process that it names.
+        session: Session,
+        /// The Primary's stamps. The process may be a backup that has forgotten those it witnessed.
+        known: Vec<Stamp>,
+    },
+    /// The stamp is durable, and the sender had promised nothing above its term.
+    Stored {
+        /// The stamp.
+        stamp: Stamp,
+        /// The sender.
+        witness: ProcessId,
+        /// Whether the sender has registered.
+        registered: bool,
+    },
+    /// The process with this stamp has enough witnesses, and may send receipts and read confirmations.
+    Counted(Stamp),
+    /// The Elector ignored a promise, because it lacked this stamp.
+    Superseded(Stamp),
+    /// A [`Message::Promised`] from a node that holds stamps.
+    Promised(Box<Message>, Vec<Stamp>),
+}
+
+/// The newest stamp of each node.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Stamps(BTreeMap<NodeId, Stamp>);
+
+impl Stamps {
+    /// Keeps `stamp` if it is the newest of its node, and returns whether it is.
+    pub(crate) fn merge(&mut self, stamp: Stamp) -> bool {
+        let is_newest = stamp.supersedes(self.0.get(&stamp.voter.node_id));
+        if is_newest {
+            self.0.insert(stamp.voter.node_id.clone(), stamp);
+        }
+        is_newest
+    }
+
+    pub(crate) fn of(&self, voter: &Voter) -> Option<&Stamp> {
+        self.0.get(&voter.node_id).filter(|stamp| stamp.voter == *voter)
+    }
+
+    pub(crate) fn to_vec(&self) -> Vec<Stamp> {
+        self.0.values().cloned().collect()
+    }
+}
+
+impl Stamp {
+    /// Whether a database whose own stamp is `own` predates this one.
+    pub(crate) fn supersedes(&self, own: Option<&Stamp>) -> bool {
+        own.is_none_or(|own| (own.term, own.number) < (self.term, self.number))
+    }
+}
+
+/// This node's stamps, and its own state while it is unregistered.
+#[derive(Default)]
+pub(crate) struct Witness {
+    pub(crate) stamps: Stamps,
+    unsaved: bool,
+    /// Responses that wait for the disk: the newest request for each stamped node, and who made it.
+    waiting: BTreeMap<NodeId, (LocalSeq, NodeId, Stamp)>,
+    pub(crate) unregistered: bool,
+    /// This process's own stamp, and whether the Primary counts it.
+    own: Option<(Stamp, bool)>,
+    next_retry: Millis,
+}
+
+impl Witness {
+    /// Whether this process may send receipts and read confirmations for `term`.
+    pub(crate) fn counts_in(&self, term: Term) -> bool {
+        !self.unregistered || self.own.as_ref().is_some_and(|(stamp, counted)| *counted && stamp.term == term)
+    }
+}
+
+/// The unregistered processes that a Primary has stamped.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Stamped {
+    processes: BTreeMap<NodeId, StampedProcess>,
+    last_number: u64,
+    /// The greatest index that such a process acknowledged while it counted.
+    pub(crate) acknowledged: LogIndex,
+}
+
+#[derive(Clone, Debug)]
+struct StampedProcess {
+    stamp: Stamp,
+    session: Session,
+    /// The process has stored its stamp. Others store it only afterwards, so that it never supersedes an intact database.
+    stored: bool,
+    witnesses: BTreeSet<Voter>,
+    counted: bool,
+}
+
+impl Stamped {
+    fn of(&self, process: &ProcessId) -> Option<&StampedProcess> {
+        self.processes.get(&process.node_id).filter(|stamped| stamped.session == process.session)
+    }
+
+    /// Whether a receipt of `process` through `held` counts towards a commit.
+    pub(crate) fn admit_receipt(&mut self, process: &ProcessId, held: LogIndex) -> bool {
+        let Some(stamped) = self.of(process) else { return true };
+        let counted = stamped.counted;
+        if counted {
+            self.acknowledged = self.acknowledged.max(held);
+        }
+        counted
+    }
+
+    /// A change of the voters or the quorum (R10) needs witnesses under the new rule too.
+    pub(crate) fn revoke(&mut self) {
+        for stamped in self.processes.values_mut() {
+            stamped.witnesses.clear();
+            stamped.counted = false;
+        }
+    }
+}
+
+impl Primary {
+    /// The rules in force that count `voter`.
+    fn rules_of<'a>(&'a self, voter: &'a Voter) -> impl Iterator<Item = &'a Electorate> {
+        let rules = self.tracker.iter().flat_map(|tracker| [Some(tracker.current()), tracker.joint()]).flatten();
+        rules.filter(|rule| rule.voters.contains(voter))
+    }
+}
+
+impl Engine {
+    /// Restores the stamps of the local database. Call it before any event.
+    pub fn restore_stamps(&mut self, stamps: Vec<Stamp>) {
+        for stamp in stamps {
+            self.witness.stamps.merge(stamp);
+        }
+    }
+
+    /// Declares that this process has not registered. Call it before any event. Every store call must fail until
+    /// [`registered`](Self::registered).
+    pub fn start_unregistered(&mut self) {
+        self.witness.unregistered = !mutant!(self, UnregisteredCounts);
+    }
+
+    /// This process has now registered (R11).
+    pub fn registered(&mut self) {
+        self.witness.unregistered = false;
+        if let (Some((stamp, _)), Some((_, primary))) = (self.witness.own.take(), self.follower.target.clone()) {
+            self.send_stored(&primary.node_id, stamp);
+        }
+        self.send_receipt();
+        self.drain_loopback();
+    }
+
+    /// Whether this process is unregistered, but counts in its Primary's quorums.
+    pub fn is_witnessed(&self) -> bool {
+        self.witness.own.as_ref().is_some_and(|(_, counted)| *counted)
+    }
+
+    /// All stamps, if they have changed since the last call. They must become durable with the next
+    /// [`LocalOp::Promise`](crate::command::LocalOp::Promise).
+    pub fn take_unsaved_stamps(&mut self) -> Option<Vec<Stamp>> {
+        std::mem::take(&mut self.witness.unsaved).then(|| self.witness.stamps.to_vec())
+    }
+
+    /// The next message to send, with its recipient.
+    pub fn next_witness_message(&mut self) -> Option<(NodeId, WitnessMessage)> {
+        self.outbox.next_witness_message()
+    }
+
+    /// Handles a peer's message.
+    pub fn witness_message(&mut self, now: Millis, from: NodeId, message: WitnessMessage) {
+        self.now = self.now.max(now);
+        if !self.lifecycle.ended {
+            self.on_witness_message(from, message);
+            self.drain_loopback();
+        }
+    }
+
+    pub(crate) fn on_witness_message(&mut self, from: NodeId, message: WitnessMessage) {
+        match message {
+            WitnessMessage::Request(process) if process.node_id == from => self.on_stamp_request(&process),
+            WitnessMessage::Store { stamp, session, known } => self.on_store_stamp(from, stamp, session, known),
+            WitnessMessage::Stored { stamp, witness, registered } if witness.node_id == from => {
+                self.on_stamp_stored(&stamp, &witness, registered);
+            }
+            WitnessMessage::Counted(stamp) => {
+                if let Some((_, counted)) = self.witness.own.as_mut().filter(|(own, _)| *own == stamp) {
+                    *counted = true;
+                    self.send_receipt();
+                }
+            }
+            WitnessMessage::Superseded(stamp) => {
+                if stamp.voter == self.config.me.voter() && stamp.supersedes(self.witness.stamps.of(&stamp.voter)) {
+                    self.terminate();
+                    let why = "other voters have witnessed a later start of this database: it is a restored backup";
+                    self.outbox.push(Command::Rebuild(why.to_owned()));
+                }
+            }
+            WitnessMessage::Promised(promised, stamps) => self.on_promise_message(from, *promised, stamps),
+            // A node speaks only for itself.
+            WitnessMessage::Request(_) | WitnessMessage::Stored { .. } => {}
+        }
+    }
+
+    pub(crate) fn tick_witness(&mut self) {
+        if self.now < self.witness.next_retry {
+            return;
+        }
+        self.witness.next_retry = self.now + RETRY_INTERVAL;
+        self.request_stamp();
+        self.ask_witnesses();
+    }
+
+    /// The Primary's welcome has shown that this database still holds everything that it acknowledged in this term.
+    pub(crate) fn request_stamp(&mut self) {
+        if let Some(stream) = self.follower.stream.as_ref().filter(|s| s.welcomed && !self.witness.counts_in(s.term)) {
+            self.outbox.send_witness(&stream.primary.node_id, WitnessMessage::Request(self.config.me.clone()));
+        }
+    }
+
+    fn on_stamp_request(&mut self, process: &ProcessId) {
+        let Some(primary) = &mut self.primary else { return };
+        let voter = process.voter();
+        let follows = primary.streams.values().any(|replica| replica.process == *process);
+        match primary.stamped.of(process) {
+            Some(stamped) if stamped.counted => {
+                self.outbox.send_witness(&process.node_id, WitnessMessage::Counted(stamped.stamp.clone()));
+            }
+            None if follows && primary.rules_of(&voter).next().is_some() => {
+                primary.stamped.last_number += 1;
+                let stamp = Stamp { voter, term: primary.term, number: primary.stamped.last_number };
+                let (session, witnesses) = (process.session, BTreeSet::new());
+                let stamped = StampedProcess { stamp, session, stored: false, witnesses, counted: false };
+                primary.stamped.processes.insert(process.node_id.clone(), stamped);
+                self.ask_witnesses();
+            }
+            _ => {}
+        }
+    }
+
+    /// Also asks the stamped process itself, whose response says whether it has registered meanwhile.
+    pub(crate) fn ask_witnesses(&mut self) {
+        let (Some(primary), me) = (&self.primary, self.config.me.voter()) else { return };
+        let follows = |stamped: &StampedProcess| primary.streams.values().any(|r| r.process.session == stamped.session);
+        for stamped in primary.stamped.processes.values().filter(|stamped| !stamped.counted && follows(stamped)) {
+            let voters = primary.rules_of(&stamped.stamp.voter).flat_map(|rule| &rule.voters).chain([&me]);
+            let missing = voters.filter(|voter| stamped.stored && !stamped.witnesses.contains(voter));
+            let nodes: BTreeSet<_> = missing.chain([&stamped.stamp.voter]).map(|voter| &voter.node_id).collect();
+            for node in nodes {
+                let (stamp, session, known) = (stamped.stamp.clone(), stamped.session, self.witness.stamps.to_vec());
+                self.outbox.send_witness(node, WitnessMessage::Store { stamp, session, known });
+            }
+        }
+    }
+
+    fn on_store_stamp(&mut self, from: NodeId, stamp: Stamp, session: Session, mut known: Vec<Stamp>) {
+        let is_own = stamp.voter.node_id == self.config.me.node_id;
+        if self.log.promised() > stamp.term && !mutant!(self, WitnessBelowPromise)
+            || is_own && session != self.config.me.session
+        {
+            return;
+        }
+        // A backup must not learn the stamp of the process that it has forgotten.
+        known.retain(|other| other.voter.node_id != self.config.me.node_id && !mutant!(self, StampsStayForgotten));
+        let mut changed = self.witness.stamps.merge(stamp.clone());
+        if changed && is_own && self.witness.unregistered {
+            self.witness.own = Some((stamp.clone(), false));
+        }
+        for other in known {
+            changed |= self.witness.stamps.merge(other);
+        }
+        if changed {
+            self.witness.unsaved = true;
+            let op = self.log.promise(self.log.promised());
+            self.outbox.local(op);
+        }
+        // A repeated request keeps its place, or it would never be due on a disk that is always busy.
+        if self.witness.waiting.get(&stamp.voter.node_id).is_none_or(|(.., waiting)| *waiting != stamp) {
+            self.witness.waiting.insert(stamp.voter.node_id.clone(), (self.log.last_seq(), from, stamp));
+        }
+        self.report_stored_stamps();
+    }
+
+    pub(crate) fn report_stored_stamps(&mut self) {
+        let done = self.log.done_seq();
+        let durable: Vec<_> = self.witness.waiting.extract_if(.., |_, (seq, ..)| *seq <= done).collect();
+        durable.into_iter().for_each(|(_, (_, primary, stamp))| self.send_stored(&primary, stamp));
+    }
+
+    fn send_stored(&mut self, primary: &NodeId, stamp: Stamp) {
+        let (witness, registered) = (self.config.me.clone(), !self.witness.unregistered);
+        self.outbox.send_witness(primary, WitnessMessage::Stored { stamp, witness, registered });
+    }
+
+    fn on_stamp_stored(&mut self, stamp: &Stamp, witness: &ProcessId, registered: bool) {
+        let (any_witness, counts_itself) = (mutant!(self, UnregisteredWitness), mutant!(self, WitnessesItself));
+        let Some(primary) = &mut self.primary else { return };
+        let is_trusted = registered || any_witness || primary.stamped.of(witness).is_some_and(|own| own.counted);
+        let node = &stamp.voter.node_id;
+        let Some(stamped) = primary.stamped.processes.get_mut(node).filter(|s| s.stamp == *stamp) else { return };
+        if witness.session == stamped.session && registered {
+            primary.stamped.processes.remove(node);
+            return self.count_receipts_of(node);
+        }
+        if witness.session == stamped.session && !std::mem::replace(&mut stamped.stored, true) {
+            stamped.witnesses.extend(counts_itself.then(|| witness.voter()));
+            return self.ask_witnesses();
+        }
+        if witness.node_id == *node || !is_trusted || stamped.counted {
+            return;
+        }
+        stamped.witnesses.insert(witness.voter());
+        let witnesses = stamped.witnesses.clone();
+        let rules: Vec<_> = primary.rules_of(&stamp.voter).collect();
+        if !rules.is_empty() && rules.iter().all(|rule| rule.commits(|voter| witnesses.contains(voter))) {
+            primary.stamped.processes.entry(node.clone()).and_modify(|stamped| stamped.counted = true);
+            self.outbox.send_witness(node, WitnessMessage::Counted(stamp.clone()));
+            self.count_receipts_of(node);
+        }
+    }
+
+    /// Counts what `node` acknowledged while its witnesses were revoked.
+    fn count_receipts_of(&mut self, node: &NodeId) {
+        let mut streams = self.primary.iter().flat_map(|primary| &primary.streams);
+        if let Some((stream, _)) = streams.find(|(_, replica)| replica.process.node_id == *node) {
+            self.count_receipts(*stream);
+        }
+    }
+}
