@@ -14,7 +14,9 @@ use wire::witnessing::Kind;
 /// Encodes a message for the channel that also carries [`engine_wire`]'s.
 pub fn encode(message: &WitnessMessage) -> Bytes {
     let kind = match message {
-        WitnessMessage::Request(process) => Kind::Request(process_to_wire(process)),
+        WitnessMessage::Request { process, boot } => {
+            Kind::Request(wire::StampRequest { process: Some(process_to_wire(process)), boot: *boot })
+        }
         WitnessMessage::Store { stamp, session, known } => Kind::Store(wire::StoreStamp {
             stamp: Some(to_wire(stamp)),
             session: session_to_wire(*session),
@@ -40,7 +42,7 @@ pub fn decode(bytes: Bytes) -> Result<WitnessMessage, InvalidMessage> {
     let message = wire::Witnessing::decode(bytes).map_err(|error| bad(error.to_string()))?;
     let required = |stamp: Option<wire::Stamp>| from_wire(stamp.ok_or_else(|| bad("a stamp is missing"))?);
     Ok(match message.kind.ok_or_else(|| bad("of unknown kind"))? {
-        Kind::Request(process) => WitnessMessage::Request(process_from_wire(Some(process))?),
+        Kind::Request(m) => WitnessMessage::Request { process: process_from_wire(m.process)?, boot: m.boot },
         Kind::Store(m) => WitnessMessage::Store {
             stamp: required(m.stamp)?,
             session: session_from_wire(&m.session)?,

@@ -700,8 +700,9 @@ mod tests {
         let (id, term) = engine.failover.election.as_ref().map(|e| (e.id, e.term)).expect("it began");
         for (name, last, building) in promises {
             let (process, end) = (process(name), Run { term: Term(1), last_index: LogIndex(last) });
-            let promise = Promise { process, end, stopping: false, store_age: Some(1), building };
-            engine.on_promised(NodeId::new(name).expect("valid"), id, term, promise);
+            let promised =
+                Message::Promised { election: id, term, process, end, stopping: false, store_age: Some(1), building };
+            engine.on_promise_message(NodeId::new(name).expect("valid"), promised, vec![]);
         }
         let new = engine.failover.election.and_then(|election| election.new).expect("all promised");
         new.primary.node_id.to_string()

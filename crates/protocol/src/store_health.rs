@@ -65,6 +65,10 @@ impl StoreHealth {
         is_recent(self.last_write, now)
     }
 
+    pub(crate) fn recovered_within(&self, now: Millis, period: Millis) -> bool {
+        self.recovered_at.is_some_and(|at| now.saturating_sub(at) < period)
+    }
+
     /// Whether the engine's own calls succeed, and did not just recover from an outage.
     pub(crate) fn is_stable(&self, now: Millis) -> bool {
         self.calls_failing_since.is_none() && !is_recent(self.recovered_at, now)

@@ -8,6 +8,7 @@ use crate::manifest::ProcessId;
 use crate::message::{Alive, Beat, Hello, Message, Receipt, ToReplica, Welcome};
 use crate::mutant::mutant;
 use crate::reconcile::with_object_log;
+use crate::witness::WitnessMessage;
 use netsy_api::ids::{LogIndex, Revision};
 
 /// Streams that a Primary keeps at the same time, waiting ones included.
@@ -88,6 +89,10 @@ impl Engine {
                 self.outbox.report(Report::Forgetful(hello.process.node_id));
             }
             return;
+        }
+        // R11: a backup that lacks its stamp should not wait for an election to find out, which is when its vote is needed.
+        if let Some(stamp) = self.witness.stamps.of(&voter) {
+            self.outbox.send_witness(&voter.node_id, WitnessMessage::Superseded(stamp.clone()));
         }
         // One stream per node: an older one is over.
         let old: Vec<StreamId> = primary

@@ -17,6 +17,8 @@ const PLAN_PAUSE: Millis = 100;
 /// Pause between two databases of one node that get its vote. Two processes that were started under one name take the stream from
 /// each other until the older one hears of it and ends, which takes half a minute.
 const REPLACE_PAUSE: Millis = 2_000;
+/// After an outage, unregistered voters get this long to register before a change revokes their witnesses (R11).
+const REGISTRATION_WAIT: Millis = 10_000;
 
 /// The set that should vote and the member ids that are missing; `None`: all is as it should be.
 struct Plan {
@@ -101,7 +103,11 @@ impl Engine {
         }
         // A swap that is sent into an outage leaves the change joint until the bucket is back, and then both sets of voters
         // are needed. A voter that restarts should not cause that, so the bucket must respond first.
-        if self.store.calls_failing_since().is_some() {
+        // A change also revokes witnesses, which may be irreplaceable if the bucket fails again.
+        let has_witnessed = self.primary.as_ref().is_some_and(|primary| primary.stamped.any_counted());
+        if self.store.calls_failing_since().is_some()
+            || has_witnessed && self.store.recovered_within(now, REGISTRATION_WAIT)
+        {
             return;
         }
         if let Some(primary) = self.primary.as_mut().filter(|primary| !primary.leaving.is_empty())

@@ -37,7 +37,12 @@ pub struct Stamp {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WitnessMessage {
     /// An unregistered process asks its Primary for a stamp.
-    Request(ProcessId),
+    Request {
+        /// The sender.
+        process: ProcessId,
+        /// Its database's boot counter. The driver drops the request if it knows of a greater registered one.
+        boot: u64,
+    },
     /// The Primary asks a node to store a stamp.
     Store {
         /// The stamp.
@@ -58,7 +63,7 @@ pub enum WitnessMessage {
     },
     /// The process with this stamp has enough witnesses, and may send receipts and read confirmations.
     Counted(Stamp),
-    /// The Elector ignored a promise, because it lacked this stamp.
+    /// The recipient is a backup unless it holds this stamp or a later one.
     Superseded(Stamp),
     /// A [`Message::Promised`] from a node that holds stamps.
     Promised(Box<Message>, Vec<Stamp>),
@@ -102,6 +107,7 @@ pub(crate) struct Witness {
     /// Responses that wait for the disk: the newest request for each stamped node, and who made it.
     waiting: BTreeMap<NodeId, (LocalSeq, NodeId, Stamp)>,
     pub(crate) unregistered: bool,
+    boot: u64,
     /// This process's own stamp, and whether the Primary counts it.
     own: Option<(Stamp, bool)>,
     next_retry: Millis,
@@ -148,6 +154,10 @@ impl Stamped {
         counted
     }
 
+    pub(crate) fn any_counted(&self) -> bool {
+        self.processes.values().any(|stamped| stamped.counted)
+    }
+
     /// A change of the voters or the quorum (R10) needs witnesses under the new rule too.
     pub(crate) fn revoke(&mut self) {
         for stamped in self.processes.values_mut() {
@@ -173,9 +183,10 @@ impl Engine {
         }
     }
 
-    /// Declares that this process has not registered. Call it before any event. Every store call must fail until
+    /// Declares that this process, with the boot counter `boot`, has not registered. Call it before any event. Every store call must fail until
     /// [`registered`](Self::registered).
-    pub fn start_unregistered(&mut self) {
+    pub fn start_unregistered(&mut self, boot: u64) {
+        self.witness.boot = boot;
         self.witness.unregistered = !mutant!(self, UnregisteredCounts);
     }
 
@@ -216,7 +227,7 @@ impl Engine {
 
     pub(crate) fn on_witness_message(&mut self, from: NodeId, message: WitnessMessage) {
         match message {
-            WitnessMessage::Request(process) if process.node_id == from => self.on_stamp_request(&process),
+            WitnessMessage::Request { process, .. } if process.node_id == from => self.on_stamp_request(&process),
             WitnessMessage::Store { stamp, session, known } => self.on_store_stamp(from, stamp, session, known),
             WitnessMessage::Stored { stamp, witness, registered } if witness.node_id == from => {
                 self.on_stamp_stored(&stamp, &witness, registered);
@@ -236,7 +247,7 @@ impl Engine {
             }
             WitnessMessage::Promised(promised, stamps) => self.on_promise_message(from, *promised, stamps),
             // A node speaks only for itself.
-            WitnessMessage::Request(_) | WitnessMessage::Stored { .. } => {}
+            WitnessMessage::Request { .. } | WitnessMessage::Stored { .. } => {}
         }
     }
 
@@ -252,7 +263,8 @@ impl Engine {
     /// The Primary's welcome has shown that this database still holds everything that it acknowledged in this term.
     pub(crate) fn request_stamp(&mut self) {
         if let Some(stream) = self.follower.stream.as_ref().filter(|s| s.welcomed && !self.witness.counts_in(s.term)) {
-            self.outbox.send_witness(&stream.primary.node_id, WitnessMessage::Request(self.config.me.clone()));
+            let (process, boot) = (self.config.me.clone(), self.witness.boot);
+            self.outbox.send_witness(&stream.primary.node_id, WitnessMessage::Request { process, boot });
         }
     }
 

@@ -48,13 +48,15 @@ impl Scenario {
     /// One of a replica's threads stalls until the replica has fallen behind and installed a snapshot.
     fn focus_on_stalled_replicas(&mut self, rng: &mut Rng) {
         self.focus_on_catching_up(rng);
-        (self.lagging_nodes, self.clients, self.think) = (vec![0, 1], 8, 60);
-        (self.weather.load_ms, self.weather.apply_ms, self.weather.contention) = ((0, 50), (5, 80), 500);
+        (self.lagging_nodes, self.clients, self.think) = (vec![0, 1], 8, 40);
+        (self.weather.load_ms, self.weather.apply_ms, self.weather.contention) = ((0, 50), (0, 5), 500);
         self.faults.clear();
         // An isolated replica hands snapshots to the other one, so this always hits the one that writes them.
         for (round, at) in (3_000..self.calm_at + EXTENSION_MAX).step_by(9_000).enumerate() {
             let (node, work) = (round % 2, if rng.chance(500) { Work::Apply } else { Work::Blocking });
             self.faults.push((at - 1_000, Fault::MoveTo { node: 2 }));
+            // A short stall first builds a backlog.
+            self.faults.push((at - 1_000, Fault::Stall { node, work, length: 400 }));
             self.faults.push((at, Fault::Stall { node, work, length: rng.range(8_000, 11_000) }));
             self.faults.push((at + 1_500, Fault::Isolate { node, length: rng.range(4_500, 6_000) }));
         }

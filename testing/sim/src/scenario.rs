@@ -47,7 +47,7 @@ pub enum Fault {
     IsolatePrimary { length: u64 },
     /// A third of a node's threads often stall, for up to seconds.
     Starve { node: usize, length: u64 },
-    /// For a moment, a third of the work of this kind that a node begins takes `length`.
+    /// For a moment, work of this kind takes `length`: every step of the apply thread, and a third of other work.
     Stall { node: usize, work: Work, length: u64 },
     /// Starves the Primary.
     StarvePrimary { length: u64 },

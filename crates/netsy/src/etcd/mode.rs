@@ -52,7 +52,9 @@ impl EtcdMode {
     fn prepare_from_cache(&self) -> anyhow::Result<Option<Prepared>> {
         let Self { member, cluster, .. } = self;
         let Some(cache) = ClusterCache::read(&member.data_dir) else { return Ok(None) };
-        let own = cache.own().and_then(|own| Some((own, own.membership().filter(|known| known.name == member.name)?)));
+        let own = cache
+            .own()
+            .and_then(|own| Some((own, own.membership().filter(|known| known.name == member.name && !known.removed)?)));
         let Some((own, membership)) = own else { return Ok(None) };
         let peer_urls =
             if membership.peer_urls_updated { own.peer_urls.clone() } else { texts(&member.advertise_peer) };

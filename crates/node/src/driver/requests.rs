@@ -26,7 +26,10 @@ pub(crate) enum OperatorRequest {
 
 impl Driver {
     pub(crate) fn status(&self) -> Status {
-        self.query(|engine, now| engine.status(now))
+        let mut status = self.query(|engine, now| engine.status(now));
+        // The engine of an unregistered node has read none.
+        status.manifest = status.manifest.or_else(|| self.context.registry.manifest().as_deref().cloned());
+        status
     }
 
     pub(crate) fn committed(&self) -> LogIndex {
@@ -62,6 +65,17 @@ impl Driver {
     }
 
     pub(crate) fn witness_message(&self, from: NodeId, message: WitnessMessage) {
+        // Such a backup is quarantined when the bucket returns, and with it every copy that it acknowledged.
+        if let WitnessMessage::Request { process, boot } = &message
+            && self
+                .context
+                .registry
+                .registrations()
+                .iter()
+                .any(|r| r.incarnation == process.incarnation && r.boot > *boot)
+        {
+            return;
+        }
         let became_witnessed = self.step(|engine, now| {
             let before = engine.is_witnessed();
             engine.witness_message(now, from, message);

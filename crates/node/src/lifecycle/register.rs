@@ -73,6 +73,13 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
         if found.is_none() && has_entries {
             check_known(store, config, identity).await?;
         }
+        if found.as_ref().and_then(|(r, _)| r.membership()).is_some_and(|member| member.removed) {
+            return Err(StartError::Config(format!(
+                "node {}: the member has been permanently removed from the cluster: to join again, run `etcdctl member add` \
+                 and empty the data directory",
+                config.node_id
+            )));
+        }
         // It was written, without an answer, and marked as stopped before it was looked for.
         let is_own =
             found.as_ref().is_some_and(|(r, _)| tried == Some(r.nonce)) && !is_mutant("OwnRegistrationLooksNewer");

@@ -119,7 +119,7 @@ fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartErro
         stamps.map_err(|e| StartError::Local(format!("the note {STAMPS_NOTE} in the local database: {e}")))?,
     );
     if !is_registered {
-        engine.start_unregistered();
+        engine.start_unregistered(identity.boot_counter);
     }
 
     let (config, host, health) =

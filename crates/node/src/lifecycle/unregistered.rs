@@ -8,7 +8,7 @@ use crate::cluster::cache::ClusterCache;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::config::NodeConfig;
 use crate::driver::Driver;
-use crate::error::{Ended, StartError, Unavailable};
+use crate::error::{Ended, ManifestStoreError, StartError, Unavailable};
 use crate::host::blocking;
 use crate::host::random::random_128;
 use crate::write::LogThread;
@@ -97,8 +97,12 @@ impl PendingRegistration {
         log_thread: Arc<LogThread>,
         driver: Arc<Driver>,
     ) {
-        let is_transient =
-            |error: &StartError| error.storage_is_out() || matches!(error, StartError::Database(e) if e.may_pass());
+        // The node is serving, so it outlasts a store that refuses requests, as a registered node does.
+        let is_transient = |error: &StartError| match error {
+            StartError::Probe(_) | StartError::Store(_) | StartError::Manifest(ManifestStoreError::Store(_)) => true,
+            StartError::Database(error) => error.may_pass(),
+            _ => false,
+        };
         match wait_for_storage(|| self.register(&config, &registry, &log_thread), is_transient).await {
             Ok(_) => {
                 self.gate.open();

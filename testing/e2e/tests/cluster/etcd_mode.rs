@@ -11,6 +11,9 @@ use netsy_e2e::etcdctl::Etcdctl;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::ports::free_address;
 use netsy_e2e::{Kind, Server, eventually};
+use netsy_fakestore::real::{KEY_ID, SECRET};
+use netsy_harness::proxy::Mode;
+use netsy_harness::{Store, StoreKind};
 use pki::Ca;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -70,6 +73,40 @@ async fn three_members_with_separate_cas_stay_listed_and_stop_together() {
     members.servers.iter_mut().for_each(Server::spawn);
     members.await_serving(|address| clients.etcdctl(address, "app")).await;
     assert_eq!(etcdctl.run(&["get", "key", "--print-value-only"]).trim(), "value");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_restarts_during_a_bucket_outage() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = Store::start(StoreKind::Fake, free_address().parse().unwrap(), directory.path()).await.unwrap();
+    let config = directory.path().join("cluster.json");
+    std::fs::write(&config, serde_json::json!({ "storage": store.config() }).to_string()).unwrap();
+    let mut server = member("Solo", "http", &["--initial-cluster-token=own"]);
+    let env =
+        [("NETSY_CONFIG", config.to_str().unwrap()), ("AWS_ACCESS_KEY_ID", KEY_ID), ("AWS_SECRET_ACCESS_KEY", SECRET)];
+    server.options_mut().env.extend(env.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    server.start_again().await;
+    let etcdctl = Etcdctl::new(&server);
+    etcdctl.run(&["put", "key", "value"]);
+    // The next commit records that the first one is applied.
+    etcdctl.run(&["put", "other", "value"]);
+    let cache = server.data_dir().join("cluster-cache.json");
+    eventually("the cluster is cached", || cache.exists()).await;
+
+    server.kill();
+    store.set(Mode::Refuse).unwrap();
+    // As with etcd, a restart needs no token.
+    server.options_mut().extra_args.pop();
+    server.spawn();
+    await_log(&mut server, "start_without_bucket").await;
+    let read = || etcdctl.try_run(&["get", "key", "--consistency=s", "--print-value-only"]).ok;
+    eventually("it serves local reads", read).await;
+    assert_eq!(etcdctl.run(&["get", "key", "--consistency=s", "--print-value-only"]).trim(), "value");
+    etcdctl.fails(&["--command-timeout=1s", "get", "key"]);
+
+    store.heal();
+    await_log(&mut server, "registered_late").await;
+    eventually("it accepts writes", || etcdctl.try_run(&["put", "key", "new"]).ok).await;
 }
 
 #[tokio::test]

@@ -154,7 +154,7 @@ impl Simulator for Process {
             world.machine(self.machine).faults.stall.filter(|(until, kind, _)| *kind == work && *until > world.now());
         let stall = stall.map_or(0, |(.., length)| length);
         let range = match work {
-            _ if stall > 0 && world.chance(333) => (stall, stall),
+            _ if stall > 0 && (work == Work::Apply || world.chance(333)) => (stall, stall),
             Work::DiskWrite if is_slow => weather.slow_sync_ms,
             Work::DiskWrite => weather.sync_ms,
             Work::Load => weather.load_ms,

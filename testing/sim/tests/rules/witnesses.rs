@@ -26,7 +26,7 @@ impl Bench {
 
     /// Node `n` asks this Primary for its `number`th stamp, and stores it.
     fn start_unregistered(&mut self, n: u8, number: u64) {
-        self.witness(n, WitnessMessage::Request(process(n)));
+        self.witness(n, WitnessMessage::Request { process: process(n), boot: 1 });
         self.stored(n, stamp(n, number), false);
     }
 
@@ -51,7 +51,7 @@ impl Bench {
 /// n0 is unregistered and follows n1.
 fn unregistered(mutant: Option<Mutant>) -> Bench {
     let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, mutant, |bench| {
-        bench.engine.start_unregistered();
+        bench.engine.start_unregistered(1);
         bench.out = true;
     });
     bench.message(1, Message::Elected { term: Term(5), primary: process(1) });
@@ -202,5 +202,28 @@ fn a_voter_that_stops_as_an_outage_begins_starts_no_change() {
     bench.out = false;
 
     bench.pass(500);
+    assert_eq!(bench.manifest.voters.len(), 2);
+}
+
+#[test]
+fn a_returning_voter_is_told_its_stamp() {
+    let mut bench = primary(None);
+    bench.start_unregistered(1, 1);
+    bench.hello(1, 3, &[(1, 10)], false);
+    assert_eq!(bench.engine.next_witness_message(), Some((node(1), WitnessMessage::Superseded(stamp(1, 1)))));
+}
+
+#[test]
+fn a_bucket_that_responds_only_briefly_revokes_no_witnesses() {
+    let mut bench = primary(None);
+    bench.start_unregistered(1, 1);
+    bench.stored(2, stamp(1, 1), true);
+    bench.out = true;
+    bench.pass(2_500);
+    bench.message(2, Message::Leave { process: process(2) });
+    bench.out = false;
+    bench.pass(5_000);
+    assert!(bench.swaps.is_empty());
+    bench.pass(6_000);
     assert_eq!(bench.manifest.voters.len(), 2);
 }
