@@ -37,7 +37,7 @@ struct Cli {
     #[arg(long)]
     tls: bool,
     /// JSON to merge into the cluster file (`netsy server` only).
-    #[arg(long)]
+    #[arg(long, value_parser = str::parse::<Value>)]
     config: Option<Value>,
     /// Interval between watch progress notifications (`netsy dev` and etcd's flags only).
     #[arg(long)]

@@ -42,7 +42,8 @@ fn signal(pid: u64, signal: i32) {
 
 #[test]
 fn runs_commands_until_its_input_closes() {
-    let (mut harness, cluster) = Harness::start(&["--nodes=1", "--tls", "--store=fake"]);
+    let (mut harness, cluster) =
+        Harness::start(&["--nodes=1", "--tls", "--store=fake", r#"--config={"cluster_id": "other"}"#]);
     let node = &cluster["nodes"][0];
     assert_eq!(harness.run("primary"), *node);
     for command in ["pause store", "resume store", "kill n1", "start n1", "ready n1", "stop n1", "check", "start n1"] {

@@ -79,7 +79,11 @@ impl Writer {
 
     /// Works until it is stopped or a call's outcome is unknown, and returns its operations.
     pub async fn run(mut self) -> Vec<Op> {
-        while !self.shared.stop.load(Ordering::SeqCst) && self.step().await.is_some() {}
+        while !self.shared.stop.load(Ordering::SeqCst) {
+            if self.step().await.is_none() {
+                break;
+            }
+        }
         self.done
     }
 
