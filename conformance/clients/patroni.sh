@@ -72,12 +72,12 @@ primary_identity() {
 # keeps_primary_without MEMBER SECONDS
 keeps_primary_without() {
   local before deadline=$((SECONDS + $2)) status=0
-  before="$(primary_identity)" && crash "${member_pids[$1]}" || return
+  before="$(primary_identity)" && harness kill "$1" || return
   while ((SECONDS < deadline && status == 0)); do
     sql 2 "insert into checks values ('during a failover')" || status=1
     sleep 0.5
   done
-  start_member "$1"
+  harness start "$1"
   within 60 ctl endpoint health && ((status == 0)) && prints "$before" primary_identity && replicates 2 1
 }
 
@@ -88,7 +88,7 @@ keeps_primary_without_leader() {
 
 # Patroni picks a member at random, so only this check is sure to break its connection.
 keeps_primary_without_each() {
-  keeps_primary_without 1 5 && keeps_primary_without 2 5 && keeps_primary_without 3 5
+  keeps_primary_without n1 5 && keeps_primary_without n2 5 && keeps_primary_without n3 5
 }
 
 patroni_fails_over() {

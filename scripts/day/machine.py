@@ -2,20 +2,19 @@
 
 import json
 import os
-import random
 import subprocess
 from pathlib import Path
 
+from checker.harness import Harness
 from checker.processes import Process
 
 ROOT = Path(__file__).resolve().parents[2]
 DOMAIN = "example.org"
 STORE, STORE_ADDRESS = f"seaweedfs.{DOMAIN}", "10.0.0.100"
-# And a few after it. SeaweedFS also makes sockets in /tmp, which other ones of this machine would take for theirs: they are
-# called by the ports.
-STORE_PORT = random.randrange(10_000, 20_000, 10)
+STORE_PORT = 9000
 STORE_URL = f"http://{STORE}:{STORE_PORT}"
-KEYS = {"AWS_ACCESS_KEY_ID": "netsy", "AWS_SECRET_ACCESS_KEY": "a-day-in-operations"}
+# Those of the harness's SeaweedFS.
+KEYS = {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "testtest"}
 
 
 def network(machines, folder):
@@ -28,16 +27,8 @@ def network(machines, folder):
     subprocess.run(["mount", "--bind", str(hosts), "/etc/hosts"], check=True)
 
 
-def start_store(folder):
-    """SeaweedFS, whose parts speak with each other over an address that nobody takes away."""
-    names = ("s3.port", "master.port", "volume.port", "filer.port", "admin.port", "s3.port.iceberg")
-    process = Process("seaweedfs", [
-        "weed", "mini", "-admin.ui=false", "-webdav=false", "-ip=127.0.0.1", "-ip.bind=0.0.0.0",
-        f"-dir={folder}", *(f"-{name}={STORE_PORT + at}" for at, name in enumerate(names)),
-    ], folder.with_suffix(".log"), os.environ | KEYS)
-    folder.mkdir()
-    process.start()
-    return process
+def start_store(folder: Path) -> Harness:
+    return Harness(["--nodes=0", "--store=seaweedfs", f"--store-address={STORE_ADDRESS}:{STORE_PORT}", f"--dir={folder}"])
 
 
 def cluster_file(bucket):

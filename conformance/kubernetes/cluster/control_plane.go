@@ -53,14 +53,14 @@ func (at places) startControlPlane(ctx context.Context, c *cluster, died func(er
 		return nil, err
 	}
 	var urls []string
-	for _, n := range c.nodes {
-		urls = append(urls, n.url())
+	for _, n := range c.Nodes {
+		urls = append(urls, n.URL)
 	}
 	k := &controlPlane{}
 	k.apiserver = &process{name: "kube-apiserver", died: died, log: path("kube-apiserver.log"), args: []string{
 		filepath.Join(at.kubernetes, "kube-apiserver"),
-		"--etcd-servers=" + strings.Join(urls, ","), "--etcd-cafile=" + c.certs + "/ca.crt",
-		"--etcd-certfile=" + c.certs + "/client-kube-apiserver.crt", "--etcd-keyfile=" + c.certs + "/client-kube-apiserver.key",
+		"--etcd-servers=" + strings.Join(urls, ","), "--etcd-cafile=" + c.TLS.CA,
+		"--etcd-certfile=" + c.TLS.Cert, "--etcd-keyfile=" + c.TLS.Key,
 		"--etcd-compaction-interval=" + compactionInterval.String(), "--event-ttl=" + eventTTL.String(),
 		"--bind-address=" + apiServer, "--advertise-address=" + apiServer, "--cert-dir=" + path("apiserver"),
 		// Its own address is a loopback one, which no Endpoints may have.

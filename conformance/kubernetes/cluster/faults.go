@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"syscall"
 	"time"
 )
 
@@ -13,8 +12,6 @@ const (
 	quiet = 8 * time.Second
 	// Long enough for the pods to be scaled.
 	undisturbed = 2 * scalePause
-	// More than drain_timeout, which is 30 s.
-	stopWithin = time.Minute
 )
 
 // Kills a node, then the Primary, then restarts all gracefully, one after the other; and again, until the time is over.
@@ -30,21 +27,21 @@ func (c *cluster) faults(ctx context.Context, j *journal, length time.Duration) 
 			return err
 		}
 		// The Primary's turn comes in any case.
-		victim := c.nodes[round%len(c.nodes)]
+		victim := c.Nodes[round%len(c.Nodes)]
 		if victim == primary {
-			victim = c.nodes[(round+1)%len(c.nodes)]
+			victim = c.Nodes[(round+1)%len(c.Nodes)]
 		}
-		if err := c.restart(ctx, j, victim, syscall.SIGKILL); err != nil {
+		if err := c.restart(ctx, j, victim, "kill"); err != nil {
 			return err
 		}
 		if primary, err = c.primary(ctx); err != nil {
 			return err
 		}
-		if err := c.restart(ctx, j, primary, syscall.SIGKILL); err != nil {
+		if err := c.restart(ctx, j, primary, "kill"); err != nil {
 			return err
 		}
-		for _, n := range c.nodes {
-			if err := c.restart(ctx, j, n, syscall.SIGTERM); err != nil {
+		for _, n := range c.Nodes {
+			if err := c.restart(ctx, j, n, "stop"); err != nil {
 				return err
 			}
 		}
@@ -53,7 +50,7 @@ func (c *cluster) faults(ctx context.Context, j *journal, length time.Duration) 
 }
 
 // Ends a node, starts it again, and waits until it has its vote: the next fault must not take the quorum.
-func (c *cluster) restart(ctx context.Context, j *journal, n *node, signal syscall.Signal) error {
+func (c *cluster) restart(ctx context.Context, j *journal, n *node, command string) error {
 	primary, err := c.primary(ctx)
 	if err != nil {
 		return err
@@ -62,20 +59,20 @@ func (c *cluster) restart(ctx context.Context, j *journal, n *node, signal sysca
 	if n == primary {
 		role = "the Primary"
 	}
-	what := fmt.Sprintf("%s stops, %s", n.name, role)
-	if signal == syscall.SIGKILL {
-		what = fmt.Sprintf("%s is killed, %s", n.name, role)
+	what := fmt.Sprintf("%s stops, %s", n.Name, role)
+	if command == "kill" {
+		what = fmt.Sprintf("%s is killed, %s", n.Name, role)
 	}
-	f := j.begin(what, signal == syscall.SIGKILL)
-	if err := n.end(signal, stopWithin); err != nil {
+	f := j.begin(what, command == "kill")
+	if _, err := c.run(command + " " + n.Name); err != nil {
 		return err
 	}
-	if signal == syscall.SIGKILL {
+	if command == "kill" {
 		if err := pause(ctx, away); err != nil {
 			return err
 		}
 	}
-	if err := n.start(); err != nil {
+	if _, err := c.run("start " + n.Name); err != nil {
 		return err
 	}
 	if err := n.votes(ctx); err != nil {

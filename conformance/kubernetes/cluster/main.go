@@ -20,13 +20,13 @@ var record []byte
 
 // Where things are: the programs, the folder deploy, and a folder for what is made on the way.
 type places struct {
-	netsy, tools, kubernetes, deploy, serviceMonitors, work string
+	netsy, harness, kubernetes, deploy, serviceMonitors, work string
 }
 
 func main() {
 	var at places
 	flag.StringVar(&at.netsy, "netsy", "", "the server program")
-	flag.StringVar(&at.tools, "tools", "", "the folder .tools")
+	flag.StringVar(&at.harness, "harness", "", "netsy-harness")
 	flag.StringVar(&at.kubernetes, "kubernetes", "", "the folder of kube-apiserver and kube-controller-manager")
 	flag.StringVar(&at.deploy, "deploy", "", "the folder deploy")
 	flag.StringVar(&at.serviceMonitors, "service-monitors", "", "the definition of ServiceMonitor, in YAML")
@@ -62,8 +62,7 @@ func (at places) run(ctx context.Context, length time.Duration) error {
 	if err != nil {
 		return err
 	}
-	// Last of all; killed, it would leave sockets behind.
-	defer cluster.store.end(syscall.SIGTERM, stopWithin)
+	defer cluster.close()
 	plane, err := at.startControlPlane(ctx, cluster, died)
 	if err != nil {
 		return err
@@ -107,7 +106,7 @@ func (at places) run(ctx context.Context, length time.Duration) error {
 	}
 	journal.print()
 
-	client, err := cluster.client(cluster.nodes...)
+	client, err := cluster.client(cluster.Nodes...)
 	if err != nil {
 		return err
 	}
@@ -135,12 +134,13 @@ func (at places) run(ctx context.Context, length time.Duration) error {
 	}
 	// Ends the watches, for which the API server would wait.
 	died(nil)
-	all := []*process{plane.controller, plane.apiserver}
-	for _, n := range cluster.nodes {
-		all = append(all, &n.process)
+	for _, one := range []*process{plane.controller, plane.apiserver} {
+		if err := one.end(syscall.SIGTERM, time.Minute); err != nil {
+			journal.broken("%v", err)
+		}
 	}
-	for _, one := range all {
-		if err := one.end(syscall.SIGTERM, stopWithin); err != nil {
+	for _, n := range cluster.Nodes {
+		if _, err := cluster.run("stop " + n.Name); err != nil {
 			journal.broken("%v", err)
 		}
 	}

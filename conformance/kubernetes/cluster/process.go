@@ -10,11 +10,10 @@ import (
 	"time"
 )
 
-// A program that runs until it is told to end, over all its lives.
+// A process of the Kubernetes control plane.
 type process struct {
 	name string
 	args []string
-	env  []string
 	log  string
 	// Told when it ends without having been told to.
 	died func(error)
@@ -34,7 +33,6 @@ func (p *process) start() error {
 	defer log.Close()
 	command := exec.Command(p.args[0], p.args[1:]...)
 	command.Dir = filepath.Dir(p.log)
-	command.Env = append(os.Environ(), p.env...)
 	command.Stdout, command.Stderr = log, log
 	// The kernel ends it with this program, however that ends.
 	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}

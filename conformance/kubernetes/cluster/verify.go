@@ -103,7 +103,7 @@ func (l *load) eventsExpired(ctx context.Context, client *clientv3.Client) (stri
 func (c *cluster) compacted(ctx context.Context, length time.Duration) (string, error) {
 	var last int64
 	var times int64
-	for _, n := range c.nodes {
+	for _, n := range c.Nodes {
 		client, err := c.client(n)
 		if err != nil {
 			return "", err
@@ -121,7 +121,7 @@ func (c *cluster) compacted(ctx context.Context, length time.Duration) (string, 
 		}
 		times = answer.Kvs[0].Version
 		if _, err := client.Get(ctx, "/registry/", clientv3.WithRev(last-1)); !errors.Is(err, rpctypes.ErrCompacted) {
-			return "", fmt.Errorf("%s compacted at revision %d, and says of the one before: %v", n.name, last, err)
+			return "", fmt.Errorf("%s compacted at revision %d, and says of the one before: %v", n.Name, last, err)
 		}
 	}
 	// One that meets a failover is tried again after another interval.
@@ -133,7 +133,7 @@ func (c *cluster) compacted(ctx context.Context, length time.Duration) (string, 
 
 // All nodes have the same keys, values and revisions.
 func (c *cluster) alike(ctx context.Context) (string, error) {
-	client, err := c.client(c.nodes...)
+	client, err := c.client(c.Nodes...)
 	if err != nil {
 		return "", err
 	}
@@ -145,8 +145,8 @@ func (c *cluster) alike(ctx context.Context) (string, error) {
 			return err
 		}
 		var first *clientv3.HashKVResponse
-		for _, n := range c.nodes {
-			hash, err := client.HashKV(ctx, n.url(), now.Header.Revision)
+		for _, n := range c.Nodes {
+			hash, err := client.HashKV(ctx, n.URL, now.Header.Revision)
 			if err != nil {
 				return err
 			}
@@ -154,7 +154,7 @@ func (c *cluster) alike(ctx context.Context) (string, error) {
 				first = hash
 			}
 			if hash.Hash != first.Hash || hash.CompactRevision != first.CompactRevision {
-				return fmt.Errorf("at revision %d %s has %+v, %s %+v", now.Header.Revision, c.nodes[0].name, first, n.name, hash)
+				return fmt.Errorf("at revision %d %s has %+v, %s %+v", now.Header.Revision, c.Nodes[0].Name, first, n.Name, hash)
 			}
 		}
 		told = fmt.Sprintf("hash %08x at revision %d", first.Hash, now.Header.Revision)

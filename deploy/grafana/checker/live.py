@@ -1,6 +1,7 @@
 """A real cluster and a real Prometheus: things go wrong, and alerts tell of them."""
 
 import ctypes
+import json
 import os
 import re
 import shutil
@@ -10,12 +11,11 @@ import time
 from pathlib import Path
 
 from .client import Client, Load, Refused
-from .cluster import Cluster
 from .dashboard import Dashboard, filled_in
+from .harness import Harness
 from .processes import LIBC, wait_until
 from .prometheus import Prometheus, seconds
 from .promql import asked
-from .store import Store
 
 # A minute in the rules is a second here: each `for` and each [range] is that much shorter.
 FASTER = 60
@@ -29,6 +29,13 @@ STARTING = {"NetsyNodeNotReady"}
 CLONE_NEWNS = 0x00020000
 DISK_MIB = 256
 FILL_BYTES = 240_000
+SETTINGS = {
+    # Small enough to be filled, and compacted soon.
+    "limits": {"db_bytes_max": "16 MiB"},
+    "compaction_interval": "2s",
+    "compaction_retention": "1s",
+    "snapshot": {"threshold_records": 100},
+}
 
 
 def faster(rules):
@@ -38,9 +45,9 @@ def faster(rules):
 
 
 def small_disk(folder):
-    """A file system of its own for one node, which ends with this process; None without the right to make one."""
-    at = folder / "small-disk"
-    at.mkdir()
+    """A file system of its own for the last node, which ends with this process; None without the right to make one."""
+    at = folder / "n3/data"
+    at.mkdir(parents=True)
     if LIBC.unshare(CLONE_NEWNS) != 0:
         print(f"no disk of its own for a node: {os.strerror(ctypes.get_errno())}", flush=True)
         return None
@@ -69,9 +76,9 @@ class Live:
         self.dashboard = Dashboard(here / "netsy-dashboard.json")
         self.folder = Path(tempfile.mkdtemp(prefix="netsy-grafana-"))
         self.disk = small_disk(self.folder)
-        self.store = Store(tools, self.folder)
-        self.cluster = Cluster(netsy, self.folder, self.store.config(), self.disk)
-        self.client = Client([str(tools / "bin/etcdctl"), *self.cluster.tls])
+        self.cluster = Harness([f"--program={netsy}", f"--dir={self.folder}", "--tls", "--store=fake", f"--config={json.dumps(SETTINGS)}"])
+        tls = self.cluster.tls
+        self.client = Client([str(tools / "bin/etcdctl"), f"--cacert={tls['ca']}", f"--cert={tls['cert']}", f"--key={tls['key']}"])
         self.load = Load(self.client, [node.client for node in self.cluster.nodes])
         self.prometheus = None
         self.begun, self.provoked = time.time(), set()
@@ -86,8 +93,7 @@ class Live:
         self.load.stop()
         if self.prometheus:
             self.prometheus.stop()
-        self.cluster.stop()
-        self.store.process.kill()
+        self.cluster.close()
         if self.disk:
             subprocess.run(["umount", str(self.disk)], check=True)
         if keep:
@@ -102,7 +108,7 @@ class Live:
     def primary(self):
         found = self.prometheus.query("etcd_server_is_leader == 1")
         assert len(found) == 1, f"{len(found)} nodes say that they are Primary"
-        return self.cluster.at(found[0]["metric"]["instance"])
+        return next(node for node in self.cluster.nodes if node.health == found[0]["metric"]["instance"])
 
     def replicas(self):
         primary = self.primary()
@@ -110,8 +116,7 @@ class Live:
 
     def is_well(self):
         """All nodes run and serve, the Primary hears of the others, and no alert is firing or pending."""
-        for node in self.cluster.nodes:
-            node.process.must_run()
+        self.cluster.run("check")
         full = self.prometheus.query("sum(netsy_ready) == 3 and max(netsy_primary_healthy_replicas) == 2")
         # A pending alert could fire during the next check, which would be blamed for it.
         return bool(full) and not self.prometheus.ask("alerts")["alerts"]
@@ -154,47 +159,40 @@ class Live:
 
     def check_node_lost(self):
         node = self.replicas()[0]
-        node.process.kill()
-        yield from self.provoke([("NetsyNodeDown", node), ("NetsyNoSpareNode", None)], node.process.start, STARTING)
+        self.cluster.kill(node)
+        yield from self.provoke([("NetsyNodeDown", node), ("NetsyNoSpareNode", None)], lambda: self.cluster.start(node), STARTING)
 
     def check_primary_lost(self):
         node = self.primary()
-        node.process.kill()
+        self.cluster.kill(node)
         expected = [("NetsyNodeDown", node), ("NetsyPrimaryLost", node), ("NetsyNoSpareNode", None)]
-        yield from self.provoke(expected, node.process.start, STARTING)
+        yield from self.provoke(expected, lambda: self.cluster.start(node), STARTING)
 
     def check_quorum_lost(self):
         primary, (first, last) = self.primary(), self.replicas()
         # The Primary second: otherwise the two that are left elect another.
-        first.process.kill()
-        primary.process.kill()
+        self.cluster.kill(first, primary)
 
         def mend():
             try:
                 # Also so that there is a call that failed.
                 refused(last, self.client)
             finally:
-                first.process.start()
-                primary.process.start()
+                self.cluster.start(first, primary)
 
         expected = [("NetsyQuorumLost", None), ("NetsyNodeNotReady", last), ("NetsyNodeDown", first), ("NetsyNodeDown", primary)]
         tolerated = {"NetsyPrimaryLost", "NetsyNoPrimary", "NetsyRequestsFail", "NetsyNoSpareNode"}
         yield from self.provoke(expected, mend, tolerated | STARTING)
 
     def check_all_lost(self):
-        for node in self.cluster.nodes:
-            node.process.kill()
-
-        def mend():
-            for node in self.cluster.nodes:
-                node.process.start()
-
+        self.cluster.kill(*self.cluster.nodes)
         tolerated = {"NetsyNodeDown", "NetsyPrimaryLost", "NetsyNodeNotReady", "NetsyNoPrimary", "NetsyQuorumLost", "NetsyNoSpareNode"}
-        yield from self.provoke([("NetsyClusterDown", None)], mend, tolerated)
+        yield from self.provoke([("NetsyClusterDown", None)], lambda: self.cluster.start(*self.cluster.nodes), tolerated)
 
     def check_bucket_away(self):
-        self.store.pause()
-        yield from self.provoke([("NetsyBucketDown", None), ("NetsyUnarchived", None)], self.store.resume, {"NetsyBackgroundWorkFails"})
+        self.cluster.run("pause store")
+        expected = [("NetsyBucketDown", None), ("NetsyUnarchived", None)]
+        yield from self.provoke(expected, lambda: self.cluster.run("resume store"), {"NetsyBackgroundWorkFails"})
 
     def check_disk_nearly_full(self):
         if not self.disk:

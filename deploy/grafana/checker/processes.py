@@ -1,4 +1,4 @@
-"""Processes that this check starts. Each is ended by its own id, and by the kernel should the check itself be killed."""
+"""Processes that the harness does not start, such as Prometheus. Each is ended by its own id, and by the kernel should the check itself be killed."""
 
 import ctypes
 import signal
@@ -51,10 +51,6 @@ class Process:
         if self.child is None or self.child.poll() is not None:
             lines = self.log.read_text(errors="replace").splitlines()[-LOG_LINES:]
             raise AssertionError("\n  ".join([f"{self.name} does not run; the end of its log:", *lines]))
-
-    def send_signal(self, number: int) -> None:
-        self.must_run()
-        self.child.send_signal(number)
 
     def kill(self):
         """SIGKILL."""
