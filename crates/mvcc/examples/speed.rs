@@ -237,12 +237,18 @@ fn matcher() {
 
 /// What this machine makes of the standard library's map with the same keys, now: to read the figures above by.
 fn yardstick(keys: u64) {
-    let map: std::collections::BTreeMap<Bytes, u64> = (0..keys).map(|n| (key(n), n)).collect();
+    let before = HELD.load(Ordering::Relaxed);
+    // The smallest map that could be the index: each key has one version, which takes 48 bytes.
+    let mut map = std::collections::BTreeMap::<Box<[u8]>, [u64; 6]>::new();
+    for n in 0..keys {
+        map.insert(key(n)[..].into(), [n; 6]);
+    }
+    println!("yardstick: {:.1} bytes a key", (HELD.load(Ordering::Relaxed) - before) as f64 / keys as f64);
     let rounds = 500_000;
     let probes: Vec<Bytes> = scattered(keys).take(rounds as usize).map(key).collect();
     let started = Clock::now();
     for probe in &probes {
-        std::hint::black_box(map.get(probe));
+        std::hint::black_box(map.get(&probe[..]));
     }
     report("yardstick: lookup in a BTreeMap of the keys", started, rounds);
 }
