@@ -27,40 +27,36 @@ fn each_is_caught_by_a_named_seed() {
 }
 
 const SEEDS: &[(Mutant, u64)] = &[
-    (Mutant::BlindFirstManifest, 78),
-    (Mutant::BlindManifestWrite, 3),
+    (Mutant::ApplyIgnoresInstall, 4),
+    (Mutant::BlindManifestWrite, 5),
     (Mutant::CommitQuorumMinusOne, 1),
+    (Mutant::DeposedSendsNewCommit, 17),
+    (Mutant::DurableAfterFailedCommit, 41),
     (Mutant::ForwardAgain, 1),
-    (Mutant::GcNewest, 9),
-    (Mutant::LeasedReadBeforeApply, 49),
+    (Mutant::GcNewest, 8),
+    (Mutant::LeasedReadBeforeApply, 225),
     (Mutant::NoSeal, 1),
     (Mutant::NoTailNoTermCheck, 1),
     (Mutant::NoTailUpload, 1),
     (Mutant::OverwriteChunks, 1),
-    (Mutant::ProofAlone, 2),
-    (Mutant::ReadAcrossInstall, 12),
-    (Mutant::ReadBeforeReady, 2),
+    (Mutant::OwnRegistrationLooksNewer, 90),
+    (Mutant::ProofAlone, 1),
+    (Mutant::ReadAcrossInstall, 24),
+    (Mutant::ReadBeforeReady, 1),
     (Mutant::RecoverByTimer, 1),
     (Mutant::ReplicaAheadOfPrimary, 1),
-    (Mutant::ResumeTerm, 105),
+    (Mutant::ResumeTerm, 1),
     (Mutant::RollbackBeforeApply, 1),
     (Mutant::RowsGoBeforeLogged, 1),
     (Mutant::RowsOfNewestGo, 3),
     (Mutant::SealsDeleted, 1),
     (Mutant::SkipOnConflict, 1),
-    (Mutant::SnapshotPastObjectLog, 1),
+    (Mutant::SnapshotAcrossInstall, 44),
+    (Mutant::SnapshotPastObjectLog, 2),
 ];
 
 /// Races that no known seed catches. They show where the simulator's faults or checks are too weak.
-const UNCAUGHT: &[Mutant] = &[
-    Mutant::ApplyIgnoresInstall,
-    Mutant::CompactionDeletesFromSnapshot,
-    Mutant::DeposedSendsNewCommit,
-    Mutant::DurableAfterFailedCommit,
-    Mutant::OwnRegistrationLooksNewer,
-    Mutant::SealBeforeTruncate,
-    Mutant::SnapshotAcrossInstall,
-];
+const UNCAUGHT: &[Mutant] = &[Mutant::CompactionDeletesFromSnapshot, Mutant::SealBeforeTruncate];
 
 /// Those that `rules/` shows to be caught by a scripted schedule.
 const SCRIPTED: &[Mutant] = &[
@@ -120,6 +116,7 @@ const SCRIPTED: &[Mutant] = &[
     // In the unit test of `checks/objects.rs`.
     Mutant::FoldUnchecked,
     // In `scenarios.rs`.
+    Mutant::BlindFirstManifest,
     Mutant::NobodyElects,
     Mutant::NoReadCheck,
     Mutant::ConfirmQuorumMinusOne,

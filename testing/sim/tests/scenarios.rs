@@ -515,6 +515,17 @@ fn uneven_store_latency_does_not_get_lock_renewals_throttled() {
     assert_eq!(throttled_until(60_000), throttled_until(15_000), "only startup may be throttled");
 }
 
+#[test]
+fn a_late_first_manifest_replaces_none() {
+    let is_caught = |seed| {
+        let mut scenario = Scenario::scripted(seed, 3, -1, 15_000, &[]);
+        (scenario.weather.store_late, scenario.clients_from) = (300, 15_000);
+        clean(scenario.clone());
+        !run(scenario, Some(Mutant::BlindFirstManifest), false).breaches.is_empty()
+    };
+    assert!((1..=30).any(is_caught));
+}
+
 /// n0 is Primary, and the bucket is down from 6 s to 60 s.
 fn outage(faults: &[(u64, Fault)]) -> Finding {
     let mut all = vec![(3_000, Fault::MoveTo { node: 0 }), (6_000, Fault::StoreDown { length: 54_000 })];
