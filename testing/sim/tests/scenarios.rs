@@ -517,13 +517,17 @@ fn uneven_store_latency_does_not_get_lock_renewals_throttled() {
 
 #[test]
 fn a_late_first_manifest_replaces_none() {
-    let is_caught = |seed| {
-        let mut scenario = Scenario::scripted(seed, 3, -1, 15_000, &[]);
-        (scenario.weather.store_late, scenario.clients_from) = (300, 15_000);
-        clean(scenario.clone());
-        !run(scenario, Some(Mutant::BlindFirstManifest), false).breaches.is_empty()
+    // n0 pauses at some point of its start, and n1 creates the cluster meanwhile.
+    let scenario = |at| {
+        let join = Fault::Crash { node: 1, down: 1, disk: DiskFate::Kept };
+        let mut scenario =
+            Scenario::scripted(1, 2, -1, 10_000, &[(at, Fault::Pause { node: 0, length: 8_000 }), (1_000, join)]);
+        (scenario.started, scenario.clients, scenario.watchers) = (1, 1, 0);
+        scenario
     };
-    assert!((1..=30).any(is_caught));
+    let is_caught =
+        |scenario: &Scenario| !run(scenario.clone(), Some(Mutant::BlindFirstManifest), false).breaches.is_empty();
+    clean((100..1_000).step_by(10).map(scenario).find(is_caught).expect("a pause just before the first write"));
 }
 
 /// n0 is Primary, and the bucket is down from 6 s to 60 s.
