@@ -98,7 +98,6 @@ pub(crate) struct Driver {
     context: Context,
 }
 
-#[expect(clippy::large_enum_variant, reason = "nearly every output is a command, and a box would cost an allocation")]
 enum Output {
     Engine(Command),
     Witness(NodeId, WitnessMessage),
