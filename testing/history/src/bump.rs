@@ -29,11 +29,20 @@ impl History {
         for record in &mut self.watches {
             record.whole_to.iter_mut().for_each(|revision| bump.observed(revision));
             for session in &mut record.sessions {
+                // The bump cancels even a watch that is up to date, which no other compaction may do. A watch that has not
+                // passed the bump may be told the revision of a later compaction.
+                let mut is_past = session.request.start_revision >= bump.to;
+                session.messages.retain(|message| match message.told {
+                    Told::Cancelled { compact_revision, .. } => {
+                        compact_revision < bump.to || is_past && compact_revision > bump.to
+                    }
+                    Told::Created if session.request.start_revision != 0 => true,
+                    _ => {
+                        is_past |= message.revision >= bump.to;
+                        true
+                    }
+                });
                 bump.next_event(&mut session.request.start_revision);
-                // The bump cancels even a watch that is up to date, which no other compaction may do.
-                session.messages.retain(
-                    |message| !matches!(message.told, Told::Cancelled { compact_revision, .. } if compact_revision == bump.to),
-                );
                 for message in &mut session.messages {
                     bump.observed(&mut message.revision);
                     match &mut message.told {
@@ -123,8 +132,8 @@ impl Bump {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Done, Log, steps};
-    use netsy_api::etcdserverpb::PutRequest;
+    use crate::{Done, Log, WatchMessage, WatchRecord, WatchSession, steps};
+    use netsy_api::etcdserverpb::{PutRequest, WatchCreateRequest, WatchResponse};
 
     /// One put of a new key at each revision.
     fn history(revisions: [i64; 2]) -> History {
@@ -149,6 +158,21 @@ mod tests {
         }
         history.log = Log::new(steps(events));
         history
+    }
+
+    #[test]
+    fn only_a_watch_before_the_bump_may_be_cancelled_while_it_is_up_to_date() {
+        let is_excused = |start_revision, compact_revision| {
+            let request = WatchCreateRequest { start_revision, ..WatchCreateRequest::default() };
+            let cancelled = WatchResponse { canceled: true, compact_revision, ..WatchResponse::default() };
+            let session = WatchSession { node: 1, request, messages: vec![WatchMessage::of(cancelled, 30)] };
+            let mut history = history([2, 1001]);
+            history.watches.push(WatchRecord { name: "w".into(), sessions: vec![session], whole_to: None });
+            history.remove_bump(Bump { from: 2, to: 1000 }, 15);
+            history.watches[0].sessions[0].messages.is_empty()
+        };
+        assert!(is_excused(3, 1000) && is_excused(3, 1001));
+        assert!(!is_excused(1001, 1001));
     }
 
     #[test]

@@ -97,7 +97,8 @@ async fn serve(process: &Arc<Process>) -> Result<Exit, StartError> {
     let (drain, draining) = watch::channel(false);
     let limits =
         Limits { request_bytes_max: REQUEST_BYTES_MAX, request_timeout: REQUEST_TIMEOUT, require_certificates: true };
-    let auth = AuthOptions::new("simple", Duration::from_secs(300), 4).expect("valid options");
+    // Clients log in only once, so a token must outlast the longest run.
+    let auth = AuthOptions::new("simple", Duration::from_secs(3_600), 4).expect("valid options");
     let metrics = Metrics::new().expect("distinct metrics");
     let service =
         Service::start(node.clone(), limits, Options { auth, ..Options::default() }, metrics, draining.clone());

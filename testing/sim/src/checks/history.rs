@@ -15,7 +15,7 @@ pub(crate) fn check(world: &World, states: Vec<NodeState>) {
         let clients = &mut *world.clients.lock();
         (
             std::mem::take(&mut clients.ops),
-            clients.watchers.drain(..).flat_map(|watcher| watcher.records).collect::<Vec<_>>(),
+            clients.watchers.iter().flat_map(|watcher| watcher.records.clone()).collect::<Vec<_>>(),
         )
     };
     let rules = Rules {
