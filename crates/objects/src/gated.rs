@@ -86,6 +86,14 @@ impl Bucket for GatedBucket {
         self.inner.retry_policy()
     }
 
+    fn needs_probe(&self) -> bool {
+        self.inner.needs_probe()
+    }
+
+    fn use_unquoted_etags(&self) -> bool {
+        self.inner.use_unquoted_etags()
+    }
+
     fn describe(&self) -> String {
         self.inner.describe()
     }
