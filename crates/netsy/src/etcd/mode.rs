@@ -121,7 +121,8 @@ impl Mode for EtcdMode {
             has_data,
         };
         let joined = join.resolve(buckets).await?;
-        let config = self.node_config(cluster_id, joined, read_manifest(buckets).await.as_ref());
+        let manifest = if self.cluster.has_explicit_replication { None } else { read_manifest(buckets).await };
+        let config = self.node_config(cluster_id, joined, manifest.as_ref());
         Ok(Prepared { config, peers: Some(peers) })
     }
 

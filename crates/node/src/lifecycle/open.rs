@@ -58,12 +58,7 @@ impl Opened {
     ) -> Result<Self, StartError> {
         let (bucket, store_metrics) = (buckets.data, buckets.metrics);
         let mut manifest = ManifestStore::for_process(buckets.control, Session(random_128()?), level);
-        // Read the manifest first: this is the quickest way to detect an unreachable bucket.
-        let current = manifest.read().await?;
-        probe::probe(&*bucket).await?;
-        if let Some(current) = &current {
-            check_cluster_id(&config, current)?;
-        }
+        let current = check_bucket(&config, &manifest, &*bucket).await?;
         feature_level::admit(&mut manifest, &config, current.as_ref()).await?;
 
         let (local, registrations) = match open_local(&config, &manifest).await {
@@ -122,7 +117,22 @@ pub(super) async fn load_local(
     Ok(Local { db, readers, identity, commit_mark, point, store })
 }
 
-pub(super) fn check_cluster_id(config: &NodeConfig, found: &ClusterManifest) -> Result<(), StartError> {
+/// Checks that the bucket is usable and holds no other cluster. Returns its manifest.
+pub(super) async fn check_bucket(
+    config: &NodeConfig,
+    store: &ManifestStore,
+    bucket: &dyn Bucket,
+) -> Result<Option<ClusterManifest>, StartError> {
+    // Read the manifest first: this is the quickest way to detect an unreachable bucket.
+    let current = store.read().await?;
+    probe::probe(bucket).await?;
+    if let Some(current) = &current {
+        check_cluster_id(config, current)?;
+    }
+    Ok(current)
+}
+
+fn check_cluster_id(config: &NodeConfig, found: &ClusterManifest) -> Result<(), StartError> {
     if found.cluster_id != config.cluster_id {
         return Err(StartError::Config(format!(
             "the bucket holds cluster {:?}, but the config has {:?}: use another bucket or storage.key_prefix, or \

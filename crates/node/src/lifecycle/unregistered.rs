@@ -14,9 +14,9 @@ use crate::host::random::random_128;
 use crate::write::LogThread;
 use netsy_api::ids::Session;
 use netsy_localdb as localdb;
+use netsy_objects::Buckets;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::gated::Gate;
-use netsy_objects::{Buckets, probe};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -129,9 +129,7 @@ impl PendingRegistration {
     ) -> Result<u64, StartError> {
         let level = registry.store.feature_level_max;
         let store = ManifestStore::for_process(self.buckets.control.clone(), registry.me.session, level);
-        let current = store.read().await?;
-        probe::probe(&*self.buckets.data).await?;
-        current.iter().try_for_each(|current| open::check_cluster_id(config, current))?;
+        open::check_bucket(config, &store, &*self.buckets.data).await?;
 
         let stopped = |_| StartError::Local("the node stopped before it registered".to_owned());
         let has_entries = log_thread.with(|db| db.end() != localdb::LogEnd::EMPTY).await.map_err(stopped)?;
