@@ -91,9 +91,7 @@ async fn serve(
     }
     // Small answers must not wait for acknowledgements.
     client.set_nodelay(true)?;
-    while *modes.borrow_and_update() == Mode::Hang {
-        modes.changed().await?;
-    }
+    modes.wait_for(|mode| *mode != Mode::Hang).await?;
     let server = TcpStream::connect(upstream).await?;
     server.set_nodelay(true)?;
     let (mut from_client, mut to_client) = client.into_split();
@@ -103,9 +101,7 @@ async fn serve(
         let mut buffer = vec![0; BUFFER];
         loop {
             let length = from_client.read(&mut buffer).await?;
-            while *request_mode.borrow_and_update() == Mode::Hang {
-                request_mode.changed().await?;
-            }
+            request_mode.wait_for(|mode| *mode != Mode::Hang).await?;
             if length == 0 {
                 return anyhow::Ok(());
             }
@@ -117,9 +113,7 @@ async fn serve(
         let mut buffer = vec![0; BUFFER];
         loop {
             let length = from_server.read(&mut buffer).await?;
-            while *response_mode.borrow_and_update() == Mode::Hang {
-                response_mode.changed().await?;
-            }
+            response_mode.wait_for(|mode| *mode != Mode::Hang).await?;
             let mode = *response_mode.borrow();
             if let Mode::Slow(delay) = mode {
                 tokio::time::sleep(delay).await;

@@ -1,5 +1,5 @@
-//! Judges what one watch was told, over all its resumptions, against the log: by the rules of [`netsy_history`], after
-//! each restart anew.
+//! Checks all streams of one watch against the log, by the rules of [`netsy_history`]. The check repeats after
+//! each restart.
 
 use crate::ops;
 use netsy_api::etcdserverpb::WatchCreateRequest;
