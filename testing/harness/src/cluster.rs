@@ -39,8 +39,10 @@ pub struct Spec {
     pub nodes: usize,
     /// Merged into the cluster file of `netsy server`.
     pub config: Value,
-    /// Mutual TLS, for `netsy server`.
+    /// Mutual TLS for clients and peers. Not for `netsy dev`.
     pub tls: bool,
+    /// The netsy binary that creates the certificates; by default `program`, which must then be netsy.
+    pub certs_program: Option<PathBuf>,
     /// Mounts a tmpfs of this size for each node's data. Needs isolation.
     pub disk_mib: Option<u64>,
     /// Preloads the library that delays fsync and shifts the clock.
@@ -59,6 +61,7 @@ impl Spec {
             nodes,
             config: Value::Null,
             tls: false,
+            certs_program: None,
             disk_mib: None,
             shim: false,
             options: Options::default(),
@@ -82,7 +85,7 @@ impl Cluster {
     /// Prepares the nodes without starting them.
     pub fn new(spec: &Spec, directory: Directory, net: Net, store: Store) -> Result<Self> {
         let command_line = if spec.kind == Kind::Etcd { CommandLine::Etcd } else { spec.command_line };
-        ensure!(command_line == CommandLine::Server || !spec.tls, "only `netsy server` can be started with TLS");
+        ensure!(command_line != CommandLine::Dev || !spec.tls, "`netsy dev` cannot be started with TLS");
         ensure!(command_line != CommandLine::Dev || spec.nodes == 1, "`netsy dev` is started as one node");
         let mut config = json!({ "cluster_id": "tests", "storage": store.config() });
         merge(&mut config, &spec.config);
@@ -91,7 +94,8 @@ impl Cluster {
         if spec.tls {
             let id = config["cluster_id"].as_str().context("cluster_id is not a string")?;
             let directory = cluster.directory().join("certificates");
-            cluster.certificates = Some(Certificates::create(&spec.program, directory, id)?);
+            let program = spec.certs_program.as_ref().unwrap_or(&spec.program);
+            cluster.certificates = Some(Certificates::create(program, directory, id)?);
         }
         let shim = spec.shim.then(|| Shim::build(cluster.directory())).transpose()?;
         for index in 0..spec.nodes {
@@ -100,6 +104,10 @@ impl Cluster {
             let mut node = Server::at(spec.kind, &name(index), host, directory, spec.options.clone());
             node.set_program(&spec.program)?;
             node.namespace = cluster.net.namespace(index);
+            if let Some(certificates) = &cluster.certificates {
+                certificates.issue(&name(index), host)?;
+                node.tls = Some(certificates.operator_config()?);
+            }
             if let Some(mib) = spec.disk_mib {
                 cluster.mount(&node.data_dir(), mib)?;
             }
@@ -110,7 +118,7 @@ impl Cluster {
         }
         for index in 0..spec.nodes {
             match command_line {
-                CommandLine::Server => cluster.configure_server(index, &config)?,
+                CommandLine::Server => cluster.configure_server(index, &config),
                 CommandLine::Etcd => cluster.configure_etcd(index)?,
                 CommandLine::Dev => {}
             }
@@ -118,15 +126,13 @@ impl Cluster {
         Ok(cluster)
     }
 
-    fn configure_server(&mut self, index: usize, config: &Value) -> Result<()> {
+    fn configure_server(&mut self, index: usize, config: &Value) {
         let node = &mut self.nodes[index];
         let mut args = vec![format!("--node-id={}", name(index))];
         match &self.certificates {
             Some(certificates) => {
-                certificates.issue(&name(index), self.net.address(Host::Node(index)))?;
                 let files = ["ca-cert", "server-cert", "server-key"].into_iter().zip(certificates.node(&name(index)));
                 args.extend(files.map(|(flag, file)| format!("--tls-{flag}={}", file.display())));
-                node.tls = Some(certificates.operator_config()?);
             }
             None => args.push("--insecure-loopback-only".to_owned()),
         }
@@ -136,15 +142,23 @@ impl Cluster {
         // Static keys, so that no node asks a metadata service.
         options.env.push(("AWS_ACCESS_KEY_ID".into(), KEY_ID.into()));
         options.env.push(("AWS_SECRET_ACCESS_KEY".into(), SECRET.into()));
-        Ok(())
     }
 
     fn configure_etcd(&mut self, index: usize) -> Result<()> {
-        let member = |(index, node): (usize, &Server)| format!("{}=http://{}", name(index), node.peer_address());
+        let scheme = self.nodes[index].scheme();
+        let member = |(index, node): (usize, &Server)| format!("{}={scheme}://{}", name(index), node.peer_address());
         let members: Vec<String> = self.nodes.iter().enumerate().map(member).collect();
-        let options = self.nodes[index].options_mut();
         // The last occurrence of a flag wins.
-        options.extra_args.insert(0, format!("--initial-cluster={}", members.join(",")));
+        let mut args = vec![format!("--initial-cluster={}", members.join(","))];
+        if let Some(certificates) = &self.certificates {
+            for prefix in ["--", "--peer-"] {
+                let files = ["trusted-ca", "cert", "key"].into_iter().zip(certificates.node(&name(index)));
+                args.extend(files.map(|(flag, file)| format!("{prefix}{flag}-file={}", file.display())));
+                args.push(format!("{prefix}client-cert-auth"));
+            }
+        }
+        let options = self.nodes[index].options_mut();
+        options.extra_args.splice(..0, args);
         if self.kind == Kind::Netsy {
             let Store::File(path) = &self.store else { bail!("`netsy etcd` is started with a file store only") };
             options.template = Some((&NETSY_ETCD_ARGS, String::new()));

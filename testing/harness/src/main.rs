@@ -33,9 +33,12 @@ struct Cli {
     /// Where the fake store or SeaweedFS listens; by default a free loopback port.
     #[arg(long, default_value = "127.0.0.1:0")]
     store_address: SocketAddr,
-    /// Uses mutual TLS (`netsy server` only).
+    /// Uses mutual TLS for clients and peers (not `netsy dev`).
     #[arg(long)]
     tls: bool,
+    /// The netsy binary that creates the certificates of an etcd cluster; by default the netsy beside this one.
+    #[arg(long)]
+    certs_program: Option<PathBuf>,
     /// JSON to merge into the cluster file (`netsy server` only).
     #[arg(long, value_parser = str::parse::<Value>)]
     config: Option<Value>,
@@ -83,8 +86,10 @@ async fn serve(cli: Cli) -> Result<()> {
 }
 
 async fn create(cli: Cli) -> Result<Cluster> {
-    let program = cli.program.unwrap_or(std::env::current_exe()?.with_file_name("netsy"));
+    let netsy = std::env::current_exe()?.with_file_name("netsy");
+    let program = cli.program.unwrap_or_else(|| netsy.clone());
     let mut spec = Spec { command_line: cli.command_line, tls: cli.tls, ..Spec::new(cli.server, &program, cli.nodes) };
+    spec.certs_program = cli.certs_program.or((cli.server == Kind::Etcd).then_some(netsy));
     spec.config = cli.config.unwrap_or_default();
     spec.options.progress_interval = cli.progress_interval.map(|interval| &*interval.leak());
     spec.options.quota_bytes = cli.quota_bytes;

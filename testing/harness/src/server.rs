@@ -85,7 +85,7 @@ pub struct Options {
     /// How long objects that a snapshot covers are retained.
     pub snapshot_retention: Option<&'static str>,
     /// Templates of the arguments and of the file `{config}`; by default those of `netsy dev` or of etcd. They may also
-    /// use `{name}`, the directory `{data}`, and the addresses `{client}`, `{peer}` and `{health}`.
+    /// use `{name}`, `{scheme}`, the directory `{data}`, and the addresses `{client}`, `{peer}` and `{health}`.
     pub template: Option<(&'static str, String)>,
     /// Another binary.
     pub program: Option<PathBuf>,
@@ -174,6 +174,7 @@ impl Server {
         let config = self.directory.path().join("config.jsonc");
         let values = [
             ("name", Some(self.name.clone())),
+            ("scheme", Some(self.scheme().to_owned())),
             ("config", Some(config.display().to_string())),
             ("data", Some(self.data_dir().display().to_string())),
             ("client", Some(self.client_address.clone())),
@@ -327,7 +328,12 @@ impl Server {
 
     /// The client URL.
     pub fn url(&self) -> String {
-        format!("{}://{}", if self.tls.is_some() { "https" } else { "http" }, self.client_address)
+        format!("{}://{}", self.scheme(), self.client_address)
+    }
+
+    /// The scheme of its client and peer URLs.
+    pub(crate) fn scheme(&self) -> &'static str {
+        if self.tls.is_some() { "https" } else { "http" }
     }
 
     /// `HOST:PORT` for clients.

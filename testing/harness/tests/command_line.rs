@@ -60,6 +60,14 @@ fn runs_commands_until_its_input_closes() {
 }
 
 #[test]
+fn forms_a_cluster_from_etcd_flags_with_mutual_tls() {
+    let (mut harness, cluster) = Harness::start(&["--command-line=etcd", "--tls"]);
+    assert!(harness.run("primary")["url"].as_str().unwrap().starts_with("https://"));
+    assert!(cluster["tls"]["cert"].is_string());
+    assert!(harness.child.wait().unwrap().success());
+}
+
+#[test]
 fn reports_a_crashed_node_and_kills_the_others_on_sigterm() {
     let (mut harness, cluster) = Harness::start(&["--command-line=etcd"]);
     signal(cluster["nodes"][0]["pid"].as_u64().unwrap(), libc::SIGKILL);
