@@ -1,0 +1,145 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/client/pkg/v3/transport"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+)
+
+const (
+	quotaBytes   = 64 << 30
+	startTimeout = 2 * time.Minute
+)
+
+// A product is a binary under test. server is the harness's name for its kind: netsy or etcd.
+type product struct{ name, server, program string }
+
+type topology struct {
+	nodes int
+	tls   bool
+}
+
+// A cluster is a running netsy-harness. Its exported fields are the harness's first line of output.
+type cluster struct {
+	Nodes []struct {
+		URL, Log string
+		PID      int
+	}
+	TLS struct{ CA, Cert, Key string }
+
+	product
+	urls      []string
+	pids      []int
+	commands  io.Writer
+	responses *json.Decoder
+	cleanups  []func()
+}
+
+func startCluster(p product, t topology) (*cluster, error) {
+	args := []string{"--server", p.server, "--program", p.program, fmt.Sprint("--nodes=", t.nodes)}
+	if t.tls {
+		args = append(args, "--tls", "--certs-program", *netsy)
+	}
+	if p.server == "etcd" {
+		args = append(append(args, fmt.Sprint("--quota-bytes=", quotaBytes), "--"), strings.Fields(*etcdFlags)...)
+	} else {
+		settings := map[string]any{"limits.db_bytes_max": quotaBytes, "replication.copies_min": min(t.nodes, 2)}
+		if err := json.Unmarshal([]byte(*config), &settings); err != nil {
+			return nil, fmt.Errorf("-config: %w", err)
+		}
+		text, _ := json.Marshal(settings)
+		args = append(args, "--config", string(text))
+	}
+	command := exec.Command(*harness, args...)
+	command.Stderr = os.Stderr
+	input, inputErr := command.StdinPipe()
+	output, outputErr := command.StdoutPipe()
+	if err := errors.Join(inputErr, outputErr, command.Start()); err != nil {
+		return nil, err
+	}
+	c := &cluster{product: p, commands: input, responses: json.NewDecoder(output)}
+	c.onClose(func() { input.Close(); command.Wait() })
+	if err := c.awaitVoters(); err != nil {
+		c.close()
+		return nil, err
+	}
+	return c, nil
+}
+
+// awaitVoters waits for full membership, because a netsy node serves reads before it becomes a voter.
+func (c *cluster) awaitVoters() error {
+	if err := c.responses.Decode(c); err != nil {
+		return fmt.Errorf("the harness started no cluster: %w", err)
+	}
+	for _, node := range c.Nodes {
+		c.urls, c.pids = append(c.urls, node.URL), append(c.pids, node.PID)
+	}
+	client, err := c.connect()
+	if err != nil {
+		return err
+	}
+	return retry(context.Background(), func(ctx context.Context) error {
+		list, err := client.MemberList(ctx)
+		if err == nil && (len(list.Members) < len(c.Nodes) || slices.ContainsFunc(list.Members, (*etcdserverpb.Member).GetIsLearner)) {
+			return fmt.Errorf("not every node is a voter: %v", list.Members)
+		}
+		return err
+	})
+}
+
+// connect returns a client that sends requests to the nodes in turn and never retries one.
+func (c *cluster) connect() (client *clientv3.Client, err error) {
+	settings := clientv3.Config{Endpoints: c.urls, MaxUnaryRetries: 1, Logger: zap.NewNop()}
+	if c.TLS.CA != "" {
+		files := transport.TLSInfo{TrustedCAFile: c.TLS.CA, CertFile: c.TLS.Cert, KeyFile: c.TLS.Key}
+		if settings.TLS, err = files.ClientConfig(); err != nil {
+			return nil, err
+		}
+	}
+	if client, err = clientv3.New(settings); err == nil {
+		c.onClose(func() { client.Close() })
+	}
+	return client, err
+}
+
+// check fails if a node has exited.
+func (c *cluster) check() error {
+	var response struct{ Error string }
+	fmt.Fprintln(c.commands, "check")
+	if err := c.responses.Decode(&response); err != nil || response.Error == "" {
+		return err
+	}
+	return errors.New(response.Error)
+}
+
+func (c *cluster) onClose(cleanup func()) { c.cleanups = append(c.cleanups, cleanup) }
+
+func (c *cluster) close() {
+	for _, cleanup := range slices.Backward(c.cleanups) {
+		cleanup()
+	}
+}
+
+// retry repeats an attempt until it succeeds, ctx ends or startTimeout has passed.
+func retry(ctx context.Context, attempt func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	for {
+		err := attempt(ctx)
+		if time.Sleep(100 * time.Millisecond); err == nil || ctx.Err() != nil {
+			return err
+		}
+	}
+}

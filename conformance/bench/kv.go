@@ -1,0 +1,157 @@
+package main
+
+import (
+	"context"
+	cryptorand "crypto/rand"
+	"fmt"
+	"hash/crc32"
+	"math/rand/v2"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+const (
+	keyCount             = 10_000
+	objectBytes          = 4096
+	listKeys             = 5000
+	clientsPerConnection = 10
+	loaders              = 4
+	keysPerLoad          = 100
+)
+
+// A dataset is the checksum of each key's initial value, and each key's latest revision.
+type dataset struct {
+	checksums []uint32
+	revisions []int64
+}
+
+func key(index int) string { return fmt.Sprintf("/registry/objects/%014d", index) }
+
+func randomBytes(size int) []byte {
+	value := make([]byte, size)
+	cryptorand.Read(value)
+	return value
+}
+
+// populate stores incompressible values in about the order of their keys.
+func populate(c *cluster, keys, valueBytes int) (dataset, error) {
+	data := dataset{make([]uint32, keys), make([]int64, keys)}
+	connection, err := c.connect()
+	if err != nil {
+		return data, err
+	}
+	return data, parallel(context.Background(), loaders, func(ctx context.Context, loader int) error {
+		for first := loader * keysPerLoad; first < keys; first += loaders * keysPerLoad {
+			var puts []clientv3.Op
+			for i := first; i < min(first+keysPerLoad, keys); i++ {
+				value := randomBytes(valueBytes)
+				data.checksums[i] = crc32.ChecksumIEEE(value)
+				puts = append(puts, clientv3.OpPut(key(i), string(value)))
+			}
+			ctx, cancel := context.WithTimeout(ctx, drainTimeout)
+			response, err := connection.Txn(ctx).Then(puts...).Commit()
+			if cancel(); err != nil {
+				return err
+			}
+			for i := range puts {
+				data.revisions[first+i] = response.Header.Revision
+			}
+		}
+		return nil
+	})
+}
+
+// verify checks that kvs are the count unchanged keys from first on.
+func (d dataset) verify(kvs []*mvccpb.KeyValue, first, count int) error {
+	if len(kvs) != count {
+		return fmt.Errorf("a read from %s returned %d keys instead of %d", key(first), len(kvs), count)
+	}
+	for i, kv := range kvs {
+		if i += first; string(kv.Key) != key(i) || kv.ModRevision != d.revisions[i] || crc32.ChecksumIEEE(kv.Value) != d.checksums[i] {
+			return fmt.Errorf("a read of %s returned the wrong key, revision or value", key(i))
+		}
+	}
+	return nil
+}
+
+// advance records the revision of a write.
+func (d dataset) advance(index int, revision int64) error {
+	if revision <= d.revisions[index] {
+		return fmt.Errorf("a write of %s returned revision %d after %d", key(index), revision, d.revisions[index])
+	}
+	d.revisions[index] = revision
+	return nil
+}
+
+// An operation is a request of the client with this index.
+type operation func(ctx context.Context, kv clientv3.KV, data dataset, client int) error
+
+func kvWorkload(c *cluster, keys, valueBytes, clients, rate int, send operation) (workload, error) {
+	data, err := populate(c, keys, valueBytes)
+	w := workload{rate: rate}
+	for err == nil && len(w.clients) < clients {
+		var connection *clientv3.Client
+		connection, err = c.connect()
+		for range min(clientsPerConnection, clients-len(w.clients)) {
+			client := len(w.clients)
+			w.clients = append(w.clients, func(ctx context.Context) error { return send(ctx, connection, data, client) })
+		}
+	}
+	return w, err
+}
+
+func puts(c *cluster) (workload, error) {
+	const valueBytes = 256
+	return kvWorkload(c, keyCount, valueBytes, 1, 0, func(ctx context.Context, kv clientv3.KV, data dataset, _ int) error {
+		i := rand.N(keyCount)
+		response, err := kv.Put(ctx, key(i), string(randomBytes(valueBytes)))
+		if err != nil {
+			return err
+		}
+		return data.advance(i, response.Header.Revision)
+	})
+}
+
+// compareAndPuts sends the transaction with which Kubernetes updates an object.
+func compareAndPuts(rate int) func(*cluster) (workload, error) {
+	const clients = 100
+	send := func(ctx context.Context, kv clientv3.KV, data dataset, client int) error {
+		// Each client has its own keys, so every comparison must succeed.
+		i := rand.N(keyCount/clients)*clients + client
+		name := key(i)
+		response, err := kv.Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(name), "=", data.revisions[i])).
+			Then(clientv3.OpPut(name, string(randomBytes(objectBytes)))).Else(clientv3.OpGet(name)).Commit()
+		if err != nil {
+			return err
+		}
+		if !response.Succeeded {
+			return fmt.Errorf("%s is not at revision %d", name, data.revisions[i])
+		}
+		return data.advance(i, response.Header.Revision)
+	}
+	return func(c *cluster) (workload, error) { return kvWorkload(c, keyCount, objectBytes, clients, rate, send) }
+}
+
+func gets(c *cluster) (workload, error) {
+	return kvWorkload(c, keyCount, objectBytes, 100, 0, func(ctx context.Context, kv clientv3.KV, data dataset, _ int) error {
+		i := rand.N(keyCount)
+		response, err := kv.Get(ctx, key(i))
+		if err != nil {
+			return err
+		}
+		return data.verify(response.Kvs, i, 1)
+	})
+}
+
+func lists(c *cluster) (workload, error) {
+	keys := *listMiB << 20 / objectBytes
+	return kvWorkload(c, keys, objectBytes, 1, 0, func(ctx context.Context, kv clientv3.KV, data dataset, _ int) error {
+		first := rand.N(keys - listKeys + 1)
+		response, err := kv.Get(ctx, key(first), clientv3.WithRange(key(first+listKeys)))
+		if err != nil {
+			return err
+		}
+		return data.verify(response.Kvs, first, listKeys)
+	})
+}

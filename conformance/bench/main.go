@@ -1,0 +1,125 @@
+// Command bench compares netsy with etcd in alternating rounds. README.md describes the method.
+package main
+
+import (
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"log"
+	"os"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"time"
+)
+
+var (
+	harness   = flag.String("harness", "", "`path` of netsy-harness")
+	netsy     = flag.String("netsy", "", "`path` of netsy")
+	etcd      = flag.String("etcd", "", "`path` of etcd")
+	baseline  = flag.String("baseline", "", "compare with the netsy at this `path` instead of etcd")
+	only      = flag.String("only", "", "run one `product` alone, netsy or etcd, for example to profile it")
+	rounds    = flag.Int("rounds", 5, "rounds per row")
+	seconds   = flag.Float64("seconds", 5, "measured seconds per product and round")
+	listMiB   = flag.Int("list-mib", 2048, "size of the values that the list row stores")
+	config    = flag.String("config", "{}", "`JSON` to merge into netsy's cluster file")
+	etcdFlags = flag.String("etcd-flags", "", "more `flags` for etcd, separated by spaces")
+	jsonFile  = flag.String("json", "", "save the results of every round to this `file`")
+	chartFile = flag.String("chart", "", "write an SVG chart of the ratios to this `file`")
+)
+
+func main() {
+	log.SetFlags(0)
+	// With a small heap, the default collector would take much of the CPU that the servers need.
+	debug.SetGCPercent(-1)
+	debug.SetMemoryLimit(512 << 20)
+	selected, products := parseFlags()
+	var results []result
+	var failures error
+	for _, row := range selected {
+		products := slices.DeleteFunc(slices.Clone(products), func(p product) bool { return row.netsyOnly && p.server != "netsy" })
+		samples, err := runRow(row, products)
+		if err != nil {
+			failures = errors.Join(failures, fmt.Errorf("%s failed: %w", row.name, err))
+		}
+		results = append(results, summarize(row, samples, err)...)
+	}
+	fmt.Print(table(products, results))
+	if *jsonFile != "" {
+		text, err := json.MarshalIndent(map[string]any{"arguments": os.Args[1:], "results": results}, "", "  ")
+		failures = errors.Join(failures, err, os.WriteFile(*jsonFile, text, 0o644))
+	}
+	if *chartFile != "" {
+		failures = errors.Join(failures, os.WriteFile(*chartFile, []byte(chart(products[0].name, results)), 0o644))
+	}
+	if failures != nil {
+		log.Fatal(failures)
+	}
+}
+
+// parseFlags returns the rows to run and the products, of which the first is the reference.
+func parseFlags() (selected []row, products []product) {
+	var names []string
+	for _, row := range rows {
+		names = append(names, row.name)
+	}
+	wanted := flag.String("rows", strings.Join(names, ","), "`names` of the rows to run")
+	flag.Parse()
+	for name := range strings.SplitSeq(*wanted, ",") {
+		if !slices.Contains(names, name) {
+			log.Fatalf("unknown row %q: choose from %s", name, strings.Join(names, ", "))
+		}
+		selected = append(selected, rows[slices.Index(names, name)])
+	}
+	products = []product{{"etcd", "etcd", *etcd}, {"netsy", "netsy", *netsy}}
+	if *baseline != "" {
+		products[0] = product{"baseline", "netsy", *baseline}
+	}
+	products = slices.DeleteFunc(products, func(p product) bool { return *only != "" && p.name != *only })
+	switch {
+	case flag.NArg() > 0:
+		log.Fatalf("unexpected argument %q: see -help", flag.Arg(0))
+	case len(products) == 0:
+		log.Fatalf("-only is %q: choose netsy or etcd", *only)
+	case *rounds < 1 || *seconds < 0.1 || *listMiB < 20:
+		log.Fatal("-rounds must be at least 1, -seconds 0.1 and -list-mib 20")
+	case *chartFile != "" && *only != "":
+		log.Fatal("-chart needs two products: remove -only")
+	}
+	return selected, products
+}
+
+// runRow starts a fresh cluster of each product and returns one sample per round, by product name.
+func runRow(row row, products []product) (map[string][]sample, error) {
+	var clusters []*cluster
+	var workloads []workload
+	for _, product := range products {
+		c, err := startCluster(product, row.topology)
+		if err != nil {
+			return nil, fmt.Errorf("start %s: %w", product.name, err)
+		}
+		defer c.close()
+		log.Printf("%s: %s has the pids %s", row.name, c.name, strings.Trim(fmt.Sprint(c.pids), "[]"))
+		load, err := row.prepare(c)
+		if err != nil {
+			return nil, fmt.Errorf("prepare %s: %w", c.name, errors.Join(err, c.check()))
+		}
+		clusters, workloads = append(clusters, c), append(workloads, load)
+	}
+	samples := map[string][]sample{}
+	for round := range *rounds {
+		for turn := range clusters {
+			index := (round + turn) % len(clusters)
+			c := clusters[index]
+			settle(clusters)
+			log.Printf("%s: round %d of %d, %s", row.name, round+1, *rounds, c.name)
+			s, err := takeSample(c, workloads[index], time.Duration(*seconds*float64(time.Second)))
+			if err := errors.Join(err, c.check()); err != nil {
+				return nil, fmt.Errorf("%s: %w", c.name, err)
+			}
+			samples[c.name] = append(samples[c.name], s)
+		}
+	}
+	return samples, nil
+}

@@ -1,0 +1,50 @@
+package main
+
+// A row is one workload, which gets fresh clusters, and the measures that are reported for it.
+type row struct {
+	name, title string
+	topology    topology
+	prepare     func(*cluster) (workload, error)
+	targets     []target
+	// For workloads that etcd cannot run.
+	netsyOnly bool
+}
+
+// A target is the ratio of netsy to etcd that a measure should reach, or 0 for none.
+type target struct {
+	measure measure
+	ratio   float64
+}
+
+type measure struct {
+	name           string
+	higherIsBetter bool
+	of             func(sample) float64
+}
+
+var (
+	throughput = measure{"requests/s", true, func(s sample) float64 { return s.PerSecond }}
+	p99        = measure{"p99 ms", false, func(s sample) float64 { return s.P99Ms }}
+	cpu        = measure{"server CPU µs/request", false, func(s sample) float64 { return 1e6 * s.ServerCores / s.PerSecond }}
+	storeCPU   = measure{"datastore CPU ms/s", false, func(s sample) float64 { return 1e3 * s.ServerCores }}
+	storeP99   = measure{"etcd requests, p99 ms", false, p99.of}
+	storeMean  = measure{"etcd requests, mean ms", false, func(s sample) float64 { return s.MeanMs }}
+
+	threeNodes = topology{nodes: 3, tls: true}
+	oneNode    = topology{nodes: 1}
+)
+
+var rows = []row{
+	{name: "put", title: "put 256 B, 1 client", topology: threeNodes,
+		prepare: puts, targets: []target{{throughput, 1.8}, {p99, 0.5}}},
+	{name: "txn-paced", title: "compare-and-put 4 KiB, 500/s", topology: threeNodes,
+		prepare: compareAndPuts(500), targets: []target{{cpu, 0.4}, {p99, 0}}},
+	{name: "txn", title: "compare-and-put 4 KiB, 100 clients", topology: threeNodes,
+		prepare: compareAndPuts(0), targets: []target{{cpu, 0.25}, {throughput, 0}}},
+	{name: "get", title: "linearizable get 4 KiB, 100 clients", topology: threeNodes,
+		prepare: gets, targets: []target{{cpu, 0.25}, {throughput, 0}}},
+	{name: "list", title: "list 5,000 × 4 KiB, one node, plain text", topology: oneNode,
+		prepare: lists, targets: []target{{throughput, 2.5}, {cpu, 0}}},
+	{name: "kubernetes", title: "kube-apiserver, Pod and Lease churn", topology: threeNodes,
+		prepare: churn, targets: []target{{storeCPU, 0.4}, {storeP99, 0.6}, {storeMean, 0}}},
+}

@@ -1,0 +1,167 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	warmUp        = time.Second
+	drainTimeout  = 30 * time.Second
+	settleTimeout = 2 * time.Minute
+	idleCoresMax  = 0.1
+)
+
+// A request sends one request and validates the response. Each is called by one goroutine, so it can keep state.
+type request func(context.Context) error
+
+type workload struct {
+	clients []request
+	// Requests per second over all clients. With 0, each client sends its next request after the previous response.
+	rate int
+	// Processes that belong to the load generator, apart from this one.
+	helpers []int
+	// If set, returns the latencies to report instead of those that the clients saw.
+	latencies func(from, to time.Time, requests int) ([]time.Duration, error)
+}
+
+// A sample is one product's result in one round.
+type sample struct {
+	PerSecond, MeanMs, P99Ms float64
+	// CPU time per second.
+	ServerCores, ClientCores float64
+	// The share of the machine that neither the servers nor the load generator used, and that was not idle.
+	OtherPercent float64
+}
+
+func takeSample(c *cluster, w workload, length time.Duration) (sample, error) {
+	if _, err := w.run(warmUp); err != nil {
+		return sample{}, err
+	}
+	generator := append([]int{os.Getpid()}, w.helpers...)
+	_, idleBefore := idleSeconds()
+	start, serverBefore, clientBefore := time.Now(), cpuSeconds(c.pids), cpuSeconds(generator)
+	latencies, err := w.run(length)
+	end, server, client := time.Now(), cpuSeconds(c.pids)-serverBefore, cpuSeconds(generator)-clientBefore
+	cores, idle := idleSeconds()
+	elapsed := end.Sub(start).Seconds()
+	s := sample{PerSecond: float64(len(latencies)) / elapsed, ServerCores: server / elapsed, ClientCores: client / elapsed}
+	s.OtherPercent = max(0, 100-100*(idle-idleBefore+server+client)/(cores*elapsed))
+	if err == nil && w.latencies != nil {
+		latencies, err = w.latencies(start, end, len(latencies))
+	}
+	if err != nil {
+		return sample{}, err
+	}
+	slices.Sort(latencies)
+	s.P99Ms = latencies[(len(latencies)-1)*99/100].Seconds() * 1e3
+	for _, latency := range latencies {
+		s.MeanMs += latency.Seconds() * 1e3 / float64(len(latencies))
+	}
+	return s, nil
+}
+
+// run applies the load and returns the latency of every request, or the first error.
+func (w workload) run(length time.Duration) ([]time.Duration, error) {
+	start := time.Now()
+	ctx, cancel := context.WithTimeout(context.Background(), length+drainTimeout)
+	defer cancel()
+	next := func() (time.Time, bool) { return time.Now(), time.Since(start) < length }
+	if w.rate > 0 {
+		// Latency counts from the scheduled time, so a stall also counts against the requests that it delays.
+		schedule := pace(ctx, start, w.rate, int(length.Seconds()*float64(w.rate)))
+		next = func() (time.Time, bool) { due, ok := <-schedule; return due, ok }
+	}
+	latencies := make([][]time.Duration, len(w.clients))
+	err := parallel(ctx, len(w.clients), func(ctx context.Context, client int) error {
+		for due, ok := next(); ok; due, ok = next() {
+			if err := w.clients[client](ctx); err != nil {
+				return err
+			}
+			latencies[client] = append(latencies[client], time.Since(due))
+		}
+		return nil
+	})
+	return slices.Concat(latencies...), err
+}
+
+// pace delivers count evenly spaced times, each when it is due.
+func pace(ctx context.Context, start time.Time, rate, count int) <-chan time.Time {
+	schedule := make(chan time.Time, count)
+	go func() {
+		defer close(schedule)
+		for i := 1; i <= count && ctx.Err() == nil; i++ {
+			due := start.Add(time.Duration(i) * time.Second / time.Duration(rate))
+			// time.Sleep can be a millisecond late, which is as long as a request takes.
+			for wait := time.Until(due); wait > 0; wait = time.Until(due) {
+				unix.Nanosleep(new(unix.NsecToTimespec(wait.Nanoseconds())), nil)
+			}
+			schedule <- due
+		}
+	}()
+	return schedule
+}
+
+// parallel runs count tasks. The first error cancels the others and is returned.
+func parallel(ctx context.Context, count int, task func(context.Context, int) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	var tasks sync.WaitGroup
+	for i := range count {
+		tasks.Go(func() {
+			if err := task(ctx, i); err != nil {
+				cancel(err)
+			}
+		})
+	}
+	tasks.Wait()
+	return context.Cause(ctx)
+}
+
+// settle waits for background work, such as snapshots and writeback, so that it does not slow the next measurement.
+func settle(clusters []*cluster) {
+	var pids []int
+	for _, c := range clusters {
+		pids = append(pids, c.pids...)
+	}
+	defer unix.Sync()
+	for start := time.Now(); time.Since(start) < settleTimeout; {
+		before := cpuSeconds(pids)
+		time.Sleep(time.Second)
+		if cpuSeconds(pids)-before < idleCoresMax {
+			return
+		}
+	}
+	log.Printf("warning: the servers are still busy after %s without load", settleTimeout)
+}
+
+// cpuSeconds sums the processes' CPU clocks, which count nanoseconds and include threads that have exited.
+func cpuSeconds(pids []int) (total float64) {
+	for _, pid := range pids {
+		var clock unix.Timespec
+		// The ID is that of clock_getcpuclockid(3). The call fails only after an exit, which fails the row anyway.
+		unix.ClockGettime(int32(^pid<<3|2), &clock)
+		total += float64(clock.Nano()) / 1e9
+	}
+	return total
+}
+
+// idleSeconds returns the machine's cores and their idle time. The kernel measures idle time but only samples busy time.
+func idleSeconds() (cores, idle float64) {
+	text, readErr := os.ReadFile("/proc/stat")
+	var busy, ioWait float64
+	_, scanErr := fmt.Sscanf(string(text), "cpu %f %f %f %f %f", &busy, &busy, &busy, &idle, &ioWait)
+	if err := errors.Join(readErr, scanErr); err != nil {
+		log.Fatalf("read /proc/stat: %v", err)
+	}
+	return float64(strings.Count(string(text), "\ncpu")), (idle + ioWait) / 100
+}
