@@ -44,7 +44,7 @@ public class JetcdChecks {
 
   static void members() throws Exception {
     var members = await(first.getClusterClient().listMember()).getMembers();
-    equal(members.stream().map(member -> member.getName()).sorted().toList(), List.of("m1", "m2", "m3"));
+    equal(members.stream().map(member -> member.getName()).sorted().toList(), List.of("n1", "n2", "n3"));
   }
 
   static void keyValue() throws Exception {

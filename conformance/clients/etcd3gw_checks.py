@@ -17,7 +17,7 @@ first, second, third = (
 @check("status and members")
 def _():
     members = first.members()
-    equal(sorted(member["name"] for member in members), ["m1", "m2", "m3"])
+    equal(sorted(member["name"] for member in members), ["n1", "n2", "n3"])
     assert first.status()["leader"] in [member["ID"] for member in members]
 
 
