@@ -26,9 +26,7 @@ fn rounds() -> u64 {
 
 /// A number that looks random but is the same each time.
 fn mix(n: u64) -> u64 {
-    let n = (n ^ (n >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let n = (n ^ (n >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    n ^ (n >> 31)
+    netsy_fuzz::Random::new(n).number()
 }
 
 fn value_of(n: u64, salt: u64) -> Bytes {

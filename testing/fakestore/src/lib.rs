@@ -14,6 +14,7 @@
 pub mod azure;
 mod fault;
 mod objects;
+pub mod ports;
 pub mod real;
 mod server;
 pub mod signed;
@@ -71,11 +72,6 @@ impl FakeStore {
     /// Ends all faults, but not the late landings already on their way.
     pub fn clear_faults(&self) {
         self.state.faults.clear();
-    }
-
-    /// Added before every call is looked at.
-    pub fn set_latency(&self, latency: Duration) {
-        *self.state.latency.lock() = latency;
     }
 
     /// Keys of a listing's page; 1,000 at the start.

@@ -2,12 +2,13 @@
 //! `scripts/tools.sh` installs them.
 
 use std::fs::File;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use crate::ports::free_ports;
 use crate::{BUCKET, azure, signed};
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -25,12 +26,15 @@ pub struct RealServer {
     /// Follows the port in the endpoint.
     path: String,
     dir: tempfile::TempDir,
+    /// Unix sockets that the server leaves behind when it is killed.
+    sockets: Vec<PathBuf>,
 }
 
 impl Drop for RealServer {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
+        self.sockets.iter().for_each(|socket| _ = std::fs::remove_file(socket));
     }
 }
 
@@ -55,28 +59,6 @@ fn tool(name: &str, path: &str) -> PathBuf {
         tool.display()
     );
     tool
-}
-
-/// Ports that were free a moment ago, low enough for SeaweedFS, which may use one 10,000 higher.
-fn free_ports<const N: usize>() -> [u16; N] {
-    let mut held: Vec<TcpListener> = Vec::new();
-    let mut seed = std::process::id() ^ u32::from(free_port());
-    let mut found = [0; N];
-    let mut at = 0;
-    while at < N {
-        seed = seed.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-        let port = 10_000 + (seed >> 16) as u16 % 20_000;
-        let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok();
-        let (Some(one), Some(two)) = (bind(port), bind(port + 10_000)) else { continue };
-        held.extend([one, two]);
-        found[at] = port;
-        at += 1;
-    }
-    found
-}
-
-fn free_port() -> u16 {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap().port()
 }
 
 /// Starts moto with one request at a time: it checks a condition and acts on it without a lock, so that of two writers
@@ -116,7 +98,7 @@ impl RealServer {
             .stderr(log)
             .spawn()
             .unwrap_or_else(|e| panic!("{name} cannot be started: {e}"));
-        let mut server = RealServer { name, child, port, path: String::new(), dir };
+        let mut server = RealServer { name, child, port, path: String::new(), dir, sockets: Vec::new() };
         let give_up = Instant::now() + START_TIMEOUT;
         while TcpStream::connect_timeout(&server.address(), Duration::from_secs(1)).is_err() {
             let ended = server.child.try_wait().unwrap();
@@ -160,22 +142,18 @@ impl RealServer {
     }
 
     fn seaweedfs_with(dir: tempfile::TempDir) -> RealServer {
-        let [s3, master, volume, filer, admin, iceberg] = free_ports();
+        // Each has a default, on which two tests would meet.
+        let services = ["s3", "master", "volume", "filer", "admin"];
+        let flags = services.iter().flat_map(|name| [format!("{name}.port"), format!("{name}.port.grpc")]);
+        let flags: Vec<String> = flags.chain(["s3.port.iceberg".to_owned()]).collect();
+        let first = free_ports(flags.len() as u16);
         let mut command = Command::new(tool("seaweedfs", "bin/weed"));
         command.args(["mini", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-admin.ui=false", "-webdav=false"]);
         command.arg(format!("-dir={}", dir.path().display()));
-        for (name, port) in [
-            ("s3.port", s3),
-            ("master.port", master),
-            ("volume.port", volume),
-            ("filer.port", filer),
-            ("admin.port", admin),
-            // Each has a default, on which two tests would meet.
-            ("s3.port.iceberg", iceberg),
-        ] {
-            command.arg(format!("-{name}={port}"));
-        }
-        let server = RealServer::start("SeaweedFS", s3, dir, &mut command);
+        command.args(flags.iter().zip(first..).map(|(flag, port)| format!("-{flag}={port}")));
+        let mut server = RealServer::start("SeaweedFS", first, dir, &mut command);
+        let sockets = services.iter().flat_map(|name| [name.to_string(), format!("{name}-grpc")]).zip(first..);
+        server.sockets = sockets.map(|(name, port)| format!("/tmp/seaweedfs-{name}-{port}.sock").into()).collect();
         server.make_bucket();
         server
     }
@@ -183,7 +161,7 @@ impl RealServer {
     /// moto, which is fit.
     pub fn moto() -> RealServer {
         let dir = tempfile::tempdir().unwrap();
-        let port = free_port();
+        let port = free_ports(1);
         let mut command = Command::new(tool("moto", "venv/bin/python"));
         command.args(["-c", MOTO, "-H", "127.0.0.1", "-p", &port.to_string()]);
         let server = RealServer::start("moto", port, dir, &mut command);
@@ -193,7 +171,7 @@ impl RealServer {
 
     /// Microsoft's emulator of Azure Blob Storage. It verifies signatures and `Content-MD5`.
     pub fn azurite() -> RealServer {
-        let port = free_port();
+        let port = free_ports(1);
         let mut command = Command::new(tool("azurite", "bin/azurite-blob"));
         command.args(["--blobHost", "127.0.0.1", "--blobPort", &port.to_string()]);
         command.args(["--disableTelemetry", "--inMemoryPersistence", "--silent"]);
@@ -208,7 +186,7 @@ impl RealServer {
     /// rclone's server, which ignores conditions.
     pub fn rclone() -> RealServer {
         let dir = tempfile::tempdir().unwrap();
-        let port = free_port();
+        let port = free_ports(1);
         std::fs::create_dir_all(dir.path().join("data").join(BUCKET)).unwrap();
         let mut command = Command::new(tool("rclone", "bin/rclone"));
         command.args(["serve", "s3", "--config", "/dev/null", "--auth-key", "test,testtest"]);
@@ -219,7 +197,7 @@ impl RealServer {
     /// s3s-fs, whose conditions lose races.
     pub fn s3s_fs() -> RealServer {
         let dir = tempfile::tempdir().unwrap();
-        let port = free_port();
+        let port = free_ports(1);
         std::fs::create_dir_all(dir.path().join("data").join(BUCKET)).unwrap();
         let mut command = Command::new(tool("s3s", "bin/s3s-fs-0.14.1"));
         command.args([

@@ -44,7 +44,7 @@ pub(crate) struct State {
     pub dialect: Dialect,
     pub objects: Mutex<Objects>,
     pub faults: Faults,
-    pub latency: Mutex<Duration>,
+
     pub page_size: Mutex<usize>,
     pub conditions: Mutex<Conditions>,
     pub seen: Mutex<Vec<(Op, String)>>,
@@ -61,7 +61,7 @@ impl State {
             dialect,
             objects: Mutex::new(Objects::new(dialect)),
             faults: Faults::default(),
-            latency: Mutex::default(),
+
             page_size: Mutex::new(1_000),
             conditions: Mutex::new(Conditions::Enforced),
             seen: Mutex::default(),
@@ -99,10 +99,6 @@ async fn handle(request: Request<Incoming>, state: Arc<State>) -> Result<Answer,
     let Some(call) = wire::understand(&head.method, &head.uri) else {
         return Ok(status(StatusCode::NOT_IMPLEMENTED, "NotImplemented"));
     };
-    let latency = *state.latency.lock();
-    if !latency.is_zero() {
-        tokio::time::sleep(latency).await;
-    }
     state.seen.lock().push((call.op, call.key.clone()));
     let header = |name| head.headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default();
     *state.authorization.lock() = format!("{} {}", header("authorization"), header("x-amz-security-token"));

@@ -87,6 +87,10 @@ impl Cluster {
         let command_line = if spec.kind == Kind::Etcd { CommandLine::Etcd } else { spec.command_line };
         ensure!(command_line != CommandLine::Dev || !spec.tls, "`netsy dev` cannot be started with TLS");
         ensure!(command_line != CommandLine::Dev || spec.nodes == 1, "`netsy dev` is started as one node");
+        ensure!(
+            command_line != CommandLine::Dev || matches!(store, Store::File(_)),
+            "`netsy dev` has its own file store"
+        );
         let mut config = json!({ "cluster_id": "tests", "storage": store.config() });
         merge(&mut config, &spec.config);
         let mut cluster =

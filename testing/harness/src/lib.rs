@@ -12,7 +12,7 @@ mod directory;
 pub mod http;
 pub mod net;
 pub mod ops;
-pub mod ports;
+
 mod process;
 pub mod proxy;
 pub mod random;
@@ -27,6 +27,7 @@ pub use certificates::Certificates;
 pub use client::Client;
 pub use cluster::{Cluster, CommandLine, Spec, name};
 pub use directory::Directory;
+pub use netsy_fakestore::ports;
 pub use process::Process;
 pub use server::{Kind, NodeView, Options, Server};
 pub use shim::ShimControl;

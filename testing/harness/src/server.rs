@@ -164,8 +164,9 @@ impl Server {
         self.await_ready().await;
     }
 
-    /// Starts the process without waiting.
+    /// Starts the process without waiting. Panics if the previous one exited and nobody waited for it.
     pub fn spawn(&mut self) {
+        self.process.check().expect("no unnoticed exit");
         self.try_spawn().expect("start the server");
     }
 

@@ -5,6 +5,7 @@ use serde_json::Value;
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::net::TcpStream;
 use std::process::{Child, ChildStdout, Command, Stdio};
+use std::time::{Duration, Instant};
 
 struct Harness {
     child: Child,
@@ -71,7 +72,10 @@ fn forms_a_cluster_from_etcd_flags_with_mutual_tls() {
 fn reports_a_crashed_node_and_kills_the_others_on_sigterm() {
     let (mut harness, cluster) = Harness::start(&["--command-line=etcd"]);
     signal(cluster["nodes"][0]["pid"].as_u64().unwrap(), libc::SIGKILL);
-    while !harness.run("check")["error"].as_str().is_some_and(|error| error.starts_with("n1 exited")) {}
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while !harness.run("check")["error"].as_str().is_some_and(|error| error.starts_with("n1 exited")) {
+        assert!(Instant::now() < deadline, "the crash was not reported");
+    }
     let _input = harness.child.stdin.take();
     signal(harness.child.id().into(), libc::SIGTERM);
     assert!(harness.child.wait().unwrap().success());
