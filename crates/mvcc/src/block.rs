@@ -6,6 +6,7 @@
 //!
 //! A search compares numbers that lie side by side, and looks at a rest or two only where they are long.
 
+use crate::key_index::Tally;
 use std::cmp::Ordering;
 
 /// Bytes of keys from which on a block is split, so that long keys are not moved often.
@@ -19,6 +20,8 @@ pub(crate) struct Block<T> {
     ends: Vec<u32>,
     rests: Vec<u8>,
     items: Vec<T>,
+    /// Maintained by the key index.
+    pub(crate) tally: Tally,
 }
 
 /// A key in a block.
@@ -66,7 +69,14 @@ fn make_room<T>(list: &mut Vec<T>, more: usize) {
 
 impl<T> Block<T> {
     pub(crate) fn new() -> Self {
-        Self { prefix: Box::default(), heads: vec![], ends: vec![], rests: vec![], items: vec![] }
+        Self {
+            prefix: Box::default(),
+            heads: vec![],
+            ends: vec![],
+            rests: vec![],
+            items: vec![],
+            tally: Tally::default(),
+        }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -75,6 +85,10 @@ impl<T> Block<T> {
 
     pub(crate) fn item(&self, at: usize) -> Option<&T> {
         self.items.get(at)
+    }
+
+    pub(crate) fn items(&self) -> &[T] {
+        &self.items
     }
 
     pub(crate) fn item_mut(&mut self, at: usize) -> Option<&mut T> {

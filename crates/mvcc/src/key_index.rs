@@ -3,6 +3,10 @@
 //! A tree of three levels: a list of branches, each a block of leaves, each a block of keys. Keys are packed, so that
 //! a key costs little more than its versions, and neighbours lie side by side.
 
+mod count;
+
+pub(crate) use count::Tally;
+
 use crate::block::{Block, KeyParts};
 use crate::key_range::KeyRange;
 use netsy_api::ids::{LeaseId, Position, Revision};
@@ -206,11 +210,10 @@ pub(crate) struct KeyIndex {
     branches: Vec<Branch>,
     histories: Histories,
     keys: usize,
-    live_keys: usize,
 }
 
 /// Where the leaf is that a key belongs to.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Place {
     branch: usize,
     leaf: usize,
@@ -262,7 +265,7 @@ impl KeyIndex {
 
     /// Keys whose newest version is not a tombstone.
     pub(crate) fn live_len(&self) -> usize {
-        self.live_keys
+        self.branches.iter().map(|branch| branch.leaves.tally.live()).sum()
     }
 
     /// Adds the newest version of a key, which `finish` may complete from the one before; returns that one.
@@ -279,7 +282,7 @@ impl KeyIndex {
             leaves.insert(0, key, leaf);
             self.branches.push(Branch { start: Box::default(), leaves });
             self.keys = 1;
-            self.live_keys = usize::from(version.is_live());
+            self.record(Place { branch: 0, leaf: 0 }, None, Some(&version));
             return None;
         };
         let leaf = self.branches[place.branch].leaves.item_mut(place.leaf)?;
@@ -289,14 +292,14 @@ impl KeyIndex {
                 let before = *newest;
                 finish(&mut version, Some(&before));
                 self.histories.push(newest, version);
-                self.live_keys = self.live_keys + usize::from(version.is_live()) - usize::from(before.is_live());
+                self.record(place, Some(&before), Some(&version));
                 Some(before)
             }
             Err(at) => {
                 finish(&mut version, None);
                 leaf.insert(at, key, version);
                 self.keys += 1;
-                self.live_keys += usize::from(version.is_live());
+                self.record(place, None, Some(&version));
                 self.split_leaf(place);
                 None
             }
@@ -311,7 +314,8 @@ impl KeyIndex {
             return;
         }
         // Keys that come in order fill their leaves: only the newest goes over.
-        let tail = leaf.split_off(if last { leaf.len() - 1 } else { leaf.len() / 2 });
+        let mut tail = leaf.split_off(if last { leaf.len() - 1 } else { leaf.len() / 2 });
+        tail.tally = leaf.tally.split_off(tail.items().iter().filter(|version| version.is_live()).count());
         if place.leaf == 0 {
             // It may have taken keys below what it was filed under.
             let first = leaf.key(0).to_vec();
@@ -323,7 +327,9 @@ impl KeyIndex {
         if branch.leaves.is_over(BRANCH_LEAVES_MAX) {
             let len = branch.leaves.len();
             let last = place.branch + 1 == self.branches.len();
-            let leaves = self.branches[place.branch].leaves.split_off(if last { len - 1 } else { len / 2 });
+            let head = &mut self.branches[place.branch].leaves;
+            let mut leaves = head.split_off(if last { len - 1 } else { len / 2 });
+            leaves.tally = head.tally.split_off(leaves.items().iter().map(|leaf| leaf.tally.live()).sum());
             let start = leaves.key(0).to_vec().into();
             self.branches.insert(place.branch + 1, Branch { start, leaves });
         }
@@ -336,12 +342,13 @@ impl KeyIndex {
         let at = leaf.find(key).ok()?;
         let newest = leaf.item_mut(at)?;
         let popped = *newest;
-        self.live_keys -= usize::from(popped.is_live());
         if self.histories.pop(newest) {
-            self.live_keys += usize::from(newest.is_live());
-            return Some((popped, Some(*newest)));
+            let newest = *newest;
+            self.record(place, Some(&popped), Some(&newest));
+            return Some((popped, Some(newest)));
         }
         leaf.remove(at);
+        self.record(place, Some(&popped), None);
         self.keys -= 1;
         self.tidy_leaf(place);
         Some((popped, None))
@@ -363,7 +370,9 @@ impl KeyIndex {
         } else if here < LEAF_KEYS_MIN && next.saturating_add(here) <= LEAF_KEYS_MAX * 3 / 4 {
             let next = branch.leaves.remove(place.leaf + 1);
             if let Some(leaf) = branch.leaves.item_mut(place.leaf) {
+                let tally = leaf.tally.merged(next.tally);
                 leaf.append(next);
+                leaf.tally = tally;
             }
             self.split_leaf(place);
         }
@@ -478,7 +487,7 @@ mod tests {
         }
     }
 
-    fn check(index: &KeyIndex, map: &Map, random: &mut Random, keys: u64) {
+    fn check(index: &KeyIndex, map: &Map, random: &mut Random, keys: u64, floor: Revision) {
         assert_eq!(index.len(), map.len());
         let starts: Vec<&[u8]> = index.branches.iter().map(|b| &*b.start).collect();
         assert!(starts.is_sorted_by(|a, b| a < b), "{starts:?}");
@@ -500,6 +509,20 @@ mod tests {
             range.contains(key) && after.as_ref().is_none_or(|after| after < &start || *key > after)
         });
         assert!(found.iter().cloned().eq(wanted.map(|(k, v)| (k.clone(), v[v.len() - 1].position))));
+        if range.single().is_none() {
+            let newest = map.values().map(|list| list[list.len() - 1].main.0).max().unwrap_or(0);
+            let age = [0, 10, newest][random.below(3) as usize];
+            let at = Revision(newest - random.below(age as u64 + 1) as i64).max(floor);
+            let exists = |key: &[u8]| map[key].iter().rfind(|v| v.main <= at).is_some_and(Version::is_live);
+            let (mut counted, mut after) = (0, after);
+            loop {
+                let step = index.count(&range, after.as_deref(), at, 5);
+                counted += step.keys;
+                let Some(key) = step.stopped_at else { break };
+                after = Some(key.to_vec());
+            }
+            assert_eq!(counted, found.iter().filter(|(key, _)| exists(key)).count(), "at {at}");
+        }
         if let Some((key, versions)) = map.iter().nth(random.below(map.len().max(1) as u64) as usize) {
             let got = index.get(key).unwrap();
             for at in versions {
@@ -529,6 +552,7 @@ mod tests {
             let (mut index, mut map, mut random) = (KeyIndex::default(), Map::new(), Random(seed));
             // Few keys make long histories, many make a deep tree; they go and come back.
             let keys = [20, 200, 2_000, 8_000][seed as usize % 4];
+            let mut compacted = Revision(0);
             for n in 1..8_000u64 {
                 let key =
                     if seed >= 4 && n < 3_000 { format!("/in/order/{n:06}").into_bytes() } else { random.key(keys) };
@@ -556,6 +580,7 @@ mod tests {
                 }
                 if n % 1_500 == 0 {
                     let floor = Revision(random.below(n) as i64);
+                    compacted = compacted.max(floor);
                     let (mut next, mut dropped) = (Some(Box::<[u8]>::default()), Vec::new());
                     while let Some(from) = next {
                         let before = dropped.len();
@@ -565,7 +590,7 @@ mod tests {
                     assert_eq!(dropped, compact(&mut map, floor));
                 }
                 if n % 16 == 0 {
-                    check(&index, &map, &mut random, keys);
+                    check(&index, &map, &mut random, keys, compacted);
                     assert_eq!(index.live_len(), map.values().filter(|list| list[list.len() - 1].is_live()).count());
                 }
             }

@@ -1,5 +1,6 @@
 //! Reading a range at one revision, in steps that each hold the state's lock for a short time (etcd.md 2.3).
 
+use crate::block::KeyParts;
 use crate::check::check_range;
 use crate::error::Error;
 use crate::key_index::Version;
@@ -176,34 +177,45 @@ impl RangeReader {
             self.done = true;
             return Ok(true);
         }
-        self.make_room(keys_budget);
-        let mut chunk = BytesMut::new();
-        let mut looked_at = 0;
         let after = self.after.take();
         let range = std::mem::replace(&mut self.range, KeyRange::new(&[], &[]));
-        let stopped_at = store.index.for_each(&range, after.as_deref(), |key, versions| {
-            if let Some(version) = versions.at(at) {
-                if self.collected < self.fetch && self.filters.as_ref().is_none_or(|f| f.accept(version)) {
-                    if chunk.capacity() < key.len() {
-                        chunk = BytesMut::with_capacity(KEY_CHUNK_BYTES.max(key.len()));
+        let (mut cost, mut stopped_at) = (0, None);
+        if self.collected < self.fetch {
+            self.make_room(keys_budget);
+            let mut chunk = BytesMut::new();
+            stopped_at = store.index.for_each(&range, after.as_deref(), |key, versions| {
+                if let Some(version) = versions.at(at) {
+                    if self.filters.as_ref().is_none_or(|f| f.accept(version)) {
+                        if chunk.capacity() < key.len() {
+                            chunk = BytesMut::with_capacity(KEY_CHUNK_BYTES.max(key.len()));
+                        }
+                        key.parts().iter().for_each(|part| chunk.extend_from_slice(part));
+                        self.collect(store, chunk.split().freeze(), version);
                     }
-                    key.parts().iter().for_each(|part| chunk.extend_from_slice(part));
-                    self.collect(store, chunk.split().freeze(), version);
+                    self.count += 1;
                 }
-                self.count += 1;
-            }
-            looked_at += 1;
-            if looked_at >= keys_budget { ControlFlow::Break(key) } else { ControlFlow::Continue(()) }
-        });
+                cost += 1;
+                let stops = cost >= keys_budget || self.collected == self.fetch;
+                if stops { ControlFlow::Break(key.to_vec()) } else { ControlFlow::Continue(()) }
+            });
+        }
+        // The keys past the limit are only counted.
+        if self.collected == self.fetch && cost < keys_budget.max(1) {
+            let after = stopped_at.as_deref().or(after.as_deref());
+            let counted = store.index.count(&range, after, at, keys_budget.saturating_sub(cost));
+            self.count += counted.keys as u64;
+            cost += counted.cost;
+            stopped_at = counted.stopped_at.map(KeyParts::to_vec);
+        }
         self.range = range;
-        self.looked_at += looked_at;
+        self.looked_at += cost;
         self.done = stopped_at.is_none();
         if self.done && self.kvs.capacity() > 2 * self.kvs.len().max(SPARE_MIN) {
             // `own_bytes` does not count spare capacity.
             self.kvs.shrink_to_fit();
         }
         if let Some(key) = stopped_at {
-            self.after = Some(key.to_vec().into());
+            self.after = Some(key.into());
             if let Some(started) = self.started.as_mut().filter(|s| s.pin.is_none()) {
                 started.pin = Some(store.pins.pin(at));
             }

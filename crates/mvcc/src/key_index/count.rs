@@ -1,0 +1,151 @@
+//! Counts the keys of a range without visiting them.
+//!
+//! Every leaf and branch has a [`Tally`]. A count adds these up, and visits keys only at the two ends of the range and in
+//! leaves where a key was created or deleted after the revision being read. Overwriting a key changes no tally.
+
+use super::{KeyIndex, Place, Version, Versions};
+use crate::block::KeyParts;
+use crate::key_range::KeyRange;
+use netsy_api::ids::Revision;
+
+/// The number of live keys in a leaf or branch.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Tally {
+    live: usize,
+    /// No key was created or deleted after this revision.
+    since: Revision,
+}
+
+impl Tally {
+    pub(super) fn live(self) -> usize {
+        self.live
+    }
+
+    fn at(self, revision: Revision) -> Option<usize> {
+        (self.since <= revision).then_some(self.live)
+    }
+
+    /// Moves `live` keys to a new tally.
+    pub(super) fn split_off(&mut self, live: usize) -> Self {
+        self.live -= live;
+        Self { live, since: self.since }
+    }
+
+    pub(super) fn merged(self, other: Self) -> Self {
+        Self { live: self.live + other.live, since: self.since.max(other.since) }
+    }
+}
+
+/// The result of one step of a count.
+#[derive(Default)]
+pub(crate) struct CountStep<'a> {
+    pub(crate) keys: usize,
+    /// Keys and leaves visited.
+    pub(crate) cost: usize,
+    /// The key after which the next step continues, unless the count is complete.
+    pub(crate) stopped_at: Option<KeyParts<'a>>,
+}
+
+impl KeyIndex {
+    /// Updates the tallies after the newest version of a key at `place` changed from `old` to `new`.
+    pub(super) fn record(&mut self, place: Place, old: Option<&Version>, new: Option<&Version>) {
+        let [was_live, is_live] = [old, new].map(|version| version.is_some_and(Version::is_live));
+        if was_live == is_live {
+            return;
+        }
+        let update = |tally: &mut Tally| {
+            tally.live = tally.live + usize::from(is_live) - usize::from(was_live);
+            tally.since = new.map_or(tally.since, |version| tally.since.max(version.main));
+        };
+        let leaves = &mut self.branches[place.branch].leaves;
+        update(&mut leaves.tally);
+        if let Some(leaf) = leaves.item_mut(place.leaf) {
+            update(&mut leaf.tally);
+        }
+    }
+
+    /// Counts the keys of `range` after `after` that exist at `revision`. Stops early once the cost reaches `budget`.
+    /// `range` must not be a single key.
+    pub(crate) fn count(
+        &self,
+        range: &KeyRange,
+        after: Option<&[u8]>,
+        revision: Revision,
+        budget: usize,
+    ) -> CountStep<'_> {
+        let mut step = CountStep::default();
+        let first = match after.filter(|after| **after >= *range.start()) {
+            Some(after) => self.locate(after, true),
+            None => self.locate(range.start(), false),
+        };
+        let end = range.end().map_or_else(|| self.locate_end(), |end| self.locate(end, false));
+        let Some(((mut place, mut start), (last, last_stop))) = first.zip(end).filter(|(first, end)| first < end)
+        else {
+            return step;
+        };
+        loop {
+            let leaves = &self.branches[place.branch].leaves;
+            let is_whole_branch = (place.leaf, start) == (0, 0) && place.branch < last.branch;
+            if let Some(live) = leaves.tally.at(revision).filter(|_| is_whole_branch) {
+                step.keys += live;
+                place.branch += 1;
+                continue;
+            }
+            let leaf = &leaves.items()[place.leaf];
+            let versions = &leaf.items()[start..if place == last { last_stop } else { leaf.len() }];
+            if let Some(live) = leaf.tally.at(revision).filter(|_| versions.len() == leaf.len()) {
+                step.keys += live;
+                step.cost += 1;
+            } else {
+                let histories = &self.histories;
+                step.keys += versions.iter().filter_map(|newest| Versions { newest, histories }.at(revision)).count();
+                step.cost += versions.len();
+            }
+            let Some(next) = self.next_leaf(place).filter(|_| place < last) else { return step };
+            if step.cost >= budget.max(1) {
+                step.stopped_at = Some(leaf.key(leaf.len() - 1));
+                return step;
+            }
+            (place, start) = (next, 0);
+        }
+    }
+
+    /// The leaf of `key`, and the offset in it of the first key that is not below it or, with `after`, is above it.
+    fn locate(&self, key: &[u8], after: bool) -> Option<(Place, usize)> {
+        let place = self.place(key)?;
+        Some((place, self.leaf(place)?.find(key).map_or_else(|at| at, |at| at + usize::from(after))))
+    }
+
+    fn locate_end(&self) -> Option<(Place, usize)> {
+        let leaves = &self.branches.last()?.leaves;
+        Some((Place { branch: self.branches.len() - 1, leaf: leaves.len() - 1 }, leaves.items().last()?.len()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use netsy_api::ids::{LeaseId, Position};
+
+    #[test]
+    fn a_count_visits_only_its_ends_and_leaves_that_changed() {
+        let mut index = KeyIndex::default();
+        let mut revision = 0;
+        let mut write = |index: &mut KeyIndex, key: u32, live: bool| {
+            revision += 1;
+            let (position, main) = (Position(revision as u64), Revision(revision));
+            let version = if live { Version::put(position, main, LeaseId(0)) } else { Version::delete(position, main) };
+            index.push(&key.to_be_bytes(), version, |_, _| {});
+            main
+        };
+        let listed_at = (0..50_000).map(|key| write(&mut index, key, true)).last().expect("a revision");
+        (0..50_000).for_each(|key| _ = write(&mut index, key, true));
+        let newest = write(&mut index, 30_000, false);
+        let range = KeyRange::new(&500_u32.to_be_bytes(), &[0]);
+        for (at, keys) in [(listed_at, 49_500), (newest, 49_499)] {
+            let step = index.count(&range, None, at, usize::MAX);
+            assert_eq!(step.keys, keys);
+            assert!(step.cost < 40, "{} keys and leaves visited", step.cost);
+        }
+    }
+}
