@@ -215,11 +215,12 @@ impl Lessor {
 
     /// Up to `max` leases whose time is over, those that ended first first. Each is reported once, and again
     /// every three seconds while it is still there. Those that are [new](Self::is_new) have all their time again instead.
-    /// Readers see entries up to `visible`.
+    /// Readers see entries up to `visible`. Calls that reach `max` belong to the same check as the next one.
     pub(crate) fn expired(&mut self, now_ms: u64, max: usize, visible: LogIndex) -> Vec<LeaseId> {
         let ids: Vec<(u64, LeaseId)> =
             self.due.iter().take_while(|(due, _)| *due <= now_ms).take(max).copied().collect();
         let again = now_ms.saturating_add(EXPIRE_RETRY_MS);
+        let is_last = ids.len() < max;
         let mut over = Vec::with_capacity(ids.len());
         for (due, id) in ids {
             let is_new = self.is_new(id);
@@ -234,7 +235,9 @@ impl Lessor {
             self.due.insert((again, id));
             over.push(id);
         }
-        self.looked = Some(visible);
+        if is_last {
+            self.looked = Some(visible);
+        }
         over
     }
 

@@ -314,7 +314,7 @@ fn a_lease_that_is_committed_after_its_time_does_not_end_behind_its_grant() {
     // By its grant's answer, before leases are looked at.
     let renewed = h.store.lease_renew(LeaseId(2), 30_000);
     assert_eq!(renewed, Renewal::Renewed { ttl_seconds: 5, reset_checkpoint: false });
-    assert_eq!(h.store.lease_expired(34_999, 1), [LeaseId(1)]);
+    assert_eq!(h.store.lease_expired(34_999, 9), [LeaseId(1)]);
     assert_eq!(h.store.lease_renew(LeaseId(2), 35_000), Renewal::Expiring);
 }
 

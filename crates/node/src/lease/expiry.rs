@@ -11,36 +11,47 @@ use std::time::Duration;
 
 /// Interval between expiry checks.
 const LEASE_TICK: Duration = Duration::from_millis(500);
-/// Leases revoked per tick. Spreads out a mass expiry so that it does not delay writes.
-const LEASES_PER_TICK_MAX: usize = 500;
+/// Leases revoked or checkpointed at a time. Clients' writes get their turn between batches.
+const BATCH_LEASES: usize = 500;
 
 impl Leases {
     /// Revokes expired leases and checkpoints the remaining time of long ones, while this node is Primary.
     pub(crate) async fn run(&self, primary: &Primary) {
-        let mut tick = tokio::time::interval(LEASE_TICK);
-        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
+            let now = boot_millis();
+            self.checkpoint_due(primary, now).await;
+            self.revoke_expired(primary, now).await;
             tokio::select! {
                 biased;
                 () = primary.ended() => return,
-                _ = tick.tick() => {}
+                () = tokio::time::sleep(LEASE_TICK) => {}
             }
-            let now = boot_millis();
-            let (expired, due) = {
-                let mut store = self.state.store.write();
-                (store.lease_expired(now, LEASES_PER_TICK_MAX), store.lease_due_checkpoints(now, LEASES_PER_TICK_MAX))
-            };
-            if !due.is_empty()
-                && let Err(error) = self.proposer.submit(WriteRequest::LeaseCheckpoint { ids: due, now_ms: now }).await
-                && !primary.is_retired()
-            {
-                tracing::warn!(
-                    event = "lease_checkpoint_failed",
-                    %error,
-                    "lease checkpoint failed; retrying"
-                );
+        }
+    }
+
+    async fn checkpoint_due(&self, primary: &Primary, now_ms: u64) {
+        while !primary.is_retired() {
+            let ids = self.state.store.write().lease_due_checkpoints(now_ms, BATCH_LEASES);
+            if ids.is_empty() {
+                return;
             }
-            if let Some((lease, error, leases)) = self.expire_all(primary, expired, now).await {
+            if let Err(error) = self.proposer.submit(WriteRequest::LeaseCheckpoint { ids, now_ms }).await {
+                if !primary.is_retired() {
+                    tracing::warn!(event = "lease_checkpoint_failed", %error, "lease checkpoint failed; retrying");
+                }
+                return;
+            }
+        }
+    }
+
+    /// Revokes every lease that had expired at `now_ms`.
+    pub(super) async fn revoke_expired(&self, primary: &Primary, now_ms: u64) {
+        while !primary.is_retired() {
+            let ids = self.state.store.write().lease_expired(now_ms, BATCH_LEASES);
+            if ids.is_empty() {
+                return;
+            }
+            if let Some((lease, error, leases)) = self.expire_all(primary, ids, now_ms).await {
                 tracing::warn!(
                     event = "lease_expiry_failed",
                     leases,
@@ -48,6 +59,7 @@ impl Leases {
                     %error,
                     "could not revoke expired leases; retrying"
                 );
+                return;
             }
         }
     }

@@ -135,3 +135,17 @@ async fn leases_that_a_term_leaves_to_the_next_are_no_failures() {
     drop(held);
     node.finish().await;
 }
+
+#[tokio::test]
+async fn one_check_revokes_every_expired_lease() {
+    let folder = tempfile::tempdir().expect("folder");
+    let node = alone(folder.path(), |config| config.copies_min = 1).await;
+    let primary = node.0.driver.role().primary().expect("it leads");
+    let grants = (1..=1_700).map(|id| node.lease_grant(LeaseId(id), 60));
+    futures::future::try_join_all(grants).await.expect("granted");
+    // A lease that no check has seen yet would get its TTL again.
+    node.0.leases.revoke_expired(&primary, boot_millis()).await;
+    node.0.leases.revoke_expired(&primary, boot_millis() + 61_000).await;
+    assert_eq!(node.0.metrics.leases_expired.load(Ordering::Relaxed), 1_700);
+    node.finish().await;
+}
