@@ -266,6 +266,11 @@ impl Store {
         version.map(|v| self.kv(Bytes::copy_from_slice(key), v))
     }
 
+    /// Whether the value cache has space for a value of this size without evicting another.
+    pub fn can_cache(&self, value_bytes: usize) -> bool {
+        self.cache.has_room(value_bytes)
+    }
+
     /// Offers a value that was read from the local database for the cache; `position` is its row. Not taken in if
     /// the version is gone or the cache is full.
     pub fn offer_value(&mut self, key: &[u8], position: Position, value: &[u8]) {

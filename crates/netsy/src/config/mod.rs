@@ -1,5 +1,6 @@
 //! The cluster file (config.md): one JSONC file, the same on every node.
 
+mod cgroup;
 pub mod document;
 mod go_netsy;
 pub mod location;
@@ -37,6 +38,7 @@ pub struct ClusterConfig {
     pub request_bytes_max: usize,
     pub txn_ops_max: usize,
     pub db_bytes_max: u64,
+    pub cache_bytes_max: usize,
     pub keys: ClusterKeys,
 }
 
@@ -132,6 +134,7 @@ fn read(r: &mut Reader<'_>) -> ClusterConfig {
         request_bytes_max: r.bytes("limits.request_bytes_max", 1_572_864) as usize,
         txn_ops_max: r.number("limits.txn_ops_max", 128, 1, 1_000_000) as usize,
         db_bytes_max: r.bytes("limits.db_bytes_max", 8 << 30),
+        cache_bytes_max: read_cache_bytes_max(r),
         keys: read_cluster_keys(r, quorum),
         storage,
     };
@@ -151,6 +154,22 @@ fn read(r: &mut Reader<'_>) -> ClusterConfig {
         r.refuse("replication.read_lease", "must be at most \"60s\": a new Primary waits that long before it serves");
     }
     config
+}
+
+/// The default leaves most of the memory limit to the key index, buffers and the page cache.
+fn read_cache_bytes_max(r: &mut Reader<'_>) -> usize {
+    const KEY: &str = "limits.cache_bytes_max";
+    const BYTES_MAX: u64 = 1 << 40;
+    let limit = cgroup::memory_limit();
+    let bytes = r.bytes(KEY, limit.map_or(64 << 20, |limit| (limit / 8).min(BYTES_MAX)));
+    if bytes > BYTES_MAX {
+        r.refuse(KEY, "must be at most 1 TiB");
+    } else if let Some(limit) = limit.filter(|limit| bytes > limit / 2) {
+        let (bytes, limit) = (values::show_bytes(bytes), values::show_bytes(limit));
+        r.warnings
+            .push(format!("{KEY} is {bytes}, more than half of this process's memory limit of {limit}: lower it"));
+    }
+    usize::try_from(bytes).unwrap_or(usize::MAX)
 }
 
 /// Keys that matter with more than one node.

@@ -6,9 +6,6 @@ use netsy_node::NodeConfig;
 use netsy_server::ServerConfig;
 use std::path::PathBuf;
 
-/// Bytes of current values kept in memory.
-const VALUE_CACHE_BYTES_MAX: usize = 64 << 20;
-
 impl ClusterConfig {
     /// The node's settings, without advertised URLs.
     pub fn node_config(&self, node_id: NodeId, data_dir: PathBuf) -> NodeConfig {
@@ -40,7 +37,7 @@ impl ClusterConfig {
             request_bytes_max: self.request_bytes_max,
             txn_ops_max: self.txn_ops_max,
             db_bytes_max: self.db_bytes_max,
-            value_cache_bytes_max: VALUE_CACHE_BYTES_MAX,
+            value_cache_bytes_max: self.cache_bytes_max,
             sqlite_vfs: None,
         }
     }

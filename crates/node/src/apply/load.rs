@@ -1,4 +1,4 @@
-//! Builds the state machine from the local database.
+//! Builds the state machine from the local database. No value is loaded: reads and writes fill the cache.
 
 use crate::config::NodeConfig;
 use crate::error::StartError;
@@ -15,8 +15,6 @@ use tokio::time::Instant;
 const SCAN_THREADS: usize = 2;
 /// Rows between checks for CPU starvation.
 const STARVATION_CHECK_ROWS: u64 = 1_024;
-/// A row's size without its value, used to estimate how many of the newest values fit in memory.
-const ROW_OVERHEAD_BYTES: u64 = 64;
 
 /// Loads the applied state from the database (R8).
 pub(crate) async fn load(
@@ -83,14 +81,10 @@ fn end_at(db: &localdb::Writer, readers: &localdb::Readers, visible: LogIndex) -
 fn load_rows(end: localdb::LogEnd, readers: &localdb::Readers, config: StoreConfig) -> Result<Store, StartError> {
     let started = Instant::now();
     let mut store = Store::new(config);
-    // The newest rows are the likeliest to be read, so load about as many of their values as the cache holds.
-    let rows = end.position.0.max(1);
-    let average = (readers.in_use_bytes()? / rows).max(ROW_OVERHEAD_BYTES);
-    let values = config.value_cache_bytes_max as u64 / average;
     let throttle = gives_way_alike();
     let options = ScanOptions {
         threads: if throttle.is_some() { 1 } else { SCAN_THREADS },
-        values_after: Some(Position(end.position.0.saturating_sub(values))),
+
         after_row: throttle.as_ref().map(|throttle| throttle as &(dyn Fn() + Sync)),
         ..ScanOptions::default()
     };
@@ -125,14 +119,13 @@ fn load_rows(end: localdb::LogEnd, readers: &localdb::Readers, config: StoreConf
 }
 
 fn load_row(store: &mut Store, row: RowMeta<'_>) -> Result<(), StartError> {
-    let (what, value) = match row.what {
-        RowWhat::Put { key, create_revision, version, lease, value, .. } => {
-            let value = value.map(bytes::Bytes::copy_from_slice);
-            (netsy_mvcc::RowWhat::Put { key, create_revision, version, lease }, value)
+    let what = match row.what {
+        RowWhat::Put { key, create_revision, version, lease, .. } => {
+            netsy_mvcc::RowWhat::Put { key, create_revision, version, lease }
         }
-        RowWhat::Delete { key } => (netsy_mvcc::RowWhat::Delete { key }, None),
-        RowWhat::Other(mutation) => (netsy_mvcc::RowWhat::Other(mutation), None),
+        RowWhat::Delete { key } => netsy_mvcc::RowWhat::Delete { key },
+        RowWhat::Other(mutation) => netsy_mvcc::RowWhat::Other(mutation),
     };
     let meta = row.with(what);
-    store.load_row(meta, value).map_err(|e| StartError::Local(format!("local database, row {}: {e}", row.position)))
+    store.load_row(meta, None).map_err(|e| StartError::Local(format!("local database, row {}: {e}", row.position)))
 }

@@ -19,8 +19,8 @@ use crate::read::budget::{Reservation, ResponseBudget};
 use crate::read::retry::ReadFailure;
 use budget::{EXEMPT_BYTES_MAX, Pool};
 use netsy_api::etcdserverpb::{RangeRequest, TxnRequest};
-use netsy_api::ids::{Position, Revision};
-use netsy_mvcc::{KvRef, RangeReader, RangeResult, ResultEstimate, Store, TxnReader, TxnResult, ValueRef};
+use netsy_api::ids::Revision;
+use netsy_mvcc::{RangeReader, RangeResult, ResultEstimate, Store, TxnReader, TxnResult};
 use netsy_runtime::simulation::{self, Work, is_mutant, limit};
 use std::future::Future;
 use std::sync::Arc;
@@ -127,14 +127,7 @@ impl Reader {
         let (mut reader, epoch) = match self.range_begin(request)? {
             FirstStep::Done(result) => return Ok(result),
             FirstStep::Unresolved(mut result, epoch) => {
-                let single = match &result.kvs[..] {
-                    [kv] => stored_at(kv),
-                    _ => None,
-                };
                 self.fill(result.kvs.iter_mut().collect(), &epoch, reservation).await?;
-                if let (Some(at), [kv]) = (single, &result.kvs[..]) {
-                    self.cache_value(kv, at);
-                }
                 return Ok(result);
             }
             FirstStep::More(reader, epoch) => (*reader, epoch),
@@ -191,13 +184,6 @@ impl Reader {
             return Ok(FirstStep::Unresolved(result, store.epoch()));
         }
         Ok(FirstStep::Done(result))
-    }
-
-    /// Adds a value that was read from disk to the value cache, if the cache has space.
-    fn cache_value(&self, kv: &KvRef, at: Position) {
-        if let ValueRef::Here(value) = &kv.value {
-            self.state.store.write().offer_value(&kv.key, at, value);
-        }
     }
 
     /// Completes an estimate against the current state and returns it, in bytes.

@@ -10,17 +10,24 @@ use crate::read::retry::ReadFailure;
 use bytes::Bytes;
 use netsy_api::ids::Position;
 use netsy_mvcc::{KvRef, OpResult, Outcome, TxnResult, ValueRef};
+use netsy_runtime::simulation::limit;
 use std::sync::Arc;
 /// Up to this many values are read on the calling thread; more are read on a blocking thread.
 const INLINE_VALUES_MAX: usize = 4;
-/// Bytes of values reserved and then read from disk at a time.
+/// Threads that read the values of one response. Nothing is sent before the last value is read.
+const LANES_MAX: usize = 4;
+/// Fewer values are not worth another thread.
+const LANE_VALUES_MIN: usize = 256;
+/// Bytes of values reserved and then read from disk at a time, in each lane.
 const READ_BYTES: usize = 1 << 20;
+/// Bytes that one response adds to the value cache. Each value takes the state's write lock and is copied.
+const CACHED_BYTES_MAX: usize = 4 << 20;
 /// Allocation overhead of one value.
 const VALUE_OVERHEAD_BYTES: usize = 64;
 
 impl Reader {
-    /// Replaces references to stored values with the values. `epoch` must be taken under the same lock as the
-    /// positions.
+    /// Replaces references to stored values with the values, and caches them while the cache has space. `epoch` must
+    /// be taken under the same lock as the positions.
     pub(super) async fn fill(
         &self,
         kvs: Vec<&mut KvRef>,
@@ -32,8 +39,16 @@ impl Reader {
             return Ok(());
         }
         let values = self.values(stored, epoch, reservation).await?;
-        let unresolved = kvs.into_iter().filter(|kv| stored_at(kv).is_some());
-        for (kv, value) in unresolved.zip(values) {
+        let unresolved = kvs.into_iter().filter_map(|kv| Some((stored_at(kv)?, kv)));
+        let mut cached_bytes = 0;
+        let mut caching = values.first().is_some_and(|value| self.state.store.read().can_cache(value.len()));
+        for ((at, kv), value) in unresolved.zip(values) {
+            if caching {
+                let mut store = self.state.store.write();
+                store.offer_value(&kv.key, at, &value);
+                cached_bytes += value.len() + VALUE_OVERHEAD_BYTES;
+                caching = store.can_cache(value.len()) && cached_bytes < CACHED_BYTES_MAX;
+            }
             kv.value = ValueRef::Here(value);
         }
         Ok(())
@@ -64,31 +79,40 @@ impl Reader {
         let inline = at.len() <= INLINE_VALUES_MAX;
         let pool = if inline { Pool::Reserve } else { Pool::Shared };
         let mut bytes = reservation.bytes();
-        let mut values = Vec::with_capacity(at.len());
-        while values.len() < at.len() {
-            self.budget.resize_in(pool, reservation, bytes + READ_BYTES).await?;
-            let from = values.len();
-            let read = if inline {
-                self.local.readers.values(&at[from..], READ_BYTES).map_err(|e| failed(e.to_string()))?
+        // Each lane is the range of `at` that it has yet to read, and its values so far.
+        let lane_values = at.len().div_ceil(LANES_MAX).max(limit(LANE_VALUES_MIN, INLINE_VALUES_MAX));
+        let lane = |start: usize| (start..at.len().min(start + lane_values), Vec::new());
+        let mut lanes: Vec<_> = (0..at.len()).step_by(lane_values).map(lane).collect();
+        loop {
+            let open: Vec<_> = lanes.iter_mut().filter(|(unread, _)| !unread.is_empty()).collect();
+            if open.is_empty() {
+                break;
+            }
+            self.budget.resize_in(pool, reservation, bytes + open.len() * READ_BYTES).await?;
+            let reads = open.iter().map(|(unread, _)| {
+                let (readers, at, unread) = (self.local.readers.clone(), at.clone(), unread.clone());
+                move || readers.values(&at[unread], READ_BYTES)
+            });
+            let reads: Vec<_> = if inline {
+                reads.map(|read| read()).collect()
             } else {
-                let (readers, at) = (self.local.readers.clone(), at.clone());
-                netsy_runtime::spawn_blocking(move || readers.values(&at[from..], READ_BYTES))
-                    .await
-                    .map_err(|e| failed(e.to_string()))?
-                    .map_err(|e| failed(e.to_string()))?
+                let reads = reads.map(netsy_runtime::spawn_blocking).collect::<Vec<_>>();
+                futures::future::try_join_all(reads).await.map_err(|e| failed(e.to_string()))?
             };
-            let missing = |position: &Position| ReadFailure::RowMissing {
-                state: epoch.state(),
-                error: failed(format!("the row at position {position} is missing")),
-            };
-            for (position, value) in at[from..].iter().zip(read) {
-                let value = value.ok_or_else(|| missing(position))?;
-                bytes += value.len() + VALUE_OVERHEAD_BYTES;
-                values.push(value);
+            for ((unread, values), read) in open.into_iter().zip(reads) {
+                for value in read.map_err(|e| failed(e.to_string()))? {
+                    let value = value.ok_or_else(|| ReadFailure::RowMissing {
+                        state: epoch.state(),
+                        error: failed(format!("the row at position {} is missing", at[unread.start])),
+                    })?;
+                    unread.start += 1;
+                    bytes += value.len() + VALUE_OVERHEAD_BYTES;
+                    values.push(value);
+                }
             }
         }
         self.budget.resize_in(pool, reservation, bytes).await?;
-        Ok(values)
+        Ok(lanes.into_iter().flat_map(|(_, values)| values).collect())
     }
 
     /// Loads the stored values that a write's response returns, such as previous values.
