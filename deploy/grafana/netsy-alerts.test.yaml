@@ -279,6 +279,9 @@ tests:
       - { series: 'netsy_snapshot_age_seconds{job="netsy-4", instance="b"}', values: 0+300x89 }
       - { series: 'etcd_server_proposals_committed_total{job="netsy-4", instance="a"}', values: 900000x89 }
       - { series: 'etcd_server_proposals_committed_total{job="netsy-4", instance="c"}', values: _x49 0 900000x38 }
+      - { series: 'netsy_snapshot_age_seconds{job="netsy-large", instance="b"}', values: 0+300x89 }
+      - { series: 'etcd_server_proposals_committed_total{job="netsy-large", instance="a"}', values: 0+500x89 }
+      - { series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="netsy-large", instance="a"}', values: 4e9x89 }
     promql_expr_test:
       - { eval_time: 6h10m, expr: *firing, exp_samples: [] }
       - eval_time: 6h15m

@@ -277,6 +277,7 @@ groups:
       - alert: NetsySnapshotOverdue
         # The second: a cluster that never had a snapshot has no age of one. Then its oldest process tells since when, at least.
         # What was written is told by the cluster's newest entry: a node that joins goes from none to all of them.
+        # A large database is due after an hour for every 256 MiB.
         expr: >-
           (
             min by (namespace, job) (netsy_snapshot_age_seconds)
@@ -285,6 +286,9 @@ groups:
           and on (namespace, job)
           max by (namespace, job) (etcd_server_proposals_committed_total{job=~".*netsy.*"})
           - max by (namespace, job) (etcd_server_proposals_committed_total{job=~".*netsy.*"} offset 6h) > 20000
+          unless on (namespace, job)
+          min by (namespace, job) (netsy_snapshot_age_seconds)
+          < 2 * 3600 * max by (namespace, job) (etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*netsy.*"}) / 2^28
         for: 10m
         labels: { severity: warning }
         annotations:

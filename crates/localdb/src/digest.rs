@@ -1,7 +1,7 @@
 //! Digests over many rows, for comparison with a source other than this disk.
 
 use crate::row_codec::{ALARM, Columns, DELETE, LEASE_CHECKPOINT, LEASE_GRANT, LEASE_REVOKE, PUT, RowHead};
-use crate::{Error, Readers};
+use crate::{Error, Readers, StableScan};
 use netsy_api::ids::{LogIndex, Position, Revision};
 use netsy_api::log::Row;
 use std::collections::HashMap;
@@ -118,36 +118,27 @@ fn record_subject(row: &Columns<'_>) -> [i64; 3] {
     [PUT, (name >> 64) as i64, name as i64]
 }
 
-impl Readers {
-    /// Computes the [`StateDigest`] at `point` without reading values. The caller must keep compaction from deleting rows
-    /// meanwhile. `proceed` is called between reads and may sleep; if it returns false, the result is `None`.
+impl StableScan {
+    /// Computes the [`StateDigest`] at `point` without reading values. `proceed` is called between reads and may sleep;
+    /// if it returns false, the result is `None`.
     pub fn state_digest(&self, point: DigestPoint, mut proceed: impl FnMut() -> bool) -> Result<Option<u64>, Error> {
         let mut digest = StateDigest::new(point);
-        let mut after = Position(0);
         while proceed() {
-            let lent = self.lend()?;
-            let (rows, last) = self.confirming(|end| {
-                let mut rows = Vec::with_capacity(STEP_ROWS);
-                let last = self.walk(&lent, after.next()..=end, false, |row, checksum| {
-                    rows.push((Effect::of(point, row), checksum));
-                    Ok(rows.len() < STEP_ROWS && row.head.index <= point.index)
-                })?;
-                Ok((rows, last))
-            })?;
-            let done = rows.len() < STEP_ROWS;
+            let rows = self.next(STEP_ROWS, None, |row, checksum| Ok((Effect::of(point, row), checksum)))?;
+            if rows.is_empty() {
+                return Ok(Some(digest.finish()));
+            }
             for (effect, checksum) in rows {
                 if let Some(effect) = effect {
                     digest.apply(effect, checksum);
                 }
             }
-            if done {
-                return Ok(Some(digest.finish()));
-            }
-            after = last;
         }
         Ok(None)
     }
+}
 
+impl Readers {
     /// The wrapping sum of the checksums of the rows before `end`. It is derived from a total
     /// that the writer maintains in memory; none of those rows is read.
     pub fn row_digest_before(&self, end: Position) -> Result<u64, Error> {

@@ -7,6 +7,7 @@ use crate::gathered_writes::gather_log;
 use crate::inventory::Inventory;
 use crate::readers::Readers;
 use crate::schema::{self, Found};
+use crate::stable_scan::ScanState;
 use crate::state::{Ledger, State};
 use crate::watermark::Watermark;
 use crate::{Error, Writer, files, migrate};
@@ -16,7 +17,7 @@ use roaring::RoaringTreemap;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OptionalExtension, params};
 use std::path::Path;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 /// A node's local database; see [`LocalDb::open`].
 pub struct LocalDb;
@@ -60,6 +61,7 @@ pub(crate) struct Shared {
     /// Held from the start of a transaction that deletes rows until the inventory reflects it.
     pub deleting: Mutex<()>,
     pub damage: OnceLock<String>,
+    pub scans: Mutex<Vec<Weak<ScanState>>>,
 }
 
 impl Shared {
@@ -124,6 +126,7 @@ impl LocalDb {
             inventory: RwLock::new(inventory),
             deleting: Mutex::new(()),
             damage: OnceLock::new(),
+            scans: Mutex::default(),
         });
         shared.folder.sync()?;
         // Preallocation only speeds up syncs, and would dominate a simulated start.

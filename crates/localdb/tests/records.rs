@@ -88,7 +88,10 @@ fn truncation_restores_the_revision() {
 #[test]
 fn the_state_digest_covers_exactly_the_live_records() {
     let point = DigestPoint { index: LogIndex(9), revision: Revision(5), compact_revision: Revision(4) };
-    let digest = |readers: &Readers| readers.state_digest(point, || true).expect("digest").expect("not interrupted");
+    let digest = |readers: &Readers| {
+        let scan = readers.begin_stable_scan(Position(u64::MAX));
+        scan.state_digest(point, || true).expect("digest").expect("not interrupted")
+    };
     let (_directory, mut writer, readers) = database(log("second"));
     let before = digest(&readers);
     for dead in DEAD {

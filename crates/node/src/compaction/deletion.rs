@@ -4,7 +4,7 @@ use crate::apply::AppliedState;
 use crate::apply::store::Generation;
 use crate::driver::Driver;
 use crate::error::NodeError;
-use crate::host::{Host, failpoint};
+use crate::host::{Host, blocking, failpoint};
 use crate::log::LocalLog;
 use crate::telemetry::metrics::Metrics;
 use crate::write::LogThread;
@@ -146,13 +146,16 @@ impl RowDeleter {
         batch_rows: &mut usize,
         visible: LogIndex,
     ) -> Result<bool, String> {
-        // Wait while a snapshot, a hash or a state load reads the rows.
-        let _scan_guard = self.local.deletions_during_scan.lock().await;
+        // Wait while a hash or a state load reads the rows.
         let _deletions_guard = self.local.deletions.lock().await;
         let mut rest = &rows[..];
         while !rest.is_empty() {
             let (rows, later) = rest.split_at(rest.len().min(*batch_rows));
             rest = later;
+            if self.local.readers.has_stable_scans() {
+                let (readers, rows) = (self.local.readers.clone(), rows.to_vec());
+                blocking(move || readers.preserve(&rows)).await.map_err(|e| e.to_string())?;
+            }
             failpoint::hit("compaction.before-delete");
             loop {
                 let (delete, store) = (rows.to_vec(), self.state.store.clone());
@@ -209,6 +212,10 @@ fn next_batch_rows(rows: usize, took: Duration) -> usize {
 mod tests {
     use super::*;
     use crate::test_nodes::alone;
+    use futures::TryStreamExt;
+    use netsy_api::etcdserverpb::PutRequest;
+    use netsy_mvcc::WriteRequest;
+
     #[test]
     fn deletes_stay_far_below_what_a_hanging_disk_takes() {
         // A disk that reads a hundred pages per second, and one without latency.
@@ -226,20 +233,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_hash_does_not_wait_for_a_snapshot() {
+    async fn a_compaction_neither_waits_for_a_snapshot_nor_changes_it() {
         let folder = tempfile::tempdir().expect("folder");
         let node = alone(folder.path(), |_| ()).await;
-        let hash = node.hash().await.expect("a hash");
-        // Hold the lock like a snapshot whose upload has stalled, with a compaction waiting behind it.
-        let snapshot = node.0.local.deletions_during_scan.lock().await;
-        let state = node.0.state.store.read().generation();
-        let mut batch_rows = DELETE_ROWS.0;
-        let mut compaction = Box::pin(node.0.row_deleter.delete_rows(state, vec![], &mut batch_rows, LogIndex(0)));
-        assert!(futures::poll!(&mut compaction).is_pending());
-        let again = tokio::time::timeout(Duration::from_secs(30), node.hash()).await;
-        assert_eq!(again.expect("it waits for the snapshot"), Ok(hash));
-        drop(snapshot);
-        compaction.await.expect("there is nothing to delete");
+        let put = || node.write(WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() }));
+        put().await.expect("a write");
+        put().await.expect("a write");
+        let stored = || node.0.local.readers.rows_after(Position(0), 100, usize::MAX).expect("rows");
+        node.0.local.wait_durable(node.0.state.applied_index()).await.expect("durable");
+        let (before, state) = (stored(), node.0.state.store.read().generation());
+        let snapshot = node.0.bucket_checker.snapshotter.rows_before(state, Position(u64::MAX));
+        let revision = put().await.expect("a write").revision;
+        node.write(WriteRequest::Compact { revision }).await.expect("compacted");
+        let deleted = tokio::time::timeout(Duration::from_secs(30), node.compact_wait(revision)).await;
+        deleted.expect("it waits for the snapshot").expect("deleted");
+        assert!(before.len() == 2 && before.iter().all(|row| !stored().contains(row)));
+        assert_eq!(snapshot.try_concat().await, Ok(before));
         node.finish().await;
     }
 }

@@ -57,8 +57,6 @@ impl Integrity {
         if !self.peers.any_connected() && !self.needs_every_source(None).await? {
             return Err("no other node is connected".to_owned());
         }
-        // Wait for a snapshot in progress, so that neither the point nor the scan time includes it.
-        drop(self.local.deletions_during_scan.lock().await);
         let point = {
             let store = self.state.store.read();
             DigestPoint {

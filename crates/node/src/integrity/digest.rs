@@ -25,19 +25,20 @@ impl Integrity {
             self.local.wait_durable(point.index).await
         };
         tokio::time::timeout(CATCH_UP_TIMEOUT, reached).await.ok()?.ok()?;
-        let _no_deletions = self.local.deletions_during_scan.lock().await;
-        let state = {
+        let (state, scan) = {
+            let _no_deletions = self.local.deletions.lock().await;
             let store = self.state.store.read();
-            (store.compact_revision() <= point.compact_revision).then(|| store.generation())?
+            let begin = || (store.generation(), self.local.readers.begin_stable_scan(store.next_position()));
+            (store.compact_revision() <= point.compact_revision).then(begin)?
         };
         // The scan ends early if this future is dropped.
         let wanted = Arc::new(());
-        let (readers, still_wanted) = (self.local.readers.clone(), Arc::downgrade(&wanted));
+        let still_wanted = Arc::downgrade(&wanted);
         let proceed = move || {
             give_way();
             still_wanted.strong_count() > 0
         };
-        let scanned = blocking(move || with_long_rests(|| readers.state_digest(point, proceed))).await.ok()?;
+        let scanned = blocking(move || with_long_rests(|| scan.state_digest(point, proceed))).await.ok()?;
         let digest = scanned.inspect_err(|error| tracing::debug!(%error, "could not compute the state digest")).ok()?;
         digest.filter(|_| !self.state.store.is_replaced(state))
     }

@@ -24,7 +24,7 @@ pub(crate) struct SnapshotCheck {
 }
 
 impl SnapshotCheck {
-    /// For the rows of `state` before `end`. The caller keeps them from being deleted until all are read.
+    /// For the rows of `state` before `end`. The caller keeps them from being deleted during this call.
     pub(crate) async fn begin(
         integrity: &Arc<Integrity>,
         state: Generation,

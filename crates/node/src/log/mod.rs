@@ -18,11 +18,8 @@ use tokio::sync::watch;
 /// The read side of the local database. Only the log thread writes.
 pub(crate) struct LocalLog {
     pub(crate) readers: localdb::Readers,
-    /// Held to keep compaction from deleting rows during a read.
+    /// Held to keep compaction from deleting rows during a read, or while a stable scan begins.
     pub(crate) deletions: AsyncMutex<()>,
-    /// The same for a snapshot or digest, whose speed may depend on the bucket. Take it before `deletions`, so that no holder
-    /// of that lock waits for the bucket.
-    pub(crate) deletions_during_scan: AsyncMutex<()>,
     durable: watch::Sender<LogIndex>,
     uploaded: watch::Sender<LogPoint>,
     runs: Mutex<Vec<localdb::TermRun>>,
@@ -42,7 +39,7 @@ impl LocalLog {
         Self {
             readers,
             deletions: AsyncMutex::default(),
-            deletions_during_scan: AsyncMutex::default(),
+
             durable: watch::Sender::new(db.end().index),
             uploaded: watch::Sender::new(uploaded),
             runs: Mutex::new(db.term_runs().to_vec()),

@@ -182,8 +182,6 @@ async fn the_engine_knows_of_a_state_that_is_still_being_built() {
     inner.log_thread.queue.push(LocalSeq(0), LocalOp::InstallSnapshot { index }, &mut payload);
     inner.log_thread.with(|_| ()).await.expect("the log thread");
     assert!(building(), "it is durable, and not shown");
-    // A snapshot that is to be written waits for what is to be shown here.
-    let written = inner.local.deletions_during_scan.lock().await;
     // As a replica whose Primary says that all of it is committed.
     inner.driver.applier().resume();
     inner.driver.applier().apply_through(index, &*inner.driver);
@@ -194,7 +192,7 @@ async fn the_engine_knows_of_a_state_that_is_still_being_built() {
     };
     tokio::time::timeout(Duration::from_secs(10), built).await.expect("it is built");
     assert_eq!(inner.state.applied_index(), index);
-    drop(written);
+
     node.finish().await;
 }
 

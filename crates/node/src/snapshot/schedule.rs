@@ -14,9 +14,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
-/// A snapshot reads the whole state, so it is due by size only once the state's size divided by this has changed. The
-/// cost is that a restore has that much more log to read.
-const CHANGED_DIVISOR: u64 = 10;
+/// A snapshot reads the whole state, so it is due by size only once the state's size divided by this has changed. Until
+/// then the object log holds the changes, and a restore has that much more to read (decision 0028).
+const CHANGED_DIVISOR: u64 = 4;
 /// Interval between threshold checks.
 const TICK: Duration = Duration::from_secs(1);
 /// Pause after a failure.
@@ -142,7 +142,7 @@ impl Snapshotter {
             && Instant::now() >= last.next
             && (is_enough(records, config.snapshot_records, rows)
                 || is_enough(bytes, config.snapshot_bytes, rows_bytes)
-                || last.at.elapsed() >= config.snapshot_age)
+                || last.at.elapsed() >= age_max(config.snapshot_age, config.snapshot_bytes, rows_bytes))
     }
 
     async fn collect_garbage(&self, cleaner: &mut Cleaner, newest: Option<&CheckedSnapshot>) -> Result<(), String> {
@@ -171,6 +171,12 @@ impl Snapshotter {
 /// Whether `changed` reaches both the threshold and the minimum fraction of `all`.
 fn is_enough(changed: u64, threshold: u64, all: u64) -> bool {
     changed >= threshold.max(all / CHANGED_DIVISOR)
+}
+
+/// The age at which a snapshot of `bytes` is due. It grows with the size, so that snapshots by age read at most
+/// `threshold_bytes` in each `age`.
+fn age_max(age: Duration, threshold_bytes: u64, bytes: u64) -> Duration {
+    age.saturating_mul(u32::try_from(bytes.div_ceil(threshold_bytes.max(1)).max(1)).unwrap_or(u32::MAX))
 }
 
 #[cfg(test)]
@@ -216,9 +222,11 @@ mod tests {
     #[test]
     fn of_a_large_state_more_has_to_change() {
         assert!(is_enough(10_000, 10_000, 0));
-        assert!(is_enough(10_000, 10_000, 100_000));
-        assert!(!is_enough(99_999, 10_000, 1_000_000));
-        assert!(is_enough(100_000, 10_000, 1_000_000));
+        assert!(is_enough(10_000, 10_000, 40_000));
+        assert!(!is_enough(249_999, 10_000, 1_000_000));
+        assert!(is_enough(250_000, 10_000, 1_000_000));
+        let hour = Duration::from_secs(3600);
+        assert_eq!([0, 256, 20_480].map(|mib| age_max(hour, 256 << 20, mib << 20)), [hour, hour, 80 * hour]);
         assert!(!is_enough(9_999, 10_000, 50));
     }
 }

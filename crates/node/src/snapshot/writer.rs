@@ -9,7 +9,7 @@ use crate::log::progress::contains;
 use crate::snapshot::Snapshotter;
 use crate::telemetry::metrics::NewestSnapshot;
 use futures::Stream;
-use futures::StreamExt;
+
 use netsy_api::ids::{Position, Revision};
 use netsy_api::log::Row;
 use netsy_localdb as localdb;
@@ -74,8 +74,10 @@ impl Snapshotter {
     /// Writes a snapshot. Returns `None` if the previous or next snapshot writer wrote one concurrently.
     pub(super) async fn snapshot(&self, last: &Last) -> Result<Option<Last>, String> {
         let started = Instant::now();
-        // Keeps compaction from deleting this state's rows while they are read.
-        let scan_guard = self.local.deletions_during_scan.lock().await;
+        // Loading an installed snapshot needs the lock below.
+        self.state.wait_installed().await.map_err(|e| e.to_string())?;
+        // Keeps compaction from deleting this state's rows until their scan has begun.
+        let no_deletions = self.local.deletions.lock().await;
         let mut covers = self.local.uploaded();
         if is_mutant("SnapshotPastObjectLog") {
             let store = self.state.store.read();
@@ -101,14 +103,10 @@ impl Snapshotter {
             version: env!("CARGO_PKG_VERSION").to_string(),
         };
         failpoint::hit("snapshot.begun");
-        let all_read = futures::stream::once(async move {
-            // Release the lock now: deletions need not wait for the upload and the read-back.
-            drop(scan_guard);
-            Ok(Vec::new())
-        });
         let point = localdb::DigestPoint { index: covers.last_index, revision: covers.revision, compact_revision };
         let check = SnapshotCheck::begin(&self.integrity, state, point, covers.next_position).await?;
-        let rows = check.guard(self.rows_before(state, covers.next_position).chain(all_read));
+        let rows = check.guard(self.rows_before(state, covers.next_position));
+        drop(no_deletions);
         let write = async {
             let (known, mut options) = (last.checked.as_ref(), SnapshotOptions::default());
             options.part_bytes_target = limit(options.part_bytes_target, 1 << 10);
@@ -137,7 +135,7 @@ impl Snapshotter {
                 checked => checked.map(Some).map_err(|e| format!("snapshot {index}: {e}")),
             }
         };
-        // Abort if the state is replaced: the snapshot cannot succeed, and it blocks row deletion.
+        // Abort if the state is replaced: the snapshot cannot succeed.
         let replaced = async {
             while !self.state.store.is_replaced(state) || is_mutant("SnapshotAcrossInstall") {
                 tokio::time::sleep(REPLACED_POLL_INTERVAL).await;
@@ -184,42 +182,38 @@ impl Snapshotter {
         }
     }
 
-    /// Streams all rows of `state` below `end`, in order. They are in the object log, and durable on this node.
+    /// Streams all rows of `state` below `end`, in order, including those that compaction deletes after this
+    /// call. They are in the object log, and durable on this node.
     pub(crate) fn rows_before(
         &self,
         state: Generation,
         end: Position,
     ) -> impl Stream<Item = Result<Vec<Row>, String>> + Send {
-        futures::stream::try_unfold(Position(0), move |after| {
-            let (readers, store) = (self.local.readers.clone(), self.state.store.clone());
+        futures::stream::try_unfold(self.local.readers.begin_stable_scan(end), move |scan| {
+            let store = self.state.store.clone();
             async move {
-                let read = netsy_runtime::spawn_blocking(move || with_long_rests(|| read_rows(&readers, after)));
-                let mut rows = read.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+                let reading = scan.clone();
+                let read = netsy_runtime::spawn_blocking(move || with_long_rests(|| read_rows(&reading)));
+                let rows = read.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
                 // The snapshot records this state's compaction revision. An installed snapshot may have compacted
                 // further and removed rows.
                 if store.is_replaced(state) && !is_mutant("SnapshotAcrossInstall") {
                     return Err("another snapshot has replaced the local database".to_string());
                 }
-                rows.truncate(rows.partition_point(|row| row.position < end));
-                match rows.last() {
-                    Some(last) => {
-                        let at = last.position;
-                        Ok(Some((rows, at)))
-                    }
-                    None => Ok(None),
-                }
+                Ok((!rows.is_empty()).then_some((rows, scan)))
             }
         })
     }
 }
 
 /// Reads the next batch of rows in several reads, each of which blocks others for less than a millisecond.
-fn read_rows(readers: &localdb::Readers, mut after: Position) -> Result<Vec<Row>, localdb::Error> {
+fn read_rows(scan: &localdb::StableScan) -> Result<Vec<Row>, localdb::Error> {
     let mut rows = Vec::with_capacity(READS_PER_BATCH * ROWS_PER_READ);
     for _ in 0..READS_PER_BATCH {
-        let page = readers.rows_after(after, ROWS_PER_READ, BYTES_PER_READ)?;
-        let Some(last) = page.last() else { break };
-        after = last.position;
+        let page = scan.next_rows(ROWS_PER_READ, BYTES_PER_READ)?;
+        if page.is_empty() {
+            break;
+        }
         rows.extend(page);
         give_way();
     }
