@@ -1,6 +1,6 @@
 //! Electing a Primary (R6), making the first manifest (R1), and giving lost voters up (R12).
 
-use crate::command::{ElectionEnd, Report, StoreCall};
+use crate::command::{Command, ElectionEnd, Report, StoreCall};
 use crate::config::Millis;
 use crate::engine::Engine;
 use crate::event::StoreResult;
@@ -79,6 +79,12 @@ pub(crate) struct Election {
 }
 
 impl Election {
+    /// The outgoing Primary, if this election transfers its leadership to `node`.
+    pub(crate) fn transfer_source(&self, node: &NodeId) -> Option<&ProcessId> {
+        let primary = &self.manifest.primary;
+        (self.prefer.as_ref() == Some(node) && self.avoid.as_ref() == Some(&primary.node_id)).then_some(primary)
+    }
+
     /// Reports the outcome with its tally, and `why` if nobody was elected.
     pub(crate) fn report_end(&self, end: ElectionEnd, why: &'static str, outbox: &mut Outbox) {
         let (promised, refused) = (self.promises.len(), self.refused.len());
@@ -569,9 +575,19 @@ impl Engine {
     // ---- wishes of the Primary ----
 
     pub(crate) fn on_hand_over_wish(&mut self, from: NodeId, term: Term, to: Option<NodeId>, reason: HandOverReason) {
-        if !self.failover.lock.held || self.failover.election.is_some() || self.lifecycle.is_finishing() {
+        // A successor needs no lock: two Electors are safe. It saves a bucket call, as it need not read its own swap (R1).
+        let is_successor = reason == HandOverReason::Planned
+            && to.as_ref() == Some(&self.config.me.node_id)
+            && self.has_level_2()
+            && !self.witness.unregistered;
+        if !self.failover.lock.held && !is_successor
+            || self.failover.election.is_some()
+            || self.lifecycle.is_finishing()
+        {
             return;
         }
+        // A steady Elector has not written lately. It has by the time that the request is repeated.
+        self.steadiness.disturb(self.now);
         let Some(manifest) = self.manifest.latest() else { return };
         if manifest.term < term {
             return self.manifest.refresh_for(self.now, term, &mut self.outbox);
@@ -583,9 +599,14 @@ impl Engine {
         let fresh = |age: Option<u64>| age.is_some_and(|age| age <= crate::health::STORE_LOST);
         let writes = self.store.wrote_recently(self.now);
         match reason {
+            HandOverReason::Planned if writes || is_successor && !self.store.is_failing() => {
+                self.start_election("the Primary is transferring leadership", to, Some(from));
+                if is_successor {
+                    self.outbox.push(Command::ListAhead);
+                }
+            }
             // It asks again, and goes on where that takes too long.
-            HandOverReason::Planned if !writes => {}
-            HandOverReason::Planned => self.start_election("the Primary is transferring leadership", to, Some(from)),
+            HandOverReason::Planned => {}
             HandOverReason::Refused => self.start_election("an election was left incomplete", None, None),
             HandOverReason::StoreUnreachable => {
                 // Only where somebody else reaches object storage, and this node can write there.
@@ -607,6 +628,9 @@ impl Engine {
 
     /// A Primary that is refused, or cannot reach object storage, asks for another (section 4).
     pub(crate) fn wish_for_another(&mut self) {
+        if self.lifecycle.hand_over.as_ref().is_some_and(|transfer| transfer.direct) {
+            return; // The Elector does not know of the successor's election, and would start another.
+        }
         let now = self.now;
         let bound = self.is_bound();
         let (left, kept) = (mutant!(self, HalfElectionLeft), mutant!(self, StoreLossKept));

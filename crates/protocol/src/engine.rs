@@ -6,7 +6,7 @@
 //! [`Engine`] is a set of sub-states. Logic that stays within one of them is a method of that sub-state and borrows what
 //! else it needs. Handlers that span several are `impl Engine` blocks in the file of their rule: `manifest_view` (R1),
 //! `promise` (R2), `take_over` (R4), `primary` (R5, R8), `election` (R6, R12), `streams` and `follower` (R7, R8), `reads`
-//! (R9), `change` and `voter_plan` (R10), `witness` (R11), `lock`, `health`, `hand_over` and `disk` (section 4), `snapshots` and
+//! (R9), `change` and `voter_plan` (R10), `witness` (R11), `lock`, `health`, `hand_over`, `steady` and `disk` (section 4), `snapshots` and
 //! `watch_floor`.
 
 use crate::command::Command;
@@ -27,6 +27,7 @@ use crate::random::Random;
 use crate::read::{ReadStart, ReadTicket};
 use crate::reads::ReplicaReads;
 use crate::registry::Registry;
+use crate::steady::Steadiness;
 use crate::store_health::StoreHealth;
 use crate::watch_floor::WatchFloor;
 use crate::witness::Witness;
@@ -59,6 +60,7 @@ pub struct Engine {
     pub(crate) log: LocalLog,
     pub(crate) disk: Disk,
     pub(crate) store: StoreHealth,
+    pub(crate) steadiness: Steadiness,
     pub(crate) manifest: ManifestView,
     pub(crate) nodes: Registry,
     pub(crate) failover: Failover,
@@ -100,6 +102,7 @@ impl Engine {
             log: LocalLog::new(stored),
             disk: Disk::default(),
             store: StoreHealth::default(),
+            steadiness: Steadiness::new(now),
             manifest: ManifestView::new(now),
             nodes: Registry::new(now, &me, &address, nodes),
             failover: Failover::new(now),
@@ -132,6 +135,7 @@ impl Engine {
             Event::Tick => self.tick(),
             Event::Message { from, message } => self.on_message(from, message),
             Event::PeerUp(node) => {
+                self.steadiness.disturb(self.now);
                 self.failover.peers.up(&node);
                 self.nodes.look_up(self.now, &node);
             }
@@ -214,7 +218,8 @@ impl Engine {
 
     fn tick(&mut self) {
         self.manifest.tick(self.now, &mut self.outbox);
-        self.nodes.tick(self.now, self.failover.lock.held, &mut self.outbox);
+        self.tick_steadiness();
+        self.nodes.tick(self.now, self.failover.lock.held, self.steadiness.is_steady(self.now), &mut self.outbox);
         self.tick_lock();
         self.tick_election();
         self.tick_health();

@@ -503,6 +503,10 @@ impl Engine {
             self.step_down();
             self.manifest.refresh_for(self.now, term, &mut self.outbox);
         }
+        if news && self.failover.lock.held && self.manifest.is_behind(term) {
+            self.failover.peers.yield_to_other_election(self.now);
+            self.manifest.refresh_for(self.now, term, &mut self.outbox);
+        }
         self.observe_primary(term, primary);
         if mine
             && mutant!(self, ActsUnread)

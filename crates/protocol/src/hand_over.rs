@@ -9,6 +9,7 @@ use crate::message::{HandOverReason, Message};
 use crate::outbox::Purpose;
 use crate::primary::Phase;
 use crate::read::ReadLease;
+use crate::reconcile::Run;
 use netsy_api::ids::{LogIndex, NodeId, Term};
 
 /// A hand-over on request is given up after this, and the Primary goes on.
@@ -32,7 +33,7 @@ enum Step {
     Settling(Millis),
     /// The read lease is given up for ever (R9).
     Releasing,
-    /// The Elector was asked.
+    /// The election was requested.
     Asked,
 }
 
@@ -43,6 +44,8 @@ pub(crate) struct HandOver {
     /// An operator's wish.
     wished: bool,
     stopping: bool,
+    /// The successor runs the election itself, while the last chunk is uploaded.
+    pub(crate) direct: bool,
     pub(crate) paused: bool,
     paused_at: Millis,
     since: Millis,
@@ -127,6 +130,7 @@ impl Engine {
             to,
             wished: false,
             stopping,
+            direct: false,
             paused: false,
             paused_at: self.now,
             since: self.now,
@@ -162,7 +166,7 @@ impl Engine {
     pub(crate) fn hand_over_may_go_on(&mut self) {
         let (now, end) = (self.now, self.log.end().last_index);
         let committed = self.committed();
-        let failing = self.store.is_failing();
+        let (failing, has_level_2, is_bound) = (self.store.is_failing(), self.has_level_2(), self.is_bound());
         let Some(hand_over) = &mut self.lifecycle.hand_over else { return };
         let Some(primary) = &mut self.primary else { return };
         let held = primary.streams.values().filter(|r| r.process.node_id == hand_over.to).map(|r| r.held).max();
@@ -181,10 +185,12 @@ impl Engine {
             Step::Settling(since) => {
                 let over = now.saturating_sub(since) >= FLUSH_MAX;
                 let settled = committed >= end && held.is_some_and(|held| held >= end);
-                if !settled || primary.uploaded < end && !over {
+                let leased = primary.manifest.rule().election == 0 && self.config.settings.read_lease > 0;
+                // Releasing the lease changes the manifest, from which the successor would swap.
+                hand_over.direct = has_level_2 && !leased;
+                if !settled || primary.uploaded < end && !over && !hand_over.direct {
                     return;
                 }
-                let leased = primary.manifest.rule().election == 0 && self.config.settings.read_lease > 0;
                 if leased && primary.manifest.released != Some(self.config.me.session) {
                     hand_over.step = Step::Releasing;
                     primary.lease = ReadLease::new(0);
@@ -205,14 +211,27 @@ impl Engine {
                 if now < hand_over.repeat_at {
                     return;
                 }
-                hand_over.repeat_at = now + REPEAT;
-                let (term, to) = (primary.term, Some(hand_over.to.clone()));
-                if let Some(elector) = self.failover.lock.elector().cloned() {
-                    let reason = HandOverReason::Planned;
-                    self.outbox.send(&elector, Message::HandOver { term, to, reason });
+                let is_repeat = std::mem::replace(&mut hand_over.repeat_at, now + REPEAT) > hand_over.since;
+                let successor = hand_over.direct.then(|| hand_over.to.clone());
+                // The Elector is the fallback for a successor that has not begun.
+                let asks_elector = !hand_over.direct || is_repeat && !is_bound;
+                let elector = self.failover.lock.elector().filter(|_| asks_elector).cloned();
+                for node in successor.into_iter().chain(elector) {
+                    let (term, to, reason) = (primary.term, Some(hand_over.to.clone()), HandOverReason::Planned);
+                    self.outbox.send(&node, Message::HandOver { term, to, reason });
                 }
             }
         }
+    }
+
+    /// The Primary whose leadership this node is taking over by an election of its own, and the end of the log that it
+    /// is uploading.
+    pub fn transfer_source(&self) -> Option<(NodeId, Run)> {
+        let source = self.failover.election.as_ref()?.transfer_source(&self.config.me.node_id)?;
+        Some((
+            source.node_id.clone(),
+            Run { term: self.manifest.latest()?.term, last_index: self.log.end().last_index },
+        ))
     }
 
     /// This process is no Primary any more: whatever was planned is done.

@@ -12,6 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// After a Primary was spared, it is looked at again after this, the next times later: a voter that said that it hears
 /// it may not have noticed yet that it is gone.
 const SPARED_FIRST: Millis = 100;
+/// How long the Elector leaves another node's election alone.
+const OTHER_ELECTION_WAIT: Millis = 500;
 /// How long the voters are waited for when they are asked whether they hear the Primary.
 const HEARS_WAIT: Millis = 200;
 /// A Primary that was elected and does not take over is replaced after this.
@@ -91,6 +93,12 @@ impl Peers {
         self.quiet_until = until;
     }
 
+    /// Another node is running an election, or has just won one. Its promises are no reason to start a second.
+    pub(crate) fn yield_to_other_election(&mut self, now: Millis) {
+        self.suspicion = None;
+        self.quiet_until = self.quiet_until.max(now + OTHER_ELECTION_WAIT);
+    }
+
     pub(crate) fn elected(&mut self, now: Millis) {
         self.suspicion = None;
         self.elected_at = now;
@@ -131,6 +139,7 @@ impl Engine {
 
     pub(crate) fn on_peer_down(&mut self, node: NodeId) {
         self.failover.peers.down.insert(node);
+        self.steadiness.disturb(self.now);
         self.tick_lock();
         self.tick_health();
     }

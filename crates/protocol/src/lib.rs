@@ -44,6 +44,7 @@ pub mod reconcile;
 mod registry;
 mod snapshots;
 pub mod status;
+mod steady;
 mod store_health;
 mod streams;
 mod take_over;

@@ -14,6 +14,12 @@ use std::collections::BTreeSet;
 /// How often the holder renews the lock: less than once a second, which is what Google Cloud Storage takes of one object.
 /// With a call's time on top it has to stay below [`STOOD_STILL`].
 const RENEW: Millis = 1_100;
+/// How much later a steady cluster renews the lock, and other nodes read it.
+const STEADY_DELAY: Millis = 300_000;
+/// How often a steady holder without peers reads the lock, to notice a challenge.
+const READ_ALONE: Millis = 1_000;
+/// Time for the holder to renew the lock once it has read a challenge, and for the challenger to read the renewal.
+const CHALLENGE_RESPONSE: Millis = 1_500;
 /// Minimum spacing of writes to one object on Google Cloud Storage and Cloudflare R2.
 const WRITE_INTERVAL: Millis = 1_000;
 /// How often others read it; more often while the holder is missed.
@@ -27,6 +33,15 @@ const TAKE_AGAIN: Millis = 300;
 const RANK: Millis = 150;
 /// Votes on whether the holder is gone are asked for anew after this.
 const ASK_AGAIN: Millis = 100;
+
+/// What a node that does not hold the lock may do about it.
+#[derive(PartialEq, Eq)]
+enum Claim {
+    None,
+    /// Make the holder of this lock prove that it is alive.
+    Challenge(ElectorLock),
+    Take,
+}
 
 /// What a node knows of the lock.
 #[derive(Clone, Debug)]
@@ -54,6 +69,8 @@ pub(crate) struct Lock {
     heard: Option<(ProcessId, u64, Millis)>,
     resigned: Option<Session>,
     missed_since: Option<Millis>,
+    /// When this node last challenged the holder: it rewrote the lock unchanged but for the nonce.
+    challenged_at: Option<Millis>,
     query: u64,
     query_at: Millis,
     gone: BTreeSet<NodeId>,
@@ -80,6 +97,7 @@ impl Lock {
             heard: None,
             resigned: None,
             missed_since: None,
+            challenged_at: None,
             query: 0,
             query_at: 0,
             gone: BTreeSet::new(),
@@ -134,6 +152,9 @@ impl Engine {
     pub(crate) fn tick_lock(&mut self) {
         let now = self.now;
         let swapping = self.outbox.in_flight(|p| matches!(p, Purpose::LockSwap(_)));
+        let reading = self.outbox.in_flight(|p| matches!(p, Purpose::LockRead));
+        let is_steady = self.steadiness.is_steady(now);
+        let delay = if is_steady { STEADY_DELAY } else { 0 };
         if self.failover.lock.held {
             if now.saturating_sub(self.failover.lock.renewed_done) > self.config.settings.leader_timeout {
                 return self.failover.lose_lock(&mut self.outbox);
@@ -141,54 +162,76 @@ impl Engine {
             if self.lifecycle.is_finishing() && self.failover.election.is_none() {
                 return; // It has resigned: whoever did not hear that misses it.
             }
-            if now >= self.failover.lock.next_renew && !swapping {
-                self.swap_lock();
+            if !swapping && !(is_steady && reading) {
+                if now >= self.failover.lock.next_renew + delay {
+                    self.swap_lock();
+                } else if is_steady && now >= self.failover.lock.next_read {
+                    self.failover.lock.next_read = now + self.holder_read_interval(self.nodes.running().count() <= 1);
+                    self.outbox.store(Purpose::LockRead, StoreCall::ReadLock);
+                }
             }
             if now >= self.failover.lock.next_beat {
                 self.beat_nodes();
             }
             return;
         }
-        if now >= self.failover.lock.next_read && !self.outbox.in_flight(|p| matches!(p, Purpose::LockRead)) {
+        // A takeover swaps from the known lock, so a renewal that a heartbeat reports is read even in a steady cluster.
+        let (known, heard) = (&self.failover.lock.known, &self.failover.lock.heard);
+        let is_current =
+            known.as_ref().zip(heard.as_ref()).is_some_and(|(known, (_, counter, _))| known.counter == *counter);
+        if now >= self.failover.lock.next_read + if is_current { delay } else { 0 } && !reading {
             let missed = self.failover.lock.missed_since.is_some() || self.failover.lock.known.is_none();
             self.failover.lock.next_read = now + if missed { READ_MISSED } else { READ };
             self.outbox.store(Purpose::LockRead, StoreCall::ReadLock);
         }
-        if !swapping && self.may_take_lock() && now >= self.failover.lock.take_at {
-            self.swap_lock();
+        if swapping {
+            return;
+        }
+        match self.claim_on_lock() {
+            Claim::Take if now >= self.failover.lock.take_at => self.swap_lock(),
+            Claim::Challenge(lock) if now >= self.failover.lock.take_at => {
+                let nonce = self.random.nonce();
+                self.write_lock(ElectorLock { nonce, ..lock });
+            }
+            _ => {}
         }
     }
 
-    fn may_take_lock(&mut self) -> bool {
+    /// How often a steady holder reads the lock. A node may take it soon if that node and the holder are the only ones.
+    fn holder_read_interval(&self, is_alone: bool) -> Millis {
+        if is_alone { READ_ALONE } else { self.config.settings.leader_timeout / 2 }
+    }
+
+    fn claim_on_lock(&mut self) -> Claim {
         if self.lifecycle.is_finishing() {
-            return false; // It would elect nobody.
+            return Claim::None; // It would elect nobody.
         }
         let now = self.now;
-        let Some(lock) = self.failover.lock.known.clone() else { return self.failover.lock.absent };
+        let Some(lock) = self.failover.lock.known.clone() else {
+            return if self.failover.lock.absent { Claim::Take } else { Claim::None };
+        };
         // At once: an earlier process of this node, one that stopped gracefully, one that resigned.
         let stopped = self.nodes.is_stopped(&lock.node_id);
         if lock.node_id == self.config.me.node_id || stopped || self.failover.lock.resigned == Some(lock.session) {
-            return true;
+            return Claim::Take;
         }
         if !self.failover.elector_is_gone(self.now, lock.session, &self.config) {
             self.failover.lock.missed_since = None;
             self.failover.lock.gone.clear();
-            return false;
+            return Claim::None;
         }
+        self.steadiness.disturb(now);
         if self.failover.lock.missed_since.is_none() {
             // Who has stopped lately is not asked, and counts no more.
             self.nodes.refresh_soon(now);
         }
         let since = *self.failover.lock.missed_since.get_or_insert(now);
         self.failover.lock.next_read = self.failover.lock.next_read.min(now + READ_MISSED);
-        let stood_still = self.failover.lock.read_at.saturating_sub(self.failover.lock.moved_at);
-        if stood_still >= self.config.settings.leader_timeout {
-            return true;
-        }
         // The other registered nodes, this one among them.
         let others: Vec<NodeId> = self.nodes.running().filter(|n| **n != lock.node_id).cloned().collect();
-        if others.len() <= 1 {
-            return stood_still >= STOOD_STILL;
+        let by_timeout = self.claim_by_timeout(&lock, since, others.len() <= 1);
+        if others.len() <= 1 || by_timeout == Claim::Take {
+            return by_timeout;
         }
         if self.failover.lock.query_at == 0 || now.saturating_sub(self.failover.lock.query_at) >= ASK_AGAIN {
             self.failover.lock.query_at = now;
@@ -206,7 +249,34 @@ impl Engine {
         let last = |n: &NodeId| primary == Some(n) || *n == self.config.me.node_id && self.lifecycle.is_stopping();
         let mine = (last(&self.config.me.node_id), &self.config.me.node_id);
         let before = others.iter().filter(|n| !self.failover.peers.is_down(n) && (last(n), *n) < mine).count() as u64;
-        agree * 2 > others.len() && now.saturating_sub(since) >= before * RANK
+        match agree * 2 > others.len() {
+            true if now.saturating_sub(since) >= before * RANK => Claim::Take,
+            true => Claim::None,
+            false => by_timeout,
+        }
+    }
+
+    /// What follows from how long `lock` has not been renewed. This node has missed its holder since `missed_since`.
+    fn claim_by_timeout(&self, lock: &ElectorLock, missed_since: Millis, is_only_other: bool) -> Claim {
+        let state = &self.failover.lock;
+        let timeout = if is_only_other { STOOD_STILL } else { self.config.settings.leader_timeout };
+        let unchanged_since = |since: Millis| state.read_at.saturating_sub(state.moved_at.max(since));
+        let take_if = |expired| if expired { Claim::Take } else { Claim::None };
+        let Some(steady_after) = self.steadiness.after else { return take_if(unchanged_since(0) >= timeout) };
+        // A holder that sent this node heartbeats misses it too, and so has been renewing the lock since then.
+        let heard = state.heard.as_ref().filter(|(process, ..)| process.session == lock.session);
+        if heard.is_some_and(|(.., at)| self.now.saturating_sub(*at) < steady_after / 2) {
+            return take_if(unchanged_since(missed_since) >= timeout);
+        }
+        // Any other holder may be steady, and must be told through the lock itself.
+        match state.challenged_at.filter(|at| *at >= state.moved_at) {
+            Some(at) => take_if(
+                unchanged_since(0) >= timeout
+                    && unchanged_since(at) >= self.holder_read_interval(is_only_other) + CHALLENGE_RESPONSE,
+            ),
+            None if unchanged_since(0) >= STOOD_STILL => Claim::Challenge(lock.clone()),
+            None => Claim::None,
+        }
     }
 
     fn swap_lock(&mut self) {
@@ -220,6 +290,10 @@ impl Engine {
             nonce: self.random.nonce(),
         };
         self.failover.lock.swap_nonce = Some(lock.nonce);
+        self.write_lock(lock);
+    }
+
+    fn write_lock(&mut self, lock: ElectorLock) {
         let expected = self.failover.lock.known.as_ref().map(|lock| lock.nonce);
         let what = StoreCall::SwapLock { expected, lock: Box::new(lock.clone()) };
         self.outbox.store(Purpose::LockSwap(Box::new(lock)), what);
@@ -227,6 +301,7 @@ impl Engine {
 
     /// Renews the lock now: before a Primary is deposed (section 4).
     pub(crate) fn renew_lock(&mut self) {
+        self.steadiness.disturb(self.now);
         if !self.failover.lock.written_since(self.now) {
             self.failover.lock.next_renew = self.now;
             self.tick_lock();
@@ -235,6 +310,7 @@ impl Engine {
 
     pub(crate) fn on_lock_swap(&mut self, lock: ElectorLock, result: StoreResult) {
         if result != StoreResult::Done {
+            self.steadiness.disturb(self.now);
             // Lost, or unknown: a read tells.
             self.failover.lock.next_read = self.now;
             if result != StoreResult::Lost {
@@ -246,8 +322,13 @@ impl Engine {
             return;
         }
         self.failover.lock.overtaken = self.outbox.in_flight(|p| matches!(p, Purpose::LockRead));
+        let is_challenge = lock.session != self.config.me.session;
         self.failover.lock.known = Some(lock);
-        self.hold_lock(true);
+        if is_challenge {
+            self.failover.lock.challenged_at = Some(self.now);
+        } else {
+            self.hold_lock(true);
+        }
     }
 
     /// The lock names this process; `renewed`: by what the last swap wrote.
@@ -306,6 +387,10 @@ impl Engine {
                 // A swap that failed leaves the lock as it was: who cannot write could not finish an election.
                 let renewed = self.failover.lock.swap_nonce == Some(lock.nonce);
                 self.failover.lock.known = Some(lock);
+                if other || mine && !renewed {
+                    // Another holder, a challenge, or a renewal that failed.
+                    self.steadiness.disturb(self.now);
+                }
                 if mine && !renewed && !self.failover.lock.held {
                     // It was given up, as it could not be renewed: only a swap that succeeds takes it back.
                     self.tick_lock();
@@ -376,6 +461,7 @@ impl Engine {
         self.failover.lock.missed_since = None;
         self.failover.lock.gone.clear();
         if changed {
+            self.steadiness.disturb(self.now);
             self.failover.lock.next_read = self.now;
         }
         self.failover.quorum_lost = beat.quorum_lost;

@@ -130,8 +130,14 @@ impl Engine {
     /// Acts on a manifest that this process read, or wrote with a certain outcome (R1).
     pub(crate) fn observe_manifest(&mut self, manifest: Manifest) {
         let (term, primary) = (manifest.term, manifest.primary.clone());
+        let is_new_term = self.manifest.latest().is_some_and(|known| known.term < term);
         if !self.manifest.update(self.now, manifest, &self.config.settings, &mut self.outbox) {
             return;
+        }
+        if is_new_term {
+            // Whoever elected this Primary, it gets its time to take over.
+            self.failover.peers.elected(self.now);
+            self.failover.peers.quiet(self.now);
         }
         if self.primary.as_ref().is_some_and(|p| p.term < term) {
             self.step_down();

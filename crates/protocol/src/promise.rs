@@ -63,6 +63,9 @@ impl Engine {
             return self.outbox.send(&from, Message::PromiseRefused { election, promised });
         }
         let early = mutant!(self, PromiseBeforeSync).then(|| self.log.durable_end());
+        if from != self.config.me.node_id && term > self.log.promised() {
+            self.failover.peers.yield_to_other_election(self.now);
+        }
         self.raise_promise(term);
         self.failover.promise_answers.retain(|a| a.to != from || a.election != election);
         if self.failover.promise_answers.len() >= ANSWERS_MAX {

@@ -10,6 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const REFRESH_INTERVAL: Millis = 30_000;
 const REFRESH_INTERVAL_ELECTOR: Millis = 10_000;
+/// Added to the intervals while the cluster is steady.
+const STEADY_DELAY: Millis = 270_000;
+const STEADY_DELAY_ELECTOR: Millis = 110_000;
 const REFRESH_RETRY: Millis = 1_000;
 
 pub(crate) struct Registry {
@@ -19,6 +22,9 @@ pub(crate) struct Registry {
     /// Learners that are not promoted when they catch up.
     held_learners: BTreeSet<NodeId>,
     next_refresh: Millis,
+    /// The next refresh is due on time even if the cluster is steady.
+    urgent: bool,
+    version: u64,
 }
 
 impl Registry {
@@ -27,7 +33,14 @@ impl Registry {
         let own = RegisteredNode { node_id, incarnation, stopped: false, address: address.to_string() };
         let mut nodes: BTreeMap<_, _> = registered.into_iter().map(|n| (n.node_id.clone(), n)).collect();
         nodes.insert(me.node_id.clone(), own);
-        Self { me: me.node_id.clone(), nodes, held_learners: BTreeSet::new(), next_refresh: now }
+        Self {
+            me: me.node_id.clone(),
+            nodes,
+            held_learners: BTreeSet::new(),
+            next_refresh: now,
+            urgent: true,
+            version: 0,
+        }
     }
 
     pub(crate) fn get(&self, node: &NodeId) -> Option<&RegisteredNode> {
@@ -45,6 +58,11 @@ impl Registry {
 
     pub(crate) fn is_stopped(&self, node: &NodeId) -> bool {
         self.get(node).is_some_and(|node| node.stopped)
+    }
+
+    /// Increases when a node is added or its entry is replaced.
+    pub(crate) fn version(&self) -> u64 {
+        self.version
     }
 
     pub(crate) fn has_peers(&self) -> bool {
@@ -66,6 +84,7 @@ impl Registry {
             }
         }
         if changed {
+            self.version += 1;
             self.publish(outbox);
         }
     }
@@ -104,12 +123,18 @@ impl Registry {
 
     /// Makes the next tick list the registrations.
     pub(crate) fn refresh_soon(&mut self, now: Millis) {
-        self.next_refresh = now;
+        (self.next_refresh, self.urgent) = (now, true);
     }
 
-    pub(crate) fn tick(&mut self, now: Millis, is_elector: bool, outbox: &mut Outbox) {
-        if now >= self.next_refresh && !outbox.in_flight(|p| matches!(p, Purpose::Nodes)) {
-            self.next_refresh = now + if is_elector { REFRESH_INTERVAL_ELECTOR } else { REFRESH_INTERVAL };
+    pub(crate) fn tick(&mut self, now: Millis, is_elector: bool, is_steady: bool, outbox: &mut Outbox) {
+        let (interval, delay) = if is_elector {
+            (REFRESH_INTERVAL_ELECTOR, STEADY_DELAY_ELECTOR)
+        } else {
+            (REFRESH_INTERVAL, STEADY_DELAY)
+        };
+        let due = self.next_refresh + if is_steady && !self.urgent { delay } else { 0 };
+        if now >= due && !outbox.in_flight(|p| matches!(p, Purpose::Nodes)) {
+            (self.next_refresh, self.urgent) = (now + interval, false);
             outbox.store(Purpose::Nodes, StoreCall::ListNodes);
         }
     }

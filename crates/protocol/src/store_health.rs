@@ -7,7 +7,7 @@ use crate::health::STORE_LOST;
 #[derive(Default)]
 pub(crate) struct StoreHealth {
     last_success: Option<Millis>,
-    /// Recent on a healthy Elector, which renews its lock every second.
+    /// Recent on a healthy Elector, unless the cluster is steady.
     last_write: Option<Millis>,
     failing_since: Option<Millis>,
     calls_failing_since: Option<Millis>,

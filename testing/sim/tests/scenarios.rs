@@ -534,7 +534,7 @@ fn a_late_first_manifest_replaces_none() {
 fn outage(faults: &[(u64, Fault)]) -> Finding {
     let mut all = vec![(3_000, Fault::MoveTo { node: 0 }), (6_000, Fault::StoreDown { length: 54_000 })];
     all.extend(faults);
-    clean(Scenario::scripted(1, 3, -1, 62_000, &all))
+    clean(Scenario::scripted(1, 3, -1, 68_000, &all))
 }
 
 fn puts_between(finding: &Finding, from: u64, to: u64) -> usize {

@@ -2,9 +2,11 @@
 //!
 //! Each part is offered to the engine, which decides what is stored and what is truncated.
 
+use super::last_chunk;
 use super::restore_sink::{Covers, EngineSink};
 use crate::cluster::Registry;
 use crate::cluster::convert::failed_call;
+use crate::cluster::peers::PeerLinks;
 use crate::error::StartError;
 use crate::host::{Host, failpoint};
 use crate::log::LocalLog;
@@ -14,11 +16,12 @@ use crate::telemetry::outage::Call;
 use crate::telemetry::{BucketHealth, settle};
 use crate::write::LogThread;
 use crate::write::queue::Payload;
-use netsy_api::ids::{ChunkSeq, LogIndex, Term};
+use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Term};
 use netsy_objects::low_priority::Awaited;
-use netsy_objects::object_log::{LogListing, LogPoint, NewChunk, ObjectLog};
+use netsy_objects::object_log::{ListedChunk, LogListing, LogPoint, NewChunk, ObjectLog};
 use netsy_objects::restore::{CaughtUp, catch_up, listed_after, restore};
 use netsy_protocol::event::{CallId, ChunkFact, LocalSeq, LogPiece, StoreResult};
+use netsy_protocol::reconcile::Run;
 use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -51,6 +54,7 @@ pub(crate) struct Loader {
     pub(crate) local: Arc<LocalLog>,
     pub(crate) log_thread: Arc<LogThread>,
     pub(crate) registry: Arc<Registry>,
+    pub(crate) peers: Arc<PeerLinks>,
     pub(crate) health: Arc<BucketHealth>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) data_dir: PathBuf,
@@ -111,8 +115,9 @@ impl Loader {
             .await?
     }
 
-    /// Prefetches the first LIST of a likely takeover (decision 0012).
-    pub(crate) fn list_ahead(self: &Arc<Self>) {
+    /// Prefetches the first LIST of a likely takeover (decision 0012). In a leadership transfer, `source` is the outgoing
+    /// Primary and the end of its log.
+    pub(crate) fn list_ahead(self: &Arc<Self>, source: Option<(NodeId, Run)>) {
         let (found, listing) = oneshot::channel();
         *self.progress.prefetch.lock() = Some(Prefetch { begun: Instant::now(), listing });
         let lister = self.clone();
@@ -122,7 +127,17 @@ impl Loader {
                 let after = listed_after(from.seq);
                 Ok(Some((after, lister.object_log.list_chunks(after).await?)))
             };
-            let listed: Result<_, StartError> = list.await;
+            let last_chunk = async {
+                let (primary, end) = source?;
+                last_chunk::request(&lister.peers, &primary, end).await
+            };
+            let (mut listed, last_chunk): (Result<_, StartError>, _) = futures::join!(list, last_chunk);
+            if let (Ok(Some((_, listing))), Some(last)) = (&mut listed, last_chunk) {
+                lister.local.observe_uploaded(last);
+                if listing.end().next() == last.seq {
+                    listing.chunks.push(ListedChunk { seq: last.seq, bytes: 0 });
+                }
+            }
             match listed {
                 // Sending fails if the takeover did not wait for it.
                 Ok(Some(listing)) => drop(found.send(listing)),
@@ -133,14 +148,13 @@ impl Loader {
         });
     }
 
-    /// The prefetched listing, if it is usable.
-    async fn take_prefetched(&self, from: ChunkSeq) -> Option<LogListing> {
+    /// The prefetched listing and the chunk after which it starts, unless it is stale.
+    async fn take_prefetched(&self) -> Option<(ChunkSeq, LogListing)> {
         let prefetch = self.progress.prefetch.lock().take()?;
         if prefetch.begun.elapsed() > PREFETCH_AGE_MAX {
             return None;
         }
-        let (after, listing) = tokio::time::timeout(PREFETCH_WAIT_MAX, prefetch.listing).await.ok()?.ok()?;
-        Some(listing).filter(|_| after <= listed_after(from))
+        tokio::time::timeout(PREFETCH_WAIT_MAX, prefetch.listing).await.ok()?.ok()
     }
 
     /// Reads what the local database lacks of the object log.
@@ -184,11 +198,13 @@ impl Loader {
         call: CallId,
         waiting: &mut Call<'_>,
     ) -> Result<LogPoint, StartError> {
+        // First, because it may advance the known point.
+        let prefetched = self.take_prefetched().await;
         // An empty database begins with the newest snapshot.
         let from = self.newest_known_point().await?.filter(|from| from.seq.0 > 0);
         if let Some(from) = from {
             let mut sink = EngineSink::new(self, driver, call, waiting);
-            let listed = self.take_prefetched(from.seq).await;
+            let listed = prefetched.filter(|(after, _)| *after <= listed_after(from.seq)).map(|(_, listing)| listing);
             // Resume from a snapshot only where both logs are known to match.
             match catch_up(&self.object_log, from, from.last_index, listed, &mut sink).await {
                 Ok(CaughtUp::End(point)) => {

@@ -2,6 +2,7 @@
 
 mod batching;
 pub(crate) mod chunk;
+pub(crate) mod last_chunk;
 pub(crate) mod loader;
 mod restore_sink;
 mod seal;

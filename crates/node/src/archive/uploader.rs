@@ -56,6 +56,8 @@ pub(crate) struct Uploader {
     pub(crate) metrics: Arc<Metrics>,
     /// A chunk is due when its oldest entry has this age.
     pub(crate) age_max: Duration,
+    /// Held from the start of a chunk until its outcome is known.
+    pub(crate) uploading: tokio::sync::Mutex<()>,
 }
 
 /// Why uploading ended.
@@ -166,6 +168,7 @@ impl Uploader {
             }
             tokio::time::sleep(GATE_PAUSE).await;
         }
+        let _uploading = self.uploading.lock().await;
         let mut request = self.health.log.call();
         let uploads = self.traced(primary, &next, entry_count, size);
         let (mut refusal_logged_at, mut refused_since) = (None::<Instant>, None::<Instant>);

@@ -27,7 +27,7 @@ impl Driver {
             Command::Nodes(nodes) => peers.set_nodes(nodes),
             Command::Store { call, what } => self.begin_call(call, what),
             Command::Abandon(call) => self.cancel_call(call),
-            Command::ListAhead => loader.list_ahead(),
+            Command::ListAhead => loader.list_ahead(self.query(|engine, _| engine.transfer_source())),
             Command::Follow { stream, primary, hello } => {
                 if let Some(this) = self.this.upgrade() {
                     streams.follow(stream, primary, *hello, this);

@@ -12,10 +12,12 @@ use crate::replication::StreamEvents;
 use crate::write::LogEvents;
 use crate::write::primary::Primary;
 use crate::write::queue::Payload;
+use bytes::Bytes;
 use netsy_api::ids::{LogIndex, Term};
 use netsy_api::log::Entry;
 use netsy_objects::manifest::Registration;
 use netsy_objects::object_log::LogPoint;
+use netsy_peer::ForwardReply;
 use netsy_protocol::engine::Creating;
 use netsy_protocol::engine::NotPrimary;
 use netsy_protocol::event::{CallId, Event, LocalSeq, LogPiece, StreamId};
@@ -126,6 +128,12 @@ impl StreamEvents for Driver {
 
     fn acting(&self) -> Option<Arc<Primary>> {
         self.role.acting()
+    }
+}
+
+impl Driver {
+    pub(crate) async fn serve_last_chunk(&self, request: Bytes) -> ForwardReply {
+        self.workers.uploader.serve_last_chunk(self, request).await
     }
 }
 

@@ -4,12 +4,17 @@ use super::Output;
 use crate::driver::Driver;
 use crate::host::clock::boot_millis;
 use netsy_api::ids::Revision;
+use netsy_objects::feature_level::FeatureLevel;
 use netsy_protocol::engine::Engine;
 use netsy_protocol::event::Event;
+use netsy_runtime::simulation::limit;
 use parking_lot::Mutex;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::Notify;
+
+/// Longer than the usual interval between listings of the nodes, so that every node lists them after the last change.
+const STEADY_AFTER_MS: u64 = 40_000;
 
 #[derive(Default)]
 pub(super) struct Timer {
@@ -62,7 +67,11 @@ impl Driver {
 
     fn tick(&self) {
         let (needs, task) = (self.watch_needs(), self.workers.log_thread.running_task());
+        let has_level_2 = self.context.registry.store.feature_level() > FeatureLevel::MIN;
         self.step(|engine, now| {
+            if has_level_2 {
+                engine.enable_level_2(limit(STEADY_AFTER_MS, 1_500));
+            }
             engine.handle(now, Event::DiskTask(task));
             self.report_watch_needs(&needs, engine, now);
             engine.handle(now, Event::Tick);

@@ -4,6 +4,7 @@ use super::admission::Admission;
 use crate::api::membership;
 use crate::api::status::primary_view;
 use crate::api::{Components, Node};
+use crate::archive::last_chunk;
 use crate::error::StartError;
 use crate::host::open_files::ConnectionCaps;
 use crate::integrity::digest;
@@ -96,6 +97,9 @@ impl Handler for PeerHandler {
         };
         if request.path == digest::PATH {
             return async move { node.integrity.serve(request).await }.boxed();
+        }
+        if request.path == last_chunk::PATH {
+            return async move { node.driver.serve_last_chunk(request.body).await }.boxed();
         }
         if request.path == primary_view::PATH {
             return primary_view::serve(node).boxed();

@@ -4,7 +4,7 @@ mod primary;
 mod replica;
 #[cfg(test)]
 mod tests;
-mod wire;
+pub(crate) mod wire;
 
 use crate::apply::AppliedState;
 use crate::cluster::peers::PeerLinks;

@@ -29,7 +29,7 @@ fn bad<T>(what: impl Into<String>) -> Result<T, Malformed> {
     Err(Malformed(what.into()))
 }
 
-fn point(p: &LogPoint) -> peer::LogPoint {
+pub(crate) fn point(p: &LogPoint) -> peer::LogPoint {
     peer::LogPoint {
         seq: p.seq.0,
         term: p.term.0,
@@ -40,7 +40,7 @@ fn point(p: &LogPoint) -> peer::LogPoint {
     }
 }
 
-fn from_point(p: Option<peer::LogPoint>) -> Result<Option<LogPoint>, Malformed> {
+pub(crate) fn from_point(p: Option<peer::LogPoint>) -> Result<Option<LogPoint>, Malformed> {
     let Some(p) = p else { return Ok(None) };
     Ok(Some(LogPoint {
         seq: ChunkSeq(number_from_wire("chunk number", p.seq)?),

@@ -21,6 +21,8 @@ use std::time::Duration;
 const INTERVAL_MIN: Duration = Duration::from_secs(5);
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
 const PERIODIC_BUDGET: ScrubBudget = ScrubBudget { objects: 32, bytes: 4 << 20, time: Duration::from_secs(60) };
+/// For a cluster that has uploaded nothing since the last check. Its listings still find every missing object.
+const IDLE_BUDGET: ScrubBudget = ScrubBudget { objects: 2, ..PERIODIC_BUDGET };
 /// Repairs per check. One can be overtaken by a replica's snapshot that reuses the damaged part.
 const REPAIRS_MAX: usize = 3;
 
@@ -96,11 +98,14 @@ impl BucketChecker {
         let checks = async {
             // The result of an earlier term may be days old.
             self.audit.status.lock().history_start = None;
-            let mut interval = INTERVAL_MIN;
+            let (mut interval, mut checked) = (INTERVAL_MIN, None);
             loop {
                 tokio::time::sleep(interval).await;
+                let uploaded = Some(self.local.uploaded());
+                let is_idle = std::mem::replace(&mut checked, uploaded) == uploaded && interval == INTERVAL_MAX;
                 interval = (interval * 2).min(INTERVAL_MAX);
-                if !matches!(self.check_and_repair(PERIODIC_BUDGET).await, Verdict::Intact { .. }) {
+                let verdict = self.check_and_repair(if is_idle { IDLE_BUDGET } else { PERIODIC_BUDGET }).await;
+                if !matches!(verdict, Verdict::Intact { .. }) {
                     self.metrics.background_failures.fetch_add(1, Ordering::Relaxed);
                 }
             }

@@ -49,7 +49,7 @@ fn compare(what: &str, said: Requests, before: Requests, after: Requests, second
         ("writes", said.writes * seconds, after.writes - before.writes),
         ("reads", said.reads * seconds, after.reads - before.reads),
     ] {
-        let bounds = said * 0.5..said * 1.25 + MORE_AT_MOST;
+        let bounds = (said * 0.5).floor()..said * 1.25 + MORE_AT_MOST;
         assert!(bounds.contains(&seen), "{what}: {seen} {kind} of objects in {seconds:.1} s, the page says {said:.1}");
     }
 }
@@ -60,8 +60,8 @@ async fn the_bucket_is_asked_as_often_as_the_page_says() {
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
     nodes.await_voters(1, 3).await;
-    // What a start asks for is over.
-    tokio::time::sleep(Duration::from_secs(5)).await;
+    // The cluster becomes steady 40 s after its last change.
+    tokio::time::sleep(Duration::from_secs(45)).await;
 
     let idle = said("| nodes, idle |", "| 3 |");
     let (began, before) = (Instant::now(), counted(&mut nodes).await);

@@ -39,6 +39,7 @@ struct Client {
 impl Client {
     async fn read<T: Send>(&self, op: &'static str, key: &str, read: impl Fn(&Store) -> T + Send) -> Result<T> {
         let world = &self.process.world;
+        world.journal.count(if op == "list" { "bucket LIST" } else { "bucket GET" });
         let deadline = world.now() + READ_RETRY_MS;
         while world.now() < deadline {
             let weather = world.weather();
@@ -62,6 +63,7 @@ impl Client {
         apply: impl FnOnce(&mut Store, &World, &str) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let (world, weather) = (&self.process.world, self.process.world.weather());
+        world.journal.count(if op == "delete" { "bucket DELETE" } else { "bucket PUT" });
         if self.is_cut() && world.chance(500) {
             sleep(5).await;
             return Err(StoreError::unavailable(op, key, "connection refused"));
