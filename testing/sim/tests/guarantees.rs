@@ -88,7 +88,7 @@ fn rows() -> Vec<Row> {
 
 /// Runs a row with a put through each node four times a second.
 fn see(row: &Row, quorum: i32) -> Finding {
-    let mut scenario = Scenario::scripted(31, row.nodes, quorum, END + 1_000, &[(4_000, Fault::MoveTo { node: 0 })]);
+    let mut scenario = Scenario::scripted(32, row.nodes, quorum, END + 1_000, &[(4_000, Fault::MoveTo { node: 0 })]);
     scenario.faults.extend(row.faults.iter().copied());
     scenario.think = 300;
     let put = |at: u64, node: usize| {

@@ -131,12 +131,6 @@ impl StreamEvents for Driver {
     }
 }
 
-impl Driver {
-    pub(crate) async fn serve_last_chunk(&self, request: Bytes) -> ForwardReply {
-        self.workers.uploader.serve_last_chunk(self, request).await
-    }
-}
-
 impl UploadEvents for Driver {
     fn may_start_chunk(&self, term: Term) -> bool {
         self.query(|engine, _| engine.may_start_chunk(term))
@@ -195,6 +189,10 @@ impl ControlEvents for Driver {
 }
 
 impl Driver {
+    pub(crate) async fn serve_last_chunk(&self, request: Bytes) -> ForwardReply {
+        self.workers.uploader.serve_last_chunk(self, request).await
+    }
+
     pub(super) fn uploads_ended(&self, primary: &Primary, end: UploadEnd) {
         match end {
             UploadEnd::Stopped => {}
