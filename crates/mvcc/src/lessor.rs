@@ -51,6 +51,8 @@ pub(crate) struct Lessor {
     revoked: BTreeMap<(LeaseId, LogIndex), Lease>,
     /// Up to where readers saw when this Primary last looked which leases are [over](Self::expired).
     looked: Option<LogIndex>,
+    /// The time of the latest check, and what readers saw when it began.
+    check: Option<(u64, LogIndex)>,
 }
 
 impl Lessor {
@@ -205,7 +207,7 @@ impl Lessor {
 
     /// Forgets all deadlines: this node is no Primary any more.
     pub(crate) fn forget_deadlines(&mut self) {
-        self.looked = None;
+        (self.looked, self.check) = (None, None);
         self.due.clear();
         self.checkpoint_due.clear();
         for lease in self.leases.values_mut().chain(self.revoked.values_mut()) {
@@ -215,16 +217,21 @@ impl Lessor {
 
     /// Up to `max` leases whose time is over, those that ended first first. Each is reported once, and again
     /// every three seconds while it is still there. Those that are [new](Self::is_new) have all their time again instead.
-    /// Readers see entries up to `visible`. Calls that reach `max` belong to the same check as the next one.
+    /// Readers see entries up to `visible`. Calls with the same `now_ms` form one check, which ends with a result
+    /// shorter than `max`.
     pub(crate) fn expired(&mut self, now_ms: u64, max: usize, visible: LogIndex) -> Vec<LeaseId> {
-        let ids: Vec<(u64, LeaseId)> =
-            self.due.iter().take_while(|(due, _)| *due <= now_ms).take(max).copied().collect();
+        // A grant that becomes visible later in this check is still new at the next one.
+        let (_, visible) = *self.check.insert(self.check.filter(|(at, _)| *at == now_ms).unwrap_or((now_ms, visible)));
         let again = now_ms.saturating_add(EXPIRE_RETRY_MS);
-        let is_last = ids.len() < max;
-        let mut over = Vec::with_capacity(ids.len());
-        for (due, id) in ids {
+        let (mut over, mut last) = (Vec::new(), None);
+        while over.len() < max {
+            // An extended lease is due again at once if the clock has saturated.
+            let Some((_, id)) = self.due.first().copied().filter(|next| next.0 <= now_ms && Some(*next) > last) else {
+                self.looked = Some(visible);
+                break;
+            };
+            last = self.due.pop_first();
             let is_new = self.is_new(id);
-            self.due.remove(&(due, id));
             let Some(lease) = self.leases.get_mut(&id) else { continue };
             if is_new {
                 let seconds = lease.ttl_seconds;
@@ -234,9 +241,6 @@ impl Lessor {
             lease.due_ms = Some(again);
             self.due.insert((again, id));
             over.push(id);
-        }
-        if is_last {
-            self.looked = Some(visible);
         }
         over
     }

@@ -319,6 +319,19 @@ fn a_lease_that_is_committed_after_its_time_does_not_end_behind_its_grant() {
 }
 
 #[test]
+fn a_long_expiry_check_neither_shortens_nor_prolongs_new_leases() {
+    let mut h = Harness::default();
+    h.write(grant(1, 2, 0)).unwrap();
+    assert_eq!(h.store.lease_expired(0, 1), []);
+    assert_eq!(h.store.lease_expired(2_000, 1), [LeaseId(1)]);
+    // These commit in the middle of that check, after their TTL.
+    (2..=4).for_each(|id| _ = h.write(grant(id, 2, 2_100)).unwrap());
+    assert_eq!(h.store.lease_expired(2_000, 1), []);
+    assert_eq!(h.store.lease_expired(4_500, 1), [], "they get their TTL again, more of them than the batch size");
+    assert_eq!(h.store.lease_expired(6_500, 9), [1, 2, 3, 4].map(LeaseId));
+}
+
+#[test]
 fn a_lease_that_was_renewed_before_its_checkpoint_was_written_has_all_its_time() {
     let mut h = Harness::default();
     h.write(grant(1, 1_000, 0)).unwrap();

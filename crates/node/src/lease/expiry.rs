@@ -18,9 +18,8 @@ impl Leases {
     /// Revokes expired leases and checkpoints the remaining time of long ones, while this node is Primary.
     pub(crate) async fn run(&self, primary: &Primary) {
         loop {
-            let now = boot_millis();
-            self.checkpoint_due(primary, now).await;
-            self.revoke_expired(primary, now).await;
+            self.checkpoint_due(primary, boot_millis()).await;
+            self.revoke_expired(primary, boot_millis()).await;
             tokio::select! {
                 biased;
                 () = primary.ended() => return,
