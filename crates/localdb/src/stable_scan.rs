@@ -61,25 +61,27 @@ impl Readers {
         self.shared().scans.lock().iter().any(|scan| scan.strong_count() > 0)
     }
 
-    /// Keeps these rows for the running scans; they may be deleted afterwards. If that fails, as on a full disk, the scan
-    /// fails instead of the deletion.
-    pub fn preserve(&self, positions: &[Position]) {
+    /// Keeps these rows for the running scans; they may be deleted afterwards. If that fails, or without `has_space` on the
+    /// disk, a scan that needs them fails instead of the deletion.
+    pub fn preserve(&self, positions: &[Position], has_space: bool) {
         let scans: Vec<_> = self.shared().scans.lock().iter().filter_map(std::sync::Weak::upgrade).collect();
         for scan in scans {
             let mut progress = scan.progress.lock();
             let Progress { after, scratch: Ok(scratch) } = &mut *progress else { continue };
             let mut ahead: Vec<_> = positions.iter().copied().filter(|at| *at > *after && *at <= scan.last).collect();
             ahead.sort_unstable();
-            if let Err(error) = self.copy_rows(&ahead, scratch) {
+            if ahead.is_empty() {
+                continue;
+            }
+            if !has_space {
+                progress.scratch = Err("the disk has no space for copies of compacted rows".to_owned());
+            } else if let Err(error) = self.copy_rows(&ahead, scratch) {
                 progress.scratch = Err(error.to_string());
             }
         }
     }
 
     fn copy_rows(&self, positions: &[Position], scratch: &mut Option<Scratch>) -> Result<(), Error> {
-        if positions.is_empty() {
-            return Ok(());
-        }
         let Scratch { conn, path } = match scratch {
             Some(scratch) => scratch,
             none => {
@@ -197,8 +199,8 @@ mod tests {
         let mut scanned = scan.next_rows(7, usize::MAX).expect("rows");
         // Behind the scan, ahead of it, its last row, and past its end. Row 20 is copied but stays.
         let delete: Vec<_> = [3, 8, 90, 95].into_iter().chain(30..70).map(Position).collect();
-        readers.preserve(&[Position(20)]);
-        readers.preserve(&delete);
+        readers.preserve(&[Position(20)], true);
+        readers.preserve(&delete, true);
         writer.commit(&Batch { delete: &delete, ..Batch::default() }).expect("delete");
         loop {
             let rows = scan.next_rows(7, usize::MAX).expect("rows");
@@ -213,5 +215,8 @@ mod tests {
         let before = files();
         drop(scan);
         assert_eq!((files(), readers.has_stable_scans()), (before - 1, false));
+        let scan = readers.begin_stable_scan(Position(91));
+        readers.preserve(&[Position(20)], false);
+        assert!(scan.next_rows(7, usize::MAX).is_err(), "a row may be missing");
     }
 }

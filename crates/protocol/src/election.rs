@@ -587,6 +587,7 @@ impl Engine {
             return;
         }
         // A steady Elector has not written lately. It has by the time that the request is repeated.
+        let is_write_expected = self.failover.lock.held && !self.steadiness.is_steady(self.now);
         self.steadiness.disturb(self.now);
         let Some(manifest) = self.manifest.latest() else { return };
         if manifest.term < term {
@@ -599,7 +600,7 @@ impl Engine {
         let fresh = |age: Option<u64>| age.is_some_and(|age| age <= crate::health::STORE_LOST);
         let writes = self.store.wrote_recently(self.now);
         match reason {
-            HandOverReason::Planned if writes || is_successor && !self.store.is_failing() => {
+            HandOverReason::Planned if writes || is_successor && !is_write_expected && !self.store.is_failing() => {
                 self.start_election("the Primary is transferring leadership", to, Some(from));
                 if is_successor {
                     self.outbox.push(Command::ListAhead);

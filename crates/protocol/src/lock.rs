@@ -162,7 +162,7 @@ impl Engine {
             if self.lifecycle.is_finishing() && self.failover.election.is_none() {
                 return; // It has resigned: whoever did not hear that misses it.
             }
-            if !swapping && !(is_steady && reading) {
+            if !(swapping || is_steady && reading) {
                 if now >= self.failover.lock.next_renew + delay {
                     self.swap_lock();
                 } else if is_steady && now >= self.failover.lock.next_read {
@@ -263,18 +263,20 @@ impl Engine {
         let unchanged_since = |since: Millis| state.read_at.saturating_sub(state.moved_at.max(since));
         let take_if = |expired| if expired { Claim::Take } else { Claim::None };
         let Some(steady_after) = self.steadiness.after else { return take_if(unchanged_since(0) >= timeout) };
-        // A holder that sent this node heartbeats misses it too, and so has been renewing the lock since then.
         let heard = state.heard.as_ref().filter(|(process, ..)| process.session == lock.session);
-        if heard.is_some_and(|(.., at)| self.now.saturating_sub(*at) < steady_after / 2) {
-            return take_if(unchanged_since(missed_since) >= timeout);
+        let was_heard = heard.is_some_and(|(.., at)| self.now.saturating_sub(*at) < steady_after / 2);
+        let unchanged = unchanged_since(if was_heard { missed_since } else { 0 });
+        if was_heard && is_only_other {
+            // The holder misses this node too, and so has been renewing the lock since then.
+            return take_if(unchanged >= timeout);
         }
-        // Any other holder may be steady, and must be told through the lock itself.
+        // The holder may be steady, and must be told through the lock itself.
         match state.challenged_at.filter(|at| *at >= state.moved_at) {
             Some(at) => take_if(
-                unchanged_since(0) >= timeout
+                unchanged >= timeout
                     && unchanged_since(at) >= self.holder_read_interval(is_only_other) + CHALLENGE_RESPONSE,
             ),
-            None if unchanged_since(0) >= STOOD_STILL => Claim::Challenge(lock.clone()),
+            None if unchanged >= STOOD_STILL => Claim::Challenge(lock.clone()),
             None => Claim::None,
         }
     }

@@ -4,6 +4,7 @@
 
 use crate::config::Millis;
 use crate::engine::Engine;
+use crate::health::STORE_LOST;
 use crate::message::NodeReport;
 use netsy_api::ids::NodeId;
 
@@ -37,6 +38,11 @@ impl Engine {
         self.steadiness.after = Some(steady_after);
     }
 
+    /// The driver could not read the registrations, so the engine does, with retries.
+    pub fn list_nodes_soon(&mut self, now: Millis) {
+        self.nodes.refresh_soon(now);
+    }
+
     pub(crate) fn has_level_2(&self) -> bool {
         self.steadiness.after.is_some()
     }
@@ -53,7 +59,8 @@ impl Engine {
         let (peers, me) = (&self.failover.peers, &self.config.me.node_id);
         let reports_well = |(report, at): &(NodeReport, Millis)| {
             let has_role = report.hears == Some(manifest.term) || report.leads == Some((manifest.term, true));
-            has_role && !report.stopping && self.now.saturating_sub(*at) <= self.config.silence()
+            let reaches_store = report.store_age.is_some_and(|age| age <= 2 * STORE_LOST);
+            has_role && reaches_store && !report.stopping && self.now.saturating_sub(*at) <= self.config.silence()
         };
         // Only the Elector gets reports.
         let is_well = |node: &NodeId| {

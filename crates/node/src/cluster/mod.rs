@@ -83,7 +83,7 @@ impl Registry {
         known.unwrap_or_else(|| usual_member_id(&self.identity.cluster_name, node_id))
     }
 
-    /// The registrations last read. The engine reads them at least every 30 seconds.
+    /// The registrations last read. The engine reads them at least every five minutes.
     pub(crate) fn registrations(&self) -> Arc<Vec<Registration>> {
         self.registrations.lock().known.clone()
     }

@@ -26,6 +26,8 @@ const DELETE_ROWS: (usize, usize) = (50, 500);
 const DELETE_TIME: Duration = Duration::from_millis(500);
 /// Pause while a long read pins the rows to be removed.
 const PIN_PAUSE: Duration = Duration::from_millis(20);
+/// Free space that copies of rows for a scan leave to the database, or a twentieth of a smaller disk.
+const FREE_BYTES_MIN: u64 = 256 << 20;
 /// Pause between batches.
 const DELETE_PAUSE: Duration = Duration::from_millis(2);
 
@@ -154,7 +156,10 @@ impl RowDeleter {
             rest = later;
             if self.local.readers.has_stable_scans() {
                 let (readers, rows) = (self.local.readers.clone(), rows.to_vec());
-                blocking(move || readers.preserve(&rows)).await.map_err(|e| e.to_string())?;
+                let [size, free] =
+                    [&self.metrics.disk_bytes, &self.metrics.disk_bytes_available].map(|n| n.load(Ordering::Relaxed));
+                let has_space = free >= (size / 20).min(FREE_BYTES_MIN);
+                blocking(move || readers.preserve(&rows, has_space)).await.map_err(|e| e.to_string())?;
             }
             failpoint::hit("compaction.before-delete");
             loop {

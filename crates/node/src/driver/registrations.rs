@@ -46,6 +46,7 @@ impl Driver {
                     "could not read node registrations; using the cached list"
                 );
                 registry.registrations_unavailable(Instant::now());
+                self.step(|engine, now| engine.list_nodes_soon(now));
             }
         }
         registry.registrations()
