@@ -199,7 +199,10 @@ impl Engine {
 
     /// How often a steady holder reads the lock. A node may take it soon if that node and the holder are the only ones.
     fn holder_read_interval(&self, is_alone: bool) -> Millis {
-        if is_alone { READ_ALONE } else { self.config.settings.leader_timeout / 2 }
+        let timeout = self.config.settings.leader_timeout;
+        // Often enough that a challenge does not delay a takeover after `leader_timeout`.
+        let longest = timeout.saturating_sub(STOOD_STILL + CHALLENGE_RESPONSE + 2 * READ_MISSED).min(timeout / 2);
+        if is_alone { READ_ALONE } else { longest.max(READ_ALONE) }
     }
 
     fn claim_on_lock(&mut self) -> Claim {

@@ -330,7 +330,9 @@ const ELECTION_ENDS: [(ElectionEnd, &str); 4] = [
 
 fn elections(metrics: &Metrics, figures: &Figures, page: &mut Page) {
     let (elections, elector) = (&metrics.elections, figures.elector);
-    let ends = || ELECTION_ENDS.into_iter().filter(move |_| elector.is_some());
+    // A successor runs the election of a leadership transfer without being the Elector.
+    let elects = elector.is_some() || ELECTION_ENDS.iter().any(|(end, _)| elections.ended(*end).count() > 0);
+    let ends = || ELECTION_ENDS.into_iter().filter(move |_| elects);
     let name = "netsy_elector_primary_elections_total";
     page.head(MetricType::COUNTER, name, "Finished Primary elections.");
     for (end, label) in ends() {
@@ -344,7 +346,7 @@ fn elections(metrics: &Metrics, figures: &Figures, page: &mut Page) {
     let name = "netsy_elector_primary_election_contacts_total";
     page.head(MetricType::COUNTER, name, "Promise requests sent to nodes.");
     let contacts = [("success", &elections.promised), ("refused", &elections.refused), ("failure", &elections.silent)];
-    for (label, count) in contacts.into_iter().filter(|_| elector.is_some()) {
+    for (label, count) in contacts.into_iter().filter(|_| elects) {
         page.sample(&[("result", label)], count.load(Ordering::Relaxed));
     }
     let name = "netsy_elector_auto_deregistrations_total";

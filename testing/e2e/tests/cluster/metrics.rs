@@ -98,7 +98,8 @@ async fn each_node_says_what_its_role_has_to_say() {
         let found = figures(nodes.node(number)).await;
         electors += usize::from(found.get("netsy_state_elector{state=\"leader\"}") == Some(&1.0));
         let is_elector = found.get("netsy_elector_registered_nodes") == Some(&3.0);
-        assert_eq!(is_elector, found.keys().any(|series| series.starts_with("netsy_elector_")), "n{number}");
+        let is_of_elector = |series: &String| series.starts_with("netsy_elector_") && !series.contains("_election");
+        assert_eq!(is_elector, found.keys().any(is_of_elector), "n{number}");
         seen.extend(found.into_keys().filter_map(|series| Some(series.split('{').next()?.to_owned())));
     }
     assert_eq!(electors, 1);
@@ -155,7 +156,7 @@ async fn each_node_says_what_its_role_has_to_say() {
     .await;
     let bytes = found.get(&format!("netsy_primary_replica_lag_bytes{{node_id=\"n{gone}\"}}"));
     assert!(bytes.is_some_and(|bytes| (100_000.0..200_000.0).contains(bytes)), "{bytes:?}");
-    // Its place is taken: the next Primary's Elector has held an election, with a result.
+    // Its place is taken: the next Primary has held an election, with a result.
     nodes.node(gone).spawn();
     nodes.node(gone).await_ready().await;
     nodes.command(first, &["member", "move-primary", &format!("n{gone}")]).expect("moved");
