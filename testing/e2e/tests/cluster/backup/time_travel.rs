@@ -112,7 +112,9 @@ async fn a_point_before_the_retention_gets_the_available_range() {
     client.put("first", "").await;
     let early_chunk = source.store().join(format!("log/{:020}.netsy", 2));
     write_until(&client, || !early_chunk.exists() && manifests(&source.store()).len() >= 2).await;
-    write_until(&client, || files(&source.store().join("segments")).is_empty()).await;
+    // Segments are named by their first chunk.
+    let after_early = source.store().join(format!("segments/{:020}", 3));
+    write_until(&client, || files(&source.store().join("segments")).iter().all(|file| *file >= after_early)).await;
     let refused = restore_into(&Nodes::new(1, ""), source.store(), &["--at", "2"]).unwrap_err();
     assert!(refused.contains("revision 2 is not available") && !refused.contains("from revision 1 ("), "{refused}");
     assert!(run(&["verify", &text(source.store())]).unwrap().contains("is intact"));
