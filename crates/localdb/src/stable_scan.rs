@@ -11,7 +11,6 @@ use netsy_api::ids::Position;
 use netsy_api::log::Row;
 use parking_lot::Mutex;
 use rusqlite::Connection;
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -121,7 +120,7 @@ impl StableScan {
         let with_values = value_bytes_max.is_some();
         // Adds a row to a page and returns whether the page has space for another.
         let add = |page: &mut Page<T>, row: &Columns<'_>, checksum| {
-            page.rows.insert(row.head.position, decode(row, checksum)?);
+            page.rows.push((row.head.position, decode(row, checksum)?));
             page.bytes += row.value_bytes as usize + row.key.map_or(0, <[u8]>::len);
             Ok(page.rows.len() < rows_max && value_bytes_max.is_none_or(|max| page.bytes < max))
         };
@@ -153,21 +152,24 @@ impl StableScan {
             };
             read().map_err(|error| lost(&format!("the copies of compacted rows are unreadable: {error}")))?;
             page.rows.append(&mut deleted.rows);
-            page.rows.split_off(&covered.next());
+            page.rows.retain(|(at, _)| *at <= covered);
+            page.rows.sort_by_key(|(at, _)| *at);
+            // A row that was copied and not deleted yet is in both.
+            page.rows.dedup_by_key(|(at, _)| *at);
         }
         progress.after = progress.after.max(covered);
-        Ok(page.rows.into_values().collect())
+        Ok(page.rows.into_iter().map(|(_, row)| row).collect())
     }
 }
 
 struct Page<T> {
-    rows: BTreeMap<Position, T>,
+    rows: Vec<(Position, T)>,
     bytes: usize,
 }
 
 impl<T> Page<T> {
     fn new() -> Self {
-        Self { rows: BTreeMap::new(), bytes: 0 }
+        Self { rows: Vec::new(), bytes: 0 }
     }
 }
 

@@ -378,6 +378,18 @@ impl KeyIndex {
         }
     }
 
+    /// The leaf of `key`, and the offset in it of the first key that is not below it or, with `after`, is above it.
+    fn locate(&self, key: &[u8], after: bool) -> Option<(Place, usize)> {
+        let place = self.place(key)?;
+        Some((place, self.leaf(place)?.find(key).map_or_else(|at| at, |at| at + usize::from(after))))
+    }
+
+    /// Where the keys of `range` after `after` begin.
+    fn locate_start(&self, range: &KeyRange, after: Option<&[u8]>) -> Option<(Place, usize)> {
+        let after = after.filter(|after| **after >= *range.start());
+        self.locate(after.unwrap_or(range.start()), after.is_some())
+    }
+
     /// Calls `each` with the keys of `range` after `after`, in order, until it breaks.
     pub(crate) fn for_each<'a, B>(
         &'a self,
@@ -385,17 +397,9 @@ impl KeyIndex {
         after: Option<&[u8]>,
         mut each: impl FnMut(KeyParts<'a>, Versions<'a>) -> ControlFlow<B>,
     ) -> Option<B> {
-        let after = after.filter(|after| **after >= *range.start());
-        let from = after.unwrap_or(range.start());
-        let mut place = self.place(from);
-        let mut first = true;
-        while let Some(at) = place {
-            let leaf = self.leaf(at)?;
-            let start = if std::mem::take(&mut first) {
-                leaf.find(from).map_or_else(|at| at, |at| at + usize::from(after.is_some()))
-            } else {
-                0
-            };
+        let (mut place, mut start) = self.locate_start(range, after)?;
+        loop {
+            let leaf = self.leaf(place)?;
             let stop = match range.stop() {
                 None => leaf.len(),
                 Some(stop) => leaf.find(stop).map_or_else(|at| at, |at| at + usize::from(range.single().is_some())),
@@ -409,9 +413,8 @@ impl KeyIndex {
             if stop < leaf.len() {
                 return None;
             }
-            place = self.next_leaf(at);
+            (place, start) = (self.next_leaf(place)?, 0);
         }
-        None
     }
 
     /// Compacts leaves of the next `budget` keys, or a few more, from `from` on to `floor`, unless [`STEP_VERSIONS_MAX`]

@@ -74,10 +74,7 @@ impl KeyIndex {
         budget: usize,
     ) -> CountStep<'_> {
         let mut step = CountStep::default();
-        let first = match after.filter(|after| **after >= *range.start()) {
-            Some(after) => self.locate(after, true),
-            None => self.locate(range.start(), false),
-        };
+        let first = self.locate_start(range, after);
         let end = range.end().map_or_else(|| self.locate_end(), |end| self.locate(end, false));
         let Some(((mut place, mut start), (last, last_stop))) = first.zip(end).filter(|(first, end)| first < end)
         else {
@@ -108,12 +105,6 @@ impl KeyIndex {
             }
             (place, start) = (next, 0);
         }
-    }
-
-    /// The leaf of `key`, and the offset in it of the first key that is not below it or, with `after`, is above it.
-    fn locate(&self, key: &[u8], after: bool) -> Option<(Place, usize)> {
-        let place = self.place(key)?;
-        Some((place, self.leaf(place)?.find(key).map_or_else(|at| at, |at| at + usize::from(after))))
     }
 
     fn locate_end(&self) -> Option<(Place, usize)> {

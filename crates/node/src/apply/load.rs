@@ -84,7 +84,6 @@ fn load_rows(end: localdb::LogEnd, readers: &localdb::Readers, config: StoreConf
     let throttle = gives_way_alike();
     let options = ScanOptions {
         threads: if throttle.is_some() { 1 } else { SCAN_THREADS },
-
         after_row: throttle.as_ref().map(|throttle| throttle as &(dyn Fn() + Sync)),
         ..ScanOptions::default()
     };

@@ -135,7 +135,8 @@ fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartErro
 
     let streams = Arc::new(wire!(Streams { host, state, local, log_thread, peers, metrics;
         heartbeat_interval: config.heartbeat_interval, open: Default::default() }));
-    let uploader = wire!(Uploader { object_log, local, log_thread, registry, peers, health, metrics; age_max: config.chunk_age, uploading: Default::default() });
+    let uploader = wire!(Uploader { object_log, local, log_thread, registry, peers, health, metrics;
+        age_max: config.chunk_age, uploading: Default::default() });
     let loader = Arc::new(wire!(Loader { host, object_log, local, log_thread, registry, peers, health, metrics;
         data_dir: config.data_dir.clone(), progress: Default::default() }));
     let control = wire!(ControlCalls { registry, object_log, peers, health;

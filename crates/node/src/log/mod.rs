@@ -39,7 +39,6 @@ impl LocalLog {
         Self {
             readers,
             deletions: AsyncMutex::default(),
-
             durable: watch::Sender::new(db.end().index),
             uploaded: watch::Sender::new(uploaded),
             runs: Mutex::new(db.term_runs().to_vec()),

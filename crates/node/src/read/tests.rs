@@ -192,7 +192,6 @@ async fn the_engine_knows_of_a_state_that_is_still_being_built() {
     };
     tokio::time::timeout(Duration::from_secs(10), built).await.expect("it is built");
     assert_eq!(inner.state.applied_index(), index);
-
     node.finish().await;
 }
 

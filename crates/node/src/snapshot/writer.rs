@@ -9,7 +9,6 @@ use crate::log::progress::contains;
 use crate::snapshot::Snapshotter;
 use crate::telemetry::metrics::NewestSnapshot;
 use futures::Stream;
-
 use netsy_api::ids::{Position, Revision};
 use netsy_api::log::Row;
 use netsy_localdb as localdb;
