@@ -200,18 +200,24 @@ mod tests {
         let b = member(folder.path(), "b", Buckets { data: Arc::new(refuses), ..buckets(folder.path()).await }, often);
         let b = b.await;
         let put = || WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
+        // A snapshot is due only when a share of the rows has changed, so the writes go on until the last one.
+        let began = Instant::now();
+        let write = async |awaited: &str| {
+            assert!(began.elapsed() < Duration::from_secs(120), "timed out waiting for {awaited}");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            a.write(put()).await.expect("a write").revision
+        };
         // The replica is assigned the snapshots once it has caught up.
         while refused.load(Ordering::Relaxed) == 0 {
-            a.write(put()).await.expect("a write");
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            write("the replica's first snapshot").await;
         }
-        let end = a.write(put()).await.expect("a write").revision;
+        let end = write("a write").await;
         let newest = loop {
             let newest = newest_snapshot(&*shared.data, "c").await.expect("a bucket");
             if let Some(newest) = newest.filter(|newest| newest.revision >= end) {
                 break newest;
             }
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            write("the Primary's snapshot").await;
         };
         assert_eq!(newest.node_id, a.identity().node_id);
         assert_eq!(refused.load(Ordering::Relaxed), u64::from(FAILURES_MAX), "then it is not asked any more");
