@@ -1,5 +1,7 @@
 //! The elector lock (section 4): who watches the nodes and elects. Two at once do no harm.
 
+mod claim;
+
 use crate::command::{Report, StoreCall};
 use crate::config::{Config, Millis};
 use crate::engine::Engine;
@@ -8,6 +10,7 @@ use crate::failover::Failover;
 use crate::manifest::{ElectorLock, ProcessId};
 use crate::message::{ElectorBeat, Message};
 use crate::outbox::Purpose;
+use claim::Claim;
 use netsy_api::ids::{NodeId, Nonce, Session};
 use std::collections::BTreeSet;
 
@@ -29,20 +32,6 @@ const READ_MISSED: Millis = 300;
 const STOOD_STILL: Millis = 2_000;
 /// A swap that was not answered, or refused, is tried again after this by who does not hold the lock.
 const TAKE_AGAIN: Millis = 300;
-/// Between two that may take it over, so that one goes first.
-const RANK: Millis = 150;
-/// Votes on whether the holder is gone are asked for anew after this.
-const ASK_AGAIN: Millis = 100;
-
-/// What a node that does not hold the lock may do about it.
-#[derive(PartialEq, Eq)]
-enum Claim {
-    None,
-    /// Make the holder of this lock prove that it is alive.
-    Challenge(ElectorLock),
-    Take,
-}
-
 /// What a node knows of the lock.
 #[derive(Clone, Debug)]
 pub(crate) struct Lock {
@@ -123,22 +112,6 @@ impl Lock {
 }
 
 impl Failover {
-    /// Whether the Elector with `session` appears to be gone.
-    fn elector_is_gone(&self, now: Millis, session: Session, config: &Config) -> bool {
-        if self.lock.held && session == config.me.session {
-            return false;
-        }
-        let is_lost = |node: &NodeId, at: Millis| self.peers.is_down(node) || now.saturating_sub(at) > config.silence();
-        match &self.lock.heard {
-            Some((process, _, at)) if process.session == session => is_lost(&process.node_id, *at),
-            _ => {
-                // Without a heartbeat so far, the timeout runs from the last change of the lock.
-                let known = self.lock.known.as_ref().filter(|lock| lock.session == session);
-                known.is_none_or(|lock| is_lost(&lock.node_id, self.lock.moved_at))
-            }
-        }
-    }
-
     /// Whether there is an Elector to receive a leadership transfer request.
     pub(crate) fn has_elector(&self, now: Millis, config: &Config) -> bool {
         let is_alive = |(process, _, at): &(ProcessId, u64, Millis)| {
@@ -203,85 +176,6 @@ impl Engine {
         // Often enough that a challenge does not delay a takeover after `leader_timeout`.
         let longest = timeout.saturating_sub(STOOD_STILL + CHALLENGE_RESPONSE + 2 * READ_MISSED).min(timeout / 2);
         if is_alone { READ_ALONE } else { longest.max(READ_ALONE) }
-    }
-
-    fn claim_on_lock(&mut self) -> Claim {
-        if self.lifecycle.is_finishing() {
-            return Claim::None; // It would elect nobody.
-        }
-        let now = self.now;
-        let Some(lock) = self.failover.lock.known.clone() else {
-            return if self.failover.lock.absent { Claim::Take } else { Claim::None };
-        };
-        // At once: an earlier process of this node, one that stopped gracefully, one that resigned.
-        let stopped = self.nodes.is_stopped(&lock.node_id);
-        if lock.node_id == self.config.me.node_id || stopped || self.failover.lock.resigned == Some(lock.session) {
-            return Claim::Take;
-        }
-        if !self.failover.elector_is_gone(self.now, lock.session, &self.config) {
-            self.failover.lock.missed_since = None;
-            self.failover.lock.gone.clear();
-            return Claim::None;
-        }
-        self.steadiness.disturb(now);
-        if self.failover.lock.missed_since.is_none() {
-            // Who has stopped lately is not asked, and counts no more.
-            self.nodes.refresh_soon(now);
-        }
-        let since = *self.failover.lock.missed_since.get_or_insert(now);
-        self.failover.lock.next_read = self.failover.lock.next_read.min(now + READ_MISSED);
-        // The other registered nodes, this one among them.
-        let others: Vec<NodeId> = self.nodes.running().filter(|n| **n != lock.node_id).cloned().collect();
-        let by_timeout = self.claim_by_timeout(&lock, since, others.len() <= 1);
-        if others.len() <= 1 || by_timeout == Claim::Take {
-            return by_timeout;
-        }
-        if self.failover.lock.query_at == 0 || now.saturating_sub(self.failover.lock.query_at) >= ASK_AGAIN {
-            self.failover.lock.query_at = now;
-            self.failover.lock.query += 1;
-            let query = self.failover.lock.query;
-            for node in &others {
-                if *node != self.config.me.node_id {
-                    self.outbox.send(node, Message::ElectorGoneAsk { query, session: lock.session });
-                }
-            }
-        }
-        let agree = 1 + others.iter().filter(|n| self.failover.lock.gone.contains(*n)).count();
-        // One goes first: by name, the Primary and who is stopping last.
-        let primary = self.follower.target.as_ref().map(|(_, p)| &p.node_id);
-        let last = |n: &NodeId| primary == Some(n) || *n == self.config.me.node_id && self.lifecycle.is_stopping();
-        let mine = (last(&self.config.me.node_id), &self.config.me.node_id);
-        let before = others.iter().filter(|n| !self.failover.peers.is_down(n) && (last(n), *n) < mine).count() as u64;
-        match agree * 2 > others.len() {
-            true if now.saturating_sub(since) >= before * RANK => Claim::Take,
-            true => Claim::None,
-            false => by_timeout,
-        }
-    }
-
-    /// What follows from how long `lock` has not been renewed. This node has missed its holder since `missed_since`.
-    fn claim_by_timeout(&self, lock: &ElectorLock, missed_since: Millis, is_only_other: bool) -> Claim {
-        let state = &self.failover.lock;
-        let timeout = if is_only_other { STOOD_STILL } else { self.config.settings.leader_timeout };
-        let unchanged_since = |since: Millis| state.read_at.saturating_sub(state.moved_at.max(since));
-        let take_if = |expired| if expired { Claim::Take } else { Claim::None };
-        let Some(steady_after) = self.steadiness.after else { return take_if(unchanged_since(0) >= timeout) };
-        let heard = state.heard.as_ref().filter(|(process, ..)| process.session == lock.session);
-        let was_heard = heard.is_some_and(|(.., at)| self.now.saturating_sub(*at) < steady_after / 2);
-        let unchanged = unchanged_since(if was_heard { missed_since } else { 0 });
-        if was_heard && is_only_other {
-            // The holder misses this node too, and so has been renewing the lock since then.
-            return take_if(unchanged >= timeout);
-        }
-        // The holder may be steady, and must be told through the lock itself.
-        match state.challenged_at.filter(|at| *at >= state.moved_at) {
-            Some(at) => take_if(
-                unchanged >= timeout
-                    && unchanged_since(at) >= self.holder_read_interval(is_only_other) + CHALLENGE_RESPONSE,
-            ),
-            None if unchanged >= STOOD_STILL => Claim::Challenge(lock.clone()),
-            None => Claim::None,
-        }
     }
 
     fn swap_lock(&mut self) {
@@ -476,24 +370,6 @@ impl Engine {
         }
         let report = self.my_report();
         self.outbox.send(&from, Message::Report(report));
-    }
-
-    pub(crate) fn on_elector_gone_ask(&mut self, from: NodeId, query: u64, session: Session) {
-        let gone = self.failover.elector_is_gone(self.now, session, &self.config);
-        self.outbox.send(&from, Message::ElectorGone { query, gone });
-    }
-
-    pub(crate) fn on_elector_gone(&mut self, from: NodeId, query: u64, gone: bool) {
-        if query == self.failover.lock.query {
-            if gone {
-                self.failover.lock.gone.insert(from);
-            } else {
-                self.failover.lock.gone.remove(&from);
-                // It is there, and this node hears nothing of it: it may count this one as stopped.
-                self.tell_elector();
-            }
-            self.tick_lock();
-        }
     }
 
     pub(crate) fn on_elector_resigns(&mut self, session: Session) {
