@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"os/exec"
 	"slices"
@@ -29,15 +30,19 @@ type product struct{ name, server, program string }
 type topology struct {
 	nodes int
 	tls   bool
+	// Settings for netsy's cluster file.
+	settings map[string]any
+}
+
+type node struct {
+	Name, URL, Health, Log string
+	PID                    int
 }
 
 // A cluster is a running netsy-harness. Its exported fields are the harness's first line of output.
 type cluster struct {
-	Nodes []struct {
-		URL, Log string
-		PID      int
-	}
-	TLS struct{ CA, Cert, Key string }
+	Nodes []node
+	TLS   struct{ CA, Cert, Key string }
 
 	product
 	urls      []string
@@ -56,6 +61,7 @@ func startCluster(p product, t topology) (*cluster, error) {
 		args = append(append(args, fmt.Sprint("--quota-bytes=", quotaBytes), "--"), strings.Fields(*etcdFlags)...)
 	} else {
 		settings := map[string]any{"limits.db_bytes_max": quotaBytes, "replication.copies_min": min(t.nodes, 2)}
+		maps.Copy(settings, t.settings)
 		if err := json.Unmarshal([]byte(*config), &settings); err != nil {
 			return nil, fmt.Errorf("-config: %w", err)
 		}
@@ -114,14 +120,23 @@ func (c *cluster) connect() (client *clientv3.Client, err error) {
 	return client, err
 }
 
+// command runs one of the harness's commands, and returns the node that the response describes, if any.
+func (c *cluster) command(words ...any) (node, error) {
+	var response struct {
+		node
+		Error string
+	}
+	fmt.Fprintln(c.commands, words...)
+	if err := c.responses.Decode(&response); err != nil || response.Error == "" {
+		return response.node, err
+	}
+	return node{}, errors.New(response.Error)
+}
+
 // check fails if a node has exited.
 func (c *cluster) check() error {
-	var response struct{ Error string }
-	fmt.Fprintln(c.commands, "check")
-	if err := c.responses.Decode(&response); err != nil || response.Error == "" {
-		return err
-	}
-	return errors.New(response.Error)
+	_, err := c.command("check")
+	return err
 }
 
 func (c *cluster) onClose(cleanup func()) { c.cleanups = append(c.cleanups, cleanup) }

@@ -34,8 +34,8 @@ func randomBytes(size int) []byte {
 	return value
 }
 
-// populate stores incompressible values in about the order of their keys.
-func populate(c *cluster, keys, valueBytes int) (dataset, error) {
+// populate stores values in about the order of their keys.
+func populate(c *cluster, keys int, newValue func() []byte) (dataset, error) {
 	data := dataset{make([]uint32, keys), make([]int64, keys)}
 	connection, err := c.connect()
 	if err != nil {
@@ -45,7 +45,7 @@ func populate(c *cluster, keys, valueBytes int) (dataset, error) {
 		for first := loader * keysPerLoad; first < keys; first += loaders * keysPerLoad {
 			var puts []clientv3.Op
 			for i := first; i < min(first+keysPerLoad, keys); i++ {
-				value := randomBytes(valueBytes)
+				value := newValue()
 				data.checksums[i] = crc32.ChecksumIEEE(value)
 				puts = append(puts, clientv3.OpPut(key(i), string(value)))
 			}
@@ -88,7 +88,7 @@ func (d dataset) advance(index int, revision int64) error {
 type operation func(ctx context.Context, kv clientv3.KV, data dataset, client int) error
 
 func kvWorkload(c *cluster, keys, valueBytes, clients, rate int, send operation) (workload, error) {
-	data, err := populate(c, keys, valueBytes)
+	data, err := populate(c, keys, func() []byte { return randomBytes(valueBytes) })
 	w := workload{rate: rate}
 	for err == nil && len(w.clients) < clients {
 		var connection *clientv3.Client

@@ -15,18 +15,20 @@ import (
 )
 
 var (
-	harness   = flag.String("harness", "", "`path` of netsy-harness")
-	netsy     = flag.String("netsy", "", "`path` of netsy")
-	etcd      = flag.String("etcd", "", "`path` of etcd")
-	baseline  = flag.String("baseline", "", "compare with the netsy at this `path` instead of etcd")
-	only      = flag.String("only", "", "run one `product` alone, netsy or etcd, for example to profile it")
-	rounds    = flag.Int("rounds", 5, "rounds per row")
-	seconds   = flag.Float64("seconds", 5, "measured seconds per product and round")
-	listMiB   = flag.Int("list-mib", 2048, "size of the values that the list row stores")
-	config    = flag.String("config", "{}", "`JSON` to merge into netsy's cluster file")
-	etcdFlags = flag.String("etcd-flags", "", "more `flags` for etcd, separated by spaces")
-	jsonFile  = flag.String("json", "", "save the results of every round to this `file`")
-	chartFile = flag.String("chart", "", "write an SVG chart of the ratios to this `file`")
+	harness      = flag.String("harness", "", "`path` of netsy-harness")
+	netsy        = flag.String("netsy", "", "`path` of netsy")
+	etcd         = flag.String("etcd", "", "`path` of etcd")
+	baseline     = flag.String("baseline", "", "compare with the netsy at this `path` instead of etcd")
+	only         = flag.String("only", "", "run one `product` alone, netsy or etcd, for example to profile it")
+	rounds       = flag.Int("rounds", 5, "rounds per row")
+	seconds      = flag.Float64("seconds", 5, "measured seconds per product and round")
+	listMiB      = flag.Int("list-mib", 2048, "size of the values that the list row stores")
+	sizes        = flag.String("sizes", "", "instead of the rows, measure one netsy node at these sizes in `GiB`, such as 2,20")
+	snapshotCost = flag.Bool("snapshot-cost", false, "instead of the rows, measure what netsy's snapshots cost per change")
+	config       = flag.String("config", "{}", "`JSON` to merge into netsy's cluster file")
+	etcdFlags    = flag.String("etcd-flags", "", "more `flags` for etcd, separated by spaces")
+	jsonFile     = flag.String("json", "", "save the results of every round to this `file`")
+	chartFile    = flag.String("chart", "", "write an SVG chart of the ratios to this `file`")
 )
 
 func main() {
@@ -35,10 +37,19 @@ func main() {
 	debug.SetGCPercent(-1)
 	debug.SetMemoryLimit(512 << 20)
 	selected, products := parseFlags()
+	if *sizes != "" || *snapshotCost {
+		report := reportSizes
+		if *snapshotCost {
+			report = reportSnapshotCost
+		}
+		if err := report(product{"netsy", "netsy", *netsy}); err != nil {
+			log.Fatal(err)
+		}
+		return
+	}
 	var results []result
 	var failures error
 	for _, row := range selected {
-		products := slices.DeleteFunc(slices.Clone(products), func(p product) bool { return row.netsyOnly && p.server != "netsy" })
 		samples, err := runRow(row, products)
 		if err != nil {
 			failures = errors.Join(failures, fmt.Errorf("%s failed: %w", row.name, err))
@@ -84,6 +95,8 @@ func parseFlags() (selected []row, products []product) {
 		log.Fatalf("-only is %q: choose netsy or etcd", *only)
 	case *rounds < 1 || *seconds < 0.1 || *listMiB < 20:
 		log.Fatal("-rounds must be at least 1, -seconds 0.1 and -list-mib 20")
+	case *sizes != "" && *snapshotCost:
+		log.Fatal("-sizes and -snapshot-cost are separate runs: give one of them")
 	case *chartFile != "" && *only != "":
 		log.Fatal("-chart needs two products: remove -only")
 	}

@@ -6,8 +6,6 @@ type row struct {
 	topology    topology
 	prepare     func(*cluster) (workload, error)
 	targets     []target
-	// For workloads that etcd cannot run.
-	netsyOnly bool
 }
 
 // A target is the ratio of netsy to etcd that a measure should reach, or 0 for none.

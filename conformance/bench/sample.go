@@ -62,12 +62,17 @@ func takeSample(c *cluster, w workload, length time.Duration) (sample, error) {
 	if err != nil {
 		return sample{}, err
 	}
-	slices.Sort(latencies)
-	s.P99Ms = latencies[(len(latencies)-1)*99/100].Seconds() * 1e3
+	s.P99Ms = percentileMs(latencies, 99)
 	for _, latency := range latencies {
 		s.MeanMs += latency.Seconds() * 1e3 / float64(len(latencies))
 	}
 	return s, nil
+}
+
+// percentileMs sorts the latencies.
+func percentileMs(latencies []time.Duration, percent int) float64 {
+	slices.Sort(latencies)
+	return latencies[(len(latencies)-1)*percent/100].Seconds() * 1e3
 }
 
 // run applies the load and returns the latency of every request, or the first error.

@@ -1,0 +1,48 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"strconv"
+	"strings"
+)
+
+// metric returns the sum of the series whose name and labels start with prefix.
+func (n node) metric(prefix string) (float64, error) {
+	response, err := http.Get("http://" + n.Health + "/metrics")
+	if err != nil {
+		return 0, err
+	}
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
+	if err != nil {
+		return 0, err
+	}
+	return sumOfLines(string(text), prefix)
+}
+
+// proc returns a field of one of the node's files in /proc.
+func (n node) proc(file, field string) (float64, error) {
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/%s", n.PID, file))
+	if err != nil {
+		return 0, err
+	}
+	return sumOfLines(string(text), field+":")
+}
+
+// sumOfLines adds up the second word of the lines that start with prefix, of which there must be one.
+func sumOfLines(text, prefix string) (sum float64, err error) {
+	err = fmt.Errorf("the node does not report %s", prefix)
+	for line := range strings.Lines(text) {
+		if words := strings.Fields(line); len(words) > 1 && strings.HasPrefix(line, prefix) {
+			var value float64
+			if value, err = strconv.ParseFloat(words[1], 64); err != nil {
+				break
+			}
+			sum += value
+		}
+	}
+	return sum, err
+}
