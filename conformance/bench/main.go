@@ -95,8 +95,16 @@ func parseFlags() (selected []row, products []product) {
 		log.Fatalf("-only is %q: choose netsy or etcd", *only)
 	case *rounds < 1 || *seconds < 0.1 || *listMiB < 20:
 		log.Fatal("-rounds must be at least 1, -seconds 0.1 and -list-mib 20")
-	case *sizes != "" && *snapshotCost:
-		log.Fatal("-sizes and -snapshot-cost are separate runs: give one of them")
+	case *sizes != "" || *snapshotCost:
+		flag.Visit(func(f *flag.Flag) {
+			usable := []string{"harness", "netsy", "etcd", "config", "sizes", "seconds"}
+			if *snapshotCost {
+				usable = append(usable[:4], "snapshot-cost")
+			}
+			if !slices.Contains(usable, f.Name) {
+				log.Fatalf("-%s has no effect in this mode: remove it", f.Name)
+			}
+		})
 	case *chartFile != "" && *only != "":
 		log.Fatal("-chart needs two products: remove -only")
 	}

@@ -29,12 +29,14 @@ func reportSnapshotCost(netsy product) error {
 	if err := errors.Join(connectErr, loadErr); err != nil {
 		return err
 	}
-	node := c.Nodes[0]
+	node, secondsSeen := c.Nodes[0], 0.0
 	overwriteUntilSnapshot := func() (steps int, err error) {
 		settle([]*cluster{c})
 		before, countErr := node.metric("netsy_snapshots_total")
 		seconds, timeErr := node.metric("netsy_snapshot_creation_duration_seconds_sum")
-		time.Sleep(time.Duration(snapshotRestFactor * seconds / max(before, 1) * float64(time.Second)))
+		// The time since the previous call covers at least the last snapshot.
+		time.Sleep(time.Duration(snapshotRestFactor * (seconds - secondsSeen) * float64(time.Second)))
+		secondsSeen = seconds
 		for now := before; now == before; steps++ {
 			if err = errors.Join(countErr, timeErr); err != nil || steps == costStepsMax {
 				return steps, errors.Join(err, fmt.Errorf("no snapshot after overwriting %d %%", steps))
