@@ -8,9 +8,9 @@ use crate::manifest::ElectorLock;
 use crate::message::Message;
 use netsy_api::ids::{NodeId, Session};
 
-/// Between two that may take it over, so that one goes first.
+/// Delay between successive candidates for a takeover, so that one goes first.
 const RANK: Millis = 150;
-/// Votes on whether the holder is gone are asked for anew after this.
+/// Interval between requests for votes on whether the holder is gone.
 const ASK_AGAIN: Millis = 100;
 
 /// What a node that does not hold the lock may do about it.
