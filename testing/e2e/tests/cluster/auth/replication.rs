@@ -6,7 +6,7 @@ use crate::archive::files;
 use netsy_api::authpb::permission::Type;
 use netsy_api::etcdserverpb as pb;
 use netsy_e2e::watch::all_short;
-use netsy_e2e::{Client, Server, eventually, ops};
+use netsy_e2e::{Client, Server, ops, retry};
 use prost::Message;
 use std::time::{Duration, Instant};
 
@@ -119,13 +119,17 @@ async fn users_roles_and_tokens_survive_a_restore() {
         assert_eq!(all_short(&watch.events(2).await), ["P first=v @2", "P second=v @3"]);
     }
     root[0].send("KV/Compact", pb::CompactionRequest { revision: 3, physical: true }).await.expect("compact");
-    assert_eq!(root[0].put("third").await, ALLOWED);
     let store = cluster.nodes.store();
     let covers_third = |path: &std::path::PathBuf| {
         let manifest = serde_json::from_slice::<serde_json::Value>(&std::fs::read(path).unwrap_or_default());
-        manifest.is_ok_and(|manifest| manifest["parts"].is_array() && manifest["revision"] == 4)
+        manifest.is_ok_and(|manifest| manifest["parts"].is_array() && manifest["revision"].as_i64() >= Some(4))
     };
-    eventually("a snapshot", || files(&store, ".json").iter().any(covers_third)).await;
+    // A snapshot is due only when a quarter of the rows has changed, so one write may not cause it.
+    retry(60, async || {
+        assert_eq!(root[0].put("third").await, ALLOWED);
+        files(&store, ".json").iter().any(covers_third).then_some(()).ok_or("no snapshot".to_owned())
+    })
+    .await;
     root[0].grant(Type::Write, "late", "").await;
     let status = async |user: &User| {
         let status: pb::AuthStatusResponse = user.call("Auth/AuthStatus", ()).await.expect("status");
