@@ -77,6 +77,6 @@ pub(crate) async fn eventually(what: &str, mut condition: impl FnMut() -> bool) 
     let started = std::time::Instant::now();
     while !condition() {
         assert!(started.elapsed().as_secs() < 60, "timed out waiting for {what}");
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        tokio::time::sleep(std::time::Duration::from_millis(2)).await;
     }
 }

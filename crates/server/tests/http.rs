@@ -229,10 +229,11 @@ async fn the_status_has_the_fields_that_its_page_names_and_nothing_of_clients() 
     for _ in 0..5 {
         kv.put(put("a-secret-key", "a-secret-value")).await.unwrap();
     }
-    while server.node.metrics().snapshots.load(Ordering::Relaxed) == 0 {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    while server.node.archive_status().history_start.is_none() {
+    let started = std::time::Instant::now();
+    while server.node.metrics().snapshots.load(Ordering::Relaxed) == 0
+        || server.node.archive_status().history_start.is_none()
+    {
+        assert!(started.elapsed() < Duration::from_secs(60), "timed out waiting for a snapshot");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let text = server.get("/status?history").await.1;

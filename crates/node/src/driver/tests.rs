@@ -4,7 +4,7 @@ use crate::archive::loader::Loader;
 use crate::archive::uploader::UploadEnd;
 use crate::driver::Driver;
 use crate::error::{NodeError, Unavailable};
-use crate::test_nodes::{HungDisk, alone, buckets, member};
+use crate::test_nodes::{HungDisk, alone, buckets, eventually, member};
 use crate::write::primary::Primary;
 use crate::write::proposal::Written;
 use crate::write::upload_buffer::UploadBuffer;
@@ -28,9 +28,7 @@ impl Drop for HeldCommands {
 
 impl Driver {
     pub(crate) async fn hold_commands(self: &Arc<Self>) -> HeldCommands {
-        while std::mem::replace(&mut self.outputs.lock().draining, true) {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
+        eventually("the commands to drain", || !std::mem::replace(&mut self.outputs.lock().draining, true)).await;
         HeldCommands(self.clone())
     }
 
@@ -58,9 +56,7 @@ async fn committed_and_held(node: &Arc<Components>) -> (HeldCommands, JoinHandle
     let held = node.driver.hold_commands().await;
     let writer = node.clone();
     let written = tokio::spawn(async move { writer.proposer.submit(put("k")).await });
-    while node.driver.committed() == before {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    eventually("the commit", || node.driver.committed() != before).await;
     (held, written)
 }
 

@@ -1,7 +1,7 @@
 use super::LATE_ANSWER_MS;
 use crate::error::Unavailable;
 use crate::host::clock::boot_millis;
-use crate::test_nodes::alone;
+use crate::test_nodes::{alone, eventually};
 use netsy_api::etcdserverpb::PutRequest;
 use netsy_api::ids::LeaseId;
 use netsy_mvcc::WriteRequest;
@@ -87,9 +87,7 @@ async fn a_lease_that_others_may_have_been_shown_is_found() {
     let (granting, before) = (node.clone(), node.0.state.applied_index());
     let held = node.0.driver.hold_commands().await;
     let granted = tokio::spawn(async move { granting.lease_grant(LeaseId(7), 60).await });
-    while node.0.driver.committed() == before {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    eventually("the commit", || node.0.driver.committed() != before).await;
     let mut found = Box::pin(node.lease_time_to_live(LeaseId(7), false));
     assert!(futures::poll!(&mut found).is_pending());
     drop(held);
@@ -126,9 +124,7 @@ async fn leases_that_a_term_leaves_to_the_next_are_no_failures() {
     let ids = vec![LeaseId(1), LeaseId(2)];
     let mut ended = Box::pin(node.0.leases.expire_all(&primary, ids, boot_millis()));
     assert!(futures::poll!(&mut ended).is_pending());
-    while primary.publisher.waiting() < 3 {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    eventually("three waiting writes", || primary.publisher.waiting() >= 3).await;
     primary.end(Unavailable::LeaderChanged);
     assert_eq!(ended.await, None);
     assert_eq!(written.await, Err(Unavailable::LeaderChanged.into()), "it was begun: nobody knows");

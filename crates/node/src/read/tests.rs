@@ -1,6 +1,7 @@
 use crate::api::{Components, Node};
 use crate::apply::load::store_config;
 use crate::error::NodeError;
+use crate::test_nodes::eventually;
 use crate::watch::NewWatch;
 use crate::write::queue::{Payload, Snapshot};
 use futures::{StreamExt, poll};
@@ -16,7 +17,6 @@ use netsy_protocol::command::LocalOp;
 use netsy_protocol::event::LocalSeq;
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::time::Duration;
 
 const COMPACTED: NodeError = NodeError::Mvcc(netsy_mvcc::Error::Compacted);
 
@@ -185,12 +185,7 @@ async fn the_engine_knows_of_a_state_that_is_still_being_built() {
     // As a replica whose Primary says that all of it is committed.
     inner.driver.applier().resume();
     inner.driver.applier().apply_through(index, &*inner.driver);
-    let built = async {
-        while building() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(10), built).await.expect("it is built");
+    eventually("the index", || !building()).await;
     assert_eq!(inner.state.applied_index(), index);
     node.finish().await;
 }
@@ -205,12 +200,7 @@ async fn watches_need_what_a_snapshot_is_still_to_show() {
     install(&node).await;
     assert_eq!(node.oldest_watched(), Some(before.next()), "it will be behind");
     show(&node).await;
-    let told = async {
-        while node.oldest_watched().is_some() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(10), told).await.expect("the watch catches up");
+    eventually("the watch to catch up", || node.oldest_watched().is_none()).await;
     node.finish().await;
 }
 
@@ -243,9 +233,7 @@ async fn a_compaction_that_a_snapshot_comes_into_brings_no_deleted_key_back() {
     let next = node.write(WriteRequest::Put(put("m", "old"))).await.expect("a write").revision;
     let rows_stay = node.0.local.deletions.lock().await;
     compact(next).await.expect("compacted");
-    while node.0.state.store.read().key_count() > 2 {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    eventually("the compaction", || node.0.state.store.read().key_count() <= 2).await;
     node.write(WriteRequest::Put(put("z", "newer"))).await.expect("a write");
     all_rows.extend(rows(&node.0).await.into_iter().map(|row| (row.position, row)));
     let built = snapshot_of(&node.0, all_rows.into_values().collect()).await;
