@@ -147,3 +147,27 @@ impl Registry {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use netsy_api::ids::{Incarnation, Session};
+
+    #[test]
+    fn a_steady_node_retries_a_failed_listing_soon() {
+        let node_id = NodeId::new("a").expect("a name");
+        let me = ProcessId { node_id: node_id.clone(), incarnation: Incarnation(1), session: Session(1) };
+        let (mut registry, mut outbox) = (Registry::new(0, &me, "a:2380", Vec::new()), Outbox::new(node_id));
+        let mut lists = |now, result| {
+            registry.tick(now, false, true, &mut outbox);
+            let Some(Command::Store { call, what: StoreCall::ListNodes }) = outbox.next_command() else { return false };
+            outbox.complete(call);
+            registry.on_listed(now, result, &mut outbox);
+            true
+        };
+        assert!(lists(0, StoreResult::Unknown));
+        assert!(!lists(REFRESH_RETRY - 1, StoreResult::Unknown));
+        assert!(lists(REFRESH_RETRY, StoreResult::Nodes(Vec::new())));
+        assert!(!lists(REFRESH_RETRY + REFRESH_INTERVAL, StoreResult::Unknown), "a success restores the delay");
+    }
+}

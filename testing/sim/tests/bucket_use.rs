@@ -59,6 +59,16 @@ fn a_node_that_reaches_only_the_bucket_does_not_take_the_lock_from_a_steady_elec
 }
 
 #[test]
+fn a_node_that_stops_hearing_a_steady_elector_does_not_take_its_lock() {
+    // One of these cuts loses only the Elector's messages to one node.
+    for (from, to) in [(0, 1), (1, 2), (2, 0)] {
+        let faults = [(STEADY, Fault::Cut { from, to, length: 30_000 })];
+        let finding = clean(idle(3, STEADY + 30_000, STEADY + 30_000, &faults));
+        assert_eq!(finding.count("elector_ended"), 0, "from {from} to {to}");
+    }
+}
+
+#[test]
 fn a_node_with_another_name_replaces_a_steady_elector_that_is_gone() {
     let gone = Fault::PowerLoss { node: 0, down: 60_000 };
     let faults = [(STEADY, gone), (STEADY, Fault::Crash { node: 1, down: 10, disk: DiskFate::Kept })];
