@@ -96,11 +96,12 @@ func parseFlags() (selected []row, products []product) {
 	case *rounds < 1 || *seconds < 0.1 || *listMiB < 20:
 		log.Fatal("-rounds must be at least 1, -seconds 0.1 and -list-mib 20")
 	case *sizes != "" || *snapshotCost:
+		usable := []string{"sizes", "seconds"}
+		if *snapshotCost {
+			usable = []string{"snapshot-cost"}
+		}
+		usable = append(usable, "harness", "netsy", "etcd", "config")
 		flag.Visit(func(f *flag.Flag) {
-			usable := []string{"harness", "netsy", "etcd", "config", "sizes", "seconds"}
-			if *snapshotCost {
-				usable = append(usable[:4], "snapshot-cost")
-			}
 			if !slices.Contains(usable, f.Name) {
 				log.Fatalf("-%s has no effect in this mode: remove it", f.Name)
 			}
@@ -109,6 +110,11 @@ func parseFlags() (selected []row, products []product) {
 		log.Fatal("-chart needs two products: remove -only")
 	}
 	return selected, products
+}
+
+// sampleDuration returns the value of -seconds.
+func sampleDuration() time.Duration {
+	return time.Duration(*seconds * float64(time.Second))
 }
 
 // runRow starts a fresh cluster of each product and returns one sample per round, by product name.
@@ -135,7 +141,7 @@ func runRow(row row, products []product) (map[string][]sample, error) {
 			c := clusters[index]
 			settle(clusters)
 			log.Printf("%s: round %d of %d, %s", row.name, round+1, *rounds, c.name)
-			s, err := takeSample(c, workloads[index], time.Duration(*seconds*float64(time.Second)))
+			s, err := takeSample(c, workloads[index], sampleDuration())
 			if err := errors.Join(err, c.check()); err != nil {
 				return nil, fmt.Errorf("%s: %w", c.name, err)
 			}

@@ -123,7 +123,7 @@ func (r *sizeRun) read() error {
 		{"One key and a count of all, p50 ms", r.page(0, 1)},
 		{"A random key, p50 ms", randomKey},
 	} {
-		latencies, err := workload{clients: []request{read.request}}.run(time.Duration(*seconds * float64(time.Second)))
+		latencies, err := workload{clients: []request{read.request}}.run(sampleDuration())
 		if err != nil {
 			return err
 		}

@@ -34,12 +34,15 @@ func reportSnapshotCost(netsy product) error {
 		settle([]*cluster{c})
 		before, countErr := node.metric("netsy_snapshots_total")
 		seconds, timeErr := node.metric("netsy_snapshot_creation_duration_seconds_sum")
+		if err := errors.Join(countErr, timeErr); err != nil {
+			return 0, err
+		}
 		// The time since the previous call covers at least the last snapshot.
 		time.Sleep(time.Duration(snapshotRestFactor * (seconds - secondsSeen) * float64(time.Second)))
 		secondsSeen = seconds
 		for now := before; now == before; steps++ {
-			if err = errors.Join(countErr, timeErr); err != nil || steps == costStepsMax {
-				return steps, errors.Join(err, fmt.Errorf("no snapshot after overwriting %d %%", steps))
+			if steps == costStepsMax {
+				return steps, fmt.Errorf("no snapshot after overwriting %d %%", steps)
 			}
 			log.Printf("snapshot cost: overwriting, %d %% so far", steps)
 			if err := errors.Join(overwriteOnePercent(client, costKeys, newValue), compact(client)); err != nil {
@@ -47,9 +50,11 @@ func reportSnapshotCost(netsy product) error {
 			}
 			time.Sleep(compactionPause)
 			settle([]*cluster{c})
-			now, countErr = node.metric("netsy_snapshots_total")
+			if now, err = node.metric("netsy_snapshots_total"); err != nil {
+				return steps, err
+			}
 		}
-		return steps, countErr
+		return steps, nil
 	}
 	const uploadedBytes = "netsy_object_storage_write_bytes_sum"
 	_, firstErr := overwriteUntilSnapshot()
