@@ -35,8 +35,8 @@ type topology struct {
 }
 
 type node struct {
-	Name, URL, Health, Log string
-	PID                    int
+	Name, URL, Health, Log, Data string
+	PID                          int
 }
 
 // A cluster is a running netsy-harness. Its exported fields are the harness's first line of output.

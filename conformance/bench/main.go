@@ -24,6 +24,7 @@ var (
 	seconds      = flag.Float64("seconds", 5, "measured seconds per product and round")
 	listMiB      = flag.Int("list-mib", 2048, "size of the values that the list row stores")
 	sizes        = flag.String("sizes", "", "instead of the rows, measure one netsy node at these sizes in `GiB`, such as 2,20")
+	pageCacheMiB = flag.Uint64("page-cache-mib", 0, "with -sizes, evict the node's files from the page cache above this size; 0 is no limit")
 	snapshotCost = flag.Bool("snapshot-cost", false, "instead of the rows, measure what netsy's snapshots cost per change")
 	config       = flag.String("config", "{}", "`JSON` to merge into netsy's cluster file")
 	etcdFlags    = flag.String("etcd-flags", "", "more `flags` for etcd, separated by spaces")
@@ -96,7 +97,7 @@ func parseFlags() (selected []row, products []product) {
 	case *rounds < 1 || *seconds < 0.1 || *listMiB < 20:
 		log.Fatal("-rounds must be at least 1, -seconds 0.1 and -list-mib 20")
 	case *sizes != "" || *snapshotCost:
-		usable := []string{"sizes", "seconds"}
+		usable := []string{"sizes", "seconds", "page-cache-mib"}
 		if *snapshotCost {
 			usable = []string{"snapshot-cost"}
 		}
@@ -106,6 +107,8 @@ func parseFlags() (selected []row, products []product) {
 				log.Fatalf("-%s has no effect in this mode: remove it", f.Name)
 			}
 		})
+	case *pageCacheMiB > 0:
+		log.Fatal("-page-cache-mib needs -sizes")
 	case *chartFile != "" && *only != "":
 		log.Fatal("-chart needs two products: remove -only")
 	}

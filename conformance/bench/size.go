@@ -78,6 +78,14 @@ func (r *sizeRun) measure(netsy product) (err error) {
 	if r.client, err = r.connect(); err != nil {
 		return err
 	}
+	if *pageCacheMiB > 0 {
+		stop := limitPageCache(r.Nodes[0].Data, *pageCacheMiB<<20)
+		defer func() {
+			peakBytes, limitErr := stop()
+			r.record("Peak page cache of the data directory, MiB", float64(peakBytes>>20))
+			err = errors.Join(err, limitErr)
+		}()
+	}
 	for _, step := range []func() error{r.load, r.read, r.writeDuringSnapshot, r.restart} {
 		if err := errors.Join(step(), r.check()); err != nil {
 			return err
@@ -200,6 +208,11 @@ func (r *sizeRun) restart() error {
 	start := time.Now()
 	_, startErr := r.command("start", name)
 	restarted, readyErr := r.command("ready", name)
+	// The harness waits for a minute, and a restart from disk can take longer.
+	for startErr == nil && readyErr != nil && r.check() == nil && time.Since(start) < snapshotTimeout {
+		log.Printf("%d keys: still restarting", r.keys)
+		restarted, readyErr = r.command("ready", name)
+	}
 	if err := errors.Join(stopErr, startErr, readyErr); err != nil {
 		return err
 	}

@@ -119,6 +119,7 @@ fn describe_node(index: usize, node: &Server) -> Value {
         "health": node.health_address(),
         "pid": node.process.pid(),
         "log": node.process.log(),
+        "data": node.data_dir(),
     })
 }
 
