@@ -116,6 +116,10 @@ token!(
     /// Random per write of a compare-and-swapped object, so that contents never repeat (R1).
     Nonce
 );
+token!(
+    /// A cluster's identity: random, and independent of its name. Copies of a bucket share it; a restore gets a new one.
+    ClusterUid
+);
 
 /// Why a text is no valid identifier.
 #[derive(Clone, Debug, PartialEq, Eq)]

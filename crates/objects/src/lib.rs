@@ -22,6 +22,7 @@ pub mod feature_level;
 pub mod format;
 pub mod gated;
 pub mod histogram;
+mod identity;
 pub mod inspect;
 pub mod keys;
 pub mod log_reader;
@@ -35,6 +36,7 @@ pub mod probe;
 mod process;
 #[allow(clippy::disallowed_methods, reason = "not simulated")]
 mod provider;
+pub mod reach;
 pub mod read;
 pub mod restore;
 pub mod segment;

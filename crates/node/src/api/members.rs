@@ -1,7 +1,7 @@
 //! The list of members.
 
 use crate::api::Node;
-use netsy_api::ids::{Incarnation, NodeId};
+use netsy_api::ids::{ClusterUid, Incarnation, NodeId};
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::quorum::Voter;
 use std::time::Duration;
@@ -32,6 +32,11 @@ fn is_learner(manifest: Option<&Manifest>, node_id: &NodeId, incarnation: Incarn
 }
 
 impl Node {
+    /// The cluster's random identity. `None` until this node has read a manifest that has one.
+    pub fn cluster_uid(&self) -> Option<ClusterUid> {
+        self.0.registry.store.newest()?.cluster_uid()
+    }
+
     /// The members: voters, running nodes, and nodes in etcd mode until they are removed.
     pub async fn members(&self) -> Vec<MemberInfo> {
         self.members_as_of(MEMBERS_AGE_MAX).await

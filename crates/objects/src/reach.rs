@@ -1,0 +1,53 @@
+//! How far the object log is known to reach, so that a bucket without its newest objects is not taken for a whole one.
+//!
+//! A node records the end of the log that it knows in every write of `cluster.json` and `elector.json`. That costs no
+//! request. The record is exact after a graceful stop, and otherwise a lower bound.
+
+use crate::bucket::{Bucket, StoreError};
+use crate::keys;
+use crate::manifest::{ClusterManifest, ElectorLock, Extra, JsonObject};
+use crate::object_log::LogPoint;
+use netsy_api::ids::{LogIndex, Revision};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+const FIELD: &str = "log_reach";
+
+/// An entry that was once in the object log.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LogReach {
+    /// The entry's index.
+    pub last_index: LogIndex,
+    /// The revision after it.
+    pub revision: Revision,
+}
+
+impl From<&LogPoint> for LogReach {
+    fn from(point: &LogPoint) -> Self {
+        Self { last_index: point.last_index, revision: point.revision }
+    }
+}
+
+impl LogReach {
+    /// The furthest reach that the bucket records. Objects that cannot be decoded record none. Call this before listing
+    /// the log, so that a running cluster cannot overtake the listing.
+    pub async fn read(bucket: &dyn Bucket) -> Result<Option<Self>, StoreError> {
+        let (manifest, lock) = futures::try_join!(bucket.get(keys::CLUSTER), bucket.get(keys::ELECTOR))?;
+        let manifest = manifest.and_then(|object| Self::of(&ClusterManifest::from_json(&object.bytes).ok()?.extra));
+        let lock = lock.and_then(|object| Self::of(&ElectorLock::from_json(&object.bytes).ok()?.extra));
+        Ok(manifest.max(lock))
+    }
+
+    /// The reach among the additional fields of a manifest or a lock.
+    pub fn of(fields: &Extra) -> Option<Self> {
+        Self::deserialize(fields.get(FIELD)?).ok()
+    }
+
+    /// Records this reach, unless a further one is recorded.
+    pub fn record(self, fields: &mut Extra) {
+        if Self::of(fields) < Some(self) {
+            fields.insert(FIELD.to_owned(), json!(self));
+        }
+    }
+}
