@@ -37,6 +37,31 @@ async fn assert_empty(bucket: &dyn Bucket) {
     assert_eq!(bucket.list("", None, 10).await.unwrap(), [], "the probe left objects");
 }
 
+/// The server's 404s must have the error codes that tell them from a proxy's.
+async fn assert_404s_are_believed(config: &StorageConfig) {
+    let bucket = open(config).await.unwrap().data;
+    assert!(bucket.get("absent/key").await.unwrap().is_none());
+    assert!(bucket.download("absent/key").await.unwrap().is_none());
+    for range in [0..0, 0..1] {
+        assert_eq!(bucket.get_range("absent/key", range).await.unwrap(), None);
+    }
+    bucket.delete("absent/key").await.unwrap();
+    let missing = open(&StorageConfig { bucket: "missing".into(), ..config.clone() }).await.unwrap().data;
+    for error in [missing.get("key").await.unwrap_err(), missing.get_range("key", 0..0).await.unwrap_err()] {
+        assert!(!error.is_retryable() && error.reason.contains("correct storage.bucket_name"), "{error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_404s_of_real_servers_are_believed() {
+    for start in [Server::seaweedfs, Server::moto, Server::rclone] {
+        let server = start();
+        assert_404s_are_believed(&config(&server)).await;
+    }
+    let server = Server::azurite();
+    assert_404s_are_believed(&StorageConfig { provider: Provider::Azure, ..config(&server) }).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn seaweedfs_conforms_and_passes_the_probe() {
     let server = Server::seaweedfs();

@@ -61,6 +61,8 @@ pub enum FaultKind {
     StatusAfter(u16),
     /// Not done, and rejected with this status and error code.
     Rejected(u16, &'static str),
+    /// Not done: a proxy in front of the store responds with this status and body.
+    Proxy(u16, &'static str),
     CloseBefore,
     CloseAfter,
     /// No answer for this long, then a closed connection.

@@ -125,6 +125,7 @@ async fn handle(request: Request<Incoming>, state: Arc<State>) -> Result<Answer,
             Ok(fault_status(code))
         }
         Some(FaultKind::Rejected(code, name)) => Ok(status(fault_status(code).status(), name)),
+        Some(FaultKind::Proxy(code, text)) => Ok(finish(Response::builder().status(code), text.into())),
         Some(FaultKind::ErrorInside) => Ok(status(StatusCode::OK, "InternalError")),
         Some(FaultKind::CloseBefore) => Err(BrokenOff),
         Some(FaultKind::CloseAfter) => {
@@ -189,9 +190,13 @@ impl Todo {
         }
     }
 
+    fn no_object(&self) -> Answer {
+        status(StatusCode::NOT_FOUND, if self.state.dialect == Dialect::Azure { "BlobNotFound" } else { "NoSuchKey" })
+    }
+
     fn get(&self) -> Answer {
         let objects = self.state.objects.lock();
-        let Some(object) = objects.get(&self.call.key) else { return status(StatusCode::NOT_FOUND, "NoSuchKey") };
+        let Some(object) = objects.get(&self.call.key) else { return self.no_object() };
         let size = object.bytes.len();
         let mut answer =
             versioned(object).header("last-modified", "Thu, 01 Jan 2026 00:00:00 GMT").header("accept-ranges", "bytes");
@@ -243,8 +248,7 @@ impl Todo {
     fn delete(&self) -> Answer {
         let existed = self.state.objects.lock().remove(&self.call.key);
         match self.state.dialect {
-            Dialect::Azure if !existed => status(StatusCode::NOT_FOUND, "BlobNotFound"),
-            Dialect::Gcs if !existed => status(StatusCode::NOT_FOUND, "NoSuchKey"),
+            Dialect::Azure | Dialect::Gcs if !existed => self.no_object(),
             _ => finish(Response::builder().status(StatusCode::NO_CONTENT), Bytes::new()),
         }
     }

@@ -32,8 +32,8 @@ pub(crate) fn of_conditional(op: &'static str, key: &str, e: &Error, note: &Fate
         StatusCode::CONFLICT => error(ErrorKind::Unavailable),
         // Refused before it was looked at.
         StatusCode::TOO_MANY_REQUESTS => error(ErrorKind::Unavailable),
-        // Nothing there that could be replaced; unless the bucket itself is missing.
-        StatusCode::NOT_FOUND if op == "swap" && !no_bucket(&text) => NotWritten::Condition,
+        // Nothing there that could be replaced.
+        StatusCode::NOT_FOUND if op == "swap" && no_object(&text) => NotWritten::Condition,
         StatusCode::REQUEST_TIMEOUT => error(ErrorKind::Unclear),
         _ if text.contains(REQUEST_TIMEOUT) => error(ErrorKind::Unclear),
         s if transient(s, &text) => error(ErrorKind::Unavailable),
@@ -111,12 +111,32 @@ const REQUEST_TIMEOUT: &str = "RequestTimeout";
 /// `object_store`'s words for a redirect to nowhere: S3's answer where the bucket is in another region, which no time mends.
 const OTHER_REGION: &str = "incorrectly configured region";
 
-pub(crate) fn no_bucket(text: &str) -> bool {
-    text.contains("NoSuchBucket") || text.contains("ContainerNotFound")
+/// Precedes the body of a 404 that [`Wire`](super::Wire) has turned into a 502.
+pub(super) const FOREIGN_404: &str = "404 Not Found without an object store's error code";
+
+fn has_code(text: &str, codes: &[&str]) -> bool {
+    codes.iter().any(|code| text.contains(&format!("<Code>{code}</Code>")))
+}
+
+pub(super) fn no_object(text: &str) -> bool {
+    has_code(text, &["NoSuchKey", "BlobNotFound"])
+}
+
+fn no_bucket(text: &str) -> bool {
+    has_code(text, &["NoSuchBucket", "ContainerNotFound"])
+}
+
+/// Whether the body of a 404 comes from an object store, and not from a proxy in front of it.
+pub(super) fn is_stores_404(body: &str) -> bool {
+    no_object(body) || no_bucket(body) || has_code(body, &["NoSuchUpload", "ResourceNotFound"])
 }
 
 /// Adds the remedy where there is a usual one.
 fn explain(text: &str) -> String {
+    if text.contains(FOREIGN_404) {
+        let received = text.replacen(&format!("{}: ", StatusCode::BAD_GATEWAY), "", 1);
+        return format!("the store is down behind a proxy, or storage.endpoint is wrong ({received})");
+    }
     let remedy = if no_bucket(text) {
         "the bucket does not exist: create it, or correct storage.bucket_name"
     } else if text.contains("RequestTimeTooSkewed") {

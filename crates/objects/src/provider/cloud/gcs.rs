@@ -30,7 +30,7 @@ pub(crate) async fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) ->
     let headers = object_headers(config)?;
     let bucket = |limits: Limits, class| {
         let wire =
-            Wire::new(limits.timeout, None)?.counted(metrics).with_object_headers(headers.clone()).with_goog_hash();
+            Wire::new(limits.timeout, None)?.for_store(metrics).with_object_headers(headers.clone()).with_goog_hash();
         bucket(config, &prefix, endpoint.as_deref(), limits, class, &credentials, &wire)
     };
     Ok((Arc::new(bucket(Limits::data(config), class)?), Arc::new(bucket(Limits::control(config), STANDARD)?)))

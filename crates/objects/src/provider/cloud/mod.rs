@@ -30,7 +30,7 @@ use object_store::{
     PutOptions, PutPayload, RetryConfig, UpdateVersion,
 };
 
-use self::errors::{NotWritten, no_bucket, of_conditional, of_plain};
+use self::errors::{NotWritten, no_object, of_conditional, of_plain};
 use self::upload::CloudUpload;
 use self::wire::FateNote;
 use crate::bucket::{
@@ -172,8 +172,20 @@ impl CloudBucket {
         let path = self.path(op, key)?;
         match self.patient.get_opts(&path, options).await {
             Ok(found) => Ok(Some(found)),
-            Err(e @ Error::NotFound { .. }) if !no_bucket(&chain(&e)) => Ok(None),
+            Err(e @ Error::NotFound { .. }) if no_object(&chain(&e)) => Ok(None),
             Err(e) => Err(of_plain(op, key, &e, ErrorKind::Unavailable)),
+        }
+    }
+
+    /// The object's size in bytes; `None` if there is no such object.
+    async fn size(&self, key: &str) -> Result<Option<u64>> {
+        match self.patient.head(&self.path("get", key)?).await {
+            Ok(meta) => Ok(Some(meta.size)),
+            // The response to a HEAD has no body, so only a GET shows who sent the 404 and what is missing.
+            Err(Error::NotFound { .. }) => {
+                Ok(self.get_with("get", key, GetOptions::default()).await?.map(|found| found.meta.size))
+            }
+            Err(e) => Err(of_plain("get", key, &e, ErrorKind::Unavailable)),
         }
     }
 
@@ -194,7 +206,7 @@ impl CloudBucket {
         }
         match self.patient.delete(&path).await {
             Ok(()) => Ok(()),
-            Err(e @ Error::NotFound { .. }) if !no_bucket(&chain(&e)) => Ok(()),
+            Err(e @ Error::NotFound { .. }) if no_object(&chain(&e)) => Ok(()),
             Err(e) => Err(of_plain("delete", key, &e, ErrorKind::Unclear)),
         }
     }
@@ -241,17 +253,16 @@ impl Bucket for CloudBucket {
     }
 
     async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
-        let head = GetOptions { head: true, ..GetOptions::default() };
         if range.start >= range.end {
-            return Ok(self.get_with("get", key, head).await?.map(|_| Bytes::new()));
+            return Ok(self.size(key).await?.map(|_| Bytes::new()));
         }
         let options = GetOptions { range: Some(GetRange::Bounded(range.clone())), ..GetOptions::default() };
         match self.get_with("get", key, options).await {
             Ok(Some(found)) => Ok(Some(collect("get", key, found).await?)),
             Ok(None) => Ok(None),
             // From behind its end on there is nothing, which the stores call an error (416).
-            Err(e) => match self.get_with("get", key, head).await? {
-                Some(found) if found.meta.size <= range.start => Ok(Some(Bytes::new())),
+            Err(e) => match self.size(key).await? {
+                Some(size) if size <= range.start => Ok(Some(Bytes::new())),
                 _ => Err(e),
             },
         }

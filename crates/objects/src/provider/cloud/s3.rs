@@ -211,7 +211,7 @@ impl<'a> Setup<'a> {
         class: Option<String>,
         metrics: &Arc<StoreMetrics>,
     ) -> Result<CloudBucket> {
-        let wire = self.wire_for(limits.timeout)?.counted(metrics);
+        let wire = self.wire_for(limits.timeout)?.for_store(metrics);
         let build = |retry: RetryConfig| -> Result<Arc<AmazonS3>> {
             let built = self
                 .plain_builder()

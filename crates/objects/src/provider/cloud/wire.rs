@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use super::super::time_for;
 use super::checksum;
-use super::errors::for_messages;
+use super::errors::{FOREIGN_404, for_messages, is_stores_404};
 use crate::bucket::{Result, StoreError};
 use crate::calls::StoreMetrics;
 
@@ -57,7 +57,7 @@ pub(crate) struct Wire {
     client: reqwest::Client,
     /// Until the answer's head; then again between any two pieces of its body.
     timeout: Duration,
-    /// Where requests are counted, if they are the store's.
+    /// Set if requests go to the store, and not to a credential service.
     metrics: Option<Arc<StoreMetrics>>,
     /// Of requests that make an object, beside what `object_store` gives them.
     object_headers: HeaderMap,
@@ -89,8 +89,8 @@ impl Wire {
         })
     }
 
-    /// Requests are counted there from now on.
-    pub fn counted(self, metrics: &Arc<StoreMetrics>) -> Wire {
+    /// For requests to the store itself: counts them, and believes a 404 only with one of the store's error codes.
+    pub fn for_store(self, metrics: &Arc<StoreMetrics>) -> Wire {
         Wire { metrics: Some(metrics.clone()), ..self }
     }
 
@@ -184,7 +184,14 @@ impl HttpService for Wire {
         if plain {
             return Ok(HttpResponse::from_parts(parts_back, HttpResponseBody::new(body)));
         }
-        let text = error_text(body).await;
+        let mut text = error_text(body).await;
+        if self.metrics.is_some() && parts_back.status == StatusCode::NOT_FOUND && !is_stores_404(&text) {
+            // Proxies such as Traefik respond with 404 while they have no healthy backend. As a 502 it is retried, and
+            // no layer above can take it for a missing object.
+            parts_back.status = StatusCode::BAD_GATEWAY;
+            set(Fate::Answered(parts_back.status));
+            text = format!("{FOREIGN_404}: {text}");
+        }
         Ok(HttpResponse::from_parts(parts_back, HttpResponseBody::from(text)))
     }
 }

@@ -10,7 +10,7 @@ use object_store::client::{
 use object_store::path::Path;
 
 use super::super::checksum;
-use super::super::errors::{no_bucket, of_text};
+use super::super::errors::{no_object, of_text};
 use super::super::wire::{Wire, chain};
 use super::account::Account;
 use crate::bucket::{ErrorKind, Result, StoreError};
@@ -36,7 +36,7 @@ impl AzureClient {
         let status = response.status();
         let body = response.into_body().bytes().await.map_err(|e| fail(chain(&e)))?;
         let body = String::from_utf8_lossy(&body);
-        if status.is_success() || (status == StatusCode::NOT_FOUND && !no_bucket(&body)) {
+        if status.is_success() || (status == StatusCode::NOT_FOUND && no_object(&body)) {
             return Ok(());
         }
         Err(fail(format!("status code: {status}: {body}")))

@@ -30,7 +30,7 @@ pub(crate) fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) -> Resul
     let credentials = credentials::kept(credentials::azure::provider(&Wire::new(credentials::TIMEOUT, None)?)?);
     let open = |limits: Limits| {
         let client = AzureClient {
-            wire: Wire::new(limits.timeout, None)?.counted(metrics),
+            wire: Wire::new(limits.timeout, None)?.for_store(metrics),
             account: account.clone(),
             container: config.bucket.clone(),
             credentials: Arc::clone(&credentials),

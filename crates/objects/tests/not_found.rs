@@ -1,0 +1,87 @@
+//! A 404 means that something is missing only if it has the store's own error code.
+
+mod common;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use common::fake::{DIALECTS, config, start};
+use futures::future::join_all;
+use netsy_fakestore::{Calls, FakeStore, Fault, FaultKind, Op};
+use netsy_objects::settle::{Settled, swap_settled};
+use netsy_objects::{Bucket, StorageConfig, StoreError, Version, open};
+
+const TRAEFIK: &str = "404 page not found\n";
+
+async fn upload(bucket: &dyn Bucket, bytes: usize) -> Result<(), StoreError> {
+    let mut upload = bucket.upload("key").await?;
+    upload.write(vec![0; bytes].into()).await?;
+    upload.finish().await
+}
+
+/// Makes every kind of call, and expects each to fail.
+async fn errors(bucket: &dyn Bucket) -> Vec<StoreError> {
+    vec![
+        bucket.get("key").await.unwrap_err(),
+        bucket.get_range("key", 0..1).await.unwrap_err(),
+        bucket.get_range("key", 0..0).await.unwrap_err(),
+        bucket.download("key").await.unwrap_err(),
+        bucket.list("", None, 1).await.unwrap_err(),
+        bucket.create("key", Bytes::new()).await.unwrap_err(),
+        bucket.swap("key", Some(&Version::new("1")), Bytes::new()).await.unwrap_err(),
+        bucket.delete("key").await.unwrap_err(),
+        upload(bucket, 1).await.unwrap_err(),
+        upload(bucket, 9 << 20).await.unwrap_err(),
+    ]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_proxys_404_is_an_outage_for_every_call() {
+    for body in [TRAEFIK, "", "<html>/NoSuchKey was not found</html>", "<Error><Code>NoRoute</Code></Error>"] {
+        join_all(DIALECTS.map(async |dialect| {
+            let fake = FakeStore::start(dialect).await.unwrap();
+            let config = StorageConfig { retry_max_age: Duration::from_millis(20), ..config(&fake) };
+            let bucket = open(&config).await.unwrap().data;
+            fake.inject(Fault::new(Calls::all(), FaultKind::Proxy(404, body)));
+            for error in errors(&*bucket).await {
+                assert!(error.is_retryable(), "{dialect:?} {body:?}: {error}");
+                let reason = &error.reason;
+                assert!(reason.contains("behind a proxy") && reason.contains("404 Not Found"), "{error}");
+                assert!(!reason.contains("Bad Gateway"), "{error}");
+            }
+        }))
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn calls_outlast_a_short_outage_behind_a_proxy() {
+    for dialect in DIALECTS {
+        let (fake, buckets) = start(dialect).await;
+        let outage = |op| fake.inject(Fault::new(Calls::new(op, "key"), FaultKind::Proxy(404, TRAEFIK)).times(2));
+        fake.put_object("key", "old");
+        outage(Op::Get);
+        assert_eq!(buckets.data.get_range("key", 0..0).await.unwrap(), Some(Bytes::new()));
+        outage(Op::Get);
+        let version = buckets.data.get("key").await.unwrap().unwrap().version;
+        outage(Op::Put);
+        let swapped = swap_settled(&*buckets.data, "key", Some(&version), "new".into(), &|body| body == b"new").await;
+        assert!(matches!(swapped, Ok(Settled::Mine(_))), "{swapped:?}");
+        outage(Op::Delete);
+        buckets.data.delete("key").await.unwrap();
+        assert_eq!(fake.object("key"), None);
+        assert_eq!(buckets.data.get_range("key", 0..0).await.unwrap(), None);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_missing_bucket_is_a_permanent_error_for_every_call() {
+    for dialect in DIALECTS {
+        let fake = FakeStore::start(dialect).await.unwrap();
+        let bucket = open(&StorageConfig { bucket: "nowhere".into(), ..config(&fake) }).await.unwrap().data;
+        for error in errors(&*bucket).await {
+            assert!(error.reason.contains("does not exist"), "{dialect:?}: {error}");
+            assert!(!error.is_retryable(), "{dialect:?}: {error}");
+        }
+    }
+}
