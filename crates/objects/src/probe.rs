@@ -9,7 +9,8 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use crate::bucket::{Bucket, ErrorKind, Object, StoreError, SwapOutcome, Version};
-use crate::settle::{Settled, Tries, create_settled, swap_settled};
+use crate::provider::is_not_implemented;
+use crate::settle::{Settled, Tries, create_settled, swap_probing};
 
 /// Where the probe's objects are while it runs.
 pub const PROBE_PREFIX: &str = "probe/";
@@ -56,8 +57,9 @@ fn fail(bucket: &dyn Bucket, check: &'static str, found: String, remedy: String,
 }
 
 const UNFIT: &str = "Two primaries could both believe that they wrote: use a store with atomic conditional writes (Amazon S3, \
-                     Google Cloud Storage, Azure Blob Storage, Cloudflare R2, SeaweedFS 4.48 or newer; not Garage, s3s-fs or \
-                     rclone serve s3), or storage.provider \"file\" on one machine. See docs/object-stores.md";
+                     Google Cloud Storage, Azure Blob Storage, Cloudflare R2, SeaweedFS 4.48 or newer; not Backblaze B2, \
+                     Garage, s3s-fs or rclone serve s3), or storage.provider \"file\" on one machine. See \
+                     docs/object-stores.md";
 
 struct Probe<'a> {
     bucket: &'a dyn Bucket,
@@ -86,6 +88,7 @@ impl Probe<'_> {
 
     fn error(&self, check: &'static str, e: &StoreError) -> ProbeFailed {
         let remedy = match e.kind {
+            ErrorKind::Refused if is_not_implemented(e) => UNFIT,
             ErrorKind::Refused => {
                 "Correct storage.* or the bucket's permissions: objects are read, written, listed and deleted"
             }
@@ -294,5 +297,5 @@ async fn settled_swap(
     from: &Version,
     body: &'static str,
 ) -> Result<Settled, StoreError> {
-    swap_settled(bucket, key, Some(from), Bytes::from_static(body.as_bytes()), &|found| found == body.as_bytes()).await
+    swap_probing(bucket, key, from, Bytes::from_static(body.as_bytes()), &|found| found == body.as_bytes()).await
 }

@@ -27,6 +27,22 @@ const HEDGED_BYTES_MAX: usize = 2 << 20;
 const THROTTLE_WINDOW: Duration = Duration::from_millis(1_200);
 const THROTTLE_PAUSE: Duration = Duration::from_millis(100);
 
+/// Refusals of a swap from the current version before that is an error. A store may refuse one because of a concurrent
+/// write that is not visible yet, or that then fails.
+const FALSE_CONFLICTS_MAX: u32 = 6;
+
+const FALSE_CONFLICT: &str = "the store refuses a compare-and-swap (If-Match) although the object's version has not \
+                              changed: restart this process, so that the start-up check tests the store and its ETag \
+                              format. See docs/object-stores.md";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Plain,
+    Hedged,
+    /// Every refusal counts as a conflict, for the probe to judge.
+    Probing,
+}
+
 /// How a settled write ended.
 #[derive(Debug, Clone)]
 pub enum Settled {
@@ -63,6 +79,9 @@ pub async fn create_settled(
 }
 
 /// Replaces an object that is at `expected` (`None`: absent), once. See [`create_settled`].
+///
+/// A store that keeps refusing the swap although the object is still at `expected` gives `Refused`. No other writer has
+/// won, so a caller that read the object and tried again would never finish.
 pub async fn swap_settled(
     bucket: &dyn Bucket,
     key: &str,
@@ -70,7 +89,18 @@ pub async fn swap_settled(
     bytes: Bytes,
     is_mine: &(dyn Fn(&[u8]) -> bool + Send + Sync),
 ) -> Result<Settled> {
-    settle(bucket, key, expected, bytes, is_mine, false).await
+    settle(bucket, key, expected, bytes, is_mine, Mode::Plain).await
+}
+
+/// [`swap_settled`] that reports the first refusal as [`Settled::Theirs`], even if the version has not changed.
+pub(crate) async fn swap_probing(
+    bucket: &dyn Bucket,
+    key: &str,
+    expected: &Version,
+    bytes: Bytes,
+    is_mine: &(dyn Fn(&[u8]) -> bool + Send + Sync),
+) -> Result<Settled> {
+    settle(bucket, key, Some(expected), bytes, is_mine, Mode::Probing).await
 }
 
 /// [`create_settled`] for writes that clients wait for: a stuck request is hedged instead of left to time out.
@@ -82,7 +112,7 @@ pub(crate) async fn create_hedged(
 ) -> Result<Settled> {
     // Only remote stores are probed. A second write does not help a slow local disk.
     let hedge = bucket.needs_probe() && bytes.len() <= HEDGED_BYTES_MAX;
-    settle(bucket, key, None, bytes, is_mine, hedge).await
+    settle(bucket, key, None, bytes, is_mine, if hedge { Mode::Hedged } else { Mode::Plain }).await
 }
 
 async fn settle(
@@ -91,13 +121,15 @@ async fn settle(
     expected: Option<&Version>,
     bytes: Bytes,
     is_mine: &(dyn Fn(&[u8]) -> bool + Send + Sync),
-    hedge: bool,
+    mode: Mode,
 ) -> Result<Settled> {
     let started = Instant::now();
     // One budget for all tries, so that a congested link is eventually left to a single request.
-    let mut hedges_left = if hedge { HEDGES_MAX } else { 0 };
+    let mut hedges_left = if mode == Mode::Hedged { HEDGES_MAX } else { 0 };
     let mut tries = Tries::new(bucket.retry_policy());
     let mut unclear = false;
+    let mut false_conflicts = 0;
+    let is_unchanged = |found: &Object| Some(&found.version) == expected && !is_mine(&found.bytes);
     loop {
         let hedges_before = hedges_left;
         let written = write_hedged(bucket, key, expected, &bytes, &mut hedges_left).await;
@@ -107,6 +139,12 @@ async fn settle(
             Ok(Some(version)) => return Ok(Settled::Mine(version)),
             // Taken: by whom, the object says.
             Ok(None) => match bucket.get(key).await {
+                Ok(Some(found)) if mode != Mode::Probing && is_unchanged(&found) => {
+                    false_conflicts += 1;
+                    let persists = false_conflicts >= FALSE_CONFLICTS_MAX;
+                    let kind = if persists { ErrorKind::Refused } else { ErrorKind::Unavailable };
+                    StoreError::new(kind, "swap", key, FALSE_CONFLICT)
+                }
                 Ok(found) => return Ok(judge(found, unclear, is_mine)),
                 Err(e) => e,
             },
@@ -115,7 +153,7 @@ async fn settle(
                 match bucket.get(key).await {
                     // Still as before: the same bytes again.
                     Ok(None) if expected.is_none() => e,
-                    Ok(Some(found)) if Some(&found.version) == expected && !is_mine(&found.bytes) => e,
+                    Ok(Some(found)) if is_unchanged(&found) => e,
                     Ok(found) => return Ok(judge(found, unclear, is_mine)),
                     Err(e) => e,
                 }

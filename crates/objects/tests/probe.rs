@@ -176,3 +176,12 @@ async fn races_without_a_winner_do_not_pass() {
     let failed = probe(&*buckets.data).await.unwrap_err();
     assert_eq!((failed.check, failed.unavailable), ("race of create-only writes", true), "{failed}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_without_conditional_writes_is_refused_with_alternatives() {
+    let (fake, buckets) = start(Dialect::S3).await;
+    fake.inject(Fault::new(Calls::new(Op::Put, "*"), FaultKind::Rejected(501, "NotImplemented")));
+    let failed = probe(&*buckets.data).await.unwrap_err();
+    assert!(!failed.unavailable && failed.found.contains("needs conditional writes"), "{failed}");
+    assert!(failed.remedy.contains("not Backblaze B2"), "{failed}");
+}

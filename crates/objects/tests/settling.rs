@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use common::fake::{DIALECTS, RETRY_MAX_AGE, TIMEOUT, config, start};
-use netsy_fakestore::{Calls, Dialect, FakeStore, Fault, FaultKind, Op};
+use netsy_fakestore::{Calls, Conditions, Dialect, FakeStore, Fault, FaultKind, Op};
 use netsy_objects::settle::{Settled, create_settled, swap_settled};
 use netsy_objects::{Bucket, CreateOutcome, ErrorKind, StorageConfig, StoreError, SwapOutcome, Version, open};
 
@@ -536,4 +536,30 @@ async fn a_throttled_write_is_retried_without_back_off_at_first() {
     let buckets = open(&StorageConfig { retry_max_age: Duration::from_secs(4), ..config(&fake) }).await.unwrap();
     fake.inject(put_fault(FaultKind::StatusBefore(429)).times(9));
     mine(create(&*buckets.control, "mine").await);
+}
+
+/// Callers repeat a lost race at once, so they would spin.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_swap_that_is_always_refused_from_the_current_version_is_an_error() {
+    both(async |fake, bucket| {
+        let version = mine(create(&*bucket, "first").await);
+        fake.set_conditions(Conditions::SwapRefused);
+        let error = swap(&*bucket, &version, "second").await.unwrap_err();
+        assert!(error.kind == ErrorKind::Refused && error.reason.contains("has not changed"), "{error}");
+        assert!(puts(&fake) < 10, "{} writes", puts(&fake));
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_swap_that_is_briefly_refused_from_the_current_version_succeeds() {
+    both(async |fake, bucket| {
+        let version = mine(create(&*bucket, "first").await);
+        // Only the 412s count towards the limit.
+        fake.inject(put_fault(FaultKind::StatusBefore(409)).times(3));
+        fake.inject(put_fault(FaultKind::StatusBefore(412)).times(3));
+        mine(swap(&*bucket, &version, "second").await);
+        assert_eq!(kept(&fake), "second");
+    })
+    .await;
 }

@@ -12,7 +12,7 @@ use crate::calls::{CountedBucket, StoreMetrics};
 use crate::config::{Provider, StorageConfig};
 use crate::slow::SlowBucket;
 
-pub(crate) use cloud::{Wire, chain, dns_suffix, is_list_query, is_throttled, validate};
+pub(crate) use cloud::{Wire, chain, dns_suffix, is_list_query, is_not_implemented, is_throttled, validate};
 
 /// What is written or read in one piece gets longer than the plain time-out, as if it went at no more than this.
 const SLOWEST_BYTES_PER_SECOND: u64 = 1 << 20;

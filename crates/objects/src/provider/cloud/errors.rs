@@ -76,6 +76,13 @@ pub(crate) fn is_throttled(error: &StoreError) -> bool {
     error.reason.contains("status code: 429")
 }
 
+/// Whether the store responded with 501, as those without conditional writes do.
+pub(crate) fn is_not_implemented(error: &StoreError) -> bool {
+    error.reason.contains(NOT_IMPLEMENTED)
+}
+
+const NOT_IMPLEMENTED: &str = "status code: 501";
+
 /// The upload did not match its checksum and was discarded.
 fn corrupted_in_transit(text: &str) -> bool {
     ["BadDigest", "CrcMismatch", "Md5Mismatch", "XAmzContentSHA256Mismatch"].iter().any(|code| text.contains(code))
@@ -151,6 +158,8 @@ fn explain(text: &str) -> String {
         "this Azure account has no access tiers: set storage.class to \"PREMIUM\""
     } else if text.contains("Object Lock") && text.contains("Content-MD5") {
         "Object Lock requires upload checksums: set AWS_CHECKSUM_ALGORITHM=sha256"
+    } else if text.contains(NOT_IMPLEMENTED) {
+        "the store does not implement this request: netsy needs conditional writes (If-None-Match and If-Match)"
     } else if token_ended(text) {
         "the store rejected the token: it has expired or was revoked"
     } else if text.contains("AccessDenied") || text.contains("status code: 403") {
