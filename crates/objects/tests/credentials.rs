@@ -5,35 +5,52 @@
 #[path = "credentials/azure.rs"]
 mod azure;
 mod common;
+#[path = "credentials/outages.rs"]
+mod outages;
+#[path = "credentials/tls.rs"]
+mod tls;
 
 use std::process::{Command, Output};
 
 use bytes::Bytes;
 use common::token_server::TokenServer;
 use netsy_fakestore::{BUCKET, Calls, Dialect, FakeStore, Fault, FaultKind};
+use netsy_objects::read::retried;
 use netsy_objects::{Encryption, Provider, StorageConfig, open};
 
 const CHILD_ENDPOINT: &str = "NETSY_TEST_ENDPOINT";
 const CHILD_AZURE: &str = "NETSY_TEST_AZURE";
+const CHILD_GCS: &str = "NETSY_TEST_GCS";
+/// The child first reads, with retries, as a starting node does.
+const CHILD_READS: &str = "NETSY_TEST_READS";
 const EXPIRES: &str = "2999-01-01T00:00:00Z";
 
 /// Started again by the tests as a child; alone it does nothing.
 #[tokio::test]
 async fn child_writes() {
     let Ok(endpoint) = std::env::var(CHILD_ENDPOINT) else { return };
+    let is_set = |name| std::env::var_os(name).is_some();
+    let provider = match (is_set(CHILD_AZURE), is_set(CHILD_GCS)) {
+        (true, _) => Provider::Azure,
+        (_, true) => Provider::Gcs,
+        _ => Provider::S3,
+    };
     let config = StorageConfig {
         bucket: BUCKET.into(),
         endpoint: Some(endpoint).filter(|endpoint| !endpoint.is_empty()),
         allow_http: true,
         encryption: Encryption::None,
         retry_max_age: std::time::Duration::from_secs(2),
-        ..StorageConfig::new(if std::env::var_os(CHILD_AZURE).is_some() { Provider::Azure } else { Provider::S3 })
+        ..StorageConfig::new(provider)
     };
-    let outcome = match open(&config).await {
-        Ok(buckets) => buckets.data.create("written", Bytes::new()).await.map(drop),
-        Err(e) => Err(e),
+    let write = async {
+        let bucket = open(&config).await?.data;
+        if is_set(CHILD_READS) {
+            retried(&*bucket, || bucket.get("written")).await?;
+        }
+        bucket.create("written", Bytes::new()).await
     };
-    println!("outcome: {}", outcome.map_or_else(|e| e.to_string(), |()| "written".into()));
+    println!("outcome: {}", write.await.map_or_else(|e| format!("{:?}: {e}", e.kind), |_| "written".into()));
 }
 
 struct Case {
@@ -50,8 +67,12 @@ impl Case {
     }
 
     async fn of(dialect: Dialect) -> Case {
+        Case::on(FakeStore::start(dialect).await.unwrap())
+    }
+
+    fn on(fake: FakeStore) -> Case {
         Case {
-            fake: FakeStore::start(dialect).await.unwrap(),
+            fake,
             other_services: TokenServer::start(|_, _| None),
             home: tempfile::tempdir().unwrap(),
             env: Vec::new(),
@@ -91,6 +112,9 @@ impl Case {
             "IDENTITY_ENDPOINT",
         ] {
             command.env(name, &self.other_services.endpoint);
+        }
+        for name in ["GCE_METADATA_HOST", "GCE_METADATA_IP"] {
+            command.env(name, self.other_services.endpoint.trim_start_matches("http://"));
         }
         command.env("AWS_EC2_METADATA_DISABLED", "true");
         command.envs(self.env.iter().map(|(k, v)| (k, v)));

@@ -25,6 +25,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::pki_types::PrivateKeyDer;
+use tokio_rustls::rustls::{ServerConfig, crypto};
 
 pub use fault::{Calls, Fault, FaultHandle, FaultKind, Op};
 pub use objects::{Conditions, Dialect};
@@ -37,6 +40,7 @@ pub const BUCKET: &str = "test";
 /// A running fake. It stops when dropped.
 pub struct FakeStore {
     state: Arc<State>,
+    scheme: &'static str,
     address: SocketAddr,
     accepting: tokio::task::JoinHandle<()>,
 }
@@ -44,20 +48,36 @@ pub struct FakeStore {
 impl FakeStore {
     /// Listens on a free loopback port.
     pub async fn start(dialect: Dialect) -> std::io::Result<FakeStore> {
+        Self::listen(dialect, None).await
+    }
+
+    /// Serves HTTPS with this certificate and its PKCS #8 key, both in DER.
+    pub async fn start_tls(dialect: Dialect, certificate: Vec<u8>, key: Vec<u8>) -> std::io::Result<FakeStore> {
+        let config = ServerConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .and_then(|builder| {
+                builder.with_no_client_auth().with_single_cert(vec![certificate.into()], PrivateKeyDer::Pkcs8(key.into()))
+            })
+            .map_err(std::io::Error::other)?;
+        Self::listen(dialect, Some(Arc::new(config).into())).await
+    }
+
+    async fn listen(dialect: Dialect, tls: Option<TlsAcceptor>) -> std::io::Result<FakeStore> {
+        let scheme = if tls.is_some() { "https" } else { "http" };
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?;
         let state = Arc::new(State::new(dialect));
-        let accepting = tokio::spawn(server::accept(listener, Arc::clone(&state)));
-        Ok(FakeStore { state, address, accepting })
+        let accepting = tokio::spawn(server::accept(listener, tls, Arc::clone(&state)));
+        Ok(FakeStore { state, scheme, address, accepting })
     }
 
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// `http://127.0.0.1:port`
+    /// `http://127.0.0.1:port`, or the same with `https`.
     pub fn endpoint(&self) -> String {
-        format!("http://{}", self.address)
+        format!("{}://{}", self.scheme, self.address)
     }
 
     pub fn dialect(&self) -> Dialect {

@@ -13,7 +13,9 @@ use hyper::body::{Frame, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::TlsAcceptor;
 
 use crate::azure;
 use crate::fault::{FaultKind, Faults, Op};
@@ -72,18 +74,25 @@ impl State {
     }
 }
 
-pub(crate) async fn accept(listener: TcpListener, state: Arc<State>) {
+pub(crate) async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>, state: Arc<State>) {
     let mut connections = tokio::task::JoinSet::new();
     loop {
         let Ok((socket, _)) = listener.accept().await else { continue };
-        connections.spawn(serve(socket, Arc::clone(&state)));
+        connections.spawn(connect(socket, tls.clone(), Arc::clone(&state)));
         while connections.try_join_next().is_some() {}
     }
 }
 
-async fn serve(socket: TcpStream, state: Arc<State>) {
+async fn connect(socket: TcpStream, tls: Option<TlsAcceptor>, state: Arc<State>) {
     // Without it small answers wait for the client's acknowledgement.
     let _ = socket.set_nodelay(true);
+    let Some(tls) = tls else { return serve(socket, state).await };
+    if let Ok(stream) = tls.accept(socket).await {
+        serve(stream, state).await;
+    }
+}
+
+async fn serve(socket: impl AsyncRead + AsyncWrite + Unpin, state: Arc<State>) {
     let service = service_fn(move |request| handle(request, Arc::clone(&state)));
     // An error is a client that left, or a fault.
     let _ = hyper::server::conn::http1::Builder::new()

@@ -82,6 +82,7 @@ mod external {
     use google_cloud_auth::credentials::{AccessTokenCredentials, Builder};
     use object_store::CredentialProvider;
     use object_store::gcp::{GcpCredential, GcpCredentialProvider};
+    use parking_lot::Mutex;
 
     use crate::bucket::{Result, StoreError};
     use crate::provider::chain;
@@ -90,16 +91,27 @@ mod external {
 
     pub(super) fn provider(path: &Path, kind: &str) -> Result<GcpCredentialProvider> {
         let name = format!("Google credentials {} of type {kind:?}", path.display());
-        let built = Builder::default().with_scopes([SCOPE]).build_access_token_credentials();
-        let credentials = built.map_err(|e| StoreError::refused("open", "", format_args!("{name}: {}", chain(&e))))?;
-        Ok(Arc::new(Bridge { credentials, name }))
+        let bridge = Bridge { credentials: Mutex::new(None), name };
+        bridge.credentials().map_err(|why| StoreError::refused("open", "", why))?;
+        Ok(Arc::new(bridge))
     }
 
     /// Keeps no tokens itself: the library does, and replaces them in time.
     #[derive(Debug)]
     struct Bridge {
-        credentials: AccessTokenCredentials,
+        credentials: Mutex<Option<AccessTokenCredentials>>,
         name: String,
+    }
+
+    impl Bridge {
+        fn credentials(&self) -> Result<AccessTokenCredentials, String> {
+            let mut current = self.credentials.lock();
+            if let Some(credentials) = &*current {
+                return Ok(credentials.clone());
+            }
+            let built = Builder::default().with_scopes([SCOPE]).build_access_token_credentials();
+            Ok(current.insert(built.map_err(|e| format!("{}: {}", self.name, chain(&e)))?).clone())
+        }
     }
 
     #[async_trait]
@@ -107,12 +119,16 @@ mod external {
         type Credential = GcpCredential;
 
         async fn get_credential(&self) -> object_store::Result<Arc<GcpCredential>> {
-            match self.credentials.access_token().await {
+            let fail = |why: String| object_store::Error::Generic { store: "GCS", source: why.into() };
+            match self.credentials().map_err(fail)?.access_token().await {
                 Ok(token) => Ok(Arc::new(GcpCredential { bearer: token.token })),
-                Err(e) => Err(object_store::Error::Generic {
-                    store: "GCS",
-                    source: format!("{}: cannot obtain a token: {}", self.name, chain(&e)).into(),
-                }),
+                Err(e) => {
+                    // The library never fetches again after an error that it considers permanent, such as any 400 or 404.
+                    if !e.is_transient() {
+                        *self.credentials.lock() = None;
+                    }
+                    Err(fail(format!("{}: cannot obtain a token: {}", self.name, chain(&e))))
+                }
             }
         }
     }

@@ -12,6 +12,7 @@ use futures::FutureExt;
 use object_store::CredentialProvider;
 use parking_lot::Mutex;
 
+use super::failure::classified;
 use crate::provider::chain;
 
 /// What was given so long ago is good yet: credentials are replaced four minutes or more before they end. (Where they
@@ -80,7 +81,7 @@ impl<T: Send + Sync + 'static> CredentialProvider for Kept<T> {
 }
 
 async fn ask<T>(inner: &dyn CredentialProvider<Credential = T>, last: &Last<T>) -> object_store::Result<Arc<T>> {
-    let found = inner.get_credential().await?;
+    let found = inner.get_credential().await.map_err(|error| classified(&error))?;
     *last.lock() = Some((Arc::clone(&found), Instant::now()));
     Ok(found)
 }

@@ -4,6 +4,7 @@ pub(crate) mod aws;
 #[cfg(feature = "aws-profile")]
 mod aws_profile;
 pub(crate) mod azure;
+mod failure;
 pub(crate) mod gcp;
 mod keep;
 mod sleep;
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 use object_store::RetryConfig;
 
+pub(crate) use self::failure::failure_kind;
 pub(crate) use self::keep::kept;
 use self::sleep::outlasting_sleep;
 

@@ -18,6 +18,15 @@ impl TokenServer {
     /// `answer` is given the request line and the body, and gives content type and body, or
     /// nothing for 404. Its thread ends with the test program.
     pub fn start(answer: impl Fn(&str, &str) -> Option<(&'static str, String)> + Send + 'static) -> TokenServer {
+        Self::failing_first(0, (500, ""), answer)
+    }
+
+    /// Responds to the first `times` requests with the status and body of `failure`.
+    pub fn failing_first(
+        times: usize,
+        failure: (u16, &'static str),
+        answer: impl Fn(&str, &str) -> Option<(&'static str, String)> + Send + 'static,
+    ) -> TokenServer {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
         let asked: Arc<Mutex<Asked>> = Arc::default();
@@ -25,7 +34,11 @@ impl TokenServer {
         std::thread::spawn(move || {
             for socket in listener.incoming() {
                 let Some((line, body, socket)) = socket.ok().and_then(read) else { continue };
-                let response = answer(&line, &body);
+                let response = match answer(&line, &body) {
+                    _ if noted.lock().len() < times => (failure.0, "text/plain", failure.1.to_string()),
+                    Some((kind, body)) => (200, kind, body),
+                    None => (404, "text/plain", String::new()),
+                };
                 noted.lock().push((line, body));
                 reply(socket, response);
             }
@@ -60,11 +73,8 @@ fn read(socket: TcpStream) -> Option<(String, String, TcpStream)> {
     Some((line.trim().to_string(), String::from_utf8_lossy(&body).into_owned(), reader.into_inner()))
 }
 
-fn reply(mut socket: TcpStream, answer: Option<(&str, String)>) {
-    let (status, kind, body) = match answer {
-        Some((kind, body)) => ("200 OK", kind, body),
-        None => ("404 Not Found", "text/plain", String::new()),
-    };
+fn reply(mut socket: TcpStream, (status, kind, body): (u16, &str, String)) {
+    let status = http::StatusCode::from_u16(status).unwrap();
     let head = format!(
         "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\nConnection: close\r\n\
          x-aws-ec2-metadata-token-ttl-seconds: 21600\r\n\r\n{body}",

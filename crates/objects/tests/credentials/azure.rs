@@ -7,7 +7,7 @@ use netsy_fakestore::real::RealServer;
 use crate::common::token_server::TokenServer;
 use crate::{CHILD_AZURE, CHILD_ENDPOINT, Case};
 
-async fn case() -> Case {
+pub async fn case() -> Case {
     Case::of(Dialect::Azure).await.env(CHILD_AZURE, "1").env("AZURE_STORAGE_ACCOUNT", ACCOUNT)
 }
 

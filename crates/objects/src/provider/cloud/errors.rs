@@ -5,6 +5,7 @@ use object_store::Error;
 
 use super::wire::{Fate, FateNote, chain};
 use crate::bucket::{ErrorKind, StoreError};
+use crate::credentials;
 
 /// What a conditional write that was not a success is.
 pub(crate) enum NotWritten {
@@ -19,7 +20,7 @@ pub(crate) fn of_conditional(op: &'static str, key: &str, e: &Error, note: &Fate
     let error = |kind| NotWritten::Error(StoreError::new(kind, op, key, explain(&text)));
     let status = match note.get() {
         // Not even sent: no connection, or no credentials.
-        None | Some(Fate::NotSent) => return error(ErrorKind::Unavailable),
+        None | Some(Fate::NotSent) => return error(credentials::failure_kind(&text).unwrap_or(ErrorKind::Unavailable)),
         Some(Fate::Unanswered) => return error(ErrorKind::Unclear),
         Some(Fate::Answered(status)) => status,
     };
@@ -68,7 +69,8 @@ pub(crate) fn of_plain(op: &'static str, key: &str, e: &Error, late: ErrorKind) 
 /// [`of_plain`] for an error that is only known by its message.
 pub(crate) fn of_text(op: &'static str, key: &str, text: &str, late: ErrorKind) -> StoreError {
     let permanent = (text.contains("status code: 4") && !transient_text(text)) || text.contains(OTHER_REGION);
-    StoreError::new(if permanent { ErrorKind::Refused } else { late }, op, key, explain(text))
+    let kind = credentials::failure_kind(text).unwrap_or(if permanent { ErrorKind::Refused } else { late });
+    StoreError::new(kind, op, key, explain(text))
 }
 
 /// Whether the store responded with 429 Too Many Requests.
@@ -144,8 +146,12 @@ fn explain(text: &str) -> String {
         let received = text.replacen(&format!("{}: ", StatusCode::BAD_GATEWAY), "", 1);
         return format!("the store is down behind a proxy, or storage.endpoint is wrong ({received})");
     }
+    let from_store = credentials::failure_kind(text).is_none();
     let remedy = if no_bucket(text) {
         "the bucket does not exist: create it, or correct storage.bucket_name"
+    } else if text.contains("UnknownIssuer") || text.contains("CaUsedAsEndEntity") {
+        "the server's certificate is not trusted: add it, or its CA if it is not marked as a CA itself, to SSL_CERT_FILE \
+         or, for S3, to AWS_CA_BUNDLE"
     } else if text.contains("RequestTimeTooSkewed") {
         "this machine's clock is wrong: set it"
     } else if text.contains("InvalidAccessKeyId") || text.contains("SignatureDoesNotMatch") {
@@ -162,7 +168,7 @@ fn explain(text: &str) -> String {
         "the store does not implement this request: netsy needs conditional writes (If-None-Match and If-Match)"
     } else if token_ended(text) {
         "the store rejected the token: it has expired or was revoked"
-    } else if text.contains("AccessDenied") || text.contains("status code: 403") {
+    } else if from_store && (text.contains("AccessDenied") || text.contains("status code: 403")) {
         "the credentials lack the permission: reading, writing, listing and deleting objects are needed"
     } else if text.contains("169.254.169.254") || text.contains("metadata.google.internal") {
         "no credentials in the environment, in a profile or from the machine's metadata service: provide them"

@@ -12,6 +12,7 @@ mod gcs;
 mod list;
 mod partition;
 mod s3;
+mod trust;
 mod upload;
 mod wire;
 

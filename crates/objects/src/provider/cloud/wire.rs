@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::super::time_for;
-use super::checksum;
+use super::{checksum, trust};
 use super::errors::{FOREIGN_404, for_messages, is_stores_404};
 use crate::bucket::{Result, StoreError};
 use crate::calls::StoreMetrics;
@@ -68,20 +68,16 @@ pub(crate) struct Wire {
 impl Wire {
     /// `extra_roots`: PEM certificates to trust besides the system's.
     pub fn new(timeout: Duration, extra_roots: Option<&[u8]>) -> Result<Wire> {
-        // An error means that the program chose one before: fine.
-        let _already = rustls::crypto::ring::default_provider().install_default();
-        let fail = |e: reqwest::Error| StoreError::refused("open", "", format_args!("no HTTP client: {}", chain(&e)));
-        let mut builder = reqwest::Client::builder()
+        let fail = |why: String| StoreError::refused("open", "", format_args!("no HTTP client: {why}"));
+        let builder = reqwest::Client::builder()
+            .tls_backend_preconfigured(trust::client_config(extra_roots).map_err(fail)?)
             .user_agent(concat!("netsy/", env!("CARGO_PKG_VERSION")))
             .http1_only()
             .redirect(reqwest::redirect::Policy::none())
             .connect_timeout(timeout.min(CONNECT_TIMEOUT_MAX))
             .pool_idle_timeout(IDLE_CONNECTION_MAX);
-        if let Some(pem) = extra_roots {
-            builder = builder.tls_certs_merge(reqwest::Certificate::from_pem_bundle(pem).map_err(fail)?);
-        }
         Ok(Wire {
-            client: builder.build().map_err(fail)?,
+            client: builder.build().map_err(|e| fail(chain(&e)))?,
             timeout,
             metrics: None,
             object_headers: HeaderMap::new(),

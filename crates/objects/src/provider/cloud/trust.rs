@@ -1,0 +1,117 @@
+//! Which server certificates the HTTP client trusts.
+
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+
+/// Trusts the PEM certificates in `bundle` and the system's, which `SSL_CERT_FILE` and `SSL_CERT_DIR` replace.
+pub(super) fn client_config(bundle: Option<&[u8]>) -> Result<ClientConfig, String> {
+    // An embedding program may have chosen a provider.
+    let _already = rustls::crypto::ring::default_provider().install_default();
+    let provider = CryptoProvider::get_default().ok_or("no TLS provider is installed")?;
+
+    let (mut roots, mut trusted) = (RootCertStore::empty(), Vec::new());
+    for certificate in CertificateDer::pem_slice_iter(bundle.unwrap_or_default()) {
+        let certificate = certificate.map_err(|e| format!("the CA bundle is not valid PEM: {e}"))?;
+        roots.add(certificate.clone()).map_err(|e| format!("the CA bundle has an invalid certificate: {e}"))?;
+        trusted.push(certificate);
+    }
+    let system = rustls_native_certs::load_native_certs();
+    roots.add_parsable_certificates(system.certs.iter().cloned());
+    trusted.extend(system.certs);
+    let errors = system.errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
+    if roots.is_empty() {
+        let cause = if errors.is_empty() { errors } else { format!(" ({errors})") };
+        return Err(format!("no CA certificates were found: install the system's, or set SSL_CERT_FILE{cause}"));
+    }
+    if !errors.is_empty() {
+        tracing::warn!(event = "config_warning", "some of the system's CA certificates cannot be read: {errors}");
+    }
+
+    let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build();
+    let verifier = Verifier { chains: chains.map_err(|e| e.to_string())?, trusted };
+    let mut config = ClientConfig::builder_with_provider(Arc::clone(provider))
+        .with_safe_default_protocol_versions()
+        .map_err(|e| e.to_string())?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier))
+        .with_no_client_auth();
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(config)
+}
+
+/// Also accepts a server certificate that is itself trusted. webpki rejects one with `CA:TRUE`, which `openssl req -x509`
+/// and MinIO's `certgen` set by default.
+struct Verifier {
+    chains: Arc<WebPkiServerVerifier>,
+    trusted: Vec<CertificateDer<'static>>,
+}
+
+impl std::fmt::Debug for Verifier {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Verifier").field("trusted", &self.trusted.len()).finish_non_exhaustive()
+    }
+}
+
+/// Checks everything but the issuer.
+fn verify_trusted(certificate: &CertificateDer<'_>, name: &ServerName<'_>, now: UnixTime) -> Result<(), Error> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(|_| CertificateError::BadEncoding)?;
+    let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+    if now < parsed.validity().not_before.timestamp() {
+        return Err(CertificateError::NotValidYet.into());
+    }
+    if now > parsed.validity().not_after.timestamp() {
+        return Err(CertificateError::Expired.into());
+    }
+    let purposes = parsed.extended_key_usage().map_err(|_| CertificateError::BadEncoding)?;
+    if purposes.is_some_and(|purposes| !purposes.value.server_auth) {
+        return Err(CertificateError::InvalidPurpose.into());
+    }
+    verify_server_name(&ParsedCertificate::try_from(certificate)?, name)
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        match self.chains.verify_server_cert(certificate, intermediates, name, ocsp_response, now) {
+            Err(_) if self.trusted.iter().any(|trusted| trusted[..] == certificate[..]) => {
+                verify_trusted(certificate, name, now).map(|()| ServerCertVerified::assertion())
+            }
+            verified => verified,
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.chains.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.chains.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.chains.supported_verify_schemes()
+    }
+}
