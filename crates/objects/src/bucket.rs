@@ -13,12 +13,16 @@ use futures::stream::BoxStream;
 /// write, as far as the provider can tell. S3's is the ETag, which is equal for equal
 /// bodies; that is why every body that is swapped carries a fresh nonce (R1).
 #[derive(Clone)]
-pub struct Version(Arc<str>);
+pub struct Version {
+    token: Arc<str>,
+    /// The response had an S3 version ID, so the bucket has versioning. Not part of the identity.
+    pub(crate) in_versioned_bucket: bool,
+}
 
 impl Version {
     /// Some stores quote an ETag in one answer and not in another.
     pub(crate) fn bare(&self) -> &str {
-        self.0.trim_matches('"')
+        self.token.trim_matches('"')
     }
 }
 
@@ -39,17 +43,17 @@ impl std::hash::Hash for Version {
 impl Version {
     /// Made by providers only; callers treat it as opaque.
     pub fn new(token: impl Into<Arc<str>>) -> Self {
-        Version(token.into())
+        Version { token: token.into(), in_versioned_bucket: false }
     }
 
     pub fn as_str(&self) -> &str {
-        &self.0
+        &self.token
     }
 }
 
 impl fmt::Debug for Version {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Version({})", self.0)
+        write!(f, "Version({})", self.token)
     }
 }
 

@@ -5,6 +5,8 @@
 //! win. So the probe tries each condition, one by one and then in races, and a store that
 //! fails is refused with the check that it failed. It costs about ten round trips.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use bytes::Bytes;
 use futures::future::join_all;
 
@@ -42,14 +44,64 @@ pub async fn probe(bucket: &dyn Bucket) -> Result<(), ProbeFailed> {
     if !bucket.needs_probe() {
         return Ok(());
     }
-    let mut raw = [0u8; 8];
-    netsy_runtime::fill_random(&mut raw)
-        .map_err(|e| fail(bucket, "random numbers", e.to_string(), String::new(), true))?;
     let now = netsy_runtime::unix_time().as_secs();
-    let probe = Probe { bucket, dir: format!("{PROBE_PREFIX}{now:012}-{:016x}/", u64::from_le_bytes(raw)) };
+    let dir = unique_dir(now).map_err(|why| fail(bucket, "random numbers", why, String::new(), true))?;
+    let probe = Probe { bucket, dir, is_versioned: AtomicBool::new(false) };
     let outcome = probe.run().await;
     probe.clean_up(now).await;
     outcome
+}
+
+/// Starts with the time in seconds, by which a later probe recognizes abandoned objects.
+fn unique_dir(now: u64) -> Result<String, String> {
+    let mut raw = [0u8; 8];
+    netsy_runtime::fill_random(&mut raw).map_err(|e| e.to_string())?;
+    Ok(format!("{PROBE_PREFIX}{now:012}-{:016x}/", u64::from_le_bytes(raw)))
+}
+
+/// Repeats the probe's create-only check under a running cluster, because a bucket's settings can change.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct ConditionCheck {
+    /// The last check's object, until it is deleted. No other is created meanwhile.
+    leftover: Option<String>,
+}
+
+impl ConditionCheck {
+    /// Returns the finding and its remedy if the store ignores the condition. Costs two PUTs, a GET and a DELETE.
+    pub async fn run(&mut self, bucket: &dyn Bucket) -> Result<Option<String>, StoreError> {
+        if !bucket.needs_probe() {
+            return Ok(None);
+        }
+        self.clean_up(bucket).await?;
+        // A new key each time: a delayed DELETE of a reused one would look like an ignored condition.
+        let dir = unique_dir(netsy_runtime::unix_time().as_secs());
+        let key = dir.map_err(|why| StoreError::unavailable("create", PROBE_PREFIX, why))? + "recheck";
+        self.leftover = Some(key.clone());
+        let vanished = || StoreError::unavailable("create", &key, "the object cannot be found after it was written");
+        let Settled::Mine(_) = settled_create(bucket, &key, "first").await? else { return Err(vanished()) };
+        let finding = match settled_create(bucket, &key, "second").await? {
+            Settled::Theirs(_) => None,
+            Settled::Missing => return Err(vanished()),
+            Settled::Mine(version) => Some(format!(
+                "a create-only write (If-None-Match: *) replaced an object in {}. {}",
+                bucket.describe(),
+                unfit_remedy(version.in_versioned_bucket)
+            )),
+        };
+        if let Err(error) = self.clean_up(bucket).await {
+            tracing::debug!(%error, "the next bucket check will delete this one's object");
+        }
+        Ok(finding)
+    }
+
+    async fn clean_up(&mut self, bucket: &dyn Bucket) -> Result<(), StoreError> {
+        if let Some(key) = &self.leftover {
+            bucket.delete(key).await?;
+        }
+        self.leftover = None;
+        Ok(())
+    }
 }
 
 fn fail(bucket: &dyn Bucket, check: &'static str, found: String, remedy: String, unavailable: bool) -> ProbeFailed {
@@ -61,9 +113,18 @@ const UNFIT: &str = "Two primaries could both believe that they wrote: use a sto
                      Garage, s3s-fs or rclone serve s3), or storage.provider \"file\" on one machine. See \
                      docs/object-stores.md";
 
+const VERSIONED: &str = "The bucket has versioning, which disables write conditions on Ceph RGW and Hetzner Object Storage: \
+                         move the cluster to a bucket without versioning or Object Lock";
+
+fn unfit_remedy(is_versioned: bool) -> String {
+    if is_versioned { format!("{VERSIONED}. {UNFIT}") } else { UNFIT.into() }
+}
+
 struct Probe<'a> {
     bucket: &'a dyn Bucket,
     dir: String,
+    /// Set by the first write.
+    is_versioned: AtomicBool,
 }
 
 impl Probe<'_> {
@@ -83,7 +144,7 @@ impl Probe<'_> {
     }
 
     fn unfit(&self, check: &'static str, found: impl Into<String>) -> ProbeFailed {
-        fail(self.bucket, check, found.into(), UNFIT.into(), false)
+        fail(self.bucket, check, found.into(), unfit_remedy(self.is_versioned.load(Ordering::Relaxed)), false)
     }
 
     fn error(&self, check: &'static str, e: &StoreError) -> ProbeFailed {
@@ -110,6 +171,7 @@ impl Probe<'_> {
             Ok(_) => return Err(self.unfit(check, "a new object cannot be found after it was written")),
             Err(e) => return Err(self.error(check, &e)),
         };
+        self.is_versioned.store(version.in_versioned_bucket, Ordering::Relaxed);
         match self.read(check, &key).await? {
             Some(object) if object.bytes[..] == *b"first" => {}
             _ => return Err(self.unfit(check, "the object does not read back as it was written")),
@@ -168,10 +230,11 @@ impl Probe<'_> {
         let key = self.key("nothing");
         match settled_swap(self.bucket, &key, version, "x").await {
             Ok(Settled::Missing) => Ok(()),
-            Ok(_) => Err(ProbeFailed {
-                remedy: format!("If this is MinIO, upgrade it: older releases have this defect. {UNFIT}"),
-                ..self.unfit(check, "the store ignored the condition and created an object")
-            }),
+            Ok(_) => {
+                let failed = self.unfit(check, "the store ignored the condition and created an object");
+                let minio = "If this is MinIO, upgrade it: releases before 2025-09-06 have this defect";
+                Err(ProbeFailed { remedy: format!("{minio}. {}", failed.remedy), ..failed })
+            }
             Err(e) => Err(self.error(check, &e)),
         }
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use common::fake::{DIALECTS, config, start};
 use netsy_fakestore::{Calls, Conditions, Dialect, FakeStore, Fault, FaultKind, Op};
-use netsy_objects::probe::probe;
+use netsy_objects::probe::{ConditionCheck, probe};
 use netsy_objects::{StorageConfig, SwapOutcome, open};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -184,4 +184,43 @@ async fn a_store_without_conditional_writes_is_refused_with_alternatives() {
     let failed = probe(&*buckets.data).await.unwrap_err();
     assert!(!failed.unavailable && failed.found.contains("needs conditional writes"), "{failed}");
     assert!(failed.remedy.contains("not Backblaze B2"), "{failed}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_remedy_names_versioning_only_if_the_bucket_has_it() {
+    for versioning in [false, true] {
+        let (fake, buckets) = start(Dialect::S3).await;
+        if versioning {
+            fake.enable_versioning();
+        }
+        probe(&*buckets.data).await.expect("versioning alone is no defect");
+        fake.set_conditions(Conditions::Ignored);
+        let at_start = probe(&*buckets.data).await.unwrap_err().to_string();
+        let later = ConditionCheck::default().run(&*buckets.data).await.unwrap().expect("a finding");
+        for text in [at_start, later] {
+            assert_eq!(text.contains("has versioning"), versioning, "{text}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_repeated_check_raises_no_false_alarm_and_leaves_at_most_one_object() {
+    for dialect in DIALECTS {
+        let (fake, buckets) = start(dialect).await;
+        let mut check = ConditionCheck::default();
+        for kind in [FaultKind::CloseAfter, FaultKind::CloseBefore, FaultKind::StatusBefore(429)] {
+            for nth in [0, 1] {
+                let fault = fake.inject(Fault::new(Calls::new(Op::Put, "probe/*"), kind.clone()).skip(nth).once());
+                assert_eq!(check.run(&*buckets.data).await.unwrap(), None, "{dialect:?} {kind:?} at {nth}");
+                assert_eq!((fault.hits(), fake.keys().len()), (1, 0));
+            }
+        }
+        fake.inject(Fault::new(Calls::new(Op::Delete, "*"), FaultKind::StatusBefore(403)));
+        assert_eq!(check.run(&*buckets.data).await.unwrap(), None);
+        check.run(&*buckets.data).await.unwrap_err();
+        assert_eq!(fake.keys().len(), 1);
+        fake.clear_faults();
+        check.run(&*buckets.data).await.unwrap();
+        assert_eq!(fake.keys().len(), 0);
+    }
 }

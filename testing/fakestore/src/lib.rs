@@ -124,6 +124,11 @@ impl FakeStore {
         *self.state.conditions.lock() = conditions;
     }
 
+    /// Adds `x-amz-version-id` to responses that name an object's version. Older versions are not kept.
+    pub fn enable_versioning(&self) {
+        *self.state.versioning.lock() = true;
+    }
+
     /// What is kept under a key, past all faults.
     pub fn object(&self, key: &str) -> Option<Bytes> {
         self.state.objects.lock().get(key).map(|o| o.bytes.clone())

@@ -49,6 +49,7 @@ pub(crate) struct State {
 
     pub page_size: Mutex<usize>,
     pub conditions: Mutex<Conditions>,
+    pub versioning: Mutex<bool>,
     pub seen: Mutex<Vec<(Op, String)>>,
     /// Of the last call: who made it, for tests of credentials.
     pub authorization: Mutex<String>,
@@ -66,6 +67,7 @@ impl State {
 
             page_size: Mutex::new(1_000),
             conditions: Mutex::new(Conditions::Enforced),
+            versioning: Mutex::new(false),
             seen: Mutex::default(),
             authorization: Mutex::default(),
             last_headers: Mutex::default(),
@@ -187,7 +189,7 @@ impl Todo {
         if self.call.bucket != crate::BUCKET {
             return status(StatusCode::NOT_FOUND, if is_azure { "ContainerNotFound" } else { "NoSuchBucket" });
         }
-        match self.call.op {
+        let mut answer = match self.call.op {
             Op::Get => self.get(),
             Op::Put => self.put().await,
             Op::Delete => self.delete(),
@@ -196,7 +198,13 @@ impl Todo {
             Op::Complete if is_azure => self.put_block_list(),
             Op::Part => self.part(),
             Op::Complete => self.complete(),
+        };
+        if *self.state.versioning.lock()
+            && let Some(generation) = answer.headers().get("x-goog-generation").cloned()
+        {
+            answer.headers_mut().insert("x-amz-version-id", generation);
         }
+        answer
     }
 
     fn no_object(&self) -> Answer {

@@ -11,6 +11,7 @@ use crate::snapshot::Snapshotter;
 use crate::telemetry::metrics::Metrics;
 use crate::write::primary::Primary;
 use netsy_objects::object_log::ObjectLog;
+use netsy_objects::probe::ConditionCheck;
 use netsy_objects::snapshot::{Auditor, HistoryStart, ScrubBudget, Verdict};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -23,6 +24,8 @@ const INTERVAL_MAX: Duration = Duration::from_secs(60);
 const PERIODIC_BUDGET: ScrubBudget = ScrubBudget { objects: 32, bytes: 4 << 20, time: Duration::from_secs(60) };
 /// For a cluster that has uploaded nothing since the last check. Its listings still find every missing object.
 const IDLE_BUDGET: ScrubBudget = ScrubBudget { objects: 2, ..PERIODIC_BUDGET };
+/// An idle cluster tests the store's write conditions in one check of this many, because that costs PUTs.
+const IDLE_CHECKS_PER_CONDITION_CHECK: u32 = 10;
 /// Repairs per check. One can be overtaken by a replica's snapshot that reuses the damaged part.
 const REPAIRS_MAX: usize = 3;
 
@@ -32,6 +35,8 @@ const REPAIRS_MAX: usize = 3;
 pub struct ArchiveStatus {
     /// The missing or damaged object that is not repaired yet. Only the Primary reports it.
     pub damage: Option<String>,
+    /// The finding and its remedy, while the store ignores write conditions. Only the Primary reports it.
+    pub conditions_ignored: Option<String>,
     /// The oldest restorable state. Only the Primary reports it, after its first check.
     pub history_start: Option<HistoryStart>,
     /// Bucket checks that found no damage.
@@ -58,7 +63,10 @@ impl ArchiveStatus {
                  directory, then delete that file"
             )
         });
-        damage.chain(lost).collect()
+        let ignored = self.conditions_ignored.iter().map(|finding| {
+            format!("the store ignores write conditions, so no node can restart; keep all data directories: {finding}")
+        });
+        damage.chain(ignored).chain(lost).collect()
     }
 }
 
@@ -81,6 +89,7 @@ pub(crate) struct Audit {
     pub(super) status: Mutex<ArchiveStatus>,
     /// Locked for a whole check and its repair.
     auditor: tokio::sync::Mutex<Auditor>,
+    conditions: tokio::sync::Mutex<ConditionCheck>,
 }
 
 impl BucketChecker {
@@ -88,7 +97,7 @@ impl BucketChecker {
         let mut status = self.audit.status.lock().clone();
         status.lost_commit_reports = self.lost_commit_reports.lock().clone();
         if !self.driver.role().is_primary() {
-            (status.damage, status.history_start) = (None, None);
+            (status.damage, status.conditions_ignored, status.history_start) = (None, None, None);
         }
         status
     }
@@ -98,14 +107,25 @@ impl BucketChecker {
         let checks = async {
             // The result of an earlier term may be days old.
             self.audit.status.lock().history_start = None;
+            self.audit.status.lock().conditions_ignored = None;
             let (mut interval, mut checked) = (INTERVAL_MIN, None);
+            let mut checks_since_conditions_held = 0;
             loop {
                 tokio::time::sleep(interval).await;
                 let uploaded = Some(self.local.uploaded());
                 let is_idle = std::mem::replace(&mut checked, uploaded) == uploaded && interval == INTERVAL_MAX;
                 interval = (interval * 2).min(INTERVAL_MAX);
                 let verdict = self.check_and_repair(if is_idle { IDLE_BUDGET } else { PERIODIC_BUDGET }).await;
-                if !matches!(verdict, Verdict::Intact { .. }) {
+                let mut passed = matches!(verdict, Verdict::Intact { .. });
+                checks_since_conditions_held += 1;
+                let is_due = !is_idle || checks_since_conditions_held >= IDLE_CHECKS_PER_CONDITION_CHECK;
+                if is_due && !matches!(verdict, Verdict::Inconclusive(_)) {
+                    let held = self.check_conditions().await;
+                    // After a failure, the next check repeats it.
+                    checks_since_conditions_held = if held { 0 } else { IDLE_CHECKS_PER_CONDITION_CHECK };
+                    passed &= held;
+                }
+                if !passed {
                     self.metrics.background_failures.fetch_add(1, Ordering::Relaxed);
                 }
             }
@@ -116,6 +136,31 @@ impl BucketChecker {
             () = primary.ended() => {}
             () = checks => {}
         }
+    }
+
+    /// Returns whether the store was seen to enforce a create-only write. Enabling versioning ends that on Ceph.
+    async fn check_conditions(&self) -> bool {
+        let outcome = self.audit.conditions.lock().await.run(&**self.object_log.bucket()).await;
+        let mut status = self.audit.status.lock();
+        match outcome {
+            Ok(None) => {
+                if status.conditions_ignored.take().is_some() {
+                    tracing::info!(event = "bucket_conditions_enforced", "the store enforces write conditions again");
+                }
+                return true;
+            }
+            Ok(Some(finding)) => {
+                if status.conditions_ignored.is_none() {
+                    tracing::error!(event = "bucket_conditions_ignored", %finding, "the store ignores write conditions");
+                }
+                status.conditions_ignored = Some(finding);
+            }
+            Err(error) => {
+                status.checks_failed += 1;
+                tracing::warn!(event = "bucket_check_failed", %error, "the store's write conditions could not be checked");
+            }
+        }
+        false
     }
 
     /// Checks the bucket and, on the Primary, repairs it. Returns the verdict of the last check.

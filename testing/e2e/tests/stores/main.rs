@@ -3,8 +3,10 @@
 //! every key, revision and lease must be as before.
 
 mod backup;
+mod conditions;
 mod everything;
 mod inspect;
+mod outage;
 mod restore;
 mod secrets;
 mod setup;

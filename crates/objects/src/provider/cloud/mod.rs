@@ -142,13 +142,17 @@ impl CloudBucket {
         attributes
     }
 
-    /// The token that the store's own precondition takes.
+    /// The token that the store's own precondition takes. On S3, `generation` is `x-amz-version-id`.
     fn version(&self, e_tag: Option<String>, generation: Option<String>) -> Option<Version> {
+        let is_s3 = matches!(self.dialect, Dialect::S3 { .. });
+        let in_versioned_bucket = is_s3 && generation.as_ref().is_some_and(|id| id != "null");
         let token = match self.dialect {
             Dialect::S3 { .. } | Dialect::S3Express | Dialect::Azure(_) => e_tag,
             Dialect::Gcs => generation,
         };
-        token.filter(|t| !t.is_empty()).map(Version::new)
+        let mut version = Version::new(token.filter(|t| !t.is_empty())?);
+        version.in_versioned_bucket = in_versioned_bucket;
+        Some(version)
     }
 
     async fn put(&self, op: &'static str, key: &str, mode: PutMode, bytes: Bytes) -> Result<Option<Version>> {
