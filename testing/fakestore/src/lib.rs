@@ -56,7 +56,9 @@ impl FakeStore {
         let config = ServerConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()
             .and_then(|builder| {
-                builder.with_no_client_auth().with_single_cert(vec![certificate.into()], PrivateKeyDer::Pkcs8(key.into()))
+                builder
+                    .with_no_client_auth()
+                    .with_single_cert(vec![certificate.into()], PrivateKeyDer::Pkcs8(key.into()))
             })
             .map_err(std::io::Error::other)?;
         Self::listen(dialect, Some(Arc::new(config).into())).await

@@ -3,7 +3,8 @@
 use netsy_fakestore::azure::{ACCOUNT, ACCOUNT_KEY};
 use netsy_fakestore::{Dialect, FakeStore};
 use rcgen::{
-    BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, date_time_ymd,
+    BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    date_time_ymd,
 };
 
 use crate::{CHILD_AZURE, CHILD_GCS, Case};
@@ -29,7 +30,9 @@ async fn case(dialect: Dialect, identity: &Identity, trusted: &Certificate) -> C
     let case = Case::on(fake).file("bundle.pem", &trusted.pem());
     let bundle = case.path("bundle.pem");
     match dialect {
-        Dialect::S3 => case.env("AWS_CA_BUNDLE", bundle).env("AWS_ACCESS_KEY_ID", "AK").env("AWS_SECRET_ACCESS_KEY", "s"),
+        Dialect::S3 => {
+            case.env("AWS_CA_BUNDLE", bundle).env("AWS_ACCESS_KEY_ID", "AK").env("AWS_SECRET_ACCESS_KEY", "s")
+        }
         Dialect::Gcs => case.env("SSL_CERT_FILE", bundle).env(CHILD_GCS, "1"),
         Dialect::Azure => case
             .env("SSL_CERT_FILE", bundle)
@@ -70,7 +73,10 @@ async fn a_certificate_in_the_bundle_needs_the_right_name_validity_and_purpose()
         (self_signed(|params| params.subject_alt_names.clear()), "not valid for name"),
         (self_signed(|params| params.not_after = date_time_ymd(2001, 1, 1)), "Expired"),
         (self_signed(|params| params.not_before = date_time_ymd(3001, 1, 1)), "NotValidYet"),
-        (self_signed(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth]), "InvalidPurpose"),
+        (
+            self_signed(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth]),
+            "InvalidPurpose",
+        ),
     ] {
         let error = trusting(Dialect::S3, &identity).await.run().await.unwrap_err();
         assert!(error.contains(expected), "{expected}: {error}");

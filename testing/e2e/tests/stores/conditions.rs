@@ -67,7 +67,10 @@ async fn backup_and_restore_write_to_a_store_that_matches_only_unquoted_etags() 
     let store = FakeStore::start(Dialect::S3).await.unwrap();
     store.set_conditions(Conditions::UnquotedOnly);
     let mut source = server(Dialect::S3, &store.endpoint(), SETTING);
-    source.options_mut().env.extend([("AWS_ENDPOINT_URL".into(), store.endpoint()), ("AWS_ALLOW_HTTP".into(), "true".into())]);
+    source
+        .options_mut()
+        .env
+        .extend([("AWS_ENDPOINT_URL".into(), store.endpoint()), ("AWS_ALLOW_HTTP".into(), "true".into())]);
     source.start_again().await;
     let files = tempfile::tempdir().unwrap();
     let mut copy = server(Dialect::S3, &store.endpoint(), Setting { prefix: "copy", ..SETTING });

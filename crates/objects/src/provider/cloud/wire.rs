@@ -20,8 +20,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::super::time_for;
-use super::{checksum, trust};
 use super::errors::{FOREIGN_404, for_messages, is_stores_404};
+use super::{checksum, trust};
 use crate::bucket::{Result, StoreError};
 use crate::calls::StoreMetrics;
 
