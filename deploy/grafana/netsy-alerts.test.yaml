@@ -476,6 +476,18 @@ tests:
           - { labels: '{alertname="NetsyBucketDamaged", job="netsy"}', value: 1 }
       - { eval_time: 16m, expr: *firing, exp_samples: [] }
 
+  - name: NetsyBucketIgnoresConditions
+    interval: 30s
+    input_series:
+      - { series: 'netsy_bucket_conditions_ignored{job="netsy", instance="a"}', values: 0x9 1x19 0x9 }
+    promql_expr_test:
+      - { eval_time: 5m30s, expr: *firing, exp_samples: [] }
+      - eval_time: 6m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="NetsyBucketIgnoresConditions", job="netsy"}', value: 1 }
+      - { eval_time: 16m, expr: *firing, exp_samples: [] }
+
   - name: NetsyBucketRepaired
     interval: 30s
     input_series:

@@ -228,6 +228,20 @@ groups:
             `bucket_repair_failed` says what blocks the repair.
           runbook: docs/backup.md#automatic-bucket-checks
 
+      - alert: NetsyBucketIgnoresConditions
+        expr: max by (namespace, job) (netsy_bucket_conditions_ignored) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }}: the object store ignores write conditions"
+          description: >-
+            A create-only write replaced an existing object. A failover can lose writes, and no node can restart. On Ceph
+            and Hetzner, enabling versioning causes this.
+          action: >-
+            Keep the nodes running and keep their disks. Read `bucket_conditions_ignored` in the Primary's log, and move
+            the cluster to a bucket that enforces conditions.
+          runbook: docs/object-stores.md#versioning
+
       - alert: NetsyBucketRepaired
         # Not increase(): a repair at startup can precede the first scrape.
         expr: >-

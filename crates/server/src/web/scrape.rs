@@ -204,6 +204,8 @@ fn archive(service: &Service, page: &mut Page) {
     let status = service.node().archive_status();
     let help = "Whether an object that a restore reads is missing or damaged, and not repaired yet.";
     page.gauge("netsy_bucket_damaged", help, u8::from(status.damage.is_some()));
+    let help = "Whether the store ignored the condition of a create-only write in the last check.";
+    page.gauge("netsy_bucket_conditions_ignored", help, u8::from(status.conditions_ignored.is_some()));
     let name = "netsy_bucket_checks_total";
     page.head(MetricType::COUNTER, name, "Checks that the bucket can be restored from.");
     page.sample(&[("result", "intact")], status.checks_intact);
