@@ -127,11 +127,7 @@ fn pause(hub: &Hub, failures: u32) -> Duration {
 
 /// Connects and greets. The task it returns ends with the connection.
 async fn dial(hub: &Arc<Hub>, slot: &Arc<Slot>, address: &str) -> Result<(Arc<Link>, JoinHandle<Lost>), DialError> {
-    let url = hub.tls.as_ref().is_some_and(PeerTls::is_by_url).then(|| address.parse::<Url>().ok()).flatten();
-    let stream = match url.as_ref().map(Url::target) {
-        Some(socket @ Target::Unix(_)) => connect_unix(address, socket).await?,
-        _ => connect(address, hub.config.connect_timeout).await?,
-    };
+    let stream = connect_to(hub.tls.as_ref(), address, hub.config.connect_timeout).await?;
     let deadline = Instant::now() + hub.config.greeting_timeout;
     let greeting = |error: String| DialError::Greeting { address: address.to_owned(), error };
     let addr = match &stream {
@@ -235,6 +231,14 @@ impl Drop for EndOnDrop {
             let reason = stopping.unwrap_or_else(|| "the handshake failed, or the node has another address now".into());
             tasks.end(Lost::Closed(reason.into()));
         }
+    }
+}
+
+pub(crate) async fn connect_to(tls: Option<&PeerTls>, address: &str, limit: Duration) -> Result<Stream, DialError> {
+    let url = tls.is_some_and(PeerTls::is_by_url).then(|| address.parse::<Url>().ok()).flatten();
+    match url.as_ref().map(Url::target) {
+        Some(socket @ Target::Unix(_)) => connect_unix(address, socket).await,
+        _ => connect(address, limit).await,
     }
 }
 
@@ -352,7 +356,9 @@ impl Opening {
     ) -> Result<(Arc<Link>, Inbox, (h2::client::ResponseFuture, usize)), DialError> {
         let config = &self.hub.config;
         let greeting = |error: String| DialError::Greeting { address: self.address.clone(), error };
-        let (response, send) = open_call(&self.requests, SESSION_PATH).await.map_err(|e| greeting(e.to_string()))?;
+        let (response, send) = open_call(&self.requests, SESSION_PATH, self.hub.handler.cluster_uid())
+            .await
+            .map_err(|e| greeting(e.to_string()))?;
         session
             .push(&hello(&self.hub.local, &self.slot.node_id, &config.software))
             .map_err(|e| greeting(e.to_string()))?;
@@ -370,7 +376,7 @@ impl Opening {
         let remote = judge_answer(&self.slot.node_id, &self.address, self.addr, answer)?;
         self.hub.handler.admit(&remote).await.map_err(greeting)?;
         let (calls_response, calls_send) =
-            open_call(&self.requests, CALLS_PATH).await.map_err(|e| greeting(e.to_string()))?;
+            open_call(&self.requests, CALLS_PATH, None).await.map_err(|e| greeting(e.to_string()))?;
         let calls = Outbox::new(config.backlog_bytes_max, config.message_bytes_max);
         spawn_pump(tasks, &calls, calls_send);
         let link = Arc::new(Link {

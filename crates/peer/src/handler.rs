@@ -4,7 +4,7 @@ use crate::error::{DialError, Lost};
 use crate::replicate::FollowerStream;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use netsy_api::ids::{Incarnation, NodeId, Session};
+use netsy_api::ids::{ClusterUid, Incarnation, NodeId, Session};
 use netsy_api::peer::{CallStatus, NotRun};
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -132,6 +132,22 @@ pub trait Handler: Send + Sync + 'static {
     /// the connection is delivered before it returns. The error is logged and sent to a caller.
     fn admit(&self, _remote: &Remote) -> BoxFuture<'static, Result<(), String>> {
         Box::pin(std::future::ready(Ok(())))
+    }
+
+    /// The identity of this node's cluster. A caller that presents another one is refused.
+    #[doc(hidden)]
+    fn cluster_uid(&self) -> Option<ClusterUid> {
+        None
+    }
+
+    /// A node of another cluster with the same name expected a member with this node's ID here, and was refused.
+    #[doc(hidden)]
+    fn claimed(&self, _by: &Remote, _cluster_uid: ClusterUid) {}
+
+    /// The response to [`describe`](crate::describe). Whoever passes TLS can request it.
+    #[doc(hidden)]
+    fn describe(&self) -> Bytes {
+        Bytes::new()
     }
 
     /// A message of the engine, to be decoded with [`engine_wire`](crate::engine_wire). Messages of one connection

@@ -12,6 +12,7 @@
 mod calls;
 mod config;
 mod connection;
+mod describe;
 mod dial;
 pub mod engine_wire;
 mod error;
@@ -41,6 +42,7 @@ mod wire;
 pub mod witness_wire;
 
 pub use config::PeerConfig;
+pub use describe::describe;
 pub use error::{CallError, DialError, Lost, NotSent, Outcome, SendError, StartError, Unanswered};
 pub use gathered::{Gathered, Gathering};
 pub use handler::{Direction, ForwardReply, ForwardRequest, Handler, LocalNode, PeerEvent, Remote};

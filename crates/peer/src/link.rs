@@ -10,6 +10,7 @@ use crate::traffic::Counted;
 use bytes::Bytes;
 use h2::client::SendRequest;
 use http::{Method, Request, Uri, Version};
+use netsy_api::ids::ClusterUid;
 use netsy_api::peer::{SessionFrame, session_frame};
 use std::sync::Arc;
 
@@ -19,6 +20,10 @@ pub(crate) const SESSION_PATH: &str = "/netsy.peer.Peer/Session";
 pub(crate) const CALLS_PATH: &str = "/netsy.peer.Peer/Calls";
 /// Path of the log.
 pub(crate) const REPLICATE_PATH: &str = "/netsy.peer.Peer/Replicate";
+/// Path of the only request that needs no Hello.
+pub(crate) const DESCRIBE_PATH: &str = "/netsy.peer.Peer/Describe";
+/// Carries the caller's cluster identity on the session's request. Older releases ignore it.
+pub(crate) const CLUSTER_UID_HEADER: &str = "netsy-cluster-uid";
 
 /// One connection after Hello and Welcome.
 pub(crate) struct Link {
@@ -50,7 +55,8 @@ impl Link {
     /// Opens a stream to the Primary.
     pub(crate) async fn follow(&self) -> Result<PrimaryStream, SendError> {
         let asking = self.asking.as_ref().ok_or(SendError::Closed)?;
-        let (response, send) = open_call(&asking.requests, REPLICATE_PATH).await.map_err(|_| SendError::Closed)?;
+        let (response, send) =
+            open_call(&asking.requests, REPLICATE_PATH, None).await.map_err(|_| SendError::Closed)?;
         let outbox = Outbox::new(asking.backlog_bytes_max, asking.message_bytes_max);
         let pumped = outbox.clone();
         self.tasks.spawn(Box::pin(async move {
@@ -80,6 +86,7 @@ impl Link {
 pub(crate) async fn open_call(
     requests: &SendRequest<Bytes>,
     path: &'static str,
+    cluster_uid: Option<ClusterUid>,
 ) -> Result<(h2::client::ResponseFuture, h2::SendStream<Bytes>), h2::Error> {
     let mut requests = requests.clone().ready().await?;
     let mut request = Request::new(());
@@ -95,5 +102,8 @@ pub(crate) async fn open_call(
     let headers = request.headers_mut();
     headers.insert(http::header::CONTENT_TYPE, http::HeaderValue::from_static("application/grpc"));
     headers.insert(http::header::TE, http::HeaderValue::from_static("trailers"));
+    if let Some(uid) = cluster_uid.and_then(|uid| uid.to_string().parse().ok()) {
+        headers.insert(CLUSTER_UID_HEADER, uid);
+    }
     requests.send_request(request, false)
 }

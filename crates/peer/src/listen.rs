@@ -10,7 +10,7 @@ use crate::handler::{Direction, Remote};
 use crate::hub::Hub;
 use crate::identity::Identity;
 use crate::inbox::Inbox;
-use crate::link::{CALLS_PATH, Link, REPLICATE_PATH, SESSION_PATH};
+use crate::link::{CALLS_PATH, CLUSTER_UID_HEADER, DESCRIBE_PATH, Link, REPLICATE_PATH, SESSION_PATH};
 use crate::net::{Connection, Listeners, Socket};
 use crate::newcomers::{Newcomer, Newcomers};
 use crate::outbox::{Outbox, pump};
@@ -27,6 +27,7 @@ use futures::FutureExt;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
 use http::{Request, Response};
+use netsy_api::ids::ClusterUid;
 use netsy_api::peer::{Refusal, SessionFrame, refusal, session_frame};
 use parking_lot::Mutex;
 use std::future::{Future, poll_fn};
@@ -269,7 +270,15 @@ impl Accepting {
             }
             let Some(()) = self.open(&mut respond, self.session.clone(), true) else { return };
             let this = self.clone();
-            self.tasks.spawn(Box::pin(async move { this.session(inbox).await }));
+            let cluster_uid = head.headers.get(CLUSTER_UID_HEADER).and_then(|uid| uid.to_str().ok()?.parse().ok());
+            self.tasks.spawn(Box::pin(async move { this.session(inbox, cluster_uid).await }));
+            return;
+        }
+        if path == DESCRIBE_PATH {
+            let description = self.hub.handler.describe();
+            // An error means that the caller has given up.
+            let _ =
+                respond.send_response(Response::new(()), false).and_then(|mut send| send.send_data(description, true));
             return;
         }
         // Nothing is done for who has not said who it is.
@@ -335,7 +344,7 @@ impl Accepting {
         }));
     }
 
-    async fn session(self: Arc<Self>, mut inbox: Inbox) {
+    async fn session(self: Arc<Self>, mut inbox: Inbox, cluster_uid: Option<ClusterUid>) {
         let config = &self.hub.config;
         let first = match timeout_at(self.deadline, inbox.next::<SessionFrame>()).await {
             Ok(Ok(Some(SessionFrame { kind: Some(session_frame::Kind::Hello(hello)) }))) => Some(hello),
@@ -352,6 +361,17 @@ impl Accepting {
             Ok(accepted) => accepted,
             Err(refusal) => return self.refuse(refusal),
         };
+        if let Some((theirs, own)) =
+            cluster_uid.zip(self.hub.handler.cluster_uid()).filter(|(theirs, own)| theirs != own)
+        {
+            self.hub.handler.claimed(&remote, theirs);
+            let reason = format!(
+                "{} belongs to the cluster with identity {own}, and {} to the one with identity {theirs}: one of them uses \
+                 the wrong bucket or prefix",
+                self.hub.local.node_id, remote.node_id
+            );
+            return self.refuse(crate::session::refuse(refusal::Kind::Cluster, reason, &config.software));
+        }
         if let Err(reason) = self.hub.handler.admit(&remote).await {
             return self.refuse(crate::session::refuse(refusal::Kind::Cluster, reason, &config.software));
         }

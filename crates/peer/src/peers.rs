@@ -131,6 +131,12 @@ impl Peers {
         known.map(|slot| (slot.node_id.clone(), slot.traffic.clone())).collect()
     }
 
+    /// The TLS settings of the peer connections.
+    #[doc(hidden)]
+    pub fn tls(&self) -> Option<&PeerTls> {
+        self.0.hub.tls.as_ref()
+    }
+
     /// When the certificates in use end; None: there is no TLS.
     pub fn certificates_end(&self) -> Option<Expiry> {
         self.0.hub.tls.as_ref().and_then(PeerTls::expiry)

@@ -9,6 +9,7 @@
 
 mod etcd;
 mod files;
+mod fingerprint;
 mod material;
 mod not_before;
 mod operator;

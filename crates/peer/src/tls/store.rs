@@ -104,6 +104,12 @@ impl TlsStore {
         self.expiry().warnings(&self.files.server_cert, &self.files.client_cert, now)
     }
 
+    /// Identifies the trusted CAs by their keys.
+    #[doc(hidden)]
+    pub fn ca_fingerprints(&self) -> Vec<String> {
+        super::fingerprint::ca_fingerprints(&self.material.get().contents.ca_cert)
+    }
+
     pub(crate) async fn connect_peer(&self, stream: Stream) -> io::Result<(Socket, Identity)> {
         // Not sent, and not compared: the identity counts.
         let name = ServerName::IpAddress(Ipv4Addr::LOCALHOST.into());

@@ -24,7 +24,7 @@ const CRL_BYTES_MAX: u64 = 16 << 20;
 pub(super) struct Contents {
     server: KeyPairPem,
     outgoing: Option<KeyPairPem>,
-    trusted_ca: Option<Vec<u8>>,
+    pub(super) trusted_ca: Option<Vec<u8>>,
     crl: Option<Vec<u8>>,
 }
 

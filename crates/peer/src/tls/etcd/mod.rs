@@ -13,6 +13,7 @@ pub(super) use loaded::client_config;
 pub(super) use verify::{Trust, Verifier};
 
 use super::files::TlsError;
+use super::fingerprint::ca_fingerprints;
 use super::material::Expiry;
 use super::presented::Presented;
 use super::reload::{self, Reload, Reloadable, Source};
@@ -59,6 +60,12 @@ impl EtcdTls {
     /// When the certificates in use expire. Without a CA, `ca` is the server certificate's expiry.
     pub fn expiry(&self) -> Expiry {
         self.loaded.get().expiry
+    }
+
+    /// Identifies the trusted CAs by their keys.
+    #[doc(hidden)]
+    pub fn ca_fingerprints(&self) -> Vec<String> {
+        self.loaded.get().contents.trusted_ca.as_deref().map(ca_fingerprints).unwrap_or_default()
     }
 
     /// Runs the server's handshake. Returns the client's certificate only if

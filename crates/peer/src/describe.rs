@@ -1,0 +1,52 @@
+//! Asks the node at a peer address who it is, without joining its cluster.
+
+use crate::dial::connect_to;
+use crate::error::DialError;
+use crate::link::{DESCRIBE_PATH, open_call};
+use crate::net::Socket;
+use crate::tls::PeerTls;
+use bytes::Bytes;
+use std::time::Duration;
+
+/// A longer response is not a description.
+const RESPONSE_BYTES_MAX: usize = 60 << 10;
+
+/// Returns what the node's [`Handler::describe`](crate::Handler::describe) returns, or `None` if its release lacks the
+/// request. The node admits nobody for it, so its cluster is not affected.
+#[doc(hidden)]
+pub async fn describe(tls: Option<&PeerTls>, address: &str, timeout: Duration) -> Result<Option<Bytes>, DialError> {
+    let failed = |error: String| DialError::Greeting { address: address.to_owned(), error };
+    let exchange = async {
+        let stream = connect_to(tls, address, timeout).await?;
+        let socket = match tls {
+            None => Socket::Plain(stream),
+            Some(tls) => tls.connect(address, stream).await.map_err(|error| failed(error.to_string()))?.0,
+        };
+        match request(socket).await {
+            Err(error) if error.reason() == Some(h2::Reason::REFUSED_STREAM) => Ok(None),
+            response => response.map(Some).map_err(|error| failed(error.to_string())),
+        }
+    };
+    let response = tokio::time::timeout(timeout, exchange).await;
+    response.unwrap_or_else(|_| Err(failed(format!("no response within {} ms", timeout.as_millis()))))
+}
+
+async fn request(socket: Socket) -> Result<Bytes, h2::Error> {
+    let (requests, connection) = h2::client::handshake(socket).await?;
+    let response = async {
+        let (response, _send) = open_call(&requests, DESCRIBE_PATH, None).await?;
+        let (mut body, mut bytes) = (response.await?.into_body(), Vec::new());
+        while let Some(data) = body.data().await {
+            bytes.extend_from_slice(&data?);
+            if bytes.len() > RESPONSE_BYTES_MAX {
+                return Err(h2::Reason::FRAME_SIZE_ERROR.into());
+            }
+        }
+        Ok(bytes.into())
+    };
+    tokio::select! {
+        biased;
+        response = response => response,
+        closed = connection => Err(closed.err().unwrap_or_else(|| h2::Reason::CANCEL.into())),
+    }
+}
