@@ -7,6 +7,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+pub(crate) const LOCK_FILE: &str = "LOCK";
 /// How the names of databases begin that are being built.
 const RESTORING: &str = "restore-";
 /// Such databases that this process has begun. Not counted by folder: a node that sets its database aside goes on in the same
@@ -49,7 +50,7 @@ impl Folder {
                 files::sync_dir(parent).map_err(|e| Error::io(parent, "syncing the directory", e))?;
             }
         }
-        let lock_path = path.join("LOCK");
+        let lock_path = path.join(LOCK_FILE);
         let mut lock = File::options()
             .create(true)
             .truncate(false)

@@ -144,6 +144,12 @@ impl LocalDb {
         Ok((writer, readers, identity))
     }
 
+    /// The file that a process locks while it uses `folder`.
+    #[doc(hidden)]
+    pub fn lock_file(folder: &Path) -> std::path::PathBuf {
+        folder.join(crate::folder::LOCK_FILE)
+    }
+
     /// Whether `folder` holds a database.
     pub fn is_in(folder: &Path) -> bool {
         Folder::database_in(folder).exists()

@@ -1,11 +1,39 @@
-//! The cluster's identity in `cluster.json`.
+//! The cluster's identity. `identity.json` decides it before there is a manifest, and `cluster.json` repeats it.
 
-use crate::manifest::ClusterManifest;
+use crate::manifest::{CHECKSUMMED_SCHEMA_VERSION, ClusterManifest, JsonObject, ManifestError};
 use netsy_api::ids::ClusterUid;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 const FIELD: &str = "cluster_uid";
+
+/// `identity.json`: created once, by the first node that finds none.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterIdentity {
+    schema_version: u32,
+    /// The identity.
+    pub cluster_uid: ClusterUid,
+}
+
+impl ClusterIdentity {
+    /// It has a checksum at every feature level, because older releases do not read it.
+    pub fn new(cluster_uid: ClusterUid) -> Self {
+        Self { schema_version: CHECKSUMMED_SCHEMA_VERSION, cluster_uid }
+    }
+}
+
+impl JsonObject for ClusterIdentity {
+    const WHAT: &'static str = "the cluster identity identity.json";
+
+    fn schema_version(&self) -> u32 {
+        self.schema_version
+    }
+
+    fn check(&self) -> Result<(), ManifestError> {
+        Ok(())
+    }
+}
 
 impl ClusterManifest {
     /// `None` until a release that knows identities has written the manifest.

@@ -7,6 +7,8 @@ use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Position};
 
 /// The manifest (R1).
 pub const CLUSTER: &str = "cluster.json";
+/// The cluster's identity.
+pub const IDENTITY: &str = "identity.json";
 /// The elector's lock.
 pub const ELECTOR: &str = "elector.json";
 /// What a brand-new cluster starts from, put there by an operator.

@@ -22,7 +22,7 @@ pub mod feature_level;
 pub mod format;
 pub mod gated;
 pub mod histogram;
-mod identity;
+pub mod identity;
 pub mod inspect;
 pub mod keys;
 pub mod log_reader;

@@ -3,14 +3,44 @@
 use crate::manifest::Registration;
 use netsy_api::ids::{Incarnation, Session};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 const FIELD: &str = "process";
+const PLACE_FIELD: &str = "place";
+const CAS_FIELD: &str = "trusted_cas";
 
 impl Registration {
     /// Records the registering process. Like the feature level, it is tied to one start of the database.
     pub fn set_session(&mut self, session: Session) {
         self.extra.insert(FIELD.to_owned(), json!({ "session": session, "start": self.start() }));
+    }
+
+    /// Records a fingerprint of the machine's boot and the data directory's lock file.
+    #[doc(hidden)]
+    pub fn set_place(&mut self, place: u64) {
+        self.extra.insert(PLACE_FIELD.to_owned(), self.place_record(place));
+    }
+
+    /// Whether the registered process held this lock file.
+    #[doc(hidden)]
+    pub fn is_at(&self, place: u64) -> bool {
+        self.extra.get(PLACE_FIELD) == Some(&self.place_record(place))
+    }
+
+    fn place_record(&self, place: u64) -> Value {
+        json!({ "lock": format!("{place:016x}"), "start": self.start() })
+    }
+
+    /// Fingerprints of the CAs that the node trusted when it last started.
+    #[doc(hidden)]
+    pub fn trusted_cas(&self) -> Vec<String> {
+        self.extra.get(CAS_FIELD).and_then(|cas| Vec::deserialize(cas).ok()).unwrap_or_default()
+    }
+
+    /// Replaces the [recorded CAs](Self::trusted_cas).
+    #[doc(hidden)]
+    pub fn set_trusted_cas(&mut self, fingerprints: &[String]) {
+        self.extra.insert(CAS_FIELD.to_owned(), json!(fingerprints));
     }
 
     /// Whether this process wrote the registration. The first release records no session, so there any process of the

@@ -27,7 +27,10 @@ pub(crate) async fn member_list(
 ) -> Result<Body, Status> {
     let members = if request.linearizable {
         until(cx.deadline, timed_out, service.node.read_index()).await?.map_err(status)?;
-        until(cx.deadline, timed_out, service.node.members_now()).await?
+        until(cx.deadline, timed_out, service.node.members_linearizable()).await?.map_err(|error| {
+            let remedy = "a serializable request returns this member's cached list";
+            Status::new(Code::Unavailable, format!("netsy: cannot read the member list ({error}): {remedy}"))
+        })?
     } else {
         until(cx.deadline, timed_out, service.node.members()).await?
     };

@@ -98,6 +98,7 @@ pub fn run(args: DevArgs) -> anyhow::Result<()> {
         cluster,
         data_dir: data_dir.join("node"),
         feature_level_max: FeatureLevel::MAX,
+        resume_cluster: None,
         endpoints: listen.endpoints(),
         options: Options::default(),
         gateway: GatewayOptions::default(),

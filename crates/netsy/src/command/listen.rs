@@ -73,6 +73,10 @@ impl Mode for NetsyMode<'_> {
         self.node_id.as_str()
     }
 
+    fn trusted_cas(&self) -> Vec<String> {
+        self.listen.tls.iter().flat_map(|tls| tls.ca_fingerprints()).collect()
+    }
+
     fn watch_certificates(&self) {
         if let Some(tls) = &self.listen.tls {
             tokio::spawn(tls.clone().watch(RELOAD_INTERVAL));

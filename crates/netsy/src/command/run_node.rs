@@ -4,7 +4,8 @@ use crate::config::ClusterConfig;
 use crate::traces::Traces;
 use anyhow::{Context, anyhow, bail};
 
-use netsy_node::{Exit, Node, NodeConfig, Opened, PeerEndpoint, StartError, failpoint, open_files};
+use netsy_api::ids::ClusterUid;
+use netsy_node::{Exit, Node, NodeConfig, OpenOptions, Opened, PeerEndpoint, StartError, failpoint, open_files};
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::{Buckets, StorageConfig};
 use netsy_server::{Endpoints, GatewayOptions, Options, Server, Sockets};
@@ -25,6 +26,7 @@ pub struct Launch {
     pub cluster: ClusterConfig,
     pub data_dir: PathBuf,
     pub feature_level_max: FeatureLevel,
+    pub resume_cluster: Option<ClusterUid>,
     pub endpoints: Endpoints,
     pub options: Options,
     pub gateway: GatewayOptions,
@@ -40,6 +42,14 @@ pub trait Mode {
 
     /// Spawns the tasks that reload certificates.
     fn watch_certificates(&self);
+
+    /// Fingerprints of the CAs that the node trusts.
+    fn trusted_cas(&self) -> Vec<String>;
+
+    /// etcd's `--name`.
+    fn member_name(&self) -> Option<String> {
+        None
+    }
 
     /// Determines the node's identity and listens for peers. Retried while object storage is unreachable.
     async fn prepare(&self, buckets: &Buckets) -> anyhow::Result<Prepared>;
@@ -59,6 +69,13 @@ pub struct Prepared {
 pub struct Started {
     pub client: SocketAddr,
     pub survives: String,
+}
+
+/// Reads a cluster identity as netsy prints it.
+pub fn cluster_uid(text: &str) -> Result<ClusterUid, String> {
+    text.trim()
+        .parse()
+        .map_err(|_| format!("{text:?} is not a cluster identity: copy the 32 hexadecimal digits from the error"))
 }
 
 /// For benchmarks and tests: time added to each call of the object store, which stands in for a distant one.
@@ -214,8 +231,11 @@ async fn start(launch: &Launch, mode: &impl Mode, sockets: Sockets) -> anyhow::R
     let mut opening = std::pin::pin!(async {
         let Prepared { config, peers } = wait_for_storage(&why, async || mode.prepare(&buckets).await).await?;
         let config = NodeConfig { sqlite_vfs, ..config };
-        let open =
-            async || Ok(Opened::open_despite_outage(config.clone(), buckets.clone(), launch.feature_level_max).await?);
+        let mut options = OpenOptions::new(launch.feature_level_max);
+        options.peer_tls = Some(peers.as_ref().and_then(|peers| peers.tls.clone()));
+        (options.trusted_cas, options.member_name) = (mode.trusted_cas(), mode.member_name());
+        options.resume_cluster = launch.resume_cluster;
+        let open = async || Ok(Opened::open_with(config.clone(), buckets.clone(), &options).await?);
         anyhow::Ok((wait_for_storage(&why, open).await?, peers))
     });
     let ((opened, peers), sockets) = match tokio::time::timeout(QUIET_START, &mut opening).await {

@@ -9,7 +9,7 @@ use crate::logs::{self, LogArgs};
 use crate::{config, input};
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
-use netsy_api::ids::NodeId;
+use netsy_api::ids::{ClusterUid, NodeId};
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_server::{GatewayOptions, Options};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
@@ -63,6 +63,9 @@ pub struct ServerArgs {
         value_parser = clap::value_parser!(u32).range(i64::from(FeatureLevel::MIN.0)..=i64::from(FeatureLevel::MAX.0))
     )]
     feature_level_max: u32,
+    /// Resume the cluster with this identity from its bucket, although its nodes trusted another CA.
+    #[arg(long, env = "NETSY_RESUME_CLUSTER", value_name = "IDENTITY", value_parser = run_node::cluster_uid)]
+    resume_cluster: Option<ClusterUid>,
     /// Validate the cluster file, flags, variables and certificates, then exit without starting the node.
     #[arg(long)]
     check: bool,
@@ -199,6 +202,7 @@ pub fn run(args: ServerArgs) -> anyhow::Result<()> {
         cluster: loaded.config,
         data_dir: args.data_dir,
         feature_level_max: FeatureLevel(args.feature_level_max),
+        resume_cluster: args.resume_cluster,
         endpoints: listen.endpoints(),
         options,
         gateway: GatewayOptions::default(),

@@ -3,7 +3,7 @@
 use super::{Embedded, Error, supervisor};
 use crate::config::{self, Loaded};
 use crate::input;
-use netsy_api::ids::NodeId;
+use netsy_api::ids::{ClusterUid, NodeId};
 use netsy_peer::tls::{TlsFiles, TlsStore};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -18,6 +18,7 @@ pub struct Builder {
     pub(super) clients: Option<Port>,
     pub(super) health: Option<SocketAddr>,
     pub(super) tls: Option<Arc<TlsStore>>,
+    pub(super) resume_cluster: Option<ClusterUid>,
 }
 
 pub(super) struct Port {
@@ -30,7 +31,16 @@ impl Builder {
     pub fn new(config: &str, node_id: &str, data_dir: impl Into<PathBuf>) -> Result<Self, Error> {
         let loaded = config::parse(config).map_err(|problems| Error::Config(problems.join("\n")))?;
         let node_id = NodeId::new(input::node_name(node_id)).map_err(|error| Error::Config(error.to_string()))?;
-        Ok(Self { loaded, node_id, data_dir: data_dir.into(), peers: None, clients: None, health: None, tls: None })
+        Ok(Self {
+            loaded,
+            node_id,
+            data_dir: data_dir.into(),
+            peers: None,
+            clients: None,
+            health: None,
+            tls: None,
+            resume_cluster: None,
+        })
     }
 
     /// Listens for other nodes, and joins those that use the same bucket. `advertise` is the URL at which they reach this
@@ -57,6 +67,13 @@ impl Builder {
     pub fn tls(self, files: TlsFiles) -> Result<Self, Error> {
         let tls = TlsStore::load(files, &self.loaded.config.cluster_id, &self.node_id);
         Ok(Self { tls: Some(tls.map_err(|error| Error::Config(format!("TLS: {error}")))?), ..self })
+    }
+
+    /// Lets a node with an empty data directory resume the cluster with this identity, although its nodes trusted another CA.
+    /// The error of such a start names the identity.
+    pub fn resume_cluster(self, identity: &str) -> Result<Self, Error> {
+        let uid = identity.parse::<ClusterUid>().map_err(|error| Error::Config(error.to_string()))?;
+        Ok(Self { resume_cluster: Some(uid), ..self })
     }
 
     /// Starts the node on the current Tokio runtime, and waits until it serves linearizable reads.

@@ -1,7 +1,7 @@
 //! The task that runs an embedded node, rebuilds it when necessary, and stops it.
 
 use super::{Builder, Embedded, Error};
-use netsy_node::{Exit, Node, NodeConfig, Opened, PeerListen, open_files};
+use netsy_node::{Exit, Node, NodeConfig, OpenOptions, Opened, PeerListen, open_files};
 use netsy_peer::net::Address;
 use netsy_peer::tls::RELOAD_INTERVAL;
 use netsy_server::{Endpoint, Endpoints, GatewayOptions, Options, Security, Server, Sockets, Tls};
@@ -123,7 +123,12 @@ async fn try_open(settings: &Builder) -> Result<(Owned, Server), Box<dyn StdErro
     let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(data_dir);
     created.map_err(|error| format!("cannot create the data directory {}: {error}", data_dir.display()))?;
 
-    let opened = Opened::open_when_reachable(config, netsy_objects::open(&loaded.config.storage).await?).await?;
+    let mut options = OpenOptions::default();
+    options.peer_tls = Some(tls.as_ref().map(|tls| tls.peers()));
+    options.trusted_cas = tls.iter().flat_map(|tls| tls.ca_fingerprints()).collect();
+    options.resume_cluster = settings.resume_cluster;
+    let buckets = netsy_objects::open(&loaded.config.storage).await?;
+    let opened = Opened::open_when_reachable_with(config, buckets, &options).await?;
     let node = Owned(Node::start_on(opened.contain_panics(), peers)?);
     match Server::serve(
         loaded.config.server_config(),

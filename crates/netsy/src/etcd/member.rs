@@ -21,6 +21,8 @@ pub struct Member {
     pub listen_peer: Vec<ListenUrl>,
     pub advertise_client: Vec<Url>,
     pub advertise_peer: Vec<Url>,
+    /// `advertise_peer` comes from its flag, not from the default.
+    pub sets_advertise_peer: bool,
     /// Each member's name and peer URLs.
     pub initial_cluster: Vec<(String, Vec<Url>)>,
     /// `--initial-cluster-state=existing`
@@ -58,6 +60,7 @@ impl Member {
                 Some("existing") => true,
                 Some(other) => bail!("--initial-cluster-state {other:?} is unknown: use new or existing"),
             },
+            sets_advertise_peer: !flags.list("initial-advertise-peer-urls").is_empty(),
             name,
             advertise_peer,
             initial_cluster,

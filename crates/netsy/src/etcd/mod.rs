@@ -34,7 +34,8 @@ use std::path::Path;
 use std::time::Duration;
 
 /// The variables of `netsy server` that apply in this mode too.
-const SHARED_VARIABLES: [&str; 4] = ["NETSY_CONFIG", "NETSY_FEATURE_LEVEL_MAX", "NETSY_LOG", "NETSY_LOG_FORMAT"];
+const SHARED_VARIABLES: [&str; 5] =
+    ["NETSY_CONFIG", "NETSY_FEATURE_LEVEL_MAX", "NETSY_LOG", "NETSY_LOG_FORMAT", "NETSY_RESUME_CLUSTER"];
 const SECURITY_VARIABLE_PREFIXES: [&str; 3] = ["NETSY_TLS_", "NETSY_AUTH_", "NETSY_BCRYPT_"];
 
 /// etcd's arguments, if the command line is `etcd …` or `netsy etcd …`. Either may be a path, because container
@@ -74,6 +75,8 @@ pub fn run(arguments: &[OsString], server: &clap::Command) -> anyhow::Result<()>
         strict_reconfig_check: !flags.is_false("strict-reconfig-check"),
     };
     let feature_level_max = feature_level_max()?;
+    let resume_cluster = std::env::var("NETSY_RESUME_CLUSTER").ok().map(|text| run_node::cluster_uid(&text));
+    let resume_cluster = resume_cluster.transpose().map_err(|e| anyhow!("NETSY_RESUME_CLUSTER: {e}"))?;
     guards::check_directories(&member, &cluster)?;
 
     logging::start(&flags)?;
@@ -84,6 +87,7 @@ pub fn run(arguments: &[OsString], server: &clap::Command) -> anyhow::Result<()>
         cluster: cluster.config.clone(),
         data_dir: member.data_dir.clone(),
         feature_level_max,
+        resume_cluster,
         endpoints: endpoints::for_clients(&member, client_tls.as_ref())?,
         options,
         gateway: GatewayOptions {

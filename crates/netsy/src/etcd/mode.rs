@@ -6,11 +6,10 @@ use super::{endpoints, guards};
 use crate::command::run_node::{Mode, Prepared};
 use anyhow::ensure;
 use netsy_api::ids::Revision;
-use netsy_localdb::LocalDb;
 use netsy_mvcc::WriteRequest;
 use netsy_node::membership::{self, Join, Joined};
 use netsy_node::{ClusterCache, Node, NodeConfig, StartError};
-use netsy_objects::manifest::{ClusterManifest, JsonObject};
+use netsy_objects::manifest::{ClusterManifest, JsonObject, Registration};
 use netsy_objects::{Buckets, keys};
 use netsy_peer::net::Url;
 use netsy_peer::tls::{EtcdTls, RELOAD_INTERVAL};
@@ -52,14 +51,11 @@ impl EtcdMode {
     fn prepare_from_cache(&self) -> anyhow::Result<Option<Prepared>> {
         let Self { member, cluster, .. } = self;
         let Some(cache) = ClusterCache::read(&member.data_dir) else { return Ok(None) };
-        let own = cache
-            .own()
-            .and_then(|own| Some((own, own.membership().filter(|known| known.name == member.name && !known.removed)?)));
-        let Some((own, membership)) = own else { return Ok(None) };
-        let peer_urls =
-            if membership.peer_urls_updated { own.peer_urls.clone() } else { texts(&member.advertise_peer) };
+        let is_own =
+            |own: &&Registration| own.membership().is_some_and(|known| known.name == member.name && !known.removed);
+        let Some(own) = cache.own().filter(is_own) else { return Ok(None) };
         let cluster_id = if cluster.has_explicit_id { &cluster.config.cluster_id } else { &cache.manifest.cluster_id };
-        let joined = Joined { node_id: own.node_id.clone(), peer_urls };
+        let joined = Joined { node_id: own.node_id.clone(), peer_urls: own.peer_urls.clone() };
         let config = self.node_config(cluster_id.clone(), joined, Some(&cache.manifest));
         Ok(Some(Prepared { config, peers: Some(endpoints::listen_for_peers(member, self.peer_tls.as_ref())?) }))
     }
@@ -86,6 +82,17 @@ impl Mode for EtcdMode {
         &self.member.name
     }
 
+    fn trusted_cas(&self) -> Vec<String> {
+        let mut cas: Vec<_> =
+            self.client_tls.iter().chain(&self.peer_tls).flat_map(|tls| tls.ca_fingerprints()).collect();
+        cas.dedup();
+        cas
+    }
+
+    fn member_name(&self) -> Option<String> {
+        Some(self.member.name.clone())
+    }
+
     fn watch_certificates(&self) {
         for tls in self.client_tls.iter().chain(&self.peer_tls) {
             tokio::spawn(tls.clone().watch(RELOAD_INTERVAL));
@@ -94,13 +101,10 @@ impl Mode for EtcdMode {
 
     async fn prepare(&self, buckets: &Buckets) -> anyhow::Result<Prepared> {
         let member = &self.member;
-        let has_data = LocalDb::is_in(&member.data_dir);
+        let (data_dir, own_id) = (member.data_dir.clone(), self.cluster.config.cluster_id.clone());
+        let has_data = tokio::task::spawn_blocking(move || netsy_node::has_joined(&data_dir, &own_id)).await?;
         if !has_data {
-            ensure!(
-                member.initial_cluster.iter().any(|(name, _)| *name == member.name),
-                "--initial-cluster does not list --name {:?}: add it, or correct the name",
-                member.name
-            );
+            guards::check_initial_cluster(member).await?;
             // Before this member listens: members that start together would wait for each other's response.
             guards::check_peers(member, self.peer_tls.as_ref()).await?;
         }
@@ -120,7 +124,7 @@ impl Mode for EtcdMode {
             existing: member.existing,
             has_data,
         };
-        let joined = join.resolve(buckets).await?;
+        let joined = join.resolve_with(buckets, member.sets_advertise_peer).await?;
         let manifest = if self.cluster.has_explicit_replication { None } else { read_manifest(buckets).await };
         let config = self.node_config(cluster_id, joined, manifest.as_ref());
         Ok(Prepared { config, peers: Some(peers) })

@@ -1,7 +1,9 @@
 //! The list of members.
 
 use crate::api::Node;
+use crate::error::ManifestStoreError;
 use netsy_api::ids::{ClusterUid, Incarnation, NodeId};
+use netsy_objects::manifest::Registration;
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::quorum::Voter;
 use std::time::Duration;
@@ -32,9 +34,9 @@ fn is_learner(manifest: Option<&Manifest>, node_id: &NodeId, incarnation: Incarn
 }
 
 impl Node {
-    /// The cluster's random identity. `None` until this node has read a manifest that has one.
+    /// The cluster's random identity. `None` only if this node has not reached the bucket since its upgrade.
     pub fn cluster_uid(&self) -> Option<ClusterUid> {
-        self.0.registry.store.newest()?.cluster_uid()
+        self.0.registry.store.cluster_uid()
     }
 
     /// The members: voters, running nodes, and nodes in etcd mode until they are removed.
@@ -47,6 +49,14 @@ impl Node {
         self.members_as_of(Duration::ZERO).await
     }
 
+    /// The members according to the bucket, or an error: never the cached list.
+    pub async fn members_linearizable(&self) -> Result<Vec<MemberInfo>, ManifestStoreError> {
+        let found = self.0.registry.store.registrations().await?;
+        let members = self.members_of(&found);
+        self.0.driver.observe_registrations(found);
+        Ok(members)
+    }
+
     async fn members_as_of(&self, age_max: Duration) -> Vec<MemberInfo> {
         let node = &self.0;
         let mut found = node.driver.registrations(age_max).await;
@@ -56,12 +66,17 @@ impl Node {
             // A node has registered and become a voter since the registrations were cached.
             found = node.driver.registrations(Duration::ZERO).await;
         }
+        self.members_of(&found)
+    }
+
+    fn members_of(&self, found: &[Registration]) -> Vec<MemberInfo> {
+        let (node, manifest) = (&self.0, self.0.registry.manifest());
         let is_voter = |name: &NodeId| manifest.as_ref().is_none_or(|m| m.voters.iter().any(|v| v.node_id == *name));
         let mut members: Vec<MemberInfo> = found
             .iter()
             .filter_map(|r| {
                 let (listed, name, learner) = match r.membership() {
-                    Some(member) => (!member.removed, member.name, member.learner),
+                    Some(member) => (!member.removed && !r.is_lost(), member.name, member.learner),
                     None => (
                         !r.stopped || (manifest.is_some() && is_voter(&r.node_id)),
                         r.node_id.to_string(),
@@ -144,6 +159,7 @@ mod tests {
         }
         // Only one call waited, and not for the whole stall.
         assert!(began.elapsed() < HANGS / 2, "{:?}", began.elapsed());
+        assert!(tokio::time::timeout(HANGS / 5, node.members_linearizable()).await.is_err(), "it used the cache");
         bucket.clear();
         node.finish().await;
     }

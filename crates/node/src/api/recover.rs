@@ -5,7 +5,9 @@ use crate::api::{Components, Node};
 use crate::cluster::convert::from_stored;
 use crate::cluster::identity::fnv1a;
 use crate::driver::requests::OperatorRequest;
+use crate::error::StartError;
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Term};
+use netsy_objects::manifest::Registration;
 use netsy_objects::object_log::ObjectLog;
 use netsy_objects::read::ReadError;
 use netsy_protocol::manifest::Manifest;
@@ -93,7 +95,7 @@ impl Node {
             (recovered.is_some() && node.driver.role().has_leader()).then_some(())
         };
         let recovery = async {
-            node.driver.operate(OperatorRequest::Recover { lost }, done).await?;
+            node.driver.operate(OperatorRequest::Recover { lost: lost.clone() }, done).await?;
             // What was kept is then told from this node's own log.
             self.serving()
                 .await
@@ -111,6 +113,11 @@ impl Node {
                 ));
             }
         }
+        self.unlist(&lost).await.map_err(|error| {
+            format!(
+                "the cluster serves again, but the lost nodes are still listed ({error}): use `netsy member remove`"
+            )
+        })?;
         let mut view = self.cluster_view().await;
         if let Some(recovered) = &mut view.recovered {
             // The manifest may yet name the end of the log that was elected, which the object log may have replaced (R4).
@@ -118,6 +125,23 @@ impl Node {
             recovered.kept = end_at(node, index).await;
         }
         Ok(view)
+    }
+
+    /// Takes the lost nodes that are not running off the member list, until they start again.
+    async fn unlist(&self, lost: &[NodeId]) -> Result<(), StartError> {
+        let (node, connected) = (&self.0, self.0.peers.connected());
+        let is_running = |name: &NodeId| *name == node.config.node_id || connected.iter().any(|to| to.node_id == *name);
+        let known = node.registry.registrations();
+        for gone in known.iter().filter(|r| lost.contains(&r.node_id) && !is_running(&r.node_id)) {
+            let mark = |found: &mut Registration| {
+                if (found.incarnation, found.boot) == (gone.incarnation, gone.boot) {
+                    found.set_lost(true);
+                }
+            };
+            node.registry.store.amend(&gone.node_id, mark).await?;
+        }
+        self.announce_membership().await;
+        Ok(())
     }
 }
 

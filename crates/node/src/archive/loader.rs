@@ -22,6 +22,7 @@ use netsy_objects::object_log::{ListedChunk, LogListing, LogPoint, NewChunk, Obj
 use netsy_objects::restore::{CaughtUp, catch_up, listed_after, restore};
 use netsy_protocol::event::{CallId, ChunkFact, LocalSeq, LogPiece, StoreResult};
 use netsy_protocol::reconcile::Run;
+use netsy_runtime::simulation::is_mutant;
 use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -162,7 +163,7 @@ impl Loader {
         let _awaited = driver.is_elected().then(Awaited::begin);
         let mut waiting = self.health.log.call();
         let began = Instant::now();
-        let loaded = self.load(driver, call, &mut waiting).await;
+        let loaded = self.load_whole(driver, call, &mut waiting).await;
         self.metrics.log_reads.ended(began, &loaded);
         settle(&mut waiting, loaded.as_ref().err());
         let state = &self.progress;
@@ -190,6 +191,35 @@ impl Loader {
                 failed_call(error)
             }
         }
+    }
+
+    /// Like [`load`](Self::load), but a Primary-elect refuses a log that ends before its known reach (R14).
+    async fn load_whole(
+        &self,
+        driver: &dyn LoadEvents,
+        call: CallId,
+        waiting: &mut Call<'_>,
+    ) -> Result<LogPoint, StartError> {
+        // Taken before the listing, which a Primary that is still uploading could otherwise overtake.
+        let reach = self.registry.store.reach().filter(|_| driver.is_elected() && !is_mutant("IgnoreReach"));
+        let unreached =
+            |end: &LogPoint| reach.filter(|r| r.last_index > end.last_index.max(self.local.durable_index()));
+        let mut end = self.load(driver, call, waiting).await?;
+        if unreached(&end).is_some() {
+            // The first attempt may have used a prefetched listing.
+            end = self.load(driver, call, waiting).await?;
+        }
+        let Some(reach) = unreached(&end) else { return Ok(end) };
+        Err(StartError::Config(format!(
+            "the object log in {} is incomplete: it ends at entry {} (revision {}), but is known to have reached entry {} \
+             (revision {}). Put the missing objects back or finish the copy; to continue without them, run `netsy restore \
+             --allow-incomplete --from` this bucket into an empty prefix",
+            self.object_log.bucket().describe(),
+            end.last_index,
+            end.revision,
+            reach.last_index,
+            reach.revision
+        )))
     }
 
     async fn load(

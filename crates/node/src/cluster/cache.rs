@@ -39,6 +39,12 @@ impl ClusterCache {
         self.registrations.iter().find(|registration| registration.node_id == self.node_id)
     }
 
+    /// Removes the file of an earlier database, which may have been another cluster's.
+    pub(crate) fn remove(data_dir: &Path) -> io::Result<()> {
+        let removed = std::fs::remove_file(data_dir.join(FILE_NAME));
+        removed.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    }
+
     fn write(&self, data_dir: &Path) -> io::Result<()> {
         let temporary = data_dir.join(format!("{FILE_NAME}.new"));
         let mut file = std::fs::File::create(&temporary)?;

@@ -3,15 +3,18 @@
 use crate::cluster::Registry;
 use crate::cluster::convert::to_stored;
 use crate::cluster::convert::{from_stored, registered};
+use crate::cluster::founding;
 use crate::cluster::manifest_store::{ManifestStore, Swapped};
 use crate::cluster::peers::PeerLinks;
 use crate::error::StartError;
 use crate::host::random::nonce;
+use crate::log::LocalLog;
 use crate::telemetry::{BucketHealth, settle};
 use netsy_api::ids::{Incarnation, NodeId, Nonce};
 use netsy_objects::bootstrap::Beginning;
 use netsy_objects::manifest::Registration;
 use netsy_objects::object_log::ObjectLog;
+use netsy_objects::reach::LogReach;
 use netsy_objects::{Version, bootstrap, keys, manifest as stored};
 use netsy_protocol::command::StoreCall;
 use netsy_protocol::event::StoreResult;
@@ -19,6 +22,8 @@ use netsy_protocol::manifest::{ElectorLock, Manifest};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use tokio::time::Instant;
+
 /// Versions to cache. The engine swaps from the one that it last read or wrote.
 const CACHED_VERSIONS_MAX: usize = 8;
 
@@ -63,6 +68,9 @@ pub(crate) struct ControlCalls {
     pub(crate) object_log: ObjectLog,
     pub(crate) peers: Arc<PeerLinks>,
     pub(crate) health: Arc<BucketHealth>,
+    pub(crate) local: Arc<LocalLog>,
+    /// A node without peers creates no cluster before this time.
+    pub(crate) create_after: Instant,
     pub(crate) manifests: Remembered<stored::ClusterManifest>,
     pub(crate) locks: Remembered<stored::ElectorLock>,
 }
@@ -70,6 +78,13 @@ pub(crate) struct ControlCalls {
 impl ControlCalls {
     /// Executes a coordination request.
     pub(crate) async fn call(&self, what: StoreCall, driver: &dyn ControlEvents) -> StoreResult {
+        if matches!(what, StoreCall::SwapManifest { .. })
+            && !founding::has_formed(self.registry.store.newest().as_ref())
+            && !founding::may_form(&self.registry, &self.peers, self.create_after).await
+        {
+            // The engine reads the manifest and tries again.
+            return StoreResult::Lost;
+        }
         let mut waiting = self.health.control.call();
         let result = match what {
             StoreCall::ReadManifest => self.read_manifest(driver).await,
@@ -133,19 +148,34 @@ impl ControlCalls {
                 },
             },
         };
-        let extra = before.as_ref().map(|(manifest, _)| manifest.extra.clone()).unwrap_or_default();
-        let next = to_stored(&wanted, extra);
+        let next = to_stored(&wanted, self.with_reach(before.as_ref().map(|(manifest, _)| &manifest.extra)));
         Ok(match self.registry.store.swap(before.as_ref().map(|(_, version)| version), &next).await? {
             Swapped::Mine(version) => {
                 self.registry.observe_manifest(&wanted);
                 remembered.put(next.nonce, next, version);
                 if let Some(beginning) = beginning {
+                    tracing::info!(
+                        event = "cluster_created",
+                        cluster_uid = self.registry.store.cluster_uid().map(tracing::field::display),
+                        store = self.registry.store.describe(),
+                        "the bucket had no cluster; created one"
+                    );
                     log_bootstrap(beginning);
                 }
                 StoreResult::Done
             }
             Swapped::Lost => StoreResult::Lost,
         })
+    }
+
+    /// The additional fields of the object that a write replaces, with the log's reach brought up to date.
+    fn with_reach(&self, before: Option<&stored::Extra>) -> stored::Extra {
+        let mut fields = before.cloned().unwrap_or_default();
+        let uploaded = Some(LogReach::from(&self.local.uploaded())).filter(|reach| reach.last_index.0 > 0);
+        if let Some(reach) = uploaded.max(self.registry.store.reach()) {
+            reach.record(&mut fields);
+        }
+        fields
     }
 
     async fn read_lock(&self) -> Result<StoreResult, StartError> {
@@ -183,7 +213,7 @@ impl ControlCalls {
             address: wanted.address,
             counter: wanted.counter,
             nonce: wanted.nonce,
-            extra: before.as_ref().map(|(lock, _)| lock.extra.clone()).unwrap_or_default(),
+            extra: self.with_reach(before.as_ref().map(|(lock, _)| &lock.extra)),
         };
         Ok(match self.registry.store.swap_lock(before.as_ref().map(|(_, version)| version), &next).await? {
             Swapped::Mine(version) => {
@@ -220,7 +250,8 @@ impl ControlCalls {
         let mine = (found.incarnation, found.boot) == (self.registry.me.incarnation, self.registry.boot());
         if mine && found.stopped && !driver.is_leaving() {
             tracing::info!(event = "registered_again", "this node was deregistered; registering again");
-            let runs = stored::Registration { stopped: false, nonce: nonce()?, ..found };
+            let mut runs = stored::Registration { nonce: nonce()?, ..found };
+            runs.set_lost(false);
             // A lost swap is retried after the next listing.
             self.registry.store.swap_registration(Some(&version), &runs).await?;
         }

@@ -1,18 +1,24 @@
 //! Reading and swapping `cluster.json` and registrations (R1, R11).
 
-use crate::error::ManifestStoreError;
+use crate::error::{ManifestStoreError, StartError};
+use crate::host::random::nonce;
 use bytes::Bytes;
-use netsy_api::ids::{NodeId, Session};
+use futures::{StreamExt, TryStreamExt};
+use netsy_api::ids::{ClusterUid, NodeId, Session};
 use netsy_objects::feature_level::FeatureLevel;
-use netsy_objects::manifest::{ClusterManifest, ElectorLock, JsonObject, ManifestError, Registration};
+use netsy_objects::identity::ClusterIdentity;
+use netsy_objects::manifest::{ClusterManifest, ElectorLock, Extra, JsonObject, ManifestError, Registration};
+use netsy_objects::reach::LogReach;
 use netsy_objects::settle::{Settled, create_settled, swap_settled};
 use netsy_objects::{Bucket, Version, keys};
 use parking_lot::Mutex;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 
 /// Registrations listed at a time.
 const LIST_MAX: usize = 1000;
+/// Registrations read at a time.
+const READS_MAX: usize = 32;
 
 /// How a swap ended.
 #[derive(Debug)]
@@ -37,6 +43,10 @@ pub(crate) struct ManifestStore {
     /// The process that registers through this store.
     pub(crate) session: Session,
     newest: Mutex<Option<ClusterManifest>>,
+    /// Once set, every manifest written carries it, and a manifest with another one is an error.
+    cluster_uid: OnceLock<ClusterUid>,
+    /// The furthest reach in any manifest or lock read.
+    reach: Mutex<Option<LogReach>>,
 }
 
 impl ManifestStore {
@@ -50,6 +60,8 @@ impl ManifestStore {
             initial_feature_level: FeatureLevel::MIN,
             session: Session(0),
             newest: Mutex::default(),
+            cluster_uid: OnceLock::new(),
+            reach: Mutex::default(),
         }
     }
 
@@ -68,7 +80,45 @@ impl ManifestStore {
         self.level_approved.store(level.0, Ordering::Relaxed);
     }
 
+    pub(crate) fn describe(&self) -> String {
+        self.bucket.describe()
+    }
+
+    /// The identity that this node's database is bound to.
+    pub(crate) fn cluster_uid(&self) -> Option<ClusterUid> {
+        self.cluster_uid.get().copied()
+    }
+
+    pub(crate) fn bind(&self, uid: ClusterUid) {
+        self.cluster_uid.get_or_init(|| uid);
+    }
+
+    /// The identity of the cluster in the bucket, according to the last manifest read or else `identity.json`.
+    pub(crate) async fn read_identity(&self) -> Result<Option<ClusterUid>, ManifestStoreError> {
+        if let Some(uid) = self.newest().and_then(|manifest| manifest.cluster_uid()) {
+            return Ok(Some(uid));
+        }
+        Ok(self.get::<ClusterIdentity>(keys::IDENTITY).await?.map(|(identity, _)| identity.cluster_uid))
+    }
+
+    /// Creates `identity.json`, unless another node has.
+    pub(crate) async fn propose_identity(&self, uid: ClusterUid) -> Result<Swapped, ManifestStoreError> {
+        let is_mine = |found: &ClusterIdentity| found.cluster_uid == uid;
+        self.put(keys::IDENTITY, None, &ClusterIdentity::new(uid), is_mine).await
+    }
+
+    /// How far the object log is known to have reached.
+    pub(crate) fn reach(&self) -> Option<LogReach> {
+        *self.reach.lock()
+    }
+
+    fn observe_reach(&self, fields: &Extra) {
+        let mut known = self.reach.lock();
+        *known = (*known).max(LogReach::of(fields));
+    }
+
     pub(crate) fn saw(&self, manifest: &ClusterManifest) {
+        self.observe_reach(&manifest.extra);
         self.level_seen.fetch_max(manifest.feature_level().0, Ordering::Relaxed);
         let mut newest = self.newest.lock();
         if newest.as_ref().is_none_or(|known| known.config_version < manifest.config_version) {
@@ -87,7 +137,16 @@ impl ManifestStore {
     }
 
     pub(crate) async fn read_versioned(&self) -> Result<Option<(ClusterManifest, Version)>, ManifestStoreError> {
-        Ok(self.get(keys::CLUSTER).await?.inspect(|(manifest, _)| self.saw(manifest)))
+        let Some((manifest, version)) = self.get::<ClusterManifest>(keys::CLUSTER).await? else { return Ok(None) };
+        if let Some((found, own)) = manifest.cluster_uid().zip(self.cluster_uid()).filter(|(found, own)| found != own) {
+            let why = format!(
+                "it belongs to the cluster with identity {found}, and this node to the one with identity {own}: put this \
+                 cluster's objects back, or see \"When the bucket is gone\" in docs/troubleshooting.md"
+            );
+            return Err(of_object(keys::CLUSTER, ManifestError::Invalid(why)).into());
+        }
+        self.saw(&manifest);
+        Ok(Some((manifest, version)))
     }
 
     pub(crate) async fn registration(
@@ -107,9 +166,14 @@ impl ManifestStore {
         let mut manifest = manifest.clone();
         manifest
             .raise_feature_level(self.feature_level().max(expected.map_or(self.initial_feature_level, |_| approved)));
+        if let Some(uid) = self.cluster_uid() {
+            manifest.set_cluster_uid(uid);
+        }
         let is_mine = |found: &ClusterManifest| {
             // An earlier attempt at this write may have carried a higher level.
-            self.saw(found);
+            if found.cluster_uid().is_none_or(|uid| manifest.cluster_uid().is_none_or(|own| own == uid)) {
+                self.saw(found);
+            }
             found.nonce == manifest.nonce
         };
         let swapped = self.put(keys::CLUSTER, expected, &manifest, is_mine).await?;
@@ -133,7 +197,7 @@ impl ManifestStore {
     }
 
     pub(crate) async fn read_lock(&self) -> Result<Option<(ElectorLock, Version)>, ManifestStoreError> {
-        self.get(keys::ELECTOR).await
+        Ok(self.get::<ElectorLock>(keys::ELECTOR).await?.inspect(|(lock, _)| self.observe_reach(&lock.extra)))
     }
 
     pub(crate) async fn swap_lock(
@@ -152,17 +216,35 @@ impl ManifestStore {
         let mut after: Option<String> = None;
         loop {
             let listed = self.bucket.list(keys::NODES, after.as_deref(), LIST_MAX).await?;
-            for object in &listed {
-                let Some(node) = keys::parse_node(&object.key) else { continue };
-                if let Some((registration, _)) = self.registration(&node).await? {
-                    found.push(registration);
-                }
-            }
+            let nodes: Vec<_> = listed.iter().filter_map(|object| keys::parse_node(&object.key)).collect();
+            let reads = futures::stream::iter(nodes).map(|node| async move { self.registration(&node).await });
+            let read: Vec<_> = reads.buffered(READS_MAX).try_collect().await?;
+            found.extend(read.into_iter().flatten().map(|(registration, _)| registration));
             match listed.last() {
                 Some(last) if listed.len() >= LIST_MAX => after = Some(last.key.clone()),
                 _ => return Ok(found),
             }
         }
+    }
+
+    /// Changes a registration by compare-and-swap, unless it is missing or `change` leaves it as it is.
+    pub(crate) async fn amend(&self, node: &NodeId, change: impl Fn(&mut Registration)) -> Result<(), StartError> {
+        while let Some((found, version)) = self.registration(node).await? {
+            let mut changed = found.clone();
+            change(&mut changed);
+            if changed == found {
+                break;
+            }
+            changed.nonce = nonce()?;
+            if let Swapped::Mine(_) = self.swap_registration(Some(&version), &changed).await? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn delete_registrations(&self, nodes: &[NodeId]) -> Result<(), ManifestStoreError> {
+        Ok(self.bucket.delete_many(&nodes.iter().map(keys::node).collect::<Vec<_>>()).await?)
     }
 
     async fn get<T: JsonObject>(&self, key: &str) -> Result<Option<(T, Version)>, ManifestStoreError> {

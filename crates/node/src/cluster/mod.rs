@@ -1,8 +1,11 @@
 //! This node's view of the cluster: the manifest, the registrations and the peer connections.
 
 pub(crate) mod cache;
+pub(crate) mod clock_skew;
 pub(crate) mod control;
 pub(crate) mod convert;
+pub(crate) mod description;
+pub(crate) mod founding;
 pub(crate) mod identity;
 pub(crate) mod manifest_store;
 pub(crate) mod peers;

@@ -1,8 +1,11 @@
 //! Checks the bucket, then opens, registers and loads the local database (R11).
 
+use super::identity::{self, Binding};
+use super::options::OpenOptions;
 use super::unregistered::PendingRegistration;
-use super::{feature_level, rebuild, register};
+use super::{feature_level, rebuild, register, resume, takeover};
 use crate::apply::load;
+use crate::cluster::cache::ClusterCache;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::config::NodeConfig;
 use crate::error::StartError;
@@ -10,7 +13,7 @@ use crate::host::blocking;
 use crate::host::random::random_128;
 use crate::log::progress::known_point;
 use crate::telemetry::metrics::{SET_ASIDE, StoreMetrics};
-use netsy_api::ids::{Incarnation, Session};
+use netsy_api::ids::{ChunkSeq, Incarnation, Session};
 use netsy_localdb as localdb;
 use netsy_mvcc::Store;
 use netsy_objects::bucket::Bucket;
@@ -21,6 +24,8 @@ use netsy_objects::{Buckets, probe};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
+
 /// What a node starts from: a local database and, except during an outage, a checked bucket in which it is registered.
 pub struct Opened {
     pub(super) config: NodeConfig,
@@ -31,6 +36,7 @@ pub struct Opened {
     pub(super) registrations: Vec<Registration>,
     pub(super) local: Local,
     pub(super) contains_panics: bool,
+    pub(super) claim_wait: Duration,
     pub(super) pending_registration: Option<PendingRegistration>,
 }
 
@@ -56,20 +62,32 @@ impl Opened {
         buckets: Buckets,
         level: FeatureLevel,
     ) -> Result<Self, StartError> {
+        Self::open_registered(config, buckets, &OpenOptions::new(level)).await
+    }
+
+    pub(super) async fn open_registered(
+        config: NodeConfig,
+        buckets: Buckets,
+        options: &OpenOptions,
+    ) -> Result<Self, StartError> {
         let (bucket, store_metrics) = (buckets.data, buckets.metrics);
-        let mut manifest = ManifestStore::for_process(buckets.control, Session(random_128()?), level);
+        let mut manifest =
+            ManifestStore::for_process(buckets.control, Session(random_128()?), options.feature_level_max);
         let current = check_bucket(&config, &manifest, &*bucket).await?;
         feature_level::admit(&mut manifest, &config, current.as_ref()).await?;
 
-        let (local, registrations) = match open_local(&config, &manifest).await {
+        let log = ObjectLog::new(bucket.clone(), &config.cluster_id);
+        let (local, registrations) = match open_local(&config, &manifest, &log, options).await {
             Err(StartError::Database(localdb::Error::Damaged { detail, .. })) => {
-                let log = ObjectLog::new(bucket.clone(), &config.cluster_id);
+                identity::check_damaged(&config, &manifest).await?;
+                takeover::check(&config, &manifest, options, manifest.read_identity().await?).await?;
                 rebuild::quarantine(&config, &manifest, &log, &detail).await?;
-                open_local(&config, &manifest).await?
+                open_local(&config, &manifest, &log, options).await?
             }
             opened => opened?,
         };
         Ok(Self {
+            claim_wait: options.claim_wait(&config),
             config,
             bucket,
             store_metrics,
@@ -92,8 +110,13 @@ impl Opened {
 
 /// Opens and registers the database, then loads it. Also returns all registrations, which are read before the slow
 /// load.
-async fn open_local(config: &NodeConfig, manifest: &ManifestStore) -> Result<(Local, Vec<Registration>), StartError> {
-    let (db, readers, identity) = open_current(config, manifest).await?;
+async fn open_local(
+    config: &NodeConfig,
+    manifest: &ManifestStore,
+    log: &ObjectLog,
+    options: &OpenOptions,
+) -> Result<(Local, Vec<Registration>), StartError> {
+    let (db, readers, identity) = open_current(config, manifest, log, options).await?;
     let registrations = manifest.registrations().await?;
     Ok((load_local(config, db, readers, identity).await?, registrations))
 }
@@ -148,20 +171,37 @@ fn check_cluster_id(config: &NodeConfig, found: &ClusterManifest) -> Result<(), 
 pub(super) async fn open_current(
     config: &NodeConfig,
     manifest: &ManifestStore,
+    log: &ObjectLog,
+    options: &OpenOptions,
 ) -> Result<(localdb::Writer, localdb::Readers, localdb::Identity), StartError> {
     let mut retried = false;
     loop {
         let (mut db, readers, mut identity) = open(config).await?;
-        match register::register(manifest, config, &identity, &mut db).await {
+        if identity.created {
+            ClusterCache::remove(&config.data_dir)?;
+        }
+        let binding = Binding::of(&db)?;
+        let found = binding.check(config, manifest, identity.incarnation).await?;
+        if !retried {
+            takeover::check(config, manifest, options, found).await?;
+        }
+        let uid = binding.settle(manifest, found).await?;
+        if binding.is_unused && !retried {
+            resume::check_cas(config, manifest, options, uid).await?;
+        }
+        if binding.uid != Some(uid) {
+            db.set_note(identity::NOTE, uid.to_string().as_bytes())?;
+        }
+        match register::register(manifest, config, options, &identity, &mut db).await {
             Ok(boot) => {
                 identity.boot_counter = boot;
                 return Ok((db, readers, identity));
             }
             Err(StartError::Behind) if !retried => {
                 retried = true;
-                let empty = db.end() == localdb::LogEnd::EMPTY;
+                check_not_stale(config, log, db.progress().uploaded.seq).await?;
                 drop(db);
-                if empty {
+                if !binding.has_entries {
                     // Left by a start that exited before it registered, which may happen repeatedly. It holds nothing
                     // worth keeping.
                     tracing::debug!("recreating an empty local database");
@@ -180,6 +220,23 @@ pub(super) async fn open_current(
             Err(e) => return Err(e),
         }
     }
+}
+
+/// An old copy of the bucket has old registrations too, and must not make a current database look like a backup.
+pub(super) async fn check_not_stale(
+    config: &NodeConfig,
+    log: &ObjectLog,
+    uploaded: ChunkSeq,
+) -> Result<(), StartError> {
+    if uploaded.0 == 0 || log.anything_after(ChunkSeq(uploaded.0 - 1)).await? {
+        return Ok(());
+    }
+    Err(StartError::Config(format!(
+        "{} is an old or incomplete copy of this cluster's bucket: its log ends before chunk {uploaded}, which the local \
+         database in {} knows was written. Use the current bucket; to go back to this copy, move the data directory away",
+        log.bucket().describe(),
+        config.data_dir.display()
+    )))
 }
 
 pub(super) fn report_backup() {
@@ -227,14 +284,16 @@ mod tests {
     #[tokio::test]
     async fn a_start_that_ended_before_it_registered_leaves_nothing() {
         let folder = tempfile::tempdir().expect("folder");
-        let manifest = ManifestStore::new(buckets(folder.path()).await.control);
+        let buckets = buckets(folder.path()).await;
+        let (manifest, log) = (ManifestStore::new(buckets.control), ObjectLog::new(buckets.data, "c"));
+        let options = OpenOptions::default();
         let mut config = crate::config::tests::config(&folder.path().join("node"));
-        drop(open_current(&config, &manifest).await.expect("the first start"));
+        drop(open_current(&config, &manifest, &log, &options).await.expect("the first start"));
         // The disk is lost, and the next process is killed right after it creates a database.
         config.data_dir = folder.path().join("new");
         let (db, readers, killed) = open(&config).await.expect("a database");
         drop((db, readers));
-        let (db, _readers, identity) = open_current(&config, &manifest).await.expect("it registers");
+        let (db, _readers, identity) = open_current(&config, &manifest, &log, &options).await.expect("it registers");
         assert_ne!(identity.incarnation, killed.incarnation, "that one may be a copy of one that was started");
         drop(db);
         let files = std::fs::read_dir(&config.data_dir).expect("the data folder");

@@ -5,12 +5,15 @@ use crate::api::membership;
 use crate::api::status::primary_view;
 use crate::api::{Components, Node};
 use crate::archive::last_chunk;
+use crate::cluster::description::Description;
+use crate::cluster::{clock_skew, founding};
 use crate::error::StartError;
 use crate::host::open_files::ConnectionCaps;
 use crate::integrity::digest;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use netsy_api::ids::ClusterUid;
 use netsy_api::peer::{NotRun, not_run};
 use netsy_peer::net::Listeners;
 use netsy_peer::tls::PeerTls;
@@ -74,6 +77,22 @@ impl Handler for PeerHandler {
         async move { admission.check(&node.registry, &node.peers, &node.object_log, &remote).await }.boxed()
     }
 
+    fn cluster_uid(&self) -> Option<ClusterUid> {
+        self.node.upgrade()?.registry.store.cluster_uid()
+    }
+
+    fn claimed(&self, by: &Remote, cluster_uid: ClusterUid) {
+        let Some(node) = self.node.upgrade() else { return };
+        if let Some(why) = founding::yield_to_claim(&node.registry, node.driver.status().end.0 > 0, by, cluster_uid) {
+            node.driver.halt(why);
+        }
+    }
+
+    fn describe(&self) -> Bytes {
+        let description = self.node.upgrade().map(|node| Description::of(&node.registry, &node.peers));
+        serde_json::to_vec(&description).unwrap_or_default().into()
+    }
+
     fn engine(&self, from: &Arc<Remote>, message: Bytes) {
         let Some(node) = self.node.upgrade() else { return };
         let error = match engine_wire::decode(message.clone()) {
@@ -100,6 +119,9 @@ impl Handler for PeerHandler {
         }
         if request.path == last_chunk::PATH {
             return async move { node.driver.serve_last_chunk(request.body).await }.boxed();
+        }
+        if request.path == clock_skew::PATH {
+            return std::future::ready(clock_skew::serve()).boxed();
         }
         if request.path == primary_view::PATH {
             return primary_view::serve(node).boxed();

@@ -1,6 +1,8 @@
 //! Registering: what a process does before it may act (R11).
 
-use super::former_vote;
+use super::identity::check_known;
+use super::options::OpenOptions;
+use super::{former_vote, takeover};
 use crate::cluster::manifest_store::{ManifestStore, Swapped};
 use crate::config::NodeConfig;
 use crate::error::StartError;
@@ -8,6 +10,7 @@ use crate::host::failpoint;
 use crate::host::random::nonce;
 use netsy_localdb as localdb;
 use netsy_objects::manifest::{Registration, SCHEMA_VERSION};
+use netsy_objects::member::Membership;
 use netsy_runtime::simulation::is_mutant;
 
 /// How the registration and the database agree (R11).
@@ -43,18 +46,22 @@ pub(crate) fn boot_state(registered: Option<&Registration>, identity: &localdb::
 pub(crate) async fn register(
     store: &ManifestStore,
     config: &NodeConfig,
+    options: &OpenOptions,
     identity: &localdb::Identity,
     db: &mut localdb::Writer,
 ) -> Result<u64, StartError> {
     let has_entries = db.end() != localdb::LogEnd::EMPTY;
-    register_with(store, config, identity, has_entries, || std::future::ready(db.count_start().map_err(Into::into)))
-        .await
+    register_with(store, config, options, identity, has_entries, || {
+        std::future::ready(db.count_start().map_err(Into::into))
+    })
+    .await
 }
 
 /// Like [`register`], for a database that the caller reaches only through `count_start`.
 pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
     store: &ManifestStore,
     config: &NodeConfig,
+    options: &OpenOptions,
     identity: &localdb::Identity,
     has_entries: bool,
     mut count_start: impl FnMut() -> F,
@@ -71,9 +78,9 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
     loop {
         let found = store.registration(&config.node_id).await?;
         if found.is_none() && has_entries {
-            check_known(store, config, identity).await?;
+            check_known(store, config, identity.incarnation).await?;
         }
-        if found.as_ref().and_then(|(r, _)| r.membership()).is_some_and(|member| member.removed) {
+        if found.as_ref().is_some_and(|(r, _)| r.is_removed()) {
             return Err(StartError::Config(format!(
                 "node {}: the member has been permanently removed from the cluster: to join again, run `etcdctl member add` \
                  and empty the data directory",
@@ -108,37 +115,19 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
         };
         registration.set_feature_level_max(store.feature_level_max);
         registration.set_session(store.session);
+        registration.set_trusted_cas(&options.trusted_cas);
+        if let Some(place) = takeover::place(&config.data_dir) {
+            registration.set_place(place);
+        }
+        if let Some(name) = options.member_name.clone().filter(|_| found.is_some()) {
+            registration.set_membership(&Membership { name, ..registration.membership().unwrap_or_default() });
+        }
         tried = Some(registration.nonce);
         if let Swapped::Mine(_) = store.swap_registration(found.as_ref().map(|(_, v)| v), &registration).await? {
             failpoint::hit("start.registered");
             return Ok(boot);
         }
     }
-}
-
-/// A database has entries only once it was registered. Where the bucket does not know it, the entries of a cluster that was made
-/// there under the same name may have the same indexes and terms: each would take the other's for its own (R7).
-async fn check_known(
-    store: &ManifestStore,
-    config: &NodeConfig,
-    identity: &localdb::Identity,
-) -> Result<(), StartError> {
-    // The node may have had another name.
-    if store.registrations().await?.iter().any(|r| r.incarnation == identity.incarnation) {
-        return Ok(());
-    }
-    // Its registration alone is gone, or its former name is another node's by now: the cluster may wait for this very database.
-    let manifest = store.read().await?;
-    if manifest.is_some_and(|m| m.voters.iter().chain(&m.kept).any(|v| v.incarnation == identity.incarnation)) {
-        return Ok(());
-    }
-    Err(StartError::Config(format!(
-        "the local database in {} has data, but is not registered in the bucket, which was emptied or holds another \
-         cluster named {:?}: correct storage.bucket_name and storage.key_prefix, or refill an emptied bucket with `netsy \
-         restore --from` this directory; to join the cluster that is there now, move the data directory away",
-        config.data_dir.display(),
-        config.cluster_id
-    )))
 }
 
 #[cfg(test)]
@@ -215,7 +204,7 @@ mod tests {
         let config = crate::config::tests::config(&folder.path().join("node"));
         let start = async |store: &ManifestStore, config: &NodeConfig| {
             let (mut db, _readers, identity) = open(config);
-            register(store, config, &identity, &mut db).await
+            register(store, config, &OpenOptions::default(), &identity, &mut db).await
         };
         assert_eq!(start(&own, &config).await.expect("the first start"), 1);
         {
@@ -268,7 +257,7 @@ mod tests {
         let config = crate::config::tests::config(&folder.path().join("node"));
         let start = async || {
             let (mut db, _readers, identity) = open(&config);
-            register(&store, &config, &identity, &mut db).await
+            register(&store, &config, &OpenOptions::default(), &identity, &mut db).await
         };
         assert_eq!(start().await.expect("the first start"), 1);
         // The answer is lost, and what is there is looked at a while later: two syncs on a busy disk fit in.
@@ -298,7 +287,7 @@ mod tests {
         let config = crate::config::tests::config(&folder.path().join("node"));
         let start = async || {
             let (mut db, readers, identity) = open(&config);
-            let registered = register(&store, &config, &identity, &mut db).await;
+            let registered = register(&store, &config, &OpenOptions::default(), &identity, &mut db).await;
             drop((db, readers));
             registered
         };

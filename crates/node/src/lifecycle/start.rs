@@ -1,7 +1,7 @@
 //! Connects the components of a node, and starts their threads and tasks.
 
 use super::open::Local;
-use super::{feature_level, former_vote, housekeeping, peer_handler};
+use super::{feature_level, former_vote, housekeeping, peer_handler, resume};
 use crate::api::status::StatusCache;
 use crate::api::{Components, Node};
 use crate::apply::AppliedState;
@@ -10,10 +10,10 @@ use crate::apply::load::store_config;
 use crate::archive::loader::Loader;
 use crate::archive::uploader::Uploader;
 use crate::cluster::Registry;
-use crate::cluster::cache;
 use crate::cluster::control::ControlCalls;
 use crate::cluster::convert::{from_stored, registered};
 use crate::cluster::peers::PeerLinks;
+use crate::cluster::{cache, clock_skew, founding};
 use crate::compaction::automatic::AutoCompactor;
 use crate::compaction::deletion::RowDeleter;
 use crate::config::NodeConfig;
@@ -54,6 +54,7 @@ use netsy_runtime::simulation::limit;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 impl Node {
     /// Opens everything and starts a node ([`start_opened`](Self::start_opened)).
@@ -70,6 +71,9 @@ impl Node {
     /// Like [`start_opened`](Self::start_opened), with any listeners. Must be called in a Tokio runtime.
     pub fn start_on(mut opened: Opened, peers: Option<PeerEndpoint>) -> Result<Self, StartError> {
         let pending = opened.pending_registration.take();
+        let resumes = opened.current.is_some() && opened.local.db.end() == localdb::LogEnd::EMPTY;
+        let resumes = resumes && opened.local.point.seq.0 == 0;
+        let is_alone = opened.registrations.iter().all(|r| r.stopped || r.node_id == opened.config.node_id);
         let node = Self(Arc::new(assemble(opened, pending.is_none())?));
         if let Some(listen) = peers {
             peer_handler::listen(&node, listen)?;
@@ -84,6 +88,9 @@ impl Node {
         );
         driver.start();
         spawn_tasks(&node.0);
+        if resumes {
+            host.spawn_until_stop("resumption notice", resume::announce(node.clone(), is_alone));
+        }
         if let Some(pending) = pending {
             let registration = pending.complete(config.clone(), registry.clone(), log_thread.clone(), driver.clone());
             host.spawn_until_stop("registration", registration);
@@ -109,6 +116,7 @@ macro_rules! wire {
 
 /// Builds the components in the order of their dependencies, and starts the log and apply threads.
 fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartError> {
+    let create_after = Instant::now() + opened.claim_wait;
     let Opened { config, bucket, store_metrics, manifest, current, registrations, local, contains_panics, .. } = opened;
     let Local { db, readers, identity, commit_mark, point, store } = local;
     let me =
@@ -139,8 +147,8 @@ fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartErro
         age_max: config.chunk_age, uploading: Default::default() });
     let loader = Arc::new(wire!(Loader { host, object_log, local, log_thread, registry, peers, health, metrics;
         data_dir: config.data_dir.clone(), progress: Default::default() }));
-    let control = wire!(ControlCalls { registry, object_log, peers, health;
-        manifests: Default::default(), locks: Default::default() });
+    let control = wire!(ControlCalls { registry, object_log, peers, health, local;
+        create_after: create_after, manifests: Default::default(), locks: Default::default() });
     let workers = wire!(Workers { applier, log_thread, streams, loader, peers; uploader: uploader, control: control });
     let context = wire!(Context { config, host, state, local, registry, health, metrics; });
     let driver = Driver::new(engine, db.end().term, commit_mark, workers, context);
@@ -208,6 +216,9 @@ fn spawn_tasks(node: &Components) {
     let progress = housekeeping::save_idle_progress(state.clone(), local.clone(), log_thread.clone(), driver.clone());
     host.spawn_until_stop("saving progress", progress);
     host.spawn_until_stop("cluster cache", cache::save_changes(registry.clone(), config.data_dir.clone()));
+    let (founding, halted) = (founding::watch(registry.clone(), peers.clone()), driver.clone());
+    host.spawn_until_stop("founding", async move { founding.await.unwrap_or_else(|why| halted.halt(why)) });
+    host.spawn_until_stop("clock skew", clock_skew::watch(peers.clone()));
     host.spawn_until_stop("bucket outages", housekeeping::log_outages(health.clone()));
     host.spawn_until_stop("waiting for a leader", housekeeping::end_leaderless_watches(state.clone(), driver.clone()));
 }
@@ -296,7 +307,11 @@ mod tests {
         let mut config = crate::config::tests::config(&folder.path().join("other"));
         config.node_id = NodeId::new("other").expect("a name");
         config.advertise_peer = vec!["http://127.0.0.1:1".to_string()];
-        drop(open_current(&config, &node.0.registry.store).await.expect("it registers"));
+        drop(
+            open_current(&config, &node.0.registry.store, &node.0.object_log, &Default::default())
+                .await
+                .expect("it registers"),
+        );
         let other = &config.node_id;
         // Makes the engine read the registrations.
         node.0.driver.peer_up(other.clone());

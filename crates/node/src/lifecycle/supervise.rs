@@ -4,8 +4,8 @@ use crate::api::Node;
 use crate::config::NodeConfig;
 use crate::error::{Ended, StartError, Unavailable};
 use crate::lifecycle::open::Opened;
+use crate::lifecycle::options::OpenOptions;
 use netsy_objects::Buckets;
-use netsy_objects::feature_level::FeatureLevel;
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -29,7 +29,17 @@ pub enum Exit {
 impl Opened {
     /// Like [`open_despite_outage`](Self::open_despite_outage), but retries while the node cannot start without object storage.
     pub async fn open_when_reachable(config: NodeConfig, buckets: Buckets) -> Result<Self, StartError> {
-        let open = || Self::open_despite_outage(config.clone(), buckets.clone(), FeatureLevel::MAX);
+        Self::open_when_reachable_with(config, buckets, &OpenOptions::default()).await
+    }
+
+    /// Like [`open_when_reachable`](Self::open_when_reachable), with all options.
+    #[doc(hidden)]
+    pub async fn open_when_reachable_with(
+        config: NodeConfig,
+        buckets: Buckets,
+        options: &OpenOptions,
+    ) -> Result<Self, StartError> {
+        let open = || Self::open_with(config.clone(), buckets.clone(), options);
         wait_for_storage(open, StartError::storage_is_out).await
     }
 }

@@ -1,8 +1,11 @@
 //! Starts a node from its disk alone during a bucket outage, and registers it once the bucket is back (R11).
 
+use super::identity::{self, Binding};
 use super::open::{self, Opened};
+use super::options::OpenOptions;
 use super::register::register_with;
 use super::supervise::wait_for_storage;
+use super::takeover;
 use crate::cluster::Registry;
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::manifest_store::ManifestStore;
@@ -17,8 +20,10 @@ use netsy_localdb as localdb;
 use netsy_objects::Buckets;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::gated::Gate;
+use netsy_objects::object_log::ObjectLog;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// The work that a start without the bucket has left undone.
 pub(super) struct PendingRegistration {
@@ -26,6 +31,7 @@ pub(super) struct PendingRegistration {
     buckets: Buckets,
     gate: Arc<Gate>,
     identity: localdb::Identity,
+    options: OpenOptions,
 }
 
 impl Opened {
@@ -36,11 +42,17 @@ impl Opened {
         buckets: Buckets,
         level: FeatureLevel,
     ) -> Result<Self, StartError> {
-        let outage = match Self::open_with_feature_level_max(config.clone(), buckets.clone(), level).await {
+        Self::open_with(config, buckets, &OpenOptions::new(level)).await
+    }
+
+    /// Like [`open_despite_outage`](Self::open_despite_outage), with all options.
+    #[doc(hidden)]
+    pub async fn open_with(config: NodeConfig, buckets: Buckets, options: &OpenOptions) -> Result<Self, StartError> {
+        let outage = match Self::open_registered(config.clone(), buckets.clone(), options).await {
             Err(error) if error.storage_is_out() => error,
             opened => return opened,
         };
-        match open_unregistered(config, buckets, level).await {
+        match open_unregistered(config, buckets, options).await {
             Ok(Some(opened)) => {
                 tracing::warn!(
                     event = "start_without_bucket",
@@ -60,7 +72,7 @@ impl Opened {
 async fn open_unregistered(
     config: NodeConfig,
     buckets: Buckets,
-    level: FeatureLevel,
+    options: &OpenOptions,
 ) -> Result<Option<Opened>, StartError> {
     let data_dir = config.data_dir.clone();
     let cache = blocking(move || ClusterCache::read(&data_dir).filter(|_| localdb::LocalDb::is_in(&data_dir))).await?;
@@ -73,8 +85,15 @@ async fn open_unregistered(
     }
 
     let gate = Arc::new(Gate::default());
-    let manifest = ManifestStore::for_process(gate.guard(buckets.control.clone()), Session(random_128()?), level);
+    let manifest = ManifestStore::for_process(
+        gate.guard(buckets.control.clone()),
+        Session(random_128()?),
+        options.feature_level_max,
+    );
     manifest.saw(&cache.manifest);
+    if let Some(uid) = Binding::of(&db)?.uid {
+        manifest.bind(uid);
+    }
     Ok(Some(Opened {
         local: open::load_local(&config, db, readers, identity.clone()).await?,
         config,
@@ -84,7 +103,8 @@ async fn open_unregistered(
         current: Some(cache.manifest),
         registrations: cache.registrations,
         contains_panics: false,
-        pending_registration: Some(PendingRegistration { buckets, gate, identity }),
+        claim_wait: Duration::ZERO,
+        pending_registration: Some(PendingRegistration { buckets, gate, identity, options: options.clone() }),
     }))
 }
 
@@ -132,7 +152,19 @@ impl PendingRegistration {
         open::check_bucket(config, &store, &*self.buckets.data).await?;
 
         let stopped = |_| StartError::Local("the node stopped before it registered".to_owned());
-        let has_entries = log_thread.with(|db| db.end() != localdb::LogEnd::EMPTY).await.map_err(stopped)?;
+        let binding = log_thread.with(|db| Binding::of(db)).await.map_err(stopped)??;
+        // It has followed its cluster from the cache, so it cannot change to another.
+        let binding = Binding { is_unused: false, ..binding };
+        let found = binding.check(config, &store, self.identity.incarnation).await?;
+        takeover::check(config, &store, &self.options, found).await?;
+        let uid = binding.settle(&store, found).await?;
+        registry.store.bind(uid);
+        if binding.uid != Some(uid) {
+            log_thread
+                .with(move |db| db.set_note(identity::NOTE, uid.to_string().as_bytes()))
+                .await
+                .map_err(stopped)??;
+        }
         // An earlier attempt may have raised the counter, and its write may have taken effect.
         let identity = localdb::Identity { boot_counter: registry.boot(), ..self.identity.clone() };
         let count_start = || async {
@@ -140,6 +172,13 @@ impl PendingRegistration {
             registry.boot.store(boot, Ordering::Release);
             Ok(boot)
         };
-        register_with(&store, config, &identity, has_entries, count_start).await
+        let registered =
+            register_with(&store, config, &self.options, &identity, binding.has_entries, count_start).await;
+        if matches!(registered, Err(StartError::Behind)) {
+            let uploaded = log_thread.with(|db| db.progress().uploaded.seq).await.map_err(stopped)?;
+            open::check_not_stale(config, &ObjectLog::new(self.buckets.data.clone(), &config.cluster_id), uploaded)
+                .await?;
+        }
+        registered
     }
 }

@@ -3,6 +3,7 @@
 use super::{amend, node_id_like, reserve, share_a_url};
 use crate::api::Node;
 use crate::error::StartError;
+use crate::host::clock::unix_millis;
 use crate::host::random::random_128;
 use netsy_api::ids::NodeId;
 use netsy_objects::manifest::Registration;
@@ -44,8 +45,8 @@ pub enum MemberError {
     Storage(#[from] StartError),
 }
 
-/// The registrations of the members that were not removed.
-struct Members(Vec<Registration>);
+/// The registrations of the listed members, and of those that a recovery declared lost.
+struct Members(Vec<Registration>, Vec<Registration>);
 
 impl Members {
     fn check_urls(&self, urls: &[String], except: Option<&NodeId>) -> Result<(), MemberError> {
@@ -57,7 +58,12 @@ impl Members {
     }
 
     fn get(&self, node_id: &NodeId) -> Result<Membership, MemberError> {
-        self.0.iter().find(|r| r.node_id == *node_id).and_then(Registration::membership).ok_or(MemberError::NotFound)
+        self.0
+            .iter()
+            .chain(&self.1)
+            .find(|r| r.node_id == *node_id)
+            .and_then(Registration::membership)
+            .ok_or(MemberError::NotFound)
     }
 }
 
@@ -79,6 +85,10 @@ impl Node {
         let url = peer_urls.first().and_then(|url| url.parse::<Url>().ok());
         let node_id =
             node_id_like(url.as_ref().map_or("", Url::server_name), random_128().map_err(StartError::from)? as u32)?;
+        // A lost member could otherwise return to a URL that is taken.
+        for lost in members.1.iter().filter(|lost| share_a_url(&lost.peer_urls, peer_urls)) {
+            node.registry.store.amend(&lost.node_id, |registration| registration.remove(unix_millis())).await?;
+        }
         let member = Membership { learner, ..Membership::default() };
         reserve(&node.registry.store, &node.config.cluster_id, &node_id, peer_urls, &member).await?;
         self.changed("added", &node_id).await;
@@ -139,8 +149,9 @@ impl Node {
         if strict && !member.learner && (is_self || self.is_connected(node_id)) && healthy * 2 <= voting {
             return Err(MemberError::Unhealthy);
         }
-        amend(&node.registry.store, node_id, |member, _| member.removed = true).await?;
+        node.registry.store.amend(node_id, |registration| registration.remove(unix_millis())).await?;
         self.changed("removed", node_id).await;
+        self.forget_removed_members().await;
         if is_self {
             return Ok(());
         }
@@ -161,7 +172,8 @@ impl Node {
     async fn read_members(&self) -> Result<Members, StartError> {
         let mut registrations = self.0.registry.store.registrations().await?;
         registrations.retain(|r| r.membership().map_or(!r.stopped, |member| !member.removed));
-        Ok(Members(registrations))
+        let (lost, listed) = registrations.into_iter().partition(Registration::is_lost);
+        Ok(Members(listed, lost))
     }
 
     /// A single member acknowledges from its own disk. A cluster that has grown must not, also when the others have stopped.
@@ -185,7 +197,7 @@ impl Node {
         (voting.clone().count(), voting.filter(is_healthy).count())
     }
 
-    fn is_connected(&self, node_id: &NodeId) -> bool {
+    pub(super) fn is_connected(&self, node_id: &NodeId) -> bool {
         self.0.peers.get().and_then(|peers| peers.peer(node_id)?.remote()).is_some()
     }
 

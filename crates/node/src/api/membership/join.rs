@@ -1,14 +1,17 @@
 //! Finds the node id of a process that starts with etcd's flags.
 
 use super::{amend, node_id_like, reserve, share_a_url};
+use crate::cluster::founding::has_formed;
 use crate::cluster::identity::fnv1a;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::error::StartError;
 use netsy_api::ids::NodeId;
 use netsy_objects::Buckets;
 use netsy_objects::manifest::Registration;
-use netsy_objects::member::Membership;
+use netsy_objects::member::{Membership, UNSTARTED};
+use netsy_objects::probe::probe;
 use netsy_peer::net::{Stream, Url};
+use netsy_runtime::simulation::is_mutant;
 use std::time::Duration;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -35,7 +38,7 @@ pub struct Join {
 pub struct Joined {
     /// Stays the same until the member is removed.
     pub node_id: NodeId,
-    /// Those of the flags, unless MemberUpdate has set others.
+    /// Those of the member list, or of the flags if the member is new or has moved.
     pub peer_urls: Vec<String>,
 }
 
@@ -52,6 +55,23 @@ impl Join {
     /// Finds or creates the member's registration. Fails if the member was removed, or was never added to an existing
     /// cluster. Idempotent.
     pub async fn resolve(&self, buckets: &Buckets) -> Result<Joined, StartError> {
+        let joined = self.resolve_with(buckets, true).await?;
+        let rename = |found: &mut Registration| {
+            if found.stopped && found.cluster_id == self.cluster_id {
+                found.set_membership(&Membership { name: self.name.clone(), ..found.membership().unwrap_or_default() });
+            }
+        };
+        let store = ManifestStore::new(buckets.control.clone());
+        // Registrations are written at the manifest's feature level.
+        store.read().await?;
+        store.amend(&joined.node_id, rename).await?;
+        Ok(joined)
+    }
+
+    /// Like [`resolve`](Self::resolve), but changes no registration of a member that has run: the node records its name
+    /// once it has passed its checks. Unless `urls_are_set`, `peer_urls` are only etcd's default.
+    #[doc(hidden)]
+    pub async fn resolve_with(&self, buckets: &Buckets, urls_are_set: bool) -> Result<Joined, StartError> {
         let store = ManifestStore::new(buckets.control.clone());
         let manifest = store.read().await?;
         let own = Joined { node_id: node_id_of(&self.name)?, peer_urls: self.peer_urls.clone() };
@@ -59,22 +79,27 @@ impl Join {
         if manifest.as_ref().is_some_and(|manifest| manifest.cluster_id != self.cluster_id) {
             return Ok(own);
         }
-        let (removed, members): (Vec<_>, Vec<_>) =
-            store.registrations().await?.into_iter().partition(|r| r.membership().is_some_and(|member| member.removed));
+        let (removed, mut members): (Vec<_>, Vec<_>) =
+            store.registrations().await?.into_iter().partition(Registration::is_removed);
+        // A member that replaced a lost one may have its name.
+        members.sort_by_key(Registration::is_lost);
         let has_name = |r: &&Registration| r.membership().map_or(r.node_id == own.node_id, |m| m.name == self.name);
-        let has_url = |r: &&Registration| share_a_url(&r.peer_urls, &self.peer_urls);
-        let (by_name, by_url) = (members.iter().find(has_name), members.iter().find(has_url));
+        let at = |urls: &[String]| members.iter().find(|r| share_a_url(&r.peer_urls, urls));
+        let listed = at(self.listed_urls()).filter(|_| self.existing && !self.has_data);
+        let (by_name, by_url) = (members.iter().find(has_name), listed.or_else(|| at(&self.peer_urls)));
+        let is_founder = !self.has_data && !self.existing && !has_formed(manifest.as_ref());
         // A database belongs to its name. Without one, the name may be reused from a member that is gone, as after the loss
         // of every machine.
         if let Some(found) = if self.has_data { by_name.or(by_url) } else { by_url.or(by_name) } {
-            if !self.has_data && by_url.is_none() && is_listening(&found.peer_urls).await {
-                return Err(StartError::Config(format!(
-                    "--name {:?} belongs to the member that runs at {}: choose another name, and add it with `etcdctl member add`",
-                    self.name,
-                    found.peer_urls.join(",")
-                )));
+            if is_founder {
+                // The member that reserved this one may not have finished.
+                self.reserve_initial_cluster(buckets, &store, &members).await?;
+            } else if found.incarnation == UNSTARTED && !self.has_data {
+                probe(&*buckets.data).await?;
+                amend(&store, &found.node_id, |member, _| member.name.clone_from(&self.name)).await?;
             }
-            return self.resume(&store, found).await;
+            let uses_flags = listed.is_none() && urls_are_set && (!self.has_data || self.has_moved(found).await);
+            return Ok(self.resume(found, uses_flags || is_mutant("DefaultPeerUrlWins"), urls_are_set));
         }
         if removed.iter().any(|r| has_name(&r) || r.node_id == own.node_id) {
             return Err(StartError::Config(format!(
@@ -89,7 +114,7 @@ impl Join {
         }
         let listed: Vec<_> = members.iter().filter_map(Registration::membership).map(|member| member.name).collect();
         let has_members = !listed.is_empty() || members.iter().any(|r| !r.stopped);
-        if self.existing || (manifest.is_some() && has_members) {
+        if self.existing || (!is_founder && has_members) {
             return Err(StartError::Config(format!(
                 "the bucket holds cluster {:?}, and none of its members has the peer URL {:?}: to join it, run `etcdctl member \
                  add` first; to replace a member that is gone, use its name ({listed:?}); for a new cluster, use another \
@@ -98,26 +123,51 @@ impl Join {
                 self.peer_urls.join(",")
             )));
         }
-        let initial = [(self.name.clone(), self.peer_urls.clone())].into_iter().chain(self.initial_cluster.clone());
-        for (name, peer_urls) in initial.filter(|(_, urls)| members.iter().all(|r| !share_a_url(&r.peer_urls, urls))) {
-            let node_id = node_id_of(&name)?;
-            reserve(&store, &self.cluster_id, &node_id, &peer_urls, &Membership { name, ..Default::default() }).await?;
-        }
+        self.reserve_initial_cluster(buckets, &store, &members).await?;
         Ok(own)
     }
 
-    async fn resume(&self, store: &ManifestStore, found: &Registration) -> Result<Joined, StartError> {
-        amend(store, &found.node_id, |member, _| member.name.clone_from(&self.name)).await?;
-        let updated = self.has_data && found.membership().is_some_and(|member| member.peer_urls_updated);
-        if updated && found.peer_urls != self.peer_urls {
+    async fn reserve_initial_cluster(
+        &self,
+        buckets: &Buckets,
+        store: &ManifestStore,
+        members: &[Registration],
+    ) -> Result<(), StartError> {
+        // The probe finds out how the store takes conditional writes.
+        probe(&*buckets.data).await?;
+        let initial = [(self.name.clone(), self.peer_urls.clone())].into_iter().chain(self.initial_cluster.clone());
+        for (name, peer_urls) in initial.filter(|(_, urls)| members.iter().all(|r| !share_a_url(&r.peer_urls, urls))) {
+            let node_id = node_id_of(&name)?;
+            reserve(store, &self.cluster_id, &node_id, &peer_urls, &Membership { name, ..Default::default() }).await?;
+        }
+        Ok(())
+    }
+
+    /// This member's URLs in `--initial-cluster`.
+    fn listed_urls(&self) -> &[String] {
+        self.initial_cluster.iter().find(|(name, _)| *name == self.name).map_or(&[], |(_, urls)| urls)
+    }
+
+    /// etcd ignores the flags once it has data. They count here only where that would leave the member unreachable.
+    async fn has_moved(&self, found: &Registration) -> bool {
+        found.peer_urls != self.peer_urls
+            && !found.membership().is_some_and(|member| member.peer_urls_updated)
+            && share_a_url(self.listed_urls(), &self.peer_urls)
+            && !is_listening(&found.peer_urls).await
+    }
+
+    fn resume(&self, found: &Registration, uses_flags: bool, urls_are_set: bool) -> Joined {
+        let uses_flags = uses_flags || found.peer_urls.is_empty();
+        if urls_are_set && !uses_flags && found.peer_urls != self.peer_urls {
             tracing::warn!(
                 event = "peer_urls_updated",
                 peer_urls = found.peer_urls.join(","),
-                "advertising the peer URLs that MemberUpdate set instead of --initial-advertise-peer-urls"
+                "advertising the peer URLs in the member list instead of --initial-advertise-peer-urls; change them with \
+                 `etcdctl member update`"
             );
         }
-        let peer_urls = if updated { &found.peer_urls } else { &self.peer_urls };
-        Ok(Joined { node_id: found.node_id.clone(), peer_urls: peer_urls.clone() })
+        let peer_urls = if uses_flags { &self.peer_urls } else { &found.peer_urls };
+        Joined { node_id: found.node_id.clone(), peer_urls: peer_urls.clone() }
     }
 }
 

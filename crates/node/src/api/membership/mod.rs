@@ -6,9 +6,10 @@
 
 mod change;
 mod join;
+mod removed;
 
 use crate::api::Node;
-use crate::cluster::manifest_store::{ManifestStore, Swapped};
+use crate::cluster::manifest_store::ManifestStore;
 use crate::error::StartError;
 use crate::host::random::nonce;
 use bytes::Bytes;
@@ -49,7 +50,7 @@ impl Node {
     }
 
     /// Makes this node and all connected ones read the registrations again.
-    async fn announce_membership(&self) {
+    pub(super) async fn announce_membership(&self) {
         self.0.driver.refresh_registrations().await;
         let (peers, connected) = (&self.0.peers, self.0.peers.connected());
         let requests = connected.iter().map(|to| peers.call(&to.node_id, REFRESH_PATH, Bytes::new(), REFRESH_TIMEOUT));
@@ -92,19 +93,12 @@ async fn amend(
     node_id: &NodeId,
     change: impl Fn(&mut Membership, &mut Vec<String>),
 ) -> Result<(), StartError> {
-    while let Some((found, version)) = store.registration(node_id).await? {
-        let (mut member, mut changed) = (found.membership().unwrap_or_default(), found.clone());
-        change(&mut member, &mut changed.peer_urls);
-        changed.set_membership(&member);
-        if changed == found {
-            break;
-        }
-        changed.nonce = nonce()?;
-        if let Swapped::Mine(_) = store.swap_registration(Some(&version), &changed).await? {
-            break;
-        }
-    }
-    Ok(())
+    let change = |registration: &mut Registration| {
+        let mut member = registration.membership().unwrap_or_default();
+        change(&mut member, &mut registration.peer_urls);
+        registration.set_membership(&member);
+    };
+    store.amend(node_id, change).await
 }
 
 fn share_a_url(some: &[String], others: &[String]) -> bool {

@@ -1,0 +1,63 @@
+//! Warns of peers whose wall clocks differ from this node's. Entries carry the Primary's time, and restores by time rely on it.
+
+use crate::cluster::peers::PeerLinks;
+use crate::host::clock::unix_millis;
+use bytes::Bytes;
+use netsy_api::ids::NodeId;
+use netsy_peer::ForwardReply;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(crate) const PATH: &str = "/netsy.peer.Clock/Now";
+/// etcd's threshold.
+const SKEW_MS_MAX: u64 = 1_000;
+const FIRST_CHECK: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(crate) fn serve() -> ForwardReply {
+    ForwardReply::Answer(Bytes::copy_from_slice(&unix_millis().0.to_be_bytes()))
+}
+
+pub(crate) async fn watch(peers: Arc<PeerLinks>) {
+    tokio::time::sleep(FIRST_CHECK).await;
+    loop {
+        for remote in peers.connected() {
+            if let Some(ahead_ms) = measure(&peers, &remote.node_id).await.filter(|ms| ms.unsigned_abs() > SKEW_MS_MAX)
+            {
+                tracing::warn!(
+                    event = "clock_skew",
+                    peer = %remote.node_id,
+                    ahead_ms,
+                    "a peer's clock differs from this node's by more than a second; synchronize the clocks"
+                );
+            }
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// `None` if the peer is unreachable or runs an older release.
+async fn measure(peers: &PeerLinks, peer: &NodeId) -> Option<i64> {
+    let sent = unix_millis().0;
+    let response = peers.call(peer, PATH, Bytes::new(), TIMEOUT).await?;
+    Some(least_skew(sent, i64::from_be_bytes(response.as_ref().try_into().ok()?), unix_millis().0))
+}
+
+/// The smallest offset that explains the peer's reading, so that a slow response is not taken for skew.
+fn least_skew(sent: i64, theirs: i64, received: i64) -> i64 {
+    theirs.saturating_sub(theirs.clamp(sent.min(received), received.max(sent)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn latency_is_not_skew() {
+        assert_eq!(
+            [9_000, 10_000, 11_900, 15_000].map(|theirs| least_skew(10_000, theirs, 12_000)),
+            [-1_000, 0, 0, 3_000]
+        );
+    }
+}

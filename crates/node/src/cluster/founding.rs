@@ -1,0 +1,123 @@
+//! Keeps a new cluster from forming in the wrong store (R13).
+//!
+//! A peer is connected only if this node's bucket registers its process, so a connection shows that both share one store.
+//! Two stores cannot each have a majority of the listed members connected.
+
+use crate::cluster::Registry;
+use crate::cluster::description::{Description, survey};
+use crate::cluster::peers::PeerLinks;
+use netsy_api::ids::{ClusterUid, Term};
+use netsy_objects::manifest::{ClusterManifest, Registration};
+use netsy_objects::member::UNSTARTED;
+use netsy_peer::Remote;
+use netsy_runtime::simulation::is_mutant;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long one attempt to form the cluster waits, and the pause between surveys of the missing members.
+const ATTEMPT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Whether a node has ever been elected. A restore writes a manifest in term 1 that has no members.
+pub(crate) fn has_formed(manifest: Option<&ClusterManifest>) -> bool {
+    manifest.is_some_and(|manifest| manifest.term > Term(1) || !manifest.members.is_empty())
+}
+
+/// The listed members, split into those that are connected or are this node, and the others.
+fn attendance(registry: &Registry, peers: &PeerLinks) -> (Vec<Registration>, Vec<Registration>) {
+    let (registrations, connected) = (registry.registrations(), peers.connected());
+    let listed =
+        registrations.iter().filter(|r| r.membership().is_some_and(|member| !member.removed && !member.learner));
+    listed
+        .cloned()
+        .partition(|r| r.node_id == registry.me.node_id || connected.iter().any(|to| to.node_id == r.node_id))
+}
+
+/// Waits a moment for a majority of the listed members, and until `not_before`. Returns whether the cluster may form.
+pub(crate) async fn may_form(registry: &Registry, peers: &PeerLinks, not_before: Instant) -> bool {
+    let deadline = Instant::now() + ATTEMPT;
+    loop {
+        let (present, missing) = attendance(registry, peers);
+        let has_majority = missing.is_empty() || present.len() > missing.len() || is_mutant("FormWithoutMajority");
+        if has_majority && (present.len() > 1 || Instant::now() >= not_before) {
+            return true;
+        }
+        if Instant::now() >= deadline {
+            return false;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Reports the missing members until the cluster has formed. Returns an error if it cannot form in this store.
+pub(crate) async fn watch(registry: Arc<Registry>, peers: Arc<PeerLinks>) -> Result<(), String> {
+    let is_formed = || has_formed(registry.store.newest().as_ref());
+    let mut reported = String::new();
+    while !is_formed() {
+        tokio::time::sleep(ATTEMPT).await;
+        let (present, missing) = attendance(&registry, &peers);
+        if is_formed() || missing.is_empty() || present.len() > missing.len() {
+            continue;
+        }
+        let responses = survey(peers.get().and_then(|peers| peers.tls()), missing.iter().collect()).await;
+        let is_foreign =
+            |other: &Description| other.cluster_uid.is_some_and(|uid| Some(uid) != registry.store.cluster_uid());
+        let foreign: Vec<_> = responses.into_iter().filter_map(|r| r.description).filter(is_foreign).collect();
+        let elsewhere: Vec<_> = foreign
+            .iter()
+            .map(|other| format!("{} uses {:?} ({})", other.node_id, other.store, identity(other.cluster_uid)))
+            .collect();
+        let (elsewhere, listed) = (elsewhere.join(", "), present.len() + missing.len());
+        if !is_formed() && (foreign.iter().any(|other| other.formed) || foreign.len() * 2 > listed) {
+            return Err(format!(
+                "this member uses {} ({}), but {elsewhere}: set NETSY_STORAGE_URL to the same bucket and prefix on every \
+                 member. A file:// path is not shared between machines",
+                registry.store.describe(),
+                identity(registry.store.cluster_uid()),
+            ));
+        }
+        let missing = missing.iter().map(|r| r.node_id.as_str()).collect::<Vec<_>>().join(", ");
+        let state = format!("{missing}; {elsewhere}");
+        if state != reported {
+            tracing::warn!(
+                event = "cluster_waits_for_members",
+                missing,
+                elsewhere,
+                store = registry.store.describe(),
+                "the new cluster forms once a majority of its {listed} members run with this store"
+            );
+            reported = state;
+        }
+    }
+    Ok(())
+}
+
+/// Another cluster expects this node as its member. Returns the reason to stop if this node's own cluster has no data and no
+/// other node that ever ran, because then the mistake is here and stopping loses nothing.
+pub(crate) fn yield_to_claim(
+    registry: &Registry,
+    has_entries: bool,
+    by: &Remote,
+    theirs: ClusterUid,
+) -> Option<String> {
+    let has_data = has_entries || registry.store.reach().is_some_and(|reach| reach.last_index.0 > 0);
+    let is_other = |r: &Registration| r.node_id != registry.me.node_id && r.incarnation != UNSTARTED;
+    (!has_data && !registry.registrations().iter().any(is_other)).then(|| {
+        format!(
+            "this node uses {} ({}), which holds no data, but {} at {} expects it as a member of the cluster with {}: set \
+             the bucket and prefix that {} uses, or remove {} from that cluster first",
+            registry.store.describe(),
+            identity(registry.store.cluster_uid()),
+            by.node_id,
+            by.addr.ip(),
+            identity(Some(theirs)),
+            by.node_id,
+            registry.me.node_id
+        )
+    })
+}
+
+fn identity(uid: Option<ClusterUid>) -> String {
+    uid.map_or_else(|| "no identity".to_owned(), |uid| format!("identity {uid}"))
+}

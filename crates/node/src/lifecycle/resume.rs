@@ -1,0 +1,71 @@
+//! A cluster that comes back from its bucket with empty disks.
+
+use super::options::OpenOptions;
+use super::takeover::survey_cluster;
+use crate::api::Node;
+use crate::api::operator::end_at;
+use crate::cluster::manifest_store::ManifestStore;
+use crate::config::NodeConfig;
+use crate::error::StartError;
+use crate::host::clock::unix_millis;
+use netsy_api::ids::ClusterUid;
+
+/// Keeps a node with an empty disk from reviving a cluster under CAs that none of its nodes trusted. That is what a
+/// reinstallation looks like, and it would give the old data to the holders of new certificates.
+pub(super) async fn check_cas(
+    config: &NodeConfig,
+    store: &ManifestStore,
+    options: &OpenOptions,
+    uid: ClusterUid,
+) -> Result<(), StartError> {
+    if options.trusted_cas.is_empty() || store.newest().is_none() || options.resume_cluster == Some(uid) {
+        return Ok(());
+    }
+    let registrations = store.registrations().await?;
+    let mut recorded: Vec<_> = registrations.iter().flat_map(|r| r.trusted_cas()).collect();
+    recorded.sort();
+    recorded.dedup();
+    // Running nodes may have reloaded their CAs since they registered.
+    if recorded.is_empty()
+        || recorded.iter().any(|ca| options.trusted_cas.contains(ca))
+        || !survey_cluster(config, options, Some(uid), &registrations).await.is_empty()
+    {
+        return Ok(());
+    }
+    Err(StartError::Config(format!(
+        "the data directory {} is empty, and {} holds the cluster {:?} (identity {uid}), whose nodes trusted other CAs: the \
+         keys with SHA-256 {recorded:?}, not {:?}. To resume that cluster with all its data, set NETSY_RESUME_CLUSTER={uid} \
+         (when embedding, call Builder::resume_cluster). To start a new, empty cluster, use another bucket or prefix",
+        config.data_dir.display(),
+        store.describe(),
+        config.cluster_id,
+        options.trusted_cas
+    )))
+}
+
+/// Logs what a node with an empty disk found in a used bucket, unless it only joined a running cluster.
+pub(super) async fn announce(node: Node, was_alone: bool) {
+    if node.serving().await.is_err() || !was_alone && !node.is_primary() {
+        return;
+    }
+    let store = &node.0.registry.store;
+    let last_write = end_at(&node.0, node.0.driver.log_before(node.term())).await.time;
+    let age_seconds = last_write.map(|time| unix_millis().0.saturating_sub(time.0).max(0) / 1_000);
+    let (keys, age) = (node.status().keys, age_seconds.map_or_else(|| "unknown".to_owned(), ago));
+    tracing::warn!(
+        event = "cluster_resumed",
+        cluster_uid = store.cluster_uid().map(tracing::field::display),
+        store = store.describe(),
+        revision = node.revision().0,
+        keys,
+        age_seconds,
+        "started with an empty disk and resumed the cluster {:?} from the bucket: {keys} keys, last write {age}",
+        node.0.config.cluster_id
+    );
+}
+
+fn ago(seconds: i64) -> String {
+    let units = [(86_400, "days"), (3_600, "hours"), (60, "minutes")];
+    let (length, unit) = units.into_iter().find(|(length, _)| seconds >= 2 * length).unwrap_or((1, "seconds"));
+    format!("{} {unit} ago", seconds / length)
+}
