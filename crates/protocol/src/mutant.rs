@@ -139,4 +139,9 @@ mutants! {
     SealBeforeTruncate "race: a new Primary seals and starts uploading before the truncation of discarded entries has reached its database";
     ReadAcrossInstall "race: a range or read-only transaction continues in the new state when a snapshot is applied between two of its steps";
     OwnRegistrationLooksNewer "race: a starting node takes its own registration, marked as stopped meanwhile, for that of a later start";
+    IgnoreClusterIdentity "R13: a database runs on the bucket of any cluster with its cluster's name";
+    TakeOverLiveMember "R13: a starting process replaces the registration of one that is alive";
+    FormWithoutMajority "R13: a new cluster forms without a majority of its listed members";
+    DefaultPeerUrlWins "R13: a member that restarts without its initial flags advertises the default peer URL";
+    IgnoreReach "R14: a Primary-elect seals an object log that ends before its known reach";
 }

@@ -2,6 +2,7 @@
 
 use crate::environment::machine::{Backup, Faults};
 use crate::environment::process::Process;
+use crate::mistakes::{self, Mistake, Turn};
 use crate::node::{boot_after, node_id, terminate};
 use crate::scenario::{DiskFate, Fault, Weather};
 use crate::world::World;
@@ -166,6 +167,22 @@ impl World {
             Fault::Wipe { node } | Fault::Clock { node, .. } if self.process(node).is_some() => return false,
             Fault::Wipe { node } => self.change_disk(node, DiskFate::Wiped),
             Fault::Clock { node, by } => self.machine(node).clock_offset += by,
+            Fault::OtherStore { node, disk } => return self.restart_with(Mistake::OtherStore, node, disk),
+            Fault::DropFlags { node } => {
+                return self.scenario.listed && self.restart_with(Mistake::DroppedFlags, node, DiskFate::Kept);
+            }
+            Fault::ForeignNode { node, reaches_peers } => return self.intrude(node, false, reaches_peers),
+            Fault::ForeignDatabase { node } => return self.intrude(node, true, true),
+            Fault::HideChunks { count, length } => {
+                let objects = &mut self.store.lock().objects;
+                let newest = objects.keys().rev().filter(|key| keys::parse_chunk(key).is_some()).take(count);
+                let newest: Vec<_> = newest.cloned().collect();
+                let hidden: Vec<_> = newest.iter().filter_map(|key| objects.remove_entry(key)).collect();
+                self.spawn(|world| async move {
+                    crate::world::sleep(length).await;
+                    world.store.lock().objects.extend(hidden);
+                });
+            }
             Fault::Recover => return self.recover(),
             Fault::Move
             | Fault::MoveTo { .. }
@@ -176,6 +193,24 @@ impl World {
             }
         }
         true
+    }
+
+    /// A mistake needs a cluster whose running nodes all serve, or one that has not started at all.
+    fn turn_for_mistake(self: &Arc<Self>) -> Option<Turn> {
+        let serves =
+            |machine| self.process(machine).and_then(|process| process.status()).is_some_and(|s| s.primary_ready);
+        let is_ready = (0..self.scenario.nodes).all(serves) || self.journal.counted("start") == 0;
+        is_ready.then(|| Turn::take(self)).flatten()
+    }
+
+    fn restart_with(self: &Arc<Self>, mistake: Mistake, node: usize, disk: DiskFate) -> bool {
+        let Some(turn) = self.turn_for_mistake() else { return false };
+        self.machine(node).next_mistake = Some((mistake, turn));
+        self.crash(node, 50, disk)
+    }
+
+    fn intrude(self: &Arc<Self>, node: usize, has_database: bool, reaches_peers: bool) -> bool {
+        self.turn_for_mistake().map(|turn| mistakes::intrude(self, turn, node, has_database, reaches_peers)).is_some()
     }
 
     fn crash(self: &Arc<Self>, node: usize, down: u64, disk: DiskFate) -> bool {

@@ -16,6 +16,7 @@ impl Scenario {
             1 | 9 => scenario.focus_on_failover(&mut rng),
             2 => scenario.focus_on_outages(&mut rng),
             10 => scenario.focus_on_restarts(&mut rng),
+            15 => scenario.focus_on_mistakes(&mut rng),
             _ => {}
         }
         scenario
@@ -99,6 +100,25 @@ impl Scenario {
         self.weather = Weather { store_unanswered: 200, ..Weather::FAIR };
         self.replace_faults(rng, (1_000, 3_000), |rng| {
             vec![Fault::Crash { node: rng.below(5) as usize, down: rng.range(1_500, 4_000), disk: DiskFate::Kept }]
+        });
+    }
+
+    /// An operator starts processes with the wrong bucket, disk or flags, while leadership moves.
+    fn focus_on_mistakes(&mut self, rng: &mut Rng) {
+        let nodes = self.nodes.max(3);
+        (self.nodes, self.started, self.listed) = (nodes, nodes, rng.chance(500));
+        // With other faults, a member may be beyond anyone's reach, and replacing it is then correct.
+        (self.weather, self.settings.deregistration_timeout) = (Weather::FAIR, 0);
+        self.replace_faults(rng, (1_000, 4_000), |rng| {
+            let node = rng.below(nodes as u64) as usize;
+            let mistake = match rng.below(5) {
+                0 => Fault::OtherStore { node, disk: DiskFate::Kept },
+                1 => Fault::OtherStore { node, disk: DiskFate::Wiped },
+                2 => Fault::ForeignNode { node, reaches_peers: rng.chance(700) },
+                3 => Fault::ForeignDatabase { node },
+                _ => Fault::DropFlags { node },
+            };
+            vec![mistake, Fault::Move]
         });
     }
 
@@ -194,6 +214,8 @@ impl Scenario {
             seed,
             nodes,
             started: nodes,
+            listed: false,
+            new_machines: seed.is_multiple_of(3),
             settings,
             upkeep,
             auth: rng.chance(200),

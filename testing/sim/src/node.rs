@@ -2,9 +2,11 @@
 
 use crate::environment::process::Process;
 use crate::environment::{bucket, network};
+use crate::mistakes::{self, DEFAULT_PEER_URL, Mistake};
 use crate::world::{World, sleep, within};
 use netsy_api::ids::NodeId;
-use netsy_node::{Exit, Node, NodeConfig, Opened, PeerEndpoint, REQUEST_TIMEOUT, StartError};
+use netsy_node::membership::Join;
+use netsy_node::{Exit, Node, NodeConfig, OpenOptions, Opened, PeerEndpoint, REQUEST_TIMEOUT, StartError};
 use netsy_peer::net::Listener;
 use netsy_runtime::simulation::Simulator;
 use netsy_service::auth::AuthOptions;
@@ -59,6 +61,14 @@ pub(crate) fn terminate(process: &Process, down: u64) -> bool {
 
 async fn main(process: Arc<Process>) {
     let (world, name) = (&process.world, node_id(process.machine));
+    let mistake = world.machine(process.machine).next_mistake.take();
+    process.state.lock().mistake = mistake.as_ref().map(|(mistake, _)| *mistake);
+    if let Some((Mistake::OtherStore, _turn)) = mistake {
+        mistakes::start_on_other_store(&process).await;
+        process.kill();
+        return boot_after(world, process.machine, RESTART_MS);
+    }
+    drop(mistake);
     let exit = loop {
         match serve(&process).await {
             Ok(Exit::Restart) if process.state.lock().stop.is_none() => process.state.lock().running = None,
@@ -73,6 +83,10 @@ async fn main(process: Arc<Process>) {
         Ok(Exit::Stopped | Exit::Restart | Exit::Incomplete(_)) => {}
         Ok(Exit::Failed(_)) | Err(_) if disk_failed => world.journal.count("exit after a disk error"),
         Err(StartError::Database(error)) if error.is_disk_full() => world.journal.count("start on a full disk"),
+        // A partition can hide from it that its earlier process is gone.
+        Err(StartError::Config(why)) if world.scenario.new_machines && why.contains("will not replace it") => {
+            world.journal.count("replacement refused");
+        }
         Ok(Exit::Failed(why)) => world.journal.violation(format!("{name} halts: {why}")),
         Err(error) => world.journal.violation(format!("{name} cannot start: {error}")),
     }
@@ -83,16 +97,51 @@ async fn main(process: Arc<Process>) {
     boot_after(world, process.machine, stop.filter(|_| !is_calm).unwrap_or(RESTART_MS));
 }
 
-async fn serve(process: &Arc<Process>) -> Result<Exit, StartError> {
+/// Opens and starts the process's node.
+pub(crate) async fn start(process: &Arc<Process>, options: OpenOptions) -> Result<Node, StartError> {
     let world = &process.world;
     world.journal.count("start");
-    let start = world.journal.counted("start");
     let (listener, incoming) = mpsc::channel(64);
     process.state.lock().listener = Some(listener);
-    let config = config(world, process.machine, start);
-    let opened = Opened::open_when_reachable(config, bucket::buckets(process)).await?;
+    let mut config = config(world, process.machine, world.journal.counted("start"));
+    if world.scenario.listed {
+        config.advertise_peer = join(process, &config).await?;
+    }
+    let opened = Opened::open_when_reachable_with(config, bucket::buckets(process), &options).await?;
     let peers = PeerEndpoint { listeners: [Listener::simulated(incoming)].into_iter().collect(), tls: None };
-    let node = Node::start_on(opened.contain_panics(), Some(peers))?;
+    Node::start_on(opened.contain_panics(), Some(peers))
+}
+
+/// Finds the member's peer URLs, as `netsy etcd` does.
+async fn join(process: &Arc<Process>, config: &NodeConfig) -> Result<Vec<String>, StartError> {
+    let (name, has_flags) = (config.node_id.to_string(), process.state.lock().mistake != Some(Mistake::DroppedFlags));
+    let peer_urls = if has_flags { config.advertise_peer.clone() } else { vec![DEFAULT_PEER_URL.to_owned()] };
+    let all =
+        (0..process.world.scenario.nodes).map(|machine| (node_id(machine).to_string(), vec![network::url(machine)]));
+    let join = Join {
+        cluster_id: config.cluster_id.clone(),
+        initial_cluster: if has_flags { all.collect() } else { vec![(name.clone(), peer_urls.clone())] },
+        existing: false,
+        has_data: netsy_node::has_joined(&config.data_dir, CLUSTER_ID),
+        name,
+        peer_urls,
+    };
+    let buckets = bucket::buckets(process);
+    let joined =
+        netsy_node::wait_for_storage(|| join.resolve_with(&buckets, has_flags), StartError::storage_is_out).await?;
+    if joined.peer_urls != config.advertise_peer {
+        process.world.journal.violation(format!("{} advertises {:?}", config.node_id, joined.peer_urls));
+    }
+    Ok(joined.peer_urls)
+}
+
+async fn serve(process: &Arc<Process>) -> Result<Exit, StartError> {
+    let world = &process.world;
+    let mut options = OpenOptions::default();
+    // The wait for a claim would only shorten the part of a run that has faults.
+    (options.peer_tls, options.claim_wait) = (Some(None), Some(Duration::ZERO));
+    let start = world.journal.counted("start") + 1;
+    let node = self::start(process, options).await?;
 
     let (drain, draining) = watch::channel(false);
     let limits =
@@ -130,7 +179,7 @@ async fn serve(process: &Arc<Process>) -> Result<Exit, StartError> {
     node.close(stop_serving).await
 }
 
-fn config(world: &World, machine: usize, start: u64) -> NodeConfig {
+pub(crate) fn config(world: &World, machine: usize, start: u64) -> NodeConfig {
     let (scenario, ms) = (&world.scenario, Duration::from_millis);
     let (settings, upkeep) = (&scenario.settings, &scenario.upkeep);
     NodeConfig {

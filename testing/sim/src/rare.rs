@@ -51,6 +51,11 @@ pub const RARE: &[&str] = &[
     "recovered",
     "recovery lost entries",
     "revision_bumped",
+    // Mistakes with buckets (R13).
+    "stopped on another store",
+    "foreign node refused",
+    "foreign database refused",
+    "takeover_check",
     // Catching up and garbage collection (sections 5 and 6).
     "follower_far_behind",
     "follower_too_far_behind",

@@ -91,6 +91,16 @@ pub enum Fault {
     Clock { node: usize, by: u64 },
     /// The next chunk that a node writes within `length` is stored, but its responses are delayed by `by`. In scripts.
     LateAnswers { node: usize, length: u64, by: u64 },
+    /// A node crashes and starts once on another store: another cluster's if it keeps its disk, or else an empty one.
+    OtherStore { node: usize, disk: DiskFate },
+    /// A process with an empty disk starts on this store under the name of a running node.
+    ForeignNode { node: usize, reaches_peers: bool },
+    /// A process with another cluster's database starts on this store under a node's name.
+    ForeignDatabase { node: usize },
+    /// A listed member crashes and restarts without the `--initial-*` flags.
+    DropFlags { node: usize },
+    /// The newest chunks are missing for a while, as in a copy that is not finished. In scripts.
+    HideChunks { count: usize, length: u64 },
 }
 
 /// How calls, messages and disks behave.
@@ -163,6 +173,10 @@ pub struct Scenario {
     pub nodes: usize,
     /// Nodes that start at first; the others come by `Crash` with `down`.
     pub started: usize,
+    /// The nodes are the members of one `--initial-cluster`.
+    pub listed: bool,
+    /// A node that loses its disk returns on another machine, so it must find out whether its earlier process is gone.
+    pub new_machines: bool,
     /// All but `stream_bytes_max`, which follows `upkeep.small_limits`.
     pub settings: Settings,
     pub upkeep: Upkeep,
@@ -203,6 +217,8 @@ impl Scenario {
             seed,
             nodes,
             started: nodes,
+            listed: false,
+            new_machines: false,
             settings,
             upkeep: Upkeep {
                 chunk_age: 1_000,

@@ -22,9 +22,12 @@ pub(crate) struct World {
     pub(crate) rng: Mutex<Rng>,
     pub(crate) weather: Mutex<Weather>,
     pub(crate) store: Mutex<Store>,
+    /// Where a mistyped URL leads.
+    pub(crate) other_store: Mutex<Store>,
+    pub(crate) mistake_in_progress: Mutex<bool>,
     pub(crate) log: Mutex<CommittedLog>,
     pub(crate) clients: Mutex<Clients>,
-    /// One for each node, and a last one from which the bucket is audited.
+    /// One for each node, and a spare one for foreign processes and for auditing the bucket.
     machines: Vec<Mutex<Machine>>,
 }
 
@@ -44,7 +47,9 @@ impl World {
             scheduler: Scheduler::default(),
             rng: Mutex::new(rng),
             weather: Mutex::new(scenario.weather),
-            store: Mutex::new(Store::new(journal.clone())),
+            store: Mutex::new(Store::new(Some(journal.clone()))),
+            other_store: Mutex::new(Store::new(None)),
+            mistake_in_progress: Mutex::default(),
             log: Mutex::new(CommittedLog::new(journal.clone())),
             clients: Mutex::default(),
             machines,
@@ -73,6 +78,10 @@ impl World {
 
     pub(crate) fn pick<T: Clone>(&self, of: &[T]) -> Option<T> {
         self.rng.lock().pick(of).cloned()
+    }
+
+    pub(crate) fn store_for(&self, is_other: bool) -> &Mutex<Store> {
+        if is_other { &self.other_store } else { &self.store }
     }
 
     pub(crate) fn weather(&self) -> Weather {

@@ -131,6 +131,12 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::RenewalLeavesNoEntry,
     Mutant::CommitBeforeProves,
     Mutant::ClockStopsAsleep,
+    // In `mistakes.rs`.
+    Mutant::IgnoreClusterIdentity,
+    Mutant::TakeOverLiveMember,
+    Mutant::FormWithoutMajority,
+    Mutant::DefaultPeerUrlWins,
+    Mutant::IgnoreReach,
 ];
 
 #[test]
@@ -152,6 +158,7 @@ fn scripts() -> String {
     let rules = std::fs::read_dir(folder.join("tests/rules")).expect("the rules' tests");
     let mut all: String = rules.map(|file| read(file.expect("a file").path())).collect();
     all += &read(folder.join("tests/scenarios.rs"));
+    all += &read(folder.join("tests/mistakes.rs"));
     let checks = read(folder.join("src/checks/objects.rs"));
     all += checks.split_once("mod tests").expect("its tests").1;
     all

@@ -2,6 +2,7 @@
 
 use super::process::Process;
 use super::store::Store;
+use crate::mistakes::Mistake;
 use crate::world::{World, sleep};
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
@@ -48,7 +49,7 @@ impl Client {
                 continue;
             }
             sleep(self.one_way()).await;
-            let found = read(&world.store.lock());
+            let found = read(&world.store_for(self.uses_other_store()).lock());
             self.respond(key).await;
             return Ok(found);
         }
@@ -73,10 +74,10 @@ impl Client {
         let is_lost = self.is_cut() || world.chance(weather.store_lost);
         if !is_lost {
             let delay = if is_late { timeout + world.between((1, LATE_MS_MAX)) } else { self.one_way() };
-            let key = key.to_owned();
+            let (key, is_other) = (key.to_owned(), self.uses_other_store());
             world.spawn(|world| async move {
                 sleep(delay).await;
-                let result = apply(&mut world.store.lock(), &world, &key);
+                let result = apply(&mut world.store_for(is_other).lock(), &world, &key);
                 if sender.send(result).is_err() {
                     world.journal.count(if is_late { "late write" } else { "write without a response" });
                 }
@@ -90,6 +91,10 @@ impl Client {
         let result = applied.await.map_err(|_| StoreError::unclear(op, key, "the run has ended"))?;
         self.respond(key).await;
         result
+    }
+
+    fn uses_other_store(&self) -> bool {
+        self.process.state.lock().mistake == Some(Mistake::OtherStore)
     }
 
     fn is_cut(&self) -> bool {

@@ -1,6 +1,7 @@
 //! What outlives a node's process: its disk, its clocks, and the faults that are in force.
 
 use super::process::Process;
+use crate::mistakes::{Mistake, Turn};
 use crate::rng::Rng;
 use crate::scenario::Scenario;
 use netsy_api::ids::Incarnation;
@@ -11,7 +12,10 @@ use std::sync::Arc;
 
 pub(crate) struct Machine {
     pub(crate) process: Option<Arc<Process>>,
+    pub(crate) next_mistake: Option<(Mistake, Turn)>,
     directory: PathBuf,
+    /// Counts the wipes, if each gives the node another data directory.
+    generation: Option<u64>,
     backup: Option<Backup>,
     /// Databases that were wiped or replaced with a backup.
     pub(crate) lost_databases: Vec<Incarnation>,
@@ -52,7 +56,7 @@ pub(crate) struct Faults {
 
 impl Faults {
     pub(crate) fn none(nodes: usize) -> Self {
-        Self { cut: vec![0; nodes], ..Self::default() }
+        Self { cut: vec![0; nodes + 1], ..Self::default() }
     }
 }
 
@@ -60,7 +64,9 @@ impl Machine {
     pub(crate) fn new(directory: PathBuf, scenario: &Scenario, rng: &mut Rng) -> Self {
         Self {
             process: None,
+            next_mistake: None,
             directory,
+            generation: scenario.new_machines.then_some(0),
             backup: None,
             lost_databases: vec![],
             clock_offset: rng.range(1, 1_000),
@@ -71,7 +77,7 @@ impl Machine {
     }
 
     pub(crate) fn data_dir(&self) -> PathBuf {
-        self.directory.join("data")
+        self.directory.join(format!("data{}", self.generation.unwrap_or(0)))
     }
 
     /// The commit mark is never synced, so a power loss may take it.
@@ -81,7 +87,9 @@ impl Machine {
 
     pub(crate) fn wipe(&mut self, database: Option<Incarnation>) -> io::Result<()> {
         self.lost_databases.extend(database);
-        ignore_missing(std::fs::remove_dir_all(self.data_dir()))
+        ignore_missing(std::fs::remove_dir_all(self.data_dir()))?;
+        self.generation = self.generation.map(|wipes| wipes + 1);
+        Ok(())
     }
 
     pub(crate) fn back_up(&mut self, backup: Backup) -> io::Result<()> {

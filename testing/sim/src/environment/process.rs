@@ -1,6 +1,7 @@
 //! One process on a machine: what production code reaches through `netsy_runtime`.
 
 use super::network;
+use crate::mistakes::Mistake;
 use crate::node::Running;
 use crate::world::{World, sleep};
 use futures::future::BoxFuture;
@@ -40,6 +41,7 @@ pub(crate) struct State {
     pub(crate) disk_failed: bool,
     /// The last term in which this process began to lead.
     pub(crate) term: Term,
+    pub(crate) mistake: Option<Mistake>,
 }
 
 impl Process {
@@ -199,7 +201,7 @@ impl Simulator for Process {
     fn observe(&self, fact: Box<dyn Any>) {
         let Ok(observation) = fact.downcast::<Observation>() else { return };
         let mut state = self.state.lock();
-        if !state.dead {
+        if !state.dead && state.mistake != Some(Mistake::OtherStore) {
             self.world.log.lock().observe(self.machine, &mut state.term, *observation);
         }
     }

@@ -13,14 +13,15 @@ use std::sync::Arc;
 
 pub(crate) struct Store {
     pub(crate) objects: BTreeMap<String, Object>,
-    pub(crate) checks: ObjectChecks,
+    /// `None` in a store that is not the cluster's.
+    pub(crate) checks: Option<ObjectChecks>,
     /// When each rate-limited object accepts its next write.
     next_write: BTreeMap<String, u64>,
 }
 
 impl Store {
-    pub(crate) fn new(journal: Arc<Journal>) -> Self {
-        Self { objects: BTreeMap::new(), checks: ObjectChecks::new(journal), next_write: BTreeMap::new() }
+    pub(crate) fn new(journal: Option<Arc<Journal>>) -> Self {
+        Self { objects: BTreeMap::new(), checks: journal.map(ObjectChecks::new), next_write: BTreeMap::new() }
     }
 
     pub(crate) fn read<T: JsonObject>(&self, key: &str) -> Option<T> {
@@ -59,7 +60,9 @@ impl Store {
     }
 
     pub(super) fn put(&mut self, world: &World, key: &str, bytes: Bytes) -> Version {
-        self.checks.written(&mut world.log.lock(), &self.objects, key, &bytes);
+        if let Some(checks) = &mut self.checks {
+            checks.written(&mut world.log.lock(), &self.objects, key, &bytes);
+        }
         // As with S3's ETags, equal contents have equal versions.
         let version = Version::new(BuildHasherDefault::<DefaultHasher>::new().hash_one(&bytes).to_string());
         self.objects.insert(key.to_owned(), Object { bytes, version: version.clone() });
@@ -67,8 +70,10 @@ impl Store {
     }
 
     pub(super) fn delete(&mut self, key: &str) {
-        if self.objects.remove(key).is_some() {
-            self.checks.deleted(key);
+        if self.objects.remove(key).is_some()
+            && let Some(checks) = &self.checks
+        {
+            checks.deleted(key);
         }
     }
 }

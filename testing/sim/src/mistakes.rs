@@ -1,0 +1,126 @@
+//! An operator's mistakes with buckets (R13). The process that is wrong must stop, and the cluster must not notice.
+
+use crate::environment::bucket;
+use crate::environment::process::Process;
+use crate::node::{self, node_id};
+use crate::world::{World, within};
+use netsy_api::etcdserverpb::PutRequest;
+use netsy_mvcc::WriteRequest;
+use netsy_node::{Exit, Node, NodeConfig, OpenOptions, Opened, StartError};
+use std::sync::Arc;
+
+/// The peer URL of a process that was given none. It reaches no simulated machine.
+pub(crate) const DEFAULT_PEER_URL: &str = "http://localhost:2380";
+/// A process on the wrong store must have stopped after this many milliseconds.
+const STOP_MAX: u64 = 20_000;
+
+/// What is wrong with a machine's next process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mistake {
+    OtherStore,
+    DroppedFlags,
+}
+
+/// Marks a mistake as in progress. They run one at a time, so that each has one correct outcome.
+pub(crate) struct Turn(Arc<World>);
+
+impl Turn {
+    /// `None` during another mistake.
+    pub(crate) fn take(world: &Arc<World>) -> Option<Self> {
+        let is_busy = std::mem::replace(&mut *world.mistake_in_progress.lock(), true);
+        (!is_busy).then(|| {
+            world.other_store.lock().objects.clear();
+            Self(world.clone())
+        })
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        *self.0.mistake_in_progress.lock() = false;
+    }
+}
+
+/// A process on the spare machine starts on this cluster's bucket under the name of `machine`'s node. With `has_database`, it
+/// has run as another cluster first. Unless it `reaches_peers`, only the bucket can tell it about the member.
+pub(crate) fn intrude(world: &Arc<World>, turn: Turn, machine: usize, has_database: bool, reaches_peers: bool) {
+    world.spawn(|world| async move {
+        let (config, _turn) = (foreign_config(&world, machine), turn);
+        if has_database {
+            run_other_cluster(&world, config.clone()).await;
+        }
+        let process = Process::new(&world, world.scenario.nodes);
+        world.machine(process.machine).faults.cut.fill(if reaches_peers { 0 } else { u64::from(u32::MAX) });
+        let buckets = bucket::buckets(&process);
+        let opened =
+            process.run(async move { Opened::open_when_reachable_with(config, buckets, &options()).await.map(drop) });
+        match opened.await {
+            Some(Err(StartError::Config(why))) if why.contains("another cluster") == has_database => {
+                world.journal.count(if has_database { "foreign database refused" } else { "foreign node refused" });
+            }
+            other => {
+                world.journal.violation(format!("a foreign process was not refused as {}: {other:?}", node_id(machine)))
+            }
+        }
+        process.kill();
+    });
+}
+
+/// The main function of a member that starts on another store: another cluster's if it has a database, or else an empty one.
+pub(crate) async fn start_on_other_store(process: &Arc<Process>) {
+    let (world, name) = (&process.world, node_id(process.machine));
+    let has_database = netsy_localdb::LocalDb::is_in(&world.machine(process.machine).data_dir());
+    if has_database {
+        run_other_cluster(world, foreign_config(world, process.machine)).await;
+    }
+    let serves = async {
+        let node = node::start(process, options()).await?;
+        let serves = tokio::select! {
+            biased;
+            () = node.needs_closing() => false,
+            served = node.serving() => served.is_ok(),
+        };
+        node.finish().await;
+        node.release();
+        Ok::<_, StartError>(serves)
+    };
+    match within(STOP_MAX, serves).await {
+        Some(Ok(false) | Err(StartError::Config(_))) => world.journal.count("stopped on another store"),
+        Some(Ok(true)) => world.journal.violation(format!("{name} serves another store")),
+        other => world.journal.violation(format!("{name} did not stop on another store: {other:?}")),
+    }
+}
+
+/// As in the binary.
+fn options() -> OpenOptions {
+    let mut options = OpenOptions::default();
+    options.peer_tls = Some(None);
+    options
+}
+
+fn foreign_config(world: &World, machine: usize) -> NodeConfig {
+    world.journal.count("foreign process");
+    let data_dir =
+        world.machine(world.scenario.nodes).data_dir().join(world.journal.counted("foreign process").to_string());
+    NodeConfig { data_dir, advertise_peer: vec![DEFAULT_PEER_URL.to_owned()], ..node::config(world, machine, 1) }
+}
+
+/// Leaves a stopped cluster of one node, with this cluster's name and a key, in the other store.
+async fn run_other_cluster(world: &Arc<World>, config: NodeConfig) {
+    let process = Process::new(world, world.scenario.nodes);
+    process.state.lock().mistake = Some(Mistake::OtherStore);
+    let buckets = bucket::buckets(&process);
+    let exit = process.run(async move {
+        let node = Node::start_on(Opened::open_when_reachable(config, buckets).await?, None)?;
+        let put = PutRequest { key: "other".into(), ..PutRequest::default() };
+        let written = node.serving().await.is_ok() && node.write(WriteRequest::Put(put)).await.is_ok();
+        let exit = node.close(async {}).await;
+        node.release();
+        exit.map(|exit| written && exit == Exit::Stopped)
+    });
+    match exit.await {
+        Some(Ok(true)) => {}
+        other => world.journal.violation(format!("the other cluster did not run: {other:?}")),
+    }
+    process.kill();
+}
