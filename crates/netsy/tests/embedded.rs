@@ -124,3 +124,22 @@ async fn bad_settings_are_errors_that_name_the_value() {
     let address = taken.local_addr().unwrap().to_string();
     assert!(peers(&address, None).await.contains(&address));
 }
+
+#[tokio::test]
+async fn a_node_neither_evicts_a_running_namesake_nor_brings_another_clusters_database() {
+    let (production, staging) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let running = builder(production.path(), "a").start().await.unwrap();
+    let other = builder(staging.path(), "a").start().await.unwrap();
+    other.client().put("staging", "1").await.unwrap();
+    other.stop().await.unwrap();
+
+    let bucket = production.path().join("bucket");
+    let config = format!(r#"{{ "cluster_id": "app", "storage": {{ "provider": "file", "path": {bucket:?} }} }}"#);
+    for (directory, refusal) in [("a", "holds another cluster"), ("empty", "will not replace it")] {
+        let started = Builder::new(&config, "a", staging.path().join(directory)).unwrap().start().await;
+        let error = started.err().expect("refused").to_string();
+        assert!(error.contains(refusal), "{error}");
+    }
+    running.client().put("production", "1").await.unwrap();
+    running.stop().await.unwrap();
+}

@@ -1,9 +1,12 @@
-//! JSON objects at feature level 2. `NETSY_WRITE_FIXTURES=1` writes missing fixtures from those of schema 2.
+//! JSON objects from feature level 2 on. `NETSY_WRITE_FIXTURES=1` writes missing fixtures from those of schema 2.
 
+use netsy_api::ids::{ClusterUid, LogIndex, Revision, UnixMillis};
 use netsy_objects::feature_level::FeatureLevel;
+use netsy_objects::identity::ClusterIdentity;
 use netsy_objects::manifest::{
     ClusterManifest, ElectorLock, JsonObject, ManifestError, Registration, SnapshotManifest,
 };
+use netsy_objects::reach::LogReach;
 use std::fmt::Debug;
 use std::path::PathBuf;
 
@@ -18,18 +21,22 @@ fn schema_2<T: JsonObject>(name: &str) -> T {
 fn check_schema_3<T: JsonObject + PartialEq + Debug>(name: &str, upgrade: impl FnOnce(&mut T)) {
     let mut object = schema_2(name);
     upgrade(&mut object);
+    check_fixture(name, &object);
+}
+
+fn check_fixture<T: JsonObject + PartialEq + Debug>(name: &str, object: &T) {
     if std::env::var_os("NETSY_WRITE_FIXTURES").is_some() && !path(name, 3).exists() {
         std::fs::write(path(name, 3), object.to_json().unwrap()).unwrap();
     }
     let bytes = std::fs::read(path(name, 3)).unwrap();
-    assert_eq!(T::from_json(&bytes).unwrap(), object);
+    assert_eq!(&T::from_json(&bytes).unwrap(), object);
     assert_eq!(object.to_json().unwrap(), bytes);
     let compact = serde_json::from_slice::<serde_json::Value>(&bytes).unwrap().to_string();
-    assert_eq!(T::from_json(compact.as_bytes()).unwrap(), object, "indentation is not covered");
+    assert_eq!(&T::from_json(compact.as_bytes()).unwrap(), object, "indentation is not covered");
     for bit in 0..bytes.len() * 8 {
         let mut damaged = bytes.clone();
         damaged[bit / 8] ^= 1 << (bit % 8);
-        assert!(T::from_json(&damaged).ok().is_none_or(|read| read == object), "{name}: bit {bit} was misread");
+        assert!(T::from_json(&damaged).ok().is_none_or(|read| read == *object), "{name}: bit {bit} was misread");
     }
 }
 
@@ -64,4 +71,29 @@ fn a_claim_of_support_does_not_survive_a_rollback() {
     assert_eq!(registration.feature_level_max(), FeatureLevel(2));
     registration.boot += 1;
     assert_eq!(registration.feature_level_max(), FeatureLevel::MIN);
+}
+
+#[test]
+fn the_fields_of_level_3_are_stable() {
+    let (uid, reach) = (ClusterUid(0x1234), LogReach { last_index: LogIndex(7), revision: Revision(5) });
+    check_fixture("identity", &ClusterIdentity::new(uid));
+
+    let mut manifest: ClusterManifest = schema_2("cluster");
+    manifest.raise_feature_level(FeatureLevel(3));
+    manifest.set_cluster_uid(uid);
+    reach.record(&mut manifest.extra);
+    LogReach { last_index: LogIndex(6), ..reach }.record(&mut manifest.extra);
+    check_fixture("cluster-level3", &manifest);
+    assert_eq!((manifest.cluster_uid(), LogReach::of(&manifest.extra)), (Some(uid), Some(reach)));
+
+    let mut registration = Registration { schema_version: 3, ..schema_2("registration") };
+    registration.set_place(9);
+    registration.set_trusted_cas(&["ab".repeat(32)]);
+    registration.set_lost(true);
+    registration.remove(UnixMillis(1_000));
+    check_fixture("registration-level3", &registration);
+    assert!(registration.is_at(9) && registration.is_lost() && registration.is_removed());
+    // An older release copies the fields into the registration of its own start.
+    registration.boot += 1;
+    assert!(!registration.is_at(9) && !registration.is_lost());
 }

@@ -4,6 +4,7 @@ mod guards;
 mod listeners;
 mod members;
 mod membership;
+mod mistakes;
 mod pki;
 
 use members::{Members, await_log, member};

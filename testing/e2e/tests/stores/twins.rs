@@ -8,23 +8,29 @@ use std::time::Duration;
 
 const SETTING: Setting = Setting { prefix: "twins", quorum: -1, snapshot_records: 1_000 };
 
-/// The older one says so and ends; the newer one goes on.
-async fn ends_for(older: &mut Server, newer: &mut Server, how: &str) {
-    newer.start_again().await;
-    let ended = older.wait_for_exit(Duration::from_secs(60)).await.expect("it ends");
-    assert!(!ended.success());
-    let log = older.log_tail();
-    assert!(log.contains(&format!("another process has since started as node n1, {how}")), "{log}");
-    newer.client().await.try_put(put("k", "2")).await.expect("the newer one serves");
-}
-
 #[tokio::test(flavor = "multi_thread")]
-async fn the_older_process_of_a_name_ends() {
+async fn a_name_is_taken_over_only_from_a_process_that_shows_no_life() {
     netsy_only!();
     let store = FakeStore::start(Dialect::S3).await.expect("the fake starts");
     let mut first = server(Dialect::S3, &store.endpoint(), SETTING);
     first.start_again().await;
     first.client().await.try_put(put("k", "1")).await.expect("a put");
     let mut second = server(Dialect::S3, &store.endpoint(), SETTING);
-    ends_for(&mut first, &mut second, "with another database").await;
+    second.spawn();
+    fails_with(&mut second, "belongs to the member that runs at").await;
+    first.client().await.try_put(put("k", "2")).await.expect("the first one serves");
+
+    first.signal(libc::SIGSTOP);
+    second.start_again().await;
+    first.signal(libc::SIGCONT);
+    fails_with(&mut first, "another process has since started as node n1, with another database").await;
+    // Its supervisor restarts it, which must not evict the second one in turn.
+    first.spawn();
+    fails_with(&mut first, "belongs to the member that runs at").await;
+    second.client().await.try_put(put("k", "3")).await.expect("the second one serves");
+}
+
+async fn fails_with(server: &mut Server, text: &str) {
+    let ended = server.wait_for_exit(Duration::from_secs(60)).await.expect("it exits");
+    assert!(!ended.success() && server.log_tail().contains(text), "{}", server.log_tail());
 }

@@ -5,7 +5,7 @@ use netsy_api::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
 };
 use netsy_e2e::ports::free_address;
-use netsy_e2e::{Server, eventually};
+use netsy_e2e::{Server, eventually, retry};
 use std::time::Duration;
 
 fn voters(server: &Server) -> usize {
@@ -109,4 +109,52 @@ async fn a_member_that_is_removed_while_it_hangs_loses_its_vote() {
     cluster.member_remove(MemberRemoveRequest { id: ids[hung].0 }).await.unwrap();
     members.servers[hung].kill();
     eventually("two vote", || voters(&members.servers[primary]) == 2).await;
+}
+
+#[tokio::test]
+async fn removed_members_do_not_accumulate_in_the_bucket() {
+    let mut members = Members::new(1, "http", &[]);
+    members.start().await;
+    let (mut cluster, url) = (members.servers[0].client().await.cluster(), format!("http://{}", free_address()));
+    for _ in 0..25 {
+        let added = cluster.member_add(MemberAddRequest { peer_ur_ls: vec![url.clone()], is_learner: true }).await;
+        cluster
+            .member_remove(MemberRemoveRequest { id: added.unwrap().into_inner().member.unwrap().id })
+            .await
+            .unwrap();
+    }
+    let nodes = format!("{}/nodes", members.storage().1.trim_start_matches("file://"));
+    let is_registration = |file: &std::fs::DirEntry| file.path().extension().is_some_and(|ending| ending == "json");
+    assert_eq!(std::fs::read_dir(nodes).unwrap().flatten().filter(is_registration).count(), 1 + 16);
+}
+
+#[tokio::test]
+async fn members_that_are_declared_lost_leave_the_list_until_they_return() {
+    let mut members = Members::new(3, "http", &[]);
+    members.start().await;
+    eventually("all vote", || voters(&members.servers[0]) == 3).await;
+    members.servers.iter_mut().for_each(Server::kill);
+    members.servers[0].spawn();
+    let listed = members.servers[0].data_dir().join("cluster-cache.json");
+    let cache: serde_json::Value = serde_json::from_slice(&std::fs::read(listed).unwrap()).unwrap();
+    let ids = cache["registrations"].as_array().unwrap().iter().map(|r| r["node_id"].as_str().unwrap());
+    let lost = ids.filter(|id| !id.starts_with("member-0")).collect::<Vec<_>>().join(",");
+    let survivor = &members.servers[0];
+    let recover = |more: &[&str]| {
+        survivor.command(&[&["recover", "--lost", &lost, "--endpoints", survivor.address()], more].concat())
+    };
+    retry(60, async || {
+        let plan = recover(&[])?;
+        let (_, word) = plan.rsplit_once("--confirm ").ok_or(plan.as_str())?;
+        recover(&["--confirm", word.split_whitespace().next().unwrap()])
+    })
+    .await;
+
+    let mut cluster = survivor.client().await.cluster();
+    let mut listed = async || {
+        cluster.member_list(MemberListRequest { linearizable: true }).await.unwrap().into_inner().members.len()
+    };
+    assert_eq!(listed().await, 1);
+    members.servers[1].start_again().await;
+    assert_eq!(listed().await, 2);
 }
