@@ -8,12 +8,12 @@ use crate::manifest::{CHECKSUMMED_SCHEMA_VERSION, ClusterManifest, JsonObject, M
 use crate::object_log::LogPoint;
 use crate::read::{ReadError, retried};
 use crate::settle::{Settled, swap_settled};
-use netsy_api::ids::{ChunkSeq, Nonce, UnixMillis};
+use netsy_api::ids::{ChunkSeq, ClusterUid, Nonce, UnixMillis};
 use serde::{Deserialize, Serialize};
 
 /// Stands in for the manifest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(from = "Stored", into = "Stored")]
 pub struct Placeholder {
     schema_version: u32,
     /// The cluster that the other objects belong to.
@@ -22,6 +22,63 @@ pub struct Placeholder {
     pub nonce: Nonce,
     /// What the prefix holds.
     pub holds: Contents,
+    details: BackupDetails,
+}
+
+/// Stored among the fields of [`Contents::Backup`], the only place where older releases ignore unknown ones.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BackupDetails {
+    /// The source's identity, once it has one.
+    pub cluster_uid: Option<ClusterUid>,
+    /// How long points are kept. `None`: forever.
+    pub retention_ms: Option<u64>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Stored {
+    schema_version: u32,
+    cluster_id: String,
+    nonce: Nonce,
+    holds: StoredContents,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum StoredContents {
+    UnfinishedRestore,
+    Backup {
+        origin: Option<String>,
+        state: Option<BackupState>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        cluster_uid: Option<ClusterUid>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        retention_ms: Option<u64>,
+    },
+}
+
+impl From<Stored> for Placeholder {
+    fn from(Stored { schema_version, cluster_id, nonce, holds }: Stored) -> Self {
+        let (holds, details) = match holds {
+            StoredContents::UnfinishedRestore => (Contents::UnfinishedRestore, BackupDetails::default()),
+            StoredContents::Backup { origin, state, cluster_uid, retention_ms } => {
+                (Contents::Backup { origin, state }, BackupDetails { cluster_uid, retention_ms })
+            }
+        };
+        Self { schema_version, cluster_id, nonce, holds, details }
+    }
+}
+
+impl From<Placeholder> for Stored {
+    fn from(Placeholder { schema_version, cluster_id, nonce, holds, details }: Placeholder) -> Self {
+        let BackupDetails { cluster_uid, retention_ms } = details;
+        let holds = match holds {
+            Contents::UnfinishedRestore => StoredContents::UnfinishedRestore,
+            Contents::Backup { origin, state } => StoredContents::Backup { origin, state, cluster_uid, retention_ms },
+        };
+        Self { schema_version, cluster_id, nonce, holds }
+    }
 }
 
 /// See [`Placeholder::holds`].
@@ -47,7 +104,7 @@ pub struct BackupState {
     pub end: LogPoint,
     /// The checksum of the chunk at `end`, which tells the source from a copy that has diverged.
     pub end_checksum: Option<String>,
-    /// When the last run listed its source.
+    /// The backup holds every write that was acknowledged until this time.
     pub taken_at: UnixMillis,
     /// The stretches of the log that it holds: the chunk after which each begins, and its last one. A new one begins
     /// where the source had deleted chunks before a run could copy them.
@@ -59,7 +116,19 @@ pub struct BackupState {
 impl Placeholder {
     /// `nonce` must be random.
     pub fn new(cluster_id: &str, nonce: Nonce, holds: Contents) -> Self {
-        Self { schema_version: CHECKSUMMED_SCHEMA_VERSION, cluster_id: cluster_id.to_owned(), nonce, holds }
+        let (cluster_id, details) = (cluster_id.to_owned(), BackupDetails::default());
+        Self { schema_version: CHECKSUMMED_SCHEMA_VERSION, cluster_id, nonce, holds, details }
+    }
+
+    #[doc(hidden)]
+    pub fn details(&self) -> BackupDetails {
+        self.details
+    }
+
+    /// Only a backup stores them.
+    #[doc(hidden)]
+    pub fn with_details(self, details: BackupDetails) -> Self {
+        Self { details, ..self }
     }
 
     /// Why no cluster can run here.

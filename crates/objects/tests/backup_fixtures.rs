@@ -2,17 +2,19 @@
 //!
 //! `cargo test -p netsy-objects --test backup_fixtures -- --ignored` writes the fixtures. Do that only under new names.
 
-use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Nonce, Position, Revision, Session, Term, UnixMillis};
+use netsy_api::ids::{ChunkSeq, ClusterUid, LogIndex, NodeId, Nonce, Position, Revision, Session, Term, UnixMillis};
 use netsy_api::log::{Entry, Mutation};
 use netsy_mvcc::{Store, StoreConfig};
 use netsy_objects::format::{ChunkMeta, FormatError, decode_chunk, encode_chunk};
 use netsy_objects::manifest::{ClusterManifest, JsonObject};
 use netsy_objects::object_log::LogPoint;
-use netsy_objects::placeholder::{BackupState, Contents, Placeholder};
+use netsy_objects::placeholder::{BackupDetails, BackupState, Contents, Placeholder};
 use std::sync::Arc;
 
 const CHUNK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/chunk-v2-bump.netsy");
 const PLACEHOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/backup-v3.json");
+const DETAILED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/backup-v3-details.json");
+const DETAILS: BackupDetails = BackupDetails { cluster_uid: Some(ClusterUid(0xabc)), retention_ms: Some(86_400_000) };
 const TIME: UnixMillis = UnixMillis(1_700_000_000_000);
 
 /// A compaction to revision 1, then a bump that claims to follow `from`.
@@ -55,6 +57,7 @@ fn placeholder() -> Placeholder {
 fn write_fixtures() {
     std::fs::write(CHUNK, chunk(&entries(1)).unwrap()).unwrap();
     std::fs::write(PLACEHOLDER, placeholder().to_json().unwrap()).unwrap();
+    std::fs::write(DETAILED, placeholder().with_details(DETAILS).to_json().unwrap()).unwrap();
 }
 
 #[test]
@@ -76,4 +79,23 @@ fn a_placeholder_is_read_but_never_as_a_manifest() {
     let json = std::fs::read(PLACEHOLDER).unwrap();
     assert_eq!(Placeholder::from_json(&json).unwrap(), placeholder());
     assert!(ClusterManifest::from_json(&json).unwrap_err().to_string().contains("it marks a backup"));
+}
+
+#[test]
+fn a_backups_identity_and_retention_are_stored_where_older_releases_ignore_them() {
+    assert_eq!(placeholder().to_json().unwrap(), std::fs::read(PLACEHOLDER).unwrap());
+    let (json, detailed) = (std::fs::read(DETAILED).unwrap(), placeholder().with_details(DETAILS));
+    assert_eq!((Placeholder::from_json(&json).unwrap(), detailed.to_json().unwrap()), (detailed, json.clone()));
+
+    #[derive(serde::Deserialize)]
+    #[serde(deny_unknown_fields)]
+    #[allow(dead_code, reason = "lists the fields that older releases accept")]
+    struct Older {
+        schema_version: u32,
+        cluster_id: String,
+        nonce: Nonce,
+        holds: Contents,
+        checksum: String,
+    }
+    assert_eq!(serde_json::from_slice::<Older>(&json).unwrap().holds, placeholder().holds);
 }
