@@ -1,0 +1,35 @@
+//! The time until which the object log holds every acknowledged write.
+//!
+//! Without it, the bucket of an idle cluster looks like that of a cluster that can no longer upload. The Elector records
+//! it whenever it renews `elector.json`, which costs no request.
+
+use crate::manifest::Extra;
+use crate::reach::LogReach;
+use netsy_api::ids::UnixMillis;
+use serde::Deserialize;
+use serde_json::json;
+
+const FIELD: &str = "log_complete_until";
+
+/// Every write that was acknowledged until `time` is in the object log, at or before `reach`.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CompleteUntil {
+    /// On the Elector's clock.
+    pub time: UnixMillis,
+    /// A log that ends earlier is not complete.
+    pub reach: LogReach,
+}
+
+impl CompleteUntil {
+    /// The record among the additional fields of a lock.
+    pub fn of(fields: &Extra) -> Option<Self> {
+        Some(Self { time: UnixMillis::deserialize(fields.get(FIELD)?).ok()?, reach: LogReach::of(fields)? })
+    }
+
+    /// Replaces even a later time, which may come from a wrong clock.
+    pub fn record(self, fields: &mut Extra) {
+        self.reach.record(fields);
+        fields.insert(FIELD.to_owned(), json!(self.time));
+    }
+}
