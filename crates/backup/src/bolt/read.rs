@@ -112,7 +112,15 @@ impl<S: Storage> BoltFile<S> {
             return Err(damaged(format!("page {page} has an invalid header")));
         }
         *pages_left = pages_left.checked_sub(length).ok_or_else(|| damaged(format!("page {page} is used twice")))?;
-        self.storage.read_at(page * page_bytes, usize::try_from(length * page_bytes).map_err(damaged)?)
+        // The header's page count and the elements' lengths must agree before either decides what is allocated.
+        let first = self.storage.read_at(page * page_bytes, page_bytes as usize)?;
+        let read = |bytes: u64| match bytes {
+            _ if bytes > length * page_bytes => Err(outside()),
+            _ if bytes <= page_bytes => Ok(first.clone()),
+            _ => self.storage.read_at(page * page_bytes, usize::try_from(bytes).map_err(damaged)?),
+        };
+        let elements = read(HEADER_BYTES as u64 + number::<2>(&header, 10)? * ELEMENT_BYTES as u64)?;
+        if number::<2>(&header, 8)? as u16 == LEAF_PAGE { read(leaf_bytes(&elements)?) } else { Ok(elements) }
     }
 
     fn walk(&self, node: &Bytes, depth: usize, pages_left: &mut u64, visit: &mut Visitor<'_>) -> io::Result<()> {
@@ -134,6 +142,21 @@ impl<S: Storage> BoltFile<S> {
         }
         Ok(())
     }
+}
+
+/// Where a leaf's last value ends. bbolt stores keys and values in the order of their elements, without overlap.
+fn leaf_bytes(leaf: &[u8]) -> io::Result<u64> {
+    let count = number::<2>(leaf, 10)? as usize;
+    let mut end = (HEADER_BYTES + count * ELEMENT_BYTES) as u64;
+    for element in (0..count).map(|at| HEADER_BYTES + at * ELEMENT_BYTES) {
+        let word = |at: usize| number::<4>(leaf, element + 4 * at);
+        let start = element as u64 + word(1)?;
+        if start < end {
+            return Err(damaged("two elements of a page overlap"));
+        }
+        end = start + word(2)? + word(3)?;
+    }
+    Ok(end)
 }
 
 fn parse_meta(bytes: &[u8]) -> Option<Meta> {

@@ -231,6 +231,42 @@ mod tests {
         assert!(report.accepted > 0 && report.accepted < report.inputs);
     }
 
+    /// A file that ends in a gigabyte of unused pages, and fails the test on any large read.
+    struct Padded(Vec<u8>);
+
+    impl Padded {
+        const PAGES: u64 = 1 << 18;
+    }
+
+    impl Storage for Padded {
+        fn read_at(&self, offset: u64, bytes: usize) -> io::Result<Bytes> {
+            assert!(bytes <= self.0.len(), "{bytes} bytes are read at {offset}");
+            let stored = self.0.iter().copied().skip(offset as usize);
+            Ok(stored.chain(std::iter::repeat(0)).take(bytes).collect())
+        }
+    }
+
+    #[test]
+    fn a_damaged_length_allocates_nothing() {
+        let mut file = file();
+        for meta in file.chunks_mut(4096).take(2) {
+            meta[56..64].copy_from_slice(&Padded::PAGES.to_le_bytes());
+            let checksum = crate::bolt::fnv1a(&meta[16..72]);
+            meta[72..80].copy_from_slice(&checksum.to_le_bytes());
+        }
+        let read_all =
+            |file: Vec<u8>| read(&BoltFile::open(Padded(file), Padded::PAGES * 4096)?, &mut |_, _, _| Ok(()));
+        assert_eq!(read_all(file.clone()).unwrap(), Revision(39));
+        // A page's overflow count, and its first element's key and value lengths.
+        for (field, length) in [(12, 1u32 << 17), (24, 1 << 29), (28, 1 << 29)] {
+            for page in 2..file.len() / 4096 {
+                let mut damaged = file.clone();
+                damaged[page * 4096 + field..][..4].copy_from_slice(&length.to_le_bytes());
+                let _ = read_all(damaged);
+            }
+        }
+    }
+
     /// Random changes rarely hit the few bytes that give a page its structure.
     #[test]
     fn fuzz_page_headers_and_elements() {
