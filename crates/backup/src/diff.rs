@@ -87,6 +87,11 @@ impl Values {
         Ok(Self { file: file.into_inner().map_err(|error| in_temporary(error.into_error()))?, places })
     }
 
+    /// The size of a value in bytes; 0 for a version that was not fetched.
+    pub fn size(&self, version: &Version) -> usize {
+        self.places.get(&version.position).copied().flatten().map_or(0, |(_, length)| length)
+    }
+
     /// Fails for a version that was not fetched.
     pub fn get(&self, version: &Version) -> io::Result<Vec<u8>> {
         let (offset, length) = self.places.get(&version.position).copied().flatten().ok_or(io::ErrorKind::NotFound)?;

@@ -1,6 +1,7 @@
 //! Why a command on a bucket, backup or snapshot failed.
 
-use crate::point::{Point, Range};
+use crate::point::{Moment, Point, Range, utc};
+use netsy_api::ids::{Revision, UnixMillis};
 use netsy_objects::StoreError;
 use netsy_objects::read::ReadError;
 use netsy_objects::snapshot::WriteError;
@@ -38,6 +39,48 @@ pub enum Error {
         ranges: Vec<Range>,
         /// Damaged or missing objects that were met.
         damage: Vec<ReadError>,
+    },
+    /// The log ends before an entry that it is known to have had.
+    #[error(
+        "{name} is incomplete: {shortfall}. If it is a copy, finish copying it; otherwise use a backup, or take what is \
+         there with `netsy restore --allow-incomplete`"
+    )]
+    Incomplete {
+        /// The source's URL.
+        name: String,
+        /// Where its log ends, and where it should.
+        shortfall: String,
+    },
+    /// The cluster may have acknowledged writes before this time that the source lacks.
+    #[error(
+        "{} is not available in {name}: it ends at {end}, and may lack writes acknowledged after {}. If the cluster \
+         is running, check that it can upload. To use that revision anyway, name it or pass --allow-stale",
+        utc(*time),
+        utc(*complete_until)
+    )]
+    Stale {
+        /// The source's URL.
+        name: String,
+        /// What was requested.
+        time: UnixMillis,
+        /// Its last entry.
+        end: Moment,
+        /// It holds every write that was acknowledged until then.
+        complete_until: UnixMillis,
+    },
+    /// The log's times around this one are out of order, and fit more than one state.
+    #[error(
+        "{} is ambiguous in {name}: the cluster's clock jumped between the writes after revision {after}. Choose a \
+         revision instead, with `netsy diff` or `netsy history`",
+        utc(*time)
+    )]
+    AmbiguousTime {
+        /// The source's URL.
+        name: String,
+        /// What was requested.
+        time: UnixMillis,
+        /// The earliest revision that the time can mean.
+        after: Revision,
     },
     /// A temporary file or the output failed.
     #[error(transparent)]

@@ -1,6 +1,7 @@
 //! Moves a cluster's state in time and between places and formats. Sources are only read.
 //!
-//! A [`Timeline`] reads a bucket or backup at any [`Point`]; [`history`], [`diff`], [`verify`] and [`backup`] build on it.
+//! A [`Timeline`] reads a bucket or backup at any [`Point`]; [`history`], [`diff`], [`verify`], [`backup`] and [`follow`]
+//! build on it.
 //! [`Target::restore`] fills an empty bucket from any [`Source`]. [`EtcdSnapshot`] writes a running node's state for etcd.
 
 mod bolt;
@@ -20,7 +21,7 @@ mod state;
 mod timeline;
 mod verify;
 
-pub use copy::{Copied, backup};
+pub use copy::{BackedUp, Copied, Followed, Retention, backup, backup_with_retention, follow};
 pub use diff::{Change, Diff, Values, diff};
 pub use error::{Error, Result};
 pub use etcd_snapshot::EtcdSnapshot;

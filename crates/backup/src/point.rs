@@ -16,16 +16,6 @@ pub enum Point {
     Time(UnixMillis),
 }
 
-impl Point {
-    pub(crate) fn includes(self, moment: Moment) -> bool {
-        match self {
-            Self::Latest => true,
-            Self::Revision(revision) => moment.revision <= revision,
-            Self::Time(time) => moment.time <= time,
-        }
-    }
-}
-
 impl fmt::Display for Point {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

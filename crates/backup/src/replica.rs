@@ -48,8 +48,8 @@ impl Replica {
         Ok(())
     }
 
-    pub(crate) fn key_count(&self) -> usize {
-        self.store.key_count()
+    pub(crate) fn live_key_count(&self) -> usize {
+        self.store.live_key_count()
     }
 
     pub(crate) fn finish_load(&mut self) -> Result<(), ApplyError> {

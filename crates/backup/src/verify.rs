@@ -52,7 +52,7 @@ async fn load<T>(timeline: &Timeline, produce: impl AsyncFnOnce(Output) -> Resul
     let (mut replica, rejected) = (Replica::new(), |error| Error::unusable(timeline.name(), error));
     let produced = scan(&timeline.progress, produce, async |batch| replica.take(batch).map_err(rejected)).await?;
     replica.finish_load().map_err(rejected)?;
-    Ok((produced, replica.key_count()))
+    Ok((produced, replica.live_key_count()))
 }
 
 /// Reads each part once, and continues past damaged ones.

@@ -34,7 +34,16 @@ pub enum Source {
 impl Source {
     /// A bucket of either netsy or Go Netsy.
     pub async fn in_bucket(bucket: Arc<dyn Bucket>, progress: &Progress) -> Result<Self> {
-        match Timeline::open(bucket.clone(), progress).await {
+        Self::of(Timeline::open(bucket.clone(), progress).await, bucket).await
+    }
+
+    /// Like [`Self::in_bucket`], with [`Timeline::open_incomplete`].
+    pub async fn in_incomplete_bucket(bucket: Arc<dyn Bucket>, progress: &Progress) -> Result<Self> {
+        Self::of(Timeline::open_incomplete(bucket.clone(), progress).await, bucket).await
+    }
+
+    async fn of(opened: Result<Timeline>, bucket: Arc<dyn Bucket>) -> Result<Self> {
+        match opened {
             Ok(timeline) => Ok(Self::Bucket(Box::new(timeline))),
             Err(error @ Error::Unusable { .. }) => LegacyBucket::open(bucket).await?.map(Self::Legacy).ok_or(error),
             Err(error) => Err(error),
@@ -79,8 +88,11 @@ impl Source {
         let mut known = vec![reached];
         match self {
             Self::Etcd(_) => return Ok(None),
-            // The cluster may have bumped its revision after the point.
-            Self::Bucket(timeline) => known.extend(timeline.ranges().await?.iter().map(|range| range.last)),
+            // The cluster may have bumped its revision after the point, even in a part of the log that is missing.
+            Self::Bucket(timeline) => {
+                known.extend(timeline.ranges().await?.iter().map(|range| range.last));
+                known.extend(timeline.claims.reach.map(|reach| Moment { revision: reach.revision, ..reached }));
+            }
             Self::DataDirectory(_) | Self::Legacy(_) => {}
         }
         Ok(known.iter().map(|moment| unreachable_revision(moment.revision, moment.time, now())).max())

@@ -18,13 +18,20 @@ pub(crate) fn start_of(base: &Base) -> LogPoint {
     base.as_ref().map_or(LogPoint::START, |snapshot| snapshot.covers())
 }
 
+pub(crate) fn last_chunk(object: &Source) -> ChunkSeq {
+    match object {
+        Source::Chunk(chunk) => chunk.seq,
+        Source::Segment(segment) => segment.last,
+    }
+}
+
 /// Leaves out the objects that were known to be damaged when it was made.
 pub(crate) struct Catalog {
     /// Oldest first.
     pub(crate) bases: Vec<Base>,
     /// The log is known to reach this chunk.
     pub(crate) end: ChunkSeq,
-    listing: LogListing,
+    pub(crate) listing: LogListing,
     damaged: HashSet<String>,
 }
 
@@ -43,6 +50,15 @@ impl Plan {
 }
 
 impl Catalog {
+    /// Every chunk and segment, in the order of their last chunks.
+    pub(crate) fn objects(&self) -> Vec<Source> {
+        let segments = self.listing.segments.iter().copied().map(Source::Segment);
+        let mut objects: Vec<_> = segments.chain(self.listing.chunks.iter().copied().map(Source::Chunk)).collect();
+        objects.retain(|object| self.damaged.is_empty() || !self.damaged.contains(&object.key()));
+        objects.sort_by_key(last_chunk);
+        objects
+    }
+
     pub(crate) fn plan(&self, after: ChunkSeq) -> Plan {
         let (objects, gap) = match self.listing.plan(after, &self.damaged) {
             Ok(objects) => (objects, None),
@@ -54,10 +70,7 @@ impl Catalog {
                 (before.plan(after, &self.damaged).unwrap_or_default(), Some(gap))
             }
         };
-        let last = objects.last().map_or(after, |object| match object {
-            Source::Chunk(chunk) => chunk.seq,
-            Source::Segment(segment) => segment.last,
-        });
+        let last = objects.last().map_or(after, last_chunk);
         let gap = gap.or((last < self.end).then(|| ReadError::Gap { first: last.next(), last: self.end }));
         Plan { objects, last, gap }
     }
@@ -68,12 +81,8 @@ impl Timeline {
         let complete = self.backup.as_ref().map(|backup| backup.end.seq);
         // Snapshots first, so that the log's listing reaches all of them.
         let mut snapshots = self.snapshots().await?;
-        let mut listing = self.log.list(ChunkSeq(0)).await?;
-        if let Some(end) = complete {
-            snapshots.retain(|snapshot| snapshot.seq <= end);
-            listing.chunks.retain(|chunk| chunk.seq <= end);
-            listing.segments.retain(|segment| segment.first <= end);
-        }
+        let listing = self.finished(self.log.list(ChunkSeq(0)).await?);
+        snapshots.retain(|snapshot| complete.is_none_or(|end| snapshot.seq <= end));
         let end = snapshots.iter().map(|snapshot| snapshot.seq).chain(complete).fold(listing.end(), Ord::max);
         let damaged = self.damaged_keys();
         snapshots.retain(|snapshot| !snapshot.parts.iter().any(|part| damaged.contains(&part.key)));
@@ -82,6 +91,15 @@ impl Timeline {
             catalog.bases.insert(0, None);
         }
         Ok(catalog)
+    }
+
+    /// Leaves out what an unfinished run has added to a backup.
+    pub(crate) fn finished(&self, mut listing: LogListing) -> LogListing {
+        if let Some(backup) = &self.backup {
+            listing.chunks.retain(|chunk| chunk.seq <= backup.end.seq);
+            listing.segments.retain(|segment| segment.first <= backup.end.seq);
+        }
+        listing
     }
 
     pub(crate) async fn snapshots(&self) -> Result<Vec<Arc<SnapshotManifest>>> {

@@ -3,18 +3,21 @@
 //! A running cluster merges and deletes objects meanwhile. So an object or chunk counts as missing only if it still is after
 //! another listing.
 
+mod by_time;
 mod catalog;
+mod completeness;
 mod replay;
 
-pub(crate) use catalog::{Base, Catalog, Plan, start_of};
+pub(crate) use catalog::{Base, Catalog, Plan, last_chunk, start_of};
 pub(crate) use replay::Replayed;
 
 use crate::error::{Error, Result};
-use crate::point::{Moment, Point, Range};
+use crate::point::{Moment, Point, Range, now};
 use crate::progress::Progress;
 use crate::state::State;
+use completeness::Claims;
 use futures::StreamExt;
-use netsy_api::ids::{ChunkSeq, Revision};
+use netsy_api::ids::{ChunkSeq, ClusterUid, Incarnation, Revision};
 use netsy_objects::format::{CHUNK_HEADER_READ_BYTES, read_chunk_meta};
 use netsy_objects::log_reader::LogPiece;
 use netsy_objects::object_log::{ObjectLog, Source};
@@ -30,16 +33,40 @@ pub struct Timeline {
     pub(crate) log: ObjectLog,
     pub(crate) backup: Option<BackupState>,
     pub(crate) progress: Progress,
+    pub(crate) claims: Claims,
+    allows_stale: bool,
+    allows_incomplete: bool,
+    /// What is missing at the end of the log, where that is allowed.
+    shortfall: Mutex<Option<String>>,
     damage: Mutex<Vec<ReadError>>,
     missed_once: Mutex<HashSet<String>>,
 }
 
 impl Timeline {
-    /// Works without `cluster.json`, which holds no data.
+    /// Fails if the log ends before an entry that it is known to have had. Works without `cluster.json`, which holds no
+    /// data.
     pub async fn open(bucket: Arc<dyn Bucket>, progress: &Progress) -> Result<Self> {
+        let timeline = Self::open_unchecked(bucket, progress).await?;
+        match timeline.find_shortfall().await? {
+            Some(shortfall) => Err(Error::Incomplete { name: timeline.name(), shortfall }),
+            None => Ok(timeline),
+        }
+    }
+
+    /// Accepts missing objects: [`Point::Latest`] is the newest state that can be read. See [`Self::shortfall`].
+    pub async fn open_incomplete(bucket: Arc<dyn Bucket>, progress: &Progress) -> Result<Self> {
+        let timeline = Self::open_unchecked(bucket, progress).await?;
+        let shortfall = Mutex::new(timeline.find_shortfall().await?);
+        Ok(Self { allows_incomplete: true, shortfall, ..timeline })
+    }
+
+    /// Lists nothing, as long as `cluster.json` is readable.
+    pub(crate) async fn open_unchecked(bucket: Arc<dyn Bucket>, progress: &Progress) -> Result<Self> {
         let unusable = |reason: &str| Err(Error::unusable(bucket.describe(), reason));
-        let mut damage = vec![];
-        let (cluster_id, backup) = match ClusterObject::read(&*bucket).await {
+        let (mut damage, opened_at) = (vec![], now());
+        let object = ClusterObject::read(&*bucket).await;
+        let found = object.as_ref().ok().and_then(Option::as_ref).map(|(object, _)| object.clone());
+        let (cluster_id, backup) = match object {
             Ok(Some((ClusterObject::Manifest(manifest), _))) => (Some(manifest.cluster_id), None),
             Ok(Some((ClusterObject::Placeholder(placeholder), _))) => match placeholder.holds {
                 Contents::Backup { state: Some(state), .. } => (Some(placeholder.cluster_id), Some(state)),
@@ -62,8 +89,43 @@ impl Timeline {
         let Some(cluster_id) = cluster_id else {
             return unusable("it holds no netsy cluster or backup: check the bucket and the key prefix");
         };
-        let log = ObjectLog::new(bucket, &cluster_id);
-        Ok(Self { log, backup, progress: progress.clone(), damage: Mutex::new(damage), missed_once: Mutex::default() })
+        let claims = Claims::read(&*bucket, found.as_ref(), opened_at).await?;
+        let timeline = Self::of(ObjectLog::new(bucket, &cluster_id), backup, progress);
+        Ok(Self { claims, damage: Mutex::new(damage), ..timeline })
+    }
+
+    pub(crate) fn of(log: ObjectLog, backup: Option<BackupState>, progress: &Progress) -> Self {
+        Self {
+            log,
+            backup,
+            progress: progress.clone(),
+            claims: Claims::default(),
+            allows_stale: false,
+            allows_incomplete: false,
+            shortfall: Mutex::default(),
+            damage: Mutex::default(),
+            missed_once: Mutex::default(),
+        }
+    }
+
+    /// Lets a past time after [`Self::complete_until`] select the last state, although it may lack writes.
+    pub fn allow_stale(&mut self) {
+        self.allows_stale = true;
+    }
+
+    /// `None` for a cluster that has no identity yet, and for its backups.
+    pub fn cluster_uid(&self) -> Option<ClusterUid> {
+        self.claims.cluster_uid
+    }
+
+    /// The databases of the Primary and the voters. Empty for a backup.
+    pub fn databases(&self) -> &[Incarnation] {
+        &self.claims.databases
+    }
+
+    /// Whether it is a backup rather than a cluster's own bucket.
+    pub fn is_backup(&self) -> bool {
+        self.backup.is_some()
     }
 
     /// The cluster that wrote it.

@@ -2,19 +2,47 @@
 
 use super::{Base, Catalog, Timeline, beginning, start_of};
 use crate::error::{Error, Result};
-use crate::point::{Moment, Point, Range, now};
+use crate::point::{Moment, Point, Range};
 use crate::scan::{Batch, Output};
 use futures::StreamExt;
-use netsy_api::ids::ChunkSeq;
+use netsy_api::ids::{ChunkSeq, LogIndex, Revision};
 use netsy_objects::object_log::{LogPoint, Source};
 use netsy_objects::read::ReadError;
 use netsy_objects::snapshot::load_snapshot;
+
+/// Where a replay ends.
+#[derive(Clone, Copy)]
+enum Stop {
+    End,
+    Revision(Revision),
+    Entry(LogIndex),
+}
+
+impl Stop {
+    fn includes(self, index: LogIndex, revision: Revision) -> bool {
+        match self {
+            Self::End => true,
+            Self::Revision(last) => revision <= last,
+            Self::Entry(last) => index <= last,
+        }
+    }
+
+    fn is_reached_by(self, replayed: &Replayed) -> bool {
+        match self {
+            Self::End => replayed.gap.is_none(),
+            Self::Revision(revision) => replayed.range.last.revision == revision,
+            Self::Entry(index) => replayed.last_index == index,
+        }
+    }
+}
 
 /// How far a replay came.
 pub(crate) struct Replayed {
     pub(crate) range: Range,
     /// The last object that was read ends here.
     pub(crate) log: LogPoint,
+    /// The last entry that was sent.
+    last_index: LogIndex,
     /// An entry beyond the point was met.
     passed_point: bool,
     /// What stopped it before the point and the end of the log.
@@ -24,10 +52,34 @@ pub(crate) struct Replayed {
 impl Timeline {
     /// Sends the rows that make the state at `point`, from the newest snapshot before it.
     pub(crate) async fn scan(&self, point: Point, output: &Output) -> Result<Moment> {
+        let stop = match point {
+            Point::Latest if self.allows_incomplete => return self.scan_what_is_left(output).await,
+            Point::Latest => Stop::End,
+            Point::Revision(revision) => Stop::Revision(revision),
+            Point::Time(time) => Stop::Entry(self.last_entry_at(time).await?),
+        };
+        self.scan_to(point, stop, output).await
+    }
+
+    /// Each attempt may find more damage, and with it an earlier end.
+    async fn scan_what_is_left(&self, output: &Output) -> Result<Moment> {
+        let (mut stop, mut tried) = (Stop::End, None);
+        loop {
+            let scanned = self.scan_to(Point::Latest, stop, output).await;
+            let Err(Error::Unavailable { ranges, .. }) = &scanned else { return scanned };
+            let end = ranges.last().map(|range| range.last.revision);
+            let Some(end) = end.filter(|end| tried.is_none_or(|tried| *end < tried)) else { return scanned };
+            self.shortfall.lock().get_or_insert_with(|| "its latest state needs missing or damaged objects".to_owned());
+            (stop, tried) = (Stop::Revision(end), Some(end));
+        }
+    }
+
+    async fn scan_to(&self, point: Point, stop: Stop, output: &Output) -> Result<Moment> {
         let mut blocked: Option<(ChunkSeq, Option<ReadError>)> = None;
         loop {
             let catalog = self.catalog().await?;
-            let precedes = |base: &&Base| base.as_ref().is_none_or(|base| point.includes(Moment::of_snapshot(base)));
+            let precedes =
+                |base: &&Base| base.as_ref().is_none_or(|base| stop.includes(base.last_index, base.revision));
             let base = catalog.bases.iter().rfind(precedes).cloned();
             // After a gap, only a snapshot that has appeared since can help.
             let is_new = |base: &Base| blocked.as_ref().is_none_or(|(tried, _)| start_of(base).seq > *tried);
@@ -36,8 +88,8 @@ impl Timeline {
                     blocked.map_or_else(|| catalog.bases.is_empty().then(|| catalog.plan(ChunkSeq(0)).gap)?, |b| b.1);
                 return Err(self.unavailable(point, gap).await);
             };
-            let Some(replayed) = self.replay(catalog, &base, point, output).await? else { continue };
-            if self.has_reached(point, &replayed) {
+            let Some(replayed) = self.replay(catalog, &base, stop, output).await? else { continue };
+            if stop.is_reached_by(&replayed) {
                 return Ok(replayed.range.last);
             }
             blocked = Some((start_of(&base).seq, replayed.gap));
@@ -51,31 +103,14 @@ impl Timeline {
             let catalog = self.catalog().await?;
             let is_next = |base: &&Base| stretches.last().is_none_or(|(_, last)| start_of(base).seq > last.log.seq);
             let Some(base) = catalog.bases.iter().find(is_next).cloned() else { break };
-            let replayed = self.replay(catalog, &base, Point::Latest, output).await?;
+            let replayed = self.replay(catalog, &base, Stop::End, output).await?;
             stretches.extend(replayed.map(|replayed| (start_of(&base).seq, replayed)));
         }
         Ok(stretches)
     }
 
-    fn has_reached(&self, point: Point, Replayed { range, passed_point, gap, .. }: &Replayed) -> bool {
-        match point {
-            Point::Latest => gap.is_none(),
-            Point::Revision(revision) => range.last.revision == revision,
-            Point::Time(time) => {
-                let known_until = self.backup.as_ref().map_or_else(now, |backup| backup.taken_at);
-                range.first.time <= time && (*passed_point || (gap.is_none() && time <= known_until))
-            }
-        }
-    }
-
     /// `None`: the snapshot cannot be read, and the caller must choose from a new catalog.
-    async fn replay(
-        &self,
-        mut catalog: Catalog,
-        base: &Base,
-        point: Point,
-        output: &Output,
-    ) -> Result<Option<Replayed>> {
+    async fn replay(&self, mut catalog: Catalog, base: &Base, stop: Stop, output: &Output) -> Result<Option<Replayed>> {
         output.send(Batch::Begin(base.clone())).await?;
         let mut first = Moment::default();
         if let Some(snapshot) = base {
@@ -88,11 +123,11 @@ impl Timeline {
                 }
             }
         }
-        let range = Range { first, last: first };
-        let mut replayed = Replayed { range, log: start_of(base), passed_point: false, gap: None };
+        let (range, log) = (Range { first, last: first }, start_of(base));
+        let mut replayed = Replayed { range, log, last_index: log.last_index, passed_point: false, gap: None };
         loop {
             let plan = catalog.plan(replayed.log.seq);
-            let obstacle = match (self.follow(plan.objects, point, &mut replayed, output).await, plan.gap) {
+            let obstacle = match (self.follow(plan.objects, stop, &mut replayed, output).await, plan.gap) {
                 (Err(Error::Read(error)), _) => error,
                 (Ok(()), Some(gap)) if !replayed.passed_point => gap,
                 (done, _) => return done.map(|()| Some(replayed)),
@@ -104,7 +139,7 @@ impl Timeline {
         }
     }
 
-    async fn follow(&self, objects: Vec<Source>, point: Point, replayed: &mut Replayed, output: &Output) -> Result<()> {
+    async fn follow(&self, objects: Vec<Source>, stop: Stop, replayed: &mut Replayed, output: &Output) -> Result<()> {
         let mut pieces = self.log.read(objects);
         while !replayed.passed_point
             && let Some(piece) = pieces.next().await
@@ -117,10 +152,11 @@ impl Timeline {
                 replayed.range = Range { first, last: first };
             }
             let new = piece.entries.get(known..).unwrap_or_default();
-            let entries: Vec<_> = new.iter().take_while(|entry| point.includes(Moment::of(entry))).cloned().collect();
+            let entries: Vec<_> =
+                new.iter().take_while(|entry| stop.includes(entry.index, entry.revision)).cloned().collect();
             replayed.passed_point = entries.len() < new.len();
             if let Some(last) = entries.last() {
-                replayed.range.last = Moment::of(last);
+                (replayed.range.last, replayed.last_index) = (Moment::of(last), last.index);
                 output.send(Batch::Entries(before.next_position, entries)).await?;
             }
         }

@@ -1,0 +1,126 @@
+//! Copies objects into a backup and reads them back.
+
+use super::head::hex;
+use crate::error::{Error, Result};
+use crate::point::{Moment, Point};
+use crate::timeline::{Base, Timeline, start_of};
+use futures::{StreamExt, TryStreamExt, stream};
+use netsy_objects::manifest::SnapshotManifest;
+use netsy_objects::object_log::{ObjectLog, Source};
+use netsy_objects::placeholder::BackupState;
+use netsy_objects::read::{ReadError, delete_all, get, list_all};
+use netsy_objects::settle::create_settled;
+use netsy_objects::snapshot::{load_snapshot, read_snapshot_manifest};
+use netsy_objects::{Bucket, keys};
+use std::collections::HashSet;
+use std::sync::Arc;
+
+/// Objects in memory at a time.
+const COPIES_PARALLEL: usize = 8;
+/// The same for small objects, whose copies mostly wait for round trips.
+const SMALL_COPIES_PARALLEL: usize = 64;
+const SMALL_OBJECT_BYTES: u64 = 1 << 20;
+
+pub(super) struct Copier<'a> {
+    pub(super) source: &'a Timeline,
+    pub(super) target: ObjectLog,
+    /// The keys that are known to be in the target.
+    present: HashSet<String>,
+    /// The keys that this run adds or relies on. Only these may be deleted from the target as damaged.
+    read_back: HashSet<String>,
+    recopied: HashSet<String>,
+    /// The number and size of the objects that were copied.
+    pub(super) objects: usize,
+    pub(super) bytes: u64,
+}
+
+impl<'a> Copier<'a> {
+    pub(super) fn new(source: &'a Timeline, target: Arc<dyn Bucket>) -> Self {
+        let (target, (present, read_back, recopied)) =
+            (ObjectLog::new(target, source.cluster_id()), Default::default());
+        Self { source, target, present, read_back, recopied, objects: 0, bytes: 0 }
+    }
+
+    /// Lists the target, so that what it has is not copied again.
+    pub(super) async fn listing(source: &'a Timeline, target: Arc<dyn Bucket>) -> Result<Self> {
+        let present = list_all(&*target, "", None).await?.into_iter().map(|object| object.key).collect();
+        Ok(Self { present, ..Self::new(source, target) })
+    }
+
+    /// Whether the target listed every object of the latest state of `backup`.
+    pub(super) async fn has_latest_state(&self, backup: &Timeline) -> Result<bool> {
+        let catalog = backup.catalog().await?;
+        let has_parts =
+            |base: &Base| base.iter().flat_map(|base| &base.parts).all(|part| self.present.contains(&part.key));
+        Ok(catalog.bases.iter().any(|base| has_parts(base) && catalog.plan(start_of(base).seq).gap.is_none()))
+    }
+
+    /// Succeeds if another attempt, with a new listing of the source, may get further.
+    pub(super) async fn recover_from(&mut self, error: ReadError) -> Result<()> {
+        if let ReadError::Bad { key, .. } = &error
+            && self.read_back.contains(key)
+        {
+            delete_all(&**self.target.bucket(), std::slice::from_ref(key)).await?;
+            self.present.remove(key);
+            // The copy may be damaged and the original intact.
+            if self.recopied.insert(key.clone()) {
+                return Ok(());
+            }
+        }
+        if self.source.note(error.clone())? {
+            return Ok(());
+        }
+        Err(self.source.unavailable(Point::Latest, Some(error)).await)
+    }
+
+    /// Adds the log objects that follow `state`, and moves its end. Returns their last entry.
+    pub(super) async fn append(&mut self, state: &mut BackupState, objects: Vec<Source>) -> Result<Option<Moment>> {
+        let (small, large): (Vec<&Source>, Vec<&Source>) =
+            objects.iter().partition(|object| object.bytes() <= SMALL_OBJECT_BYTES);
+        self.copy_small(small.into_iter().map(Source::key).collect::<Vec<_>>()).await?;
+        self.copy(large.into_iter().map(Source::key).collect(), COPIES_PARALLEL).await?;
+        state.log_bytes += objects.iter().map(Source::bytes).sum::<u64>();
+        let (mut pieces, mut end) = (self.target.read(objects), None);
+        while let Some(piece) = pieces.try_next().await? {
+            state.end.follow(&piece)?;
+            state.end_checksum = piece.chunks.last().map(|chunk| hex(chunk.checksum));
+            end = piece.entries.last().map(|entry| Moment::of(entry)).or(end);
+        }
+        if let Some((_, last)) = state.stretches.last_mut() {
+            *last = state.end.seq;
+        }
+        Ok(end)
+    }
+
+    pub(super) async fn copy_snapshot(&mut self, snapshot: &SnapshotManifest) -> Result<()> {
+        self.copy(snapshot.parts.iter().map(|part| part.key.clone()).collect(), COPIES_PARALLEL).await?;
+        load_snapshot(self.target.bucket().clone(), snapshot).try_for_each(async |_| Ok(())).await?;
+        self.copy_small([keys::snapshot_manifest(snapshot.last_index)]).await?;
+        read_snapshot_manifest(&**self.target.bucket(), self.target.cluster_id(), snapshot.last_index).await?;
+        Ok(())
+    }
+
+    pub(super) async fn copy_small(&mut self, keys: impl IntoIterator<Item = String>) -> Result<()> {
+        self.copy(keys.into_iter().collect(), SMALL_COPIES_PARALLEL).await
+    }
+
+    /// Skips objects that are present: reading back checks them too.
+    async fn copy(&mut self, mut keys: Vec<String>, parallel: usize) -> Result<()> {
+        self.read_back.extend(keys.iter().cloned());
+        keys.retain(|key| !self.present.contains(key));
+        let (source, target) = (self.source.log.bucket(), self.target.bucket());
+        let copy = async |key: String| {
+            let bytes = get(&**source, &key).await?;
+            create_settled(&**target, &key, bytes.clone(), &|found| found == bytes).await?;
+            Ok::<_, Error>((key, bytes.len()))
+        };
+        let mut copies = stream::iter(keys).map(copy).buffer_unordered(parallel);
+        while let Some((key, bytes)) = copies.try_next().await? {
+            self.present.insert(key);
+            self.source.progress.add(bytes);
+            self.objects += 1;
+            self.bytes += bytes as u64;
+        }
+        Ok(())
+    }
+}

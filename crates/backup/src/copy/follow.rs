@@ -1,0 +1,196 @@
+//! Keeps a backup within seconds of its source.
+//!
+//! A full run lists both buckets, so it happens only at the start and after a surprise. In between, a pass lists only the
+//! chunks after the backup's end. Upkeep runs beside the passes, because copying a snapshot can take minutes.
+
+use super::copier::Copier;
+use super::head::Head;
+use super::{BackedUp, Retention, catch_up, upkeep, vouch};
+use crate::error::{Error, Result};
+use crate::point::Moment;
+use crate::progress::Progress;
+use crate::timeline::Timeline;
+use netsy_api::ids::{ChunkSeq, Revision, UnixMillis};
+use netsy_objects::Bucket;
+use netsy_objects::object_log::Source;
+use netsy_objects::read::ReadError;
+use std::collections::HashSet;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::Mutex;
+use tokio::time::sleep;
+
+/// Also keeps the placeholder below Google Cloud Storage's limit of one write a second to an object.
+const PASS_INTERVAL: Duration = Duration::from_secs(2);
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(300);
+/// Without new chunks, the placeholder is rewritten once it can vouch for this much more time.
+const IDLE_SAVE_INTERVAL_MS: i64 = 60_000;
+/// The retention of a backup that a follower starts.
+const DEFAULT_RETENTION: Retention = Retention::For(Duration::from_secs(30 * 86_400));
+
+/// What [`follow`] reports.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Followed {
+    /// A full run has finished.
+    CaughtUp(BackedUp),
+    /// The backup has everything that the source had at `as_of`.
+    Synced {
+        /// When the pass began.
+        as_of: Instant,
+        /// The backup's latest revision.
+        revision: Revision,
+        /// The backup holds every write that was acknowledged until then.
+        complete_until: UnixMillis,
+    },
+    /// The points before this one were deleted.
+    Expired(Moment),
+    /// A step failed and will be retried.
+    Failed(Error),
+}
+
+/// Extends the backup in `target` until the future is dropped, which is safe at any time. A `retention` replaces the one
+/// that the backup records; a new backup gets 30 days by default.
+///
+/// Fails only before its first run has finished, and not for a store's outage. Later, nothing that happens to the source
+/// ends it or harms the backup.
+pub async fn follow(
+    source: Arc<dyn Bucket>,
+    target: Arc<dyn Bucket>,
+    retention: Option<Retention>,
+    progress: &Progress,
+    report: &dyn Fn(Followed),
+) -> Result<Infallible> {
+    let (follower, mut has_run) = (Follower { source, target, report }, false);
+    loop {
+        let ended = match follower.catch_up(retention, progress).await {
+            Ok(head) => {
+                has_run = true;
+                let head = Mutex::new(head);
+                tokio::select! {
+                    ended = follower.pass_repeatedly(&head) => ended,
+                    () = follower.upkeep_repeatedly(&head) => Ok(()),
+                }
+            }
+            Err(error) => Err(error),
+        };
+        match ended {
+            Err(Error::Read(ReadError::Store(error))) if error.is_retryable() => report(Followed::Failed(error.into())),
+            Err(error) if !has_run => return Err(error),
+            Err(error) => report(Followed::Failed(error)),
+            Ok(()) => {}
+        }
+        sleep(PASS_INTERVAL).await;
+    }
+}
+
+struct Follower<'a> {
+    source: Arc<dyn Bucket>,
+    target: Arc<dyn Bucket>,
+    report: &'a dyn Fn(Followed),
+}
+
+impl Follower<'_> {
+    async fn catch_up(&self, retention: Option<Retention>, progress: &Progress) -> Result<Head> {
+        let as_of = Instant::now();
+        let source = Timeline::open(self.source.clone(), progress).await?;
+        let mut head = Head::claim(&source, self.target.clone(), retention.unwrap_or(DEFAULT_RETENTION)).await?;
+        let (done, _) = catch_up(&source, &mut head, retention).await?;
+        (self.report)(Followed::CaughtUp(done));
+        self.report_synced(&head, as_of);
+        Ok(head)
+    }
+
+    fn report_synced(&self, head: &Head, as_of: Instant) {
+        if let Some(state) = &head.state {
+            (self.report)(Followed::Synced { as_of, revision: state.end.revision, complete_until: state.taken_at });
+        }
+    }
+
+    /// Returns when a full run is needed.
+    async fn pass_repeatedly(&self, head: &Mutex<Head>) -> Result<()> {
+        loop {
+            sleep(PASS_INTERVAL).await;
+            let (as_of, mut head) = (Instant::now(), head.lock().await);
+            match self.pass(&mut head).await {
+                Ok(true) => self.report_synced(&head, as_of),
+                Ok(false) => return Ok(()),
+                Err(error @ Error::Read(ReadError::Store(_))) => (self.report)(Followed::Failed(error)),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Returns false if the source's log does not continue the backup's.
+    async fn pass(&self, head: &mut Head) -> Result<bool> {
+        let source = Timeline::open_unchecked(self.source.clone(), &Progress::default()).await?;
+        head.adopt_identity(&source)?;
+        let Some(saved) = head.state.clone() else { return Ok(false) };
+        let mut copier = Copier::new(&source, self.target.clone());
+        let (mut state, end) = loop {
+            let Some(objects) = objects_after(&source, saved.end.seq).await? else { return Ok(false) };
+            let mut state = saved.clone();
+            match copier.append(&mut state, objects).await {
+                // Merged into a segment since the listing.
+                Err(Error::Read(error @ ReadError::Missing { .. })) => drop(source.note(error)?),
+                appended => break (state, appended?),
+            }
+        };
+        if source.claims.reach.is_some_and(|reach| state.end.last_index < reach.last_index) {
+            return Ok(false);
+        }
+        vouch(&mut state, &source, end.unwrap_or_default());
+        if state.end != saved.end || state.taken_at.0.saturating_sub(saved.taken_at.0) >= IDLE_SAVE_INTERVAL_MS {
+            head.save(Some(state)).await?;
+        }
+        Ok(true)
+    }
+
+    /// Returns when the backup has lost objects, which a full run copies again.
+    async fn upkeep_repeatedly(&self, head: &Mutex<Head>) {
+        loop {
+            match self.upkeep(head).await {
+                Ok(true) => {}
+                Ok(false) => return,
+                Err(error) => (self.report)(Followed::Failed(error)),
+            }
+            sleep(UPKEEP_INTERVAL).await;
+        }
+    }
+
+    async fn upkeep(&self, head: &Mutex<Head>) -> Result<bool> {
+        let source = Timeline::open_unchecked(self.source.clone(), &Progress::default()).await?;
+        let backup = {
+            let mut head = head.lock().await;
+            head.adopt_identity(&source)?;
+            head.timeline(&source.progress)
+        };
+        let mut copier = Copier::listing(&source, self.target.clone()).await?;
+        if !copier.has_latest_state(&backup).await? {
+            return Ok(false);
+        }
+        upkeep::merge_chunks(&mut copier, &backup).await?;
+        if let Some(first) = upkeep::run(&mut copier, head).await? {
+            (self.report)(Followed::Expired(first));
+        }
+        Ok(true)
+    }
+}
+
+/// `None` if the source's log has a gap after chunk `end`, or ends before it.
+async fn objects_after(source: &Timeline, end: ChunkSeq) -> Result<Option<Vec<Source>>> {
+    // A cluster never deletes its newest chunk, so an empty listing means that the log is lost.
+    let listing = source.finished(source.log.list_chunks(ChunkSeq(end.0.saturating_sub(1))).await?);
+    let source_end = source.backup.as_ref().map_or(listing.end(), |backup| backup.end.seq);
+    if source_end < end {
+        return Ok(None);
+    }
+    if listing.end().max(end) == source_end
+        && let Ok(objects) = listing.plan(end, &HashSet::new())
+    {
+        return Ok(Some(objects));
+    }
+    let listing = source.finished(source.log.list(end).await?);
+    Ok(listing.plan(end, &HashSet::new()).ok().filter(|_| listing.end() >= source_end))
+}

@@ -1,0 +1,112 @@
+//! A backup's placeholder: whose backup it is, and how far it is complete.
+
+use super::Retention;
+use crate::error::{Error, Result};
+use crate::progress::Progress;
+use crate::restore::{check_empty, random};
+use crate::timeline::Timeline;
+use netsy_api::ids::{ChunkSeq, ClusterUid, Nonce};
+use netsy_objects::object_log::ObjectLog;
+use netsy_objects::placeholder::{BackupDetails, BackupState, ClusterObject, Contents, Placeholder};
+use netsy_objects::{Bucket, Version};
+use std::sync::Arc;
+
+pub(super) struct Head {
+    log: ObjectLog,
+    origin: Option<String>,
+    cluster_uid: Option<ClusterUid>,
+    pub(super) retention: Retention,
+    /// `None` until the first run has finished.
+    pub(super) state: Option<BackupState>,
+    version: Option<Version>,
+}
+
+impl Head {
+    /// Reads the backup of `source` in `target`, or starts one with `retention` if that is empty.
+    pub(super) async fn claim(source: &Timeline, target: Arc<dyn Bucket>, retention: Retention) -> Result<Self> {
+        let origin = first_seal(source).await?.map(|(_, checksum)| hex(checksum));
+        let Some((ClusterObject::Placeholder(found), version)) = ClusterObject::read(&*target).await? else {
+            check_empty(&*target).await?;
+            let (log, cluster_uid) = (ObjectLog::new(target, source.cluster_id()), source.cluster_uid());
+            let mut head = Self { log, origin, cluster_uid, retention, state: None, version: None };
+            head.save(None).await?;
+            return Ok(head);
+        };
+        let BackupDetails { cluster_uid, retention_ms } = found.details();
+        let Contents::Backup { origin: known, state } = found.holds else {
+            return Err(Error::unusable(target.describe(), found.refusal()));
+        };
+        let differs = known.is_some() && origin.is_some() && known != origin;
+        let (log, retention) = (ObjectLog::new(target, &found.cluster_id), Retention::from_millis(retention_ms));
+        let mut head = Self { log, origin: known.or(origin), cluster_uid, retention, state, version: Some(version) };
+        if differs {
+            return Err(head.other_history(source));
+        }
+        head.adopt_identity(source)?;
+        Ok(head)
+    }
+
+    /// Fails for another cluster. A backup that predates its cluster's identity records it with the next save.
+    pub(super) fn adopt_identity(&mut self, source: &Timeline) -> Result<()> {
+        let differs = self.cluster_uid.zip(source.cluster_uid()).is_some_and(|(own, other)| own != other);
+        if differs || self.log.cluster_id() != source.cluster_id() {
+            return Err(self.other_history(source));
+        }
+        self.cluster_uid = self.cluster_uid.or(source.cluster_uid());
+        Ok(())
+    }
+
+    pub(super) fn other_history(&self, source: &Timeline) -> Error {
+        let named = |name: &str, uid: Option<ClusterUid>| match uid {
+            Some(uid) => format!("{name} with identity {uid}"),
+            None => name.to_owned(),
+        };
+        let reason = format!(
+            "it is a backup of another cluster or history ({}) than that in {} ({}): correct --to or the source, or use a \
+             new prefix, also after a restore",
+            named(self.log.cluster_id(), self.cluster_uid),
+            source.name(),
+            named(source.cluster_id(), source.cluster_uid()),
+        );
+        Error::unusable(self.target().describe(), reason)
+    }
+
+    pub(super) fn target(&self) -> &Arc<dyn Bucket> {
+        self.log.bucket()
+    }
+
+    /// The backup as it was last saved.
+    pub(super) fn timeline(&self, progress: &Progress) -> Timeline {
+        Timeline::of(self.log.clone(), self.state.clone(), progress)
+    }
+
+    /// Fails if another command has written the placeholder since this one read it.
+    pub(super) async fn save(&mut self, state: Option<BackupState>) -> Result<()> {
+        let holds = Contents::Backup { origin: self.origin.clone(), state: state.clone() };
+        let details = BackupDetails { cluster_uid: self.cluster_uid, retention_ms: self.retention.millis() };
+        let placeholder = Placeholder::new(self.log.cluster_id(), Nonce(random()?), holds).with_details(details);
+        let written = ClusterObject::Placeholder(placeholder).swap(&**self.target(), self.version.as_ref()).await?;
+        if written.is_none() {
+            return Err(Error::unusable(self.target().describe(), "another command wrote to it meanwhile: try again"));
+        }
+        (self.state, self.version) = (state, written);
+        Ok(())
+    }
+}
+
+/// The number and checksum of the seal that began the cluster. An imported or restored cluster has it second.
+pub(super) async fn first_seal(timeline: &Timeline) -> Result<Option<(ChunkSeq, u64)>> {
+    for seq in [ChunkSeq(1), ChunkSeq(2)] {
+        match timeline.log.read_chunk(seq).await {
+            Ok(Some(chunk)) if chunk.meta.is_seal() => return Ok(Some((seq, chunk.checksum))),
+            Ok(_) => {}
+            Err(error) if timeline.damage().iter().any(|known| known.key() == error.key()) => break,
+            Err(error) => return timeline.note(error).map(|_| None),
+        }
+    }
+    Ok(None)
+}
+
+pub(super) fn hex(checksum: u64) -> String {
+    format!("{checksum:016x}")
+}

@@ -1,0 +1,181 @@
+//! Incremental backups.
+//!
+//! A backup holds the source's objects unchanged. Each run adds the log since the last one, reads it back, and then moves
+//! the end in the backup's placeholder. Upkeep then bounds what the backup holds.
+
+mod copier;
+mod follow;
+mod head;
+mod retention;
+mod upkeep;
+
+pub use follow::{Followed, follow};
+pub use retention::Retention;
+
+use crate::error::{Error, Result};
+use crate::point::{Moment, now};
+use crate::timeline::{Base, Catalog, Plan, Timeline, start_of};
+use copier::Copier;
+use head::{Head, hex};
+use netsy_api::ids::{ChunkSeq, Revision, UnixMillis};
+use netsy_objects::object_log::LogPoint;
+use netsy_objects::placeholder::BackupState;
+use netsy_objects::{Bucket, keys};
+use std::sync::Arc;
+use tokio::sync::Mutex;
+
+/// What a run of [`backup`] did.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Copied {
+    /// The number of objects.
+    pub objects: usize,
+    /// Their stored size.
+    pub bytes: u64,
+    /// The backup's latest revision.
+    pub revision: Revision,
+    /// The source no longer had the log after this revision, where the previous run had ended.
+    pub gap_after: Option<Revision>,
+    /// The source's log has a gap, and the points before this revision were not copied.
+    pub skipped_before: Option<Revision>,
+    /// The backup had lost objects that its latest state needs, and the source's history was copied again.
+    pub repaired: bool,
+}
+
+/// What a run of [`backup_with_retention`] did.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct BackedUp {
+    /// What was added.
+    pub copied: Copied,
+    /// The backup's last entry.
+    pub end: Moment,
+    /// The backup holds every write that was acknowledged until then.
+    pub complete_until: Option<UnixMillis>,
+    /// The retention that the backup records.
+    pub retention: Retention,
+    /// The points before this one were deleted.
+    pub expired_before: Option<Moment>,
+}
+
+/// Extends the backup in `target`, or starts one if that is empty. The first run copies all retained history. Applies the
+/// retention that the backup records, if any.
+pub async fn backup(source: &Timeline, target: Arc<dyn Bucket>) -> Result<Copied> {
+    Ok(backup_with_retention(source, target, None).await?.copied)
+}
+
+/// Like [`backup`]. A `retention` replaces the one that the backup records.
+pub async fn backup_with_retention(
+    source: &Timeline,
+    target: Arc<dyn Bucket>,
+    retention: Option<Retention>,
+) -> Result<BackedUp> {
+    let mut head = Head::claim(source, target, Retention::Forever).await?;
+    let (mut done, mut copier) = catch_up(source, &mut head, retention).await?;
+    done.expired_before = upkeep::run(&mut copier, &Mutex::new(head)).await?;
+    (done.copied.objects, done.copied.bytes) = (copier.objects, copier.bytes);
+    Ok(done)
+}
+
+/// Brings the backup to the end of the source's log.
+async fn catch_up<'a>(
+    source: &'a Timeline,
+    head: &mut Head,
+    retention: Option<Retention>,
+) -> Result<(BackedUp, Copier<'a>)> {
+    let mut run =
+        Run { copier: Copier::listing(source, head.target().clone()).await?, head, done: BackedUp::default() };
+    run.done.copied.repaired =
+        run.head.state.is_some() && !run.copier.has_latest_state(&run.head.timeline(&source.progress)).await?;
+    source.progress.begin("copying");
+    // So that a backup of this backup has the same origin.
+    run.copier.copy_small(head::first_seal(source).await?.map(|(seq, _)| keys::chunk(seq))).await?;
+    let state = loop {
+        match run.extend().await {
+            Err(Error::Read(error)) => run.copier.recover_from(error).await?,
+            done => break done?,
+        }
+    };
+    let Run { copier, mut done, .. } = run;
+    done.copied = Copied { objects: copier.objects, bytes: copier.bytes, revision: state.end.revision, ..done.copied };
+    done.complete_until = Some(state.taken_at).filter(|time| time.0 > 0);
+    done.retention = retention.unwrap_or(head.retention);
+    head.retention = done.retention;
+    head.save(Some(state)).await?;
+    Ok((done, copier))
+}
+
+/// Advances the time until which the backup is complete, now that it has the source's log up to `end`.
+fn vouch(state: &mut BackupState, source: &Timeline, end: Moment) {
+    state.taken_at = state.taken_at.min(now()).max(source.complete_until(end).unwrap_or_default());
+}
+
+struct Run<'a, 'b> {
+    copier: Copier<'a>,
+    head: &'b Head,
+    done: BackedUp,
+}
+
+impl Run<'_, '_> {
+    /// Copies and reads back what one listing of the source adds.
+    async fn extend(&mut self) -> Result<BackupState> {
+        let (source, previous) = (self.copier.source, self.head.state.as_ref());
+        let catalog = source.catalog().await?;
+        if let Some(previous) = previous {
+            self.check_history(&catalog, previous).await?;
+        }
+        let (mut state, plan) = match previous.map(|previous| (previous, catalog.plan(previous.end.seq))) {
+            Some((previous, plan)) if plan.gap.is_none() && !self.done.copied.repaired => (previous.clone(), plan),
+            _ => self.begin_stretch(&catalog, previous).await?,
+        };
+        self.done.end = match self.copier.append(&mut state, plan.objects).await? {
+            Some(end) => end,
+            None => source.end_of(&catalog).await?.1,
+        };
+        vouch(&mut state, source, self.done.end);
+        Ok(state)
+    }
+
+    /// Fails if the source's log is shorter than the backup's, or has another chunk where that ends.
+    async fn check_history(&self, catalog: &Catalog, previous: &BackupState) -> Result<()> {
+        let end = previous.end.seq;
+        let mut differs = catalog.end < end;
+        if let Some(object) = catalog.plan(ChunkSeq(end.0.saturating_sub(1))).objects.first()
+            && let Some(expected) = &previous.end_checksum
+        {
+            let piece = self.copier.source.read(*object).await?;
+            differs |= piece.chunks.iter().any(|chunk| chunk.seq == end && hex(chunk.checksum) != *expected);
+        }
+        if differs { Err(self.head.other_history(self.copier.source)) } else { Ok(()) }
+    }
+
+    /// Starts from the oldest base that leads to the end of the log.
+    async fn begin_stretch(
+        &mut self,
+        catalog: &Catalog,
+        previous: Option<&BackupState>,
+    ) -> Result<(BackupState, Plan)> {
+        let source = self.copier.source;
+        let mut plans = catalog.bases.iter().map(|base: &Base| (base, catalog.plan(start_of(base).seq)));
+        let Some((base, plan)) = plans.find(|(_, plan)| plan.gap.is_none()) else {
+            let newest = catalog.bases.last().map_or(LogPoint::START, start_of);
+            return Err(match catalog.plan(newest.seq).gap {
+                Some(gap) => gap.into(),
+                None => Error::unusable(source.name(), "its cluster has not uploaded anything yet: try again"),
+            });
+        };
+        let end = start_of(base);
+        let before_gap = previous.map(|previous| previous.end).filter(|previous| previous.seq < end.seq);
+        if before_gap.is_some_and(|previous| end.last_index < previous.last_index) {
+            return Err(self.head.other_history(source));
+        }
+        if let Some(snapshot) = base {
+            self.copier.copy_snapshot(snapshot).await?;
+        }
+        self.done.copied.gap_after = before_gap.map(|previous| previous.revision);
+        let skips_points = previous.is_none() && catalog.bases.first() != Some(base);
+        self.done.copied.skipped_before = skips_points.then_some(end.revision);
+        let mut stretches = previous.map(|previous| previous.stretches.clone()).unwrap_or_default();
+        stretches.push((end.seq, end.seq));
+        Ok((BackupState { end, end_checksum: None, taken_at: UnixMillis(0), stretches, log_bytes: 0 }, plan))
+    }
+}

@@ -1,0 +1,157 @@
+//! Deletes a backup's old points.
+//!
+//! The newest snapshot from before the retention becomes the backup's beginning. It is read back first, and the
+//! placeholder changes before anything is deleted, so an interrupted run leaves only objects that the next one removes.
+
+use super::head::{Head, first_seal};
+use crate::error::{Error, Result};
+use crate::point::{Moment, now};
+use crate::timeline::{Catalog, Timeline, last_chunk};
+use futures::TryStreamExt;
+use netsy_api::ids::{ChunkSeq, UnixMillis};
+use netsy_objects::keys::{self, SnapshotKey};
+use netsy_objects::manifest::SnapshotManifest;
+use netsy_objects::object_log::Source;
+use netsy_objects::placeholder::BackupState;
+use netsy_objects::read::{ReadError, delete_all, list_all};
+use netsy_objects::snapshot::load_snapshot;
+use std::collections::HashSet;
+use std::time::Duration;
+use tokio::sync::Mutex;
+
+/// History is deleted a snapshot at a time, so a backup exceeds its retention by up to this fraction of it.
+const SNAPSHOTS_PER_RETENTION: u64 = 4;
+
+/// How long a backup keeps a point.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Retention {
+    /// Nothing is deleted.
+    #[default]
+    Forever,
+    /// Points stay restorable for at least this long. The latest state always does.
+    For(Duration),
+}
+
+impl Retention {
+    pub(super) fn from_millis(millis: Option<u64>) -> Self {
+        millis.map_or(Self::Forever, |millis| Self::For(Duration::from_millis(millis)))
+    }
+
+    pub(super) fn millis(self) -> Option<u64> {
+        match self {
+            Self::Forever => None,
+            Self::For(duration) => Some(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)),
+        }
+    }
+
+    /// Whether a backup whose newest snapshot is from `current` needs the one from `offered`.
+    pub(super) fn needs_snapshot(self, current: Option<UnixMillis>, offered: UnixMillis) -> bool {
+        let is_due = |step| current.is_none_or(|current| current.0.abs_diff(offered.0) >= step);
+        self.millis().is_some_and(|millis| is_due(millis / SNAPSHOTS_PER_RETENTION))
+    }
+}
+
+/// Returns the backup's new first point, if older ones were deleted.
+pub(super) async fn expire(head: &Mutex<Head>, backup: &Timeline, retention: Retention) -> Result<Option<Moment>> {
+    let (Some(state), Some(millis)) = (&backup.backup, retention.millis()) else { return Ok(None) };
+    // A backup that no longer advances keeps its points.
+    let horizon = UnixMillis(state.taken_at.min(now()).0.saturating_sub_unsigned(millis));
+    let catalog = backup.catalog().await?;
+    let candidates: Vec<_> = catalog.bases.iter().flatten().filter(|base| leads_on(base, &catalog, state)).collect();
+    let times: Vec<_> = candidates.iter().map(|snapshot| snapshot.created_at).collect();
+    let Some(first) = newest_before(&times, horizon, now()).map(|at| candidates[at]) else { return Ok(None) };
+
+    let seal = first_seal(backup).await?.map(|(seq, _)| keys::chunk(seq));
+    let covered = catalog.objects().into_iter().filter(|object| last_chunk(object) <= first.seq);
+    let log: Vec<_> = covered.map(|object| Source::key(&object)).filter(|key| Some(key) != seal.as_ref()).collect();
+    let (manifests, parts) = unused_snapshot_objects(backup, &catalog, first).await?;
+    if log.is_empty() && manifests.is_empty() && parts.is_empty() {
+        return Ok(None);
+    }
+
+    backup.progress.begin("deleting old points");
+    let bucket = backup.log.bucket();
+    match load_snapshot(bucket.clone(), first).try_for_each(async |_| Ok(())).await {
+        Err(damage @ (ReadError::Bad { .. } | ReadError::Missing { .. })) => {
+            let reason = format!("the backup was extended, but its old points are kept: {damage}. Run `netsy verify`");
+            return Err(Error::unusable(backup.name(), reason));
+        }
+        read => read?,
+    }
+    {
+        let mut head = head.lock().await;
+        let state = head.state.clone().map(|state| beginning_at(state, first.seq));
+        head.save(state).await?;
+    }
+    for keys in [manifests, parts, log] {
+        delete_all(&**bucket, &keys).await?;
+    }
+    Ok(Some(Moment::of_snapshot(first)))
+}
+
+/// Whether the log after the snapshot reaches the end of a stretch that it lies in.
+fn leads_on(snapshot: &SnapshotManifest, catalog: &Catalog, state: &BackupState) -> bool {
+    let reached = catalog.plan(snapshot.seq).last;
+    let mut stretches =
+        state.stretches.iter().filter(|(after, last)| (*after..=*last).contains(&snapshot.seq)).peekable();
+    stretches.peek().is_some() && stretches.all(|(_, last)| *last <= reached)
+}
+
+/// The last of the snapshots that are all older than `horizon`. Times from the future or out of order come from a wrong
+/// clock, and neither stop the deletion nor extend it.
+fn newest_before(times: &[UnixMillis], horizon: UnixMillis, now: UnixMillis) -> Option<usize> {
+    let mut newest: Option<usize> = None;
+    for (at, &time) in times.iter().enumerate().filter(|(_, time)| **time <= now) {
+        if time > horizon {
+            break;
+        }
+        if newest.is_none_or(|newest| times[newest] <= time) {
+            newest = Some(at);
+        }
+    }
+    newest
+}
+
+/// The manifests before `first`, and the parts that only they name.
+async fn unused_snapshot_objects(
+    backup: &Timeline,
+    catalog: &Catalog,
+    first: &SnapshotManifest,
+) -> Result<(Vec<String>, Vec<String>)> {
+    let kept = catalog.bases.iter().flatten().filter(|snapshot| snapshot.last_index >= first.last_index);
+    let named: HashSet<_> = kept.flat_map(|snapshot| &snapshot.parts).map(|part| &part.key).collect();
+    let (mut manifests, mut parts) = (vec![], vec![]);
+    for object in list_all(&**backup.log.bucket(), keys::SNAPSHOTS, None).await? {
+        match keys::parse_snapshot(&object.key) {
+            Some(SnapshotKey::Manifest(index)) if index < first.last_index => manifests.push(object.key),
+            Some(SnapshotKey::Part { index, .. }) if index < first.last_index && !named.contains(&object.key) => {
+                parts.push(object.key);
+            }
+            _ => {}
+        }
+    }
+    Ok((manifests, parts))
+}
+
+fn beginning_at(mut state: BackupState, seq: ChunkSeq) -> BackupState {
+    state.stretches.retain(|(_, last)| *last >= seq);
+    state.stretches.iter_mut().for_each(|(after, _)| *after = seq.max(*after));
+    state
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_from_a_wrong_clock_neither_stops_nor_extends_the_deletion() {
+        let first = |times: &[i64]| {
+            newest_before(&times.iter().copied().map(UnixMillis).collect::<Vec<_>>(), UnixMillis(50), UnixMillis(100))
+        };
+        assert_eq!(first(&[10, 40, 60, 90]), Some(1));
+        assert_eq!(first(&[60, 90]), None);
+        assert_eq!(first(&[10, 9_000, 40, 60]), Some(2));
+        assert_eq!(first(&[10, 40, -9_000, 90]), Some(1));
+        assert_eq!(first(&[10, 60, 20]), Some(0));
+    }
+}

@@ -1,0 +1,274 @@
+//! Finds the last entry that was written at or before a time, although some entries may carry a wrong clock's time.
+//!
+//! The log around that time is read as alternating runs of entries before and after it. Normally there is one of each.
+//! With more, each run before the time is a candidate for the cut, and implies that the runs on the wrong side of it have
+//! wrong times. A candidate fits if the remaining times are in order. Unless exactly one fits, the time is refused.
+
+use super::completeness::CLOCK_SKEW_MAX_MS;
+use super::{Base, Catalog, Timeline, beginning, start_of};
+use crate::error::{Error, Result};
+use crate::point::{Moment, Point, now};
+use futures::TryStreamExt;
+use netsy_api::ids::{LogIndex, Revision, UnixMillis};
+use netsy_objects::object_log::LogPoint;
+use netsy_objects::read::ReadError;
+
+/// Primaries' clocks differ by less, so a smaller step back after the time casts no doubt on the cut.
+const STEP_BACK_MAX_MS: i64 = 1_000;
+/// A log that crosses one time more often has no usable clock.
+const CROSSINGS_MAX: usize = 1_000;
+
+impl Timeline {
+    pub(super) async fn last_entry_at(&self, time: UnixMillis) -> Result<LogIndex> {
+        self.progress.begin("finding the time");
+        let (crossings, gap) = loop {
+            match self.read_crossings(&self.catalog().await?, time).await {
+                Ok((_, Some(gap))) if self.note(gap.clone())? => {}
+                Ok(found) => break found,
+                Err(error) => drop(self.note(error)?),
+            }
+        };
+        self.progress.begin("reading keys");
+        match crossings.cut(now()) {
+            Cut::Within(index) => Ok(index),
+            Cut::AtEnd(index, end) if time <= now() => match self.complete_until(end).unwrap_or(end.time) {
+                complete_until if time <= complete_until || self.allows_stale => Ok(index),
+                complete_until => Err(Error::Stale { name: self.name(), time, end, complete_until }),
+            },
+            Cut::AtEnd(..) => Err(self.unavailable(Point::Time(time), None).await),
+            Cut::Missing => Err(self.unavailable(Point::Time(time), gap).await),
+            Cut::Ambiguous(after) => Err(Error::AmbiguousTime { name: self.name(), time, after }),
+        }
+    }
+
+    /// Also returns a gap that interrupts the entries before the time.
+    async fn read_crossings(
+        &self,
+        catalog: &Catalog,
+        time: UnixMillis,
+    ) -> Result<(Crossings, Option<ReadError>), ReadError> {
+        let created_at = |base: &Base| base.as_ref().map_or(UnixMillis(i64::MIN), |snapshot| snapshot.created_at);
+        let mut samples: Vec<_> = catalog.bases.iter().map(created_at).collect();
+        let (last_index, end) = self.end_of(catalog).await?;
+        if catalog.bases.last().is_some_and(|newest| start_of(newest).last_index < last_index) {
+            samples.push(end.time);
+        }
+        let (first, last) = window(&samples, time);
+        let until = catalog.bases.get(last).map(|base| start_of(base).seq);
+        let (mut crossings, mut gap, mut reached) = (Crossings::new(time), None, None);
+        for base in catalog.bases.iter().skip(first) {
+            let mut log = start_of(base);
+            if reached.is_some_and(|reached| log.seq <= reached) {
+                continue;
+            }
+            if let Some(snapshot) = base {
+                crossings.begin(snapshot.last_index, Moment::of_snapshot(snapshot));
+            }
+            let plan = catalog.plan(log.seq);
+            let mut pieces = self.log.read(plan.objects);
+            while let Some(piece) = pieces.try_next().await? {
+                if log == LogPoint::START {
+                    crossings.begin(LogIndex(0), beginning(&piece));
+                }
+                let known = log.follow(&piece)?;
+                for entry in piece.entries.iter().skip(known) {
+                    self.progress.add(entry.payload_bytes());
+                    crossings.push(entry.index, Moment::of(entry));
+                }
+                if until.is_some_and(|until| log.seq >= until) && crossings.is_past() {
+                    return Ok((crossings, gap));
+                }
+            }
+            if plan.gap.is_some() && !crossings.is_past() {
+                crossings.interrupt();
+                gap = plan.gap;
+            }
+            reached = Some(plan.last);
+        }
+        Ok((crossings, gap))
+    }
+}
+
+/// The first and last of the snapshots between which the log must be read. Any of their times may be wrong too, so the
+/// window has a spare one at each end, and extends past every step back.
+fn window(samples: &[UnixMillis], time: UnixMillis) -> (usize, usize) {
+    let before = samples.iter().take_while(|sample| **sample <= time).count();
+    let (mut latest, mut last) = (i64::MIN, 0);
+    for (at, sample) in samples.iter().enumerate() {
+        if *sample <= time || sample.0.saturating_add(CLOCK_SKEW_MAX_MS) < latest {
+            last = at;
+        }
+        latest = latest.max(sample.0);
+    }
+    (before.saturating_sub(2), last + 2)
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Cut {
+    /// A later entry follows.
+    Within(LogIndex),
+    /// The log has no later entry.
+    AtEnd(LogIndex, Moment),
+    /// The time lies before the history or in a gap.
+    Missing,
+    /// It is this revision or a later one.
+    Ambiguous(Revision),
+}
+
+/// The times of consecutive entries.
+#[derive(Clone, Copy)]
+struct Run {
+    first: UnixMillis,
+    last: UnixMillis,
+    earliest: UnixMillis,
+}
+
+impl Run {
+    fn extend(run: &mut Option<Self>, time: UnixMillis) {
+        let run = run.get_or_insert(Self { first: time, last: time, earliest: time });
+        (run.last, run.earliest) = (time, run.earliest.min(time));
+    }
+
+    fn are_in_order(earlier: Option<Self>, later: Option<Self>) -> bool {
+        earlier.zip(later).is_none_or(|(earlier, later)| earlier.last <= later.first)
+    }
+}
+
+/// A run of entries at or before the time, and the run after the time that follows it.
+#[derive(Clone, Copy, Default)]
+struct Crossing {
+    before: Option<Run>,
+    /// The state between the two runs, if it is available.
+    cut: Option<(LogIndex, Moment)>,
+    after: Option<Run>,
+}
+
+struct Crossings {
+    time: UnixMillis,
+    earlier: Vec<Crossing>,
+    current: Crossing,
+}
+
+impl Crossings {
+    fn new(time: UnixMillis) -> Self {
+        Self { time, earlier: vec![], current: Crossing::default() }
+    }
+
+    fn is_past(&self) -> bool {
+        self.current.after.is_some()
+    }
+
+    /// A snapshot is begun after its last entry, and perhaps after the next ones, so its time joins no run.
+    fn begin(&mut self, index: LogIndex, moment: Moment) {
+        if moment.time <= self.time {
+            self.cross_back();
+            self.current.cut = Some((index, moment));
+        }
+    }
+
+    fn push(&mut self, index: LogIndex, moment: Moment) {
+        if moment.time <= self.time {
+            self.begin(index, moment);
+            Run::extend(&mut self.current.before, moment.time);
+        } else {
+            Run::extend(&mut self.current.after, moment.time);
+        }
+    }
+
+    fn cross_back(&mut self) {
+        if self.is_past() {
+            let finished = std::mem::take(&mut self.current);
+            self.earlier.extend((self.earlier.len() < CROSSINGS_MAX).then_some(finished));
+        }
+    }
+
+    /// Entries are missing here.
+    fn interrupt(&mut self) {
+        self.current.cut = None;
+    }
+
+    fn cut(self, now: UnixMillis) -> Cut {
+        let (is_past, Self { time, earlier: mut all, mut current }) = (self.is_past(), self);
+        // The present follows the last entry, which exposes a clock that is still ahead.
+        Run::extend(&mut current.after, UnixMillis(now.max(time).0.saturating_add(CLOCK_SKEW_MAX_MS)));
+        all.push(current);
+        let fits = |at: &usize| {
+            all[..=*at].windows(2).all(|pair| Run::are_in_order(pair[0].before, pair[1].before))
+                && all[*at..].windows(2).all(|pair| Run::are_in_order(pair[0].after, pair[1].after))
+        };
+        let fitting: Vec<_> = (0..all.len()).filter(fits).collect();
+        let ambiguous_from = |at: usize| match all[at..].iter().find_map(|crossing| crossing.cut) {
+            Some((_, moment)) => Cut::Ambiguous(moment.revision),
+            None => Cut::Missing,
+        };
+        let (&[at], true) = (&fitting[..], all.len() <= CROSSINGS_MAX) else { return ambiguous_from(0) };
+        // If the next entries are ahead of those that follow them, they may have been written before the time.
+        let is_doubtful = |run: Run| run.first.0.saturating_sub(run.earliest.0) > STEP_BACK_MAX_MS;
+        match all[at].cut {
+            None => Cut::Missing,
+            Some(_) if all[at].after.is_some_and(is_doubtful) => ambiguous_from(at),
+            Some((index, end)) if at + 1 == all.len() && !is_past => Cut::AtEnd(index, end),
+            Some((index, _)) => Cut::Within(index),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn minutes(minutes: i64) -> UnixMillis {
+        UnixMillis(minutes * 60_000)
+    }
+
+    /// Entry and revision `n` are the `n`th of `times`. It is minute 100.
+    fn cut(times: &[i64], time: i64) -> Cut {
+        let mut crossings = Crossings::new(minutes(time));
+        for (number, time) in (1..).zip(times) {
+            crossings.push(LogIndex(number), Moment { revision: Revision(number as i64), time: minutes(*time) });
+        }
+        crossings.cut(minutes(100))
+    }
+
+    #[test]
+    fn a_time_selects_the_last_entry_before_it() {
+        assert_eq!(cut(&[10, 20, 20, 30], 20), Cut::Within(LogIndex(3)));
+        assert!(matches!(cut(&[10, 20], 25), Cut::AtEnd(LogIndex(2), _)));
+        assert_eq!(cut(&[10, 20], 5), Cut::Missing);
+    }
+
+    #[test]
+    fn entries_from_a_clock_that_was_ahead_do_not_end_the_search() {
+        assert_eq!(cut(&[10, 500, 20, 30], 25), Cut::Within(LogIndex(3)));
+        assert_eq!(cut(&[500, 20, 30], 25), Cut::Within(LogIndex(2)));
+        assert_eq!(cut(&[10, 60, 61, 12, 70, 14, 30, 80], 25), Cut::Within(LogIndex(6)));
+        assert!(matches!(cut(&[10, 500, 20], 25), Cut::AtEnd(LogIndex(3), _)));
+        assert_eq!(cut(&[10, 20, 500, 30], 15), Cut::Within(LogIndex(1)));
+    }
+
+    #[test]
+    fn entries_from_a_clock_that_was_behind_do_not_pull_in_later_writes() {
+        assert_eq!(cut(&[10, 30, -500, 40], 25), Cut::Within(LogIndex(1)));
+        assert_eq!(cut(&[10, 30, 5], 25), Cut::Within(LogIndex(1)));
+    }
+
+    #[test]
+    fn a_time_that_fits_several_states_is_refused() {
+        // Either 40 was ahead or 20 was behind.
+        assert_eq!(cut(&[10, 40, 20, 50], 25), Cut::Ambiguous(Revision(1)));
+        // The second entry was written at some time from 10 to 30, or until now.
+        assert_eq!(cut(&[10, 500, 30], 25), Cut::Ambiguous(Revision(1)));
+        assert_eq!(cut(&[10, 500], 25), Cut::Ambiguous(Revision(1)));
+        // The clock was set back for good, and passed the time twice.
+        assert_eq!(cut(&[10, 24, 30, 20, 26], 25), Cut::Ambiguous(Revision(2)));
+    }
+
+    #[test]
+    fn the_window_covers_snapshots_with_wrong_times() {
+        let window =
+            |samples: &[i64], time| window(&samples.iter().copied().map(minutes).collect::<Vec<_>>(), minutes(time));
+        assert_eq!(window(&[10, 20, 30, 40, 50, 60, 70], 35), (1, 4));
+        assert_eq!(window(&[10, 20, 500, 510, 520, 60, 70, 80], 35), (0, 9));
+        assert_eq!(window(&[10, 20, 30, 40, 50, -500, 70], 35), (1, 7));
+    }
+}

@@ -1,0 +1,138 @@
+//! Whether a bucket or backup has all of its log, and until when that log has every acknowledged write.
+
+use super::{Catalog, Timeline};
+use crate::error::Result;
+use crate::point::{Moment, now};
+use netsy_api::ids::{ClusterUid, Incarnation, LogIndex, Revision, UnixMillis};
+use netsy_objects::complete_until::CompleteUntil;
+use netsy_objects::manifest::{ClusterManifest, ElectorLock, JsonObject};
+use netsy_objects::placeholder::{ClusterObject, Contents};
+use netsy_objects::reach::LogReach;
+use netsy_objects::read::{ReadError, retried};
+use netsy_objects::{Bucket, keys};
+use netsy_protocol::quorum::QuorumRule;
+
+/// A time that is further ahead of this machine's clock comes from a wrong clock.
+pub(super) const CLOCK_SKEW_MAX_MS: i64 = 60_000;
+/// Listings in which the newest object may turn out to be deleted.
+const LISTINGS_MAX: usize = 3;
+
+/// What `cluster.json` and `elector.json` record about the log. They are read before the log is listed.
+#[derive(Default)]
+pub(crate) struct Claims {
+    pub(super) cluster_uid: Option<ClusterUid>,
+    pub(super) databases: Vec<Incarnation>,
+    pub(crate) reach: Option<LogReach>,
+    has_cluster_object: bool,
+    complete_until: Option<UnixMillis>,
+    /// A healthy cluster keeps `complete_until` recent.
+    is_renewed: bool,
+}
+
+impl Claims {
+    /// `object` is the content of `cluster.json`, read after `read_at`.
+    pub(super) async fn read(bucket: &dyn Bucket, object: Option<&ClusterObject>, read_at: UnixMillis) -> Result<Self> {
+        let manifest = match object {
+            Some(ClusterObject::Placeholder(placeholder)) => {
+                let Contents::Backup { state: Some(state), .. } = &placeholder.holds else {
+                    return Ok(Self::default());
+                };
+                return Ok(Self {
+                    cluster_uid: placeholder.details().cluster_uid,
+                    databases: vec![],
+                    reach: Some(LogReach::from(&state.end)),
+                    has_cluster_object: true,
+                    complete_until: Some(state.taken_at),
+                    is_renewed: false,
+                });
+            }
+            Some(ClusterObject::Manifest(manifest)) => Some(&**manifest),
+            None => None,
+        };
+        // A damaged lock records nothing, and a restore does not need it.
+        let lock = retried(bucket, || bucket.get(keys::ELECTOR)).await?;
+        let lock = lock.and_then(|lock| ElectorLock::from_json(&lock.bytes).ok()).map(|lock| lock.extra);
+        let recorded = lock.as_ref().and_then(CompleteUntil::of).map(|recorded| recorded.time);
+        let fields = lock.iter().chain(manifest.map(|manifest| &manifest.extra));
+        Ok(Self {
+            cluster_uid: manifest.and_then(ClusterManifest::cluster_uid),
+            databases: manifest.map(databases).unwrap_or_default(),
+            reach: fields.filter_map(LogReach::of).max(),
+            has_cluster_object: manifest.is_some(),
+            complete_until: if manifest.is_some_and(commits_only_in_bucket) { Some(read_at) } else { recorded },
+            is_renewed: recorded.is_some(),
+        })
+    }
+}
+
+fn databases(manifest: &ClusterManifest) -> Vec<Incarnation> {
+    manifest.voters.iter().map(|voter| voter.incarnation).chain([manifest.primary.incarnation]).collect()
+}
+
+/// Also true after a graceful stop, which leaves no voter.
+fn commits_only_in_bucket(manifest: &ClusterManifest) -> bool {
+    let quorum = i32::try_from(manifest.quorum).unwrap_or(i32::MAX);
+    QuorumRule::new(manifest.voters.len(), quorum, manifest.copies_min as usize).only_object_log()
+}
+
+impl Timeline {
+    /// The time until which the latest state, `end`, has every acknowledged write. `None` if only wrong clocks tell.
+    pub fn complete_until(&self, end: Moment) -> Option<UnixMillis> {
+        let claimed = self.claims.complete_until.filter(|_| self.shortfall.lock().is_none());
+        let horizon = now().0.saturating_add(CLOCK_SKEW_MAX_MS);
+        claimed.into_iter().chain([end.time]).filter(|time| (1..=horizon).contains(&time.0)).max()
+    }
+
+    /// Whether [`Self::complete_until`] advances while the cluster is healthy, even without writes. If not, an old time
+    /// may mean that the cluster is idle.
+    pub fn is_renewed(&self) -> bool {
+        self.claims.is_renewed
+    }
+
+    /// False if the objects that record the end of the log are missing, so that a partial copy looks whole.
+    pub fn knows_its_end(&self) -> bool {
+        self.claims.has_cluster_object || self.claims.reach.is_some()
+    }
+
+    /// What [`Self::open_incomplete`] and the reads since then have found missing at the end of the log.
+    pub fn shortfall(&self) -> Option<String> {
+        self.shortfall.lock().clone()
+    }
+
+    /// Gaps and damaged objects are left to the replay, which names them.
+    pub(super) async fn find_shortfall(&self) -> Result<Option<String>> {
+        let Some(reach) = self.claims.reach else { return Ok(None) };
+        for _ in 0..LISTINGS_MAX {
+            match self.end_of(&self.catalog().await?).await {
+                Ok((index, end)) if index < reach.last_index => {
+                    return Ok(Some(format!(
+                        "its log ends at revision {} (entry {index}), but is known to have reached revision {} (entry {})",
+                        end.revision, reach.revision, reach.last_index
+                    )));
+                }
+                Ok(_) | Err(ReadError::Bad { .. }) => break,
+                Err(ReadError::Missing { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(None)
+    }
+
+    /// The newest entry that an object holds, whether or not the log leads to it.
+    pub(crate) async fn end_of(&self, catalog: &Catalog) -> Result<(LogIndex, Moment), ReadError> {
+        let covered = match catalog.bases.last() {
+            Some(Some(snapshot)) => (snapshot.last_index, Moment::of_snapshot(snapshot)),
+            _ => (LogIndex(0), Moment { revision: Revision(1), time: UnixMillis(0) }),
+        };
+        for object in catalog.objects().into_iter().rev() {
+            let piece = self.read(object).await?;
+            if piece.chunks.last().is_some_and(|chunk| chunk.last_index < covered.0) {
+                break;
+            }
+            if let Some(entry) = piece.entries.last() {
+                return Ok((entry.index, Moment::of(entry)));
+            }
+        }
+        Ok(covered)
+    }
+}
