@@ -52,6 +52,7 @@ fn described(service: &Service, overview: &Overview) -> Value {
         "seen_by": cluster.seen_by.as_str(),
         "cluster": {
             "id": cluster.cluster_id,
+            "uid": service.node().cluster_uid().map(|uid| uid.to_string()),
             "term": cluster.term.0,
             "primary": cluster.primary.as_ref().map(|name| name.as_str()),
             "elector": cluster.elector.as_ref().map(|name| name.as_str()),
