@@ -17,6 +17,8 @@ use tonic::{Code, Status, Streaming};
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 20 });
 /// The largest response that is accepted.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
+/// One value at the highest `limits.request_bytes_max`, with its envelope.
+const VALUE_RESPONSE_BYTES_MAX: usize = 65 << 20;
 /// The default of 64 KiB would limit a snapshot download to that much per round trip.
 const WINDOW_BYTES: u32 = 4 << 20;
 
@@ -32,6 +34,7 @@ pub struct Connected {
     origin: Uri,
     requests: http2::SendRequest<Body>,
     pub(super) token: Option<HeaderValue>,
+    response_bytes_max: usize,
 }
 
 /// A failed call, shown as the node's own message.
@@ -43,6 +46,18 @@ impl CallError {
     /// server, and etcd's errors all have its prefix.
     pub fn is_too_large(&self) -> bool {
         self.0.code() == Code::OutOfRange && !self.0.message().starts_with("etcdserver: ")
+    }
+
+    /// Whether the request exceeded the node's size limit, in the service or already in the transport.
+    pub fn is_request_too_large(&self) -> bool {
+        let message = self.0.message();
+        message == "etcdserver: request is too large" || message.contains("received message larger than max")
+    }
+
+    /// Whether the node rejected this request for its content, so that others may succeed.
+    pub fn is_about_request(&self) -> bool {
+        let codes = [Code::InvalidArgument, Code::NotFound, Code::PermissionDenied, Code::OutOfRange];
+        codes.contains(&self.0.code()) || self.is_request_too_large()
     }
 }
 
@@ -74,6 +89,7 @@ impl Connected {
             origin: origin.parse().context("invalid endpoint")?,
             requests,
             token: None,
+            response_bytes_max: RESPONSE_BYTES_MAX,
         };
         // Any response will do, but etcd 3.4 resets a request that is not gRPC.
         let check = Request::post(node.uri("/grpc.health.v1.Health/Check")?).header(CONTENT_TYPE, "application/grpc");
@@ -86,6 +102,11 @@ impl Connected {
             return Err(error).context("is it a node's client port?");
         }
         Ok(node)
+    }
+
+    /// Accepts a response with any value that a client can have written.
+    pub fn accepting_largest_values(self) -> Self {
+        Self { response_bytes_max: VALUE_RESPONSE_BYTES_MAX, ..self }
     }
 
     /// A plain HTTP request.
@@ -150,7 +171,7 @@ impl Connected {
             }
         });
         let mut grpc = tonic::client::Grpc::with_origin(service, self.origin.clone())
-            .max_decoding_message_size(RESPONSE_BYTES_MAX);
+            .max_decoding_message_size(self.response_bytes_max);
         let codec = tonic_prost::ProstCodec::<Q, M>::default();
         Ok(grpc
             .server_streaming(tonic::Request::new(request.clone()), path.parse()?, codec)

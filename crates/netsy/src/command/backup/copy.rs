@@ -2,29 +2,94 @@
 
 use super::location::{self, BucketArgs};
 use super::output::{count, size};
-use super::progress;
+use super::{follow, freshness, progress};
 use crate::command::node_client::say;
-use crate::logs;
+use crate::config::values;
+use crate::{input, logs};
+use anyhow::ensure;
 use clap::Args;
+use netsy_backup::{BackedUp, Copied, Retention, utc};
+use std::net::SocketAddr;
+use std::time::Duration;
 
 #[derive(Args)]
 pub struct BackupArgs {
     /// An empty prefix or an earlier backup of this cluster, by URL, directory or cluster file.
     #[arg(long, value_name = "URL")]
     to: String,
+    /// Delete points older than this, like 30d, or keep them forever. The backup remembers it.
+    #[arg(long, value_name = "DURATION", value_parser = parse_retention)]
+    retention: Option<Retention>,
+    /// Keep running, and copy new writes within seconds.
+    #[arg(long)]
+    follow: bool,
+    /// Serve the follower's Prometheus metrics at /metrics on this address.
+    #[arg(long, value_name = "IP:PORT", requires = "follow")]
+    listen_metrics: Option<SocketAddr>,
+    /// Fail after copying if the cluster has not vouched for its bucket for this long. Defaults to 15m.
+    #[arg(long, value_name = "DURATION", value_parser = values::duration, conflicts_with_all = ["follow", "allow_stale"])]
+    stale_after: Option<Duration>,
+    /// Succeed even if the bucket is stale.
+    #[arg(long, conflicts_with = "follow")]
+    allow_stale: bool,
     #[command(flatten)]
     source: BucketArgs,
 }
 
+fn parse_retention(text: &str) -> Result<Retention, String> {
+    if input::trim(text).eq_ignore_ascii_case("forever") {
+        return Ok(Retention::Forever);
+    }
+    match values::duration(text)? {
+        // Elsewhere 0 turns a limit off.
+        Duration::ZERO => Err("0 would delete every earlier point: write forever, or a duration like 30d".to_owned()),
+        duration => Ok(Retention::For(duration)),
+    }
+}
+
 pub fn run(args: &BackupArgs) -> anyhow::Result<()> {
     let (source, target) = (args.source.storage()?, location::parse(&args.to)?);
-    let (copied, target) = progress::run(async |progress| {
+    if args.follow {
+        return follow::run(&source, &target, args.retention, args.listen_metrics);
+    }
+    let (done, timeline, target) = progress::run(async |progress| {
         let timeline = location::open_timeline(&source, progress).await?;
         let target = location::open_writable(&target).await?;
-        let copied = netsy_backup::backup(&timeline, target.clone()).await?;
+        let done = netsy_backup::backup_with_retention(&timeline, target.clone(), args.retention).await?;
         progress::warn_of_damage(&timeline);
-        Ok((copied, target.describe()))
+        Ok((done, timeline, target.describe()))
     })?;
+    report(&done, &target)?;
+    let limit = args.stale_after.unwrap_or(freshness::STALE_AFTER);
+    if let Some(time) = done.complete_until.filter(|time| freshness::age(*time) > limit && !timeline.is_backup()) {
+        let behind = freshness::behind(&timeline, time);
+        ensure!(
+            args.allow_stale || !timeline.is_renewed(),
+            "{behind}. Check its nodes and their credentials, or pass --allow-stale"
+        );
+        logs::on_stderr(&format!("warning: {behind}"));
+    }
+    Ok(())
+}
+
+pub(super) fn report(done: &BackedUp, target: &str) -> anyhow::Result<()> {
+    warn(&done.copied);
+    let (objects, bytes, revision) =
+        (count(done.copied.objects, "object"), size(done.copied.bytes), done.copied.revision);
+    let mut lines = format!("Copied {objects} ({bytes}). The backup in {target} reaches revision {revision}.\n");
+    if done.end.time.0 > 0 {
+        lines += &format!("That revision is from {}.\n", utc(done.end.time));
+    }
+    lines += &freshness::sentence(done.complete_until);
+    lines += &match done.retention {
+        Retention::Forever => "It keeps every point: pass --retention to limit that.\n".to_owned(),
+        Retention::For(duration) => format!("It keeps points for {}.\n", values::show_duration(duration)),
+    };
+    lines.extend(done.expired_before.map(|first| format!("Deleted the points before {first}.\n")));
+    say(&lines)
+}
+
+fn warn(copied: &Copied) {
     if let Some(revision) = copied.gap_after {
         logs::on_stderr(&format!(
             "warning: the bucket no longer has the log after revision {revision}, so the backup continues from a \
@@ -43,6 +108,4 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<()> {
              and run `netsy verify` for the earlier points",
         );
     }
-    let (objects, bytes) = (count(copied.objects, "object"), size(copied.bytes));
-    say(&format!("Copied {objects} ({bytes}). The backup in {target} reaches revision {}.\n", copied.revision))
 }

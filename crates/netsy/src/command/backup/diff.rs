@@ -1,7 +1,7 @@
 //! `netsy diff`.
 
 use super::location::{self, BucketArgs};
-use super::{output, point, progress};
+use super::{freshness, output, point, progress};
 use crate::logs;
 use clap::Args;
 use netsy_api::mvccpb::KeyValue;
@@ -24,6 +24,9 @@ pub struct DiffArgs {
     /// Print JSON Lines, with whole keys and values in base64.
     #[arg(long)]
     json: bool,
+    /// For a time that the bucket cannot vouch for, use its last state.
+    #[arg(long)]
+    allow_stale: bool,
     #[command(flatten)]
     source: BucketArgs,
 }
@@ -31,11 +34,19 @@ pub struct DiffArgs {
 pub fn run(args: &DiffArgs) -> anyhow::Result<()> {
     let (prefix, storage) = (args.prefix.as_deref().unwrap_or_default().as_encoded_bytes(), args.source.storage()?);
     let (diff, values) = progress::run(async |progress| {
-        let timeline = location::open_timeline(&storage, progress).await?;
+        let mut timeline = location::open_timeline(&storage, progress).await?;
+        if args.allow_stale {
+            timeline.allow_stale();
+        }
         let diff = netsy_backup::diff(&timeline, args.first, args.second, prefix).await?;
         let before = Values::fetch(&timeline, diff.from, diff.changes.iter().flat_map(|change| &change.before)).await?;
         let after = Values::fetch(&timeline, diff.to, diff.changes.iter().flat_map(|change| &change.after)).await?;
         progress::warn_of_damage(&timeline);
+        for (point, reached) in [(args.first, diff.from), (args.second, diff.to)] {
+            if point == Point::Latest {
+                freshness::warn_if_behind(&timeline, reached);
+            }
+        }
         Ok((diff, [before, after]))
     })?;
     let mut out = io::BufWriter::new(io::stdout().lock());

@@ -1,7 +1,7 @@
 //! `netsy history`.
 
 use super::location::{self, BucketArgs};
-use super::{output, progress};
+use super::{freshness, output, progress};
 use crate::logs;
 use anyhow::ensure;
 use clap::Args;
@@ -35,6 +35,9 @@ pub fn run(args: &HistoryArgs) -> anyhow::Result<()> {
         };
         let ranges = netsy_backup::history(&timeline, key, print).await?;
         progress::warn_of_damage(&timeline);
+        if let Some(range) = ranges.last() {
+            freshness::warn_if_behind(&timeline, range.last);
+        }
         let ranges: Vec<_> = ranges.iter().map(ToString::to_string).collect();
         let (changes, key) = (output::count(changes, "change"), output::text(key));
         logs::on_stderr(&format!("{changes} of {key}; the history is complete from {}", ranges.join(", and from ")));

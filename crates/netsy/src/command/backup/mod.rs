@@ -2,6 +2,9 @@
 
 pub mod copy;
 pub mod diff;
+mod follow;
+mod follow_metrics;
+mod freshness;
 pub mod history;
 mod location;
 pub(super) mod output;
@@ -9,5 +12,8 @@ mod point;
 mod progress;
 pub mod restore;
 pub mod revert;
+mod revert_identity;
 mod revert_plan;
+mod revert_write;
+mod time;
 pub mod verify;

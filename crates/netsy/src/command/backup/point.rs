@@ -1,5 +1,6 @@
 //! Parses a point in a cluster's history.
 
+use super::time;
 use crate::config::values;
 use crate::input;
 use netsy_api::ids::{Revision, UnixMillis};
@@ -20,9 +21,10 @@ fn parse_at(text: &str, now: UnixMillis) -> Result<Point, String> {
     if let Ok(revision @ 1..) = text.parse() {
         return Ok(Point::Revision(Revision(revision)));
     }
-    let zoned = lower.strip_suffix("utc").map_or_else(|| text.to_owned(), |time| format!("{}Z", time.trim_end()));
-    zoned.parse::<jiff::Timestamp>().map(|time| Point::Time(UnixMillis(time.as_millisecond()))).map_err(|_| {
-        "write a revision from 1, a time with its zone like 2027-01-05T10:00Z, \"15m ago\", or latest".to_owned()
+    time::parse(text).map(|time| Point::Time(UnixMillis(time.as_millisecond()))).map_err(|problem| {
+        format!(
+            "{problem}: write a revision from 1, a time with its zone like 2027-01-05T10:00Z, \"15m ago\", or latest"
+        )
     })
 }
 

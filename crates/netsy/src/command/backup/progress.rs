@@ -12,6 +12,8 @@ const TERMINAL_INTERVAL: Duration = Duration::from_millis(250);
 /// Elsewhere each update is a line in somebody's log.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 const CLEAR_LINE: &str = "\r\x1b[K";
+/// A step without an end, for which nothing is shown.
+pub const FOLLOWING: &str = "following";
 
 /// Progress is shown only until `work` returns, so results are printed afterwards.
 pub fn run<T>(work: impl AsyncFnOnce(&Progress) -> anyhow::Result<T>) -> anyhow::Result<T> {
@@ -24,6 +26,9 @@ pub fn run<T>(work: impl AsyncFnOnce(&Progress) -> anyhow::Result<T>) -> anyhow:
             let interval = if is_terminal { TERMINAL_INTERVAL } else { LOG_INTERVAL };
             while finished.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
                 let (step, bytes) = progress.current();
+                if step == FOLLOWING {
+                    continue;
+                }
                 let step = if step.is_empty() { "opening" } else { step };
                 let done = if bytes == 0 { String::new() } else { format!("{}, ", size(bytes)) };
                 let line = format!("{step}: {done}{} s", started.elapsed().as_secs());

@@ -1,14 +1,14 @@
 //! `netsy restore`.
 
 use super::output::{count, size};
-use super::{location, point, progress};
+use super::{freshness, location, point, progress};
 use crate::command::node_client::{NodeArgs, say};
 use crate::logs;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use netsy_api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use netsy_backup::{
-    ClusterSettings, DataDirectory, EtcdFile, Point, Progress, RestoreOptions, Restored, Source, Target,
+    ClusterSettings, DataDirectory, EtcdFile, Point, Progress, RestoreOptions, Restored, Source, Target, Timeline, utc,
 };
 use netsy_localdb::LocalDb;
 use netsy_objects::StorageConfig;
@@ -41,6 +41,12 @@ pub struct RestoreArgs {
     /// Accept an etcd database file without a valid SHA-256, such as a copy of member/snap/db.
     #[arg(long)]
     skip_hash_check: bool,
+    /// Take what is there from a bucket or backup that lacks objects. Acknowledged writes are lost.
+    #[arg(long)]
+    allow_incomplete: bool,
+    /// For a time that the bucket cannot vouch for, use its last state.
+    #[arg(long)]
+    allow_stale: bool,
     #[command(flatten, next_help_heading = "For a running etcd")]
     etcd: NodeArgs,
 }
@@ -58,22 +64,36 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
         !args.skip_hash_check || matches!(origin, Origin::EtcdFile(_)),
         "--skip-hash-check applies only to an etcd database file: leave it out"
     );
+    for (flag, is_set) in [("--allow-incomplete", args.allow_incomplete), ("--allow-stale", args.allow_stale)] {
+        ensure!(
+            !is_set || matches!(origin, Origin::Bucket(_)),
+            "{flag} applies only to a bucket or backup: leave it out"
+        );
+    }
     let settings = ClusterSettings {
         cluster_id: config.cluster_id.clone(),
         quorum: config.quorum,
         copies_min: config.copies_min as u32,
     };
     let options = RestoreOptions { point: args.at, bump_revision: args.bump_revision };
-    let (restored, target) = progress::run(async |progress| {
+    let (restored, target, when) = progress::run(async |progress| {
         let bucket = location::open_writable(&config.storage).await?;
         let (name, target) = (bucket.describe(), Target::open(bucket, settings).await?);
         let source = open(origin, &args, progress).await?;
         source.check_point(args.at)?;
         let restored = target.restore(&source, options, progress).await?;
-        if let Source::Bucket(timeline) = &source {
-            progress::warn_of_damage(timeline);
+        let mut when = format!("That revision is from {}.\n", utc(restored.source.time));
+        match &source {
+            Source::Bucket(timeline) => {
+                warn_of_source(timeline, &args, &restored);
+                if args.at == Point::Latest {
+                    when += &freshness::sentence(timeline.complete_until(restored.source));
+                }
+            }
+            Source::Etcd(_) => when = "An etcd snapshot does not record its time.\n".to_owned(),
+            _ => {}
         }
-        Ok((restored, name))
+        Ok((restored, name, when))
     })?;
     warn(&restored, config.db_bytes_max);
     let (keys, leases) = (count(restored.keys, "key"), count(restored.leases, "lease"));
@@ -83,10 +103,19 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
         false => format!("The new revision is {revision} and the history is compacted, so watchers will relist"),
     };
     say(&format!(
-        "Restored {keys} and {leases}, as of revision {}, into {target}.\n{outcome}.\n\
+        "Restored {keys} and {leases}, as of revision {}, into {target}.\n{when}{outcome}.\n\
          Start the nodes of cluster {} with empty data directories.\n",
         source.revision, config.cluster_id
     ))
+}
+
+fn warn_of_source(timeline: &Timeline, args: &RestoreArgs, restored: &Restored) {
+    progress::warn_of_damage(timeline);
+    if let Some(shortfall) = timeline.shortfall() {
+        logs::on_stderr(&format!("warning: {} is incomplete: {shortfall}", timeline.name()));
+    } else if args.at == Point::Latest {
+        freshness::warn_if_behind(timeline, restored.source);
+    }
 }
 
 fn warn(restored: &Restored, db_bytes_max: u64) {
@@ -147,14 +176,32 @@ fn is_cluster_file(path: &Path) -> std::io::Result<bool> {
 
 async fn open(origin: Origin, args: &RestoreArgs, progress: &Progress) -> anyhow::Result<Source> {
     let file = match origin {
-        Origin::Bucket(storage) => {
-            return Ok(Source::in_bucket(netsy_objects::open_read_only(&storage).await?, progress).await?);
-        }
+        Origin::Bucket(storage) => return open_bucket(&storage, args, progress).await,
         Origin::DataDirectory(path) => return Ok(Source::DataDirectory(DataDirectory::open(&path)?)),
         Origin::EtcdFile(file) => file,
         Origin::RunningEtcd(etcd) => download(&etcd, progress).await?,
     };
     Ok(Source::Etcd(EtcdFile::open(file, &args.from, args.skip_hash_check, progress)?))
+}
+
+async fn open_bucket(storage: &StorageConfig, args: &RestoreArgs, progress: &Progress) -> anyhow::Result<Source> {
+    let bucket = netsy_objects::open_read_only(storage).await?;
+    let mut source = match args.allow_incomplete {
+        true => Source::in_incomplete_bucket(bucket, progress).await?,
+        false => Source::in_bucket(bucket, progress).await?,
+    };
+    if let Source::Bucket(timeline) = &mut source {
+        ensure!(
+            timeline.knows_its_end() || args.allow_incomplete || args.at != Point::Latest,
+            "{} has no readable cluster.json, so it may be a partial copy: finish copying it, or take what is there with \
+             --allow-incomplete",
+            timeline.name()
+        );
+        if args.allow_stale {
+            timeline.allow_stale();
+        }
+    }
+    Ok(source)
 }
 
 /// Saves etcd's snapshot in an unnamed file, because a bbolt file cannot be read front to back.

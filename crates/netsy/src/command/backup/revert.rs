@@ -2,22 +2,15 @@
 
 use super::location::{self, BucketArgs};
 use super::output::{count, text};
-use super::revert_plan::{Plan, Step};
-use super::{point, progress};
+use super::revert_plan::Plan;
+use super::{point, progress, revert_identity, revert_write};
 use crate::command::node_client::{NodeArgs, say};
-use crate::command::node_connection::Connected;
 use crate::logs;
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use clap::Args;
-use futures::{StreamExt, TryStreamExt, stream};
-use netsy_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use netsy_api::etcdserverpb::request_op::Request;
-use netsy_api::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, TxnResponse};
-use netsy_backup::{Moment, Point, Progress, Values};
+use netsy_backup::{Moment, Point, Values};
 use std::ffi::OsString;
 use std::io::Write;
-
-const WRITES_PARALLEL: usize = 32;
 
 #[derive(Args)]
 pub struct RevertArgs {
@@ -33,6 +26,9 @@ pub struct RevertArgs {
     /// Only print the plan.
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
+    /// Accept the bucket or backup of another cluster, such as the one that this cluster was restored from.
+    #[arg(long)]
+    allow_other_cluster: bool,
     #[command(flatten)]
     source: BucketArgs,
     #[command(flatten)]
@@ -42,16 +38,15 @@ pub struct RevertArgs {
 pub fn run(args: &RevertArgs) -> anyhow::Result<()> {
     let (prefix, storage) = (args.prefix.as_encoded_bytes(), args.source.storage()?);
     let (plan, values, at) = progress::run(async |progress| {
-        let timeline = location::open_timeline(&storage, progress).await?;
+        let mut timeline = location::open_timeline(&storage, progress).await?;
+        // The cluster's revision tells below whether the bucket is behind.
+        timeline.allow_stale();
         let earlier = timeline.state(args.to, prefix).await?;
-        let at = earlier.at;
-        let plan = Plan::make(&args.node.connect().await?, prefix, earlier, progress).await?;
-        ensure!(
-            plan.cluster.cluster_id == netsy_node::Identity::etcd_cluster_id(timeline.cluster_id()),
-            "{} holds cluster {}, and the endpoint belongs to another: correct --endpoints or the bucket",
-            timeline.name(),
-            timeline.cluster_id()
-        );
+        let (at, node) = (earlier.at, args.node.connect().await?.accepting_largest_values());
+        if !args.allow_other_cluster {
+            revert_identity::check_identity(&timeline, &node).await?;
+        }
+        let plan = Plan::make(&node, prefix, earlier, progress).await?;
         // Otherwise writes from before the point that the bucket lacks would be undone.
         let is_end = timeline.ranges().await?.last().is_some_and(|range| range.last.revision == at.revision);
         ensure!(
@@ -61,6 +56,9 @@ pub fn run(args: &RevertArgs) -> anyhow::Result<()> {
             timeline.name(),
             plan.cluster.revision
         );
+        if !args.allow_other_cluster {
+            revert_identity::check_history(&timeline, &node, &plan, at)?;
+        }
         let values = Values::fetch(&timeline, at, plan.steps.iter().flat_map(|step| &step.wanted)).await?;
         progress::warn_of_damage(&timeline);
         Ok((plan, values, at))
@@ -71,15 +69,15 @@ pub fn run(args: &RevertArgs) -> anyhow::Result<()> {
     }
     ensure!(args.yes || confirmed()?, "nothing was changed; confirm with y, or pass --yes");
     // A new connection, because the question may have outlasted the token.
-    let changed = progress::run(async |progress| apply(&args.node.connect().await?, &plan, &values, progress).await)
-        .context("some keys may be reverted already; run the command again for the rest")?;
-    say(&format!("Reverted {}.\n", count(plan.steps.len() - changed.len(), "key")))?;
-    for step in &changed {
-        logs::on_stderr(&format!("not reverted: {}", text(&step.key)));
+    let left = progress::run(async |progress| {
+        revert_write::apply(&args.node.connect().await?, &plan.steps, &values, progress).await
+    })
+    .context("some keys may be reverted already; run the command again for the rest")?;
+    say(&format!("Reverted {}.\n", count(plan.steps.len() - left.len(), "key")))?;
+    for (step, reason) in &left {
+        logs::on_stderr(&format!("not reverted: {}: {reason}", text(&step.key)));
     }
-    if !changed.is_empty() {
-        bail!("{} changed after the plan was made: run the command again for a new plan", count(changed.len(), "key"));
-    }
+    ensure!(left.is_empty(), "{} not reverted: run the command again for a new plan", count(left.len(), "key"));
     Ok(())
 }
 
@@ -104,45 +102,4 @@ fn confirmed() -> anyhow::Result<bool> {
     let mut line = String::new();
     std::io::stdin().read_line(&mut line).context("reading the confirmation")?;
     Ok(matches!(line.trim().to_ascii_lowercase().as_str(), "y" | "yes"))
-}
-
-/// Returns the steps whose key has changed since the plan. Each key gets its own revision, as Kubernetes expects.
-async fn apply<'a>(
-    node: &Connected,
-    plan: &'a Plan,
-    values: &Values,
-    progress: &Progress,
-) -> anyhow::Result<Vec<&'a Step>> {
-    progress.begin("writing");
-    let write = async |step: &'a Step| {
-        let request = transaction(step, values)?;
-        progress.add(prost::Message::encoded_len(&request));
-        let response = node.ask::<TxnResponse>("/etcdserverpb.KV/Txn", &request).await;
-        Ok((!response.with_context(|| format!("key {}", text(&step.key)))?.succeeded).then_some(step))
-    };
-    stream::iter(&plan.steps)
-        .map(write)
-        .buffered(WRITES_PARALLEL)
-        .try_filter_map(async |step| Ok(step))
-        .try_collect()
-        .await
-}
-
-fn transaction(step: &Step, values: &Values) -> anyhow::Result<TxnRequest> {
-    let key = bytes::Bytes::copy_from_slice(&step.key);
-    let unchanged = Compare {
-        key: key.clone(),
-        target: CompareTarget::Mod.into(),
-        result: CompareResult::Equal.into(),
-        target_union: Some(TargetUnion::ModRevision(step.mod_revision)),
-        ..Compare::default()
-    };
-    let request = match &step.wanted {
-        None => Request::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() }),
-        Some(wanted) => {
-            let (value, lease) = (values.get(wanted)?.into(), wanted.lease.0);
-            Request::RequestPut(PutRequest { key, value, lease, ..Default::default() })
-        }
-    };
-    Ok(TxnRequest { compare: vec![unchanged], success: vec![RequestOp { request: Some(request) }], failure: vec![] })
 }

@@ -26,16 +26,24 @@ pub struct Plan {
     pub skipped: Vec<Step>,
     /// The running cluster's id and revision.
     pub cluster: ResponseHeader,
+    /// A key that the cluster last wrote before the earlier state, which has it differently. They share no history then.
+    pub contradiction: Option<Box<[u8]>>,
 }
 
 impl Plan {
     pub async fn make(node: &Connected, prefix: &[u8], earlier: State, progress: &Progress) -> anyhow::Result<Self> {
         progress.begin("reading the cluster");
-        let (mut earlier, mut steps) = (earlier.keys, vec![]);
+        let (revision, mut earlier, mut steps, mut contradiction) = (earlier.at.revision.0, earlier.keys, vec![], None);
         let compare = |kv: KeyValue| {
             progress.add(kv.key.len() + kv.value.len());
             let wanted = earlier.remove(&kv.key[..]);
-            if !wanted.is_some_and(|wanted| wanted.has_value(&kv.value) && wanted.lease.0 == kv.lease) {
+            let has_value = wanted.is_some_and(|wanted| wanted.has_value(&kv.value));
+            if kv.mod_revision <= revision
+                && !(has_value && wanted.is_some_and(|v| v.mod_revision.0 == kv.mod_revision))
+            {
+                contradiction.get_or_insert_with(|| kv.key[..].into());
+            }
+            if !wanted.is_some_and(|wanted| has_value && wanted.lease.0 == kv.lease) {
                 steps.push(Step { key: kv.key[..].into(), mod_revision: kv.mod_revision, wanted });
             }
         };
@@ -50,7 +58,7 @@ impl Plan {
             ended.extend((lease.ttl < 0).then_some(id));
         }
         let (skipped, steps) = steps.into_iter().partition(|step| ended.contains(&lease_of(step)));
-        Ok(Self { steps, skipped, cluster })
+        Ok(Self { steps, skipped, cluster, contradiction })
     }
 }
 

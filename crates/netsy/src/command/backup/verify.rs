@@ -1,7 +1,7 @@
 //! `netsy verify`.
 
 use super::output::count;
-use super::{location, progress};
+use super::{freshness, location, progress};
 use crate::command::node_client::say;
 use crate::logs;
 use anyhow::bail;
@@ -22,6 +22,9 @@ pub fn run(args: &VerifyArgs) -> anyhow::Result<()> {
     let (name, cluster) = (timeline.name(), timeline.cluster_id());
     for range in &verified.ranges {
         say(&format!("Restorable: {range}\n"))?;
+    }
+    if let (Some(range), Some(_)) = (verified.ranges.last(), verified.keys) {
+        say(&freshness::sentence(timeline.complete_until(range.last)))?;
     }
     for damage in &verified.damage {
         logs::on_stderr(&format!("damaged: {damage}"));

@@ -3,10 +3,6 @@
 use super::*;
 use netsy_e2e::random::Random;
 
-fn backup(source: &Nodes, to: &Path) -> Result<String, String> {
-    run(&["backup", "--bucket", &text(source.store()), "--to", &text(to)])
-}
-
 fn bytes_in(directory: &Path) -> u64 {
     files(directory).iter().map(|file| file.metadata().unwrap().len()).sum()
 }

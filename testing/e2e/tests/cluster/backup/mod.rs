@@ -2,7 +2,12 @@
 
 mod backups;
 mod copies;
+mod identity;
+mod incomplete;
+mod retention;
+mod revert;
 mod sources;
+mod stale;
 mod time_travel;
 
 use netsy_api::etcdserverpb::{RangeRequest, WatchCreateRequest};
@@ -40,6 +45,24 @@ fn run(args: &[&str]) -> Result<String, String> {
     let output = netsy(args).output().unwrap();
     let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     if output.status.success() { Ok(printed) } else { Err(printed) }
+}
+
+fn backup(source: &Nodes, to: &Path) -> Result<String, String> {
+    backup_with(source, to, &[])
+}
+
+fn backup_with(source: &Nodes, to: &Path, flags: &[&str]) -> Result<String, String> {
+    run(&[&["backup", "--bucket", &text(source.store()), "--to", &text(to)], flags].concat())
+}
+
+/// Reverts every key of `cluster` without asking.
+fn revert(cluster: &Nodes, from: impl AsRef<Path>, to: &str, flags: &[&str]) -> Result<String, String> {
+    let (from, endpoints) = (text(from), cluster.endpoints());
+    run(&[&["revert", "--prefix=", "--yes", "--to", to, "--bucket", &from, "--endpoints", &endpoints], flags].concat())
+}
+
+fn read_json(path: impl AsRef<Path>) -> serde_json::Value {
+    serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap()
 }
 
 fn cluster_file(nodes: &Nodes) -> String {

@@ -1,0 +1,111 @@
+//! `netsy backup --follow`.
+
+use super::follow_metrics::{self, Status};
+use super::{copy, location, progress};
+use crate::logs;
+use anyhow::Context;
+use netsy_backup::{Followed, Progress, Retention, now, utc};
+use netsy_objects::probe::ProbeFailed;
+use netsy_objects::{Bucket, StorageConfig, StoreError};
+use std::cell::Cell;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
+
+const OPEN_RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// A lasting failure is reported again after this long.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
+
+pub fn run(
+    source: &StorageConfig,
+    target: &StorageConfig,
+    retention: Option<Retention>,
+    listen_metrics: Option<SocketAddr>,
+) -> anyhow::Result<()> {
+    progress::run(async |progress| {
+        let mut terminate = signal(SignalKind::terminate()).context("listening for SIGTERM")?;
+        let mut interrupt = signal(SignalKind::interrupt()).context("listening for SIGINT")?;
+        let reporter = Reporter { status: watch::Sender::new(Status::new()), failure_shown: Cell::new(None), progress };
+        if let Some(address) = listen_metrics {
+            let listener = TcpListener::bind(address).await.with_context(|| format!("--listen-metrics {address}"))?;
+            note(&format!("serving metrics at http://{}/metrics", listener.local_addr()?));
+            tokio::spawn(follow_metrics::serve(listener, reporter.status.subscribe()));
+        }
+        let follow = async {
+            let source = reporter.open(async || Ok(netsy_objects::open_read_only(source).await?)).await?;
+            let target = reporter.open(async || location::open_writable(target).await).await?;
+            let name = target.describe();
+            let report = |event| reporter.report(event, &name);
+            anyhow::Ok(netsy_backup::follow(source, target, retention, progress, &report).await?)
+        };
+        tokio::select! {
+            failed = follow => return failed.map(|never| match never {}),
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+        note("stopped");
+        Ok(())
+    })
+}
+
+fn note(text: &str) {
+    progress::clear();
+    logs::on_stderr(&format!("{} {text}", utc(now())));
+}
+
+struct Reporter<'a> {
+    status: watch::Sender<Status>,
+    /// When a failure was last printed, unless a pass has succeeded since.
+    failure_shown: Cell<Option<Instant>>,
+    progress: &'a Progress,
+}
+
+impl Reporter<'_> {
+    /// Waits out an outage, but not a wrong setting.
+    async fn open(&self, open: impl AsyncFn() -> anyhow::Result<Arc<dyn Bucket>>) -> anyhow::Result<Arc<dyn Bucket>> {
+        loop {
+            match open().await {
+                Err(error) if is_outage(&error) => self.failed(&error),
+                opened => return opened,
+            }
+            tokio::time::sleep(OPEN_RETRY_PAUSE).await;
+        }
+    }
+
+    fn report(&self, event: Followed, target: &str) {
+        match event {
+            Followed::CaughtUp(done) => {
+                self.progress.begin(progress::FOLLOWING);
+                progress::clear();
+                // A full disk or closed pipe on standard output must not end the backup.
+                let _ = copy::report(&done, target);
+            }
+            Followed::Synced { as_of, revision, complete_until } => {
+                self.status.send_modify(|status| *status = Status { as_of, revision, complete_until, ..*status });
+                if self.failure_shown.take().is_some() {
+                    note(&format!("the backup is up to date, at revision {revision}"));
+                }
+            }
+            Followed::Expired(first) => note(&format!("deleted the points before {first}")),
+            Followed::Failed(error) => self.failed(&error),
+            _ => {}
+        }
+    }
+
+    fn failed(&self, error: &dyn std::fmt::Display) {
+        self.progress.begin(progress::FOLLOWING);
+        self.status.send_modify(|status| status.failures += 1);
+        if self.failure_shown.get().is_none_or(|shown| shown.elapsed() >= REPEAT_INTERVAL) {
+            self.failure_shown.set(Some(Instant::now()));
+            note(&format!("warning: {error}; retrying"));
+        }
+    }
+}
+
+fn is_outage(error: &anyhow::Error) -> bool {
+    error.downcast_ref().is_some_and(StoreError::is_retryable)
+        || error.downcast_ref::<ProbeFailed>().is_some_and(|failed| failed.unavailable)
+}

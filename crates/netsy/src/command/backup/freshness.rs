@@ -1,0 +1,45 @@
+//! Tells how recent a bucket's latest state is.
+
+use crate::config::values::show_duration;
+use crate::logs;
+use netsy_api::ids::UnixMillis;
+use netsy_backup::{Moment, Timeline, now, utc};
+use std::time::Duration;
+
+/// An idle cluster confirms every five minutes that its bucket is complete.
+pub const STALE_AFTER: Duration = Duration::from_secs(15 * 60);
+
+pub fn age(time: UnixMillis) -> Duration {
+    Duration::from_millis(now().0.saturating_sub(time.0).max(0).unsigned_abs())
+}
+
+/// The time and, in whole units, how long ago it was.
+pub fn dated(time: UnixMillis) -> String {
+    let seconds = age(time).as_secs();
+    let unit = [3600, 60].into_iter().find(|unit| seconds >= 2 * unit).unwrap_or(1);
+    format!("{} ({} ago)", utc(time), show_duration(Duration::from_secs(seconds / unit * unit)))
+}
+
+pub fn sentence(complete_until: Option<UnixMillis>) -> String {
+    match complete_until {
+        Some(time) => format!("It has every write acknowledged until {}.\n", dated(time)),
+        None => "It is not known until when it has every acknowledged write.\n".to_owned(),
+    }
+}
+
+/// `end` is the latest state. A backup is expected to be old.
+pub fn warn_if_behind(timeline: &Timeline, end: Moment) {
+    let complete_until = timeline.complete_until(end).filter(|time| age(*time) > STALE_AFTER && !timeline.is_backup());
+    if let Some(time) = complete_until {
+        logs::on_stderr(&format!("warning: {}", behind(timeline, time)));
+    }
+}
+
+pub fn behind(timeline: &Timeline, complete_until: UnixMillis) -> String {
+    let idle = if timeline.is_renewed() { "" } else { "is idle, " };
+    format!(
+        "{} may lack writes acknowledged after {}: its cluster {idle}has crashed or cannot upload",
+        timeline.name(),
+        dated(complete_until)
+    )
+}

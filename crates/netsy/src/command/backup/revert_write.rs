@@ -1,0 +1,130 @@
+//! Applies the steps of a revert. Each key gets its own revision, as Kubernetes expects.
+
+use super::output::text;
+use super::revert_plan::Step;
+use crate::command::node_connection::{CallError, Connected};
+use anyhow::Context;
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use netsy_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use netsy_api::etcdserverpb::request_op::Request;
+use netsy_api::etcdserverpb::{
+    Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
+    TxnRequest, TxnResponse,
+};
+use netsy_backup::{Progress, Values};
+use tokio::sync::Semaphore;
+
+const WRITES_PARALLEL: usize = 32;
+/// Well below what a node buffers for one connection. A larger write goes alone.
+const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
+const CHANGED: &str = "it changed after the plan was made";
+
+/// Returns the steps that were not applied as planned, each with the reason. Fails only if the cluster does.
+pub async fn apply<'a>(
+    node: &Connected,
+    steps: &'a [Step],
+    values: &Values,
+    progress: &Progress,
+) -> anyhow::Result<Vec<(&'a Step, String)>> {
+    progress.begin("writing");
+    let in_flight = Semaphore::new(IN_FLIGHT_BYTES_MAX);
+    let apply_step = async |step: &'a Step| {
+        let bytes = 2 * step.key.len() + step.wanted.map_or(0, |wanted| values.size(&wanted));
+        let _permit = in_flight.acquire_many(bytes.min(IN_FLIGHT_BYTES_MAX) as u32).await?;
+        let problem = match write(node, step, values).await {
+            Err(error) if error.downcast_ref().is_some_and(CallError::is_about_request) => {
+                Some(error.root_cause().to_string())
+            }
+            written => written.with_context(|| format!("key {}", text(&step.key)))?,
+        };
+        progress.add(bytes);
+        anyhow::Ok(problem.map(|problem| (step, problem)))
+    };
+    let applied = stream::iter(steps).map(apply_step).buffered(WRITES_PARALLEL);
+    applied.try_filter_map(async |problem| Ok(problem)).try_collect().await
+}
+
+/// Returns why the key was left.
+async fn write(node: &Connected, step: &Step, values: &Values) -> anyhow::Result<Option<String>> {
+    let key = Bytes::copy_from_slice(&step.key);
+    let put = match &step.wanted {
+        Some(wanted) => {
+            let (value, lease) = (values.get(wanted)?.into(), wanted.lease.0);
+            Some(PutRequest { key: key.clone(), value, lease, ..Default::default() })
+        }
+        None => None,
+    };
+    match node.ask::<TxnResponse>("/etcdserverpb.KV/Txn", &guarded(key.clone(), step.mod_revision, put.clone())).await {
+        Err(error) if is_too_large(&error) => write_unguarded(node, key, step.mod_revision, put).await,
+        response => Ok((!response?.succeeded).then(|| CHANGED.to_owned())),
+    }
+}
+
+fn guarded(key: Bytes, mod_revision: i64, put: Option<PutRequest>) -> TxnRequest {
+    let unchanged = Compare {
+        key: key.clone(),
+        target: CompareTarget::Mod.into(),
+        result: CompareResult::Equal.into(),
+        target_union: Some(TargetUnion::ModRevision(mod_revision)),
+        ..Compare::default()
+    };
+    let request = match put {
+        None => Request::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() }),
+        Some(put) => Request::RequestPut(put),
+    };
+    TxnRequest { compare: vec![unchanged], success: vec![RequestOp { request: Some(request) }], failure: vec![] }
+}
+
+fn is_too_large(error: &anyhow::Error) -> bool {
+    error.downcast_ref().is_some_and(CallError::is_request_too_large)
+}
+
+/// A value near the request limit leaves no space for a guard. The key is read before the write instead, and again as of
+/// just before it, so that a write in between is at least reported.
+async fn write_unguarded(
+    node: &Connected,
+    key: Bytes,
+    planned: i64,
+    put: Option<PutRequest>,
+) -> anyhow::Result<Option<String>> {
+    if mod_revision(node, &key, 0).await? != planned {
+        return Ok(Some(CHANGED.to_owned()));
+    }
+    let revision = match put {
+        Some(put) => put_largest(node, put).await?,
+        None => {
+            let request = DeleteRangeRequest { key: key.clone(), ..Default::default() };
+            let response: DeleteRangeResponse = node.ask("/etcdserverpb.KV/DeleteRange", &request).await?;
+            if response.deleted == 0 {
+                return Ok(Some(CHANGED.to_owned()));
+            }
+            response.header.unwrap_or_default().revision
+        }
+    };
+    let replaced = mod_revision(node, &key, revision - 1).await?;
+    Ok((replaced != planned).then(|| format!("revision {revision} overwrote a concurrent write: see `netsy history`")))
+}
+
+/// Returns the revision that wrote the value. A client can attach a lease later to a value that leaves no space for one.
+async fn put_largest(node: &Connected, put: PutRequest) -> anyhow::Result<i64> {
+    let send = async |request: &PutRequest| {
+        let response: PutResponse = node.ask("/etcdserverpb.KV/Put", request).await?;
+        anyhow::Ok(response.header.unwrap_or_default().revision)
+    };
+    match send(&put).await {
+        Err(error) if put.lease != 0 && is_too_large(&error) => {
+            let revision = send(&PutRequest { lease: 0, ..put.clone() }).await?;
+            send(&PutRequest { value: Bytes::new(), ignore_value: true, ..put }).await?;
+            Ok(revision)
+        }
+        sent => sent,
+    }
+}
+
+/// 0 if the key does not exist. Revision 0 is the current one.
+async fn mod_revision(node: &Connected, key: &Bytes, revision: i64) -> anyhow::Result<i64> {
+    let request = RangeRequest { key: key.clone(), revision, keys_only: true, ..Default::default() };
+    let response: RangeResponse = node.ask("/etcdserverpb.KV/Range", &request).await?;
+    Ok(response.kvs.first().map_or(0, |kv| kv.mod_revision))
+}

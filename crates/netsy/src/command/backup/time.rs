@@ -1,0 +1,182 @@
+//! Parses a time as RFC 3339, `date`, `date -R`, systemd and Go print it.
+//!
+//! These differ in the order of their words, so each word is recognized by its shape.
+
+use jiff::Timestamp;
+use jiff::civil::{Date, Time};
+use jiff::tz::Offset;
+
+const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
+const WEEKDAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
+/// Hours east of UTC. CST and IST are left out, because each names several zones in wide use.
+const ZONES: [(i32, &[&str]); 17] = [
+    (-10, &["hst"]),
+    (-9, &["akst"]),
+    (-8, &["pst", "akdt"]),
+    (-7, &["pdt", "mst"]),
+    (-6, &["mdt"]),
+    (-5, &["est", "cdt"]),
+    (-4, &["edt"]),
+    (0, &["utc", "gmt", "z", "wet"]),
+    (1, &["cet", "bst", "west"]),
+    (2, &["cest", "eet", "sast"]),
+    (3, &["eest", "msk"]),
+    (8, &["hkt", "awst"]),
+    (9, &["jst", "kst"]),
+    (10, &["aest"]),
+    (11, &["aedt"]),
+    (12, &["nzst"]),
+    (13, &["nzdt"]),
+];
+
+/// A time without a zone is refused, because the reader's zone may not be the writer's.
+pub fn parse(text: &str) -> Result<Timestamp, String> {
+    if let Ok(time) = text.parse() {
+        return Ok(time);
+    }
+    if let Some(seconds) = text.strip_prefix('@') {
+        let millis = seconds.parse::<f64>().ok().filter(|seconds| seconds.is_finite()).map(|seconds| seconds * 1000.0);
+        let time = millis.and_then(|millis| Timestamp::from_millisecond(millis.round() as i64).ok());
+        return time.ok_or_else(|| format!("{seconds:?} is not a number of seconds since 1970"));
+    }
+    let mut words = Words::default();
+    for word in text.to_ascii_lowercase().split_whitespace().map(|word| word.trim_end_matches(',')) {
+        words
+            .take(word)
+            .ok_or_else(|| format!("{word:?} is not understood here (write a zone as an offset like +08:00)"))?;
+    }
+    words.timestamp()
+}
+
+#[derive(Default)]
+struct Words {
+    date: Option<Date>,
+    year: Option<i16>,
+    month: Option<i8>,
+    day: Option<i8>,
+    weekday: Option<i8>,
+    time: Option<Time>,
+    is_afternoon: Option<bool>,
+    offset: Option<i32>,
+    zone: Option<i32>,
+}
+
+/// `None` if the field was set before.
+fn set<T>(field: &mut Option<T>, value: T) -> Option<()> {
+    field.replace(value).is_none().then_some(())
+}
+
+impl Words {
+    fn take(&mut self, word: &str) -> Option<()> {
+        let number_in = |names: &[&str]| names.iter().position(|name| *name == word).map(|at| at as i8 + 1);
+        if let Some(month) = number_in(&MONTHS) {
+            return set(&mut self.month, month);
+        }
+        if let Some(weekday) = number_in(&WEEKDAYS) {
+            return set(&mut self.weekday, weekday);
+        }
+        if let Some((hours, _)) = ZONES.iter().find(|(_, names)| names.contains(&word)) {
+            return set(&mut self.zone, hours * 3600);
+        }
+        match word.as_bytes() {
+            b"am" | b"pm" => set(&mut self.is_afternoon, word == "pm"),
+            // Go prints the zone's name after the offset, which decides.
+            letters if self.offset.is_some() && letters.iter().all(u8::is_ascii_alphabetic) => set(&mut self.zone, 0),
+            [b'+' | b'-', ..] => set(&mut self.offset, offset_seconds(word)?),
+            [_, _, _, _] if !word.contains(':') => set(&mut self.year, word.parse().ok()?),
+            [_] | [_, _] => set(&mut self.day, word.parse().ok()?),
+            [_, _, _, _, b'-' | b'/', ..] => {
+                let (date, time) = word.split_once('t').map_or((word, None), |(date, time)| (date, Some(time)));
+                set(&mut self.date, date.replace('/', "-").parse().ok()?)?;
+                time.map_or(Some(()), |time| self.take(time))
+            }
+            _ => {
+                let (time, zone) = word.split_at(word.find(['+', '-', 'z']).unwrap_or(word.len()));
+                let padding = if time.find(':')? == 1 { "0" } else { "" };
+                set(&mut self.time, format!("{padding}{time}").parse().ok()?)?;
+                if zone.is_empty() { Some(()) } else { self.take(zone) }
+            }
+        }
+    }
+
+    fn timestamp(self) -> Result<Timestamp, String> {
+        let date = match (self.date, self.year, self.month, self.day) {
+            (Some(date), None, None, None) => date,
+            (None, Some(year), Some(month), Some(day)) => Date::new(year, month, day).map_err(|e| e.to_string())?,
+            _ => return Err("it needs one year, month and day".to_owned()),
+        };
+        if self.weekday.is_some_and(|weekday| weekday != date.weekday().to_monday_one_offset()) {
+            return Err(format!("{date} is a {:?}", date.weekday()));
+        }
+        let mut time = self.time.ok_or("it has no time of day")?;
+        if let Some(is_afternoon) = self.is_afternoon {
+            if !(1..=12).contains(&time.hour()) {
+                return Err("AM and PM need an hour from 1 to 12".to_owned());
+            }
+            let hour = time.hour() % 12 + if is_afternoon { 12 } else { 0 };
+            time = time.with().hour(hour).build().map_err(|e| e.to_string())?;
+        }
+        let offset = Offset::from_seconds(self.offset.or(self.zone).ok_or("it has no zone")?);
+        offset.and_then(|offset| offset.to_timestamp(date.to_datetime(time))).map_err(|e| e.to_string())
+    }
+}
+
+/// `+08`, `+0800` or `+08:00`.
+fn offset_seconds(word: &str) -> Option<i32> {
+    let digits = word[1..].replacen(':', "", 1);
+    let number: i32 = digits.parse().ok().filter(|_| digits.bytes().all(|byte| byte.is_ascii_digit()))?;
+    let minutes = match digits.len() {
+        2 => number * 60,
+        4 if number % 100 < 60 => number / 100 * 60 + number % 100,
+        _ => return None,
+    };
+    Some(if word.starts_with('-') { -60 * minutes } else { 60 * minutes })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_read_as_programs_print_them() {
+        let expected: Timestamp = "2027-01-05T14:00:00Z".parse().unwrap();
+        for text in [
+            "Tue Jan  5 14:00:00 UTC 2027",
+            "Tue Jan  5 02:00:00 PM UTC 2027",
+            "Tue 05 Jan 2027 09:00:00 AM EST",
+            "Tue Jan  5 15:00:00 CET 2027",
+            "Tue Jan  5 22:00:00 +08 2027",
+            "Tue, 05 Jan 2027 19:30:00 +0530",
+            "Tue, 05 Jan 2027 14:00:00 GMT",
+            "Tue 2027-01-05 06:00:00 PST",
+            "2027-01-05 14:00:00+00:00",
+            "2027-01-05T15:00:00,000000000+01:00",
+            "2027-01-05t14:00:00z",
+            "2027-01-05T15:00:00.000+0100",
+            "2027-01-05T14:00:00.000000Z",
+            "2027-01-05T14:00 UTC",
+            "2027-01-05 22:00:00.000 +0800 CST",
+            "2027/01/05 9:00:00 -05:00",
+            "@1799157600",
+        ] {
+            assert_eq!(parse(text), Ok(expected), "{text}");
+        }
+        assert_eq!(parse("Jan 5 2027 12:30 AM UTC"), parse("2027-01-05T00:30Z"));
+    }
+
+    #[test]
+    fn a_time_that_could_mean_several_is_refused() {
+        for (text, problem) in [
+            ("Tue Jan  5 14:00:00 2027", "no zone"),
+            ("Tue Jan  5 14:00:00 CST 2027", "\"cst\""),
+            ("Jan  5 14:00:00 UTC", "year"),
+            ("Wed Jan  5 14:00:00 UTC 2027", "is a Tuesday"),
+            ("2027-01-05 14:00 PM UTC", "AM and PM"),
+            ("2027-01-05 14:00 15:00 UTC", "\"15:00\""),
+            ("@nan", "seconds"),
+            ("é:é", "not understood"),
+        ] {
+            assert!(parse(text).unwrap_err().contains(problem), "{text}: {:?}", parse(text));
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! What bounds a backup.
+
+use super::*;
+use netsy_e2e::eventually;
+
+#[tokio::test]
+async fn a_retention_deletes_old_points_and_is_remembered() {
+    let (source, client) = started(1, FREQUENT_SNAPSHOTS).await;
+    let to = source.folder().join("backup");
+    let first = client.put("key", "first").await;
+    assert!(backup(&source, &to).unwrap().contains("It keeps every point"));
+    assert!(backup_with(&source, &to, &["--retention", "0"]).unwrap_err().contains("write forever"));
+    let take_snapshot = async || {
+        let newest = manifests(&source.store()).pop();
+        write_until(&client, || manifests(&source.store()).pop() != newest).await;
+    };
+    take_snapshot().await;
+    assert!(!backup_with(&source, &to, &["--retention", "1h"]).unwrap().contains("Deleted"));
+    assert!(run(&["verify", &text(&to)]).unwrap().contains("Restorable: revision 1 ("));
+
+    for flags in [&["--retention", "1s"][..], &[]] {
+        take_snapshot().await;
+        let kept = client.put("key", "kept").await;
+        tokio::time::sleep(Duration::from_millis(1100)).await;
+        let before = files(&to);
+        let said = backup_with(&source, &to, flags).unwrap();
+        assert!(said.contains("It keeps points for 1s.") && said.contains("Deleted the points before"), "{said}");
+        assert_eq!(manifests(&to).len(), 1);
+        assert!(before.iter().any(|file| !file.exists()));
+        assert!(run(&["verify", &text(&to)]).unwrap().contains("is intact"));
+        run(&["diff", &kept.to_string(), "latest", "--bucket", &text(&to)]).unwrap();
+    }
+    let refused = restore_into(&Nodes::new(1, ""), &to, &["--at", &first.to_string()]).unwrap_err();
+    assert!(refused.contains("is not available"), "{refused}");
+    assert!(keys_at(&restored(&to, &[]).await.1, 0).await == keys_at(&client, 0).await);
+}
+
+#[tokio::test]
+async fn a_damaged_snapshot_keeps_the_points_before_it() {
+    let (source, client) = started(1, FREQUENT_SNAPSHOTS).await;
+    let to = source.folder().join("backup");
+    write_until(&client, || !manifests(&source.store()).is_empty()).await;
+    backup_with(&source, &to, &["--retention", "1h"]).unwrap();
+    let parts: Vec<_> =
+        files(&to.join("snapshots")).into_iter().filter(|file| !file.ends_with("manifest.json")).collect();
+    flip_a_bit(&parts[0]);
+    let log = files(&to.join("log"));
+    tokio::time::sleep(Duration::from_millis(20)).await;
+    assert!(backup_with(&source, &to, &["--retention", "10ms"]).unwrap_err().contains("its old points are kept"));
+    assert!(log.iter().all(|chunk| chunk.exists()));
+}
+
+#[tokio::test]
+async fn a_follower_replaces_chunks_by_their_segment() {
+    let (source, client) = started(1, "").await;
+    let to = source.folder().join("backup");
+    for value in ["1", "2", "3"] {
+        client.put("key", value).await;
+    }
+    backup(&source, &to).unwrap();
+    let chunk = to.join(format!("log/{:020}.netsy", 3));
+    assert!(chunk.exists());
+    write_until(&client, || !files(&source.store().join("segments")).is_empty()).await;
+    let mut follower = netsy_harness::Process::new("follower", source.folder().join("follower.log"));
+    follower.start(&mut netsy(&["backup", "--follow", "--bucket", &text(source.store()), "--to", &text(&to)])).unwrap();
+    eventually("the chunk to be merged", || !chunk.exists()).await;
+    assert!(run(&["history", "key", "--bucket", &text(&to)]).unwrap().contains("3 changes"));
+}
