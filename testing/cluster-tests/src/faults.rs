@@ -5,7 +5,7 @@ use crate::operator;
 use crate::record::Shared;
 use crate::scenario::{Fault, ServerKind};
 use crate::setup::Programs;
-use crate::upgrade;
+use crate::upgrade::Upgrade;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use netsy_api::etcdserverpb::MoveLeaderRequest;
 use netsy_harness::net::Host;
@@ -27,6 +27,7 @@ const FILL_BYTES: usize = 1 << 20;
 pub struct Faults {
     random: Random,
     programs: Programs,
+    upgrade: Upgrade,
     /// The nodes of the last fault.
     last: Vec<usize>,
     fillers: Vec<std::path::PathBuf>,
@@ -37,7 +38,14 @@ pub struct Faults {
 impl Faults {
     /// None yet.
     pub fn new(random: Random, programs: &Programs) -> Self {
-        Self { random, programs: programs.clone(), last: Vec::new(), fillers: Vec::new(), recovered_at: None }
+        Self {
+            random,
+            programs: programs.clone(),
+            upgrade: Upgrade::new(programs),
+            last: Vec::new(),
+            fillers: Vec::new(),
+            recovered_at: None,
+        }
     }
 
     /// Makes it happen; says what it was.
@@ -83,10 +91,11 @@ impl Faults {
                     }
                 }
             }
-            Fault::Roll { to, .. } => upgrade::roll(cluster, &self.programs, &struck, *to).await?,
-            Fault::RollbackRefused { text, .. } => {
-                upgrade::rollback_refused(cluster, &self.programs, &struck, text).await?
+            Fault::Roll { to, level_max, .. } => self.upgrade.roll(cluster, &struck, *to, *level_max).await?,
+            Fault::RollbackRefused { to, text, .. } => {
+                self.upgrade.rollback_refused(cluster, &struck, *to, text).await?
             }
+            Fault::Upgraded { level, within } => self.upgrade.completes(cluster, *level, *within).await?,
             Fault::Pause { .. } => each(&struck, |node| cluster.nodes[node].process.pause())?,
             Fault::Resume { .. } => each(&struck, |node| cluster.nodes[node].process.resume())?,
             Fault::Wipe { .. } => each(&struck, |node| cluster.wipe(node))?,

@@ -68,9 +68,9 @@ struct Machine {
     /// The netsy program.
     #[arg(long, env = "NETSY_BIN")]
     netsy: Option<PathBuf>,
-    /// The last release of netsy, for upgrade scenarios (scripts/build-released).
-    #[arg(long, env = "NETSY_RELEASED_BIN")]
-    released: Option<PathBuf>,
+    /// The releases of netsy, oldest first and separated by colons, for upgrade scenarios (scripts/build-released).
+    #[arg(long, env = "NETSY_RELEASED_BIN", value_delimiter = ':')]
+    released: Vec<PathBuf>,
     /// The etcd program.
     #[arg(long, env = "ETCD_BIN", default_value = ".tools/etcd")]
     etcd: PathBuf,
@@ -243,7 +243,7 @@ fn run_apart(name: &str, seed: u64, args: &RunArgs) -> Result<(Ran, String)> {
     if let Some(netsy) = &args.machine.netsy {
         command.arg("--netsy").arg(netsy);
     }
-    if let Some(released) = &args.machine.released {
+    for released in &args.machine.released {
         command.arg("--released").arg(released);
     }
     if let Some(nodes) = args.nodes {

@@ -83,8 +83,10 @@ pub enum Build {
     /// The one under test.
     #[default]
     Current,
-    /// The last release (`scripts/build-released`).
-    Released,
+    /// The first release, at feature level 1. `scripts/build-released` builds the releases.
+    Bac25d6,
+    /// The second release, at feature level 2.
+    Af657fd,
 }
 
 /// Clients and what they do.
@@ -172,9 +174,17 @@ pub enum Fault {
     /// Start again.
     Start { node: Who },
     /// One node at a time: stop it if it runs, start it on this build, and wait until it serves.
-    Roll { node: Who, to: Build },
-    /// The released build, started on a stopped node, logs this text and exits with an error.
-    RollbackRefused { node: Who, text: String },
+    Roll {
+        node: Who,
+        to: Build,
+        /// `NETSY_FEATURE_LEVEL_MAX`, until the node's next roll.
+        #[serde(default)]
+        level_max: Option<u32>,
+    },
+    /// This release, started on a stopped node, logs this text and exits with an error.
+    RollbackRefused { node: Who, to: Build, text: String },
+    /// No fault: within so many seconds, the manifest has this feature level and a cluster identity.
+    Upgraded { level: u32, within: f64 },
     /// SIGSTOP.
     Pause { node: Who },
     /// SIGCONT.

@@ -12,20 +12,21 @@ use std::path::{Path, PathBuf};
 pub struct Programs {
     pub netsy: PathBuf,
     pub etcd: PathBuf,
-    /// The last release of netsy, for upgrade scenarios.
-    pub released: Option<PathBuf>,
+    /// The releases of netsy, oldest first, for upgrade scenarios.
+    pub released: Vec<PathBuf>,
 }
 
 impl Programs {
     /// The netsy binary of that build.
     pub fn of(&self, build: Build) -> Result<&Path> {
-        match build {
-            Build::Current => Ok(&self.netsy),
-            Build::Released => self
-                .released
-                .as_deref()
-                .context("no released binary: set NETSY_RELEASED_BIN to the path that scripts/build-released prints"),
-        }
+        let release = match build {
+            Build::Current => return Ok(&self.netsy),
+            Build::Bac25d6 => self.released.first(),
+            Build::Af657fd => self.released.get(1),
+        };
+        release.map(PathBuf::as_path).with_context(|| {
+            format!("no binary of release {build:?}: set NETSY_RELEASED_BIN to what scripts/build-released prints")
+        })
     }
 }
 
