@@ -1,9 +1,13 @@
 //! The user name and password of operator commands, for clusters with etcd's Auth enabled.
 
-use anyhow::Context;
+use super::node_connection::Connected;
+use anyhow::{Context, bail};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
-use netsy_api::etcdserverpb::AuthenticateRequest;
+use netsy_api::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
+
+const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
+const AUTH_FAILED: &str = "etcdserver: authentication failed, invalid user ID or password";
 
 #[derive(Args)]
 struct LoginFlags {
@@ -36,7 +40,7 @@ impl Login {
     }
 
     /// The name up to its first colon: what follows may have been meant as the password.
-    pub fn redacted_name(&self) -> Option<String> {
+    fn redacted_name(&self) -> Option<String> {
         let (name, _) = self.parts()?;
         Some(name.split_once(':').map_or_else(|| name.to_owned(), |(start, _)| format!("{start}:…")))
     }
@@ -46,12 +50,30 @@ impl Login {
         self.redacted_name().filter(|_| self.user_is_flag)
     }
 
-    pub fn request(&self) -> anyhow::Result<Option<AuthenticateRequest>> {
-        let Some((name, password)) = self.parts() else { return Ok(None) };
-        // A name without a password has no colon.
-        let password =
-            password.with_context(|| format!("--user {name:?} has no password: set --password or ETCDCTL_PASSWORD"))?;
-        Ok(Some(AuthenticateRequest { name: name.to_owned(), password: password.to_owned() }))
+    /// Logs in if a user is set. While authentication is disabled the user has no effect and needs no password, so that
+    /// one environment works before and after `auth enable`.
+    pub async fn authenticate(&self, node: &mut Connected) -> anyhow::Result<()> {
+        let Some((name, password)) = self.parts() else { return Ok(()) };
+        // An empty request only reveals whether authentication is enabled. etcd 3.4 has no AuthStatus.
+        let request = password.map_or_else(AuthenticateRequest::default, |password| AuthenticateRequest {
+            name: name.to_owned(),
+            password: password.to_owned(),
+        });
+        let source = if self.user_is_flag { "--user" } else { "ETCDCTL_USER" };
+        let user = format!("{source} {:?}", self.redacted_name().unwrap_or_default());
+        match node.ask::<AuthenticateResponse>("/etcdserverpb.Auth/Authenticate", &request).await {
+            Ok(response) => {
+                node.token = Some(response.token.try_into().context("the node returned a malformed token")?);
+                Ok(())
+            }
+            Err(error) => match error.root_cause().to_string().as_str() {
+                AUTH_NOT_ENABLED => Ok(()),
+                AUTH_FAILED if password.is_none() => {
+                    bail!("{user} has no password, and authentication is enabled: set --password or ETCDCTL_PASSWORD")
+                }
+                _ => Err(error.context(user)),
+            },
+        }
     }
 }
 
@@ -97,7 +119,7 @@ mod tests {
     fn a_separate_password_makes_a_colon_part_of_the_name() {
         assert_eq!(flags("root:a:b", None).parts(), Some(("root", Some("a:b"))));
         assert_eq!(flags("system:admin", Some("p")).parts(), Some(("system:admin", Some("p"))));
-        assert!(flags("root", None).request().is_err());
+        assert_eq!(flags("root", None).parts(), Some(("root", None)));
     }
 
     #[test]

@@ -7,7 +7,6 @@ use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use clap::Args;
 use http::StatusCode;
-use netsy_api::etcdserverpb::AuthenticateResponse;
 use netsy_api::operator::{ClusterView, LogEnd};
 use netsy_peer::net::{Socket, Stream, Target, Url};
 use netsy_peer::tls::{KeyPairFiles, OperatorTls};
@@ -24,7 +23,6 @@ const CONNECT_MAX: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 5 }
 const GET_MAX: Duration = Duration::from_secs(10);
 /// The one question that takes as long as it takes.
 pub const RECOVER: &str = "Recover";
-const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 
 /// Which node is asked, and who asks.
@@ -184,20 +182,8 @@ impl NodeArgs {
 
     /// Connects to the first node or etcd member that responds, and authenticates if a user is set.
     pub async fn connect(&self) -> anyhow::Result<Connected> {
-        let login = self.login.request()?;
         let mut node = self.connect_anonymously().await?;
-        let Some(login) = login else { return Ok(node) };
-        match node.ask::<AuthenticateResponse>("/etcdserverpb.Auth/Authenticate", &login).await {
-            Ok(response) => {
-                node.token = Some(response.token.try_into().context("the node returned a malformed token")?)
-            }
-            // Like etcdctl, so that one environment works before and after `auth enable`.
-            Err(error) if error.root_cause().to_string() == AUTH_NOT_ENABLED => {}
-            Err(error) => {
-                let name = self.login.redacted_name().unwrap_or_default();
-                return Err(error.context(format!("--user {name:?}")));
-            }
-        }
+        self.login.authenticate(&mut node).await?;
         Ok(node)
     }
 

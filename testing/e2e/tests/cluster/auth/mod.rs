@@ -1,5 +1,6 @@
 //! Authentication and authorization on real nodes.
 
+mod commands;
 mod permissions;
 mod replication;
 mod secrets;
