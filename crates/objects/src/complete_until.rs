@@ -3,6 +3,7 @@
 //! Without it, the bucket of an idle cluster looks like that of a cluster that can no longer upload. The Elector records
 //! it whenever it renews `elector.json`, which costs no request.
 
+use crate::feature_level::FeatureLevel;
 use crate::manifest::Extra;
 use crate::reach::LogReach;
 use netsy_api::ids::UnixMillis;
@@ -22,6 +23,9 @@ pub struct CompleteUntil {
 }
 
 impl CompleteUntil {
+    /// Below this level, an Elector of an older release would keep the time without renewing it.
+    pub const LEVEL: FeatureLevel = FeatureLevel(3);
+
     /// The record among the additional fields of a lock.
     pub fn of(fields: &Extra) -> Option<Self> {
         Some(Self { time: UnixMillis::deserialize(fields.get(FIELD)?).ok()?, reach: LogReach::of(fields)? })

@@ -205,6 +205,10 @@ impl ControlCalls {
                 },
             },
         };
+        let mut extra = self.with_reach(before.as_ref().map(|(lock, _)| &lock.extra));
+        if let Some(complete_until) = self.registry.complete_until.lock().take() {
+            complete_until.record(&mut extra);
+        }
         let next = stored::ElectorLock {
             schema_version: stored::SCHEMA_VERSION,
             cluster_id: self.registry.identity.cluster_name.clone(),
@@ -213,7 +217,7 @@ impl ControlCalls {
             address: wanted.address,
             counter: wanted.counter,
             nonce: wanted.nonce,
-            extra: self.with_reach(before.as_ref().map(|(lock, _)| &lock.extra)),
+            extra,
         };
         Ok(match self.registry.store.swap_lock(before.as_ref().map(|(_, version)| version), &next).await? {
             Swapped::Mine(version) => {

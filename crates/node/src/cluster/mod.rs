@@ -14,6 +14,7 @@ use crate::cluster::identity::Identity;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::config::NodeConfig;
 use netsy_api::ids::NodeId;
+use netsy_objects::complete_until::CompleteUntil;
 use netsy_objects::manifest::Registration;
 use netsy_objects::member::Membership;
 use netsy_protocol::manifest::{Manifest, ProcessId, usual_member_id};
@@ -35,6 +36,8 @@ pub(crate) struct Registry {
     pub(crate) boot: AtomicU64,
     pub(crate) identity: Identity,
     pub(crate) store: ManifestStore,
+    /// What the next write of the elector lock records.
+    pub(crate) complete_until: Mutex<Option<CompleteUntil>>,
     manifest: Mutex<Option<Arc<Manifest>>>,
     registrations: Mutex<Registrations>,
     /// Turns true when MemberRemove has removed this node.
@@ -55,6 +58,7 @@ impl Registry {
             boot: AtomicU64::new(boot),
             identity: Identity::new(config),
             store,
+            complete_until: Mutex::default(),
             manifest: Mutex::default(),
             registrations: Mutex::default(),
             removed: watch::Sender::default(),

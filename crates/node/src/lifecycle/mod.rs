@@ -1,6 +1,7 @@
 //! From a data directory and a bucket to a running node (`open`, `start`), and its shutdown (`stop`).
 
 mod admission;
+mod complete_until;
 mod feature_level;
 mod former_vote;
 mod housekeeping;

@@ -1,0 +1,34 @@
+//! Finds the time until which the bucket has every acknowledged write, for the Elector to record in its lock.
+
+use crate::apply::AppliedState;
+use crate::cluster::Registry;
+use crate::driver::Driver;
+use crate::host::clock::unix_millis;
+use crate::log::LocalLog;
+use netsy_objects::complete_until::CompleteUntil;
+use netsy_objects::reach::LogReach;
+use std::sync::Arc;
+use std::time::Duration;
+
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// A read index covers every write that was acknowledged before it was requested. Once the object log has that index, it
+/// is complete until the time of the request.
+pub(super) async fn run(registry: Arc<Registry>, state: Arc<AppliedState>, local: Arc<LocalLog>, driver: Arc<Driver>) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        // Where only the bucket commits, the manifest tells as much, and a read index would cost a request.
+        let disks_commit = registry.manifest().is_some_and(|manifest| !manifest.rule().only_object_log());
+        if !disks_commit || registry.store.feature_level() < CompleteUntil::LEVEL || !driver.status().is_elector {
+            continue;
+        }
+        let time = unix_millis();
+        if !matches!(tokio::time::timeout(INTERVAL, driver.read_index()).await, Ok(Ok(()))) {
+            continue;
+        }
+        let (index, mut uploaded) = (state.applied_index(), local.watch_uploaded());
+        let reach = uploaded.wait_for(|point| point.last_index >= index).await.map(|point| LogReach::from(&*point));
+        let Ok(reach) = reach else { return };
+        *registry.complete_until.lock() = Some(CompleteUntil { time, reach });
+    }
+}
