@@ -544,3 +544,32 @@ tests:
         exp_samples:
           - { labels: '{alertname="NetsyStateDigestMismatch", job="netsy"}', value: 2 }
       - { eval_time: 15m, expr: *firing, exp_samples: [] }
+
+  - name: NetsyBackupLagging
+    # A store is out for ten minutes. Another follower recovers within one.
+    interval: 30s
+    input_series:
+      - { series: 'netsy_backup_lag_seconds{job="backup", instance="a"}', values: 3x9 33+30x19 3x9 }
+      - { series: 'netsy_backup_lag_seconds{job="backup-2", instance="a"}', values: 3x9 33 63 3x27 }
+    promql_expr_test:
+      - { eval_time: 6m30s, expr: *firing, exp_samples: [] }
+      - eval_time: 7m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="NetsyBackupLagging", job="backup"}', value: 1 }
+      - { eval_time: 15m, expr: *firing, exp_samples: [] }
+
+  - name: NetsyBackupFollowerDown
+    # One follower is gone for ten minutes. Another moves to a new address.
+    interval: 30s
+    input_series:
+      - { series: 'netsy_backup_lag_seconds{job="backup", instance="a"}', values: 3x9 stale _x19 3x9 }
+      - { series: 'netsy_backup_lag_seconds{job="backup-2", instance="a"}', values: 3x9 stale }
+      - { series: 'netsy_backup_lag_seconds{job="backup-2", instance="b"}', values: _x12 3x27 }
+    promql_expr_test:
+      - { eval_time: 6m30s, expr: *firing, exp_samples: [] }
+      - eval_time: 7m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="NetsyBackupFollowerDown", job="backup"}', value: 1 }
+      - { eval_time: 15m, expr: *firing, exp_samples: [] }

@@ -330,6 +330,36 @@ groups:
             is a missing list or delete permission.
           runbook: docs/logs.md#snapshots-restores-compaction-leases
 
+  - name: netsy-backup
+    rules:
+      - alert: NetsyBackupLagging
+        expr: netsy_backup_lag_seconds > 10
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: the backup is {{ $value | humanizeDuration }} behind the bucket"
+          description: >-
+            `netsy backup --follow` normally stays within 10 s. Losing the first bucket now would lose the writes since.
+            A new follower lags until it has copied the history.
+          action: >-
+            Read the follower's standard error, which names the store that fails. If none does, compare the cluster's
+            write rate with the bandwidth between the follower and both stores.
+          runbook: docs/backup.md#follow-a-bucket
+
+      - alert: NetsyBackupFollowerDown
+        expr: >-
+          max by (namespace, job) (last_over_time(netsy_backup_lag_seconds[1d]))
+          unless max by (namespace, job) (netsy_backup_lag_seconds)
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: the backup's follower is not responding"
+          description: >-
+            A follower that was scraped within the last day is gone, so the backup may no longer advance.
+          action: >-
+            Read the end of its standard error, and start it again. It resumes where the backup ends.
+          runbook: docs/backup.md#follow-a-bucket
+
   - name: netsy-disk
     rules:
       - alert: NetsyNoSpace

@@ -1,4 +1,4 @@
-"""docs/metrics.md as data, and the headings of other pages."""
+"""The manual's tables of metrics as data, and the headings of other pages."""
 
 import re
 
@@ -12,14 +12,13 @@ PARTS = ("_bucket", "_sum", "_count")
 class Documented:
     """Which metrics there are, of which kind, with which labels."""
 
-    def __init__(self, page):
+    def __init__(self, *pages):
         self.metrics = {}
-        for line in page.read_text().splitlines():
-            if row := ROW.match(line):
-                name, kind, labels = row.groups()
-                self.metrics[name] = (kind, set(re.findall(r"`(\w+)`", labels)))
-        if not self.metrics:
-            raise ValueError(f"{page} has no table of metrics")
+        for page in pages:
+            rows = [row.groups() for line in page.read_text().splitlines() if (row := ROW.match(line))]
+            if not rows:
+                raise ValueError(f"{page} has no table of metrics")
+            self.metrics |= {name: (kind, set(re.findall(r"`(\w+)`", labels))) for name, kind, labels in rows}
 
     def labels(self, series):
         """The labels of a series; None if there is no such."""

@@ -221,6 +221,9 @@ class Live:
         expressions = [(alert["name"], alert["query"]) for alert in self.prometheus.alerts()]
         expressions += [(where, filled_in(query)) for where, query in self.dashboard.queries()]
         for where, expression in expressions:
+            # No backup follower runs here; its own test scrapes its metrics.
+            if "netsy_backup_" in expression:
+                continue
             for selector in asked(expression)[0]:
                 if not self.prometheus.ask("series", **{"match[]": selector.text, "start": self.begun}):
                     yield f"{where}: no {selector.text}"

@@ -23,7 +23,7 @@ class Offline:
 
     def __init__(self, here):
         self.here = here
-        self.documented = Documented(here.parent.parent / "docs" / "metrics.md")
+        self.documented = Documented(*(here.parent.parent / "docs" / page for page in ("metrics.md", "backup.md")))
         self.dashboard = Dashboard(here / "netsy-dashboard.json")
         self.folder = Path(tempfile.mkdtemp(prefix="netsy-grafana-"))
         self.prometheus, self.alerts = None, []
