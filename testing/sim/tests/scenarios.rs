@@ -435,6 +435,11 @@ fn rows_that_say_nothing_any_more_wait_for_the_object_log() {
     // The newest revision is compacted; leases end after it, at that same revision.
     scenario.asks.push((12_000, 0, Request::Compact { revision: 6 }));
     scenario.asks.extend((1..=40).map(|n| (12_010 + 40 * n, 0, Request::LeaseRevoke { id: 1_000 + n as i64 })));
+    // Whether a revocation falls between the compaction's upload and its deletions depends on the bucket's latencies.
+    let mut scenarios = (25..45).map(|seed| Scenario { seed, ..scenario.clone() });
+    let is_hit =
+        |scenario: &Scenario| !run(scenario.clone(), Some(Mutant::DeadRowsGoBeforeLogged), false).breaches.is_empty();
+    let scenario = scenarios.find(is_hit).expect("a schedule that catches the mutant");
     let finding = caught(Mutant::DeadRowsGoBeforeLogged, &scenario, "deleted rows of entry");
     assert!(finding.count("compaction_done") > 0);
 }

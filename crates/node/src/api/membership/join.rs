@@ -11,7 +11,7 @@ use netsy_objects::manifest::Registration;
 use netsy_objects::member::{Membership, UNSTARTED};
 use netsy_objects::probe::probe;
 use netsy_peer::net::{Stream, Url};
-use netsy_runtime::simulation::is_mutant;
+use netsy_runtime::simulation::{self, is_mutant};
 use std::time::Duration;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -173,7 +173,13 @@ impl Join {
 
 async fn is_listening(peer_urls: &[String]) -> bool {
     let Some(url) = peer_urls.first().and_then(|url| url.parse::<Url>().ok()) else { return false };
-    matches!(tokio::time::timeout(PROBE_TIMEOUT, Stream::connect(url.target())).await, Ok(Ok(_)))
+    let connects = async {
+        match simulation::current() {
+            Some(simulator) => simulator.connect(&url.to_string()).await.is_ok(),
+            None => Stream::connect(url.target()).await.is_ok(),
+        }
+    };
+    tokio::time::timeout(PROBE_TIMEOUT, connects).await.unwrap_or(false)
 }
 
 /// The name itself if it is a valid node id. Otherwise a hash keeps similar names apart.

@@ -15,14 +15,20 @@ async fn nodes_on_a_copy_do_not_disturb_the_original() {
     original.node(1).signal(libc::SIGSTOP);
     copy_directory(&original.node(1).data_dir(), &copy.node(1).data_dir());
     original.node(1).signal(libc::SIGCONT);
-    copy.node(1).spawn();
+    for number in 1..=2 {
+        copy.node(number).spawn();
+        let exit = copy.node(number).wait_for_exit(Duration::from_secs(30)).await.expect("it exits");
+        assert!(!exit.success() && copy.node(number).log_tail().contains("will not replace it"));
+        // As if the copy had been made while this node was stopped.
+        netsy_e2e::nodes::edit_object(&copy.store().join(format!("nodes/n{number}.json")), |node| {
+            node["stopped"] = true.into()
+        });
+    }
     let was_refused = |original: &mut Nodes, node: &str| {
         (1..=3).any(|number| original.node(number).log_tail().contains(&format!("process of {node} is not registered")))
     };
     for (number, node) in [(1, "n1"), (2, "n2")] {
-        if number > 1 {
-            copy.node(number).spawn();
-        }
+        copy.node(number).spawn();
         for attempt in 0.. {
             if was_refused(&mut original, node) {
                 break;
