@@ -235,6 +235,7 @@ impl<'a> Effects<'a> {
         for dead in replaced.into_iter().chain(record.value.is_empty().then_some(row)) {
             self.dead_row(dead);
         }
+        self.store.superseded.record_bytes += record.name.len() + record.value.len();
         self.undo.push(Undo::Record(before));
         self.mutations.push(record.into());
         Ok(())

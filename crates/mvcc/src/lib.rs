@@ -35,6 +35,7 @@ mod request;
 mod result_size;
 mod rollback;
 mod store;
+mod superseded;
 mod txn;
 mod txn_reader;
 mod types;

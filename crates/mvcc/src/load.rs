@@ -116,6 +116,8 @@ impl Store {
         };
         self.visible = self.head;
         self.visible_auth = self.head_auth.clone();
+        // An earlier process, or the writer of the snapshot, may have deleted any superseded row.
+        self.superseded.deleted_through = end.last_index;
         self.cache.set_written_through(Position(end.next_position.0.saturating_sub(1)));
         Ok(())
     }
@@ -181,6 +183,7 @@ impl Store {
             let replaced = Arc::make_mut(&mut self.head_auth).apply(record, position);
             self.dead(row, replaced.map_err(|what| ApplyError::Diverged { index: row.index, what })?);
             self.dead(row, record.value.is_empty().then_some(position));
+            self.superseded.record_bytes += mutation.payload_bytes();
             return Ok(());
         }
         match mutation {

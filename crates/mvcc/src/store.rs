@@ -7,6 +7,7 @@ use crate::compaction::Compaction;
 use crate::key_index::{KeyIndex, Version};
 use crate::lessor::{Lease, Lessor};
 use crate::pins::{Pin, Pins};
+use crate::superseded::Superseded;
 use crate::types::{KvRef, ValueRef, ValueSource};
 use crate::value_cache::ValueCache;
 use bytes::Bytes;
@@ -102,6 +103,7 @@ pub struct Store {
     pub(crate) pending: VecDeque<Pending>,
     /// Ascending by `by`; each prefix may be deleted without the rest.
     pub(crate) dead_rows: VecDeque<DeadRow>,
+    pub(crate) superseded: Superseded,
     /// The row of the newest compaction.
     pub(crate) compact_row: Option<Position>,
     pub(crate) pins: Pins,
@@ -132,6 +134,7 @@ impl Store {
             visible: start,
             pending: VecDeque::new(),
             dead_rows: VecDeque::new(),
+            superseded: Superseded::default(),
             compact_row: None,
             pins: Pins::default(),
             compaction: Compaction::default(),

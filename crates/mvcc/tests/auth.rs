@@ -8,7 +8,7 @@ use netsy_api::authpb::permission::Type;
 use netsy_api::ids::{Revision, UnixMillis};
 use netsy_api::log::{Entry, Record, Row};
 use netsy_fuzz::Verdict;
-use netsy_mvcc::auth::{AuthChange, AuthError, AuthState, Caller};
+use netsy_mvcc::auth::{AuthChange, AuthError, AuthState, Caller, RecordFormat};
 use netsy_mvcc::{Evaluated, HashKv, Store, StoreConfig, WriteRequest};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,7 @@ const ROLES: [&str; 3] = ["r0", "r1", "r2"];
 
 /// Evaluates a change without making it visible.
 fn evaluate(h: &mut Harness, change: &AuthChange) -> Result<Evaluated, AuthError> {
-    let done = h.store.evaluate_auth(h.term, UnixMillis(7), &Caller::Node, change)?;
+    let done = h.store.evaluate_auth_as(h.term, UnixMillis(7), &Caller::Node, change, RecordFormat::PerGrant)?;
     if let Some(entry) = &done.entry {
         h.db.rows.extend(entry.rows(done.first_position).map(|row| (row.position, row)));
         h.entries.push(entry.clone());
@@ -221,7 +221,7 @@ fn a_pending_revocation_blocks_writes_until_it_is_rolled_back() {
         let write = store.authorize(&alice(), &WriteRequest::Put(put("a", "v")));
         (store.auth().require_read(&alice(), b"a", b"").is_ok(), write.is_ok())
     };
-    // Writes three records in one entry.
+    // Writes several records in one entry.
     let revocation = AuthChange::DeleteRole { name: "r0".into() };
     evaluate(&mut h, &revocation).expect("revoke");
     evaluate(&mut h, &add_user("carol")).expect("add");
@@ -273,7 +273,12 @@ fn compaction_keeps_only_live_records() {
         let records = h.db.rows.values().filter_map(|row| row.mutation.as_record());
         let mut names: Vec<_> = records.map(|record| String::from_utf8_lossy(record.name)).collect();
         names.sort();
-        assert_eq!(names, ["auth", "role/r0", "role/r2", "user/alice", "user/root"]);
+        let grants = ["user_role/4/root/root", "user_role/5/alice/r0", "user_role/5/alice/r2"];
+        let permission = "role_permission/r0/00000000000000000000";
+        assert_eq!(
+            names,
+            [&["auth", "role/r0", "role/r2", permission, "user/alice", "user/root"][..], &grants].concat()
+        );
         assert_eq!(reload(&h).auth(), &before);
     }
 }
@@ -299,7 +304,8 @@ fn records_are_outside_the_key_space() {
 
 #[test]
 fn fuzz_record_values() {
-    const NAMES: [&[u8]; 4] = [b"auth", b"user/alice", b"role/r0", b"unknown"];
+    const PERMISSION: &[u8] = b"role_permission/r0/00000000000000000000";
+    const NAMES: [&[u8]; 6] = [b"auth", b"user/alice", b"role/r0", PERMISSION, b"user_role/5/alice/r0", b"unknown"];
     let h = history();
     let mut store = reload(&h);
     let records = h.db.rows.values().filter_map(|row| row.mutation.as_record());
@@ -311,8 +317,10 @@ fn fuzz_record_values() {
     netsy_fuzz::run("record values", &corpus, 5_000, |input| {
         let Some((kind, value)) = input.split_first() else { return Verdict::Refused };
         // The first record is valid, so a refusal has something to undo.
-        let records =
-            [Record { name: b"user/root", value: b"" }, Record { name: NAMES[usize::from(*kind) % 4], value }];
+        let records = [
+            Record { name: b"user/root", value: b"" },
+            Record { name: NAMES[usize::from(*kind) % NAMES.len()], value },
+        ];
         let entry =
             Entry { index: last.index.next(), mutations: records.map(Into::into).into(), ..Entry::clone(&last) };
         if store.apply(Arc::new(entry)).is_err() {

@@ -1,29 +1,34 @@
-//! A chunk with system records as this version writes it, which later versions must read.
+//! Chunks with system records in each format, which later versions must read.
 //!
-//! `cargo test -p netsy-objects --test record_fixture -- --ignored` writes the fixture. Do that only under a new name.
+//! `cargo test -p netsy-objects --test record_fixture -- --ignored` writes the fixtures that are missing.
 
 use bytes::Bytes;
 use netsy_api::authpb::{Permission, permission};
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Position, Session, Term, UnixMillis};
-use netsy_mvcc::auth::{AuthChange, AuthError, Caller};
+use netsy_mvcc::auth::{AuthChange, AuthError, Caller, RecordFormat};
 use netsy_mvcc::{Store, StoreConfig};
 use netsy_objects::format::{ChunkMeta, decode_chunk, encode_chunk};
 use netsy_objects::inspect::{InspectFormat, inspect};
+use std::path::PathBuf;
 
-const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/chunk-v2-records.netsy");
+const FORMATS: [RecordFormat; 2] = [RecordFormat::Inline, RecordFormat::PerGrant];
 const PASSWORD_HASH: &str = "fixture-password-hash";
 const TOKEN_KEY: &str = "fixture-token-key";
 const TIME: UnixMillis = UnixMillis(1_700_000_000_000);
 
-fn fixture() -> Bytes {
-    std::fs::read(PATH).expect("the fixture").into()
+fn path(format: RecordFormat) -> PathBuf {
+    let name = match format {
+        RecordFormat::Inline => "chunk-v2-records.netsy",
+        RecordFormat::PerGrant => "chunk-v2-grant-records.netsy",
+    };
+    ["tests/fixtures", name].iter().collect()
 }
 
-fn encode() -> Bytes {
-    encode_as("n1")
+fn fixture(format: RecordFormat) -> Bytes {
+    std::fs::read(path(format)).expect("the fixture").into()
 }
 
-fn encode_as(node: &str) -> Bytes {
+fn encode(node: &str, format: RecordFormat) -> Bytes {
     let permission =
         Permission { perm_type: permission::Type::Readwrite as i32, key: "a".into(), range_end: "b".into() };
     let changes = [
@@ -39,7 +44,7 @@ fn encode_as(node: &str) -> Bytes {
     ];
     let mut store = Store::new(StoreConfig::default());
     let entries = changes.map(|change| {
-        let done = store.evaluate_auth(Term(1), TIME, &Caller::Node, &change).expect("a valid change");
+        let done = store.evaluate_auth_as(Term(1), TIME, &Caller::Node, &change, format).expect("a valid change");
         done.entry.expect("an entry")
     });
     let meta = ChunkMeta {
@@ -60,13 +65,23 @@ fn encode_as(node: &str) -> Bytes {
 #[test]
 #[ignore = "writes the fixture"]
 fn write_fixture() {
-    std::fs::write(PATH, encode()).expect("write");
+    for format in FORMATS.into_iter().filter(|format| !path(*format).exists()) {
+        std::fs::write(path(format), encode("n1", format)).expect("write");
+    }
 }
 
 #[test]
-fn the_fixture_decodes_to_its_users_and_roles() {
-    let chunk = decode_chunk(&fixture()).expect("decode");
-    assert_eq!(chunk.entries, decode_chunk(&encode()).expect("decode").entries, "the encoding of records has changed");
+fn the_fixtures_decode_to_their_users_and_roles() {
+    FORMATS.into_iter().for_each(check_fixture);
+}
+
+fn check_fixture(format: RecordFormat) {
+    let chunk = decode_chunk(&fixture(format)).expect("decode");
+    assert_eq!(
+        chunk.entries,
+        decode_chunk(&encode("n1", format)).expect("decode").entries,
+        "the encoding of records has changed"
+    );
     let mut store = Store::new(StoreConfig::default());
     for entry in chunk.entries {
         store.apply(entry).expect("apply");
@@ -85,7 +100,8 @@ fn the_fixture_decodes_to_its_users_and_roles() {
 fn inspect_prints_record_names_but_no_values() {
     for format in [InspectFormat::Text, InspectFormat::JsonLines] {
         let mut output = Vec::new();
-        let inspection = inspect("chunk.netsy", &fixture(), format, &mut output).expect("inspect");
+        let inspection =
+            inspect("chunk.netsy", &fixture(RecordFormat::PerGrant), format, &mut output).expect("inspect");
         let text = String::from_utf8(output).expect("UTF-8");
         assert!(inspection.faults.is_empty() && text.contains("system_record") && text.contains("user/root"), "{text}");
         for secret in [PASSWORD_HASH, TOKEN_KEY] {
@@ -97,7 +113,10 @@ fn inspect_prints_record_names_but_no_values() {
 
 #[test]
 fn inspect_does_not_take_a_chunk_that_starts_with_a_brace_for_json() {
-    let chunk = (1..=128).map(|length| encode_as(&"n".repeat(length))).find(|chunk| chunk[0] == b'{').expect("a chunk");
+    let chunk = (1..=128)
+        .map(|length| encode(&"n".repeat(length), RecordFormat::Inline))
+        .find(|chunk| chunk[0] == b'{')
+        .expect("a chunk");
     let inspection = inspect("chunk.netsy", &chunk, InspectFormat::Text, &mut Vec::new()).expect("inspect");
     assert!(inspection.faults.is_empty(), "{:?}", inspection.faults);
 }

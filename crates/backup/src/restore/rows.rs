@@ -9,7 +9,7 @@ use crate::state::State;
 use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, UnixMillis};
 use netsy_api::log::{Mutation, Record, Row};
 use netsy_api::record::AuthSettings;
-use netsy_mvcc::auth::SETTINGS;
+use netsy_mvcc::auth::{SETTINGS, inline_grants};
 use prost::Message;
 
 pub(super) struct Rewriter<'a> {
@@ -55,7 +55,8 @@ impl<'a> Rewriter<'a> {
                 mutations.push(Mutation::LeaseCheckpoint { id, remaining_seconds: lease.remaining_seconds });
             }
         }
-        for (name, value) in &self.state.records {
+        // The new cluster may be held at feature level 2.
+        for (name, value) in &inline_grants(&self.state.records)? {
             let mut value = value.clone();
             if name == SETTINGS.as_bytes() {
                 let settings = AuthSettings::decode(&value[..]).map_err(|error| format!("auth settings: {error}"))?;

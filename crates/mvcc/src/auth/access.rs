@@ -62,11 +62,11 @@ impl Limited<'_> {
     }
 
     fn read(&self, key: &[u8], range_end: &[u8]) -> Result<(), AuthError> {
-        self.require(|role| &role.readable, key, range_end)
+        self.require(Role::readable, key, range_end)
     }
 
     fn write(&self, key: &[u8], range_end: &[u8], returns_previous: bool) -> Result<(), AuthError> {
-        self.require(|role| &role.writable, key, range_end)?;
+        self.require(Role::writable, key, range_end)?;
         if returns_previous { self.read(key, range_end) } else { Ok(()) }
     }
 
@@ -139,8 +139,8 @@ impl AuthState {
         match (earlier.limits(caller), self.limits(caller)) {
             (Err(_), _) | (_, Ok(None)) => true,
             (Ok(Some(before)), Ok(Some(now))) => {
-                let mut spans = before.roles().flat_map(|role| &role.readable.0);
-                spans.all(|(start, end)| now.covers(|role| &role.readable, start, end.as_slice()))
+                let mut spans = before.roles().flat_map(|role| &role.readable().0);
+                spans.all(|(start, end)| now.covers(Role::readable, start, end.as_slice()))
             }
             (Ok(_), _) => false,
         }

@@ -1,6 +1,7 @@
 //! Evaluates changes to users and roles into system records.
 
-use super::state::{ROLE_PREFIX, SETTINGS, USER_PREFIX};
+use super::records::{RecordFormat, Records, role_record};
+use super::state::SETTINGS;
 use super::{AuthError, AuthState, Caller, ROOT};
 use crate::effects::Effects;
 use crate::request::{Evaluated, Outcome, TxnResult};
@@ -59,9 +60,6 @@ pub enum AuthChange {
     },
 }
 
-/// Names and values of the records to write.
-type Records = Vec<(String, Vec<u8>)>;
-
 impl Store {
     /// Like [`evaluate`](Self::evaluate), for an auth change. Its outcome is that of an empty transaction.
     pub fn evaluate_auth(
@@ -71,8 +69,21 @@ impl Store {
         caller: &Caller,
         change: &AuthChange,
     ) -> Result<Evaluated, AuthError> {
+        self.evaluate_auth_as(term, now, caller, change, RecordFormat::Inline)
+    }
+
+    /// Like [`evaluate_auth`](Self::evaluate_auth), in the format that the cluster's feature level allows.
+    #[doc(hidden)]
+    pub fn evaluate_auth_as(
+        &mut self,
+        term: Term,
+        now: UnixMillis,
+        caller: &Caller,
+        change: &AuthChange,
+        format: RecordFormat,
+    ) -> Result<Evaluated, AuthError> {
         self.head_auth.require_root(caller)?;
-        let records = self.head_auth.records_for(change)?;
+        let records = self.head_auth.records_for(change, format)?;
         let mut effects = Effects::new(self, records.len(), usize::MAX);
         if records.iter().any(|(name, value)| effects.record(Record { name: name.as_bytes(), value }).is_err()) {
             effects.abort();
@@ -90,10 +101,11 @@ impl Store {
 }
 
 impl AuthState {
-    fn records_for(&self, change: &AuthChange) -> Result<Records, AuthError> {
+    fn records_for(&self, change: &AuthChange, format: RecordFormat) -> Result<Records, AuthError> {
         let revision = self.revision() + 1;
         let mut settings = AuthSettings { revision, ..self.settings.clone() };
         let protect_root = |is_root: bool| ensure(!(is_root && self.is_enabled()), AuthError::InvalidManagement);
+        let set_user = |name: &str, user: &User| self.user_records(name, Some(user), format);
         let mut records = match change {
             AuthChange::Enable { .. } if self.is_enabled() => return Ok(vec![]),
             AuthChange::Disable if !self.is_enabled() => return Ok(vec![]),
@@ -117,17 +129,17 @@ impl AuthState {
                     roles: vec![],
                     password_revision: revision,
                 };
-                vec![user_record(name, &user)]
+                set_user(name, &user)
             }
             AuthChange::DeleteUser { name } => {
                 protect_root(name == ROOT)?;
                 self.user(name)?;
-                vec![(format!("{USER_PREFIX}{name}"), vec![])]
+                self.user_records(name, None, format)
             }
             AuthChange::SetPassword { name, password_hash } => {
                 let user = self.user(name)?.clone();
                 let password_hash = if user.no_password { String::new() } else { password_hash.clone() };
-                vec![user_record(name, &User { password_hash, password_revision: revision, ..user })]
+                set_user(name, &User { password_hash, password_revision: revision, ..user })
             }
             AuthChange::GrantRole { user: name, role } => {
                 let mut user = self.user(name)?.clone();
@@ -136,38 +148,37 @@ impl AuthState {
                 }
                 let Err(at) = user.roles.binary_search(role) else { return Ok(vec![]) };
                 user.roles.insert(at, role.clone());
-                vec![user_record(name, &user)]
+                set_user(name, &user)
             }
             AuthChange::RevokeRole { user: name, role } => {
                 protect_root(name == ROOT && role == ROOT)?;
-                vec![user_record(name, &without_role(self.user(name)?, role).ok_or(AuthError::RoleNotGranted)?)]
+                set_user(name, &without_role(self.user(name)?, role).ok_or(AuthError::RoleNotGranted)?)
             }
             AuthChange::AddRole { name } => {
                 ensure(!name.is_empty(), AuthError::RoleEmpty)?;
                 ensure(self.role(name).is_err(), AuthError::RoleExists)?;
-                vec![role_record(name, &Role { create_revision: revision, permissions: vec![] })]
+                vec![role_record(name, Some(&Role { create_revision: revision, permissions: vec![] }))]
             }
             AuthChange::DeleteRole { name } => {
                 protect_root(name == ROOT)?;
-                self.role(name)?;
+                let role = self.role(name)?;
                 let holders =
-                    self.users.iter().filter_map(|(user, old)| Some(user_record(user, &without_role(old, name)?)));
-                holders.chain([(format!("{ROLE_PREFIX}{name}"), vec![])]).collect()
+                    self.users.iter().filter_map(|(user, old)| Some(set_user(user, &without_role(old, name)?)));
+                holders.flatten().chain(role.deletion_records(name)).collect()
             }
             AuthChange::GrantPermission { role: name, permission } => {
                 let Permission { key, range_end, .. } = permission;
                 let has_keys = matches!(range_end[..], [] | [0]) || key < range_end;
                 ensure(!key.is_empty() && has_keys, AuthError::InvalidManagement)?;
-                let mut role = self.role(name)?.record.clone();
-                role.permissions.retain(|other| (&other.key, &other.range_end) != (key, range_end));
-                role.permissions.insert(role.permissions.partition_point(|other| other.key <= key), permission.clone());
-                vec![role_record(name, &role)]
+                let role = self.role(name)?;
+                let replaced: Vec<_> = offsets_of(role.permissions(), key, range_end).collect();
+                role.change_records(name, &replaced, Some(permission), revision, format)
             }
             AuthChange::RevokePermission { role: name, key, range_end } => {
-                let mut role = self.role(name)?.record.clone();
-                let at = role.permissions.iter().position(|other| (&other.key, &other.range_end) == (key, range_end));
-                role.permissions.remove(at.ok_or(AuthError::PermissionNotGranted)?);
-                vec![role_record(name, &role)]
+                let role = self.role(name)?;
+                let at =
+                    offsets_of(role.permissions(), key, range_end).next().ok_or(AuthError::PermissionNotGranted)?;
+                role.change_records(name, &[at], None, revision, format)
             }
         };
         records.push((SETTINGS.to_owned(), settings.encode_to_vec()));
@@ -187,10 +198,8 @@ fn without_role(user: &User, role: &String) -> Option<User> {
     Some(user)
 }
 
-fn user_record(name: &str, user: &User) -> (String, Vec<u8>) {
-    (format!("{USER_PREFIX}{name}"), user.encode_to_vec())
-}
-
-fn role_record(name: &str, role: &Role) -> (String, Vec<u8>) {
-    (format!("{ROLE_PREFIX}{name}"), role.encode_to_vec())
+/// Where the permissions for exactly this range are.
+fn offsets_of(permissions: &[Permission], key: &Bytes, range_end: &Bytes) -> impl Iterator<Item = usize> {
+    let offsets = permissions.iter().enumerate();
+    offsets.filter(move |(_, other)| (&other.key, &other.range_end) == (key, range_end)).map(|(at, _)| at)
 }

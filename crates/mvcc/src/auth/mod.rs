@@ -6,12 +6,16 @@
 mod access;
 mod change;
 mod error;
+mod grant_name;
+mod records;
 mod role;
 mod state;
 
 pub use access::Caller;
 pub use change::AuthChange;
 pub use error::AuthError;
+#[doc(hidden)]
+pub use records::{RecordFormat, inline_grants};
 pub use role::Role;
 pub use state::{AuthState, ROLE_PREFIX, SETTINGS, USER_PREFIX};
 

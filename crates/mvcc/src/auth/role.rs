@@ -4,6 +4,7 @@ use bytes::Bytes;
 use netsy_api::authpb::Permission;
 use netsy_api::authpb::permission::Type;
 use netsy_api::record;
+use std::sync::OnceLock;
 
 /// The exclusive end of a key range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,20 +55,66 @@ impl Spans {
 }
 
 /// A named set of permissions.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct Role {
+    /// With all permissions, whether they are inline or in grant records.
     pub(super) record: record::Role,
-    pub(super) readable: Spans,
-    pub(super) writable: Spans,
+    /// The number of each permission's grant record. Empty if the permissions are inline.
+    pub(super) numbers: Vec<u64>,
+    /// The readable and the writable keys. Merged on first use, because loading a role changes it once for each grant.
+    spans: OnceLock<[Spans; 2]>,
+}
+
+impl PartialEq for Role {
+    fn eq(&self, other: &Self) -> bool {
+        self.record == other.record && self.numbers == other.numbers
+    }
 }
 
 impl Role {
     pub(super) fn new(record: record::Role) -> Self {
-        let spans = |only: Type| {
-            let types = [only as i32, Type::Readwrite as i32];
-            Spans::merge(record.permissions.iter().filter(|permission| types.contains(&permission.perm_type)))
-        };
-        Self { readable: spans(Type::Read), writable: spans(Type::Write), record }
+        Self { record, numbers: Vec::new(), spans: OnceLock::new() }
+    }
+
+    pub(super) fn readable(&self) -> &Spans {
+        &self.spans()[0]
+    }
+
+    pub(super) fn writable(&self) -> &Spans {
+        &self.spans()[1]
+    }
+
+    fn spans(&self) -> &[Spans; 2] {
+        self.spans.get_or_init(|| {
+            [Type::Read, Type::Write].map(|only| {
+                let types = [only as i32, Type::Readwrite as i32];
+                Spans::merge(self.permissions().iter().filter(|permission| types.contains(&permission.perm_type)))
+            })
+        })
+    }
+
+    pub(super) fn has_inline_permissions(&self) -> bool {
+        self.numbers.len() != self.record.permissions.len()
+    }
+
+    /// Adds the permission of a grant record. Permissions with the same key are in the order of their numbers.
+    pub(super) fn insert(&mut self, number: u64, permission: Permission) {
+        let permissions = &mut self.record.permissions;
+        let first = permissions.partition_point(|other| other.key < permission.key);
+        let end = permissions.partition_point(|other| other.key <= permission.key);
+        let at = first + self.numbers[first..end].partition_point(|&other| other < number);
+        permissions.insert(at, permission);
+        self.numbers.insert(at, number);
+        self.spans.take();
+    }
+
+    /// Removes the permission of a grant record.
+    pub(super) fn remove(&mut self, number: u64) {
+        if let Some(at) = self.numbers.iter().position(|&other| other == number) {
+            self.record.permissions.remove(at);
+            self.numbers.remove(at);
+            self.spans.take();
+        }
     }
 
     /// As they were granted, sorted by key.

@@ -1,6 +1,6 @@
 //! The auth state, and how system records change it.
 
-use super::{AuthError, Role};
+use super::{AuthError, Role, grant_name};
 use bytes::Bytes;
 use netsy_api::ids::Position;
 use netsy_api::log::Record;
@@ -8,6 +8,7 @@ use netsy_api::record::{self, AuthSettings, User};
 use prost::Message;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Bound;
 use std::sync::Arc;
 
 /// The name of the record with the auth settings.
@@ -88,13 +89,58 @@ impl AuthState {
         if text == SETTINGS {
             self.settings = decode(value)?.ok_or("the auth settings cannot be deleted")?;
         } else if let Some(user) = text.strip_prefix(USER_PREFIX) {
-            set(&mut self.users, user, decode::<User>(value)?);
+            let mut decoded = decode::<User>(value)?;
+            // A password change writes the user's record after its grant records.
+            if let Some(decoded) = &mut decoded {
+                self.recorded_roles(user).for_each(|role| set_role(decoded, role, true));
+            }
+            set(&mut self.users, user, decoded);
         } else if let Some(role) = text.strip_prefix(ROLE_PREFIX) {
             set(&mut self.roles, role, decode::<record::Role>(value)?.map(Role::new));
+        } else if let Some((user, role)) = grant_name::parse_user_role(text) {
+            if let Some(user) = self.users.get_mut(user) {
+                set_role(Arc::make_mut(user), role, !value.is_empty());
+            }
+        } else if let Some((role, number)) = grant_name::parse_permission(text) {
+            self.apply_permission(role, number, value, self.rows.contains_key(name))?;
         } else {
             return Err("a system record of an unknown kind".to_owned());
         }
         Ok(if value.is_empty() { self.rows.remove(name) } else { self.rows.insert(Bytes::copy_from_slice(name), row) })
+    }
+
+    fn apply_permission(&mut self, role: &str, number: u64, value: &[u8], replaces: bool) -> Result<(), String> {
+        let granted = decode::<record::Role>(value)?.map(|record| <[_; 1]>::try_from(record.permissions));
+        let granted = granted.transpose().map_err(|_| "a permission record does not have exactly one permission")?;
+        let Some(role) = self.roles.get_mut(role).filter(|role| !role.has_inline_permissions()) else {
+            return match granted {
+                Some(_) => Err("a permission record for a role that is missing or has inline permissions".to_owned()),
+                None => Ok(()),
+            };
+        };
+        let role = Arc::make_mut(role);
+        if replaces {
+            role.remove(number);
+        }
+        if let Some([permission]) = granted {
+            role.insert(number, permission);
+        }
+        Ok(())
+    }
+
+    /// The roles that grant records give to `user`, in order.
+    pub(super) fn recorded_roles(&self, user: &str) -> impl Iterator<Item = &str> {
+        let prefix = grant_name::user_role(user, "");
+        let records = self.rows.range::<[u8], _>((Bound::Included(prefix.as_bytes()), Bound::Unbounded));
+        records.map_while(move |(name, _)| std::str::from_utf8(name.strip_prefix(prefix.as_bytes())?).ok())
+    }
+}
+
+fn set_role(user: &mut User, role: &str, granted: bool) {
+    match user.roles.binary_search_by(|held| held.as_str().cmp(role)) {
+        Err(at) if granted => user.roles.insert(at, role.to_owned()),
+        Ok(at) if !granted => _ = user.roles.remove(at),
+        _ => {}
     }
 }
 
