@@ -35,7 +35,7 @@ impl Inventory {
     }
 
     /// Verifies every row except for its value, and that the rows add up to the digest in `state`.
-    pub(crate) fn load(conn: &Connection, path: &Path, state: State) -> Result<Self, Error> {
+    pub(crate) fn load(conn: &Connection, path: &Path, mut state: State) -> Result<Self, Error> {
         let failed = |e| Error::sqlite(path, "verifying", e);
         let mut select = conn.prepare(SELECT_KEYS).map_err(failed)?;
         let mut rows = select.query([i64::MIN, i64::MAX]).map_err(failed)?;
@@ -44,6 +44,7 @@ impl Inventory {
             let (columns, checksum) = Columns::verified(row, false).map_err(|detail| Error::damaged(path, detail))?;
             positions.insert(columns.head.position.0);
             digest = digest.wrapping_add(checksum);
+            state.footprint += columns.footprint();
         }
         if digest != state.row_digest {
             let expected = state.row_digest;

@@ -21,6 +21,7 @@ mod digest;
 mod error;
 mod files;
 mod folder;
+mod footprint;
 mod gathered_writes;
 mod inventory;
 mod migrate;

@@ -35,6 +35,7 @@ pub struct Restore {
     pub(crate) partial_through: LogIndex,
     positions: RoaringTreemap,
     row_digest: u64,
+    footprint: u64,
     runs: Vec<TermRun>,
     /// So many of them are in the file.
     runs_written: usize,
@@ -86,6 +87,7 @@ impl Writer {
             partial_through: LogIndex(0),
             positions: RoaringTreemap::new(),
             row_digest: 0,
+            footprint: 0,
             runs: Vec::new(),
             runs_written: 0,
             last: Position(0),
@@ -143,7 +145,7 @@ impl Writer {
         let Restore { conn, path, partial_through, positions, runs, runs_written, syncs, file, .. } = restore;
         let mut state = self.state.clone();
         state.end = restore.end;
-        state.row_digest = restore.row_digest;
+        (state.row_digest, state.footprint) = (restore.row_digest, restore.footprint);
         state.progress = Progress { visible_index: end.visible_index, uploaded: end.uploaded, partial_through };
         state.amend(|ledger| ledger.runs = runs);
         let write = || {
@@ -223,7 +225,7 @@ impl Restore {
             }
             self.last = row.position;
             self.positions.insert(row.position.0);
-            insert_row(&mut insert, RowHead::of(row), &row.mutation, &mut self.row_digest)
+            self.footprint += insert_row(&mut insert, RowHead::of(row), &row.mutation, &mut self.row_digest)
                 .map_err(|e| Error::sqlite(&self.path, "filling", e))?;
             if self.syncs.added(row.mutation.payload_bytes()) {
                 hand_over(&self.conn).map_err(|e| Error::sqlite(&self.path, "filling", e))?;
@@ -256,7 +258,7 @@ impl Restore {
         let (end, runs) = continued(self.end, entries)?;
         let mut insert = self.conn.prepare_cached(INSERT).map_err(|e| self.failed(e))?;
         for (first, entry) in entries {
-            insert_entry(&mut insert, *first, entry, &mut self.row_digest)
+            self.footprint += insert_entry(&mut insert, *first, entry, &mut self.row_digest)
                 .map_err(|e| Error::sqlite(&self.path, "filling", e))?;
             if self.syncs.added(entry.payload_bytes()) {
                 hand_over(&self.conn).map_err(|e| Error::sqlite(&self.path, "filling", e))?;

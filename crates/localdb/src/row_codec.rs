@@ -212,13 +212,13 @@ impl<'a> Columns<'a> {
     }
 }
 
-/// Inserts one row and adds its checksum to `digest`.
+/// Inserts one row and adds its checksum to `digest`. Returns its footprint.
 pub(crate) fn insert_row(
     insert: &mut CachedStatement<'_>,
     head: RowHead,
     mutation: &Mutation,
     digest: &mut u64,
-) -> rusqlite::Result<()> {
+) -> rusqlite::Result<u64> {
     let columns = Columns::of(head, mutation);
     let (of_row, of_value) = columns.checksums();
     insert.execute(params![
@@ -238,16 +238,16 @@ pub(crate) fn insert_row(
         columns.value
     ])?;
     *digest = digest.wrapping_add(of_row);
-    Ok(())
+    Ok(columns.footprint())
 }
 
-/// Inserts all rows of an entry and adds their checksums to `digest`.
+/// Inserts all rows of an entry and adds their checksums to `digest`. Returns their footprint.
 pub(crate) fn insert_entry(
     insert: &mut CachedStatement<'_>,
     first: Position,
     entry: &Entry,
     digest: &mut u64,
-) -> rusqlite::Result<()> {
+) -> rusqlite::Result<u64> {
     let mut head = RowHead {
         position: first,
         index: entry.index,
@@ -256,14 +256,14 @@ pub(crate) fn insert_entry(
         revision: entry.revision,
         sub: 0,
     };
-    let mut key_changes = 0;
+    let (mut key_changes, mut footprint) = (0, 0);
     for (place, mutation) in entry.mutations.iter().enumerate() {
         head.position = Position(first.0 + place as u64);
         head.sub = if mutation.is_key_change() { key_changes } else { 0 };
         key_changes += u32::from(mutation.is_key_change());
-        insert_row(insert, head, mutation, digest)?;
+        footprint += insert_row(insert, head, mutation, digest)?;
     }
-    Ok(())
+    Ok(footprint)
 }
 
 fn number(row: &rusqlite::Row<'_>, column: usize) -> Result<i64, String> {

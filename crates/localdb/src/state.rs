@@ -44,6 +44,8 @@ pub(crate) struct State {
     pub progress: Progress,
     /// Wrapping sum of the checksums of all rows.
     pub row_digest: u64,
+    /// Estimated bytes of all rows. Not stored: it is added up when the rows are verified.
+    pub footprint: u64,
     /// Transactions committed by this incarnation.
     pub commits: u64,
     /// Change it through [`State::amend`] only.
@@ -57,6 +59,7 @@ impl State {
             end: LogEnd::EMPTY,
             progress: Progress::default(),
             row_digest: 0,
+            footprint: 0,
             commits: 0,
             ledger_checksum: ledger.checksum(),
             ledger: Arc::new(ledger),

@@ -139,7 +139,7 @@ impl Writer {
             if !batch.entries.is_empty() {
                 let mut insert = conn.prepare_cached(INSERT)?;
                 for (first, entry) in batch.entries {
-                    insert_entry(&mut insert, *first, entry, &mut state.row_digest)?;
+                    state.footprint += insert_entry(&mut insert, *first, entry, &mut state.row_digest)?;
                 }
             }
             if !new_runs.is_empty() {
@@ -187,6 +187,7 @@ impl Writer {
             return Err(shared.noting(Error::damaged(self.path(), detail)));
         };
         let (mut revision, mut row_digest) = (self.state.end.revision, self.state.row_digest);
+        let mut footprint = self.state.footprint;
         let tail = first..=self.state.end.position;
         let mut compaction: Option<(LogIndex, i64)> = None;
         let walked = self.readers.walk(&self.conn, tail, false, |row, checksum| {
@@ -201,6 +202,7 @@ impl Writer {
             // An entry that changes keys has advanced the revision by one.
             revision = revision.min(Revision(row.head.revision.0 - i64::from(row.is_key_change())));
             row_digest = row_digest.wrapping_sub(checksum);
+            footprint = footprint.saturating_sub(row.footprint());
             Ok(true)
         });
         walked.map_err(|error| shared.noting(error))?;
@@ -210,7 +212,7 @@ impl Writer {
             conn.execute("DELETE FROM rows WHERE position >= ?1", [first.0 as i64])?;
             conn.execute("DELETE FROM term_runs WHERE first_index > ?1", [index.0 as i64])?;
             state.end = LogEnd { index, term, position: Position(first.0 - 1), revision };
-            state.row_digest = row_digest;
+            (state.row_digest, state.footprint) = (row_digest, footprint);
             state.amend(|ledger| ledger.runs.retain(|run| run.first_index <= index));
             Ok(())
         })
@@ -410,6 +412,7 @@ fn delete_rows(conn: &Connection, positions: &[Position], state: &mut State) -> 
         let (row, checksum) = Columns::verified(row, false).map_err(corrupt)?;
         state.progress.partial_through = state.progress.partial_through.max(row.head.index);
         state.row_digest = state.row_digest.wrapping_sub(checksum);
+        state.footprint = state.footprint.saturating_sub(row.footprint());
         drop(found);
         delete.execute([position.0 as i64])?;
         deleted.push(*position);

@@ -428,3 +428,41 @@ fn the_write_ahead_log_begins_anew_instead_of_growing() {
     let bytes = std::fs::metadata(&wal).expect("wal").len();
     assert!(bytes < 100 << 20, "the log has {bytes} bytes");
 }
+
+#[test]
+fn the_footprint_is_close_to_the_pages_in_use() {
+    for length in [10, 300, 1_500, 2_500, 4_200, 9_000, 70_000] {
+        let folder = tempfile::tempdir().expect("folder");
+        let (mut writer, readers, _) = open(folder.path());
+        let (empty, value) = (readers.in_use_bytes().expect("size"), "v".repeat(length));
+        let put = |n: u64| (Position(n), entry(n, 1, n as i64 + 1, vec![put(&n.to_string(), &value, n as i64 + 1)]));
+        commit(&mut writer, &(1..=(1 << 20) / (length as u64 + 60)).map(put).collect::<Vec<_>>());
+        let ratio = readers.footprint() as f64 / (readers.in_use_bytes().expect("size") - empty) as f64;
+        assert!((0.85..1.2).contains(&ratio), "values of {length} bytes: {ratio}");
+    }
+}
+
+#[test]
+fn the_footprint_follows_every_change() {
+    let folder = tempfile::tempdir().expect("folder");
+    let (mut writer, readers, _) = open(folder.path());
+    let check = |readers: &Readers| {
+        let all = readers.footprint_of((1..=100).map(Position).collect()).expect("footprint");
+        assert!(all > 0 && all == readers.footprint(), "{all} read, {} maintained", readers.footprint());
+        all
+    };
+    commit(&mut writer, &puts(1, 100));
+    let (full, delete) = (check(&readers), [9, 3, 4, 20].map(Position));
+    let deleted = readers.footprint_of(delete.to_vec()).expect("footprint");
+    writer.commit(&Batch { delete: &delete, ..Batch::default() }).expect("delete");
+    assert_eq!(check(&readers), full - deleted);
+    writer.truncate_after(LogIndex(50)).expect("truncate");
+    check(&readers);
+    let mut restore = writer.begin_restore().expect("begin");
+    restore.push_entries(&every_kind()).expect("entries");
+    let end = RestoreEnd { visible_index: LogIndex(6), uploaded: Uploaded::default() };
+    writer.finish_restore(restore, &end).expect("finish");
+    let restored = check(&readers);
+    drop((writer, readers));
+    assert_eq!(check(&open(folder.path()).1), restored);
+}

@@ -1,31 +1,31 @@
-//! Removes compacted history, first from the index and then from the local database.
+//! Deletes released rows from the local database, once the bucket has the entries that released them.
 
+use super::release::{Cause, Released};
 use crate::apply::AppliedState;
-use crate::apply::store::Generation;
+use crate::cluster::Registry;
 use crate::driver::Driver;
 use crate::error::NodeError;
 use crate::host::{Host, blocking, failpoint};
 use crate::log::LocalLog;
 use crate::telemetry::metrics::Metrics;
 use crate::write::LogThread;
-use netsy_api::ids::{LogIndex, Position, Revision};
+use netsy_api::ids::Revision;
 use netsy_localdb as localdb;
-use netsy_runtime::simulation::{is_mutant, limit};
+use netsy_runtime::simulation::is_mutant;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-/// Index keys that a compaction scans per lock acquisition.
-const COMPACT_KEYS_PER_STEP: usize = 1024;
+/// Batches of released rows that may wait, at 8 bytes of memory a row. A disk fills first; further rows would stay in the
+/// state and count against the quota.
+const QUEUED_BATCHES_MAX: usize = 1 << 20;
 /// Rows deleted per commit (initial, maximum). Small batches keep writes from waiting long.
 const DELETE_ROWS: (usize, usize) = (50, 500);
 /// A batch that takes longer is followed by a smaller one. Each row may cost a read on a slow disk, and a batch that
 /// took 4 s would look like a stalled disk.
 const DELETE_TIME: Duration = Duration::from_millis(500);
-/// Pause while a long read pins the rows to be removed.
-const PIN_PAUSE: Duration = Duration::from_millis(20);
 /// Free space that copies of rows for a scan leave to the database, or a twentieth of a smaller disk.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 /// Pause between batches.
@@ -36,6 +36,7 @@ pub(crate) struct RowDeleter {
     pub(crate) state: Arc<AppliedState>,
     pub(crate) local: Arc<LocalLog>,
     pub(crate) log_thread: Arc<LogThread>,
+    pub(crate) registry: Arc<Registry>,
     pub(crate) driver: Arc<Driver>,
     pub(crate) metrics: Arc<Metrics>,
     /// The newest compaction whose rows are deleted.
@@ -48,80 +49,34 @@ impl RowDeleter {
         Ok(self.host.wait_for(&self.compacted, |done| *done >= revision).await?)
     }
 
-    /// Removes compacted rows, first from the index, then from the database.
+    /// Removes compacted and superseded rows, first from the state, then from the database.
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut compact_revisions = self.state.watch_compact_revision();
-        loop {
-            let (target, visible) = {
-                let store = self.state.store.read();
-                (store.compact_revision(), store.visible_index())
-            };
-            if target > *self.compacted.borrow() {
+        let (queue, released) = mpsc::channel(QUEUED_BATCHES_MAX);
+        // Releasing fails only when the node stops.
+        let (_, ()) = tokio::join!(biased; self.release(queue), self.delete_released(released));
+    }
+
+    async fn delete_released(&self, mut queue: mpsc::Receiver<Released>) {
+        let mut batch_rows = DELETE_ROWS.0;
+        while let Some(mut released) = queue.recv().await {
+            let is_deleted = loop {
                 let began = Instant::now();
-                let removed = self.remove_through(target, visible).await;
-                if removed.is_ok() || !self.host.is_stopping() {
-                    self.metrics.compactions.ended(began, &removed);
-                }
-                match removed {
-                    Ok(()) => {
-                        // Update the size first: a waiter may want to use the freed space.
-                        self.local.measure_size().await;
-                        self.compacted.send_replace(target);
-                    }
+                match self.delete_rows(&mut released, &mut batch_rows).await {
+                    Ok(is_deleted) => break is_deleted,
+                    Err(_) if self.host.is_stopping() || self.host.is_ended() => return,
                     Err(reason) => {
-                        if self.host.is_stopping() {
-                            return;
-                        }
-                        tracing::error!(
-                            event = "compaction_failed",
-                            %reason,
-                            "compaction: could not delete rows; retrying"
-                        );
+                        tracing::error!(event = "compaction_failed", %reason, "compaction: could not delete rows; retrying");
+                        self.metrics.compactions.failed.took(began.elapsed());
                         self.metrics.background_failures.fetch_add(1, Ordering::Relaxed);
                         tokio::time::sleep(Duration::from_secs(1)).await;
                     }
                 }
-                continue;
-            }
-            tokio::select! {
-                biased;
-                () = self.host.stopping() => return,
-                changed = compact_revisions.changed() => if changed.is_err() { return },
-            }
-        }
-    }
-
-    /// Removes the rows released by the compaction at `revision`, which is applied as of entry `logged`.
-    async fn remove_through(&self, revision: Revision, logged: LogIndex) -> Result<(), String> {
-        let (started, mut rows, mut batch_rows) = (Instant::now(), 0, DELETE_ROWS.0);
-        // Delete rows only after they are uploaded to the object log, so that a restore needs none from this node.
-        if !is_mutant("RowsGoBeforeLogged") {
-            self.driver.wait_uploaded(logged).await?;
-        }
-        let through = if is_mutant("RowsOfNewestGo") { Revision(i64::MAX) } else { revision };
-        let uploaded = if is_mutant("DeadRowsGoBeforeLogged") { LogIndex(u64::MAX) } else { logged };
-        failpoint::hit("compaction.logged");
-        loop {
-            // Wait until the state matches the local database, which a snapshot may have replaced.
-            if !is_mutant("CompactionDeletesFromSnapshot") {
-                self.state.wait_applied(self.state.store.installed()).await.map_err(|e| e.to_string())?;
-            }
-            // Go no further: later entries, and the rows that a later compaction releases, may not be uploaded yet.
-            let (step, state) = {
-                let mut store = self.state.store.write();
-                (store.compact_index(limit(COMPACT_KEYS_PER_STEP, 2), through, uploaded), store.generation())
             };
-            failpoint::hit("compaction.index-step");
-            if !step.removed.is_empty() {
-                let removed = step.removed.len();
-                self.state.store.readers_passed().await;
-                if !self.delete_rows(state, step.removed, &mut batch_rows, logged).await? {
-                    continue; // With the new state.
-                }
-                rows += removed;
-            }
-            if step.done {
-                let seconds = started.elapsed().as_secs_f64();
+            // Not 0 if a snapshot has replaced the rows.
+            self.metrics.usage.deleted(released.footprint);
+            if let (true, Cause::Compacted { revision, began, rows }) = (is_deleted, released.cause) {
+                let took = began.elapsed();
+                let seconds = took.as_secs_f64();
                 tracing::info!(
                     event = "compaction_done",
                     revision = revision.0,
@@ -129,28 +84,34 @@ impl RowDeleter {
                     seconds,
                     "compaction: rows deleted"
                 );
-                return Ok(());
+                self.metrics.compactions.done.took(took);
+                // Update the size first: a waiter may want to use the freed space.
+                self.local.measure_size().await;
+                self.compacted.send_replace(revision);
+                batch_rows = DELETE_ROWS.0;
             }
-            if step.waiting {
-                // A long read still needs them.
-                tokio::time::sleep(PIN_PAUSE).await;
-            }
-            tokio::task::yield_now().await;
         }
     }
 
-    /// Deletes rows that were removed from the index of `state`. Returns false if a snapshot has replaced the local
-    /// database; the new state's compaction then deletes them.
-    async fn delete_rows(
-        &self,
-        state: Generation,
-        rows: Vec<Position>,
-        batch_rows: &mut usize,
-        visible: LogIndex,
-    ) -> Result<bool, String> {
+    /// Deletes the rows, and lowers their footprint as it goes. Returns false if a snapshot has replaced the local database;
+    /// the new state then releases them again.
+    async fn delete_rows(&self, released: &mut Released, batch_rows: &mut usize) -> Result<bool, String> {
+        let (state, visible) = (released.state, released.logged);
+        // Delete rows only after they are uploaded to the object log, so that a restore needs none from this node.
+        if !is_mutant("RowsGoBeforeLogged") {
+            self.driver.wait_uploaded(visible).await?;
+        }
+        failpoint::hit("compaction.logged");
+        if released.rows.is_empty() {
+            return Ok(!self.state.store.is_replaced(state));
+        }
+        self.state.store.readers_passed().await;
         // Wait while a hash or a state load reads the rows.
         let _deletions_guard = self.local.deletions.lock().await;
-        let mut rest = &rows[..];
+        if matches!(released.cause, Cause::Superseded) {
+            self.state.store.write().deleting_superseded_rows(visible);
+        }
+        let mut rest = &released.rows[..];
         while !rest.is_empty() {
             let (rows, later) = rest.split_at(rest.len().min(*batch_rows));
             rest = later;
@@ -164,6 +125,8 @@ impl RowDeleter {
             failpoint::hit("compaction.before-delete");
             loop {
                 let (delete, store) = (rows.to_vec(), self.state.store.clone());
+                let (readers, metrics, footprint) =
+                    (self.local.readers.clone(), self.metrics.clone(), released.footprint);
                 let deleted = self.log_thread.with(move |db| {
                     // Check on the thread that installs snapshots. A snapshot may hold older rows of the same keys that
                     // are already deleted here. Deleting the newer rows would resurrect those.
@@ -176,10 +139,16 @@ impl RowDeleter {
                     // The compaction that released the rows is visible: a restart must not roll back past it (R8).
                     let batch =
                         localdb::Batch { delete: &delete, visible_index: Some(visible), ..localdb::Batch::default() };
-                    db.commit(&batch).map(|()| Some(started.elapsed()))
+                    let before = readers.footprint();
+                    db.commit(&batch)?;
+                    // On this thread, so that no write is checked against the quota in between.
+                    let freed = footprint.min(before.saturating_sub(readers.footprint()));
+                    metrics.usage.deleted(freed);
+                    Ok::<_, localdb::Error>(Some((started.elapsed(), freed)))
                 });
                 match deleted.await {
-                    Ok(Ok(Some(took))) => {
+                    Ok(Ok(Some((took, freed)))) => {
+                        released.footprint -= freed;
                         *batch_rows = next_batch_rows(*batch_rows, took);
                         break;
                     }
@@ -219,6 +188,7 @@ mod tests {
     use crate::test_nodes::alone;
     use futures::TryStreamExt;
     use netsy_api::etcdserverpb::PutRequest;
+    use netsy_api::ids::Position;
     use netsy_mvcc::WriteRequest;
 
     #[test]

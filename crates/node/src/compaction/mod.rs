@@ -1,4 +1,6 @@
-//! Compaction: choosing a revision (`automatic`), and deleting the rows that a compaction releases (`deletion`).
+//! Compaction: choosing a revision (`automatic`), taking the rows that nobody can read any more out of the state
+//! (`release`), and deleting them from the local database (`deletion`).
 
 pub(crate) mod automatic;
 pub(crate) mod deletion;
+mod release;

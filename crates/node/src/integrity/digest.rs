@@ -18,7 +18,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Integrity {
-    /// The digest at `point`. `None` if this node has not reached it, has compacted past it, or cannot read its database.
+    /// The digest at `point`. `None` if this node has not reached it, may have deleted rows that it needs, or cannot read its database.
     pub(super) async fn local_digest(&self, point: DigestPoint) -> Option<u64> {
         let reached = async {
             self.state.wait_applied(point.index).await?;
@@ -29,7 +29,7 @@ impl Integrity {
             let _no_deletions = self.local.deletions.lock().await;
             let store = self.state.store.read();
             let begin = || (store.generation(), self.local.readers.begin_stable_scan(store.next_position()));
-            (store.compact_revision() <= point.compact_revision).then(begin)?
+            (store.compact_revision() <= point.compact_revision && store.has_records_at(point.index)).then(begin)?
         };
         // The scan ends early if this future is dropped.
         let wanted = Arc::new(());

@@ -163,7 +163,7 @@ fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartErro
         config.txn_ops_max,
     ));
     let leases = Arc::new(wire!(Leases { state, driver, proposer, metrics; }));
-    let row_deleter = Arc::new(wire!(RowDeleter { host, state, local, log_thread, driver, metrics;
+    let row_deleter = Arc::new(wire!(RowDeleter { host, state, local, log_thread, registry, driver, metrics;
         compacted: watch::Sender::new(Revision(-1)) }));
     let integrity = Arc::new(wire!(Integrity { host, state, local, log_thread, object_log, peers, driver;
         node_id: config.node_id.clone(), findings: Default::default(),

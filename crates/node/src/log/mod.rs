@@ -96,13 +96,14 @@ impl LocalLog {
     /// Updates the database's size in the metrics and the quota.
     pub(crate) async fn measure_size(&self) {
         let measuring = self.metrics.usage.begin();
-        let readers = self.readers.clone();
-        let sizes = blocking(move || Ok((readers.size_bytes()?, readers.in_use_bytes()?)));
+        let (readers, metrics) = (self.readers.clone(), self.metrics.clone());
+        let sizes = blocking(move || Ok((readers.size_bytes()?, metrics.usage.in_use(&readers)?)));
         match sizes.await.flatten() {
             Ok((size, in_use)) => {
                 self.metrics.db_bytes.store(size, Ordering::Relaxed);
-                self.metrics.db_bytes_in_use.store(in_use, Ordering::Relaxed);
-                self.metrics.usage.measured(measuring, in_use);
+                self.metrics.db_bytes_in_use.store(in_use.counted, Ordering::Relaxed);
+                self.metrics.compaction_backlog_bytes.store(in_use.backlog, Ordering::Relaxed);
+                self.metrics.usage.measured(measuring, in_use.counted);
             }
             Err(error) => {
                 tracing::warn!(event = "database_size_unreadable", %error, "the size of the local database could not be read");

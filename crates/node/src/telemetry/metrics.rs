@@ -212,8 +212,20 @@ pub struct Metrics {
     pub rows_compacted: AtomicU64,
     /// Local database: bytes of the file.
     pub db_bytes: AtomicU64,
-    /// Local database: bytes of it in use.
+    /// Local database: bytes of it in use, without the backlog.
     pub db_bytes_in_use: AtomicU64,
+    /// Local database: bytes of compacted rows that wait for an upload or for their deletion.
+    #[doc(hidden)]
+    pub compaction_backlog_bytes: AtomicU64,
+    /// Stored bytes of the history in the bucket. `None`: it has no limit, or another node collects garbage.
+    #[doc(hidden)]
+    pub history_bytes: Mutex<Option<u64>>,
+    /// Its limit; 0: none.
+    #[doc(hidden)]
+    pub history_bytes_max: AtomicU64,
+    /// Garbage collections in which that limit deleted history within the retention.
+    #[doc(hidden)]
+    pub history_shortenings: AtomicU64,
     /// The disk that holds it: its size.
     pub disk_bytes: AtomicU64,
     /// What of it is left.

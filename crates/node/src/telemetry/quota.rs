@@ -2,14 +2,18 @@
 //!
 //! The database is measured now and then; what the writer took in since the measurement is added by an estimate. Before
 //! the estimate refuses anything, the writer measures anew.
+//!
+//! Rows that compaction has released do not count. They stay in the database until the bucket has the entries that released
+//! them, so an outage would otherwise fill the quota.
 
 use netsy_api::etcdserverpb::compare::TargetUnion;
 use netsy_api::etcdserverpb::request_op::Request;
 use netsy_api::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use netsy_api::log::{Entry, Mutation};
+use netsy_localdb::{self as localdb, Readers};
 use netsy_mvcc::WriteRequest;
 use parking_lot::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// What etcd counts for a put beside its key and value.
 const PUT_OVERHEAD_BYTES: u64 = 256;
@@ -29,6 +33,18 @@ pub(crate) struct Usage {
     accepted: AtomicU64,
     /// Of these what the database has, or will never have.
     committed: AtomicU64,
+    /// The [footprint](Readers::footprint) of the rows that are released and not deleted yet.
+    released: AtomicU64,
+    /// False while the rows that were released before the state was loaded are still being found.
+    knows_released: AtomicBool,
+}
+
+/// The bytes in the database's used pages.
+pub(crate) struct InUse {
+    /// What counts against the quota.
+    pub(crate) counted: u64,
+    /// The rest: released rows.
+    pub(crate) backlog: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -42,6 +58,36 @@ struct Measured {
 pub(crate) struct Measuring(u64);
 
 impl Usage {
+    /// Divides the used pages in the proportion of the rows' footprints. Subtracting an estimate of the backlog would be
+    /// wrong by more than the quota once the backlog is large.
+    pub(crate) fn in_use(&self, readers: &Readers) -> Result<InUse, localdb::Error> {
+        // A deletion lowers these in the opposite order, so one that overlaps can only make the result too low.
+        let released = self.released.load(Ordering::SeqCst);
+        let all = readers.footprint();
+        let in_use = readers.in_use_bytes()?;
+        let backlog = (u128::from(in_use) * u128::from(released.min(all)) / u128::from(all.max(1))) as u64;
+        Ok(InUse { counted: in_use - backlog, backlog })
+    }
+
+    /// Rows of this footprint no longer count.
+    pub(crate) fn release(&self, footprint: u64) {
+        self.released.fetch_add(footprint, Ordering::SeqCst);
+    }
+
+    /// Released rows of this footprint have left the database.
+    pub(crate) fn deleted(&self, footprint: u64) {
+        self.released.fetch_sub(footprint, Ordering::SeqCst);
+    }
+
+    pub(crate) fn set_knows_released(&self, knows: bool) {
+        self.knows_released.store(knows, Ordering::SeqCst);
+    }
+
+    /// Whether a measurement can be held against the quota.
+    pub(crate) fn knows_released(&self) -> bool {
+        self.knows_released.load(Ordering::SeqCst)
+    }
+
     /// Before the database is asked.
     pub(crate) fn begin(&self) -> Measuring {
         Measuring(self.committed.load(Ordering::SeqCst))

@@ -17,7 +17,9 @@ use crate::write::publisher::{PendingEvents, PendingResponse};
 use crate::write::worker::{LogWorker, NotStored};
 use netsy_api::ids::{LogIndex, Position, Revision};
 use netsy_api::log::{AlarmKind, Entry, Mutation};
+use netsy_mvcc::auth::RecordFormat;
 use netsy_mvcc::{Evaluated, Outcome, TxnResult, WriteRequest};
+use netsy_objects::feature_level::FeatureLevel;
 use netsy_protocol::engine::Creating;
 use netsy_runtime::simulation::{self, Work, is_mutant};
 use std::sync::Arc;
@@ -31,6 +33,8 @@ pub(super) const BATCH_BYTES_MAX: usize = 4 << 20;
 const LOCKED_REQUESTS_MAX: usize = 64;
 /// Requests that may wait during a leadership transfer or a stop; more are rejected.
 const PAUSED_REQUESTS_MAX: usize = 16_384;
+/// The lowest level at which each grant is a system record of its own.
+const GRANT_RECORDS: FeatureLevel = FeatureLevel(3);
 
 #[derive(Default)]
 struct Batch {
@@ -38,6 +42,7 @@ struct Batch {
     waiting: Vec<PendingResponse>,
     events: Vec<PendingEvents>,
     bytes: usize,
+    enforces_quota: bool,
     /// Spans of the traced writes that created entries.
     traced: Vec<Span>,
 }
@@ -72,7 +77,8 @@ impl LogWorker {
             requests.iter().map(|(request, _)| request.change.bytes(quota::request_bytes)).sum();
         let mut requests = requests.drain(..).peekable();
         while requests.peek().is_some() {
-            let mut batch = Batch::default();
+            // Read before measuring, so that the measurement leaves out all released rows.
+            let mut batch = Batch { enforces_quota: self.metrics.usage.knows_released(), ..Batch::default() };
             // Never reject a write on an estimate alone.
             if self.is_full(waiting_bytes) {
                 self.measure();
@@ -129,12 +135,16 @@ impl LogWorker {
         Proposal { caller, change }: Proposal,
     ) -> Result<Written, NodeError> {
         let evaluated = match change {
-            Change::Auth(change) => store.evaluate_auth(primary.term, unix_millis(), &caller, &change),
+            Change::Auth(change) => {
+                let has_grant_records = self.registry.store.feature_level() >= GRANT_RECORDS;
+                let format = if has_grant_records { RecordFormat::PerGrant } else { RecordFormat::Inline };
+                store.evaluate_auth_as(primary.term, unix_millis(), &caller, &change, format)
+            }
             Change::Write(mut request) => match store.authorize(&caller, &request) {
                 Err(refusal) => Err(refusal),
                 Ok(()) => {
                     let bytes = quota::request_bytes(&request);
-                    if bytes > 0 && self.is_full(bytes) {
+                    if bytes > 0 && batch.enforces_quota && self.is_full(bytes) {
                         self.raise_nospace(primary, batch, store);
                     }
                     if let WriteRequest::LeaseGrant { now_ms, .. } = &mut request {
@@ -237,8 +247,8 @@ impl LogWorker {
     /// Replaces the usage estimate with the database's measured size.
     pub(super) fn measure(&self) {
         let measuring = self.metrics.usage.begin();
-        match self.local.readers.in_use_bytes() {
-            Ok(in_use) => self.metrics.usage.measured(measuring, in_use),
+        match self.metrics.usage.in_use(&self.local.readers) {
+            Ok(in_use) => self.metrics.usage.measured(measuring, in_use.counted),
             // Keep the estimate, which errs on the safe side.
             Err(error) => tracing::warn!(
                 event = "database_size_unreadable",

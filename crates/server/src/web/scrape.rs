@@ -62,11 +62,11 @@ fn node(service: &Service, page: &mut Page) {
     let pending = metrics.proposals_pending.load(Ordering::Relaxed);
     page.gauge("etcd_server_proposals_pending", "Writes awaiting a response.", pending);
     page.count("etcd_server_proposals_failed_total", "Writes that failed.", &metrics.proposals_failed);
-    page.gauge("etcd_debugging_mvcc_keys_total", "Keys in the index.", status.keys);
+    page.gauge("etcd_debugging_mvcc_keys_total", "Keys that exist.", status.keys);
     page.gauge("etcd_mvcc_db_total_size_in_bytes", "Bytes of the local database.", status.db_size);
     page.gauge(
         "etcd_mvcc_db_total_size_in_use_in_bytes",
-        "Bytes of the local database that are in use.",
+        "Bytes of the local database that count against the quota.",
         status.db_size_in_use,
     );
     page.gauge("etcd_server_quota_backend_bytes", "Bytes past which NOSPACE is raised.", status.db_quota);
@@ -155,6 +155,8 @@ fn storage(metrics: &Metrics, page: &mut Page) {
         &metrics.background_failures,
     );
     page.count("netsy_rows_compacted_total", "Rows deleted by compaction.", &metrics.rows_compacted);
+    let backlog = metrics.compaction_backlog_bytes.load(Ordering::Relaxed);
+    page.gauge("netsy_compaction_backlog_bytes", "Bytes of compacted rows that are not deleted yet.", backlog);
     let (snapshots, compactions) = (&metrics.snapshot_times, &metrics.compactions);
     for (name, help, work) in [
         ("netsy_snapshot_creation_duration_seconds", "Time to write a snapshot and read it back.", snapshots),
@@ -170,6 +172,12 @@ fn storage(metrics: &Metrics, page: &mut Page) {
     let age = newest.map(|snapshot| snapshot.begun.elapsed().as_secs_f64());
     page.gauge_if("netsy_snapshot_age_seconds", "Age of the newest snapshot in the bucket.", age);
     page.gauge_if("netsy_snapshot_bytes", "Stored bytes of the newest snapshot.", newest.map(|s| s.bytes));
+    let help = "Stored bytes of the log and of older snapshots.";
+    page.gauge_if("netsy_history_bytes", help, *metrics.history_bytes.lock());
+    let limit = metrics.history_bytes_max.load(Ordering::Relaxed);
+    page.gauge("netsy_history_limit_bytes", "Bytes past which the oldest history is deleted; 0 is no limit.", limit);
+    let help = "Times that the size limit deleted history within the retention.";
+    page.count("netsy_history_shortened_total", help, &metrics.history_shortenings);
 }
 
 fn integrity(service: &Service, page: &mut Page) {

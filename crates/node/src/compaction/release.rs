@@ -1,0 +1,171 @@
+//! Takes compacted and superseded rows out of the state, and queues them for deletion.
+//!
+//! This does not wait for the bucket. During an outage, released rows therefore occupy the disk, but neither the quota nor
+//! the key index.
+
+use super::deletion::RowDeleter;
+use crate::apply::store::Generation;
+use crate::error::{NodeError, Unavailable};
+use crate::host::{blocking, failpoint};
+use netsy_api::ids::{LogIndex, Position, Revision};
+use netsy_objects::feature_level::FeatureLevel;
+use netsy_runtime::simulation::{is_mutant, limit};
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+/// Index keys that a compaction scans per lock acquisition.
+const COMPACT_KEYS_PER_STEP: usize = 1024;
+/// Rows from which a batch is queued.
+const BATCH_ROWS: usize = 4096;
+/// Pause while a long read pins the rows to be removed.
+const PIN_PAUSE: Duration = Duration::from_millis(20);
+/// Interval between checks for superseded rows and for a replaced state.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Fewer superseded rows are left to the next compaction, because a replica that needs an entry with a deleted row must
+/// load it from the bucket.
+const SUPERSEDED_ROWS_MIN: usize = 1024;
+/// The lowest level at which superseded rows are deleted without a compaction. An older node that installed a snapshot
+/// without them would return wrong state digests for earlier entries.
+const EARLY_DELETION: FeatureLevel = FeatureLevel(3);
+
+/// Rows that the state no longer refers to, in the order in which they must be deleted.
+pub(super) struct Released {
+    pub(super) state: Generation,
+    /// The entries that released the rows end here.
+    pub(super) logged: LogIndex,
+    pub(super) rows: Vec<Position>,
+    /// What the quota leaves out for them.
+    pub(super) footprint: u64,
+    pub(super) cause: Cause,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Cause {
+    /// A compaction, which releases more.
+    Compacting,
+    /// A compaction, which has released `rows` in all and releases no more.
+    Compacted { revision: Revision, began: Instant, rows: usize },
+    /// Later rows of the same system records, leases or alarms.
+    Superseded,
+}
+
+impl RowDeleter {
+    /// Runs until the node stops or `queue` is closed.
+    pub(super) async fn release(&self, queue: mpsc::Sender<Released>) -> Result<(), NodeError> {
+        let mut compact_revisions = self.state.watch_compact_revision();
+        let mut finished: Option<(Generation, Revision)> = None;
+        loop {
+            let (state, revision, logged) = {
+                let store = self.state.store.read();
+                (store.generation(), store.compact_revision(), store.visible_index())
+            };
+            if finished != Some((state, revision)) {
+                self.metrics.usage.set_knows_released(finished.is_some_and(|(known, _)| known == state));
+                if revision >= Revision(0) && !self.release_compacted(&queue, state, revision, logged).await? {
+                    continue;
+                }
+                finished = Some((state, revision));
+                self.metrics.usage.set_knows_released(true);
+            }
+            if self.registry.store.feature_level() >= EARLY_DELETION {
+                self.release_superseded(&queue).await?;
+            }
+            tokio::select! {
+                biased;
+                () = self.host.stopping() => return Ok(()),
+                changed = compact_revisions.changed() => changed.map_err(|_| Unavailable::Stopped)?,
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
+            }
+        }
+    }
+
+    /// Releases the rows of the compaction at `revision`, which is applied as of entry `logged`. Returns false if a snapshot
+    /// has replaced `state`.
+    async fn release_compacted(
+        &self,
+        queue: &mpsc::Sender<Released>,
+        state: Generation,
+        revision: Revision,
+        logged: LogIndex,
+    ) -> Result<bool, NodeError> {
+        let (began, mut rows, mut total) = (Instant::now(), Vec::new(), 0);
+        let through = if is_mutant("RowsOfNewestGo") { Revision(i64::MAX) } else { revision };
+        let dead_by = if is_mutant("DeadRowsGoBeforeLogged") { LogIndex(u64::MAX) } else { logged };
+        if (through, dead_by) != (revision, logged) {
+            // The mutants need later entries to arrive meanwhile.
+            self.driver.wait_uploaded(logged).await.map_err(|_| Unavailable::Stopped)?;
+        }
+        loop {
+            // Wait until the state matches the local database, which a snapshot may have replaced.
+            if !is_mutant("CompactionDeletesFromSnapshot") {
+                self.state.wait_applied(self.state.store.installed()).await?;
+            }
+            let step = {
+                let mut store = self.state.store.write();
+                if store.generation() != state {
+                    return Ok(false);
+                }
+                // Go no further: the deletion waits only for the upload of `logged`.
+                store.compact_index(limit(COMPACT_KEYS_PER_STEP, 2), through, dead_by)
+            };
+            failpoint::hit("compaction.index-step");
+            total += step.removed.len();
+            rows.extend(step.removed);
+            if step.done {
+                self.enqueue(queue, state, logged, rows, Cause::Compacted { revision, began, rows: total }).await?;
+                return Ok(true);
+            }
+            if rows.len() >= if step.waiting { 1 } else { limit(BATCH_ROWS, 1) } {
+                self.enqueue(queue, state, logged, std::mem::take(&mut rows), Cause::Compacting).await?;
+            }
+            if step.waiting {
+                // A long read still needs them.
+                tokio::time::sleep(PIN_PAUSE).await;
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    async fn release_superseded(&self, queue: &mpsc::Sender<Released>) -> Result<(), NodeError> {
+        let (state, logged) = {
+            let store = self.state.store.read();
+            if !store.has_superseded_rows(limit(SUPERSEDED_ROWS_MIN, 16)) {
+                return Ok(());
+            }
+            (store.generation(), store.visible_index())
+        };
+        loop {
+            let rows = {
+                let mut store = self.state.store.write();
+                if store.generation() == state { store.take_superseded_rows(BATCH_ROWS, logged) } else { Vec::new() }
+            };
+            if rows.is_empty() {
+                return Ok(());
+            }
+            self.enqueue(queue, state, logged, rows, Cause::Superseded).await?;
+        }
+    }
+
+    /// Takes `rows` off the quota and queues them.
+    async fn enqueue(
+        &self,
+        queue: &mpsc::Sender<Released>,
+        state: Generation,
+        logged: LogIndex,
+        mut rows: Vec<Position>,
+        cause: Cause,
+    ) -> Result<(), NodeError> {
+        // Applied entries may not be in the local database yet.
+        self.local.wait_durable(logged).await?;
+        let (readers, measured) = (self.local.readers.clone(), rows.clone());
+        // The rows are out of the state, so they are queued even if they cannot be measured.
+        let footprint = blocking(move || Ok(readers.footprint_of(measured)?)).await.flatten().unwrap_or_else(|error| {
+            tracing::warn!(event = "database_size_unreadable", %error, "the size of compacted rows could not be read");
+            0
+        });
+        self.metrics.usage.release(footprint);
+        rows.shrink_to_fit();
+        Ok(queue.send(Released { state, logged, rows, footprint, cause }).await.map_err(|_| Unavailable::Stopped)?)
+    }
+}
