@@ -109,7 +109,7 @@ fn load_rows(end: localdb::LogEnd, readers: &localdb::Readers, config: StoreConf
     tracing::info!(
         event = "index_built",
         rows = scanned.rows,
-        keys = store.key_count(),
+        keys = store.live_key_count(),
         revision = end.revision.0,
         seconds = started.elapsed().as_secs_f64(),
         "index built from the local database"

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 pub struct NodeStatus {
     /// Bytes of the local database's file.
     pub db_size: u64,
-    /// Bytes of that file in use.
+    /// Bytes of that file that count against the quota.
     pub db_size_in_use: u64,
     /// `limits.db_bytes_max`.
     pub db_quota: u64,
@@ -30,7 +30,7 @@ pub struct NodeStatus {
     pub term: Term,
     /// Active alarms, by member.
     pub alarms: Vec<(u64, AlarmKind)>,
-    /// Keys in the index, including deleted keys that are not compacted yet.
+    /// Keys that exist.
     pub keys: u64,
     /// The number of leases.
     pub leases: u64,
@@ -87,7 +87,7 @@ impl Node {
             applied_index: store.visible_index(),
             term: self.term(),
             alarms: store.alarms(),
-            keys: store.key_count() as u64,
+            keys: store.live_key_count() as u64,
             leases: store.lease_count() as u64,
             ready: if stopping { Err("the node is stopping".into()) } else { fault.map_or(Ok(()), Err) },
             missing_voters: lost.as_ref().map_or(0, |(_, missing)| *missing),
