@@ -143,3 +143,29 @@ async fn a_node_neither_evicts_a_running_namesake_nor_brings_another_clusters_da
     running.client().put("production", "1").await.unwrap();
     running.stop().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn history_on_the_nodes_disk_follows_the_quota() {
+    let directory = tempfile::tempdir().unwrap();
+    let bucket = directory.path().join("bucket");
+    let storage = format!(r#"{{ "provider": "file", "path": {bucket:?} }}"#);
+    let config = format!(r#"{{ "cluster_id": "app", "storage": {storage}, "limits": {{ "db_bytes_max": "1 MiB" }} }}"#);
+    let node = Builder::new(&config, "a", directory.path().join("a")).unwrap().start().await.unwrap();
+    let word = |at: u64| std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), at).to_le_bytes();
+    // 64 KiB that do not compress.
+    let value: Vec<u8> = (0..8 << 10).flat_map(word).collect();
+    let first_chunk = bucket.join(format!("log/{:020}.netsy", 2));
+    for written in 0.. {
+        assert!(written < 200, "the oldest chunk is still there");
+        let put = PutRequest { key: "key".into(), value: value.clone().into(), ..Default::default() };
+        let revision = node.client().put_with(put).await.unwrap().header.unwrap().revision;
+        let compaction = Request::Compact(netsy::pb::CompactionRequest { revision, physical: true });
+        node.client().call::<netsy::pb::CompactionResponse>(compaction).await.unwrap();
+        if !first_chunk.exists() {
+            assert!(written >= 12, "history was deleted after {written} writes");
+            break;
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    }
+    node.stop().await.unwrap();
+}

@@ -5,9 +5,15 @@
 //! holds. The rules for snapshots and why they need no clock stand at [`crate::snapshot`]. A crash
 //! at any point, and deletes that land late, leave a bucket that loads.
 
+mod size_limit;
+
+#[doc(hidden)]
+pub use size_limit::{HistorySize, SNAPSHOTS_PER_LIMIT};
+
 use crate::bucket::StoreError;
 use crate::format::{CHUNK_HEADER_READ_BYTES, read_chunk_meta};
 use crate::keys::{self, SnapshotKey};
+use crate::manifest::SnapshotManifest;
 use crate::object_log::{ListedChunk, ListedSegment, LogListing, ObjectLog};
 use crate::read::{ReadError, delete_all, list_all, retried};
 use crate::segment::{CheckedSegment, check_segment};
@@ -15,7 +21,7 @@ use crate::snapshot::{CheckedSnapshot, read_snapshot_manifest};
 use futures::stream::{self, StreamExt};
 use netsy_api::ids::{ChunkSeq, LogIndex, UnixMillis};
 use netsy_runtime::simulation::is_mutant;
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 /// Snapshots kept whatever their age: a bad one can be gone around.
 pub const SNAPSHOTS_MIN: usize = 2;
@@ -34,6 +40,13 @@ pub struct CleanupPolicy {
     pub retention_ms: i64,
     /// The time now. A wrong clock keeps too much or too little history, never harms the newest state.
     pub now: UnixMillis,
+}
+
+impl CleanupPolicy {
+    /// The oldest time that must stay restorable.
+    fn horizon(&self) -> UnixMillis {
+        UnixMillis(self.now.0.saturating_sub(self.retention_ms.max(0)))
+    }
 }
 
 /// What was deleted.
@@ -56,7 +69,15 @@ pub struct CleanupReport {
 struct Kept {
     seq: ChunkSeq,
     created_at: UnixMillis,
-    parts: HashSet<String>,
+    /// Stored bytes, by key.
+    parts: HashMap<String, u64>,
+}
+
+impl Kept {
+    fn of(manifest: &SnapshotManifest) -> Self {
+        let parts = manifest.parts.iter().map(|part| (part.key.clone(), part.bytes)).collect();
+        Self { seq: manifest.seq, created_at: manifest.created_at, parts }
+    }
 }
 
 /// Cleans up again and again; remembers what need not be read twice.
@@ -71,6 +92,8 @@ pub struct Cleaner {
     /// then it is not listed again.
     gone: HashSet<String>,
     gone_before: HashSet<String>,
+    history_bytes_max: Option<u64>,
+    has_shortened: bool,
 }
 
 impl Cleaner {
@@ -82,6 +105,8 @@ impl Cleaner {
             seals: BTreeSet::new(),
             gone: HashSet::new(),
             gone_before: HashSet::new(),
+            history_bytes_max: None,
+            has_shortened: false,
         }
     }
 
@@ -94,14 +119,18 @@ impl Cleaner {
     ) -> Result<CleanupReport, StoreError> {
         self.gone_before = std::mem::take(&mut self.gone);
         let mut report = CleanupReport::default();
-        let mut covered = ChunkSeq(0);
+        self.has_shortened = false;
+        let (mut covered, mut is_limited) = (ChunkSeq(0), false);
         if let Some(newest) = newest {
-            self.expire_snapshots(newest, policy, &mut report).await?;
-            covered = self.sweep_parts(newest, policy, &mut report).await?;
+            is_limited = self.expire_snapshots(newest, policy, &mut report).await?;
+            let horizon = if is_limited { UnixMillis(i64::MAX) } else { policy.horizon() };
+            covered = self.sweep_parts(newest, horizon, &mut report).await?;
         }
         let listing = self.log.list(ChunkSeq(0)).await?;
         self.delete_folded(&listing, covered, &mut report).await?;
+        let merged_chunks = report.chunks;
         self.delete_covered(&listing, covered, &mut report).await?;
+        self.has_shortened = is_limited && report.snapshots + report.segments + report.chunks > merged_chunks;
         Ok(report)
     }
 
@@ -116,13 +145,14 @@ impl Cleaner {
         }
     }
 
-    /// Deletes manifests that are neither new nor needed to reach back.
+    /// Deletes manifests that are neither new nor needed to reach back. Returns whether the size limit, and not the
+    /// retention, decides where the history starts.
     async fn expire_snapshots(
         &mut self,
         newest: &CheckedSnapshot,
         policy: &CleanupPolicy,
         report: &mut CleanupReport,
-    ) -> Result<(), StoreError> {
+    ) -> Result<bool, StoreError> {
         let (indexes, _) = self.list_snapshots().await?;
         let mut older = Vec::new();
         for index in indexes.into_iter().filter(|&index| index < newest.index()) {
@@ -138,22 +168,29 @@ impl Cleaner {
                 Err(_) => {}
             }
         }
-        let expired = expired(&older, newest.manifest().created_at, policy);
+        let mut expired = expired(&older, newest.manifest().created_at, policy);
+        let mut is_limited = false;
+        if let Some(limit) = self.history_bytes_max {
+            let log = self.log.list(ChunkSeq(0)).await?;
+            let readable: Vec<_> =
+                older.iter().filter_map(|(index, _)| Some((*index, self.manifests.get(index)?))).collect();
+            is_limited = size_limit::apply(limit, &log, &readable, &Kept::of(newest.manifest()), policy, &mut expired);
+        }
         let keys: Vec<String> = expired.iter().map(|&index| keys::snapshot_manifest(index)).collect();
         delete_all(&**self.log.bucket(), &keys).await?;
         report.snapshots += keys.len();
         for index in expired {
             self.manifests.remove(&index);
         }
-        Ok(())
+        Ok(is_limited)
     }
 
     /// Deletes parts that no remaining manifest names; gives the last chunk that all remaining snapshots
-    /// cover, if they reach back far enough.
+    /// cover, if they reach back to `horizon`.
     async fn sweep_parts(
         &mut self,
         newest: &CheckedSnapshot,
-        policy: &CleanupPolicy,
+        horizon: UnixMillis,
         report: &mut CleanupReport,
     ) -> Result<ChunkSeq, StoreError> {
         // This LIST begins after the deletes: a manifest that a part's naming hangs on is in it.
@@ -164,7 +201,7 @@ impl Cleaner {
             match self.kept(index).await {
                 Ok(kept) => {
                     oldest = oldest.or(Some((kept.seq, kept.created_at)));
-                    named.extend(kept.parts.iter().cloned());
+                    named.extend(kept.parts.keys().cloned());
                 }
                 Err(ReadError::Store(error)) => return Err(error),
                 // What it names is not known, so no part is certain to be unused.
@@ -181,8 +218,7 @@ impl Cleaner {
             .collect();
         delete_all(&**self.log.bucket(), &unused).await?;
         report.parts += unused.len();
-        let horizon = policy.now.0.saturating_sub(policy.retention_ms.max(0));
-        let covered = oldest.filter(|(_, created_at)| created_at.0 <= horizon).map_or(ChunkSeq(0), |(seq, _)| seq);
+        let covered = oldest.filter(|(_, created_at)| *created_at <= horizon).map_or(ChunkSeq(0), |(seq, _)| seq);
         Ok(covered.min(newest.manifest().seq))
     }
 
@@ -204,12 +240,7 @@ impl Cleaner {
     async fn kept(&mut self, index: LogIndex) -> Result<&Kept, ReadError> {
         if !self.manifests.contains_key(&index) {
             let manifest = read_snapshot_manifest(&**self.log.bucket(), self.log.cluster_id(), index).await?;
-            let kept = Kept {
-                seq: manifest.seq,
-                created_at: manifest.created_at,
-                parts: manifest.parts.into_iter().map(|part| part.key).collect(),
-            };
-            self.manifests.insert(index, kept);
+            self.manifests.insert(index, Kept::of(&manifest));
         }
         self.manifests.get(&index).ok_or_else(|| ReadError::Missing { key: keys::snapshot_manifest(index) })
     }
@@ -331,7 +362,7 @@ async fn is_seal(log: &ObjectLog, seq: ChunkSeq) -> Result<Option<bool>, ReadErr
 /// each step of time; and always the newest few.
 fn expired(older: &[(LogIndex, UnixMillis)], newest: UnixMillis, policy: &CleanupPolicy) -> Vec<LogIndex> {
     let retention = policy.retention_ms.max(0);
-    let horizon = policy.now.0.saturating_sub(retention);
+    let horizon = policy.horizon().0;
     let step = (retention / SNAPSHOTS_PER_RETENTION).unsigned_abs();
     let spared = older.len().saturating_sub(SNAPSHOTS_MIN - 1);
     // The newest itself may be the one to reach back from.

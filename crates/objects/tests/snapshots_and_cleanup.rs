@@ -508,3 +508,61 @@ async fn a_stop_at_any_call_leaves_a_bucket_that_restores() {
         }
     }
 }
+
+/// Nothing is old enough to go.
+const LONG_RETENTION: CleanupPolicy = CleanupPolicy { retention_ms: 1_000_000, now: UnixMillis(1_000) };
+
+/// Appends `chunks` chunks, then writes a snapshot.
+async fn grow(w: &mut Writer, chunks: usize, known: Option<&CheckedSnapshot>) -> CheckedSnapshot {
+    for _ in 0..chunks {
+        w.append(5).await;
+    }
+    snapshot(w, known).await
+}
+
+#[tokio::test]
+async fn the_size_limit_deletes_only_the_oldest_history() {
+    let mut w = Writer::new(&MemBucket::new());
+    let mut newest = grow(&mut w, 10, None).await;
+    let round = Cleaner::new(w.log.clone()).history_size().await.unwrap().bytes;
+    let limit = round * 4;
+    let mut cleaner = Cleaner::new(w.log.clone()).limit_history(Some(limit));
+    let mut shortened = vec![];
+    for _ in 0..12 {
+        newest = grow(&mut w, 10, Some(&newest)).await;
+        cleaner.run(Some(&newest), &LONG_RETENTION).await.unwrap();
+        shortened.push(cleaner.has_shortened_history());
+        assert_restores(&w.bucket, &w, "limited").await;
+        let named: HashSet<_> = newest.manifest().parts.iter().map(|part| &part.key).collect();
+        let history = w.bucket.keys().into_iter().filter(|key| key.ends_with(".netsy") && !named.contains(key));
+        let bytes: u64 = history.map(|key| w.bucket.bytes(&key).len() as u64).sum();
+        assert!(bytes <= limit && bytes > round * 3 / 2, "{bytes} bytes of history, {round} in each round");
+        assert_eq!(cleaner.history_size().await.unwrap().bytes, bytes);
+    }
+    assert!(!shortened[0] && shortened.iter().filter(|was| **was).count() > 3, "{shortened:?}");
+    cleaner.run(Some(&newest), &LONG_RETENTION).await.unwrap();
+    assert!(!cleaner.has_shortened_history());
+}
+
+#[tokio::test]
+async fn the_size_limit_leaves_two_snapshots_and_a_bucket_that_restores_after_every_call() {
+    let mut w = Writer::new(&MemBucket::new());
+    let mut newest = grow(&mut w, 3, None).await;
+    for _ in 0..3 {
+        newest = grow(&mut w, 3, Some(&newest)).await;
+    }
+    w.append(2).await;
+    for calls in 1.. {
+        let copy = w.bucket.copy_of();
+        copy.stop_at.store(calls, SeqCst);
+        let mut cleaner = Cleaner::new(ObjectLog::new(copy.clone(), CLUSTER)).limit_history(Some(1));
+        let ended = cleaner.run(Some(&newest), &LONG_RETENTION).await.is_ok();
+        let left = copy.copy_of();
+        assert_restores(&left, &w, &format!("stopped after {calls} calls")).await;
+        if ended {
+            assert_eq!(list_snapshots(&*left).await.unwrap().len(), 2);
+            assert_eq!(left.keys_below(keys::LOG).len(), 4, "the log after the older snapshot");
+            break;
+        }
+    }
+}

@@ -45,6 +45,7 @@ config:
     txn_ops_max: 1024
     # More than 2^31, which Helm must not write as 1.7e+10.
     db_bytes_max: 17179869184
+    history_bytes_max: 64Gi
     cache_bytes_max: 128Mi
   heartbeat_interval: 250ms
   elector:

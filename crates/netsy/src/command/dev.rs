@@ -64,6 +64,7 @@ pub fn run(args: DevArgs) -> anyhow::Result<()> {
     let loaded =
         config::parse(&settings.to_string()).map_err(|problems| anyhow!(config::in_file(source, &problems)))?;
     logs::config_warnings(&loaded.warnings);
+    let history_limit = loaded.history_limit();
     let mut cluster = loaded.config;
     if args.nodes > 1 {
         ensure!(
@@ -95,6 +96,7 @@ pub fn run(args: DevArgs) -> anyhow::Result<()> {
         advertise_peer: None,
     };
     let launch = Launch {
+        history_limit,
         cluster,
         data_dir: data_dir.join("node"),
         feature_level_max: FeatureLevel::MAX,

@@ -1,6 +1,6 @@
 //! Running a node until a signal or its own end.
 
-use crate::config::ClusterConfig;
+use crate::config::{ClusterConfig, HistoryLimit};
 use crate::traces::Traces;
 use anyhow::{Context, anyhow, bail};
 
@@ -23,6 +23,7 @@ pub const LOG_TARGET: &str = module_path!();
 
 /// What is known about a node before it starts.
 pub struct Launch {
+    pub history_limit: HistoryLimit,
     pub cluster: ClusterConfig,
     pub data_dir: PathBuf,
     pub feature_level_max: FeatureLevel,
@@ -245,6 +246,7 @@ async fn start(launch: &Launch, mode: &impl Mode, sockets: Sockets) -> anyhow::R
             (opening.await?, starting.resume().await?)
         }
     };
+    let opened = opened.limit_history(launch.history_limit.bytes(&launch.cluster, &launch.data_dir));
     Ok((Node::start_on(opened, peers)?, sockets))
 }
 

@@ -3,12 +3,14 @@
 mod cgroup;
 pub mod document;
 mod go_netsy;
+mod history_limit;
 pub mod location;
 mod node;
 mod reader;
 mod storage;
 pub mod values;
 
+pub use history_limit::HistoryLimit;
 pub use reader::{Effective, Source};
 pub use storage::cloud_provider;
 
@@ -74,6 +76,14 @@ pub struct Loaded {
     pub warnings: Vec<String>,
     /// Another location where this file's cluster may have its data; see [`location`].
     previous_storage: Option<StorageConfig>,
+    history_limit: HistoryLimit,
+}
+
+impl Loaded {
+    /// `limits.history_bytes_max`.
+    pub fn history_limit(&self) -> HistoryLimit {
+        self.history_limit
+    }
 }
 
 /// Reads and checks the file at `path`; the error lists every problem, one a line.
@@ -95,12 +105,13 @@ pub fn parse(text: &str) -> Result<Loaded, Vec<String>> {
     go_netsy::translate(&mut root, &mut warnings);
     let mut reader = Reader::new(&root);
     let config = read(&mut reader);
+    let history_limit = HistoryLimit::read(&mut reader, config.storage.provider);
     warnings.append(&mut reader.warnings);
     warnings.extend(config.copies_warning());
     let effective = reader.finish()?;
     let previous_storage = location::previous(&unexpanded, &config.storage);
     warnings.extend(previous_storage.iter().map(|previous| location::warning(previous, &config.storage)));
-    Ok(Loaded { config, effective, warnings, previous_storage })
+    Ok(Loaded { config, effective, warnings, previous_storage, history_limit })
 }
 
 fn read(r: &mut Reader<'_>) -> ClusterConfig {

@@ -129,6 +129,7 @@ async fn try_open(settings: &Builder) -> Result<(Owned, Server), Box<dyn StdErro
     options.resume_cluster = settings.resume_cluster;
     let buckets = netsy_objects::open(&loaded.config.storage).await?;
     let opened = Opened::open_when_reachable_with(config, buckets, &options).await?;
+    let opened = opened.limit_history(loaded.history_limit().bytes(&loaded.config, data_dir));
     let node = Owned(Node::start_on(opened.contain_panics(), peers)?);
     match Server::serve(
         loaded.config.server_config(),

@@ -25,6 +25,7 @@ pub struct Sources {
 
 #[derive(Debug)]
 pub struct Cluster {
+    pub history_limit: config::HistoryLimit,
     pub config: ClusterConfig,
     /// The cluster file names the cluster, so the bucket's id is never adopted.
     pub has_explicit_id: bool,
@@ -74,8 +75,10 @@ impl Cluster {
         }
         fill(&mut settings, defaults(flags, member));
         let loaded = config::parse(&settings.to_string()).map_err(|problems| in_file(&problems))?;
+        let history_limit = loaded.history_limit();
         warnings.extend(loaded.warnings);
         let mut cluster = Self {
+            history_limit,
             config: loaded.config,
             has_explicit_id,
             has_explicit_replication,

@@ -84,6 +84,7 @@ pub fn run(arguments: &[OsString], server: &clap::Command) -> anyhow::Result<()>
     report(&flags, &member, &cluster, warnings);
     let (client_tls, peer_tls) = (client_tls.map(TlsPlan::load).transpose()?, peer_tls.map(TlsPlan::load).transpose()?);
     let launch = Launch {
+        history_limit: cluster.history_limit,
         cluster: cluster.config.clone(),
         data_dir: member.data_dir.clone(),
         feature_level_max,

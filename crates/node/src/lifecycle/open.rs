@@ -36,6 +36,7 @@ pub struct Opened {
     pub(super) registrations: Vec<Registration>,
     pub(super) local: Local,
     pub(super) contains_panics: bool,
+    pub(super) history_bytes_max: Option<u64>,
     pub(super) claim_wait: Duration,
     pub(super) pending_registration: Option<PendingRegistration>,
 }
@@ -96,6 +97,7 @@ impl Opened {
             registrations,
             local,
             contains_panics: false,
+            history_bytes_max: None,
             pending_registration: None,
         })
     }
@@ -105,6 +107,13 @@ impl Opened {
     #[must_use]
     pub fn contain_panics(self) -> Self {
         Self { contains_panics: true, ..self }
+    }
+
+    /// Makes garbage collection delete the oldest history in the bucket beyond `bytes`, even within
+    /// [`NodeConfig::snapshot_retention`]. The two newest snapshots and the log after them always stay.
+    #[must_use]
+    pub fn limit_history(self, bytes: Option<u64>) -> Self {
+        Self { history_bytes_max: bytes, ..self }
     }
 }
 

@@ -169,7 +169,8 @@ fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartErro
         node_id: config.node_id.clone(), findings: Default::default(),
         damage_reports: DAMAGE_REPORTS.watch(&host, config.data_dir.clone()) }));
     let snapshotter = Arc::new(
-        wire!(Snapshotter { config, state, local, log_thread, object_log, registry, driver, integrity, metrics; }),
+        wire!(Snapshotter { config, state, local, log_thread, object_log, registry, driver, integrity, metrics;
+            history_bytes_max: opened.history_bytes_max }),
     );
     let bucket_checker = Arc::new(wire!(BucketChecker {
         config, state, local, object_log, driver, proposer, leases, snapshotter, metrics;

@@ -103,6 +103,7 @@ async fn open_unregistered(
         current: Some(cache.manifest),
         registrations: cache.registrations,
         contains_panics: false,
+        history_bytes_max: None,
         claim_wait: Duration::ZERO,
         pending_registration: Some(PendingRegistration { buckets, gate, identity, options: options.clone() }),
     }))

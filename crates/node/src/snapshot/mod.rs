@@ -1,7 +1,8 @@
 //! Keeps the bucket compact and restorable: merges chunks, writes snapshots and collects garbage (`schedule`,
-//! `writer`), and checks and repairs the result (`check`, `repair`).
+//! `writer`, `history_limit`), and checks and repairs the result (`check`, `repair`).
 
 pub(crate) mod check;
+mod history_limit;
 mod last_stop;
 mod repair;
 mod schedule;
@@ -30,6 +31,8 @@ pub(crate) struct Snapshotter {
     pub(crate) driver: Arc<Driver>,
     pub(crate) integrity: Arc<Integrity>,
     pub(crate) metrics: Arc<Metrics>,
+    /// `limits.history_bytes_max`.
+    pub(crate) history_bytes_max: Option<u64>,
 }
 
 /// What the last snapshot covered.
@@ -39,6 +42,8 @@ struct Last {
     size: (u64, u64),
     /// The node's `entry_bytes` counter at that time.
     bytes: u64,
+    /// Stored bytes of the log after it that were written before `bytes` was read.
+    earlier_log_bytes: u64,
     at: Instant,
     /// The earliest time for the next snapshot, regardless of the thresholds.
     next: Instant,

@@ -34,7 +34,9 @@ impl Snapshotter {
     pub(crate) async fn run(self: Arc<Self>, host: Arc<Host>) {
         let usual = FoldPolicy::default();
         let policy = limit(usual, FoldPolicy { run_chunks_min: 3, run_chunks_max: 12, ..usual });
-        let mut cleaner = Cleaner::new(self.object_log.clone());
+        let mut cleaner = Cleaner::new(self.object_log.clone()).limit_history(self.history_bytes_max);
+        self.metrics.history_bytes_max.store(self.history_bytes_max.unwrap_or(0), Ordering::Relaxed);
+        let (mut knows_history, mut history_warned) = (false, None);
         let mut last: Option<Last> = None;
         let mut merged_to = ChunkSeq(0);
         let mut last_gc = Instant::now();
@@ -49,7 +51,8 @@ impl Snapshotter {
             pause = TICK;
             if !self.driver.makes_snapshots() {
                 // Another node writes the snapshots. Look up its newest one before this node resumes.
-                last = None;
+                (last, knows_history) = (None, false);
+                *self.metrics.history_bytes.lock() = None;
                 *self.metrics.newest_snapshot.lock() = None;
                 continue;
             }
@@ -62,13 +65,19 @@ impl Snapshotter {
                 let mut gc_due = last_gc.elapsed() >= GC_INTERVAL;
                 // A failed step must not block the others, or one damaged object would make the bucket grow forever.
                 let mut first_error = None;
+                if !knows_history {
+                    match self.adopt_history(&mut cleaner, last).await {
+                        Ok(is_due) => (knows_history, gc_due) = (true, gc_due || is_due),
+                        Err(reason) => first_error = Some(reason),
+                    }
+                }
                 if self.due(last, &tail) {
                     let began = Instant::now();
                     let written = self.snapshot(last).await;
                     self.metrics.snapshot_times.ended(began, &written);
                     match written {
                         Ok(Some(new)) => (*last, gc_due) = (new, true),
-                        Ok(None) => *last = self.newest().await?,
+                        Ok(None) => (*last, knows_history) = (self.newest().await?, false),
                         Err(reason) => first_error = Some(reason),
                     }
                 }
@@ -93,7 +102,11 @@ impl Snapshotter {
                     let done = self.collect_garbage(&mut cleaner, last.checked.as_ref()).await;
                     self.metrics.clean_ups.ended(began, &done);
                     match done {
-                        Ok(()) => last_gc = Instant::now(),
+                        Ok(()) => {
+                            last_gc = Instant::now();
+                            first_error =
+                                first_error.or(self.report_history(&mut cleaner, &mut history_warned).await.err());
+                        }
                         Err(reason) => first_error = first_error.or(Some(reason)),
                     }
                 }
@@ -138,11 +151,10 @@ impl Snapshotter {
         let records = tail.next_position.0.saturating_sub(last.covers.next_position.0);
         let bytes = self.entry_bytes().saturating_sub(last.bytes);
         let (rows, rows_bytes) = last.size;
-        records > 0
-            && Instant::now() >= last.next
-            && (is_enough(records, config.snapshot_records, rows)
-                || is_enough(bytes, config.snapshot_bytes, rows_bytes)
-                || last.at.elapsed() >= age_max(config.snapshot_age, config.snapshot_bytes, rows_bytes))
+        let reaches_threshold = is_enough(records, config.snapshot_records, rows)
+            || is_enough(bytes, config.snapshot_bytes, rows_bytes)
+            || last.at.elapsed() >= age_max(config.snapshot_age, config.snapshot_bytes, rows_bytes);
+        records > 0 && ((reaches_threshold && Instant::now() >= last.next) || self.history_needs_snapshot(last, bytes))
     }
 
     async fn collect_garbage(&self, cleaner: &mut Cleaner, newest: Option<&CheckedSnapshot>) -> Result<(), String> {
@@ -169,7 +181,7 @@ impl Snapshotter {
 }
 
 /// Whether `changed` reaches both the threshold and the minimum fraction of `all`.
-fn is_enough(changed: u64, threshold: u64, all: u64) -> bool {
+pub(super) fn is_enough(changed: u64, threshold: u64, all: u64) -> bool {
     changed >= threshold.max(all / CHANGED_DIVISOR)
 }
 

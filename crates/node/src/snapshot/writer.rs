@@ -52,7 +52,7 @@ impl Snapshotter {
         if let Some(manifest) = &found {
             self.record_newest(manifest, at);
         }
-        Ok(Last { covers, size, bytes: self.entry_bytes(), at, next: now, checked: None })
+        Ok(Last { covers, size, bytes: self.entry_bytes(), earlier_log_bytes: 0, at, next: now, checked: None })
     }
 
     /// Records the newest snapshot in the metrics.
@@ -159,7 +159,15 @@ impl Snapshotter {
         );
         let next = Instant::now() + took * REST_FACTOR;
         let size = (checked.manifest().rows, checked.manifest().rows_bytes());
-        Ok(Some(Last { covers: checked.manifest().covers(), size, bytes, at: started, next, checked: Some(checked) }))
+        Ok(Some(Last {
+            covers: checked.manifest().covers(),
+            size,
+            bytes,
+            earlier_log_bytes: 0,
+            at: started,
+            next,
+            checked: Some(checked),
+        }))
     }
 
     /// Waits until the object log's entries up to `covers` are durable and applied on this node. A replica may lag
