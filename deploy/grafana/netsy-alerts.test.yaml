@@ -361,6 +361,37 @@ tests:
           - { labels: '{alertname="NetsyDiskNearlyFull", job="netsy"}', value: 1 }
       - { eval_time: 15m, expr: *firing, exp_samples: [] }
 
+  - name: NetsyBacklogFillsDisk
+    # From minute 10 to 40, a's backlog grows at a rate that fills its disk in about three hours. b has space for days,
+    # and c's disk fills for another reason.
+    interval: 30s
+    input_series:
+      - { series: 'netsy_compaction_backlog_bytes{job="netsy", instance="a"}', values: 0x20 1+1x59 0x40 }
+      - { series: 'netsy_disk_available_bytes{job="netsy", instance="a"}', values: 360x20 359-1x59 300x40 }
+      - { series: 'netsy_compaction_backlog_bytes{job="netsy", instance="b"}', values: 0x20 1+1x59 0x40 }
+      - { series: 'netsy_disk_available_bytes{job="netsy", instance="b"}', values: 9000x20 8999-1x59 8940x40 }
+      - { series: 'netsy_compaction_backlog_bytes{job="netsy", instance="c"}', values: 0x120 }
+      - { series: 'netsy_disk_available_bytes{job="netsy", instance="c"}', values: 360-1x120 }
+    promql_expr_test:
+      - { eval_time: 16m, expr: *firing, exp_samples: [] }
+      - eval_time: 20m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="NetsyBacklogFillsDisk", job="netsy"}', value: 1 }
+      - { eval_time: 42m, expr: *firing, exp_samples: [] }
+
+  - name: NetsyHistoryShortened
+    interval: 5m
+    input_series:
+      - { series: 'netsy_history_shortened_total{job="netsy", instance="a"}', values: 0x2 1x90 }
+    promql_expr_test:
+      - { eval_time: 10m, expr: *firing, exp_samples: [] }
+      - eval_time: 20m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="NetsyHistoryShortened", job="netsy"}', value: 1 }
+      - { eval_time: 7h, expr: *firing, exp_samples: [] }
+
   - name: NetsyDiskSlow
     # One disk of two begins to need more than half a second for each tenth sync.
     interval: 30s

@@ -445,6 +445,37 @@ groups:
             the node a larger disk: stop it, and start it with an empty data directory there.
           runbook: docs/troubleshooting.md#disk-full-or-quota-exceeded
 
+      - alert: NetsyBacklogFillsDisk
+        # A backlog normally lasts for seconds after each compaction, so it must never have been empty.
+        expr: >-
+          predict_linear(netsy_disk_available_bytes[10m], 6 * 3600) < 0
+          and min_over_time(netsy_compaction_backlog_bytes[5m]) > 0
+          and delta(netsy_compaction_backlog_bytes[30m]) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }}: compacted rows will fill the disk of {{ $labels.instance }} within six hours"
+          description: >-
+            Compacted rows are deleted only once object storage has them. They do not count against the quota, so writes
+            go on until the disks are full, and then stop.
+          action: >-
+            Restore access to the bucket (NetsyBucketDown). Until then, enlarge the disks or reduce the writes. Keep the
+            data directories: they hold the only copy of what was not uploaded.
+          runbook: docs/capacity.md#during-a-bucket-outage
+
+      - alert: NetsyHistoryShortened
+        expr: sum by (namespace, job) (increase(netsy_history_shortened_total[6h])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: the size limit has shortened the history"
+          description: >-
+            The history reached `limits.history_bytes_max`, so restores reach back less far than `snapshot.retention`, and
+            backups that run less often than that have gaps.
+          action: >-
+            `netsy status` shows how far back restores reach. Raise the limit if the store has space, or lower
+            `snapshot.retention` to match.
+          runbook: docs/capacity.md#history
+
       - alert: NetsyDiskSlow
         expr: >-
           histogram_quantile(0.99, sum by (namespace, job, instance, le) (

@@ -11,6 +11,7 @@ mod damaged_database;
 mod dev;
 mod etcd_mode;
 mod etcd_snapshot;
+mod growth;
 mod incomplete;
 mod logs;
 mod metrics;

@@ -1,0 +1,286 @@
+//! What would grow until it stops a cluster: compacted rows during a bucket outage, history, and superseded records.
+
+use crate::archive::{files, log};
+use crate::metrics::{figures, until};
+use netsy_api::authpb::Permission;
+use netsy_api::etcdserverpb as pb;
+use netsy_api::etcdserverpb::auth_client::AuthClient;
+use netsy_e2e::nodes::Nodes;
+use netsy_e2e::ports::free_address;
+use netsy_e2e::{Client, Kind, Options, Server, eventually, netsy_only, ops, retry};
+use netsy_harness::net::Net;
+use netsy_harness::proxy::Mode;
+use netsy_harness::{Cluster, Directory, Spec, Store, StoreKind};
+use serde_json::json;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::path::Path;
+use std::time::Duration;
+
+const MIB: f64 = (1 << 20) as f64;
+const BACKLOG: &str = "netsy_compaction_backlog_bytes";
+const IN_USE: &str = "etcd_mvcc_db_total_size_in_use_in_bytes";
+const NOSPACE: &str = r#"netsy_alarm{alarm="NOSPACE"}"#;
+const SHORTENED: &str = "netsy_history_shortened_total";
+
+/// 64 KiB that do not compress.
+fn noise(seed: u64) -> Vec<u8> {
+    let word = |at: u64| {
+        let mut hasher = DefaultHasher::new();
+        (seed, at).hash(&mut hasher);
+        hasher.finish().to_le_bytes()
+    };
+    (0..8 << 10).flat_map(word).collect()
+}
+
+/// Overwrites one key with `mib` MiB, and compacts after each. Returns the last value.
+async fn churn(client: &Client, mib: u64) -> Vec<u8> {
+    let mut value = vec![];
+    for _ in 0..mib {
+        let mut revision = client.revision().await;
+        for _ in 0..16 {
+            value = noise(revision as u64);
+            revision = client.put("key", value.clone()).await;
+        }
+        client.compact(revision, false).await.expect("a compaction");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    value
+}
+
+async fn primary(cluster: &Cluster) -> usize {
+    retry(60, async || cluster.primary().await.ok_or_else(|| "no Primary".to_owned())).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_live_data_fills_the_quota_during_a_bucket_outage() {
+    netsy_only!();
+    let mut spec = Spec::new(Kind::Netsy, &Kind::Netsy.program(), 3);
+    spec.config = json!({ "limits": { "db_bytes_max": "6 MiB" }, "replication": { "quorum_timeout": "30s" } });
+    let directory = Directory::temporary_in(&std::env::temp_dir()).unwrap();
+    let store = Store::start(StoreKind::Fake, free_address().parse().unwrap(), directory.path()).await.unwrap();
+    let mut cluster = Cluster::new(&spec, directory, Net::loopback(), store).unwrap();
+    cluster.start_all().await.unwrap();
+    eventually("three voters", || cluster.voters().is_some_and(|voters| voters.len() == 3)).await;
+    // A node restarts without the bucket only if it has cached the voters.
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    let first = primary(&cluster).await;
+    cluster.store.set(Mode::Refuse).unwrap();
+    churn(&cluster.nodes[first].client().await, 12).await;
+    for node in &cluster.nodes {
+        until(node, "a backlog beyond the quota", |found| found[BACKLOG] > 11.0 * MIB && found[IN_USE] < MIB).await;
+    }
+
+    // Every node finds the backlog again after a restart, whichever becomes Primary.
+    for node in [(first + 1) % 3, (first + 2) % 3, first] {
+        cluster.nodes[node].kill();
+        cluster.nodes[node].start_again().await;
+        let client = cluster.nodes[node].client().await;
+        retry(60, async || client.try_put(ops::put("key", "v")).await.map_err(|status| status.to_string())).await;
+        until(&cluster.nodes[node], "the backlog", |found| found[BACKLOG] > 11.0 * MIB).await;
+    }
+    let client = cluster.nodes[primary(&cluster).await].client().await;
+    churn(&client, 2).await;
+
+    let mut live = 0;
+    while client.try_put(ops::put(format!("live/{live}"), noise(live))).await.is_ok() {
+        live += 1;
+        assert!(live < 6 * 16, "live data has passed the quota");
+    }
+    assert!(live > 5 * 16, "refused after {live} values");
+    until(&cluster.nodes[first], "the alarm", |found| found[NOSPACE] == 1.0).await;
+    let deleted = client.delete_range(ops::delete_range("live/", "live0")).await.unwrap();
+    client.compact(deleted.header.unwrap().revision, false).await.unwrap();
+    for node in &cluster.nodes {
+        until(node, "free quota", |found| found[IN_USE] < MIB).await;
+    }
+    let get = pb::AlarmRequest::default();
+    for alarm in client.maintenance().alarm(get).await.unwrap().into_inner().alarms {
+        let action = pb::alarm_request::AlarmAction::Deactivate as i32;
+        let disarm = pb::AlarmRequest { action, member_id: alarm.member_id, alarm: alarm.alarm };
+        client.maintenance().alarm(disarm).await.unwrap();
+    }
+
+    // Writes go on while the backlog is uploaded and deleted.
+    cluster.store.heal();
+    retry(90, async || {
+        client.put("key", "small").await;
+        let backlog = figures(&cluster.nodes[first]).await[BACKLOG];
+        if backlog == 0.0 { Ok(()) } else { Err(format!("a backlog of {backlog} bytes")) }
+    })
+    .await;
+    for node in &cluster.nodes {
+        let found = until(node, "no backlog", |found| found[BACKLOG] == 0.0 && found[IN_USE] < MIB).await;
+        assert_eq!(found[NOSPACE], 0.0);
+    }
+}
+
+fn stored_mib(store: &Path) -> f64 {
+    let sizes = files(store, ".netsy").into_iter().filter_map(|path| Some(path.metadata().ok()?.len()));
+    sizes.sum::<u64>() as f64 / MIB
+}
+
+async fn restored(source: &Path) -> Nodes {
+    let mut copy = Nodes::new(1, "");
+    let config = copy.folder().join("restore.json");
+    let storage = json!({ "provider": "file", "path": copy.store() });
+    std::fs::write(&config, json!({ "cluster_id": "e2e", "storage": storage }).to_string()).unwrap();
+    copy.program(&["restore", "--from", source.to_str().unwrap(), "--config", config.to_str().unwrap()]).unwrap();
+    copy.start().await;
+    copy
+}
+
+/// With a quota of 4 MiB and no other setting.
+async fn assert_history_follows_the_quota(server: &mut Server, store: &Path) {
+    let last = churn(&server.client().await, 14).await;
+    eventually("the history to fit", || stored_mib(store) < 8.0).await;
+    let found = until(server, "a shortened history", |found| found[SHORTENED] > 0.0).await;
+    assert_eq!(found["netsy_history_limit_bytes"], 4.0 * MIB);
+    assert!(log(server).contains("history_shortened"));
+    server.stop().await;
+    let mut copy = restored(store).await;
+    assert!(copy.node(1).client().await.get("key").await.expect("the key").value == last);
+}
+
+#[tokio::test]
+async fn a_store_on_the_nodes_disk_keeps_as_much_history_as_the_quota() {
+    netsy_only!();
+    let flags = "etcd\n--data-dir={data}\n--listen-client-urls=http://{client}\n--advertise-client-urls=http://{client}\n\
+                 --listen-peer-urls=http://{peer}\n--initial-advertise-peer-urls=http://{peer}\n--quota-backend-bytes=4194304";
+    let etcd = Options { template: Some((flags, String::new())), ..Options::default() };
+    let dev = Options {
+        quota_bytes: Some(4 << 20),
+        copies_min: Some(1),
+        snapshot_retention: Some("24h"),
+        ..Options::default()
+    };
+    for options in [etcd, dev] {
+        let mut server = Server::start_with(options).await;
+        let store = server.data_dir().join("store");
+        assert_history_follows_the_quota(&mut server, &store).await;
+    }
+    let mut nodes = Nodes::new(1, r#""limits": { "db_bytes_max": "4 MiB" }, "replication": { "copies_min": 1 },"#);
+    nodes.start().await;
+    let store = nodes.store();
+    assert_history_follows_the_quota(nodes.node(1), &store).await;
+}
+
+#[tokio::test]
+async fn a_lower_history_limit_frees_space_without_a_write() {
+    netsy_only!();
+    let directory = tempfile::tempdir().unwrap();
+    let config = directory.path().join("config.json");
+    let set_limit = |limit: &str| {
+        let settings = json!({ "cluster_id": "dev", "snapshot": { "threshold_size_mb": 1 }, "limits": { "history_bytes_max": limit } });
+        std::fs::write(&config, settings.to_string()).unwrap();
+    };
+    set_limit("0 B");
+    let template = Some(("dev\n--data-dir={data}\n--listen-client={client}", String::new()));
+    let extra_args = vec![format!("--config={}", config.display())];
+    let mut server = Server::start_with(Options { template, extra_args, ..Options::default() }).await;
+    let (client, store) = (server.client().await, server.data_dir().join("store"));
+    churn(&client, 8).await;
+    let snapshots = figures(&server).await["netsy_snapshots_total"];
+    while figures(&server).await["netsy_snapshots_total"] < snapshots + 3.0 {
+        churn(&client, 1).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    assert_eq!(figures(&server).await[SHORTENED], 0.0);
+    server.stop().await;
+    let before = stored_mib(&store);
+    set_limit("1 MiB");
+    server.start_again().await;
+    eventually("the history to be deleted", || stored_mib(&store) < before - 7.0).await;
+}
+
+fn tenant(number: usize) -> Permission {
+    Permission {
+        perm_type: 0,
+        key: format!("/tenants/{number:08}/").into(),
+        range_end: format!("/tenants/{number:08}0").into(),
+    }
+}
+
+async fn grant_all(client: &Client, numbers: std::ops::Range<usize>) {
+    for some in numbers.collect::<Vec<_>>().chunks(100) {
+        let grant = async |number: &usize| {
+            let request = pb::AuthRoleGrantPermissionRequest { name: "app".into(), perm: Some(tenant(*number)) };
+            AuthClient::new(client.channel()).role_grant_permission(request).await.expect("a grant");
+        };
+        futures::future::join_all(some.iter().map(grant)).await;
+    }
+}
+
+async fn assert_has_grants(server: &Server, count: usize) {
+    let request = pb::AuthRoleGetRequest { role: "app".into() };
+    let role = AuthClient::new(server.client().await.channel()).role_get(request).await.expect("the role");
+    assert!(role.into_inner().perm.into_iter().eq((0..count).map(tenant)));
+}
+
+#[tokio::test]
+async fn grants_take_space_in_proportion_to_the_role_without_any_compaction() {
+    netsy_only!();
+    let mut nodes = Nodes::new(3, r#""compaction_interval": "0s", "snapshot": { "threshold_records": 500 },"#);
+    let set_level = |nodes: &mut Nodes, level: &str| {
+        for number in 1..=3 {
+            nodes.node(number).options_mut().env = vec![("NETSY_FEATURE_LEVEL_MAX".into(), level.into())];
+        }
+    };
+    set_level(&mut nodes, "2");
+    nodes.start().await;
+    nodes.await_voters(1, 3).await;
+    let client = nodes.node(1).client().await;
+    AuthClient::new(client.channel()).role_add(pb::AuthRoleAddRequest { name: "app".into() }).await.unwrap();
+    // At level 2 each grant stores the whole role.
+    grant_all(&client, 0..400).await;
+    until(nodes.node(1), "a role for each grant", |found| found[IN_USE] > 2.5 * MIB).await;
+
+    set_level(&mut nodes, "3");
+    for number in 1..=3 {
+        nodes.node(number).stop().await;
+        nodes.node(number).start_again().await;
+        nodes.await_voters(number, 3).await;
+    }
+    for number in 1..=3 {
+        until(nodes.node(number), "level 3", |found| found["netsy_feature_level"] >= 3.0 && found[IN_USE] < MIB).await;
+    }
+    let client = nodes.node(1).client().await;
+    for _ in 0..5 {
+        grant_all(&client, 400..1_000).await;
+    }
+    for number in 1..=3 {
+        let matched = r#"netsy_state_digest_checks_total{result="match"}"#;
+        let before = figures(nodes.node(number)).await[matched];
+        let found = until(nodes.node(number), "few rows and equal digests", |found| {
+            found[IN_USE] < 0.5 * MIB && found["netsy_rows_compacted_total"] > 6_000.0 && found[matched] > before
+        })
+        .await;
+        assert_eq!(found[r#"netsy_state_digest_checks_total{result="mismatch"}"#], 0.0);
+        assert!(found["etcd_debugging_mvcc_compact_revision"] <= 0.0);
+    }
+
+    nodes.node(3).stop().await;
+    nodes.node(3).wipe_local_database();
+    nodes.node(3).start_again().await;
+    assert_has_grants(nodes.node(3), 1_000).await;
+    let export = nodes.folder().join("snapshot.db");
+    netsy_e2e::etcdctl::Etcdctl::new(nodes.node(3)).run(&["snapshot", "save", export.to_str().unwrap()]);
+    for source in [nodes.store(), export] {
+        assert_has_grants(restored(&source).await.node(1), 1_000).await;
+    }
+}
+
+#[tokio::test]
+async fn deleted_keys_are_not_counted() {
+    netsy_only!();
+    let mut server = Server::start().await;
+    let client = server.client().await;
+    for key in ["/a/1", "/a/2", "/a/3", "/b/1"] {
+        client.put(key, "v").await;
+    }
+    client.delete_range(ops::delete_range("/a/2", "/c")).await.unwrap();
+    assert_eq!(figures(&server).await["etcd_debugging_mvcc_keys_total"], 1.0);
+    server.stop().await;
+    server.start_again().await;
+    let built = log(&server).lines().rfind(|line| line.contains("index_built")).expect("a load").to_owned();
+    assert!(built.contains("keys=1 ") || built.contains(r#""keys":1,"#), "{built}");
+}
