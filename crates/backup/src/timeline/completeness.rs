@@ -11,6 +11,7 @@ use netsy_objects::reach::LogReach;
 use netsy_objects::read::{ReadError, retried};
 use netsy_objects::{Bucket, keys};
 use netsy_protocol::quorum::QuorumRule;
+use std::time::Duration;
 
 /// A time that is further ahead of this machine's clock comes from a wrong clock.
 pub(super) const CLOCK_SKEW_MAX_MS: i64 = 60_000;
@@ -81,6 +82,11 @@ impl Timeline {
         let claimed = self.claims.complete_until.filter(|_| self.shortfall.lock().is_none());
         let horizon = now().0.saturating_add(CLOCK_SKEW_MAX_MS);
         claimed.into_iter().chain([end.time]).filter(|time| (1..=horizon).contains(&time.0)).max()
+    }
+
+    /// How long ago `time` was when this timeline was opened. Reading it can take long, and that makes no bucket stale.
+    pub fn age_of(&self, time: UnixMillis) -> Duration {
+        Duration::from_millis(self.opened_at.0.saturating_sub(time.0).max(0).unsigned_abs())
     }
 
     /// Whether [`Self::complete_until`] advances while the cluster is healthy, even without writes. If not, an old time

@@ -17,7 +17,7 @@ use crate::progress::Progress;
 use crate::state::State;
 use completeness::Claims;
 use futures::StreamExt;
-use netsy_api::ids::{ChunkSeq, ClusterUid, Incarnation, Revision};
+use netsy_api::ids::{ChunkSeq, ClusterUid, Incarnation, Revision, UnixMillis};
 use netsy_objects::format::{CHUNK_HEADER_READ_BYTES, read_chunk_meta};
 use netsy_objects::log_reader::LogPiece;
 use netsy_objects::object_log::{ObjectLog, Source};
@@ -34,6 +34,7 @@ pub struct Timeline {
     pub(crate) backup: Option<BackupState>,
     pub(crate) progress: Progress,
     pub(crate) claims: Claims,
+    opened_at: UnixMillis,
     allows_stale: bool,
     allows_incomplete: bool,
     /// What is missing at the end of the log, where that is allowed.
@@ -100,6 +101,7 @@ impl Timeline {
             backup,
             progress: progress.clone(),
             claims: Claims::default(),
+            opened_at: now(),
             allows_stale: false,
             allows_incomplete: false,
             shortfall: Mutex::default(),

@@ -61,7 +61,7 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<()> {
     })?;
     report(&done, &target)?;
     let limit = args.stale_after.unwrap_or(freshness::STALE_AFTER);
-    if let Some(time) = done.complete_until.filter(|time| freshness::age(*time) > limit && !timeline.is_backup()) {
+    if let Some(time) = done.complete_until.filter(|time| timeline.age_of(*time) > limit && !timeline.is_backup()) {
         let behind = freshness::behind(&timeline, time);
         ensure!(
             args.allow_stale || !timeline.is_renewed(),

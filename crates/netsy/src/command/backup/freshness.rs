@@ -9,13 +9,9 @@ use std::time::Duration;
 /// An idle cluster confirms every five minutes that its bucket is complete.
 pub const STALE_AFTER: Duration = Duration::from_secs(15 * 60);
 
-pub fn age(time: UnixMillis) -> Duration {
-    Duration::from_millis(now().0.saturating_sub(time.0).max(0).unsigned_abs())
-}
-
 /// The time and, in whole units, how long ago it was.
-pub fn dated(time: UnixMillis) -> String {
-    let seconds = age(time).as_secs();
+fn dated(time: UnixMillis) -> String {
+    let seconds = now().0.saturating_sub(time.0).max(0).unsigned_abs() / 1000;
     let unit = [3600, 60].into_iter().find(|unit| seconds >= 2 * unit).unwrap_or(1);
     format!("{} ({} ago)", utc(time), show_duration(Duration::from_secs(seconds / unit * unit)))
 }
@@ -29,7 +25,8 @@ pub fn sentence(complete_until: Option<UnixMillis>) -> String {
 
 /// `end` is the latest state. A backup is expected to be old.
 pub fn warn_if_behind(timeline: &Timeline, end: Moment) {
-    let complete_until = timeline.complete_until(end).filter(|time| age(*time) > STALE_AFTER && !timeline.is_backup());
+    let complete_until =
+        timeline.complete_until(end).filter(|time| timeline.age_of(*time) > STALE_AFTER && !timeline.is_backup());
     if let Some(time) = complete_until {
         logs::on_stderr(&format!("warning: {}", behind(timeline, time)));
     }

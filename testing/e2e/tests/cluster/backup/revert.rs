@@ -49,3 +49,12 @@ async fn a_key_that_the_cluster_rejects_does_not_stop_the_others() {
     );
     assert_eq!(keys_at(&other, 0).await.len(), 40);
 }
+
+#[tokio::test]
+async fn revert_reads_past_a_value_larger_than_a_usual_response() {
+    let (nodes, client) = started(1, r#""limits": { "request_bytes_max": "18 MiB" },"#).await;
+    let good = client.put("key", vec![1; 17 << 20]).await;
+    client.put("key", vec![2; 17 << 20]).await;
+    assert!(revert(&nodes, nodes.store(), &good.to_string(), &[]).unwrap().contains("Reverted 1 key."));
+    assert!(revert(&nodes, nodes.store(), &good.to_string(), &[]).unwrap().contains("0 keys to revert."));
+}

@@ -107,6 +107,25 @@ async fn history_and_diff_outlive_compaction_and_a_time_selects_a_point() {
 }
 
 #[tokio::test]
+async fn a_time_selects_its_revision_between_any_two_snapshots() {
+    let (source, client) = started(1, FREQUENT_SNAPSHOTS).await;
+    let (bucket, to) = (text(source.store()), source.folder().join("backup"));
+    // A bucket thins out its snapshots, so the backup is given each of them.
+    for _ in 0..5 {
+        let newest = manifests(&source.store()).pop();
+        write_until(&client, || manifests(&source.store()).pop() != newest).await;
+        backup(&source, &to).unwrap();
+        copy_directory(&source.store().join("snapshots"), &to.join("snapshots"));
+    }
+    for change in json_lines(&run(&["history", "filler/3", "--json", "--bucket", &bucket]).unwrap()) {
+        for source in [&bucket, &text(&to)] {
+            let said = run(&["diff", "1", change["time"].as_str().unwrap(), "--bucket", source]).unwrap();
+            assert!(said.contains(&format!("to revision {} (", change["revision"])), "{change}: {said}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_point_before_the_retention_gets_the_available_range() {
     let (source, client) = started(1, NO_RETENTION).await;
     client.put("first", "").await;
