@@ -129,11 +129,12 @@ class Surface:
                     return ""
                 case list():
                     return ", ".join(map(text, value))
-                case {"id": id, "args": arguments}:
-                    key = item.other(id).key
-                    # A type without a public path may move.
-                    name = key[1].rpartition("::")[2] if self._is_private(item.other(id)) else key[1]
-                    return self._names.get(key, name) + text(arguments)
+                case {"id": id, "path": written, "args": arguments}:
+                    kind, path = key = item.other(id).key
+                    # A type without a public path may move, and one inside a function or constant has no path.
+                    if kind == "unknown" or self._is_private(item.other(id)):
+                        path = (written if kind == "unknown" else path).rpartition("::")[2]
+                    return self._names.get(key, path) + text(arguments)
                 case {"angle_bracketed": {"args": arguments, "constraints": constraints}}:
                     return f"<{text(arguments + constraints)}>" if arguments or constraints else ""
                 case {"params": parameters, "where_predicates": predicates}:

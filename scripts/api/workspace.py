@@ -37,7 +37,9 @@ class Item:
 
     @property
     def is_hidden(self) -> bool:
-        return {"other": "#[doc(hidden)]"} in self.data["attrs"]
+        # The simulator's deliberately broken protocols are test code, but a workspace build enables their feature.
+        is_mutant = any('name: "feature", value: Some("mutants")' in str(each) for each in self.data["attrs"])
+        return is_mutant or {"other": "#[doc(hidden)]"} in self.data["attrs"]
 
     @property
     def is_local(self) -> bool:
@@ -46,7 +48,7 @@ class Item:
     @property
     def key(self) -> Key:
         summary = self.crate["paths"].get(str(self.id))
-        return (summary["kind"], "::".join(summary["path"])) if summary else ("unknown", str(self.id))
+        return (summary["kind"], "::".join(summary["path"])) if summary else ("unknown", "_")
 
 
 class Workspace:
