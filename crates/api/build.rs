@@ -4,15 +4,16 @@ use prost::Message;
 use prost_build::{Service, ServiceGenerator};
 use std::path::PathBuf;
 
-/// Gives the methods of the `Auth` trait default bodies, so that implementations of its first two keep compiling.
+/// Gives default bodies to the methods of the traits that have gained some, so that older implementations keep compiling.
 struct Services {
-    auth: Box<dyn ServiceGenerator>,
+    with_defaults: Box<dyn ServiceGenerator>,
     others: Box<dyn ServiceGenerator>,
 }
 
 impl ServiceGenerator for Services {
     fn generate(&mut self, service: Service, code: &mut String) {
-        let generator = if service.name == "Auth" { &mut self.auth } else { &mut self.others };
+        let has_grown = matches!(service.name.as_str(), "Auth" | "Operator");
+        let generator = if has_grown { &mut self.with_defaults } else { &mut self.others };
         generator.generate(service, code);
     }
 }
@@ -34,7 +35,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     std::fs::write(PathBuf::from(std::env::var("OUT_DIR")?).join("etcd.descriptors"), descriptors.encode_to_vec())?;
 
     let services = Services {
-        auth: tonic_prost_build::configure().generate_default_stubs(true).service_generator(),
+        with_defaults: tonic_prost_build::configure().generate_default_stubs(true).service_generator(),
         others: tonic_prost_build::configure().service_generator(),
     };
     let files = protox::compile(etcd.iter().chain(&others), ["proto"])?;

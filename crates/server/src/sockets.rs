@@ -125,6 +125,10 @@ impl Starting {
 /// [`Sockets`] with one TCP port for clients, whose TLS an [`Acceptor`](crate::Acceptor) decides later.
 pub struct Ports(pub(crate) Sockets);
 
+// As in the first release. `Ports` holds only plain listeners, but the TLS variant of `Security` blocks the automatic impls.
+impl std::panic::UnwindSafe for Ports {}
+impl std::panic::RefUnwindSafe for Ports {}
+
 impl Ports {
     /// Listens for clients on `client` and, if given, for probes and scrapers on `health`.
     pub async fn listen(client: SocketAddr, health: Option<SocketAddr>) -> Result<Self, ServerError> {

@@ -1,5 +1,6 @@
 //! How a call ends: a gRPC code and a text that clients match by string.
 
+use netsy_peer::framing::BadPrefix;
 use std::borrow::Cow;
 
 /// gRPC's status codes, as they stand on the wire.
@@ -42,6 +43,18 @@ impl std::error::Error for Status {}
 impl From<tonic::Status> for Status {
     fn from(status: tonic::Status) -> Self {
         Self::new(status.code(), status.message().to_owned())
+    }
+}
+
+impl From<BadPrefix> for Status {
+    fn from(bad: BadPrefix) -> Self {
+        match bad {
+            BadPrefix::Flag(flag) => Self::internal(format!("grpc: received unexpected payload format {flag}")),
+            BadPrefix::TooLong { length, max } => Self::new(
+                Code::ResourceExhausted,
+                format!("grpc: received message larger than max ({length} vs. {max})"),
+            ),
+        }
     }
 }
 

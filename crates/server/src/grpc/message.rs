@@ -1,12 +1,12 @@
 //! Cuts the messages of one call out of the DATA frames that carry them.
 
 use super::gunzip::Gunzip;
-use super::status::{Code, Status};
+use super::status::Status;
 use crate::transport::shared::{ConnShared, HeldBytes};
 use bytes::Bytes;
 use futures::future::{BoxFuture, poll_fn};
 use h2::RecvStream;
-use netsy_peer::framing::{BadPrefix, Framing};
+use netsy_peer::framing::Framing;
 use netsy_service::errors::cancelled;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -76,9 +76,7 @@ impl MessageReader {
                 self.held.release();
                 return Poll::Ready(Ok(Some(bytes)));
             }
-            if let Some(message) =
-                self.framing.take(|bytes| self.held.add(bytes).map_err(Refused)).map_err(|Refused(status)| status)?
-            {
+            if let Some(message) = self.framing.take(|bytes| self.held.add(bytes))? {
                 self.held.release();
                 if message.compressed {
                     self.inflating = Some(self.begin_inflating(message.bytes)?);
@@ -141,20 +139,5 @@ impl Inflating {
                 return Poll::Pending;
             }
         }
-    }
-}
-
-/// Why a message is not read.
-struct Refused(Status);
-
-impl From<BadPrefix> for Refused {
-    fn from(bad: BadPrefix) -> Self {
-        Self(match bad {
-            BadPrefix::Flag(flag) => Status::internal(format!("grpc: received unexpected payload format {flag}")),
-            BadPrefix::TooLong { length, max } => Status::new(
-                Code::ResourceExhausted,
-                format!("grpc: received message larger than max ({length} vs. {max})"),
-            ),
-        })
     }
 }
