@@ -66,7 +66,8 @@ pub(crate) async fn keep(hub: Arc<Hub>, slot: Arc<Slot>) {
         match dialled {
             Ok((link, mut connection)) => {
                 let Remote { node_id, version, software, .. } = &*link.remote;
-                tracing::info!(event = "peer_outgoing_begun", peer = %node_id, address, version, software, "connected");
+                // etcd's words: start-up scripts wait for them.
+                tracing::info!(event = "peer_outgoing_begun", peer = %node_id, address, version, software, "established TCP streaming connection with remote peer");
                 last_error = None;
                 let since = Instant::now();
                 let lost = tokio::select! {

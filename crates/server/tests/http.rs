@@ -42,7 +42,7 @@ async fn probes_and_versions() {
         }
         let page = http_get(addr, "/").await;
         assert!(page.0 == 200 && page.1.starts_with("<!doctype html>") && page.1.ends_with("</html>\n"), "{page:?}");
-        for path in ["/", "/status", "/health", "/livez", "/metrics"] {
+        for path in ["/", "/status", "/health", "/livez"] {
             assert_eq!(http(addr, "POST", path).await.0, 405, "{path}");
         }
     }

@@ -21,6 +21,7 @@ pub mod recover;
 pub mod run_node;
 pub mod server;
 pub mod status;
+mod systemd;
 pub mod tls;
 
 pub use node_client::say;

@@ -1,5 +1,6 @@
 //! Running a node until a signal or its own end.
 
+use super::systemd;
 use crate::config::{ClusterConfig, HistoryLimit};
 use crate::traces::Traces;
 use anyhow::{Context, anyhow, bail};
@@ -17,6 +18,8 @@ use tokio::sync::watch;
 
 /// A start that takes longer than this answers probes.
 const QUIET_START: Duration = Duration::from_secs(2);
+
+const OPENING: &str = "opening the local database and object storage";
 
 /// The target of the `ready` and `durability` events.
 pub const LOG_TARGET: &str = module_path!();
@@ -185,6 +188,7 @@ async fn serve<M: Mode>(
     let client = server.client_addr();
     let mut announce = Some(announce);
     let mut supervised = std::pin::pin!(mode.supervise(&node));
+    let mut extending = std::pin::pin!(systemd::extend_start(|| node.is_loading()));
     let requested = loop {
         tokio::select! {
             biased; // Whether it has served is known before a signal is looked at.
@@ -199,7 +203,9 @@ async fn serve<M: Mode>(
                     revision = node.revision().0,
                     "ready to serve client requests"
                 );
+                systemd::notify("READY=1");
             }
+            () = &mut extending, if announce.is_some() => {}
             _ = terminate.recv() => break true,
             _ = interrupt.recv() => break true,
             () = &mut supervised => break true,
@@ -211,6 +217,9 @@ async fn serve<M: Mode>(
     if requested && announce.is_some() && !node.has_company() && !node.is_primary() {
         node.finish_in_time().await;
         return stopped_early("stopped during startup");
+    }
+    if requested {
+        systemd::notify("STOPPING=1");
     }
     match node.close(server.stop()).await? {
         Exit::Restart if requested && node.damage().is_some() && !M::STOP_ALWAYS_SUCCEEDS => {
@@ -228,8 +237,8 @@ async fn serve<M: Mode>(
 
 async fn start(launch: &Launch, mode: &impl Mode, sockets: Sockets) -> anyhow::Result<(Node, Sockets)> {
     let (buckets, sqlite_vfs) = open_storage(&launch.cluster.storage, &launch.data_dir).await?;
-    let (why, status) = watch::channel("opening the local database and object storage".to_owned());
-    let mut opening = std::pin::pin!(async {
+    let (why, status) = watch::channel(OPENING.to_owned());
+    let opening = async {
         let Prepared { config, peers } = wait_for_storage(&why, async || mode.prepare(&buckets).await).await?;
         let config = NodeConfig { sqlite_vfs, ..config };
         let mut options = OpenOptions::new(launch.feature_level_max);
@@ -238,6 +247,12 @@ async fn start(launch: &Launch, mode: &impl Mode, sockets: Sockets) -> anyhow::R
         options.resume_cluster = launch.resume_cluster;
         let open = async || Ok(Opened::open_with(config.clone(), buckets.clone(), &options).await?);
         anyhow::Ok((wait_for_storage(&why, open).await?, peers))
+    };
+    let mut opening = std::pin::pin!(async {
+        tokio::select! {
+            opened = opening => opened,
+            () = systemd::extend_start(|| *why.borrow() == OPENING) => unreachable!("it never returns"),
+        }
     });
     let ((opened, peers), sockets) = match tokio::time::timeout(QUIET_START, &mut opening).await {
         Ok(opened) => (opened?, sockets),
@@ -247,6 +262,10 @@ async fn start(launch: &Launch, mode: &impl Mode, sockets: Sockets) -> anyhow::R
         }
     };
     let opened = opened.limit_history(launch.history_limit.bytes(&launch.cluster, &launch.data_dir));
+    if !opened.is_registered() {
+        // It serves what it can from its disk, and a restart after a start timeout would not help.
+        systemd::notify("READY=1");
+    }
     Ok((Node::start_on(opened, peers)?, sockets))
 }
 
@@ -262,7 +281,14 @@ async fn wait_for_storage<T>(
         }
         is_outage
     };
-    netsy_node::wait_for_storage(|| attempt(), is_outage).await
+    let attempt = || async {
+        let result = attempt().await;
+        if result.is_ok() {
+            why.send_replace(OPENING.to_owned());
+        }
+        result
+    };
+    netsy_node::wait_for_storage(attempt, is_outage).await
 }
 
 /// What follows a node's end.

@@ -92,6 +92,11 @@ impl LoadProgress {
         *pause
     }
 
+    /// Whether the last load was refused, so that the next one will probably be too.
+    pub(crate) fn was_refused(&self) -> bool {
+        !self.pause.lock().is_zero()
+    }
+
     /// Whether the last refused load was caused by the local database.
     pub(crate) fn is_refused_here(&self) -> bool {
         self.failed_locally.load(Ordering::Relaxed)

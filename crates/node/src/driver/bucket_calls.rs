@@ -42,6 +42,11 @@ impl Driver {
         });
     }
 
+    /// Whether the object log is being loaded or sealed, which are the calls that can be cancelled.
+    pub(crate) fn is_loading(&self) -> bool {
+        !self.cancellations.lock().is_empty() && !self.workers.loader.progress.was_refused()
+    }
+
     pub(super) fn cancel_call(&self, call: CallId) {
         if let Some(cancel) = self.cancellations.lock().remove(&call) {
             // The request may have just finished.

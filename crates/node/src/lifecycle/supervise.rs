@@ -81,6 +81,12 @@ impl Node {
         self.0.host.ended().is_some_and(|ended| !matches!(ended, Ended::Stopped)) || self.damage().is_some()
     }
 
+    /// Whether the node is reading the object log or building its state from it.
+    #[doc(hidden)]
+    pub fn is_loading(&self) -> bool {
+        self.0.driver.is_loading() || self.0.state.is_building()
+    }
+
     /// Whether the node has ended, for any reason.
     pub fn has_ended(&self) -> bool {
         self.0.host.is_ended()

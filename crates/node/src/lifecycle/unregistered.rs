@@ -35,6 +35,12 @@ pub(super) struct PendingRegistration {
 }
 
 impl Opened {
+    /// False if the node starts from its disk alone, during an outage.
+    #[doc(hidden)]
+    pub fn is_registered(&self) -> bool {
+        self.pending_registration.is_none()
+    }
+
     /// Like [`open_with_feature_level_max`](Self::open_with_feature_level_max). But if the bucket is unreachable and the node
     /// has run before, opens the local database alone. The node then registers in the background.
     pub async fn open_despite_outage(

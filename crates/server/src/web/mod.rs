@@ -40,6 +40,8 @@ where
 /// Answers a request on the client port.
 pub(crate) async fn client_port(service: Arc<Service>, request: Request<()>) -> Response<Bytes> {
     match request.uri().path() {
+        // As in etcd, whatever the node's health. HAProxy's checks use this method by default.
+        _ if request.method() == Method::OPTIONS => answer(StatusCode::OK, TEXT, ""),
         "/version" => get(&request).unwrap_or_else(|| version(&service)),
         _ => health_port(service, request).await,
     }
@@ -53,7 +55,7 @@ pub(crate) async fn health_port(service: Arc<Service>, request: Request<()>) -> 
     if !(matches!(path, "/" | "/status" | "/metrics" | "/health") || is_probe("/livez") || is_probe("/readyz")) {
         return answer(StatusCode::NOT_FOUND, TEXT, "404 page not found\n");
     }
-    if let Some(refusal) = get(&request) {
+    if let Some(refusal) = get(&request).filter(|_| path != "/metrics") {
         return refusal;
     }
     match path {

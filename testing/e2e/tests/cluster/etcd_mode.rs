@@ -6,6 +6,7 @@ mod members;
 mod membership;
 mod mistakes;
 mod pki;
+mod supervisors;
 
 use members::{Members, await_log, member};
 use netsy_e2e::etcdctl::Etcdctl;

@@ -1,0 +1,73 @@
+//! What service managers, load balancers and start-up scripts expect of etcd.
+
+use super::members::{Members, await_log, member};
+use netsy_e2e::nodes::Nodes;
+use netsy_e2e::{Server, eventually};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+
+/// The notifications that have arrived.
+fn received(inbox: &UnixDatagram) -> Vec<String> {
+    let mut buffer = [0; 256];
+    inbox.set_nonblocking(true).unwrap();
+    std::iter::from_fn(|| inbox.recv(&mut buffer).ok().map(|n| String::from_utf8_lossy(&buffer[..n]).into_owned()))
+        .collect()
+}
+
+fn notifies(server: &mut Server, socket: String) {
+    server.options_mut().env.push(("NOTIFY_SOCKET".into(), socket));
+}
+
+#[tokio::test]
+async fn a_member_reports_readiness_only_once_its_cluster_serves() {
+    let (mut members, directory) = (Members::new(2, "http", &[]), tempfile::tempdir().unwrap());
+    let path = directory.path().join("notify");
+    let inbox = UnixDatagram::bind(&path).unwrap();
+    notifies(&mut members.servers[0], path.display().to_string());
+    members.servers[0].spawn();
+    await_log(&mut members.servers[0], "cluster_waits_for_members").await;
+    assert!(!received(&inbox).contains(&"READY=1".to_owned()));
+    members.servers[1].spawn();
+    eventually("READY=1", || received(&inbox).contains(&"READY=1".to_owned())).await;
+    members.servers[0].client().await.put("key", "value").await;
+    // The entry point of Bitnami's image waits for this line.
+    await_log(&mut members.servers[1], "established TCP streaming connection").await;
+    members.servers[0].stop().await;
+    assert_eq!(received(&inbox), ["STOPPING=1"]);
+}
+
+#[tokio::test]
+async fn a_slow_start_of_netsy_server_extends_the_timeout_on_an_abstract_socket() {
+    let (mut nodes, name) = (Nodes::new(1, ""), format!("netsy-test-{}", std::process::id()));
+    let inbox = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
+    notifies(nodes.node(1), format!("@{name}"));
+    nodes.node(1).options_mut().env.push(("NETSY_TEST_STORE_LATENCY".into(), "500ms".into()));
+    nodes.spawn();
+    let mut all = vec![];
+    eventually("READY=1", || {
+        all.extend(received(&inbox));
+        all.contains(&"READY=1".to_owned())
+    })
+    .await;
+    assert!(all.iter().filter(|state| *state == "EXTEND_TIMEOUT_USEC=30000000").count() >= 2, "{all:?}");
+}
+
+#[tokio::test]
+async fn health_checks_get_etcds_statuses() {
+    let mut server = member("a", "http", &[]);
+    server.start_again().await;
+    let requests = [
+        ("OPTIONS /", 200),
+        ("OPTIONS /health", 200),
+        ("OPTIONS /any", 200),
+        ("HEAD /metrics", 200),
+        ("HEAD /health", 405),
+    ];
+    for (request, status) in requests {
+        use std::io::{Read, Write};
+        let (mut socket, mut line) = (std::net::TcpStream::connect(server.address()).unwrap(), [0; 12]);
+        write!(socket, "{request} HTTP/1.0\r\n\r\n").unwrap();
+        socket.read_exact(&mut line).unwrap();
+        assert_eq!(String::from_utf8_lossy(&line[9..]), status.to_string(), "{request}");
+    }
+}
