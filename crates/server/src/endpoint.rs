@@ -1,8 +1,10 @@
 //! Where a server listens, and with which TLS.
 
+use crate::transport::connection::ConnectionLimits;
 use netsy_peer::net::Address;
 use netsy_peer::tls::{ClientTls, EtcdTls};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The certificates of a TLS listener.
 #[derive(Clone)]
@@ -45,4 +47,44 @@ pub struct Endpoints {
     pub http: Vec<Endpoint>,
     /// Serve only health checks, metrics and the status page.
     pub metrics: Vec<Endpoint>,
+    /// Applies to `clients` and `http`.
+    #[doc(hidden)]
+    pub http2: Http2Options,
+}
+
+/// etcd's flags for client connections. `None` is etcd's default, and zero switches a limit off.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct Http2Options {
+    /// `--grpc-keepalive-min-time`
+    pub client_ping_interval_min: Option<Duration>,
+    /// `--grpc-keepalive-interval`
+    pub ping_after: Option<Duration>,
+    /// `--grpc-keepalive-timeout`
+    pub ping_timeout: Option<Duration>,
+    /// `--max-concurrent-streams`
+    pub streams_max: Option<u32>,
+}
+
+impl Http2Options {
+    pub(crate) fn limits(&self) -> ConnectionLimits {
+        const NEVER: Duration = Duration::from_secs(365 * 86_400);
+        let usual = ConnectionLimits::default();
+        let (after, timeout) =
+            (self.ping_after.unwrap_or(usual.ping_after), self.ping_timeout.unwrap_or(usual.ping_timeout));
+        ConnectionLimits {
+            client_ping_interval_min: self
+                .client_ping_interval_min
+                .unwrap_or(usual.client_ping_interval_min)
+                .min(NEVER),
+            ping_after: if after.is_zero() || timeout.is_zero() { NEVER } else { after.min(NEVER) },
+            ping_timeout: if timeout.is_zero() { NEVER } else { timeout.min(NEVER) },
+            streams_max: self
+                .streams_max
+                .filter(|max| *max > 0)
+                .map_or(usual.streams_max, |max| max.min(usual.streams_max)),
+            ..usual
+        }
+    }
 }

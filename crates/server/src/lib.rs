@@ -18,7 +18,7 @@ mod tls;
 pub(crate) mod transport;
 pub(crate) mod web;
 
-pub use endpoint::{Endpoint, Endpoints, Security, Tls};
+pub use endpoint::{Endpoint, Endpoints, Http2Options, Security, Tls};
 pub use gateway::GatewayOptions;
 pub use netsy_service::Options;
 pub use server::{Server, ServerConfig, ServerError};

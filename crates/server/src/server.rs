@@ -130,7 +130,7 @@ impl Server {
     fn launch(
         (config, options, gateway): (ServerConfig, Options, GatewayOptions),
         node: Node,
-        Sockets { clients, http, metrics: probes }: Sockets,
+        Sockets { clients, http, metrics: probes, http2 }: Sockets,
         handshake: impl Handshake,
         require_certificates: bool,
     ) -> Result<Self, ServerError> {
@@ -146,7 +146,7 @@ impl Server {
 
         let listening = health_port::listening(HealthPort(service), probes.handshake(), &metrics, true);
         let mut tasks = vec![tokio::spawn(listening.run(probes.listeners, draining.clone(), drain_timeout))];
-        let spawner = ClientListeners { metrics, draining, drain_timeout };
+        let spawner = ClientListeners { metrics, draining, drain_timeout, limits: http2.limits() };
         let connections_max = client_connections_max(connections_max);
         if http.first_addr().is_none() {
             tasks.push(spawner.spawn(site, handshake, clients.listeners, connections_max));
@@ -189,6 +189,7 @@ struct ClientListeners {
     metrics: Metrics,
     draining: watch::Receiver<bool>,
     drain_timeout: Duration,
+    limits: ConnectionLimits,
 }
 
 impl ClientListeners {
@@ -202,7 +203,7 @@ impl ClientListeners {
         let listening = Listening {
             routes,
             acceptor,
-            limits: ConnectionLimits::default(),
+            limits: self.limits.clone(),
             connections_max,
             always_new: false,
             closes: true,

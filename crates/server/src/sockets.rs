@@ -1,6 +1,6 @@
 //! A server's listening sockets, bound before its node exists so that a taken port is found first.
 
-use crate::endpoint::{Endpoint, Endpoints, Security};
+use crate::endpoint::{Endpoint, Endpoints, Http2Options, Security};
 use crate::health_port::{self, NoNodeYet};
 use crate::metrics::Metrics;
 use crate::server::{ServerError, join};
@@ -80,6 +80,7 @@ pub struct Sockets {
     pub(crate) clients: Group,
     pub(crate) http: Group,
     pub(crate) metrics: Group,
+    pub(crate) http2: Http2Options,
 }
 
 impl Sockets {
@@ -89,6 +90,7 @@ impl Sockets {
             clients: Group::listen(&endpoints.clients)?,
             http: Group::listen(&endpoints.http)?,
             metrics: Group::listen(&endpoints.metrics)?,
+            http2: endpoints.http2,
         })
     }
 
@@ -99,7 +101,14 @@ impl Sockets {
         let probes = self.metrics.try_clone()?;
         let listening = health_port::listening(NoNodeYet(why), probes.handshake(), &Metrics::new()?, false);
         let task = tokio::spawn(listening.run(probes.listeners, draining, STARTING_DRAIN));
-        Ok(Starting { clients: self.clients.endpoints, http: self.http.endpoints, metrics: self.metrics, drain, task })
+        Ok(Starting {
+            clients: self.clients.endpoints,
+            http: self.http.endpoints,
+            metrics: self.metrics,
+            http2: self.http2,
+            drain,
+            task,
+        })
     }
 }
 
@@ -108,6 +117,7 @@ pub struct Starting {
     clients: Vec<Endpoint>,
     http: Vec<Endpoint>,
     metrics: Group,
+    http2: Http2Options,
     drain: watch::Sender<bool>,
     task: JoinHandle<()>,
 }
@@ -118,7 +128,7 @@ impl Starting {
         let (clients, http) = (Group::listen(&self.clients)?, Group::listen(&self.http)?);
         self.drain.send_replace(true);
         join(self.task).await;
-        Ok(Sockets { clients, http, metrics: self.metrics })
+        Ok(Sockets { clients, http, metrics: self.metrics, http2: self.http2 })
     }
 }
 
@@ -134,7 +144,7 @@ impl Ports {
     pub async fn listen(client: SocketAddr, health: Option<SocketAddr>) -> Result<Self, ServerError> {
         let plain = |addr| Endpoint { address: Address::Tcp(addr), security: Security::Plain };
         let metrics = health.map(plain).into_iter().collect();
-        Ok(Self(Sockets::listen(&Endpoints { clients: vec![plain(client)], http: vec![], metrics })?))
+        Ok(Self(Sockets::listen(&Endpoints { clients: vec![plain(client)], metrics, ..Endpoints::default() })?))
     }
 
     /// See [`Sockets::answer_probes`].

@@ -50,6 +50,10 @@ const MEMBER: &[Described] = &[
     ("auto-compaction-mode", Text, "periodic or revision [periodic]"),
     ("auto-compaction-retention", Text, "Hours, a duration, or a number of revisions; 0 is off [0]"),
     ("watch-progress-notify-interval", Duration, "Time between watch progress notifications [10m]"),
+    ("grpc-keepalive-min-time", Duration, "Shortest interval at which a client may ping [5s]"),
+    ("grpc-keepalive-interval", Duration, "Silence after which a client is pinged; 0 is never [2h]"),
+    ("grpc-keepalive-timeout", Duration, "Further silence after which it is disconnected; 0 is never [20s]"),
+    ("max-concurrent-streams", Number, "Most streams that a client may have open on one connection"),
     ("version", Bool, "Print the version and exit"),
 ];
 
@@ -122,7 +126,7 @@ const TUNING: &[(Kind, &str)] = &[
     (
         Number,
         "backend-batch-limit bootstrap-defrag-threshold-megabytes compaction-batch-limit \
-         distributed-tracing-sampling-rate election-timeout heartbeat-interval max-concurrent-streams max-learners \
+         distributed-tracing-sampling-rate election-timeout heartbeat-interval max-learners \
          max-snapshots max-wals proxy-dial-timeout proxy-failure-wait proxy-read-timeout proxy-refresh-interval \
          proxy-write-timeout snapshot-catchup-entries snapshot-count",
     ),
@@ -130,7 +134,7 @@ const TUNING: &[(Kind, &str)] = &[
         Duration,
         "backend-batch-interval compact-hash-check-time compaction-sleep-interval corrupt-check-time \
          discovery-dial-timeout discovery-keepalive-time discovery-keepalive-timeout discovery-request-timeout \
-         downgrade-check-time grpc-keepalive-interval grpc-keepalive-min-time grpc-keepalive-timeout raft-read-timeout \
+         downgrade-check-time raft-read-timeout \
          raft-write-timeout warning-apply-duration warning-unary-request-duration",
     ),
     (

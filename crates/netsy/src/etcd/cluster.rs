@@ -85,19 +85,23 @@ impl Cluster {
             uses_local_store,
             revisions_kept: None,
         };
-        cluster.apply_limits(flags)?;
-        cluster.apply_compaction(flags)?;
+        cluster.apply_limits(flags, warnings)?;
+        cluster.apply_compaction(flags, warnings)?;
         Ok(cluster)
     }
 
-    fn apply_limits(&mut self, flags: &Flags) -> anyhow::Result<()> {
+    fn apply_limits(&mut self, flags: &Flags, warnings: &mut Vec<String>) -> anyhow::Result<()> {
         let config = &mut self.config;
         match flags.number("quota-backend-bytes", i64::MIN..=i64::MAX)? {
             None | Some(0) => {}
             Some(bytes) => config.db_bytes_max = u64::try_from(bytes).unwrap_or(u64::MAX).min(QUOTA_BYTES_MAX),
         }
-        if let Some(bytes) = flags.number("max-request-bytes", 1..=REQUEST_BYTES_MAX)? {
-            config.request_bytes_max = bytes as usize;
+        if let Some(bytes) = flags.number("max-request-bytes", 1..=i64::MAX)? {
+            if bytes > REQUEST_BYTES_MAX {
+                warnings
+                    .push(format!("--max-request-bytes {bytes}: requests above {REQUEST_BYTES_MAX} bytes are refused"));
+            }
+            config.request_bytes_max = bytes.min(REQUEST_BYTES_MAX) as usize;
         }
         if let Some(operations) = flags.number("max-txn-ops", 1..=u32::MAX.into())? {
             config.txn_ops_max = operations as usize;
@@ -109,7 +113,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn apply_compaction(&mut self, flags: &Flags) -> anyhow::Result<()> {
+    fn apply_compaction(&mut self, flags: &Flags, warnings: &mut Vec<String>) -> anyhow::Result<()> {
         let by_revision = match flags.text("auto-compaction-mode") {
             None | Some("periodic") => false,
             Some("revision") => true,
@@ -121,7 +125,16 @@ impl Cluster {
                 self.revisions_kept = i64::try_from(revisions).ok().filter(|kept| *kept > 0);
                 Ok(Duration::ZERO)
             }
-            Err(_) if by_revision => Err(format!("{text:?} is not a number of revisions: use digits only")),
+            // etcd reads a duration as that many revisions, in nanoseconds.
+            Err(_) if by_revision => values::duration(text).map(|duration| {
+                let revisions = i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX);
+                warnings.push(format!(
+                    "--auto-compaction-retention {text:?} keeps {revisions} revisions in revision mode, as in etcd: write a \
+                     number, or use periodic mode"
+                ));
+                self.revisions_kept = Some(revisions).filter(|kept| *kept > 0);
+                Duration::ZERO
+            }),
             Ok(hours) => values::duration(&format!("{hours}h")),
             Err(_) => values::duration(text),
         };

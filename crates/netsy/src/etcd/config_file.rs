@@ -1,7 +1,8 @@
 //! Reads etcd's YAML configuration file into flags.
 
-use super::catalog::{self, Kind};
+use super::catalog::{self, Group, Kind};
 use super::flags::Flags;
+use super::member::CLIENT_URL;
 use anyhow::{Context, anyhow, bail, ensure};
 use std::collections::{BTreeSet, HashMap};
 use std::io::Read;
@@ -14,15 +15,15 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// The deepest setting is a list in a section of `discovery-config`.
 const DEPTH_MAX: usize = 6;
 
-pub fn read(path: &Path) -> anyhow::Result<Flags> {
+pub fn read(path: &Path, warnings: &mut Vec<String>) -> anyhow::Result<Flags> {
     let mut bytes = vec![];
     std::fs::File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "is larger than {FILE_BYTES_MAX} bytes: name etcd's YAML file");
-    parse(&crate::config::document::decode(&bytes).map_err(|e| anyhow!(e))?)
+    parse(&crate::config::document::decode(&bytes).map_err(|e| anyhow!(e))?, warnings)
 }
 
-/// Unlike etcd, refuses unknown keys: a misspelled one could be a security setting.
-pub fn parse(text: &str) -> anyhow::Result<Flags> {
+/// etcd ignores unknown keys. Here they get a warning, or an error if they may have been meant as a security setting.
+pub fn parse(text: &str, warnings: &mut Vec<String>) -> anyhow::Result<Flags> {
     let mut flags = Flags::default();
     for (key, value) in entries(&document(text.trim_start_matches('\u{feff}'))?)? {
         let section: fn(&str) -> String = match key {
@@ -31,15 +32,27 @@ pub fn parse(text: &str) -> anyhow::Result<Flags> {
             "socket-options" => |key| format!("socket-{key}"),
             "discovery-config" => |key| format!("discovery-{}", if key == "client" { "endpoints" } else { key }),
             _ => {
-                set(&mut flags, key, value).with_context(|| key.to_owned())?;
+                let unknown = set(&mut flags, key, value, false).with_context(|| key.to_owned())?;
+                warnings.extend(unknown.map(|nearest| unknown_key(key, nearest)));
                 continue;
             }
         };
         for (inner, value) in entries(value).with_context(|| key.to_owned())? {
-            set(&mut flags, &section(inner), value).with_context(|| format!("{key}.{inner}"))?;
+            let (path, is_security) = (format!("{key}.{inner}"), key.ends_with("-transport-security"));
+            let unknown = set(&mut flags, &section(inner), value, is_security).with_context(|| path.clone())?;
+            warnings.extend(unknown.map(|nearest| unknown_key(&path, nearest)));
         }
     }
+    if flags.is_set("listen-client-urls") && !flags.is_set("advertise-client-urls") {
+        // etcd refuses this only on the command line.
+        warnings.push(format!("advertise-client-urls is not set, so the member list shows {CLIENT_URL}: set it"));
+        set(&mut flags, "advertise-client-urls", &Node::Scalar(CLIENT_URL.into()), false)?;
+    }
     Ok(flags)
+}
+
+fn unknown_key(key: &str, nearest: &str) -> String {
+    format!("--config-file: the key {key:?} is unknown and has no effect; the nearest known flag is --{nearest}")
 }
 
 fn client_flag(key: &str) -> String {
@@ -47,19 +60,32 @@ fn client_flag(key: &str) -> String {
 }
 
 fn peer_flag(key: &str) -> String {
-    if key.starts_with("allowed-") { format!("peer-cert-{key}") } else { format!("peer-{key}") }
+    match key {
+        // The flag's name is a common mistake for the key's.
+        "peer-client-cert-auth" => key.to_owned(),
+        _ if key.starts_with("allowed-") => format!("peer-cert-{key}"),
+        _ => format!("peer-{key}"),
+    }
 }
 
-fn set(flags: &mut Flags, name: &str, value: &Node) -> anyhow::Result<()> {
+/// Returns the nearest flag if `name` is unknown.
+fn set(flags: &mut Flags, name: &str, value: &Node, is_security: bool) -> anyhow::Result<Option<&'static str>> {
     // The client section shares its schema with the peers', but clients' addresses are never checked.
     if name == "skip-client-san-verification" {
-        return Ok(());
+        return Ok(None);
     }
-    let flag = catalog::find(name).with_context(|| {
-        format!("unknown key: remove it, or use {:?}, the nearest known one", catalog::nearest(name))
-    })?;
+    let Some(flag) = catalog::find(name) else {
+        let is_off = matches!(value, Node::Null) || matches!(value.as_scalar(), Some("" | "false"));
+        ensure!(
+            is_off || !(is_security || resembles_security(name)),
+            "unknown key, which may be a security setting: remove it, or correct it; the nearest known flag is --{}",
+            catalog::nearest(name)
+        );
+        return Ok(Some(catalog::nearest(name)));
+    };
     let text = match value {
-        Node::Null => return Ok(()),
+        Node::Null => return Ok(None),
+        Node::Scalar(text) if text.is_empty() => return Ok(None),
         // etcd decodes a bare number as nanoseconds.
         Node::Scalar(text) if flag.kind == Kind::Duration && text.parse::<u64>().is_ok() => format!("{text}ns"),
         Node::Scalar(text) => text.to_string(),
@@ -72,7 +98,17 @@ fn set(flags: &mut Flags, name: &str, value: &Node) -> anyhow::Result<()> {
         }
         Node::Map(_) => bail!("is a mapping: write one value or a list"),
     };
-    flags.set(flag, &text)
+    flags.set(flag, &text).map(|()| None)
+}
+
+fn resembles_security(name: &str) -> bool {
+    const WORDS: [&str; 11] =
+        ["auth", "ca", "cert", "cipher", "cors", "crl", "key", "security", "tls", "transport", "whitelist"];
+    let name = name.to_ascii_lowercase().replace('_', "-");
+    let is_near = |flag: catalog::Flag| flag.group == Group::Security && strsim::levenshtein(flag.name, &name) <= 2;
+    name.len() > 64
+        || name.split('-').any(|word| WORDS.contains(&word))
+        || catalog::find(catalog::nearest(&name)).is_some_and(is_near)
 }
 
 /// Scalars keep their spelling, so that a member named `007` is not read as 7. Clones are shallow, which keeps nested

@@ -1,5 +1,6 @@
 //! Maps listen URLs to sockets.
 
+use super::flags::Flags;
 use super::member::{ListenUrl, Member};
 use anyhow::{Context, bail};
 use netsy_node::PeerEndpoint;
@@ -9,11 +10,16 @@ use netsy_peer::tls::PeerTls;
 use netsy_server::{Endpoint, Endpoints, Security, Tls};
 use std::sync::Arc;
 
-pub fn for_clients(member: &Member, tls: Option<&Arc<EtcdTls>>) -> anyhow::Result<Endpoints> {
+pub fn for_clients(flags: &Flags, member: &Member, tls: Option<&Arc<EtcdTls>>) -> anyhow::Result<Endpoints> {
     let mut endpoints = Endpoints::default();
     endpoints.clients = merged(&member.listen_client, tls)?;
     endpoints.http = merged(&member.listen_http, tls)?;
     endpoints.metrics = merged(&member.listen_metrics, tls)?;
+    let http2 = &mut endpoints.http2;
+    http2.client_ping_interval_min = flags.duration("grpc-keepalive-min-time");
+    http2.ping_after = flags.duration("grpc-keepalive-interval");
+    http2.ping_timeout = flags.duration("grpc-keepalive-timeout");
+    http2.streams_max = flags.number("max-concurrent-streams", 0..=u32::MAX.into())?.map(|streams| streams as u32);
     Ok(endpoints)
 }
 

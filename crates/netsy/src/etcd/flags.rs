@@ -9,8 +9,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Variables that etcd's tooling sets and that are not flags.
-const OTHER_VARIABLES: [&str; 4] = ["ETCD_BIN", "ETCD_UNSUPPORTED_ARCH", "ETCD_VERIFY", "ETCD_VERSION"];
+/// Stands in for `NETSY_STORAGE_URL` under supervisors that pass only `ETCD_*` variables.
+pub const STORAGE_URL_VARIABLE: &str = "ETCD_NETSY_STORAGE_URL";
+/// Variables that are not flags.
+const OTHER_VARIABLES: [&str; 5] =
+    [STORAGE_URL_VARIABLE, "ETCD_BIN", "ETCD_UNSUPPORTED_ARCH", "ETCD_VERIFY", "ETCD_VERSION"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Value {
@@ -35,6 +38,9 @@ pub enum Request {
 /// Parses arguments as Go's `flag` package does: one or two hyphens, and a value after `=` or in the next argument,
 /// except that a boolean takes only the former. The last occurrence of a flag wins.
 pub fn parse(arguments: &[String]) -> anyhow::Result<Request> {
+    if let Some(command) = arguments.first().filter(|word| ["grpc-proxy", "gateway"].contains(&word.as_str())) {
+        bail!("netsy has no `etcd {command}`: keep etcd's own binary or image for it, and give it netsy's client URLs");
+    }
     let mut flags = Flags::default();
     let mut arguments = arguments.iter().map(|argument| input::trim(argument));
     while let Some(argument) = arguments.next() {
@@ -65,7 +71,8 @@ impl Flags {
             self.add_variable(variable, input::trim(value), warnings)?;
         }
         let Some(path) = self.path("config-file") else { return Ok(self) };
-        let from_file = config_file::read(&path).with_context(|| format!("--config-file {}", path.display()))?;
+        let from_file =
+            config_file::read(&path, warnings).with_context(|| format!("--config-file {}", path.display()))?;
         self.replace_with(from_file, &path, warnings)
     }
 

@@ -7,7 +7,7 @@ use netsy_peer::net::{Address, Target, Url};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 
-const CLIENT_URL: &str = "http://localhost:2379";
+pub const CLIENT_URL: &str = "http://localhost:2379";
 const PEER_URL: &str = "http://localhost:2380";
 
 #[derive(Debug)]

@@ -61,10 +61,8 @@ pub fn run(arguments: &[OsString], server: &clap::Command) -> anyhow::Result<()>
     check_server_variables(server, &mut warnings)?;
 
     let member = Member::new(&flags)?;
-    let sources = Sources {
-        storage_url: std::env::var("NETSY_STORAGE_URL").ok(),
-        cluster_file: std::env::var_os("NETSY_CONFIG").map(Into::into),
-    };
+    let sources =
+        Sources { storage_url: storage_url()?, cluster_file: std::env::var_os("NETSY_CONFIG").map(Into::into) };
     let mut cluster = Cluster::new(&flags, &member, &sources, &mut warnings)?;
     cluster.config.storage.extra_latency = run_node::store_latency_from_environment()?;
     let client_tls = TlsPlan::for_clients(&flags, &member, &mut warnings)?;
@@ -89,7 +87,7 @@ pub fn run(arguments: &[OsString], server: &clap::Command) -> anyhow::Result<()>
         data_dir: member.data_dir.clone(),
         feature_level_max,
         resume_cluster,
-        endpoints: endpoints::for_clients(&member, client_tls.as_ref())?,
+        endpoints: endpoints::for_clients(&flags, &member, client_tls.as_ref())?,
         options,
         gateway: GatewayOptions {
             enabled: !flags.is_false("enable-grpc-gateway"),
@@ -98,6 +96,16 @@ pub fn run(arguments: &[OsString], server: &clap::Command) -> anyhow::Result<()>
         },
     };
     run_node::run(&launch, &EtcdMode { member, cluster, client_tls, peer_tls }, |_| {})
+}
+
+fn storage_url() -> anyhow::Result<Option<String>> {
+    let alias = std::env::var(flags::STORAGE_URL_VARIABLE).ok().map(|url| input::trim(&url).to_owned());
+    match (std::env::var("NETSY_STORAGE_URL").ok(), alias.filter(|url| !url.is_empty())) {
+        (Some(url), Some(alias)) if url != alias => {
+            bail!("NETSY_STORAGE_URL and {} have different values: remove one", flags::STORAGE_URL_VARIABLE)
+        }
+        (url, alias) => Ok(url.or(alias)),
+    }
 }
 
 /// Tools parse the first line to choose flags and API calls.

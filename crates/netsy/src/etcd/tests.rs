@@ -99,6 +99,7 @@ fn arguments_follow_gos_syntax() {
     assert_refused(parse("--trusted-ca-fil=a"), "nearest known one is --trusted-ca-file");
     assert_refused(parse("--snapshot-count=many"), "--snapshot-count: \"many\"");
     assert_refused(parse("--name"), "has no value");
+    assert_refused(parse("grpc-proxy start"), "keep etcd's own binary");
     assert!(matches!(flags::parse(&words("--name a -version")), Ok(Request::Version)));
 }
 
@@ -118,7 +119,7 @@ fn variables_fill_in_flags_and_must_agree_with_them() {
 
 #[test]
 fn a_configuration_file_sets_flags() {
-    let flags = config_file::parse(YAML).unwrap();
+    let flags = config_file::parse(YAML, &mut vec![]).unwrap();
     let Settings { member, cluster, peer_tls, .. } = settings_with(&flags, &Sources::default()).unwrap();
     assert_eq!((member.name.as_str(), member.data_dir.as_path()), ("007", Path::new("007.etcd")));
     assert_eq!(cluster.config.db_bytes_max, 8 << 30);
@@ -134,6 +135,10 @@ fn a_configuration_file_sets_flags() {
 fn a_malformed_configuration_file_is_refused() {
     for (text, expected) in [
         ("peer-transport-security:\n  trusted-ca: x", "peer-transport-security.trusted-ca: unknown key"),
+        ("peer-transport-security:\n  ca-file: x", "peer-transport-security.ca-file: unknown key"),
+        ("client-transport-securty:\n  cert-file: x", "may be a security setting"),
+        ("trusted_ca_file: x", "may be a security setting"),
+        ("bcrypt-cots: 12", "may be a security setting"),
         ("name: a\nname: b", "given twice"),
         ("name: {a: b}", "is a mapping"),
         ("name: a\n---\nname: b", "several YAML documents"),
@@ -141,14 +146,49 @@ fn a_malformed_configuration_file_is_refused() {
         ("name: 'a", "not valid YAML"),
         (&"- ".repeat(100_000), "nested"),
     ] {
-        assert_refused(config_file::parse(text), expected);
+        assert_refused(config_file::parse(text, &mut vec![]), expected);
     }
+}
+
+#[test]
+fn harmless_settings_that_etcd_starts_with_get_a_warning() {
+    for (text, warning) in [
+        ("snapshot-cout: 5", "\"snapshot-cout\" is unknown"),
+        ("client-transport-security:\n  ca-file:", "\"client-transport-security.ca-file\" is unknown"),
+        ("listen-client-urls: http://127.0.0.1:1", "advertise-client-urls is not set"),
+        ("max-request-bytes: 104857600", "requests above 67108864 bytes are refused"),
+        ("auto-compaction-mode: revision\nauto-compaction-retention: 5m", "keeps 300000000000 revisions"),
+    ] {
+        let mut warnings = vec![];
+        let flags = config_file::parse(text, &mut warnings).unwrap();
+        warnings.extend(settings_with(&flags, &Sources::default()).unwrap().warnings);
+        assert!(matches!(&warnings[..], [only] if only.contains(warning)), "{warnings:?}");
+    }
+    let text = "max-txn-ops: ''\npeer-transport-security: {peer-client-cert-auth: true}";
+    assert!(config_file::parse(text, &mut vec![]).unwrap().is_true("peer-client-cert-auth"));
+}
+
+#[test]
+fn connection_flags_reach_the_listeners() {
+    let flags =
+        parse("--grpc-keepalive-min-time 500ms --grpc-keepalive-interval 1m --max-concurrent-streams 7").unwrap();
+    let http2 = super::endpoints::for_clients(&flags, &Member::new(&flags).unwrap(), None).unwrap().http2;
+    let intervals = [http2.client_ping_interval_min, http2.ping_after, http2.ping_timeout];
+    assert_eq!(
+        (intervals, http2.streams_max),
+        ([Some(500), Some(60_000), None].map(|ms| ms.map(Duration::from_millis)), Some(7))
+    );
+    assert_eq!(flags.without_effect(), [""; 0]);
 }
 
 #[test]
 fn a_configuration_file_never_hides_a_security_flag() {
     let replace = |line, warnings: &mut Vec<String>| {
-        parse(line).unwrap().replace_with(config_file::parse(YAML).unwrap(), Path::new("etcd.yaml"), warnings)
+        parse(line).unwrap().replace_with(
+            config_file::parse(YAML, &mut vec![]).unwrap(),
+            Path::new("etcd.yaml"),
+            warnings,
+        )
     };
     let mut warnings = vec![];
     assert_eq!(replace("--name x --peer-trusted-ca-file ca.crt", &mut warnings).unwrap().text("name"), Some("007"));
@@ -275,7 +315,7 @@ fn fuzz_etcd_flags() {
 #[test]
 fn fuzz_etcd_config_file() {
     netsy_fuzz::run("etcd configuration file", &[YAML.into()], 3_000, |input| {
-        let flags = config_file::parse(&String::from_utf8_lossy(input));
+        let flags = config_file::parse(&String::from_utf8_lossy(input), &mut vec![]);
         Verdict::from(&flags.and_then(|flags| settings_with(&flags, &Sources::default())))
     });
 }

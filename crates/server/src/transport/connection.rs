@@ -1,7 +1,7 @@
 //! Drives one HTTP/2 connection: accepts its calls, runs most of them in its own task, and writes
 //! their answers out together.
 
-use super::ping_policy::PingPolicy;
+use super::ping_policy::{PingPolicy, WITH_CALLS};
 use super::shared::{Client, ConnShared};
 use super::wire::Wire;
 use super::{Incoming, Routes, Work, stall};
@@ -49,6 +49,8 @@ pub(crate) struct ConnectionLimits {
     pub(crate) resets_max: usize,
     /// Size of a request's headers, as HTTP/2 counts it. `authority::BLOCK_FRAMES_MAX` must grow with it.
     pub(crate) header_bytes_max: u32,
+    /// A client with open calls may ping this often.
+    pub(crate) client_ping_interval_min: Duration,
     /// A silent connection is pinged after this long.
     pub(crate) ping_after: Duration,
     /// And closed when it stays silent this much longer.
@@ -73,6 +75,7 @@ impl Default for ConnectionLimits {
             stream_send_bytes_max: 256 << 10,
             resets_max: 10_000,
             header_bytes_max: 64 << 10,
+            client_ping_interval_min: WITH_CALLS,
             ping_after: Duration::from_secs(2 * 3600),
             ping_timeout: Duration::from_secs(20),
             greeting_timeout: Duration::from_secs(10),
@@ -139,7 +142,7 @@ where
         yielded: false,
         draining: false,
         eviction: None,
-        pings: PingPolicy::default(),
+        pings: PingPolicy::new(limits.client_ping_interval_min),
         keepalive: Keepalive {
             ping_pong,
             after: limits.ping_after,
