@@ -1,7 +1,8 @@
 //! The keys and options of `--auth-token jwt,…`.
 
+use super::jwt_keys;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use std::time::Duration;
 
 /// The claims of etcd's tokens.
@@ -11,7 +12,13 @@ pub(super) struct Claims {
     /// The auth revision when it was issued.
     pub(super) revision: u64,
     /// Unix seconds.
+    #[serde(default, deserialize_with = "whole_seconds")]
     pub(super) exp: Option<u64>,
+}
+
+/// Many libraries write times with a fraction.
+fn whole_seconds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+    Ok(Option::<f64>::deserialize(deserializer)?.map(|seconds| seconds as u64))
 }
 
 /// Signs and verifies tokens.
@@ -62,18 +69,16 @@ impl Jwt {
                 ttl,
             ));
         }
-        let public = public.ok_or("pub-key= is missing: name the public key or the certificate, in PEM")?;
-        let (public, private) = match algorithm {
-            Algorithm::ES256 | Algorithm::ES384 => {
-                (DecodingKey::from_ec_pem(&public), private.map(|pem| EncodingKey::from_ec_pem(&pem)))
-            }
-            Algorithm::EdDSA => (DecodingKey::from_ed_pem(&public), private.map(|pem| EncodingKey::from_ed_pem(&pem))),
-            _ => (DecodingKey::from_rsa_pem(&public), private.map(|pem| EncodingKey::from_rsa_pem(&pem))),
-        };
-        let public = public.map_err(|_| format!("pub-key= holds no public key for {method} in PEM"))?;
-        let private = private.transpose().map_err(|_| {
-            format!("priv-key= holds no key for {method} in PEM: convert it with `openssl pkcs8 -topk8 -nocrypt`")
-        })?;
+        let unusable = || format!("priv-key= holds no unencrypted key for {method} in PEM");
+        let pair = private.map(|pem| jwt_keys::pair(algorithm, &pem).ok_or_else(unusable));
+        let public = public.map(|pem| match algorithm {
+            Algorithm::ES256 | Algorithm::ES384 => DecodingKey::from_ec_pem(&pem),
+            Algorithm::EdDSA => DecodingKey::from_ed_pem(&pem),
+            _ => DecodingKey::from_rsa_pem(&pem),
+        });
+        let public = public.transpose().map_err(|_| format!("pub-key= holds no public key for {method} in PEM"))?;
+        let (private, derived) = pair.transpose()?.unzip();
+        let public = public.or(derived).ok_or("pub-key= and priv-key= are missing: name at least one key, in PEM")?;
         let jwt = Self { algorithm, private, public, ttl };
         let probe = Claims { username: String::new(), revision: 0, exp: None };
         if jwt.private.is_some() && jwt.sign(&probe).and_then(|token| jwt.verify(&token)).is_none() {
@@ -91,6 +96,7 @@ impl Jwt {
     pub(super) fn verify(&self, token: &str) -> Option<Claims> {
         let mut validation = Validation::new(self.algorithm);
         validation.required_spec_claims.clear();
+        validation.leeway = 0;
         (validation.validate_exp, validation.validate_aud, validation.validate_nbf) = (false, false, true);
         jsonwebtoken::decode(token, &self.public, &validation).ok().map(|data| data.claims)
     }
@@ -124,16 +130,37 @@ mod tests {
         {
             assert_eq!(load(options).expect("valid").verify(&token), None, "{options:?}");
         }
+        assert!(load(&[&ec.1, "sign-method=ES256"]).expect("the public key is derived").verify(&token).is_some());
+        load(&[&ed.1, "sign-method=EdDSA"]).expect("the public key is derived");
         for (options, complaint) in [
             (&[&*ec.0, &other.1, "sign-method=ES256"][..], "not a key pair"),
             (&[&ec.0, &ec.1, "sign-method=RS256"], "no public key for RS256"),
             (&[&ec.0, "sign-method=none"], "sign-method=none"),
-            (&[&ec.1, "sign-method=ES256"], "pub-key= is missing"),
+            (&["sign-method=ES256"], "are missing"),
+            (&[&ed.1, "sign-method=ES256"], "no unencrypted key for ES256"),
             (&[&ec.0, "sign-method=ES256", "ttl=soon"], "ttl=soon"),
             (&[&ec.0, "sign-method=ES256", "key=x"], "key=x"),
         ] {
             let error = load(options).err().expect("refused");
             assert!(error.contains(complaint), "{error}");
         }
+    }
+
+    #[test]
+    fn times_may_have_fractions_and_get_no_leeway() {
+        #[derive(Serialize)]
+        struct Own {
+            username: &'static str,
+            revision: u64,
+            exp: f64,
+            nbf: u64,
+        }
+        let jwt = Jwt::with_secret(Algorithm::HS256, b"secret", Duration::ZERO);
+        let expiry = |nbf| {
+            let claims = Own { username: "root", revision: 1, exp: 9.5, nbf };
+            let token = jsonwebtoken::encode(&Header::default(), &claims, &EncodingKey::from_secret(b"secret"));
+            jwt.verify(&token.expect("signed")).map(|claims| claims.exp)
+        };
+        assert_eq!([expiry(0), expiry(jsonwebtoken::get_current_timestamp() + 30)], [Some(Some(9)), None]);
     }
 }

@@ -5,6 +5,7 @@ pub(crate) mod admin;
 mod bucket;
 pub(crate) mod certificate;
 mod jwt;
+mod jwt_keys;
 mod password;
 mod token;
 
