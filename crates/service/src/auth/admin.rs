@@ -17,6 +17,7 @@ use netsy_api::etcdserverpb::{
 use netsy_mvcc::auth::{AuthChange, AuthError, ROOT};
 
 const TOKEN_KEY_BYTES: usize = 32;
+const LOGGED_NAME_CHARS_MAX: usize = 256;
 
 /// Authenticate. It needs no Primary, so that an operator can log in to recover a cluster. A node with a stale state may
 /// accept an old password, but that token is invalid wherever the change is known.
@@ -29,12 +30,20 @@ pub(crate) async fn authenticate(
     if !auth.is_enabled() {
         return Err(refused(AuthError::NotEnabled));
     }
-    let user = auth.user(&request.name).map_err(|_| refused(AuthError::AuthFailed))?;
+    let Ok(user) = auth.user(&request.name) else {
+        // Unlike a wrong password, this costs the client no time.
+        if let Some(not_logged) = service.authenticator.unknown_users.not_logged() {
+            let user = logged_name(&request.name);
+            tracing::warn!(event = "login_unknown_user", user, not_logged, "a login named an unknown user");
+        }
+        return Err(refused(AuthError::AuthFailed));
+    };
     if user.no_password {
         return Err(refused(AuthError::NoPasswordUser));
     }
     let matches = service.authenticator.passwords.matches(request.password, user.password_hash.clone());
     if !until(cx.deadline, timed_out, matches).await?? {
+        tracing::warn!(event = "login_failed", user = logged_name(&request.name), "a login had the wrong password");
         return Err(refused(AuthError::AuthFailed));
     }
     let token = service.authenticator.tokens.issue(request.name, &auth)?;
@@ -81,11 +90,38 @@ pub(crate) async fn query(service: &Service, cx: &RequestContext, request: Reque
 pub(crate) async fn change(service: &Service, cx: &RequestContext, request: Request) -> Result<Body, Status> {
     let method = request.rpc().method();
     let change = until(cx.deadline, timed_out, change_of(service, request)).await??;
+    let (user, role) = subjects(&change);
     let changed = until(cx.deadline, timed_out, service.node.change_auth(cx.caller.clone(), change)).await?;
     let written = changed.map_err(status)?.map_err(refused)?;
-    tracing::info!(event = "auth_changed", method, by = cx.caller.name(), "users, roles or authentication changed");
+    tracing::info!(
+        event = "auth_changed",
+        method,
+        by = cx.caller.name(),
+        user,
+        role,
+        "users, roles or authentication changed"
+    );
     // The responses of all these calls hold only a header.
     Ok(Body::of(&AuthEnableResponse { header: Some(service.header_at(written.revision, written.term)) }))
+}
+
+/// The user and the role that a change concerns.
+fn subjects(change: &AuthChange) -> (Option<String>, Option<String>) {
+    use AuthChange::*;
+    let (user, role) = match change {
+        AddUser { name, .. } | DeleteUser { name } | SetPassword { name, .. } => (Some(name), None),
+        GrantRole { user, role } | RevokeRole { user, role } => (Some(user), Some(role)),
+        AddRole { name: role }
+        | DeleteRole { name: role }
+        | GrantPermission { role, .. }
+        | RevokePermission { role, .. } => (None, Some(role)),
+        _ => (None, None),
+    };
+    (user.map(|name| logged_name(name)), role.map(|name| logged_name(name)))
+}
+
+fn logged_name(name: &str) -> String {
+    name.chars().take(LOGGED_NAME_CHARS_MAX).collect()
 }
 
 async fn change_of(service: &Service, request: Request) -> Result<AuthChange, Status> {

@@ -58,6 +58,7 @@ pub(crate) struct Authenticator {
     tokens: Tokens,
     passwords: Passwords,
     bucket_auth: bucket::BucketAuth,
+    unknown_users: netsy_peer::Seldom,
 }
 
 impl Authenticator {
@@ -66,6 +67,7 @@ impl Authenticator {
             tokens: Tokens::new(options.jwt, options.simple_token_ttl),
             passwords: Passwords::new(options.bcrypt_cost),
             bucket_auth: Default::default(),
+            unknown_users: Default::default(),
         }
     }
 }

@@ -166,6 +166,14 @@ async fn operator_commands_authenticate_with_a_password() {
         run(&["--user=root", "--password=secret"]).unwrap();
     }
     server.command(&["status", &endpoint, "--user=root:secret"]).unwrap();
+    etcdctl.fails(&["--user=nobody:x", "get", "key"]);
+    for texts in [
+        ["UserGrantRole", "\"role\":\"root\""],
+        ["login_failed", "\"user\":\"root\""],
+        ["login_unknown_user", "nobody"],
+    ] {
+        netsy_e2e::logged(&server, 10, &texts).await;
+    }
 
     server.options_mut().env.push(("ETCDCTL_PASSWORD".into(), "stale".into()));
     let set = |login: &[&str]| server.command(&[&["cluster", "set", "--copies-min=1", &endpoint][..], login].concat());
