@@ -1,5 +1,6 @@
 //! etcdserverpb.Maintenance/Snapshot: the state as an etcd database file, followed by its SHA-256.
 
+use crate::Service;
 use crate::auth::access::Access;
 use crate::body::Body;
 use crate::context::RequestContext;
@@ -8,7 +9,6 @@ use crate::errors::{cancelled, server_stopped, status, timed_out};
 use crate::rpc::Rpc;
 use crate::status::{Code, Status};
 use crate::stream::{Requests, Responses};
-use crate::{Service, versions};
 use netsy_api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use netsy_backup::EtcdSnapshot;
 use netsy_node::Unavailable;
@@ -18,6 +18,8 @@ use std::io::{self, Write};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
+/// etcd 3.6 refuses a file that claims a later version, and 3.7 has the same schema.
+const STORAGE_VERSION: &str = "3.6.0";
 /// Each one takes a thread, and keeps compacted history from being deleted.
 pub(crate) const CONCURRENT_MAX: usize = 4;
 /// Well below the 4 MiB that gRPC clients accept by default.
@@ -49,11 +51,10 @@ pub(crate) async fn snapshot(
         service.snapshots.clone().try_acquire_owned().map_err(|_| status(Unavailable::TooManyRequests.into()))?;
     let state = until(cx.deadline, timed_out, service.node.export_state()).await?.map_err(status)?;
     Access::Root.check(&service.node, &state.auth, &cx.caller)?;
-    let version = versions::of(&service.node).cluster;
     let (blobs, mut ready) = mpsc::channel(BLOBS_AHEAD);
     let writing = tokio::task::spawn_blocking(move || {
         let _permit = permit;
-        write(state, version, blobs)
+        write(state, STORAGE_VERSION, blobs)
     });
     let send = async {
         while let Some(body) = ready.recv().await {

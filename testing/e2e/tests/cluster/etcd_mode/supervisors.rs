@@ -53,6 +53,16 @@ async fn a_slow_start_of_netsy_server_extends_the_timeout_on_an_abstract_socket(
 }
 
 #[tokio::test]
+async fn a_snapshot_claims_a_version_that_etcd_3_6_starts_on() {
+    let mut server = member("a", "http", &[]);
+    server.start_again().await;
+    let file = server.data_dir().join("saved.db");
+    netsy_e2e::etcdctl::Etcdctl::new(&server).run(&["snapshot", "save", file.to_str().unwrap()]);
+    let claim = b"storageVersion3.6.0";
+    assert!(std::fs::read(file).unwrap().windows(claim.len()).any(|bytes| bytes == claim));
+}
+
+#[tokio::test]
 async fn health_checks_get_etcds_statuses() {
     let mut server = member("a", "http", &[]);
     server.start_again().await;
