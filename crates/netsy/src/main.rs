@@ -72,6 +72,15 @@ enum Command {
         /// The shell to complete for.
         shell: clap_complete::Shell,
     },
+    /// Print the version.
+    #[command(hide = true)]
+    Version,
+    /// etcdctl's commands, which newcomers try here.
+    #[command(hide = true, disable_help_flag = true, aliases = ["put", "del", "watch", "txn", "lease"])]
+    Get {
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<OsString>,
+    },
     /// Lists the places at which NETSY_FAILPOINT can end the process.
     #[command(hide = true)]
     Failpoints,
@@ -147,6 +156,12 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Export(args) => command::export::run(args),
         Command::Inspect(args) => command::inspect::run(args),
         Command::Completions { shell } => command::completions(shell, Cli::command()),
+        Command::Version => command::say(&Cli::command().render_version()),
+        Command::Get { .. } => {
+            anyhow::bail!(
+                "netsy is the server: use etcd's client for keys, as in `etcdctl put KEY VALUE` and `etcdctl get KEY`"
+            )
+        }
         Command::Failpoints => command::failpoints(),
         #[cfg(feature = "crashfs")]
         Command::CrashfsRecover { dir } => command::crashfs::recover(&dir),

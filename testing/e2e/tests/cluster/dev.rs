@@ -154,3 +154,12 @@ async fn three_nodes_in_one_command_to_try_failover_by_hand() {
     dev.ctrl_c();
     assert!(dev.child.wait().expect("its end").success());
 }
+
+#[test]
+fn commands_that_newcomers_guess_work_or_point_to_etcdctl() {
+    let server = netsy_e2e::Server::new(Default::default());
+    assert_eq!(server.command(&["version"]).unwrap(), server.command(&["--version"]).unwrap());
+    for words in [&["get", "key", "--prefix"][..], &["put", "key", "value"]] {
+        assert!(server.command(words).unwrap_err().contains("etcdctl get KEY"));
+    }
+}
