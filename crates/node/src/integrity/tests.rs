@@ -128,3 +128,25 @@ async fn digests_agree_while_compaction_deletes_rows() {
         node.finish().await;
     }
 }
+
+#[tokio::test]
+async fn deleting_superseded_rows_changes_no_digest() {
+    let folder = tempfile::tempdir().expect("folder");
+    let node = alone(folder.path(), |config| config.copies_min = 1).await;
+    put(&node, "key", "value").await;
+    let point = || {
+        let (index, revision) = (node.0.state.applied_index(), node.0.state.revision());
+        netsy_localdb::DigestPoint { index, revision, compact_revision: node.compact_revision() }
+    };
+    let ids = || (1..=600).map(LeaseId);
+    futures::future::try_join_all(ids().map(|id| node.lease_grant(id, 600))).await.expect("grants");
+    let with_leases = point();
+    assert!(node.0.integrity.local_digest(with_leases).await.is_some());
+    futures::future::try_join_all(ids().map(|id| node.write(WriteRequest::LeaseRevoke { id }))).await.expect("revokes");
+    let deleted = || node.0.metrics.rows_compacted.load(std::sync::atomic::Ordering::Relaxed);
+    eventually("the leases' rows to be deleted", || deleted() >= 1024).await;
+    assert_eq!(node.0.integrity.local_digest(with_leases).await, None, "it would lack the leases");
+    let from_bucket = node.0.integrity.bucket_digest(point()).await.expect("a bucket").expect("intact");
+    assert_eq!(node.0.integrity.local_digest(point()).await, Some(from_bucket.digest));
+    node.finish().await;
+}

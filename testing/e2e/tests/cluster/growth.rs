@@ -7,7 +7,7 @@ use netsy_api::etcdserverpb as pb;
 use netsy_api::etcdserverpb::auth_client::AuthClient;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::ports::free_address;
-use netsy_e2e::{Client, Kind, Options, Server, eventually, netsy_only, ops, retry};
+use netsy_e2e::{Client, Kind, Options, Server, eventually, netsy_only, ops, retry, served};
 use netsy_harness::net::Net;
 use netsy_harness::proxy::Mode;
 use netsy_harness::{Cluster, Directory, Spec, Store, StoreKind};
@@ -47,10 +47,6 @@ async fn churn(client: &Client, mib: u64) -> Vec<u8> {
     value
 }
 
-async fn primary(cluster: &Cluster) -> usize {
-    retry(60, async || cluster.primary().await.ok_or_else(|| "no Primary".to_owned())).await
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn only_live_data_fills_the_quota_during_a_bucket_outage() {
     netsy_only!();
@@ -63,22 +59,22 @@ async fn only_live_data_fills_the_quota_during_a_bucket_outage() {
     eventually("three voters", || cluster.voters().is_some_and(|voters| voters.len() == 3)).await;
     // A node restarts without the bucket only if it has cached the voters.
     tokio::time::sleep(Duration::from_secs(4)).await;
-    let first = primary(&cluster).await;
+    let first = retry(60, async || cluster.primary().await.ok_or_else(|| "no Primary".to_owned())).await;
     cluster.store.set(Mode::Refuse).unwrap();
     churn(&cluster.nodes[first].client().await, 12).await;
     for node in &cluster.nodes {
         until(node, "a backlog beyond the quota", |found| found[BACKLOG] > 11.0 * MIB && found[IN_USE] < MIB).await;
     }
 
-    // Every node finds the backlog again after a restart, whichever becomes Primary.
-    for node in [(first + 1) % 3, (first + 2) % 3, first] {
+    // A node finds its backlog again after a restart.
+    for node in [(first + 1) % 3, (first + 2) % 3] {
         cluster.nodes[node].kill();
         cluster.nodes[node].start_again().await;
         let client = cluster.nodes[node].client().await;
         retry(60, async || client.try_put(ops::put("key", "v")).await.map_err(|status| status.to_string())).await;
         until(&cluster.nodes[node], "the backlog", |found| found[BACKLOG] > 11.0 * MIB).await;
     }
-    let client = cluster.nodes[primary(&cluster).await].client().await;
+    let client = cluster.nodes[first].client().await;
     churn(&client, 2).await;
 
     let mut live = 0;
@@ -100,8 +96,14 @@ async fn only_live_data_fills_the_quota_during_a_bucket_outage() {
         client.maintenance().alarm(disarm).await.unwrap();
     }
 
-    // Writes go on while the backlog is uploaded and deleted.
+    // An election needs the bucket. The next Primary takes writes while the backlog is uploaded and deleted.
+    cluster.nodes[first].kill();
+    cluster.nodes[first].spawn();
+    served(&cluster.nodes[first], 60, "/metrics", BACKLOG).await;
+    until(&cluster.nodes[first], "the backlog", |found| found[BACKLOG] > 11.0 * MIB && found[IN_USE] < MIB).await;
     cluster.store.heal();
+    let client = retry(60, async || Client::try_connect(&cluster.nodes[first].url()).await).await;
+    retry(60, async || client.try_put(ops::put("key", "v")).await.map_err(|status| status.to_string())).await;
     retry(90, async || {
         client.put("key", "small").await;
         let backlog = figures(&cluster.nodes[first]).await[BACKLOG];
