@@ -16,7 +16,7 @@ impl HistoryLimit {
     pub(super) fn read(r: &mut Reader<'_>, provider: Provider) -> Self {
         if !r.has(KEY) {
             let default =
-                if provider == Provider::File { "limits.db_bytes_max on the node's disk, else 0" } else { "0" };
+                if provider == Provider::File { "limits.db_bytes_max on the node's disk, else 0" } else { "\"0\"" };
             r.note(KEY, default.to_owned(), Source::Default);
             return Self(None);
         }
