@@ -34,7 +34,7 @@ pub(crate) trait ControlEvents: Sync {
     /// Whether this node is stopping, or draining before a stop.
     fn is_leaving(&self) -> bool;
     fn registrations_read(&self, found: Vec<Registration>);
-    /// Another process has registered under this node's name.
+    /// Another process has registered under this node's name, or its cluster runs on another copy of the bucket.
     fn displaced(&self, why: String);
 }
 
@@ -78,9 +78,8 @@ pub(crate) struct ControlCalls {
 impl ControlCalls {
     /// Executes a coordination request.
     pub(crate) async fn call(&self, what: StoreCall, driver: &dyn ControlEvents) -> StoreResult {
-        if matches!(what, StoreCall::SwapManifest { .. })
-            && !founding::has_formed(self.registry.store.newest().as_ref())
-            && !founding::may_form(&self.registry, &self.peers, self.create_after).await
+        if let StoreCall::SwapManifest { manifest, .. } = &what
+            && !self.may_elect(manifest, driver).await
         {
             // The engine reads the manifest and tries again.
             return StoreResult::Lost;
@@ -101,6 +100,21 @@ impl ControlCalls {
         };
         settle(&mut waiting, result.as_ref().err());
         result.unwrap_or_else(crate::cluster::convert::failed_call)
+    }
+
+    /// R13: holds back an election that no voter takes part in.
+    async fn may_elect(&self, wanted: &Manifest, driver: &dyn ControlEvents) -> bool {
+        let current = self.registry.store.newest();
+        if !founding::has_formed(current.as_ref()) {
+            return founding::may_form(&self.registry, &self.peers, self.create_after).await;
+        }
+        if !current.is_some_and(|current| current.voters.is_empty() && wanted.term > current.term) {
+            return true;
+        }
+        founding::may_resume(&self.registry, &self.peers).await.unwrap_or_else(|why| {
+            driver.displaced(why);
+            false
+        })
     }
 
     async fn read_manifest(&self, driver: &dyn ControlEvents) -> Result<StoreResult, StartError> {

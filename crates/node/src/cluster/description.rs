@@ -3,7 +3,7 @@
 use crate::cluster::Registry;
 use crate::cluster::founding::has_formed;
 use crate::cluster::peers::PeerLinks;
-use netsy_api::ids::{ClusterUid, NodeId, Session};
+use netsy_api::ids::{ClusterUid, Incarnation, NodeId, Session};
 use netsy_objects::manifest::Registration;
 use netsy_peer::tls::PeerTls;
 use serde::{Deserialize, Serialize};
@@ -15,6 +15,8 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct Description {
     pub(crate) cluster_uid: Option<ClusterUid>,
     pub(crate) node_id: NodeId,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) session: Session,
     /// Where its bucket is, for messages.
     pub(crate) store: String,
     /// Whether its cluster has elected a Primary.
@@ -28,6 +30,8 @@ impl Description {
         Self {
             cluster_uid: registry.store.cluster_uid(),
             node_id: registry.me.node_id.clone(),
+            incarnation: registry.me.incarnation,
+            session: registry.me.session,
             store: registry.store.describe(),
             formed: has_formed(registry.store.newest().as_ref()),
             connected: peers.connected().iter().map(|remote| (remote.node_id.clone(), remote.session)).collect(),

@@ -1,4 +1,4 @@
-//! Keeps a new cluster from forming in the wrong store (R13).
+//! Keeps a cluster from forming in the wrong store, or from resuming in two copies of one (R13).
 //!
 //! A peer is connected only if this node's bucket registers its process, so a connection shows that both share one store.
 //! Two stores cannot each have a majority of the listed members connected.
@@ -48,6 +48,51 @@ pub(crate) async fn may_form(registry: &Registry, peers: &PeerLinks, not_before:
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// A stopped cluster has no voters, so any one node may resume it, in the bucket and in a copy alike. Returns false, after a
+/// pause, while another of its nodes runs on a copy, and an error if most of them do. Every node listens before it asks, so of
+/// two sides that can reach each other at least one sees the other.
+pub(crate) async fn may_resume(registry: &Registry, peers: &PeerLinks) -> Result<bool, String> {
+    let (registrations, connected) = (registry.registrations(), peers.connected());
+    let nodes: Vec<_> = registrations.iter().filter(|r| !r.is_removed() && r.incarnation != UNSTARTED).collect();
+    let is_here =
+        |r: &Registration| r.node_id == registry.me.node_id || connected.iter().any(|to| to.node_id == r.node_id);
+    let others = nodes.iter().copied().filter(|r| !is_here(r)).collect();
+    let mut on_a_copy = vec![];
+    for response in survey(peers.get().and_then(|peers| peers.tls()), others).await {
+        let is_own = |other: &Description| other.cluster_uid == registry.store.cluster_uid();
+        let Some(other) = response.description.filter(is_own) else { continue };
+        // A node registers before it responds, so only a read from now on can tell.
+        match registry.store.registration(&other.node_id).await {
+            Ok(Some((found, _))) if found.names_process(other.incarnation, other.session) => {}
+            Ok(_) => on_a_copy.push(other),
+            Err(_) => return Ok(false),
+        }
+    }
+    if on_a_copy.is_empty() {
+        return Ok(true);
+    }
+    let store = registry.store.describe();
+    let elsewhere = on_a_copy
+        .iter()
+        .map(|other| format!("{} uses {:?}", other.node_id, other.store))
+        .collect::<Vec<_>>()
+        .join(", ");
+    if on_a_copy.iter().filter(|other| other.store != store).count() * 2 > nodes.len() {
+        return Err(format!(
+            "this node uses {store}, but most of its cluster runs on another copy of that bucket ({elsewhere}): set the same \
+             bucket and prefix on every member. For a separate cluster, make the copy with `netsy restore`"
+        ));
+    }
+    tracing::warn!(
+        event = "cluster_runs_on_copy",
+        elsewhere,
+        store,
+        "not electing a Primary while a node of this cluster runs on another copy of the bucket; stop the side that is wrong"
+    );
+    tokio::time::sleep(ATTEMPT).await;
+    Ok(false)
 }
 
 /// Reports the missing members until the cluster has formed. Returns an error if it cannot form in this store.

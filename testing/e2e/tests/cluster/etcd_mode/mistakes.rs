@@ -162,3 +162,22 @@ async fn empty_disks_resume_a_cluster_under_another_ca_only_on_request() {
         server.stop().await;
     }
 }
+
+#[tokio::test]
+async fn a_member_that_keeps_the_old_url_after_a_move_does_not_resume_the_old_bucket() {
+    let (mut members, new) = (Members::new(3, "http", &[]), tempfile::tempdir().unwrap());
+    members.start().await;
+    members.servers[0].client().await.put("key", "value").await;
+    for server in &mut members.servers {
+        server.stop().await;
+        std::fs::remove_dir_all(server.data_dir()).unwrap();
+    }
+    let old = format!("{}/.", members.storage().1.trim_start_matches("file://"));
+    assert!(std::process::Command::new("cp").args(["-R", &old]).arg(new.path()).status().unwrap().success());
+    for server in &mut members.servers[..2] {
+        use_store(server, new.path());
+        server.start_again().await;
+    }
+    assert_refused(&mut members.servers[2], "runs on another copy of that bucket").await;
+    members.servers[1].client().await.put("key", "moved").await;
+}
