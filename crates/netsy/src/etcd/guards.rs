@@ -5,14 +5,13 @@ use super::member::Member;
 use anyhow::{Context, bail, ensure};
 use netsy_localdb::LocalDb;
 use netsy_objects::keys;
-use netsy_peer::net::{Socket, Stream, Target, Url};
+use netsy_peer::net::{Socket, Stream, Url};
 use netsy_peer::tls::EtcdTls;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 
 const MIGRATE: &str = "fill the bucket with `netsy restore --from` an etcd snapshot or the running etcd, and start every \
@@ -90,23 +89,14 @@ pub async fn check_initial_cluster(member: &Member) -> anyhow::Result<()> {
 
 async fn includes(urls: &[Url], wanted: &[Url]) -> bool {
     'wanted: for one in wanted {
-        for other in urls.iter().filter(|other| other.is_tls() == one.is_tls()) {
-            if one.target() == other.target() || share_an_address(one.target(), other.target()).await {
+        for other in urls {
+            if one.is_equivalent(other).await {
                 continue 'wanted;
             }
         }
         return false;
     }
     true
-}
-
-async fn share_an_address(one: &Target, other: &Target) -> bool {
-    let resolve = async |target: &Target| match target {
-        Target::Tcp { host, port } => lookup_host((host.as_str(), *port)).await.map(Vec::from_iter).unwrap_or_default(),
-        Target::Unix(_) => vec![],
-    };
-    let (some, others) = tokio::join!(resolve(one), resolve(other));
-    some.iter().any(|address| others.contains(address))
 }
 
 /// Refuses if another member of the initial cluster is a running etcd. Members that do not respond pass.

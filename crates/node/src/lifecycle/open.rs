@@ -81,7 +81,7 @@ impl Opened {
         let (local, registrations) = match open_local(&config, &manifest, &log, options).await {
             Err(StartError::Database(localdb::Error::Damaged { detail, .. })) => {
                 identity::check_damaged(&config, &manifest).await?;
-                takeover::check(&config, &manifest, options, manifest.read_identity().await?).await?;
+                takeover::check(&config, &manifest, options, manifest.read_identity().await?, false).await?;
                 rebuild::quarantine(&config, &manifest, &log, &detail).await?;
                 open_local(&config, &manifest, &log, options).await?
             }
@@ -192,7 +192,7 @@ pub(super) async fn open_current(
         let binding = Binding::of(&db)?;
         let found = binding.check(config, manifest, identity.incarnation).await?;
         if !retried {
-            takeover::check(config, manifest, options, found).await?;
+            takeover::check(config, manifest, options, found, binding.is_unused).await?;
         }
         let uid = binding.settle(manifest, found).await?;
         if binding.is_unused && !retried {

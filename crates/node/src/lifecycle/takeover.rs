@@ -12,6 +12,7 @@ use crate::error::StartError;
 use crate::host::random::nonce;
 use netsy_api::ids::{ClusterUid, NodeId};
 use netsy_objects::manifest::{ElectorLock, Registration};
+use netsy_objects::member::UNSTARTED;
 use netsy_runtime::simulation::{self, is_mutant};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -38,26 +39,35 @@ pub(super) fn place(data_dir: &Path) -> Option<u64> {
     Some(fnv1a(format!("{boot}/{}/{}", lock.dev(), lock.ino()).as_bytes()))
 }
 
-/// Fails if another process runs under this node's ID. `uid` is the bucket's identity.
+/// Fails if another process runs under this node's ID. `uid` is the bucket's identity. A node with a new database also fails if
+/// the member is only stopped, and its cluster runs out of this process's reach.
 pub(super) async fn check(
     config: &NodeConfig,
     store: &ManifestStore,
     options: &OpenOptions,
     uid: Option<ClusterUid>,
+    is_new: bool,
 ) -> Result<(), StartError> {
     let (me, place) = (&config.node_id, place(&config.data_dir));
-    let may_be_alive = |r: &Registration| !r.stopped && !place.is_some_and(|place| r.is_at(place));
-    if is_mutant("TakeOverLiveMember") || !store.registration(me).await?.is_some_and(|(own, _)| may_be_alive(&own)) {
+    let is_in_use = |r: &Registration| {
+        (!r.stopped || is_new && r.incarnation != UNSTARTED) && !place.is_some_and(|place| r.is_at(place))
+    };
+    if is_mutant("TakeOverLiveMember") || !store.registration(me).await?.is_some_and(|(own, _)| is_in_use(&own)) {
         return Ok(());
     }
     let (mut challenge, mut first_evidence) = (None, None);
     loop {
         let registrations = store.registrations().await?;
-        let Some(earlier) = registrations.iter().find(|r| r.node_id == *me && may_be_alive(r)) else { return Ok(()) };
+        let Some(earlier) = registrations.iter().find(|r| r.node_id == *me && is_in_use(r)) else { return Ok(()) };
+        if registrations.iter().all(|r| r.stopped) {
+            return Ok(());
+        }
         let responses = survey_cluster(config, options, uid, &registrations).await;
         let evidence = if responses.iter().any(|response| response.is_from(me)) {
             return Err(refusal(config, store, earlier, "it responds at its peer address"));
-        } else if let Some(peer) = responses.iter().find(|response| response.is_connected_with(earlier)) {
+        } else if let Some(peer) =
+            responses.iter().find(|response| !earlier.stopped && response.is_connected_with(earlier))
+        {
             Some(format!("{} is connected with it", peer.registration.node_id))
         } else if !responses.is_empty() {
             return Ok(());
@@ -121,8 +131,9 @@ impl Response<'_> {
 
 fn refusal(config: &NodeConfig, store: &ManifestStore, earlier: &Registration, evidence: &str) -> StartError {
     let addresses: Vec<_> = earlier.peer_urls.iter().chain(&earlier.client_urls).collect();
+    let runs = if earlier.stopped { "has stopped" } else { "runs" };
     StartError::Config(format!(
-        "the node ID {} of the cluster {:?} in {} belongs to the member that runs at {addresses:?} ({evidence}), so this \
+        "the node ID {} of the cluster {:?} in {} belongs to the member that {runs} at {addresses:?} ({evidence}), so this \
          process, with the data directory {}, will not replace it. For a separate cluster, use another bucket or prefix, and \
          make a copy with `netsy restore`; for another member, use another name and peer URL; to replace that member, stop it \
          first",

@@ -163,7 +163,7 @@ impl PendingRegistration {
         // It has followed its cluster from the cache, so it cannot change to another.
         let binding = Binding { is_unused: false, ..binding };
         let found = binding.check(config, &store, self.identity.incarnation).await?;
-        takeover::check(config, &store, &self.options, found).await?;
+        takeover::check(config, &store, &self.options, found, false).await?;
         let uid = binding.settle(&store, found).await?;
         registry.store.bind(uid);
         if binding.uid != Some(uid) {

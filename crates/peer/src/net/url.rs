@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 use std::path::PathBuf;
 use std::str::FromStr;
+use tokio::net::lookup_host;
 
 /// An `http`, `https`, `unix` or `unixs` URL. It displays as it was written.
 ///
@@ -56,6 +57,22 @@ impl Url {
                 file.rsplit_once(':').map_or(file, |(host, _)| host)
             }
         }
+    }
+
+    /// Whether both have the same scheme and lead to one address, after resolving host names.
+    #[doc(hidden)]
+    pub async fn is_equivalent(&self, other: &Self) -> bool {
+        let resolve = async |url: &Self| match &url.target {
+            Target::Tcp { host, port } => {
+                lookup_host((host.as_str(), *port)).await.map(Vec::from_iter).unwrap_or_default()
+            }
+            Target::Unix(_) => vec![],
+        };
+        self.tls == other.tls
+            && (self.target == other.target || {
+                let (own, others) = futures::join!(resolve(self), resolve(other));
+                own.iter().any(|address| others.contains(address))
+            })
     }
 
     /// Whether only this machine can reach the target.

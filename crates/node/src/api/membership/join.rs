@@ -98,6 +98,9 @@ impl Join {
                 probe(&*buckets.data).await?;
                 amend(&store, &found.node_id, |member, _| member.name.clone_from(&self.name)).await?;
             }
+            if !self.has_data && !is_founder && by_url.is_none() {
+                self.check_replacement(found, &members, urls_are_set).await?;
+            }
             let uses_flags = listed.is_none() && urls_are_set && (!self.has_data || self.has_moved(found).await);
             return Ok(self.resume(found, uses_flags || is_mutant("DefaultPeerUrlWins"), urls_are_set));
         }
@@ -152,8 +155,49 @@ impl Join {
     async fn has_moved(&self, found: &Registration) -> bool {
         found.peer_urls != self.peer_urls
             && !found.membership().is_some_and(|member| member.peer_urls_updated)
-            && share_a_url(self.listed_urls(), &self.peer_urls)
-            && !is_listening(&found.peer_urls).await
+            && !connect(&found.peer_urls).await.is_some_and(|stream| is_to_this_machine(&stream))
+    }
+
+    /// A process that has only the name in common with a member replaces it after the loss of every machine. While another
+    /// member runs, the flags must show that they are for this cluster, and not for one with the same names.
+    async fn check_replacement(
+        &self,
+        found: &Registration,
+        members: &[Registration],
+        urls_are_set: bool,
+    ) -> Result<(), StartError> {
+        let mut running = None;
+        for other in members.iter().filter(|r| r.node_id != found.node_id && !r.stopped) {
+            if running.is_none() && connect(&other.peer_urls).await.is_some() {
+                running = Some(other);
+            }
+        }
+        let Some(running) = running else { return Ok(()) };
+        let parse = |url: &String| url.parse::<Url>().ok();
+        let listed: Vec<_> = self.initial_cluster.iter().flat_map(|(_, urls)| urls).filter_map(parse).collect();
+        let known: Vec<_> = members.iter().flat_map(|r| &r.peer_urls).filter_map(parse).collect();
+        for url in &listed {
+            for other in &known {
+                if urls_are_set && url.is_equivalent(other).await {
+                    return Ok(());
+                }
+            }
+        }
+        // Without flags it keeps the listed URL, at which it then has to listen.
+        if !urls_are_set && connect(&found.peer_urls).await.is_some() {
+            return Ok(());
+        }
+        Err(StartError::Config(format!(
+            "the bucket holds the running cluster {:?}, whose member {:?} has the peer URL {:?} and whose member {} runs at \
+             {:?}, but this process has {:?} and its --initial-cluster names none of them: for another cluster, use another \
+             NETSY_STORAGE_URL; to replace the member, list the running members in --initial-cluster",
+            self.cluster_id,
+            self.name,
+            found.peer_urls.join(","),
+            running.node_id,
+            running.peer_urls.join(","),
+            self.peer_urls.join(",")
+        )))
     }
 
     fn resume(&self, found: &Registration, uses_flags: bool, urls_are_set: bool) -> Joined {
@@ -171,15 +215,22 @@ impl Join {
     }
 }
 
-async fn is_listening(peer_urls: &[String]) -> bool {
-    let Some(url) = peer_urls.first().and_then(|url| url.parse::<Url>().ok()) else { return false };
-    let connects = async {
+async fn connect(peer_urls: &[String]) -> Option<Stream> {
+    let url = peer_urls.first()?.parse::<Url>().ok()?;
+    let connecting = async {
         match simulation::current() {
-            Some(simulator) => simulator.connect(&url.to_string()).await.is_ok(),
-            None => Stream::connect(url.target()).await.is_ok(),
+            Some(simulator) => simulator.connect(&url.to_string()).await.map(Stream::Simulated),
+            None => Stream::connect(url.target()).await,
         }
     };
-    tokio::time::timeout(PROBE_TIMEOUT, connects).await.unwrap_or(false)
+    tokio::time::timeout(PROBE_TIMEOUT, connecting).await.ok()?.ok()
+}
+
+/// Another pod may have got the address that this member had.
+fn is_to_this_machine(stream: &Stream) -> bool {
+    let Stream::Tcp(tcp) = stream else { return true };
+    let ends = tcp.local_addr().ok().zip(tcp.peer_addr().ok());
+    ends.is_some_and(|(local, remote)| remote.ip().is_loopback() || local.ip() == remote.ip())
 }
 
 /// The name itself if it is a valid node id. Otherwise a hash keeps similar names apart.

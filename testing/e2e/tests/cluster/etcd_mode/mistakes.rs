@@ -122,6 +122,8 @@ async fn a_member_that_no_longer_listens_at_its_url_takes_the_new_one() {
     let url = format!("http://{}", free_address());
     let flags = ["listen-peer-urls", "initial-advertise-peer-urls"].map(|flag| format!("--{flag}={url}"));
     server.options_mut().extra_args.extend(flags);
+    // Pods list host names and advertise addresses.
+    server.options_mut().extra_args.push(format!("--initial-cluster=a={}", url.replace("127.0.0.1", "localhost")));
     server.start_again().await;
     assert_eq!(peer_urls(&server).await, [url]);
 }
@@ -180,4 +182,23 @@ async fn a_member_that_keeps_the_old_url_after_a_move_does_not_resume_the_old_bu
     }
     assert_refused(&mut members.servers[2], "runs on another copy of that bucket").await;
     members.servers[1].client().await.put("key", "moved").await;
+}
+
+#[tokio::test]
+async fn a_stopped_member_is_replaced_only_with_the_flags_of_its_cluster() {
+    let mut members = Members::new(3, "http", &[]);
+    members.start().await;
+    members.servers[2].stop().await;
+    let urls = peer_urls(&members.servers[0]).await;
+    let own = format!("http://{}", free_address());
+    let mut other = member_at("Member-2", "http", &own, &[]);
+    other.options_mut().env.push(members.storage());
+    assert_refused(&mut other, "its --initial-cluster names none of them").await;
+    assert_eq!(peer_urls(&members.servers[0]).await, urls);
+
+    let flags = &members.servers[0].options_mut().extra_args;
+    let first = flags.iter().find_map(|flag| flag.strip_prefix("--listen-peer-urls=")).unwrap();
+    other.options_mut().extra_args.push(format!("--initial-cluster=Member-0={first},Member-2={own}"));
+    other.start_again().await;
+    assert!(peer_urls(&members.servers[0]).await.contains(&own));
 }
