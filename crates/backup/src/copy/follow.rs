@@ -95,6 +95,7 @@ impl Follower<'_> {
     async fn catch_up(&self, retention: Option<Retention>, progress: &Progress) -> Result<Head> {
         let as_of = Instant::now();
         let source = Timeline::open(self.source.clone(), progress).await?;
+        source.require_known_end()?;
         let mut head = Head::claim(&source, self.target.clone(), retention.unwrap_or(DEFAULT_RETENTION)).await?;
         let (done, _) = catch_up(&source, &mut head, retention).await?;
         (self.report)(Followed::CaughtUp(done));

@@ -95,9 +95,14 @@ impl Timeline {
         self.claims.is_renewed
     }
 
-    /// False if the objects that record the end of the log are missing, so that a partial copy looks whole.
-    pub fn knows_its_end(&self) -> bool {
-        self.claims.has_cluster_object || self.claims.reach.is_some()
+    /// Fails if the objects that record the end of the log are missing, so that a partial copy would look whole.
+    pub fn require_known_end(&self) -> Result<()> {
+        if self.claims.has_cluster_object || self.claims.reach.is_some() {
+            return Ok(());
+        }
+        let reason = "it has no readable cluster.json, so it may be a partial copy: finish copying it, or take what is there \
+                      with `netsy restore --allow-incomplete`";
+        Err(crate::error::Error::unusable(self.name(), reason))
     }
 
     /// What [`Self::open_incomplete`] and the reads since then have found missing at the end of the log.

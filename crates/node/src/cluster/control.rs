@@ -323,7 +323,10 @@ pub(crate) async fn mark_stopped(
         if found.incarnation != incarnation || found.stopped {
             break;
         }
-        let stopped = stored::Registration { stopped: true, ..found };
+        let mut stopped = stored::Registration { stopped: true, ..found };
+        if let Some(reach) = store.reach() {
+            reach.record(&mut stopped.extra);
+        }
         if let Swapped::Mine(_) = store.swap_registration(Some(&version), &stopped).await? {
             break;
         }

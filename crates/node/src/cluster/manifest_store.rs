@@ -45,7 +45,7 @@ pub(crate) struct ManifestStore {
     newest: Mutex<Option<ClusterManifest>>,
     /// Once set, every manifest written carries it, and a manifest with another one is an error.
     cluster_uid: OnceLock<ClusterUid>,
-    /// The furthest reach in any manifest or lock read.
+    /// The furthest reach in any manifest, lock or registration read.
     reach: Mutex<Option<LogReach>>,
 }
 
@@ -153,7 +153,7 @@ impl ManifestStore {
         &self,
         node: &NodeId,
     ) -> Result<Option<(Registration, Version)>, ManifestStoreError> {
-        self.get(&keys::node(node)).await
+        Ok(self.get::<Registration>(&keys::node(node)).await?.inspect(|(found, _)| self.observe_reach(&found.extra)))
     }
 
     /// Writes `manifest` where `expected` stands (`None`: where there is none).

@@ -20,7 +20,7 @@ use netsy_objects::bucket::Bucket;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::manifest::{ClusterManifest, Registration};
 use netsy_objects::object_log::{LogPoint, ObjectLog};
-use netsy_objects::{Buckets, probe};
+use netsy_objects::{Buckets, keys, probe};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -194,6 +194,9 @@ pub(super) async fn open_current(
         if !retried {
             takeover::check(config, manifest, options, found, binding.is_unused).await?;
         }
+        if binding.is_unused && manifest.newest().is_none() {
+            check_not_partial(manifest, log).await?;
+        }
         let uid = binding.settle(manifest, found).await?;
         if binding.is_unused && !retried {
             resume::check_cas(config, manifest, options, uid).await?;
@@ -229,6 +232,23 @@ pub(super) async fn open_current(
             Err(e) => return Err(e),
         }
     }
+}
+
+/// A bucket without a manifest is unused or has lost only that object, unless the lock is missing too.
+async fn check_not_partial(store: &ManifestStore, log: &ObjectLog) -> Result<(), StartError> {
+    store.registrations().await?;
+    let has_log = store.reach().is_some() || log.anything_after(ChunkSeq(0)).await?;
+    // Read last, because a cluster that is being created has its lock before its log.
+    if !has_log || store.read_lock().await?.is_some() {
+        return Ok(());
+    }
+    Err(StartError::Config(format!(
+        "{} holds parts of a cluster, but neither {} nor {}, so it is an incomplete copy: finish copying it; to continue with \
+         what is there, run `netsy restore --allow-incomplete --from` this bucket into an empty prefix",
+        store.describe(),
+        keys::CLUSTER,
+        keys::ELECTOR
+    )))
 }
 
 /// An old copy of the bucket has old registrations too, and must not make a current database look like a backup.

@@ -49,3 +49,29 @@ async fn an_old_copy_of_the_bucket_does_not_get_a_current_database_quarantined()
     assert!(!node.wait_for_exit(Duration::from_secs(30)).await.expect("it exits").success());
     assert!(node.log_tail().contains("an old or incomplete copy") && node.has_local_database(), "{}", node.log_tail());
 }
+
+#[tokio::test]
+async fn a_copy_without_the_objects_that_record_its_end_is_refused() {
+    netsy_only!();
+    let mut nodes = Nodes::new(1, "");
+    nodes.start().await;
+    nodes.node(1).client().await.put("key", "value").await;
+    nodes.node(1).stop().await;
+    nodes.node(1).wipe_local_database();
+    let store = nodes.store();
+    ["cluster.json", "elector.json"].iter().for_each(|key| std::fs::remove_file(store.join(key)).unwrap());
+    let (from, to) = (store.display().to_string(), nodes.folder().join("backup").display().to_string());
+    for follow in [&[][..], &["--follow"]] {
+        let refused = nodes.program(&[&["backup", "--bucket", &from, "--to", &to], follow].concat()).unwrap_err();
+        assert!(refused.contains("may be a partial copy"), "{refused}");
+    }
+    for has_log in [true, false] {
+        if !has_log {
+            std::fs::remove_dir_all(store.join("log")).unwrap();
+        }
+        let node = nodes.node(1);
+        node.spawn();
+        assert!(!node.wait_for_exit(Duration::from_secs(30)).await.expect("it exits").success());
+        assert!(node.log_tail().contains("so it is an incomplete copy"), "{}", node.log_tail());
+    }
+}

@@ -54,6 +54,7 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<()> {
     }
     let (done, timeline, target) = progress::run(async |progress| {
         let timeline = location::open_timeline(&source, progress).await?;
+        timeline.require_known_end()?;
         let target = location::open_writable(&target).await?;
         let done = netsy_backup::backup_with_retention(&timeline, target.clone(), args.retention).await?;
         progress::warn_of_damage(&timeline);

@@ -191,12 +191,9 @@ async fn open_bucket(storage: &StorageConfig, args: &RestoreArgs, progress: &Pro
         false => Source::in_bucket(bucket, progress).await?,
     };
     if let Source::Bucket(timeline) = &mut source {
-        ensure!(
-            timeline.knows_its_end() || args.allow_incomplete || args.at != Point::Latest,
-            "{} has no readable cluster.json, so it may be a partial copy: finish copying it, or take what is there with \
-             --allow-incomplete",
-            timeline.name()
-        );
+        if !args.allow_incomplete && args.at == Point::Latest {
+            timeline.require_known_end()?;
+        }
         if args.allow_stale {
             timeline.allow_stale();
         }
