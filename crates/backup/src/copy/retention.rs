@@ -21,6 +21,8 @@ use tokio::sync::Mutex;
 
 /// History is deleted a snapshot at a time, so a backup exceeds its retention by up to this fraction of it.
 const SNAPSHOTS_PER_RETENTION: u64 = 4;
+/// Objects of the log that are read to confirm a snapshot's time.
+const TIMES_SAMPLED: usize = 8;
 
 /// How long a backup keeps a point.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -62,10 +64,11 @@ pub(super) async fn expire(head: &Mutex<Head>, backup: &Timeline, retention: Ret
     let Some(first) = newest_before(&times, horizon, now()).map(|at| candidates[at]) else { return Ok(None) };
 
     let seal = first_seal(backup).await?.map(|(seq, _)| keys::chunk(seq));
-    let covered = catalog.objects().into_iter().filter(|object| last_chunk(object) <= first.seq);
-    let log: Vec<_> = covered.map(|object| Source::key(&object)).filter(|key| Some(key) != seal.as_ref()).collect();
+    let is_covered = |object: &Source| last_chunk(object) <= first.seq && Some(object.key()) != seal;
+    let covered: Vec<_> = catalog.objects().into_iter().filter(is_covered).collect();
+    let log: Vec<_> = covered.iter().map(Source::key).collect();
     let (manifests, parts) = unused_snapshot_objects(backup, &catalog, first).await?;
-    if log.is_empty() && manifests.is_empty() && parts.is_empty() {
+    if log.is_empty() && manifests.is_empty() && parts.is_empty() || has_recent(backup, &covered, horizon).await? {
         return Ok(None);
     }
 
@@ -87,6 +90,22 @@ pub(super) async fn expire(head: &Mutex<Head>, backup: &Timeline, retention: Ret
         delete_all(&**bucket, &keys).await?;
     }
     Ok(Some(Moment::of_snapshot(first)))
+}
+
+/// Whether a sample of the log, including its end, has a chunk from after `horizon`. The snapshot's writer then had a clock
+/// that was behind.
+async fn has_recent(backup: &Timeline, log: &[Source], horizon: UnixMillis) -> Result<bool> {
+    for object in log.iter().rev().step_by(log.len().div_ceil(TIMES_SAMPLED).max(1)) {
+        match backup.read(*object).await {
+            Ok(piece) if piece.chunks.iter().any(|chunk| chunk.created_at > horizon && chunk.created_at <= now()) => {
+                return Ok(true);
+            }
+            // A damaged object holds no point that could be kept.
+            Ok(_) | Err(ReadError::Bad { .. } | ReadError::Missing { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(false)
 }
 
 /// Whether the log after the snapshot reaches the end of a stretch that it lies in.

@@ -77,6 +77,10 @@ pub(super) fn apply(
             kept.push((index, snapshot));
         }
     }
+    if kept.is_empty() {
+        // The log is the only way around a damaged newest snapshot.
+        return false;
+    }
     let oldest = |from: usize| kept.get(from).map_or(newest, |(_, snapshot)| snapshot);
     let fits = |from: usize, after: ChunkSeq| {
         parts_bytes(kept[from..].iter().map(|(_, snapshot)| *snapshot), newest) + log_bytes(log, after) <= limit

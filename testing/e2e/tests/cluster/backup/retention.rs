@@ -66,3 +66,19 @@ async fn a_follower_replaces_chunks_by_their_segment() {
     eventually("the chunk to be merged", || !chunk.exists()).await;
     assert!(run(&["history", "key", "--bucket", &text(&to)]).unwrap().contains("3 changes"));
 }
+
+#[tokio::test]
+async fn a_snapshot_from_a_clock_that_is_behind_expires_no_recent_point() {
+    let (source, client) = started(1, FREQUENT_SNAPSHOTS).await;
+    let to = source.folder().join("backup");
+    client.put("key", "first").await;
+    backup(&source, &to).unwrap();
+    write_until(&client, || !manifests(&source.store()).is_empty()).await;
+    backup_with(&source, &to, &["--retention", "1h"]).unwrap();
+    assert!(!manifests(&to).is_empty());
+    for manifest in manifests(&to) {
+        netsy_e2e::nodes::edit_object(&manifest, |snapshot| snapshot["created_at"] = 1_000.into());
+    }
+    assert!(!backup(&source, &to).unwrap().contains("Deleted"));
+    assert!(run(&["verify", &text(&to)]).unwrap().contains("Restorable: revision 1 ("));
+}
