@@ -161,7 +161,7 @@ impl RowDeleter {
         let (readers, measured) = (self.local.readers.clone(), rows.clone());
         // The rows are out of the state, so they are queued even if they cannot be measured.
         let footprint = blocking(move || Ok(readers.footprint_of(measured)?)).await.flatten().unwrap_or_else(|error| {
-            tracing::warn!(event = "database_size_unreadable", %error, "the size of compacted rows could not be read");
+            tracing::warn!(event = "database_size_unreadable", %error, "the size of the local database could not be read");
             0
         });
         self.metrics.usage.release(footprint);

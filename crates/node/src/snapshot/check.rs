@@ -157,7 +157,7 @@ impl BucketChecker {
             }
             Err(error) => {
                 status.checks_failed += 1;
-                tracing::warn!(event = "bucket_check_failed", %error, "the store's write conditions could not be checked");
+                tracing::warn!(event = "bucket_check_failed", %error, "the bucket could not be checked");
             }
         }
         false

@@ -31,7 +31,8 @@ pub(super) fn client_config(bundle: Option<&[u8]>) -> Result<ClientConfig, Strin
         return Err(format!("no CA certificates were found: install the system's, or set SSL_CERT_FILE{cause}"));
     }
     if !errors.is_empty() {
-        tracing::warn!(event = "config_warning", "some of the system's CA certificates cannot be read: {errors}");
+        let warning = format!("some of the system's CA certificates cannot be read: {errors}");
+        tracing::warn!(event = "config_warning", "{warning}");
     }
 
     let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build();
