@@ -89,6 +89,8 @@ fn rows() -> Vec<Row> {
 /// Runs a row with a put through each node four times a second.
 fn see(row: &Row, quorum: i32) -> Finding {
     let mut scenario = Scenario::scripted(32, row.nodes, quorum, END + 1_000, &[(4_000, Fault::MoveTo { node: 0 })]);
+    // Another node becomes the Elector. A Primary that is also the Elector adds the lock's timeout to some pauses.
+    scenario.faults.push((0, Fault::CutStore { node: 0, length: 1_000 }));
     scenario.faults.extend(row.faults.iter().copied());
     scenario.think = 300;
     let put = |at: u64, node: usize| {

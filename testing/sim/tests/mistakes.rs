@@ -31,7 +31,7 @@ fn a_foreign_database_is_refused_and_kept() {
 #[test]
 fn a_member_on_another_clusters_store_stops_and_keeps_its_database() {
     let scenario = after(3, 6_000, Fault::OtherStore { node: 1, disk: DiskFate::Kept });
-    let finding = holds(Mutant::IgnoreClusterIdentity, "", scenario);
+    let finding = holds(Mutant::IgnoreClusterIdentity, "serves another store", scenario);
     assert_eq!((finding.count("stopped on another store"), finding.count("database_set_aside")), (1, 0));
 }
 
@@ -87,7 +87,8 @@ fn an_incomplete_bucket_is_served_only_once_it_is_whole() {
         let mut faults = vec![(6_000, Fault::StopAll { down: 9_000 })];
         faults.extend((0..nodes).map(|node| (14_500, Fault::Wipe { node })));
         faults.push((14_500, Fault::HideChunks { count, length: 15_000 }));
-        let finding = holds(Mutant::IgnoreReach, "", Scenario::scripted(3, nodes, quorum, 35_000, &faults));
+        let finding =
+            holds(Mutant::IgnoreReach, "other entries replaced", Scenario::scripted(3, nodes, quorum, 35_000, &faults));
         assert!(!finding.puts.iter().any(|at| (14_500..29_500).contains(at)), "{nodes} nodes");
         assert_eq!(finding.count("cluster_resumed").min(1), 1);
     }
