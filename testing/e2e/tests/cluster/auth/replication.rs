@@ -144,7 +144,11 @@ async fn users_roles_and_tokens_survive_a_restore() {
         let url = cluster.nodes.node(number).url();
         // A restoring node must not serve its empty state as if authentication were disabled.
         let first = once_available(async || match Client::try_connect(&url).await {
-            Ok(client) => User::anonymous(client).get("first", false).await,
+            // A start that takes seconds resets the connections that were waiting for it.
+            Ok(client) => User::anonymous(client)
+                .get("first", false)
+                .await
+                .replace("Unknown: transport", "Unavailable: transport"),
             Err(error) => format!("Unavailable: {error}"),
         });
         assert_eq!(first.await, NO_USER);
