@@ -1,6 +1,7 @@
 //! JSON objects from feature level 2 on. `NETSY_WRITE_FIXTURES=1` writes missing fixtures from those of schema 2.
 
 use netsy_api::ids::{ClusterUid, LogIndex, Revision, UnixMillis};
+use netsy_objects::complete_until::CompleteUntil;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::identity::ClusterIdentity;
 use netsy_objects::manifest::{
@@ -85,6 +86,12 @@ fn the_fields_of_level_3_are_stable() {
     LogReach { last_index: LogIndex(6), ..reach }.record(&mut manifest.extra);
     check_fixture("cluster-level3", &manifest);
     assert_eq!((manifest.cluster_uid(), LogReach::of(&manifest.extra)), (Some(uid), Some(reach)));
+
+    let mut lock = ElectorLock { schema_version: 3, ..schema_2("elector") };
+    let complete = CompleteUntil { time: UnixMillis(2_000), reach };
+    complete.record(&mut lock.extra);
+    check_fixture("elector-level3", &lock);
+    assert_eq!(CompleteUntil::of(&lock.extra), Some(complete));
 
     let mut registration = Registration { schema_version: 3, ..schema_2("registration") };
     registration.set_place(9);
