@@ -27,7 +27,7 @@ enum Command {
     /// Start a local development node or cluster (one directory, loopback only).
     Dev(command::dev::DevArgs),
     /// Start a cluster node.
-    Server(command::server::ServerArgs),
+    Server(Box<command::server::ServerArgs>),
     /// Start a cluster node with etcd's flags, variables and certificates.
     #[command(disable_help_flag = true)]
     Etcd {
@@ -137,7 +137,7 @@ unsafe fn parse_command() -> anyhow::Result<Command> {
 fn run(command: Command) -> anyhow::Result<()> {
     match command {
         Command::Dev(args) => command::dev::run(args),
-        Command::Server(args) => command::server::run(args),
+        Command::Server(args) => command::server::run(*args),
         Command::Etcd { flags } => {
             etcd::run(&flags, &command::server::ServerArgs::augment_args(clap::Command::new("server")))
         }

@@ -154,6 +154,7 @@ impl JsonObject for Placeholder {
 
 /// Either content of `cluster.json`.
 #[derive(Clone, Debug)]
+#[allow(clippy::large_enum_variant, reason = "boxing would change a released type")]
 pub enum ClusterObject {
     /// A cluster.
     Manifest(Box<ClusterManifest>),
