@@ -219,7 +219,7 @@ async fn assert_has_grants(server: &Server, count: usize) {
 }
 
 #[tokio::test]
-async fn grants_take_space_in_proportion_to_the_role_without_any_compaction() {
+async fn grants_take_little_space_without_a_compaction_and_survive_etcdctl_snapshots() {
     netsy_only!();
     let mut nodes = Nodes::new(3, r#""compaction_interval": "0s", "snapshot": { "threshold_records": 500 },"#);
     let set_level = |nodes: &mut Nodes, level: &str| {
