@@ -7,6 +7,7 @@ mod values;
 use crate::format::{
     FormatError, decode_chunk, decode_part, decode_segment, file::FileReader, file::Kind, legacy, record,
 };
+use crate::identity::ClusterIdentity;
 use crate::manifest::{ClusterManifest, ElectorLock, JsonObject, Registration, SnapshotManifest};
 use crate::placeholder::Placeholder;
 use bytes::Bytes;
@@ -21,7 +22,7 @@ pub use lines::InspectFormat;
 /// What an object turned out to be.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inspection {
-    /// `chunk`, `seal`, `segment`, `snapshot part`, `manifest`, `elector lock`, `registration`,
+    /// `chunk`, `seal`, `segment`, `snapshot part`, `manifest`, `elector lock`, `identity`, `registration`,
     /// `snapshot manifest`, `netsy 1.0 chunk`, `netsy 1.0 snapshot`, `unknown`.
     pub kind: &'static str,
     /// What is wrong with it; empty: it is sound.
@@ -183,6 +184,8 @@ fn inspect_json(name: &str, bytes: &Bytes, lines: &mut Lines<'_>) -> io::Result<
         ("manifest", ClusterManifest::from_json(bytes).map(drop))
     } else if has("counter") || name.ends_with(crate::keys::ELECTOR) {
         ("elector lock", ElectorLock::from_json(bytes).map(drop))
+    } else if has("cluster_uid") || name.ends_with(crate::keys::IDENTITY) {
+        ("identity", ClusterIdentity::from_json(bytes).map(drop))
     } else {
         ("registration", Registration::from_json(bytes).map(drop))
     };
