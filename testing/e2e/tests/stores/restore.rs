@@ -147,5 +147,5 @@ async fn an_unfit_store_is_refused_with_rclone() {
     let ended = server.wait_for_exit(Duration::from_secs(60)).await.expect("it ends by itself");
     let log = server.log_tail();
     assert!(!ended.success() && log.contains("failed the start-up check \"create-only write"), "{log}");
-    assert!(log.contains("not Garage, s3s-fs or rclone serve s3"), "it says what to do: {log}");
+    assert!(log.contains("not Backblaze B2, Garage, s3s-fs or rclone serve s3"), "it says what to do: {log}");
 }
