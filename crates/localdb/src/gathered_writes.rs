@@ -7,6 +7,8 @@
 use crate::connection;
 use rusqlite::{Connection, ffi};
 use std::ffi::{c_int, c_void};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// What is gathered at most. The layer below writes less than 128 KiB at a time, and takes 128 KiB for nothing.
 const GATHERED_MAX: usize = 124 << 10;
@@ -23,21 +25,23 @@ struct Gathered {
     at: i64,
     /// … what was not written yet.
     bytes: Vec<u8>,
+    /// Counts the bytes that reach the file.
+    written: Arc<AtomicU64>,
 }
 
 /// From now on writes to the database's file are gathered, for this connection. Only for one that has the file for itself, and
 /// is told to [`flush`] before anybody else reads it.
 pub(crate) fn gather(conn: &Connection) -> rusqlite::Result<()> {
-    gather_for(conn, ffi::SQLITE_FCNTL_FILE_POINTER)
+    gather_for(conn, ffi::SQLITE_FCNTL_FILE_POINTER, Arc::default())
 }
 
 /// The same for its write-ahead log, which the connection has opened, as it has read, and alone writes. Others read there what a
 /// commit told of, and each syncs the log before. After each transaction that was rolled back [`forget_log`] is to be called.
-pub(crate) fn gather_log(conn: &Connection) -> rusqlite::Result<()> {
-    gather_for(conn, ffi::SQLITE_FCNTL_JOURNAL_POINTER)
+pub(crate) fn gather_log(conn: &Connection, written: &Arc<AtomicU64>) -> rusqlite::Result<()> {
+    gather_for(conn, ffi::SQLITE_FCNTL_JOURNAL_POINTER, written.clone())
 }
 
-fn gather_for(conn: &Connection, which: c_int) -> rusqlite::Result<()> {
+fn gather_for(conn: &Connection, which: c_int, written: Arc<AtomicU64>) -> rusqlite::Result<()> {
     let mut file: *mut ffi::sqlite3_file = std::ptr::null_mut();
     control(conn, which, Some(&mut file))?;
     // SAFETY: SQLite has stored a file of this connection, which nobody else uses during the call. Its methods stay
@@ -59,7 +63,7 @@ fn gather_for(conn: &Connection, which: c_int) -> rusqlite::Result<()> {
             xFileControl: Some(file_control),
             ..*real
         };
-        let gathered = Gathered { methods, real, at: 0, bytes: Vec::with_capacity(GATHERED_MAX) };
+        let gathered = Gathered { methods, real, at: 0, bytes: Vec::with_capacity(GATHERED_MAX), written };
         (*file).pMethods = Box::into_raw(Box::new(gathered)).cast();
     }
     Ok(())
@@ -124,6 +128,7 @@ unsafe fn write_gathered(file: *mut ffi::sqlite3_file) -> c_int {
         let (from, count) = ((*gathered).bytes.as_ptr(), (*gathered).bytes.len());
         let code = real_call!(file, xWrite, from.cast(), count as c_int, (*gathered).at);
         if code == ffi::SQLITE_OK {
+            (*gathered).written.fetch_add(count as u64, Ordering::Relaxed);
             (*gathered).bytes.clear();
         }
         code

@@ -17,6 +17,7 @@ use roaring::RoaringTreemap;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OptionalExtension, params};
 use std::path::Path;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
 
 /// A node's local database; see [`LocalDb::open`].
@@ -62,6 +63,8 @@ pub(crate) struct Shared {
     pub deleting: Mutex<()>,
     pub damage: OnceLock<String>,
     pub scans: Mutex<Vec<Weak<ScanState>>>,
+    /// Bytes written to the write-ahead log since the database was opened.
+    pub wal_bytes: Arc<AtomicU64>,
 }
 
 impl Shared {
@@ -127,13 +130,14 @@ impl LocalDb {
             deleting: Mutex::new(()),
             damage: OnceLock::new(),
             scans: Mutex::default(),
+            wal_bytes: Arc::default(),
         });
         shared.folder.sync()?;
         // Preallocation only speeds up syncs, and would dominate a simulated start.
         if !netsy_runtime::simulation::is_active() {
             make_room(&conn, path)?;
         }
-        gather_log(&conn).map_err(|e| Error::sqlite(path, "opening", e))?;
+        gather_log(&conn, &shared.wal_bytes).map_err(|e| Error::sqlite(path, "opening", e))?;
         let checkpointer = Checkpointer::start(path, shared.vfs.as_deref())?;
         report_wal_frames(&conn, &checkpointer.state().frames);
         let readers = Readers::new(Arc::clone(&shared));

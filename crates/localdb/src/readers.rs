@@ -300,6 +300,12 @@ impl Readers {
         self.pool.changed.notify_all();
     }
 
+    /// Bytes written to the write-ahead log since the database was opened.
+    #[doc(hidden)]
+    pub fn wal_bytes_written(&self) -> u64 {
+        self.shared().wal_bytes.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     pub(crate) fn shared(&self) -> &Shared {
         &self.pool.shared
     }

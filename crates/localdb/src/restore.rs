@@ -205,7 +205,7 @@ impl Writer {
         // Reading also opens the write-ahead log, which the next steps need.
         schema::inspect(&conn, &path)?;
         checkpoint::make_room(&conn, &path)?;
-        gather_log(&conn).map_err(|e| Error::sqlite(&path, "opening", e))?;
+        gather_log(&conn, &self.shared.wal_bytes).map_err(|e| Error::sqlite(&path, "opening", e))?;
         self.shared.folder.sync()?;
         self.checkpointer.open_connection(&path, vfs)?;
         connection::report_wal_frames(&conn, &self.checkpointer.state().frames);

@@ -10,6 +10,8 @@ pub(crate) struct Compaction {
     walk: Option<(Box<[u8]>, Revision)>,
     /// History below this is gone from the index.
     finished: Revision,
+    /// Key versions removed so far.
+    versions: u64,
 }
 
 /// What one step came to.
@@ -46,10 +48,11 @@ impl Store {
                 (Box::default(), floor)
             }
         };
-        let Self { index, cache, .. } = self;
+        let Self { index, cache, compaction, .. } = self;
         let next = index.compact(&from, budget, floor, |version| {
             cache.remove(version.slot, version.position);
             removed.push(version.position);
+            compaction.versions += 1;
         });
         match next {
             Some(next) => self.compaction.walk = Some((next, floor)),
@@ -61,6 +64,12 @@ impl Store {
     /// History below this revision is gone from the index: all its rows were returned by [`Self::compact_index`].
     pub fn compacted_physically(&self) -> Revision {
         self.compaction.finished
+    }
+
+    /// Key versions, including tombstones, that [`Self::compact_index`] has removed from this store.
+    #[doc(hidden)]
+    pub fn compacted_versions(&self) -> u64 {
+        self.compaction.versions
     }
 
     /// Rows of leases, alarms and compactions that say nothing any more, of entries that are compacted.

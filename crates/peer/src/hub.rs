@@ -164,6 +164,9 @@ impl Hub {
         link.close(&lost);
         // It has one since it was up.
         let Some(slot) = self.slot(&link.remote.node_id) else { return };
+        if matches!(lost, Lost::Malformed(_)) {
+            slot.traffic.undecodable.fetch_add(1, Ordering::Relaxed);
+        }
         let _in_order = slot.telling.lock();
         let last = {
             let mut links = slot.links.lock();
@@ -293,6 +296,17 @@ mod tests {
             hub.up(&slot, &link(&hub, 1, Direction::Incoming));
         });
         assert_eq!(*notes.told.lock(), ["up", "gone", "up"]);
+    }
+
+    #[test]
+    fn only_undecodable_messages_are_receive_failures() {
+        let (hub, slot, _notes, _begins) = hub();
+        for (lost, failures) in [(broken(), 0), (Lost::Malformed("no message".to_owned()), 1)] {
+            let link = link(&hub, 1, Direction::Incoming);
+            hub.up(&slot, &link);
+            hub.down(&link, lost);
+            assert_eq!(slot.traffic.undecodable.load(Ordering::Relaxed), failures);
+        }
     }
 
     #[test]

@@ -176,6 +176,12 @@ impl Peer {
         self.0.outgoing().is_some()
     }
 
+    /// Connections that were closed because a message from it could not be decoded.
+    #[doc(hidden)]
+    pub fn receive_failures(&self) -> u64 {
+        self.0.traffic.undecodable.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// Tries to connect now, if it is not connected and a pause is under way.
     pub fn connect_now(&self) {
         self.0.nudge.notify_one();

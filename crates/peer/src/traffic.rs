@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 pub struct Traffic {
     sent: AtomicU64,
     received: AtomicU64,
+    pub(crate) undecodable: AtomicU64,
 }
 
 impl Traffic {

@@ -3,6 +3,7 @@
 use crate::transport::connection::ConnectionLimits;
 use netsy_peer::net::Address;
 use netsy_peer::tls::{ClientTls, EtcdTls};
+use netsy_service::metrics::Latencies;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,6 +51,9 @@ pub struct Endpoints {
     /// Applies to `clients` and `http`.
     #[doc(hidden)]
     pub http2: Http2Options,
+    /// etcd's `--metrics`.
+    #[doc(hidden)]
+    pub latencies: Latencies,
 }
 
 /// etcd's flags for client connections. `None` is etcd's default, and zero switches a limit off.

@@ -21,6 +21,8 @@ pub(crate) mod web;
 pub use endpoint::{Endpoint, Endpoints, Http2Options, Security, Tls};
 pub use gateway::GatewayOptions;
 pub use netsy_service::Options;
+#[doc(hidden)]
+pub use netsy_service::metrics::Latencies;
 pub use server::{Server, ServerConfig, ServerError};
 pub use sockets::{ListenError, Ports, Sockets, Starting, Waiting};
 pub use tls::Mutual;

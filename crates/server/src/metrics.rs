@@ -1,6 +1,6 @@
 //! Connection metrics, in the same registry as the request metrics.
 
-use netsy_service::metrics::{counter, register};
+use netsy_service::metrics::{Latencies, counter, register};
 use prometheus::{IntCounter, IntGauge};
 use std::ops::Deref;
 
@@ -24,7 +24,11 @@ impl Deref for Metrics {
 
 impl Metrics {
     pub(crate) fn new() -> Result<Self, prometheus::Error> {
-        let requests = netsy_service::metrics::Metrics::new()?;
+        Self::with_latencies(Latencies::default())
+    }
+
+    pub(crate) fn with_latencies(latencies: Latencies) -> Result<Self, prometheus::Error> {
+        let requests = netsy_service::metrics::Metrics::with_latencies(latencies)?;
         let registry = requests.registry();
         let traffic = Traffic {
             sent: counter(registry, "etcd_network_client_grpc_sent_bytes_total", "Bytes sent to clients.")?,

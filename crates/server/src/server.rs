@@ -130,11 +130,11 @@ impl Server {
     fn launch(
         (config, options, gateway): (ServerConfig, Options, GatewayOptions),
         node: Node,
-        Sockets { clients, http, metrics: probes, http2 }: Sockets,
+        Sockets { clients, http, metrics: probes, http2, latencies }: Sockets,
         handshake: impl Handshake,
         require_certificates: bool,
     ) -> Result<Self, ServerError> {
-        let metrics = Metrics::new()?;
+        let metrics = Metrics::with_latencies(latencies)?;
         let (drain, draining) = watch::channel(false);
         let ServerConfig { request_bytes_max, request_timeout, connections_max, drain_timeout } = config;
         let limits = Limits { request_bytes_max, request_timeout, require_certificates };

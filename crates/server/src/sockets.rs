@@ -6,6 +6,7 @@ use crate::metrics::Metrics;
 use crate::server::{ServerError, join};
 use crate::tls::PerListener;
 use netsy_peer::net::{Address, Listener, Listeners};
+use netsy_service::metrics::Latencies;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -81,6 +82,7 @@ pub struct Sockets {
     pub(crate) http: Group,
     pub(crate) metrics: Group,
     pub(crate) http2: Http2Options,
+    pub(crate) latencies: Latencies,
 }
 
 impl Sockets {
@@ -91,6 +93,7 @@ impl Sockets {
             http: Group::listen(&endpoints.http)?,
             metrics: Group::listen(&endpoints.metrics)?,
             http2: endpoints.http2,
+            latencies: endpoints.latencies,
         })
     }
 
@@ -106,6 +109,7 @@ impl Sockets {
             http: self.http.endpoints,
             metrics: self.metrics,
             http2: self.http2,
+            latencies: self.latencies,
             drain,
             task,
         })
@@ -118,6 +122,7 @@ pub struct Starting {
     http: Vec<Endpoint>,
     metrics: Group,
     http2: Http2Options,
+    latencies: Latencies,
     drain: watch::Sender<bool>,
     task: JoinHandle<()>,
 }
@@ -128,7 +133,7 @@ impl Starting {
         let (clients, http) = (Group::listen(&self.clients)?, Group::listen(&self.http)?);
         self.drain.send_replace(true);
         join(self.task).await;
-        Ok(Sockets { clients, http, metrics: self.metrics, http2: self.http2 })
+        Ok(Sockets { clients, http, metrics: self.metrics, http2: self.http2, latencies: self.latencies })
     }
 }
 

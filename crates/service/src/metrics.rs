@@ -1,7 +1,8 @@
 //! Request metrics, and the registry to which the transports add their own.
 
-use crate::rpc::Rpc;
+use crate::rpc::{Flow, Rpc};
 use crate::status::{Code, code_name};
+use netsy_node::Node;
 use prometheus::core::{Collector, Metric};
 use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts, Registry};
 use std::sync::{Arc, OnceLock};
@@ -51,6 +52,29 @@ impl RequestType {
     }
 }
 
+/// The procedures that `grpc_server_handling_seconds` covers.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Latencies {
+    /// etcd's `--metrics=basic`.
+    None,
+    /// All but Lock and Campaign. They wait for another client, which etcd's alerts would take for a slow server.
+    #[default]
+    WithoutWaits,
+    /// etcd's `--metrics=extensive`.
+    All,
+}
+
+impl Latencies {
+    fn covers(self, rpc: Rpc) -> bool {
+        match self {
+            Self::None => false,
+            Self::WithoutWaits => !matches!(rpc, Rpc::Lock | Rpc::Campaign),
+            Self::All => true,
+        }
+    }
+}
+
 /// Counters and where they are found by name.
 #[derive(Clone)]
 pub struct Metrics(Arc<Inner>);
@@ -64,13 +88,17 @@ struct Inner {
     requests_of: [[OnceLock<Histogram>; RequestType::LABELS.len()]; 2],
     panics: IntCounter,
     client_api_versions: IntCounterVec,
+    /// Requests that declare no version: first the unary ones.
+    unversioned: [OnceLock<IntCounter>; 2],
+    /// First those that failed.
+    health_checks: [IntCounter; 2],
 }
 
 /// Handles of one procedure's counters, so that counting needs no look-up.
 struct CallMetrics {
     started: IntCounter,
     ok: IntCounter,
-    seconds: Histogram,
+    seconds: Option<Histogram>,
     received: IntCounter,
     sent: IntCounter,
 }
@@ -78,6 +106,11 @@ struct CallMetrics {
 impl Metrics {
     /// Registers everything with a registry of its own.
     pub fn new() -> Result<Self, prometheus::Error> {
+        Self::with_latencies(Latencies::default())
+    }
+
+    #[doc(hidden)]
+    pub fn with_latencies(latencies: Latencies) -> Result<Self, prometheus::Error> {
         let registry = Registry::new();
         let labels = &["grpc_type", "grpc_service", "grpc_method"];
         let with_code = &["grpc_type", "grpc_service", "grpc_method", "grpc_code"];
@@ -113,7 +146,7 @@ impl Metrics {
                 CallMetrics {
                     started: started.with_label_values(&values),
                     ok: ended(Code::Ok),
-                    seconds: seconds.with_label_values(&values),
+                    seconds: latencies.covers(*rpc).then(|| seconds.with_label_values(&values)),
                     received: received.with_label_values(&values),
                     sent: sent.with_label_values(&values),
                 }
@@ -126,6 +159,10 @@ impl Metrics {
             "Requests by the client's declared API version.",
             &["type", "client_api_version"],
         )?;
+        let health_checks = [
+            counter(&registry, "etcd_server_health_failures", "Requests to /health that reported a failure.")?,
+            counter(&registry, "etcd_server_health_success", "Requests to /health that reported a healthy node.")?,
+        ];
         Ok(Self(Arc::new(Inner {
             registry,
             calls,
@@ -134,6 +171,8 @@ impl Metrics {
             requests_of: Default::default(),
             panics,
             client_api_versions,
+            unversioned: Default::default(),
+            health_checks,
         })))
     }
 
@@ -143,6 +182,13 @@ impl Metrics {
 
     pub fn started(&self, rpc: Rpc) {
         self.call(rpc).started.inc();
+    }
+
+    /// Counts a call as started. It counts as canceled if the result is dropped before it has ended.
+    #[doc(hidden)]
+    pub fn begin(&self, rpc: Rpc, started: Instant) -> OpenCall<'_> {
+        self.started(rpc);
+        OpenCall { metrics: self, rpc, started, code: Code::Cancelled }
     }
 
     pub fn received(&self, rpc: Rpc) {
@@ -171,7 +217,9 @@ impl Metrics {
             let values = [rpc.flow().label(), rpc.service(), rpc.method(), code_name(code)];
             self.0.handled.with_label_values(&values).inc();
         }
-        call.seconds.observe(took.as_secs_f64());
+        if let Some(seconds) = &call.seconds {
+            seconds.observe(took.as_secs_f64());
+        }
     }
 
     /// Writes of keys that clients sent to this node and that were answered.
@@ -192,7 +240,12 @@ impl Metrics {
 
     /// A request came at `started`.
     pub(crate) fn request(&self, what: RequestType, started: Instant) -> Timing<'_> {
-        Timing { metrics: self, what, started, success: Some(false) }
+        Timing { metrics: self, what, started, success: Some(false), node: None }
+    }
+
+    /// Like [`Self::request`] for a read, which etcd also counts among the slow applies.
+    pub(crate) fn read<'a>(&'a self, what: RequestType, started: Instant, node: &'a Node) -> Timing<'a> {
+        Timing { metrics: self, what, started, success: Some(false), node: Some(node) }
     }
 
     pub fn panicked(&self) {
@@ -204,8 +257,47 @@ impl Metrics {
         self.0.client_api_versions.with_label_values(&[flow, version]).inc();
     }
 
+    /// Counts a request under the API version that it declares, if any.
+    #[doc(hidden)]
+    pub fn client_request(&self, flow: Flow, version: Option<&str>) {
+        let is_stream = flow != Flow::Unary;
+        let label = if is_stream { "stream" } else { "unary" };
+        match version {
+            Some(version) => self.client_api_version(label, version),
+            None => self.0.unversioned[usize::from(is_stream)]
+                .get_or_init(|| self.0.client_api_versions.with_label_values(&[label, "unknown"]))
+                .inc(),
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn health_checked(&self, healthy: bool) {
+        self.0.health_checks[usize::from(healthy)].inc();
+    }
+
     fn call(&self, rpc: Rpc) -> &CallMetrics {
         &self.0.calls[rpc as usize]
+    }
+}
+
+/// A call in progress. The transport drops it with the connection.
+#[doc(hidden)]
+pub struct OpenCall<'a> {
+    metrics: &'a Metrics,
+    rpc: Rpc,
+    started: Instant,
+    code: Code,
+}
+
+impl OpenCall<'_> {
+    pub fn ended(mut self, code: Code) {
+        self.code = code;
+    }
+}
+
+impl Drop for OpenCall<'_> {
+    fn drop(&mut self) {
+        self.metrics.handled(self.rpc, self.code, self.started.elapsed());
     }
 }
 
@@ -225,6 +317,8 @@ pub(crate) struct Timing<'a> {
     what: RequestType,
     started: Instant,
     success: Option<bool>,
+    /// Set for a read.
+    node: Option<&'a Node>,
 }
 
 impl Timing<'_> {
@@ -246,7 +340,11 @@ impl Drop for Timing<'_> {
             requests
                 .with_label_values(&[RequestType::LABELS[self.what as usize], if success { "true" } else { "false" }])
         });
-        histogram.observe(self.started.elapsed().as_secs_f64());
+        let took = self.started.elapsed();
+        histogram.observe(took.as_secs_f64());
+        if let Some(node) = self.node {
+            node.metrics().etcd.applied(took);
+        }
     }
 }
 

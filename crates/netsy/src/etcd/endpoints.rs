@@ -7,7 +7,7 @@ use netsy_node::PeerEndpoint;
 use netsy_peer::net::{Address, Listener};
 use netsy_peer::tls::EtcdTls;
 use netsy_peer::tls::PeerTls;
-use netsy_server::{Endpoint, Endpoints, Security, Tls};
+use netsy_server::{Endpoint, Endpoints, Latencies, Security, Tls};
 use std::sync::Arc;
 
 pub fn for_clients(flags: &Flags, member: &Member, tls: Option<&Arc<EtcdTls>>) -> anyhow::Result<Endpoints> {
@@ -15,6 +15,16 @@ pub fn for_clients(flags: &Flags, member: &Member, tls: Option<&Arc<EtcdTls>>) -
     endpoints.clients = merged(&member.listen_client, tls)?;
     endpoints.http = merged(&member.listen_http, tls)?;
     endpoints.metrics = merged(&member.listen_metrics, tls)?;
+    endpoints.latencies = match flags.text("metrics") {
+        None => Latencies::default(),
+        Some("extensive") => Latencies::All,
+        Some("basic") => Latencies::None,
+        // etcd starts with any value.
+        Some(other) => {
+            crate::logs::config_warnings(&[format!("--metrics {other:?} has no effect: use basic or extensive")]);
+            Latencies::default()
+        }
+    };
     let http2 = &mut endpoints.http2;
     http2.client_ping_interval_min = flags.duration("grpc-keepalive-min-time");
     http2.ping_after = flags.duration("grpc-keepalive-interval");

@@ -21,6 +21,8 @@ use netsy_objects::low_priority::Awaited;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use tokio::time::Instant;
+
 /// Bytes of keys and values kept in memory until they are applied; the rest is read back.
 const PENDING_BYTES_MAX: usize = 64 << 20;
 /// Entries applied before the store's lock is released for readers.
@@ -236,6 +238,7 @@ impl Applier {
             let mut events: Vec<Vec<Event>> = Vec::with_capacity(entries.len());
             let Some((_, last)) = entries.last() else { continue };
             let index = last.index;
+            let began = Instant::now();
             observe(|| Observation::Applied { entries: entries.to_vec(), durable: self.local.durable_index() });
             let compacted = {
                 let mut store = self.state.store.write();
@@ -258,6 +261,9 @@ impl Applier {
                 store.written_through(end);
                 store.compact_revision()
             };
+            let metrics = &self.local.metrics.etcd;
+            metrics.applied(began.elapsed());
+            entries.iter().for_each(|(_, entry)| metrics.operations.applied(entry));
             events.retain(|events| !events.is_empty());
             if !events.is_empty() {
                 self.state.hub.publish(events);

@@ -36,6 +36,7 @@ pub(super) const BUILT_FROM_BYTES: u64 = 1 << 20;
 /// would write everything twice.
 pub(super) struct Building {
     built: localdb::Restore,
+    began: Instant,
     /// How much of the object log it contains.
     pub(super) covers: Covers,
 }
@@ -176,7 +177,7 @@ impl<'a, 'c> EngineSink<'a, 'c> {
             if log_bytes >= limit(BUILT_FROM_BYTES, 2 << 10) && fits && self.loader.log_thread.with(empty).await? {
                 tracing::info!(event = "restore_from_log_begun", "restoring from the object log alone");
                 let built = self.loader.log_thread.with(|db| db.begin_restore()).await??;
-                self.building = Some(Building { built, covers: Covers::Log(LogPoint::START) });
+                self.building = Some(Building { built, began: Instant::now(), covers: Covers::Log(LogPoint::START) });
             }
             return Ok(());
         };
@@ -192,7 +193,8 @@ impl<'a, 'c> EngineSink<'a, 'c> {
                 "restoring from a snapshot"
             );
             let built = self.loader.log_thread.with(|db| db.begin_restore()).await??;
-            self.building = Some(Building { built, covers: Covers::Rows(Box::new(manifest.clone())) });
+            self.building =
+                Some(Building { built, began: Instant::now(), covers: Covers::Rows(Box::new(manifest.clone())) });
         }
         Ok(())
     }
@@ -215,6 +217,7 @@ impl<'a, 'c> EngineSink<'a, 'c> {
     /// Offers the completed build to the engine, which decides whether to install it.
     pub(super) async fn install(&mut self) -> Result<(), StartError> {
         let Some(mut building) = self.building.take() else { return Ok(()) };
+        let began = building.began;
         let ready = blocking(move || {
             let covers = building.end_rows()?;
             // Detect a full disk now, while the build can be abandoned: the engine relies on what it accepts.
@@ -224,7 +227,7 @@ impl<'a, 'c> EngineSink<'a, 'c> {
         let (built, covers) = ready.await??;
         let runs = engine_runs(built.term_runs(), built.end().index)?;
         let payload = Payload {
-            snapshot: Some(Box::new(Snapshot { built, uploaded: to_uploaded(&covers) })),
+            snapshot: Some(Box::new(Snapshot { built, uploaded: to_uploaded(&covers), began })),
             ..Payload::default()
         };
         self.offer(LogPiece::Snapshot { covers: fact(&covers), runs }, payload).await

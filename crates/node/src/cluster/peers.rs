@@ -1,12 +1,13 @@
 //! The connections to other nodes.
 
+use super::Registry;
 use bytes::Bytes;
 use netsy_api::ids::NodeId;
 use netsy_peer::Outcome;
 use netsy_peer::{ForwardRequest, Peers, Remote};
 use netsy_protocol::config::RegisteredNode;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -16,6 +17,16 @@ use tokio::time::Instant;
 pub(crate) struct PeerLinks {
     peers: OnceLock<Peers>,
     connected_since: Mutex<BTreeMap<NodeId, Instant>>,
+    failures: Mutex<BTreeMap<NodeId, LinkFailures>>,
+}
+
+/// What went wrong with one peer since this node started.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct LinkFailures {
+    /// Times that its last connection closed.
+    pub(crate) disconnects: u64,
+    /// Messages and heartbeats that could not be sent.
+    pub(crate) unsent: u64,
 }
 
 impl PeerLinks {
@@ -41,7 +52,33 @@ impl PeerLinks {
     }
 
     pub(crate) fn peer_down(&self, peer: &NodeId) {
-        self.connected_since.lock().remove(peer);
+        if self.connected_since.lock().remove(peer).is_some() {
+            self.failures.lock().entry(peer.clone()).or_default().disconnects += 1;
+        }
+    }
+
+    pub(crate) fn failures(&self, peer: &NodeId) -> LinkFailures {
+        self.failures.lock().get(peer).copied().unwrap_or_default()
+    }
+
+    /// The nodes that are or should be connected. A member in etcd mode is one until it is removed, even while it is stopped.
+    pub(crate) fn expected(&self, registry: &Registry) -> BTreeSet<NodeId> {
+        let registrations = registry.registrations();
+        let others = registrations.iter().filter(|other| other.node_id != registry.me.node_id);
+        let members = others.filter(|other| other.membership().is_some_and(|member| !member.removed));
+        let dialed = self.get().map(Peers::traffic).unwrap_or_default();
+        members.map(|member| member.node_id.clone()).chain(dialed.into_iter().map(|(node_id, _)| node_id)).collect()
+    }
+
+    /// A heartbeat is due: counts it as unsent for each expected node that has no connection.
+    pub(crate) fn count_unsent_heartbeats(&self, registry: &Registry) {
+        for peer in self.expected(registry).iter().filter(|peer| self.connected_for(peer).is_none()) {
+            self.count_unsent(peer);
+        }
+    }
+
+    fn count_unsent(&self, peer: &NodeId) {
+        self.failures.lock().entry(peer.clone()).or_default().unsent += 1;
     }
 
     /// How long `peer` has been connected without interruption.
@@ -55,6 +92,7 @@ impl PeerLinks {
             && let Err(error) = peers.send_engine(to, message)
         {
             tracing::trace!(%to, %error, "a message was not sent");
+            self.count_unsent(to);
         }
     }
 

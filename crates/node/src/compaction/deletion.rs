@@ -74,7 +74,7 @@ impl RowDeleter {
             };
             // Not 0 if a snapshot has replaced the rows.
             self.metrics.usage.deleted(released.footprint);
-            if let (true, Cause::Compacted { revision, began, rows }) = (is_deleted, released.cause) {
+            if let (true, Cause::Compacted { revision, began, rows, versions }) = (is_deleted, released.cause) {
                 let took = began.elapsed();
                 let seconds = took.as_secs_f64();
                 tracing::info!(
@@ -85,6 +85,8 @@ impl RowDeleter {
                     "compaction: rows deleted"
                 );
                 self.metrics.compactions.done.took(took);
+                self.metrics.etcd.db_compactions.took(took);
+                self.metrics.etcd.compacted_versions.fetch_add(versions, Ordering::Relaxed);
                 // Update the size first: a waiter may want to use the freed space.
                 self.local.measure_size().await;
                 self.compacted.send_replace(revision);
@@ -149,6 +151,7 @@ impl RowDeleter {
                 match deleted.await {
                     Ok(Ok(Some((took, freed)))) => {
                         released.footprint -= freed;
+                        self.metrics.etcd.db_compaction_pauses.took(took);
                         *batch_rows = next_batch_rows(*batch_rows, took);
                         break;
                     }

@@ -44,8 +44,8 @@ pub(super) struct Released {
 pub(super) enum Cause {
     /// A compaction, which releases more.
     Compacting,
-    /// A compaction, which has released `rows` in all and releases no more.
-    Compacted { revision: Revision, began: Instant, rows: usize },
+    /// A compaction, which has released `rows` in all, `versions` of them of keys, and releases no more.
+    Compacted { revision: Revision, began: Instant, rows: usize, versions: u64 },
     /// Later rows of the same system records, leases or alarms.
     Superseded,
 }
@@ -90,6 +90,7 @@ impl RowDeleter {
         logged: LogIndex,
     ) -> Result<bool, NodeError> {
         let (began, mut rows, mut total) = (Instant::now(), Vec::new(), 0);
+        let (mut versions, mut locked) = (0, Duration::ZERO);
         let through = if is_mutant("RowsOfNewestGo") { Revision(i64::MAX) } else { revision };
         let dead_by = if is_mutant("DeadRowsGoBeforeLogged") { LogIndex(u64::MAX) } else { logged };
         if (through, dead_by) != (revision, logged) {
@@ -107,13 +108,19 @@ impl RowDeleter {
                     return Ok(false);
                 }
                 // Go no further: the deletion waits only for the upload of `logged`.
-                store.compact_index(limit(COMPACT_KEYS_PER_STEP, 2), through, dead_by)
+                let (step_began, before) = (Instant::now(), store.compacted_versions());
+                let step = store.compact_index(limit(COMPACT_KEYS_PER_STEP, 2), through, dead_by);
+                versions += store.compacted_versions() - before;
+                locked += step_began.elapsed();
+                step
             };
             failpoint::hit("compaction.index-step");
             total += step.removed.len();
             rows.extend(step.removed);
             if step.done {
-                self.enqueue(queue, state, logged, rows, Cause::Compacted { revision, began, rows: total }).await?;
+                self.metrics.etcd.index_compaction_pauses.took(locked);
+                let cause = Cause::Compacted { revision, began, rows: total, versions };
+                self.enqueue(queue, state, logged, rows, cause).await?;
                 return Ok(true);
             }
             if rows.len() >= if step.waiting { 1 } else { limit(BATCH_ROWS, 1) } {

@@ -8,6 +8,7 @@ use crate::write::primary::Primary;
 use netsy_api::ids::{LogIndex, Term};
 use netsy_protocol::read::{ReadStart, ReadTicket};
 use netsy_runtime::simulation::is_mutant;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -24,21 +25,29 @@ impl Driver {
     /// Waits for a Primary and a read index, and until that index is applied.
     pub(crate) async fn begin_read(&self) -> Result<ReadPermit, NodeError> {
         let _span = trace::part("confirm read");
-        let Context { host, state, .. } = &self.context;
+        let Context { host, state, metrics, .. } = &self.context;
         let mut leader = self.role.watch_leader();
+        let mut wait = None;
         loop {
             if host.has_panicked() {
                 return Err(Unavailable::Stopped.into());
             }
             leader.mark_unchanged();
-            let start = self.step(|engine, now| match engine.read_begin(now) {
-                ReadStart::Now(ticket) => Ok(Start::Leased(ticket, engine.committed())),
-                // Registered under the engine's lock, so that the read cannot be released before it waits.
-                ReadStart::Wait(id) => self.reads.wait(id).map(Start::Waiting),
-                ReadStart::NoPrimary => Ok(Start::NoPrimary),
+            let (start, now) = self.step(|engine, now| {
+                let start = match engine.read_begin(now) {
+                    ReadStart::Now(ticket) => Ok(Start::Leased(ticket, engine.committed())),
+                    // Registered under the engine's lock, so that the read cannot be released before it waits.
+                    ReadStart::Wait(id) => self.reads.wait(id).map(Start::Waiting),
+                    ReadStart::NoPrimary => Ok(Start::NoPrimary),
+                };
+                start.map(|start| (start, now))
             })?;
+            if !matches!(start, Start::Leased(..)) {
+                wait.get_or_insert_with(|| metrics.etcd.read_index_wait(now));
+            }
             match start {
                 Start::Leased(ticket, committed) => {
+                    drop(wait);
                     // A replica may apply a committed entry before the Primary does.
                     if !is_mutant("LeasedReadBeforeApply") {
                         state.wait_applied(committed).await?;
@@ -47,11 +56,13 @@ impl Driver {
                 }
                 Start::Waiting(outcome) => {
                     if let ReadOutcome::Ready(index) = outcome.await.map_err(|_| Unavailable::Stopped)? {
+                        drop(wait);
                         if !is_mutant("ReadsBeforeShown") {
                             state.wait_applied(index).await?;
                         }
                         return Ok(ReadPermit(None));
                     }
+                    metrics.etcd.failed_read_indexes.fetch_add(1, Ordering::Relaxed);
                 }
                 Start::NoPrimary => {}
             }

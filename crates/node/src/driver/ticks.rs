@@ -50,7 +50,17 @@ pub(super) struct WatchNeeds {
 impl Driver {
     pub(super) async fn run_ticks(&self) {
         let interval = (self.context.config.heartbeat_interval / 10).max(Duration::from_millis(1));
+        let mut heartbeat_at = boot_millis();
         loop {
+            if Duration::from_millis(boot_millis().saturating_sub(heartbeat_at))
+                >= self.context.config.heartbeat_interval
+            {
+                heartbeat_at = boot_millis();
+                // As in etcd, a follower reports only its own failed messages.
+                if self.role.is_primary() || !self.role.has_leader() {
+                    self.workers.peers.count_unsent_heartbeats(&self.context.registry);
+                }
+            }
             let deadline = self.timer.deadline.lock().take();
             let pause =
                 deadline.map_or(interval, |at| Duration::from_millis(at.saturating_sub(boot_millis())).min(interval));

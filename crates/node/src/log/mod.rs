@@ -24,7 +24,7 @@ pub(crate) struct LocalLog {
     uploaded: watch::Sender<LogPoint>,
     runs: Mutex<Vec<localdb::TermRun>>,
     host: Arc<Host>,
-    metrics: Arc<Metrics>,
+    pub(crate) metrics: Arc<Metrics>,
 }
 
 impl LocalLog {

@@ -9,6 +9,7 @@ pub(crate) mod wire;
 use crate::apply::AppliedState;
 use crate::cluster::peers::PeerLinks;
 use crate::host::Host;
+use crate::host::clock::boot_millis;
 use crate::log::LocalLog;
 use crate::telemetry::metrics::Metrics;
 use crate::write::LogThread;
@@ -68,6 +69,8 @@ pub(crate) struct OpenStreams {
 struct Handle<T> {
     frames: mpsc::Sender<T>,
     stop: watch::Sender<bool>,
+    /// When the engine last sent a replica a heartbeat, by the boot clock.
+    beat_at: Option<u64>,
 }
 
 impl<T> Handle<T> {
@@ -96,7 +99,14 @@ impl Streams {
     }
 
     pub(crate) fn send_to_replica(&self, stream: StreamId, frame: ToReplica) {
-        if let Some(handle) = self.open.followers.lock().get(&stream) {
+        if let Some(handle) = self.open.followers.lock().get_mut(&stream) {
+            if matches!(frame, ToReplica::Beat(_)) {
+                let now = boot_millis();
+                let gap = handle.beat_at.replace(now).map_or(0, |before| now.saturating_sub(before));
+                if Duration::from_millis(gap) > 2 * self.heartbeat_interval {
+                    self.metrics.etcd.late_heartbeats.fetch_add(1, Ordering::Relaxed);
+                }
+            }
             handle.send(frame);
         }
     }

@@ -80,7 +80,7 @@ impl Streams {
         let id = StreamId(ACCEPTED_FIRST + self.open.accepted.fetch_add(1, Ordering::Relaxed));
         let (frames, queue) = mpsc::channel(FRAMES_MAX);
         let (stop, mut stopping) = watch::channel(false);
-        self.open.followers.lock().insert(id, Handle { frames, stop });
+        self.open.followers.lock().insert(id, Handle { frames, stop, beat_at: None });
         let entry_bytes = self.entry_bytes(driver.acting(), hello.runs.end().last_index);
         driver.accepted(id, hello, entry_bytes);
         tokio::select! {

@@ -28,7 +28,7 @@ impl Streams {
     ) {
         let (frames, queue) = mpsc::channel(FRAMES_MAX);
         let (stop, mut stopping) = watch::channel(false);
-        let previous = self.open.following.lock().replace((stream, Handle { frames, stop }));
+        let previous = self.open.following.lock().replace((stream, Handle { frames, stop, beat_at: None }));
         if let Some((_, previous)) = previous {
             previous.close();
         }

@@ -1,5 +1,6 @@
 //! Figures of a running node, as plain counters; the server gives them their Prometheus names.
 
+use super::etcd::EtcdMetrics;
 use super::quota::Usage;
 use crate::error::{NodeError, Unavailable};
 use netsy_api::ids::NodeId;
@@ -236,6 +237,9 @@ pub struct Metrics {
     pub proposals_pending: AtomicU64,
     /// Those that ended without an answer that says what became of them.
     pub proposals_failed: AtomicU64,
+    /// What only etcd's dashboards and alerts read.
+    #[doc(hidden)]
+    pub etcd: EtcdMetrics,
     /// Times from a ping of another node to its answer, by node.
     round_trips: Mutex<BTreeMap<NodeId, Arc<Histogram<Calls>>>>,
     /// What the quota looks at.

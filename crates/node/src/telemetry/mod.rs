@@ -1,8 +1,10 @@
 //! What a node measures and reports about itself.
 
 pub(crate) mod elections;
+pub(crate) mod etcd;
 pub(crate) mod faults;
 pub mod metrics;
+pub(crate) mod operations;
 pub(crate) mod outage;
 pub(crate) mod quota;
 pub mod trace;

@@ -24,6 +24,7 @@ use netsy_protocol::engine::Creating;
 use netsy_runtime::simulation::{self, Work, is_mutant};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use tokio::time::Instant;
 
 /// Requests evaluated into one local commit.
 pub(super) const BATCH_REQUESTS_MAX: usize = 1024;
@@ -87,6 +88,7 @@ impl LogWorker {
                 self.bump_revision(&primary, &mut batch, to);
             }
             while batch.bytes < BATCH_BYTES_MAX && requests.peek().is_some() {
+                let began = Instant::now();
                 let mut store = self.state.store.write();
                 for (request, reply) in requests.by_ref().take(LOCKED_REQUESTS_MAX) {
                     if !reply.begin() {
@@ -109,6 +111,8 @@ impl LogWorker {
                         break;
                     }
                 }
+                drop(store);
+                self.metrics.etcd.applied(began.elapsed());
             }
             self.finish(&primary, batch).await?;
         }
@@ -150,7 +154,9 @@ impl LogWorker {
                     if let WriteRequest::LeaseGrant { now_ms, .. } = &mut request {
                         *now_ms = boot_millis();
                     }
-                    Ok(store.evaluate(primary.term, unix_millis(), &request, &self.values())?)
+                    let evaluated = store.evaluate(primary.term, unix_millis(), &request, &self.values())?;
+                    self.metrics.etcd.operations.evaluated(&request, &evaluated);
+                    Ok(evaluated)
                 }
             },
         };

@@ -32,6 +32,8 @@ pub(crate) struct Payload {
 pub(crate) struct Snapshot {
     pub(crate) built: localdb::Restore,
     pub(crate) uploaded: localdb::Uploaded,
+    /// When its download began.
+    pub(crate) began: tokio::time::Instant,
 }
 
 /// A unit of work for the log thread.

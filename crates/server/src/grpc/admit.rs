@@ -21,12 +21,9 @@ impl CallSite for Site {
     }
 
     fn admit(&self, flow: Flow, headers: &HeaderMap) -> Result<(), Status> {
-        if let Some(version) = headers.get("client-api-version") {
-            let Ok(version) = std::str::from_utf8(version.as_bytes()) else {
-                return Err(invalid_client_api_version());
-            };
-            self.metrics.client_api_version(flow.label(), version_label(version));
-        }
+        let version = headers.get("client-api-version").map(|version| std::str::from_utf8(version.as_bytes()));
+        let version = version.transpose().map_err(|_| invalid_client_api_version())?;
+        self.metrics.client_request(flow, version.map(version_label));
         Ok(())
     }
 }

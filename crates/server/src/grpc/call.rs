@@ -74,7 +74,6 @@ pub(crate) fn unary<S: CallSite>(
     handle: impl AsyncFnOnce(&S, Metadata, Bytes) -> Result<Body, Status>,
 ) -> impl Future<Output = ()> {
     let started = Instant::now();
-    site.metrics().started(rpc);
     let Call { incoming: Incoming { head, body, send, shared }, timeout, gzip } = call;
     let headers = head.headers;
     let span = span::begin(rpc, &headers);
@@ -83,6 +82,7 @@ pub(crate) fn unary<S: CallSite>(
     let mut responder = Responder { send, shared: shared.clone() };
     async move {
         let _counted = counted;
+        let open = site.metrics().begin(rpc, started);
         let work = AssertUnwindSafe(async {
             let bytes = reader.next().await?.ok_or_else(no_message)?;
             site.metrics().received(rpc);
@@ -108,7 +108,7 @@ pub(crate) fn unary<S: CallSite>(
                 status.code
             }
         };
-        site.metrics().handled(rpc, code, started.elapsed());
+        open.ended(code);
         span::answered(span.as_ref(), code);
         responder.finish(outcome).await;
     }
@@ -123,7 +123,6 @@ pub(crate) fn streaming<S: CallSite, Req: Message + Default>(
     handle: impl AsyncFnOnce(&S, CallContext, Metadata, RequestStream<Req>, &mut ResponseSink) -> Result<(), Status>,
 ) -> impl Future<Output = ()> {
     let started = Instant::now();
-    site.metrics().started(rpc);
     let Call { incoming: Incoming { head, body, send, shared }, gzip, .. } = call;
     let span = span::begin(rpc, &head.headers);
     let counted = Counted::stream(&shared);
@@ -136,6 +135,7 @@ pub(crate) fn streaming<S: CallSite, Req: Message + Default>(
     let mut sink = ResponseSink::new(send, shared);
     async move {
         let _counted = counted;
+        let open = site.metrics().begin(rpc, started);
         let work = AssertUnwindSafe(async {
             admitted?;
             if rpc.flow() == Flow::BidiStream {
@@ -150,7 +150,7 @@ pub(crate) fn streaming<S: CallSite, Req: Message + Default>(
             .err()
             .inspect(|status| log_denial(peer, rpc, status))
             .map_or(Code::Ok, |status| status.code);
-        site.metrics().handled(rpc, code, started.elapsed());
+        open.ended(code);
         span::answered(span.as_ref(), code);
         sink.finish(&outcome);
     }

@@ -9,7 +9,9 @@ use netsy_service::{Service, alarm_name};
 use tokio::time::Instant;
 
 pub(super) async fn health(service: &Service, query: Query<'_>) -> Response<Bytes> {
-    let reason = match trouble(service, query).await {
+    let trouble = trouble(service, query).await;
+    service.metrics().health_checked(trouble.is_none());
+    let reason = match trouble {
         None => return answer(StatusCode::OK, JSON, r#"{"health":"true","reason":""}"#),
         Some(reason) => reason,
     };

@@ -1,7 +1,9 @@
 //! Plain HTTP: on the client port beside gRPC, and on a port of its own for probes and scrapes.
 
 mod checks;
+mod etcd_metrics;
 mod exposition;
+mod gzip;
 mod health;
 mod page;
 mod process;
@@ -61,7 +63,7 @@ pub(crate) async fn health_port(service: Arc<Service>, request: Request<()>) -> 
     match path {
         "/" => page::page(),
         "/status" => status::status(&service, query.has("history")).await,
-        "/metrics" => scrape::scrape(&service),
+        "/metrics" => gzip::if_accepted(request.headers(), scrape::scrape(&service)),
         "/health" => health::health(&service, query).await,
         _ => checks::probe(&service, path, query).await,
     }

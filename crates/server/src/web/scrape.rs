@@ -4,7 +4,7 @@
 
 use super::exposition::Page;
 use super::process::Process;
-use super::{TEXT, answer};
+use super::{TEXT, answer, etcd_metrics};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use netsy_api::log::AlarmKind;
@@ -32,6 +32,7 @@ pub(super) fn scrape(service: &Service) -> Response<Bytes> {
     archive(service, &mut page);
     watches(service, &mut page);
     leases(service, &mut page);
+    etcd_metrics::add(service.node(), &mut page);
     traces(&mut page);
     process(&mut page);
     match page.encode() {
@@ -464,6 +465,8 @@ fn process(page: &mut Page) {
     page.gauge("process_virtual_memory_bytes", "Address space in use.", process.virtual_bytes);
     page.gauge("process_open_fds", "Open files.", process.open_files);
     page.gauge_if("process_max_fds", "Open-file limit.", process.open_files_max);
+    page.gauge("os_fd_used", "Open files.", process.open_files);
+    page.gauge_if("os_fd_limit", "Open-file limit.", process.open_files_max);
     page.gauge("process_start_time_seconds", "When the process started, as Unix time.", process.started);
     page.gauge("process_threads", "Threads.", process.threads);
 }

@@ -33,7 +33,7 @@ const KEYS_HERE_MAX: i64 = 64;
 
 /// Range.
 pub(crate) async fn range(service: &Service, cx: &RequestContext, request: RangeRequest) -> Result<Body, Status> {
-    let timing = service.metrics.request(RequestType::Range, cx.started);
+    let timing = service.metrics.read(RequestType::Range, cx.started, &service.node);
     let node = service.node.clone();
     let ((result, reservation), slot) = if may_take_long(&request) {
         let serializable = request.serializable;
@@ -47,6 +47,7 @@ pub(crate) async fn range(service: &Service, cx: &RequestContext, request: Range
         )
     };
     timing.ended(true);
+    service.node.metrics().etcd.operations.range();
     let header = service.header_at(result.header_revision, service.node.term());
     Ok(range_response(header, result, reservation)?.with_slot(slot))
 }
@@ -76,9 +77,9 @@ pub(crate) async fn delete_range(
 /// Txn. One that only reads is answered like a range, without a write.
 pub(crate) async fn txn(service: &Service, cx: &RequestContext, request: TxnRequest) -> Result<Body, Status> {
     if netsy_mvcc::is_read_only(&request) {
-        let timing = service.metrics.request(RequestType::ReadonlyTxn, cx.started);
+        let timing = service.metrics.read(RequestType::ReadonlyTxn, cx.started, &service.node);
         let node = service.node.clone();
-        let serializable = netsy_mvcc::all_serializable(&request);
+        let (serializable, compares) = (netsy_mvcc::all_serializable(&request), request.compare.len());
         let (((result, revision), reservation), slot) = if has_long_range(&request) {
             long_read(service, cx, serializable, async move { node.read_txn_reserved(&request, true).await })
                 .boxed()
@@ -90,6 +91,7 @@ pub(crate) async fn txn(service: &Service, cx: &RequestContext, request: TxnRequ
             )
         };
         timing.ended(true);
+        service.node.metrics().etcd.operations.read_txn(compares, &result);
         let header = service.header_at(revision, service.node.term());
         return Ok(txn_response(header, result, reservation)?.with_slot(slot));
     }

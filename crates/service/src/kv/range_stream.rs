@@ -45,6 +45,7 @@ pub(crate) async fn range_stream(
     }
     // Long answers of one connection are bounded; see `apart`.
     let _slot = cx.connection.long_reads.clone().acquire_owned().await.ok();
+    service.node.metrics().etcd.operations.range();
     let deadline = Instant::now() + service.request_timeout;
     if request.sort_target != SortTarget::Key as i32 {
         // Without a sort order, Range sorts by the target. Only the whole result can be sorted, so it is one slice.

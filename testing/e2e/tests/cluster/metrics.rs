@@ -107,13 +107,8 @@ async fn each_node_says_what_its_role_has_to_say() {
         let (name, rest) = line.strip_prefix("| `")?.split_once("` | ")?;
         Some(if rest.starts_with("histogram") { format!("{name}_count") } else { name.to_owned() })
     });
-    // Those that need more than this test does: a watch that is behind, a client that names its version, HTTP, TLS.
-    let rare = [
-        "netsy_watch_min_revision",
-        "etcd_server_client_requests_total",
-        "netsy_object_storage_requests_total",
-        "netsy_certificate_ttl_seconds",
-    ];
+    // Those that need more than this test does: a watch that is behind, HTTP, TLS.
+    let rare = ["netsy_watch_min_revision", "netsy_object_storage_requests_total", "netsy_certificate_ttl_seconds"];
     let missing: Vec<String> =
         documented.filter(|name| !seen.contains(name) && !rare.contains(&name.as_str())).collect();
     assert!(missing.is_empty(), "no node says anything of {missing:?}");

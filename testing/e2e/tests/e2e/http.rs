@@ -138,9 +138,6 @@ async fn every_metric_is_documented() {
     let server = Server::start().await;
     let client = server.client().await;
     client.put("a", "1").await;
-    let mut named = tonic::Request::new(netsy_e2e::ops::get("a"));
-    named.metadata_mut().insert("client-api-version", "3.5.0".parse().expect("a version"));
-    client.kv().range(named).await.expect("range");
     let (_, metrics) = ask(&server, "GET", "/metrics").await;
     let said: BTreeSet<(String, String)> = metrics
         .lines()
@@ -156,9 +153,12 @@ async fn every_metric_is_documented() {
         (said.difference(&documented).collect(), documented.difference(&said).collect());
     assert!(missing.is_empty() && gone.is_empty(), "docs/metrics.md lacks {missing:?}, the node {gone:?}");
     for (name, kind) in &said {
-        let known = ["etcd_", "grpc_server_", "process_", "netsy_"].iter().any(|prefix| name.starts_with(prefix));
+        let known =
+            ["etcd_", "grpc_server_", "process_", "os_fd_", "netsy_"].iter().any(|prefix| name.starts_with(prefix));
         assert!(known && name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_'), "{name}");
         let ends = match kind.as_str() {
+            // The differential check compares these with etcd's, which do not all follow the convention.
+            _ if name.starts_with("etcd_") => true,
             "counter" => name.ends_with("_total"),
             "histogram" => ["_seconds", "_bytes", "_entries"].iter().any(|unit| name.ends_with(unit)),
             _ => !name.starts_with("netsy_") || !name.ends_with("_total"),

@@ -56,6 +56,22 @@ pub struct PeerFigures {
     pub round_trips: Arc<Histogram<Calls>>,
 }
 
+/// The state of the connections with a node that is or should be connected.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct LinkFigures {
+    /// Its member id.
+    pub member_id: u64,
+    /// Whether there is a connection.
+    pub active: bool,
+    /// Times that its last connection closed.
+    pub disconnects: u64,
+    /// Messages and heartbeats that could not be sent.
+    pub send_failures: u64,
+    /// Connections closed because a message could not be decoded.
+    pub receive_failures: u64,
+}
+
 /// What a Primary sees.
 #[derive(Clone, Debug)]
 pub struct PrimaryFigures {
@@ -153,6 +169,29 @@ impl Node {
             peers: peers.collect(),
             certificates: node.peers.get().and_then(Peers::certificates_end),
         }
+    }
+
+    /// Includes the stopped members of a cluster in etcd mode.
+    #[doc(hidden)]
+    pub fn links(&self) -> Vec<LinkFigures> {
+        let (peers, registry) = (&self.0.peers, &self.0.registry);
+        let link = |node_id: &NodeId| {
+            let failures = peers.failures(node_id);
+            LinkFigures {
+                member_id: registry.member_id(node_id),
+                active: peers.connected_for(node_id).is_some(),
+                disconnects: failures.disconnects,
+                send_failures: failures.unsent,
+                receive_failures: peers.get().and_then(|all| all.peer(node_id)).map_or(0, |p| p.receive_failures()),
+            }
+        };
+        peers.expected(registry).iter().map(link).collect()
+    }
+
+    /// Bytes written to the local database's write-ahead log since the node started.
+    #[doc(hidden)]
+    pub fn wal_bytes_written(&self) -> u64 {
+        self.0.local.readers.wal_bytes_written()
     }
 
     fn health(&self) -> Health {
