@@ -55,6 +55,11 @@ pub trait Mode {
         None
     }
 
+    /// etcd's `--max-learners`.
+    fn learners_max(&self) -> Option<usize> {
+        None
+    }
+
     /// Determines the node's identity and listens for peers. Retried while object storage is unreachable.
     async fn prepare(&self, buckets: &Buckets) -> anyhow::Result<Prepared>;
 
@@ -266,7 +271,9 @@ async fn start(launch: &Launch, mode: &impl Mode, sockets: Sockets) -> anyhow::R
         // It serves what it can from its disk, and a restart after a start timeout would not help.
         systemd::notify("READY=1");
     }
-    Ok((Node::start_on(opened, peers)?, sockets))
+    let node = Node::start_on(opened, peers)?;
+    node.limit_learners(mode.learners_max()).await;
+    Ok((node, sockets))
 }
 
 /// Retries while object storage is unreachable, and tells probes why the node is not ready.

@@ -41,6 +41,7 @@ const MEMBER: &[Described] = &[
     ("listen-client-urls", Text, "Listen URLs for clients [http://localhost:2379]"),
     ("listen-client-http-urls", Text, "Listen URLs for HTTP; the client URLs then serve only gRPC"),
     ("listen-metrics-urls", Text, "Additional listen URLs for metrics and health checks"),
+    ("metrics", Text, "RPC latency histograms: basic has none, extensive has all [all but Lock and Campaign]"),
     ("listen-peer-urls", Text, "Listen URLs for peers [http://localhost:2380]"),
     ("advertise-client-urls", Text, "Client URLs in the member list [http://localhost:2379]"),
     ("enable-grpc-gateway", Bool, "Serve the JSON gateway [true]"),
@@ -63,6 +64,7 @@ const CLUSTER: &[Described] = &[
     ("initial-cluster-state", Text, "new, or existing to join after `etcdctl member add` [new]"),
     ("initial-cluster-token", Text, "Names a new cluster [etcd-cluster]"),
     ("strict-reconfig-check", Bool, "Refuse membership changes that would lose the quorum [true]"),
+    ("max-learners", Number, "Most learners that the cluster may have [unlimited]"),
 ];
 
 const SECURITY: &[Described] = &[
@@ -113,20 +115,22 @@ const UNSUPPORTED: &[Described] = &[
     ("proxy", Text, "Refused unless off"),
     ("enable-v2", Bool, "Warns: only the v3 API is served"),
     ("enable-distributed-tracing", Bool, "Warns: set OTEL_EXPORTER_OTLP_ENDPOINT"),
+    ("enable-pprof", Bool, "Warns: /debug/pprof is not served"),
+    ("enable-log-rotation", Bool, "Warns: use logrotate with copytruncate"),
 ];
 
 const TUNING: &[(Kind, &str)] = &[
     (
         Bool,
         "compact-hash-check-enabled discovery-insecure-skip-tls-verify discovery-insecure-transport \
-         enable-lease-checkpoint enable-lease-checkpoint-persist enable-log-rotation enable-pprof initial-corrupt-check \
+         enable-lease-checkpoint enable-lease-checkpoint-persist initial-corrupt-check \
          initial-election-tick-advance memory-mlock pre-vote socket-reuse-address socket-reuse-port \
          stop-grpc-service-on-defrag txn-mode-write-with-shared-buffer unsafe-no-fsync",
     ),
     (
         Number,
         "backend-batch-limit bootstrap-defrag-threshold-megabytes compaction-batch-limit \
-         distributed-tracing-sampling-rate election-timeout heartbeat-interval max-learners \
+         distributed-tracing-sampling-rate election-timeout heartbeat-interval \
          max-snapshots max-wals proxy-dial-timeout proxy-failure-wait proxy-read-timeout proxy-refresh-interval \
          proxy-write-timeout snapshot-catchup-entries snapshot-count",
     ),
@@ -142,7 +146,7 @@ const TUNING: &[(Kind, &str)] = &[
         "backend-bbolt-freelist-type discovery-cacert discovery-cert discovery-fallback discovery-key \
          discovery-password discovery-proxy discovery-srv-name discovery-user distributed-tracing-address \
          distributed-tracing-instance-id distributed-tracing-service-name enable-v2v3 feature-gates \
-         log-rotation-config-json logger metrics v2-deprecation wal-dir",
+         log-rotation-config-json logger v2-deprecation wal-dir",
     ),
     // Left over from etcd 3.4 in many configuration files.
     (Bool, "debug"),

@@ -27,6 +27,7 @@ pub struct Member {
     pub initial_cluster: Vec<(String, Vec<Url>)>,
     /// `--initial-cluster-state=existing`
     pub existing: bool,
+    pub learners_max: Option<usize>,
 }
 
 #[derive(Clone, Debug)]
@@ -60,6 +61,7 @@ impl Member {
                 Some("existing") => true,
                 Some(other) => bail!("--initial-cluster-state {other:?} is unknown: use new or existing"),
             },
+            learners_max: flags.number("max-learners", 0..=u32::MAX.into())?.map(|max| max as usize),
             sets_advertise_peer: !flags.list("initial-advertise-peer-urls").is_empty(),
             name,
             advertise_peer,

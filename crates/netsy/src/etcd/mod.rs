@@ -27,11 +27,9 @@ use member::Member;
 use mode::EtcdMode;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_server::{GatewayOptions, Options};
-use netsy_service::auth::AuthOptions;
 use security::TlsPlan;
 use std::ffi::OsString;
 use std::path::Path;
-use std::time::Duration;
 
 /// The variables of `netsy server` that apply in this mode too.
 const SHARED_VARIABLES: [&str; 5] =
@@ -68,7 +66,7 @@ pub fn run(arguments: &[OsString], server: &clap::Command) -> anyhow::Result<()>
     let client_tls = TlsPlan::for_clients(&flags, &member, &mut warnings)?;
     let peer_tls = TlsPlan::for_peers(&flags, &member, &mut warnings)?;
     let options = Options {
-        auth: auth_options(&flags)?,
+        auth: security::auth_options(&flags, &mut warnings)?,
         plain_clients_operate: true,
         strict_reconfig_check: !flags.is_false("strict-reconfig-check"),
     };
@@ -132,6 +130,12 @@ fn check_unsupported(flags: &Flags, warnings: &mut Vec<String>) -> anyhow::Resul
     if flags.is_true("enable-distributed-tracing") {
         warnings.push("--enable-distributed-tracing has no effect: set OTEL_EXPORTER_OTLP_ENDPOINT instead".to_owned());
     }
+    if flags.is_true("enable-pprof") {
+        warnings.push("--enable-pprof has no effect: /debug/pprof is not served, so profile with perf".to_owned());
+    }
+    if flags.is_true("enable-log-rotation") {
+        warnings.push("--enable-log-rotation has no effect: use logrotate with copytruncate".to_owned());
+    }
     Ok(())
 }
 
@@ -143,14 +147,6 @@ fn check_server_variables(server: &clap::Command, warnings: &mut Vec<String>) ->
         warnings.push(problem);
     }
     Ok(())
-}
-
-fn auth_options(flags: &Flags) -> anyhow::Result<AuthOptions> {
-    // etcd replaces a TTL of 0 with its default.
-    let ttl_seconds = flags.number("auth-token-ttl", 0..=u32::MAX.into())?.filter(|ttl| *ttl > 0).unwrap_or(300);
-    let cost = flags.number("bcrypt-cost", 0..=u32::MAX.into())?.unwrap_or(10);
-    AuthOptions::new(flags.text("auth-token").unwrap_or("simple"), Duration::from_secs(ttl_seconds as u64), cost as u32)
-        .map_err(|e| anyhow!(e))
 }
 
 fn feature_level_max() -> anyhow::Result<FeatureLevel> {

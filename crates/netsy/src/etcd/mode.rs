@@ -93,6 +93,10 @@ impl Mode for EtcdMode {
         Some(self.member.name.clone())
     }
 
+    fn learners_max(&self) -> Option<usize> {
+        self.member.learners_max
+    }
+
     fn watch_certificates(&self) {
         for tls in self.client_tls.iter().chain(&self.peer_tls) {
             tokio::spawn(tls.clone().watch(RELOAD_INTERVAL));

@@ -1,11 +1,13 @@
-//! Turns the TLS flags into settings, and refuses those that would have no effect.
+//! Turns the TLS and token flags into settings, and refuses those that cannot be enforced.
 
 use super::flags::Flags;
 use super::member::{ListenUrl, Member};
 use super::self_signed;
 use anyhow::{Context, anyhow, bail, ensure};
 use netsy_peer::tls::{Allowed, EtcdTls, EtcdTlsConfig, KeyPairFiles, Protocols, Side, TlsVersion};
+use netsy_service::auth::AuthOptions;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The flags of one side.
 struct Names {
@@ -193,4 +195,33 @@ fn protocols(flags: &Flags) -> anyhow::Result<Protocols> {
     let (min, max) = (version("tls-min-version", TlsVersion::V1_2)?, version("tls-max-version", TlsVersion::V1_3)?);
     Protocols::new(min, max, &flags.list("cipher-suites"))
         .map_err(|e| anyhow!("--cipher-suites, --tls-min-version, --tls-max-version: {e}"))
+}
+
+pub fn auth_options(flags: &Flags, warnings: &mut Vec<String>) -> anyhow::Result<AuthOptions> {
+    // etcd replaces a TTL of 0 and an invalid cost with its defaults.
+    let ttl_seconds = flags.number("auth-token-ttl", 0..=u32::MAX.into())?.filter(|ttl| *ttl > 0).unwrap_or(300);
+    let cost = flags.number("bcrypt-cost", 4..=31).unwrap_or_else(|error| {
+        warnings.push(format!("{error}; using 10"));
+        None
+    });
+    let ttl = Duration::from_secs(ttl_seconds as u64);
+    AuthOptions::new(&auth_token(flags, warnings), ttl, cost.unwrap_or(10) as u32).map_err(|e| anyhow!(e))
+}
+
+/// `--auth-token` without the options that etcd ignores: empty and unknown ones. None of them can weaken a token.
+fn auth_token(flags: &Flags, warnings: &mut Vec<String>) -> String {
+    let text = flags.text("auth-token").unwrap_or("simple");
+    let is_jwt = text.starts_with("jwt,");
+    let kept = text.split(',').enumerate().filter(|(at, option)| match option.split_once('=').filter(|_| *at > 0) {
+        Some(("pub-key" | "priv-key" | "sign-method" | "ttl", value)) if is_jwt => !value.is_empty(),
+        Some((name, _)) => {
+            warnings.push(format!(
+                "--auth-token: the option {name:?} has no effect: jwt takes pub-key, priv-key, sign-method and ttl, and \
+                 simple takes none"
+            ));
+            false
+        }
+        None => true,
+    });
+    kept.map(|(_, option)| option).collect::<Vec<_>>().join(",")
 }

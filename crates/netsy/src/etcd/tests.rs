@@ -1,7 +1,7 @@
 use super::cluster::{self, Cluster, Sources};
 use super::flags::{self, Flags, Request};
 use super::member::Member;
-use super::security::TlsPlan;
+use super::security::{self, TlsPlan};
 use super::{catalog, check_unsupported, config_file, guards};
 use netsy_fuzz::Verdict;
 use netsy_objects::Provider;
@@ -67,6 +67,7 @@ fn settings_with(flags: &Flags, sources: &Sources) -> anyhow::Result<Settings> {
     let member = Member::new(flags)?;
     let cluster = Cluster::new(flags, &member, sources, &mut warnings)?;
     TlsPlan::for_clients(flags, &member, &mut warnings)?;
+    security::auth_options(flags, &mut warnings)?;
     let peer_tls = TlsPlan::for_peers(flags, &member, &mut warnings)?;
     Ok(Settings { member, cluster, peer_tls, warnings })
 }
@@ -158,6 +159,10 @@ fn harmless_settings_that_etcd_starts_with_get_a_warning() {
         ("listen-client-urls: http://127.0.0.1:1", "advertise-client-urls is not set"),
         ("max-request-bytes: 104857600", "requests above 67108864 bytes are refused"),
         ("auto-compaction-mode: revision\nauto-compaction-retention: 5m", "keeps 300000000000 revisions"),
+        ("auth-token: simple,ttl=5m", "the option \"ttl\" has no effect"),
+        ("bcrypt-cost: 0", "--bcrypt-cost 0 is out of range: use 4 to 31; using 10"),
+        ("enable-pprof: true", "/debug/pprof is not served"),
+        ("enable-log-rotation: true", "use logrotate"),
     ] {
         let mut warnings = vec![];
         let flags = config_file::parse(text, &mut warnings).unwrap();
@@ -166,6 +171,18 @@ fn harmless_settings_that_etcd_starts_with_get_a_warning() {
     }
     let text = "max-txn-ops: ''\npeer-transport-security: {peer-client-cert-auth: true}";
     assert!(config_file::parse(text, &mut vec![]).unwrap().is_true("peer-client-cert-auth"));
+}
+
+#[test]
+fn unknown_and_empty_jwt_options_are_dropped() {
+    let secret = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&secret, "secret").unwrap();
+    let with = |options| settings(&format!("--auth-token jwt,priv-key={},{options}", secret.path().display()));
+    let warnings = with("sign-method=HS256,pub-key=,ttl=,issuer=me").unwrap().warnings;
+    assert!(matches!(&warnings[..], [only] if only.contains("the option \"issuer\" has no effect")), "{warnings:?}");
+    assert_refused(with("sign-methd=HS256"), "sign-method=: use");
+    assert_refused(with("sign-method=HS256,issuer"), "\"issuer\" is not one of");
+    assert_refused(settings("--auth-token priv-key=file"), "use `simple` or `jwt");
 }
 
 #[test]

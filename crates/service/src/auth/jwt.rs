@@ -1,7 +1,8 @@
 //! The keys and options of `--auth-token jwt,…`.
 
-use super::jwt_keys;
+use super::{es512, jwt_keys};
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
+use p521::ecdsa::{SigningKey, VerifyingKey};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::time::Duration;
 
@@ -10,10 +11,16 @@ use std::time::Duration;
 pub(super) struct Claims {
     pub(super) username: String,
     /// The auth revision when it was issued.
+    #[serde(deserialize_with = "whole_number")]
     pub(super) revision: u64,
     /// Unix seconds.
     #[serde(default, deserialize_with = "whole_seconds")]
     pub(super) exp: Option<u64>,
+}
+
+/// etcd reads every number of a token as a float.
+fn whole_number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    Ok(f64::deserialize(deserializer)? as u64)
 }
 
 /// Many libraries write times with a fraction.
@@ -23,19 +30,20 @@ fn whole_seconds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u6
 
 /// Signs and verifies tokens.
 pub(super) struct Jwt {
-    algorithm: Algorithm,
-    /// `None`: tokens are issued elsewhere.
-    private: Option<EncodingKey>,
-    public: DecodingKey,
+    keys: Keys,
     pub(super) ttl: Duration,
+}
+
+/// Without a private key, tokens are issued elsewhere.
+enum Keys {
+    Usual(Algorithm, Option<EncodingKey>, DecodingKey),
+    Es512(Box<(Option<SigningKey>, VerifyingKey)>),
 }
 
 impl Jwt {
     pub(super) fn with_secret(algorithm: Algorithm, secret: &[u8], ttl: Duration) -> Self {
         Self {
-            algorithm,
-            private: Some(EncodingKey::from_secret(secret)),
-            public: DecodingKey::from_secret(secret),
+            keys: Keys::Usual(algorithm, Some(EncodingKey::from_secret(secret)), DecodingKey::from_secret(secret)),
             ttl,
         }
     }
@@ -58,30 +66,31 @@ impl Jwt {
                 _ => return Err(format!("{option:?} is not one of pub-key=, priv-key=, sign-method= and ttl=")),
             }
         }
-        let algorithm: Algorithm = method.parse().map_err(|_| {
-            format!("sign-method={method}: use RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA, HS256, HS384 or HS512")
-        })?;
-        if method.starts_with("HS") {
-            let secret = private.filter(|secret| !secret.is_empty());
-            return Ok(Self::with_secret(
-                algorithm,
-                &secret.ok_or("priv-key= must name a file that holds the secret")?,
-                ttl,
-            ));
-        }
-        let unusable = || format!("priv-key= holds no unencrypted key for {method} in PEM");
-        let pair = private.map(|pem| jwt_keys::pair(algorithm, &pem).ok_or_else(unusable));
-        let public = public.map(|pem| match algorithm {
-            Algorithm::ES256 | Algorithm::ES384 => DecodingKey::from_ec_pem(&pem),
-            Algorithm::EdDSA => DecodingKey::from_ed_pem(&pem),
-            _ => DecodingKey::from_rsa_pem(&pem),
-        });
-        let public = public.transpose().map_err(|_| format!("pub-key= holds no public key for {method} in PEM"))?;
-        let (private, derived) = pair.transpose()?.unzip();
-        let public = public.or(derived).ok_or("pub-key= and priv-key= are missing: name at least one key, in PEM")?;
-        let jwt = Self { algorithm, private, public, ttl };
+        let has_private = private.is_some();
+        let keys = match method.parse() {
+            Ok(algorithm @ (Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512)) => {
+                let secret = private.filter(|secret| !secret.is_empty());
+                let secret = secret.ok_or("priv-key= must name a file that holds the secret")?;
+                return Ok(Self::with_secret(algorithm, &secret, ttl));
+            }
+            Ok(algorithm) => {
+                let public = public.map(|pem| jwt_keys::public_key(algorithm, &pem));
+                let (private, public) = choose(method, private.map(|pem| jwt_keys::pair(algorithm, &pem)), public)?;
+                Keys::Usual(algorithm, private, public)
+            }
+            Err(_) if method == es512::METHOD => {
+                let public = public.as_deref().map(es512::public_key);
+                Keys::Es512(Box::new(choose(method, private.as_deref().map(es512::pair), public)?))
+            }
+            Err(_) => {
+                return Err(format!(
+                    "sign-method={method}: use EdDSA, or RS, PS, ES or HS with 256, 384 or 512, like RS256"
+                ));
+            }
+        };
+        let jwt = Self { keys, ttl };
         let probe = Claims { username: String::new(), revision: 0, exp: None };
-        if jwt.private.is_some() && jwt.sign(&probe).and_then(|token| jwt.verify(&token)).is_none() {
+        if has_private && jwt.sign(&probe).and_then(|token| jwt.verify(&token)).is_none() {
             return Err(format!("pub-key= and priv-key= are not a key pair for {method}"));
         }
         Ok(jwt)
@@ -89,17 +98,38 @@ impl Jwt {
 
     /// `None` without a usable private key.
     pub(super) fn sign(&self, claims: &Claims) -> Option<String> {
-        jsonwebtoken::encode(&Header::new(self.algorithm), claims, self.private.as_ref()?).ok()
+        match &self.keys {
+            Keys::Usual(algorithm, private, _) => {
+                jsonwebtoken::encode(&Header::new(*algorithm), claims, private.as_ref()?).ok()
+            }
+            Keys::Es512(keys) => es512::sign(claims, keys.0.as_ref()?),
+        }
     }
 
     /// Checks the algorithm, the signature and `nbf`. The caller checks the expiry.
     pub(super) fn verify(&self, token: &str) -> Option<Claims> {
-        let mut validation = Validation::new(self.algorithm);
+        let (algorithm, public) = match &self.keys {
+            Keys::Usual(algorithm, _, public) => (*algorithm, public),
+            Keys::Es512(keys) => return es512::verify(token, &keys.1),
+        };
+        let mut validation = Validation::new(algorithm);
         validation.required_spec_claims.clear();
         validation.leeway = 0;
         (validation.validate_exp, validation.validate_aud, validation.validate_nbf) = (false, false, true);
-        jsonwebtoken::decode(token, &self.public, &validation).ok().map(|data| data.claims)
+        jsonwebtoken::decode(token, public, &validation).ok().map(|data| data.claims)
     }
+}
+
+/// The keys to use. An argument is `None` if its option is not set, and `Some(None)` if its file has no usable key.
+fn choose<Private, Public>(
+    method: &str,
+    pair: Option<Option<(Private, Public)>>,
+    public: Option<Option<Public>>,
+) -> Result<(Option<Private>, Public), String> {
+    let public = public.map(|key| key.ok_or_else(|| format!("pub-key= holds no public key for {method} in PEM")));
+    let pair = pair.map(|pair| pair.ok_or_else(|| format!("priv-key= holds no unencrypted key for {method} in PEM")));
+    let (public, (private, derived)) = (public.transpose()?, pair.transpose()?.unzip());
+    Ok((private, public.or(derived).ok_or("pub-key= and priv-key= are missing: name at least one key, in PEM")?))
 }
 
 #[cfg(test)]
@@ -135,6 +165,8 @@ mod tests {
         for (options, complaint) in [
             (&[&*ec.0, &other.1, "sign-method=ES256"][..], "not a key pair"),
             (&[&ec.0, &ec.1, "sign-method=RS256"], "no public key for RS256"),
+            (&[&ec.0, "sign-method=ES512"], "no public key for ES512"),
+            (&[&ec.1, "sign-method=ES512"], "no unencrypted key for ES512"),
             (&[&ec.0, "sign-method=none"], "sign-method=none"),
             (&["sign-method=ES256"], "are missing"),
             (&[&ed.1, "sign-method=ES256"], "no unencrypted key for ES256"),
@@ -151,13 +183,13 @@ mod tests {
         #[derive(Serialize)]
         struct Own {
             username: &'static str,
-            revision: u64,
+            revision: f64,
             exp: f64,
             nbf: u64,
         }
         let jwt = Jwt::with_secret(Algorithm::HS256, b"secret", Duration::ZERO);
         let expiry = |nbf| {
-            let claims = Own { username: "root", revision: 1, exp: 9.5, nbf };
+            let claims = Own { username: "root", revision: 1.0, exp: 9.5, nbf };
             let token = jsonwebtoken::encode(&Header::default(), &claims, &EncodingKey::from_secret(b"secret"));
             jwt.verify(&token.expect("signed")).map(|claims| claims.exp)
         };

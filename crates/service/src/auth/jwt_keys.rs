@@ -1,4 +1,4 @@
-//! Reads a private key for signing tokens, and derives its public key.
+//! Reads the keys that sign and verify tokens.
 
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey};
 use ring::rand::SystemRandom;
@@ -30,6 +30,15 @@ pub(super) fn pair(algorithm: Algorithm, pem: &[u8]) -> Option<(EncodingKey, Dec
             let pair = RsaKeyPair::from_pkcs8(der).or_else(|_| RsaKeyPair::from_der(der)).ok()?;
             Some((EncodingKey::from_rsa_pem(pem).ok()?, DecodingKey::from_rsa_der(pair.public_key().as_ref())))
         }
+    }
+}
+
+/// Takes a public key or a certificate.
+pub(super) fn public_key(algorithm: Algorithm, pem: &[u8]) -> Option<DecodingKey> {
+    match algorithm {
+        Algorithm::ES256 | Algorithm::ES384 => DecodingKey::from_ec_pem(pem).ok(),
+        Algorithm::EdDSA => DecodingKey::from_ed_pem(pem).ok(),
+        _ => DecodingKey::from_rsa_pem(pem).ok(),
     }
 }
 

@@ -4,6 +4,7 @@ pub(crate) mod access;
 pub(crate) mod admin;
 mod bucket;
 pub(crate) mod certificate;
+mod es512;
 mod jwt;
 mod jwt_keys;
 mod password;

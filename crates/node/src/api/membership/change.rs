@@ -43,6 +43,8 @@ pub enum MemberError {
     /// The bucket failed; the change may have been made.
     #[error("netsy: cannot change the membership: {0}")]
     Storage(#[from] StartError),
+    #[error("etcdserver: too many learner members in cluster")]
+    TooManyLearners,
 }
 
 /// The registrations of the listed members, and of those that a recovery declared lost.
@@ -68,13 +70,23 @@ impl Members {
 }
 
 impl Node {
+    /// Sets etcd's `--max-learners`.
+    #[doc(hidden)]
+    pub async fn limit_learners(&self, learners_max: Option<usize>) {
+        *self.0.membership_change.lock().await = learners_max;
+    }
+
     /// Adds a member that will start with these peer URLs. Returns its member id. `strict` is etcd's
     /// `--strict-reconfig-check`.
     pub async fn add_member(&self, peer_urls: &[String], learner: bool, strict: bool) -> Result<u64, MemberError> {
         let node = &self.0;
-        let _one_at_a_time = node.membership_change.lock().await;
+        let learners_max = node.membership_change.lock().await;
         let members = self.read_members().await?;
         members.check_urls(peer_urls, None)?;
+        let learners = members.0.iter().filter_map(Registration::membership).filter(|member| member.learner).count();
+        if learner && learners_max.is_some_and(|max| learners >= max) {
+            return Err(MemberError::TooManyLearners);
+        }
         let (voting, healthy) = self.count_voting(&members, None);
         if strict && voting > 1 && healthy * 2 <= voting + 1 {
             return Err(MemberError::Unhealthy);
@@ -116,6 +128,7 @@ impl Node {
         }
         amend(&node.registry.store, node_id, |member, _| member.learner = false).await?;
         self.changed("promoted", node_id).await;
+        node.metrics.etcd.promotions.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         self.wait_for_vote(node_id, true).await;
         Ok(())
     }

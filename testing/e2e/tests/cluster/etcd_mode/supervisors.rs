@@ -1,7 +1,9 @@
 //! What service managers, load balancers and start-up scripts expect of etcd.
 
-use super::members::{Members, await_log, member};
+use super::members::{Members, assert_refused, await_log, member};
+use netsy_api::etcdserverpb::{MemberAddRequest, MemberRemoveRequest};
 use netsy_e2e::nodes::Nodes;
+use netsy_e2e::ports::free_address;
 use netsy_e2e::{Server, eventually};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -72,6 +74,10 @@ async fn health_checks_get_etcds_statuses() {
         ("OPTIONS /any", 200),
         ("HEAD /metrics", 200),
         ("HEAD /health", 405),
+        ("POST /metrics", 200),
+        ("POST /readyz", 405),
+        ("HEAD /livez", 405),
+        ("HEAD /version", 405),
     ];
     for (request, status) in requests {
         use std::io::{Read, Write};
@@ -80,4 +86,41 @@ async fn health_checks_get_etcds_statuses() {
         socket.read_exact(&mut line).unwrap();
         assert_eq!(String::from_utf8_lossy(&line[9..]), status.to_string(), "{request}");
     }
+}
+
+#[tokio::test]
+async fn the_bucket_may_be_named_by_an_etcd_variable() {
+    let bucket = tempfile::tempdir().unwrap();
+    let variable = |name: &str, prefix| (name.to_owned(), format!("file://{}{prefix}", bucket.path().display()));
+    let mut first = member("a", "http", &[]);
+    first.options_mut().env.push(variable("ETCD_NETSY_STORAGE_URL", ""));
+    first.start_again().await;
+    first.client().await.put("key", "value").await;
+    assert!(!first.log_tail().contains("ETCD_NETSY_STORAGE_URL is unknown"));
+    first.stop().await;
+
+    let mut replacement = member("a", "http", &[]);
+    let both = [variable("NETSY_STORAGE_URL", ""), variable("ETCD_NETSY_STORAGE_URL", "/other")];
+    replacement.options_mut().env.extend(both);
+    assert_refused(&mut replacement, "have different values").await;
+    replacement.options_mut().env.pop();
+    replacement.start_again().await;
+    assert!(replacement.client().await.get("key").await.is_some());
+}
+
+/// Supervisors rely on the limit to add one machine at a time.
+#[tokio::test]
+async fn a_learner_beyond_max_learners_is_refused() {
+    let mut members = Members::new(1, "http", &["--max-learners=1".into()]);
+    members.start().await;
+    let mut cluster = members.servers[0].client().await.cluster();
+    let learner = || MemberAddRequest { peer_ur_ls: vec![format!("http://{}", free_address())], is_learner: true };
+    let id = cluster.member_add(learner()).await.unwrap().into_inner().member.unwrap().id;
+    let refusal = cluster.member_add(learner()).await.unwrap_err();
+    assert_eq!(
+        (refusal.code(), refusal.message()),
+        (tonic::Code::FailedPrecondition, "etcdserver: too many learner members in cluster")
+    );
+    cluster.member_remove(MemberRemoveRequest { id }).await.unwrap();
+    cluster.member_add(learner()).await.unwrap();
 }
