@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::request::Parts;
-use http::{Request, Response, StatusCode};
+use http::{Method, Request, Response, StatusCode};
 use netsy_node::ResponseBudget;
 use netsy_service::Service;
 use std::sync::Arc;
@@ -39,7 +39,10 @@ impl Routes for Site {
     fn start(self: &Arc<Self>, incoming: Incoming) -> Work {
         if router::is_grpc(&incoming) {
             router::start(self.clone(), incoming)
-        } else if gateway::handles(incoming.head.uri.path()) || self.is_misdirected(&incoming.head, &incoming.shared) {
+        } else if gateway::handles(incoming.head.uri.path())
+            || gateway::redirect(&incoming.head.uri).is_some()
+            || self.is_misdirected(&incoming.head, &incoming.shared)
+        {
             Work::Queued(exchange::over_http2(self.clone(), incoming).boxed())
         } else {
             let service = self.service.clone();
@@ -61,6 +64,11 @@ impl Routes for Site {
             let mut response = Response::new(Content::Whole(MISDIRECTED.into()));
             *response.status_mut() = StatusCode::MISDIRECTED_REQUEST;
             return std::future::ready(response).boxed();
+        }
+        if let Some(response) =
+            gateway::redirect(&exchange.head.uri).filter(|_| exchange.head.method != Method::OPTIONS)
+        {
+            return std::future::ready(response.map(Content::Whole)).boxed();
         }
         if gateway::handles(exchange.head.uri.path()) {
             return gateway::serve(self, exchange).boxed();

@@ -2,14 +2,16 @@
 
 mod policy;
 mod routes;
+mod spelling;
 mod splitter;
 mod streams;
 mod transcode;
 
 pub use policy::GatewayOptions;
+pub(crate) use routes::redirect;
 
 use crate::grpc::call::metadata;
-use crate::grpc::deadline::timeout_of;
+use crate::grpc::deadline::unit_nanoseconds;
 use crate::site::Site;
 use crate::transport::exchange::{Content, Exchange};
 use crate::transport::refusals::{log_denial, log_refusal};
@@ -34,6 +36,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
+use std::time::Duration;
 use streams::{JsonRequests, JsonResponses};
 use tokio::time::Instant;
 use transcode::Transcoder;
@@ -50,8 +53,8 @@ pub(crate) fn handles(path: &str) -> bool {
 pub(crate) async fn serve(site: Arc<Site>, exchange: Exchange) -> Response<Content> {
     let cors = site.gateway.cors_headers(&exchange.head);
     let (code, content) = match admit(&site, &exchange) {
-        Ok(_) if exchange.head.method == Method::OPTIONS => (StatusCode::OK, Content::Whole(Bytes::new())),
-        Ok((rpc, transcoder)) => respond(rpc, call(site, exchange, rpc, transcoder)).await,
+        Ok(None) => (StatusCode::OK, Content::Whole(Bytes::new())),
+        Ok(Some((rpc, transcoder))) => respond(rpc, call(site, exchange, rpc, transcoder)).await,
         Err((code, status)) => {
             log_refusal(exchange.shared.peer, &status);
             (code, Content::Whole(error_json(&status, false)))
@@ -63,16 +66,20 @@ pub(crate) async fn serve(site: Arc<Site>, exchange: Exchange) -> Response<Conte
     response
 }
 
-fn admit(site: &Site, Exchange { head, .. }: &Exchange) -> Result<(Rpc, Transcoder), (StatusCode, Status)> {
+/// `None` for an `OPTIONS` request, which succeeds on every path.
+fn admit(site: &Site, Exchange { head, .. }: &Exchange) -> Result<Option<(Rpc, Transcoder)>, (StatusCode, Status)> {
+    if head.method == Method::OPTIONS {
+        return site.gateway.admit_origin(head).map(|()| None);
+    }
     let route = routes::rpc_of(head.uri.path())
         .filter(|_| site.gateway.enabled)
         .and_then(|rpc| Some((rpc, Transcoder::of(rpc)?)));
     let route = route.ok_or((StatusCode::NOT_FOUND, Status::new(Code::NotFound, "Not Found")))?;
-    if !matches!(head.method, Method::POST | Method::OPTIONS) {
+    if head.method != Method::POST {
         return Err((StatusCode::NOT_IMPLEMENTED, Status::unimplemented("Method Not Allowed")));
     }
     site.gateway.admit_origin(head)?;
-    Ok(route)
+    Ok(Some(route))
 }
 
 /// The first response decides the HTTP status. A later error is the last line of the stream.
@@ -107,12 +114,15 @@ fn call(
         transcoder: transcoder.clone(),
         held: HeldBytes::new(shared.clone()),
         needs_request: rpc.flow() != Flow::BidiStream,
+        has_read: false,
+        ignores_rest: false,
         ended: ended.clone(),
     };
     let (framed, sent) = mpsc::channel(0);
     let mut responses = JsonResponses { framed, budget: budget.clone() };
     let run = async move {
-        site.metrics.started(rpc);
+        let open = site.metrics.begin(rpc, started);
+        site.metrics.client_request(rpc.flow(), None);
         let span = span::begin(rpc, &headers);
         let execute = async {
             let metadata = metadata(&headers, started, timeout_of(&headers)?, &shared);
@@ -132,7 +142,7 @@ fn call(
             () = gone => Err(cancelled()),
         };
         let code = outcome.as_ref().err().map_or(Code::Ok, |status| status.code);
-        site.metrics.handled(rpc, code, started.elapsed());
+        open.ended(code);
         span::answered(span.as_ref(), code);
         if let Err(status) = outcome {
             log_denial(shared.peer, rpc, &status);
@@ -160,9 +170,7 @@ async fn execute(
         return site.service.stream(metadata, rpc, requests, responses).await;
     }
     let encoded = poll_fn(|cx| requests.poll_encoded(cx)).await?.ok_or_else(no_message)?;
-    if poll_fn(|cx| requests.poll_encoded(cx)).await?.is_some() {
-        return Err(Status::new(Code::InvalidArgument, "netsy: the request holds more than one JSON object"));
-    }
+    poll_fn(|cx| requests.poll_ignore_rest(cx)).await?;
     if rpc.flow() == Flow::ServerStream {
         return site.service.stream(metadata, rpc, &mut Some(encoded), responses).await;
     }
@@ -190,6 +198,17 @@ fn grpc_headers(mut headers: HeaderMap) -> HeaderMap {
         }
     }
     headers
+}
+
+/// Unlike gRPC's own, the gateway's `Grpc-Timeout` may be empty or have more than eight digits.
+fn timeout_of(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
+    let Some(value) = headers.get("grpc-timeout").filter(|value| !value.is_empty()) else { return Ok(None) };
+    let parsed = value.as_bytes().split_last().and_then(|(unit, digits)| {
+        let number: u64 = str::from_utf8(digits).ok()?.parse().ok()?;
+        Some(Duration::from_nanos(number.saturating_mul(unit_nanoseconds(*unit)?)))
+    });
+    let invalid = || format!("invalid grpc-timeout: {value:?}: write a number and one of H, M, S, m, u and n");
+    parsed.map(Some).ok_or_else(|| Status::new(Code::InvalidArgument, invalid()))
 }
 
 fn error_json(status: &Status, streamed: bool) -> Bytes {

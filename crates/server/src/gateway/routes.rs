@@ -1,6 +1,35 @@
 //! etcd's gateway paths.
 
+use bytes::Bytes;
+use http::{Response, StatusCode, Uri, header};
 use netsy_service::rpc::Rpc;
+use percent_encoding::percent_decode_str;
+
+/// Go's router redirects a path with empty or dot segments, which a base URL with a trailing slash produces.
+pub(crate) fn redirect(uri: &Uri) -> Option<Response<Bytes>> {
+    let path = uri.path();
+    if !path.contains("//") && !path.contains("/.") {
+        return None;
+    }
+    let mut segments = vec![];
+    for segment in path.split('/').filter(|segment| !matches!(*segment, "" | ".")) {
+        if segment == ".." {
+            segments.pop();
+        } else {
+            segments.push(segment);
+        }
+    }
+    segments.extend(path.ends_with('/').then_some(""));
+    let clean = format!("/{}", segments.join("/"));
+    // Browsers read a backslash as a slash, so the location could name another host.
+    (clean != path && !clean.contains('\\')).then_some(())?;
+    let location = uri.query().map_or(clean.clone(), |query| format!("{clean}?{query}"));
+    Response::builder()
+        .status(StatusCode::TEMPORARY_REDIRECT)
+        .header(header::LOCATION, location)
+        .body(Bytes::new())
+        .ok()
+}
 
 /// The part of `path` after the API version, if it is a gateway path.
 pub(super) fn strip_version(path: &str) -> Option<&str> {
@@ -8,7 +37,7 @@ pub(super) fn strip_version(path: &str) -> Option<&str> {
 }
 
 pub(super) fn rpc_of(path: &str) -> Option<Rpc> {
-    Some(match strip_version(path)? {
+    Some(match &*percent_decode_str(strip_version(path)?).decode_utf8().ok()? {
         "kv/range" => Rpc::Range,
         "kv/put" => Rpc::Put,
         "kv/deleterange" => Rpc::DeleteRange,

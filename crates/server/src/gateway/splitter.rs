@@ -37,6 +37,11 @@ impl Splitter {
         self.buffer.extend_from_slice(data);
     }
 
+    /// Frees the buffer.
+    pub(super) fn clear(&mut self) {
+        *self = Self::new(self.bytes_max, self.values_max);
+    }
+
     /// Whether an object has begun and not ended.
     pub(super) fn is_inside(&self) -> bool {
         self.depth > 0

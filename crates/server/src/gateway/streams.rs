@@ -2,6 +2,7 @@
 
 use super::splitter::Splitter;
 use super::transcode::Transcoder;
+use crate::transport::refusals::log_refusal;
 use crate::transport::shared::HeldBytes;
 use bytes::Bytes;
 use futures::channel::mpsc::Sender;
@@ -25,12 +26,44 @@ pub(super) struct JsonRequests {
     pub(super) held: HeldBytes,
     /// An empty body stands for one empty request.
     pub(super) needs_request: bool,
+    pub(super) has_read: bool,
+    pub(super) ignores_rest: bool,
     /// Set at the end of the body.
     pub(super) ended: Arc<AtomicBool>,
 }
 
 impl Requests for JsonRequests {
+    /// As in etcd, malformed data after a request ends the requests, and the responses go on.
     fn poll_encoded(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
+        if !self.ignores_rest {
+            match ready!(self.poll_next(cx)) {
+                Err(status) if self.has_read && status.code == Code::InvalidArgument => {
+                    log_refusal(self.held.shared().peer, &status);
+                    self.ignores_rest = true;
+                }
+                next => {
+                    self.has_read = true;
+                    return Poll::Ready(next);
+                }
+            }
+        }
+        self.poll_ignore_rest(cx).map_ok(|()| None)
+    }
+}
+
+impl JsonRequests {
+    /// Reads to the end of the body, after which a disconnect can be detected.
+    pub(super) fn poll_ignore_rest(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        self.splitter.clear();
+        self.held.release();
+        while !self.ended.load(Ordering::Relaxed) {
+            let data = ready!(self.body.poll_next_unpin(cx)).transpose().map_err(|()| cancelled())?;
+            self.ended.store(data.is_none(), Ordering::Relaxed);
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         loop {
             if let Some(json) = self.splitter.next()? {
                 self.held.release();

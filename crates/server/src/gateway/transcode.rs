@@ -1,5 +1,6 @@
 //! Converts between JSON and protobuf, driven by the descriptors of the `.proto` files.
 
+use super::spelling;
 use bytes::Bytes;
 use netsy_node::{Reservation, ResponseBudget};
 use netsy_service::errors::status;
@@ -34,11 +35,16 @@ impl Transcoder {
     /// Encodes a request. As in etcd, unknown fields are ignored.
     pub(super) fn request(&self, json: &[u8]) -> Result<Bytes, Status> {
         let options = DeserializeOptions::new().deny_unknown_fields(false);
-        match DynamicMessage::deserialize_with_options(
-            self.0.input(),
-            &mut serde_json::Deserializer::from_slice(json),
-            &options,
-        ) {
+        let json = spelling::exact_numbers(json);
+        let mut text = serde_json::Deserializer::from_slice(&json);
+        // Few requests need the second attempt, which builds a tree first.
+        let parsed = DynamicMessage::deserialize_with_options(self.0.input(), &mut text, &options).or_else(|error| {
+            let mut tree = serde_json::from_slice(&json)?;
+            // Only the first error has a line and a column.
+            spelling::plain_strings(&self.0.input(), &mut tree).then_some(()).ok_or(error)?;
+            DynamicMessage::deserialize_with_options(self.0.input(), tree, &options)
+        });
+        match parsed {
             Ok(message) => Ok(message.encode_to_vec().into()),
             Err(error) => {
                 let reason: String = error.to_string().chars().take(ERROR_CHARS_MAX).collect();

@@ -23,15 +23,8 @@ fn parse(value: &HeaderValue) -> Result<Duration, String> {
         [digits @ .., unit] if digits.len() <= 8 => (digits, unit),
         _ => return Err(format!("transport: timeout string is too long: {}", quoted())),
     };
-    let nanoseconds: u64 = match unit {
-        b'H' => 3_600_000_000_000,
-        b'M' => 60_000_000_000,
-        b'S' => 1_000_000_000,
-        b'm' => 1_000_000,
-        b'u' => 1_000,
-        b'n' => 1,
-        _ => return Err(format!("transport: timeout unit is not recognized: {}", quoted())),
-    };
+    let nanoseconds =
+        unit_nanoseconds(*unit).ok_or_else(|| format!("transport: timeout unit is not recognized: {}", quoted()))?;
     let mut number = 0u64;
     for digit in digits {
         if !digit.is_ascii_digit() {
@@ -42,6 +35,18 @@ fn parse(value: &HeaderValue) -> Result<Duration, String> {
     }
     // Eight digits of hours are more than fit, and longer than anybody waits.
     Ok(Duration::from_nanos(number.saturating_mul(nanoseconds)))
+}
+
+pub(crate) fn unit_nanoseconds(unit: u8) -> Option<u64> {
+    Some(match unit {
+        b'H' => 3_600_000_000_000,
+        b'M' => 60_000_000_000,
+        b'S' => 1_000_000_000,
+        b'm' => 1_000_000,
+        b'u' => 1_000,
+        b'n' => 1,
+        _ => return None,
+    })
 }
 
 #[cfg(test)]

@@ -123,6 +123,99 @@ async fn fields_have_their_proto_names_and_64_bit_values_are_strings() {
 }
 
 #[tokio::test]
+async fn every_spelling_that_etcd_reads_has_its_meaning() {
+    let server = Server::start().await;
+    let client = server.client().await;
+    for key in ["a", "aaab", "c"] {
+        client.put(key, "v").await;
+    }
+    for gateway in gateways(&server) {
+        let keys = async |fields: &str| {
+            let range = gateway.call("kv/range", format!(r#"{{"range_end":"eg==",{fields}}}"#)).await;
+            range["kvs"].as_array().expect(fields).iter().map(|kv| kv["key"].clone()).collect::<Vec<_>>()
+        };
+        for two in ["2", r#""2""#, "2.0", r#""2.0""#, "2e0", r#""20E-1""#, r#""0.2e+1""#] {
+            assert_eq!(keys(&format!(r#""key":"YQ==","limit":{two}"#)).await, [b64("a"), b64("aaab")], "{two}");
+        }
+        for (order, first) in [("2", "c"), ("2.0", "c"), (r#""DESCEND""#, "c"), (r#""descend""#, "a"), ("null", "a")] {
+            assert_eq!(keys(&format!(r#""key":"YQ==","sortOrder":{order}"#)).await[0], b64(first), "{order}");
+        }
+        for key in ["YWFhYg==", "YWFhYg", "YWFhYh==", r"YWFh\nYg", r"YWFh\r\nYg==\r\n", r"\u0059WFhYg=="] {
+            assert_eq!(keys(&format!(r#""key":"{key}","Limit":1"#)).await, [b64("aaab"), b64("c")], "{key}");
+        }
+        let nested = r#"{"success":[{"request_put":null,"requestRange":{"key":"YQ\n","limit":"1e0"}}]}"#;
+        assert_eq!(gateway.call("kv/txn", nested).await["responses"][0]["response_range"]["count"], "1");
+        for id in ["9007199254740993.0", "9.007199254740993e15", r#""9.007199254740993e15""#] {
+            assert_eq!(gateway.call("lease/timetolive", format!(r#"{{"ID":{id}}}"#)).await["ID"], "9007199254740993");
+        }
+        for inexact in ["1.5", r#""1.5""#, "1e19", r#""1e19""#, r#""""#, r#"" 1""#] {
+            assert_eq!(
+                gateway.open("lease/timetolive", format!(r#"{{"ID":{inexact}}}"#)).await.status,
+                400,
+                "{inexact}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn data_after_a_request_is_ignored() {
+    let server = Server::start().await;
+    let client = server.client().await;
+    for gateway in gateways(&server) {
+        for rest in ["x", "}", "{", "\0", r#"{"key":"Yg==","create_request":1}"#] {
+            gateway.call("kv/put", format!(r#"{{"key":"YQ=="}}{rest}"#)).await;
+            let mut watch = gateway.open("watch", format!(r#"{{"create_request":{{"key":"YQ=="}}}}{rest}"#)).await;
+            assert_eq!(watch.next().await["result"]["created"], true, "{rest}");
+            client.put("a", "v").await;
+            assert_eq!(watch.next().await["result"]["events"][0]["kv"]["value"], b64("v"), "{rest}");
+        }
+        await_watchers(&gateway, 0).await;
+    }
+    assert_eq!(client.get("b").await, None);
+}
+
+#[tokio::test]
+async fn paths_methods_and_headers_get_etcds_statuses() {
+    let server = Server::start().await;
+    for gateway in gateways(&server) {
+        let body = json!({"key": b64("k")});
+        for (method, path, status) in [
+            ("POST", "/v3/kv/%72ange?limit=x", 200),
+            ("POST", "/v3/kv/range/", 404),
+            ("POST", "/v3alpha/kv/range", 404),
+            ("PUT", "/v3/kv/range", 501),
+            ("OPTIONS", "/v3/nothing", 200),
+            ("OPTIONS", "//health", 200),
+        ] {
+            assert_eq!(gateway.send(method, path, &[], &body).await.status, status, "{method} {path}");
+        }
+        for (path, location) in [
+            ("//v3/kv/range", "/v3/kv/range"),
+            ("/v3//x/../kv/./range", "/v3/kv/range"),
+            ("//health?a=b", "/health?a=b"),
+        ] {
+            let request = http::Request::post(format!("{}{path}", gateway.url)).body(Full::default()).expect("valid");
+            let response = gateway.client.request(request).await.expect("a response");
+            assert_eq!(
+                (response.status().as_u16(), response.headers()["location"].to_str().ok()),
+                (307, Some(location))
+            );
+        }
+        for (header, status) in [
+            (("content-type", "application/x-www-form-urlencoded"), 200),
+            (("content-type", "text/plain"), 200),
+            (("accept", "application/x-protobuf"), 200),
+            (("grpc-timeout", "999999999S"), 200),
+            (("grpc-timeout", ""), 200),
+            (("grpc-timeout", "x"), 400),
+        ] {
+            assert_eq!(gateway.send("POST", "/v3/kv/range", &[header], &body).await.status, status, "{header:?}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn errors_have_a_grpc_code_and_an_http_status() {
     let server = Server::start().await;
     for gateway in gateways(&server) {
