@@ -66,10 +66,6 @@ def await_alerts(cluster: Monitored, *names: str) -> None:
     settle(f"alerts in {cluster.folder}", cluster.alerts, lambda: set(names))
 
 
-def await_targets(cluster: Monitored, count: int) -> None:
-    settle(f"scrape targets in {cluster.folder}", lambda: len(cluster.prometheus.query("up")), lambda: count)
-
-
 def changes(before: Mapping[str, float], after: Mapping[str, float], names: list[str]) -> dict[str, float]:
     # A server that has not compacted yet reports -1 or 0.
     moved = {series: value - max(before.get(series, 0), 0) for series, value in after.items()}
@@ -232,31 +228,32 @@ class Differential:
     def check_a_lost_member_fires_the_same_alerts(self) -> Iterator[str]:
         with self.both("lost", 3) as clusters:
             # A deleted pod gets SIGTERM.
-            for fault, lost in [("kill", 1), ("stop", 1), ("kill", 2)]:
-                self.lose(clusters, fault, lost)
-        yield from ()
+            yield from self.lose(clusters, "kill", 1, {"PeerSendFailures", "EvenMemberCount"}, set())
+            yield from self.lose(clusters, "stop", 1, {"PeerSendFailures", "EvenMemberCount"}, set())
+            yield from self.lose(clusters, "kill", 2, {"PeerSendFailures", "etcdNoLeader"}, {"etcdInsufficientMembers"})
 
     @staticmethod
-    def lose(clusters: list[Monitored], fault: str, lost: int) -> None:
-        """Loses a follower, or a follower and the leader. They leave the scrape targets, so the survivors must report them."""
+    def lose(clusters: list[Monitored], fault: str, lost: int, reported: set[str], static: set[str]) -> Iterator[str]:
+        """Loses a follower, or a follower and the leader. The survivors fire `reported`. If the lost members stay scrape
+        targets, `static` and etcdMembersDown fire too."""
         gone, left = {}, {}
         for cluster in clusters:
             await_alerts(cluster)
             await_total(cluster, "etcd_network_active_peers", cluster.nodes, 6)
             leader, first, second = cluster.leader_first()
             gone[cluster], left[cluster] = ([first], [leader, second]) if lost == 1 else ([first, leader], [second])
-            cluster.prometheus.scrape([node.client for node in left[cluster]])
-            await_targets(cluster, 3 - lost)
             for node in gone[cluster]:
                 cluster.harness.run(f"{fault} {node.name}")
-        expected = ["etcdMembersDown"] if lost == 1 else ["etcdMembersDown", "etcdNoLeader"]
         for cluster in clusters:
-            await_alerts(cluster, *expected)
+            await_alerts(cluster, *reported, *static, "etcdMembersDown")
             await_total(cluster, "etcd_network_active_peers", left[cluster], (3 - lost) * (2 - lost))
-        # The real alert waits for 20 minutes, so a burst of failures is not enough.
+            cluster.prometheus.scrape([node.client for node in left[cluster]])
+        # Real alerts wait for minutes, so a burst of failures is not enough.
         time.sleep(2 * WINDOW_S)
         for cluster in clusters:
-            await_alerts(cluster, *expected)
+            await_alerts(cluster, *reported)
+            if not cluster.total("etcd_network_disconnected_peers_total", left[cluster]):
+                yield f"no disconnect is counted in {cluster.folder}"
             cluster.harness.start(*gone[cluster])
             for node in gone[cluster]:
                 cluster.harness.run(f"ready {node.name}")

@@ -1,4 +1,4 @@
-"""The alert rules of etcd's monitoring mixin, read from etcd's Go module and sped up."""
+"""The alert rules of etcd's monitoring mixin, read from etcd's Go module and sped up, and two common additions."""
 
 import json
 import re
@@ -10,6 +10,11 @@ CHECKSUM = "h1:kwQCa2WSbhLRB9aR1F/UCCGMErwaDKZFHqZzS9cfLGo="
 RULE = re.compile(r"alert: '(\w+)',\s*expr: \|\|\|(.*?)\|\|\|", re.DOTALL)
 WINDOW_S = 10
 SETTINGS = {"etcd_selector": 'job!=""', "etcd_instance_labels": "instance", "network_failure_range": WINDOW_S}
+# The mixin notices a lost member only while it is a scrape target.
+ADDITIONS = {
+    "PeerSendFailures": f"rate(etcd_network_peer_sent_failures_total[{WINDOW_S}s]) > 0",
+    "EvenMemberCount": "count(etcd_server_id) % 2 == 0",
+}
 
 
 def write_rules(path: Path) -> None:
@@ -25,5 +30,6 @@ def write_rules(path: Path) -> None:
         # Some names have two rules, which a label must tell apart.
         rules.append({"alert": name, "expr": expression, "for": "2s", "labels": {"rule": str(number)}})
     assert len(rules) == source.count("alert: '") > 0, "the mixin has rules in another format"
+    rules += [{"alert": name, "expr": expression, "for": "2s"} for name, expression in ADDITIONS.items()]
     # JSON is YAML.
     path.write_text(json.dumps({"groups": [{"name": "etcd", "rules": rules}]}))
