@@ -55,14 +55,18 @@ impl Driver {
                     return Ok(ReadPermit(Some(ticket)));
                 }
                 Start::Waiting(outcome) => {
-                    if let ReadOutcome::Ready(index) = outcome.await.map_err(|_| Unavailable::Stopped)? {
+                    let outcome = outcome.await.map_err(|_| Unavailable::Stopped)?;
+                    // The engine has asked the next Primary again, so the client sees only a delay.
+                    if leader.has_changed().is_ok_and(|changed| changed) {
+                        metrics.etcd.failed_read_indexes.fetch_add(1, Ordering::Relaxed);
+                    }
+                    if let ReadOutcome::Ready(index) = outcome {
                         drop(wait);
                         if !is_mutant("ReadsBeforeShown") {
                             state.wait_applied(index).await?;
                         }
                         return Ok(ReadPermit(None));
                     }
-                    metrics.etcd.failed_read_indexes.fetch_add(1, Ordering::Relaxed);
                 }
                 Start::NoPrimary => {}
             }

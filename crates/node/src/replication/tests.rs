@@ -45,6 +45,22 @@ async fn a_new_node_reads_what_is_much_from_the_bucket() {
 }
 
 #[tokio::test]
+async fn a_heartbeat_is_late_after_two_intervals() {
+    let folder = tempfile::tempdir().expect("folder");
+    let node = alone(folder.path(), |_| ()).await;
+    let (streams, stream) = (&node.0.streams, netsy_protocol::event::StreamId(1));
+    let (now, interval) = (crate::host::clock::boot_millis(), streams.heartbeat_interval.as_millis() as u64);
+    for (beat_at, late) in [(None, 0), (Some(u64::MAX), 0), (Some(now - 3 * interval), 1)] {
+        let handle =
+            super::Handle { frames: mpsc::channel(1).0, stop: tokio::sync::watch::Sender::new(false), beat_at };
+        streams.open.followers.lock().insert(stream, handle);
+        streams.send_to_replica(stream, ToReplica::Beat(super::StreamEvents::heartbeat(&*node.0.driver, stream)));
+        assert_eq!(node.metrics().etcd.late_heartbeats.load(std::sync::atomic::Ordering::Relaxed), late);
+    }
+    node.finish().await;
+}
+
+#[tokio::test]
 async fn a_long_entry_counts_in_what_a_replica_lacks() {
     let folder = tempfile::tempdir().expect("folder");
     let node = alone(folder.path(), |config| config.copies_min = 1).await;

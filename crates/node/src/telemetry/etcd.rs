@@ -38,7 +38,7 @@ pub struct EtcdMetrics {
     pub slow_applies: AtomicU64,
     /// Reads that waited long for a read index.
     pub slow_read_indexes: AtomicU64,
-    /// Reads whose leadership confirmation failed.
+    /// Reads whose Primary was lost while they waited for a read index.
     pub failed_read_indexes: AtomicU64,
     /// Heartbeats that the Primary sent late.
     pub late_heartbeats: AtomicU64,

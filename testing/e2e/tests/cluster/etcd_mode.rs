@@ -2,9 +2,10 @@
 
 mod guards;
 mod listeners;
-mod members;
+pub mod members;
 mod membership;
 mod mistakes;
+mod monitoring;
 mod pki;
 mod supervisors;
 
@@ -19,6 +20,12 @@ use netsy_harness::{Store, StoreKind};
 use pki::Ca;
 use std::process::Command;
 use std::time::{Duration, Instant};
+
+async fn conflicts(server: &Server) -> f64 {
+    let is_conflict =
+        |series: &str| series.starts_with("netsy_object_storage_writes_total") && series.contains("conflict");
+    crate::metrics::figures(server).await.iter().filter(|(series, _)| is_conflict(series)).map(|(_, count)| count).sum()
+}
 
 #[test]
 fn the_binary_named_etcd_reports_etcds_version_first() {
@@ -94,6 +101,12 @@ async fn a_member_restarts_during_a_bucket_outage() {
     etcdctl.run(&["put", "other", "value"]);
     let cache = server.data_dir().join("cluster-cache.json");
     eventually("the cluster is cached", || cache.exists()).await;
+    // The probe's 32 races have a loser each, and only the first start runs them.
+    assert!(conflicts(&server).await >= 32.0);
+    server.kill();
+    server.start_again().await;
+    assert!(conflicts(&server).await < 32.0);
+    etcdctl.run(&["put", "other", "again"]);
 
     server.kill();
     store.set(Mode::Refuse).unwrap();

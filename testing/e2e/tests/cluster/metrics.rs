@@ -166,3 +166,23 @@ async fn each_node_says_what_its_role_has_to_say() {
     }
     assert!(won >= 1.0, "an election was held");
 }
+
+#[tokio::test]
+async fn a_restore_from_a_snapshot_is_timed() {
+    netsy_only!();
+    let mut nodes = Nodes::new(1, r#""snapshot": { "threshold_records": 10 },"#);
+    nodes.start().await;
+    let server = nodes.node(1);
+    let client = server.client().await;
+    for number in 0..20 {
+        client.put(format!("k{number}"), "v").await;
+    }
+    let counts = |found: &BTreeMap<String, f64>| {
+        ["save_total", "fsync"].map(|part| found[&format!("etcd_snap_db_{part}_duration_seconds_count")])
+    };
+    assert_eq!(counts(&until(server, "a snapshot", |found| found["netsy_snapshots_total"] > 0.0).await), [0.0; 2]);
+    server.stop().await;
+    server.wipe_local_database();
+    server.start_again().await;
+    assert_eq!(counts(&figures(server).await), [1.0; 2]);
+}
