@@ -102,7 +102,7 @@ impl From<StoreError> for Error {
     }
 }
 
-fn listed(title: &str, items: &[impl Display]) -> String {
+pub(crate) fn listed(title: &str, items: &[impl Display]) -> String {
     let items: Vec<_> = items.iter().map(ToString::to_string).collect();
     if items.is_empty() { String::new() } else { format!("{title}{}", items.join(", and ")) }
 }

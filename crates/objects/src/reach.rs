@@ -3,9 +3,7 @@
 //! A node records the end of the log that it knows in every write of `cluster.json` and `elector.json`. That costs no
 //! request. The record is exact after a graceful stop, and otherwise a lower bound.
 
-use crate::bucket::{Bucket, StoreError};
-use crate::keys;
-use crate::manifest::{ClusterManifest, ElectorLock, Extra, JsonObject};
+use crate::manifest::Extra;
 use crate::object_log::LogPoint;
 use netsy_api::ids::{LogIndex, Revision};
 use serde::{Deserialize, Serialize};
@@ -30,15 +28,6 @@ impl From<&LogPoint> for LogReach {
 }
 
 impl LogReach {
-    /// The furthest reach that the bucket records. Objects that cannot be decoded record none. Call this before listing
-    /// the log, so that a running cluster cannot overtake the listing.
-    pub async fn read(bucket: &dyn Bucket) -> Result<Option<Self>, StoreError> {
-        let (manifest, lock) = futures::try_join!(bucket.get(keys::CLUSTER), bucket.get(keys::ELECTOR))?;
-        let manifest = manifest.and_then(|object| Self::of(&ClusterManifest::from_json(&object.bytes).ok()?.extra));
-        let lock = lock.and_then(|object| Self::of(&ElectorLock::from_json(&object.bytes).ok()?.extra));
-        Ok(manifest.max(lock))
-    }
-
     /// The reach among the additional fields of a manifest or a lock.
     pub fn of(fields: &Extra) -> Option<Self> {
         Self::deserialize(fields.get(FIELD)?).ok()

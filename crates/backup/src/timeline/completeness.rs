@@ -1,14 +1,14 @@
 //! Whether a bucket or backup has all of its log, and until when that log has every acknowledged write.
 
 use super::{Catalog, Timeline};
-use crate::error::Result;
+use crate::error::{Result, listed};
 use crate::point::{Moment, now};
 use netsy_api::ids::{ClusterUid, Incarnation, LogIndex, Revision, UnixMillis};
 use netsy_objects::complete_until::CompleteUntil;
-use netsy_objects::manifest::{ClusterManifest, ElectorLock, JsonObject};
+use netsy_objects::manifest::{ClusterManifest, ElectorLock, JsonObject, Registration};
 use netsy_objects::placeholder::{ClusterObject, Contents};
 use netsy_objects::reach::LogReach;
-use netsy_objects::read::{ReadError, retried};
+use netsy_objects::read::{ReadError, list_all, retried};
 use netsy_objects::{Bucket, keys};
 use netsy_protocol::quorum::QuorumRule;
 use std::time::Duration;
@@ -24,7 +24,8 @@ pub(crate) struct Claims {
     pub(super) cluster_uid: Option<ClusterUid>,
     pub(super) databases: Vec<Incarnation>,
     pub(crate) reach: Option<LogReach>,
-    has_cluster_object: bool,
+    /// There is a `cluster.json`, or a lock that records the reach.
+    records_end: bool,
     complete_until: Option<UnixMillis>,
     /// A healthy cluster keeps `complete_until` recent.
     is_renewed: bool,
@@ -42,7 +43,7 @@ impl Claims {
                     cluster_uid: placeholder.details().cluster_uid,
                     databases: vec![],
                     reach: Some(LogReach::from(&state.end)),
-                    has_cluster_object: true,
+                    records_end: true,
                     complete_until: Some(state.taken_at),
                     is_renewed: false,
                 });
@@ -54,12 +55,12 @@ impl Claims {
         let lock = retried(bucket, || bucket.get(keys::ELECTOR)).await?;
         let lock = lock.and_then(|lock| ElectorLock::from_json(&lock.bytes).ok()).map(|lock| lock.extra);
         let recorded = lock.as_ref().and_then(CompleteUntil::of).map(|recorded| recorded.time);
-        let fields = lock.iter().chain(manifest.map(|manifest| &manifest.extra));
+        let reach = lock.iter().chain(manifest.map(|manifest| &manifest.extra)).filter_map(LogReach::of).max();
         Ok(Self {
             cluster_uid: manifest.and_then(ClusterManifest::cluster_uid),
             databases: manifest.map(databases).unwrap_or_default(),
-            reach: fields.filter_map(LogReach::of).max(),
-            has_cluster_object: manifest.is_some(),
+            reach,
+            records_end: manifest.is_some() || reach.is_some(),
             complete_until: if manifest.is_some_and(commits_only_in_bucket) { Some(read_at) } else { recorded },
             is_renewed: recorded.is_some(),
         })
@@ -97,7 +98,7 @@ impl Timeline {
 
     /// Fails if the objects that record the end of the log are missing, so that a partial copy would look whole.
     pub fn require_known_end(&self) -> Result<()> {
-        if self.claims.has_cluster_object || self.claims.reach.is_some() {
+        if self.claims.records_end {
             return Ok(());
         }
         let reason = "it has no readable cluster.json, so it may be a partial copy: finish copying it, or take what is there \
@@ -110,14 +111,28 @@ impl Timeline {
         self.shortfall.lock().clone()
     }
 
-    /// Gaps and damaged objects are left to the replay, which names them.
+    /// A node that stops gracefully records the log's end in its registration. A damaged one records nothing.
+    pub(super) async fn read_registered_reach(&mut self) -> Result<()> {
+        let bucket = &**self.log.bucket();
+        for object in list_all(bucket, keys::NODES, None).await? {
+            let read = retried(bucket, || bucket.get(&object.key)).await?;
+            let reach = read.and_then(|read| LogReach::of(&Registration::from_json(&read.bytes).ok()?.extra));
+            self.claims.reach = self.claims.reach.max(reach);
+        }
+        Ok(())
+    }
+
+    /// Gaps and damaged chunks are left to the replay, which names them.
     pub(super) async fn find_shortfall(&self) -> Result<Option<String>> {
         let Some(reach) = self.claims.reach else { return Ok(None) };
         for _ in 0..LISTINGS_MAX {
             match self.end_of(&self.catalog().await?).await {
                 Ok((index, end)) if index < reach.last_index => {
+                    // The missing entries may be in a snapshot whose manifest is damaged.
+                    let damage = listed(". Damage: ", &self.damage());
                     return Ok(Some(format!(
-                        "its log ends at revision {} (entry {index}), but is known to have reached revision {} (entry {})",
+                        "its log ends at revision {} (entry {index}), but is known to have reached revision {} (entry \
+                         {}){damage}",
                         end.revision, reach.revision, reach.last_index
                     )));
                 }

@@ -47,7 +47,8 @@ impl Timeline {
     /// Fails if the log ends before an entry that it is known to have had. Works without `cluster.json`, which holds no
     /// data.
     pub async fn open(bucket: Arc<dyn Bucket>, progress: &Progress) -> Result<Self> {
-        let timeline = Self::open_unchecked(bucket, progress).await?;
+        let mut timeline = Self::open_unchecked(bucket, progress).await?;
+        timeline.read_registered_reach().await?;
         match timeline.find_shortfall().await? {
             Some(shortfall) => Err(Error::Incomplete { name: timeline.name(), shortfall }),
             None => Ok(timeline),
@@ -56,7 +57,8 @@ impl Timeline {
 
     /// Accepts missing objects: [`Point::Latest`] is the newest state that can be read. See [`Self::shortfall`].
     pub async fn open_incomplete(bucket: Arc<dyn Bucket>, progress: &Progress) -> Result<Self> {
-        let timeline = Self::open_unchecked(bucket, progress).await?;
+        let mut timeline = Self::open_unchecked(bucket, progress).await?;
+        timeline.read_registered_reach().await?;
         let shortfall = Mutex::new(timeline.find_shortfall().await?);
         Ok(Self { allows_incomplete: true, shortfall, ..timeline })
     }

@@ -61,6 +61,20 @@ async fn a_backup_continues_from_a_snapshot_once_the_log_is_gone() {
 }
 
 #[tokio::test]
+async fn a_damaged_snapshot_with_no_entry_after_it_is_named() {
+    let (source, client) = started(1, "").await;
+    client.put("key", "value").await;
+    // The log of a restored cluster has no entries.
+    let (restored, to) = (source.folder().join("restored"), source.folder().join("backup"));
+    run(&["restore", "--from", &text(source.store()), "--to", &format!("file://{}", text(&restored))]).unwrap();
+    run(&["backup", "--bucket", &text(&restored), "--to", &text(&to)]).unwrap();
+    let manifest = files(&to).into_iter().find(|file| file.ends_with("manifest.json")).unwrap();
+    flip_a_bit(&manifest);
+    let refused = run(&["verify", &text(&to)]).unwrap_err();
+    assert!(refused.contains(&text(manifest.strip_prefix(&to).unwrap())), "{refused}");
+}
+
+#[tokio::test]
 async fn a_backup_that_lost_objects_is_reported_and_repaired() {
     let (source, client) = started(1, "").await;
     let to = source.folder().join("backup");

@@ -47,6 +47,20 @@ async fn every_command_refuses_a_copy_without_the_end_of_its_log() {
 }
 
 #[tokio::test]
+async fn a_registration_shows_that_a_copy_with_an_old_manifest_is_incomplete() {
+    let (mut source, client) = started(1, "").await;
+    let (store, copy) = (source.store(), source.folder().join("copy"));
+    let old = ["cluster.json", "elector.json"].map(|key| (key, std::fs::read(store.join(key)).unwrap()));
+    for value in ["1", "2", "3"] {
+        client.put("key", value).await;
+    }
+    source.node(1).stop().await;
+    copy_without_last_chunks(&store, &copy, 2);
+    old.iter().for_each(|(key, bytes)| std::fs::write(copy.join(key), bytes).unwrap());
+    assert!(run(&["verify", &text(&copy)]).unwrap_err().contains("reached revision 4 "));
+}
+
+#[tokio::test]
 async fn an_incomplete_copy_is_restored_on_request_and_reuses_no_revision() {
     let source = stopped_cluster().await;
     let [short, holed, unmarked] = ["short", "holed", "unmarked"].map(|name| source.folder().join(name));
