@@ -41,13 +41,24 @@ pub struct ProbeFailed {
 
 /// Tries everything that netsy relies on and removes what it wrote.
 pub async fn probe(bucket: &dyn Bucket) -> Result<(), ProbeFailed> {
+    probe_with(bucket, true).await
+}
+
+/// Checks each write condition and finds the store's ETag format, but runs no races, which take seconds on some stores.
+/// For a store that has passed [`probe`], or will before a node registers.
+#[doc(hidden)]
+pub async fn probe_conditions(bucket: &dyn Bucket) -> Result<(), ProbeFailed> {
+    probe_with(bucket, false).await
+}
+
+async fn probe_with(bucket: &dyn Bucket, with_races: bool) -> Result<(), ProbeFailed> {
     if !bucket.needs_probe() {
         return Ok(());
     }
     let now = netsy_runtime::unix_time().as_secs();
     let dir = unique_dir(now).map_err(|why| fail(bucket, "random numbers", why, String::new(), true))?;
     let probe = Probe { bucket, dir, is_versioned: AtomicBool::new(false) };
-    let outcome = probe.run().await;
+    let outcome = probe.run(with_races).await;
     probe.clean_up(now).await;
     outcome
 }
@@ -128,11 +139,14 @@ struct Probe<'a> {
 }
 
 impl Probe<'_> {
-    async fn run(&self) -> Result<(), ProbeFailed> {
+    async fn run(&self, with_races: bool) -> Result<(), ProbeFailed> {
         let (key, first) = self.create().await?;
         let second = self.swap(&key, &first).await?;
         self.stale_swap(&key, &first).await?;
         self.swap_of_nothing(&second).await?;
+        if !with_races {
+            return Ok(());
+        }
         self.create_races().await?;
         self.swap_races().await?;
         self.read_range().await?;

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 const FIELD: &str = "process";
 const PLACE_FIELD: &str = "place";
+const STORE_FIELD: &str = "probed_store";
 const CAS_FIELD: &str = "trusted_cas";
 
 impl Registration {
@@ -29,6 +30,18 @@ impl Registration {
 
     fn place_record(&self, place: u64) -> Value {
         json!({ "lock": format!("{place:016x}"), "start": self.start() })
+    }
+
+    /// Whether the store with this URL passed the whole probe at one of the node's starts.
+    #[doc(hidden)]
+    pub fn has_probed(&self, store: &str) -> bool {
+        self.extra.get(STORE_FIELD).is_some_and(|probed| probed == store)
+    }
+
+    /// See [`Self::has_probed`].
+    #[doc(hidden)]
+    pub fn set_probed(&mut self, store: &str) {
+        self.extra.insert(STORE_FIELD.to_owned(), json!(store));
     }
 
     /// Fingerprints of the CAs that the node trusted when it last started.

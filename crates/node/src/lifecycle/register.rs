@@ -115,6 +115,7 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
         };
         registration.set_feature_level_max(store.feature_level_max);
         registration.set_session(store.session);
+        registration.set_probed(&store.describe());
         registration.set_trusted_cas(&options.trusted_cas);
         if let Some(place) = takeover::place(&config.data_dir) {
             registration.set_place(place);

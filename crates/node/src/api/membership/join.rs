@@ -9,7 +9,7 @@ use netsy_api::ids::NodeId;
 use netsy_objects::Buckets;
 use netsy_objects::manifest::Registration;
 use netsy_objects::member::{Membership, UNSTARTED};
-use netsy_objects::probe::probe;
+use netsy_objects::probe::probe_conditions;
 use netsy_peer::net::{Stream, Url};
 use netsy_runtime::simulation::{self, is_mutant};
 use std::time::Duration;
@@ -95,7 +95,7 @@ impl Join {
                 // The member that reserved this one may not have finished.
                 self.reserve_initial_cluster(buckets, &store, &members).await?;
             } else if found.incarnation == UNSTARTED && !self.has_data {
-                probe(&*buckets.data).await?;
+                probe_conditions(&*buckets.data).await?;
                 amend(&store, &found.node_id, |member, _| member.name.clone_from(&self.name)).await?;
             }
             if !self.has_data && !is_founder && by_url.is_none() {
@@ -137,7 +137,7 @@ impl Join {
         members: &[Registration],
     ) -> Result<(), StartError> {
         // The probe finds out how the store takes conditional writes.
-        probe(&*buckets.data).await?;
+        probe_conditions(&*buckets.data).await?;
         let initial = [(self.name.clone(), self.peer_urls.clone())].into_iter().chain(self.initial_cluster.clone());
         for (name, peer_urls) in initial.filter(|(_, urls)| members.iter().all(|r| !share_a_url(&r.peer_urls, urls))) {
             let node_id = node_id_of(&name)?;
