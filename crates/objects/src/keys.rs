@@ -3,6 +3,7 @@
 //! Numbers are written with 20 digits, so that the byte order of keys is the order of numbers and
 //! every `u64` fits. Keys are relative to `storage.key_prefix`, which the bucket adds.
 
+use crate::manifest::MemberId;
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Position};
 
 /// The manifest (R1).
@@ -21,6 +22,18 @@ pub const LOG: &str = "log/";
 pub const SEGMENTS: &str = "segments/";
 /// Snapshots, one folder each.
 pub const SNAPSHOTS: &str = "snapshots/";
+/// What members exchange while they import etcd's data directories.
+#[doc(hidden)]
+pub const IMPORT: &str = "import/";
+/// The lock of the member that imports.
+#[doc(hidden)]
+pub const IMPORT_LOCK: &str = "import/lock.json";
+/// Earlier clusters that a restored snapshot replaced, one prefix each.
+#[doc(hidden)]
+pub const REPLACED: &str = "replaced/";
+/// A cluster's objects, other than [`CLUSTER`], are these keys and those below these prefixes.
+#[doc(hidden)]
+pub const OF_CLUSTER: [&str; 7] = [LOG, SEGMENTS, SNAPSHOTS, BOOTSTRAP, ELECTOR, IDENTITY, NODES];
 
 const SUFFIX: &str = ".netsy";
 const MANIFEST: &str = "manifest.json";
@@ -34,6 +47,12 @@ pub fn node(id: &NodeId) -> String {
 /// The node a registration's key names.
 pub fn parse_node(key: &str) -> Option<NodeId> {
     NodeId::new(key.strip_prefix(NODES)?.strip_suffix(".json")?).ok()
+}
+
+/// An etcd member's report of its data directory.
+#[doc(hidden)]
+pub fn import_report(member: MemberId) -> String {
+    format!("{IMPORT}{:016x}.json", member.0)
 }
 
 /// A chunk of the object log.

@@ -24,6 +24,8 @@ pub mod format;
 pub mod gated;
 pub mod histogram;
 pub mod identity;
+#[doc(hidden)]
+pub mod import;
 pub mod inspect;
 pub mod keys;
 pub mod log_reader;

@@ -1,11 +1,12 @@
 //! JSON objects from feature level 2 on. `NETSY_WRITE_FIXTURES=1` writes missing fixtures from those of schema 2.
 
-use netsy_api::ids::{ClusterUid, LogIndex, Revision, UnixMillis};
+use netsy_api::ids::{ClusterUid, LogIndex, Nonce, Revision, UnixMillis};
 use netsy_objects::complete_until::CompleteUntil;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::identity::ClusterIdentity;
+use netsy_objects::import::{Archive, DirectorySummary, EtcdMember, ImportLock, ImportRecord, ImportReport};
 use netsy_objects::manifest::{
-    ClusterManifest, ElectorLock, JsonObject, ManifestError, Registration, SnapshotManifest,
+    ClusterManifest, ElectorLock, JsonObject, ManifestError, MemberId, Registration, SnapshotManifest,
 };
 use netsy_objects::reach::LogReach;
 use std::fmt::Debug;
@@ -103,4 +104,31 @@ fn the_fields_of_level_3_are_stable() {
     // An older release copies the fields into the registration of its own start.
     registration.boot += 1;
     assert!(!registration.is_at(9) && !registration.is_lost());
+}
+
+#[test]
+fn the_objects_of_an_import_are_stable() {
+    let directory = DirectorySummary {
+        cluster_id: MemberId(0xc1),
+        member_id: MemberId(0xa),
+        restored: false,
+        contents: "term 2, entry 9".into(),
+        written_at: UnixMillis(1_000),
+        applied: 8,
+        last_pending: 9,
+    };
+    let mut report = ImportReport::new(directory.clone(), Nonce(1));
+    (report.seen, report.joined) = (vec![Nonce(2)], Some(Nonce(3)));
+    check_fixture("import-report", &report);
+
+    let archive = Archive { prefix: "replaced/20270105T100000.000Z".into(), is_complete: true };
+    check_fixture("import-lock", &ImportLock::new(Some(MemberId(0xa)), Nonce(4), Some(archive)));
+
+    let member = EtcdMember { id: MemberId(0xa), name: "a".into(), peer_urls: vec!["http://a:2380".into()] };
+    let record = ImportRecord { id: Nonce(3), sources: vec![directory], members: vec![member] };
+    let mut manifest: ClusterManifest = schema_2("cluster");
+    manifest.raise_feature_level(FeatureLevel(2));
+    record.record(&mut manifest);
+    check_fixture("cluster-imported", &manifest);
+    assert_eq!(ImportRecord::of(&manifest), Some(record));
 }

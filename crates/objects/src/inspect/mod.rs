@@ -8,6 +8,7 @@ use crate::format::{
     FormatError, decode_chunk, decode_part, decode_segment, file::FileReader, file::Kind, legacy, record,
 };
 use crate::identity::ClusterIdentity;
+use crate::import::{ImportLock, ImportReport};
 use crate::manifest::{ClusterManifest, ElectorLock, JsonObject, Registration, SnapshotManifest};
 use crate::placeholder::Placeholder;
 use bytes::Bytes;
@@ -180,6 +181,10 @@ fn inspect_json(name: &str, bytes: &Bytes, lines: &mut Lines<'_>) -> io::Result<
         ("snapshot manifest", SnapshotManifest::from_json(bytes).map(drop))
     } else if has("holds") {
         ("placeholder", Placeholder::from_json(bytes).map(drop))
+    } else if has("directory") {
+        ("import report", ImportReport::from_json(bytes).map(drop))
+    } else if has("archive") {
+        ("import lock", ImportLock::from_json(bytes).map(drop))
     } else if has("voters") || name.ends_with(crate::keys::CLUSTER) {
         ("manifest", ClusterManifest::from_json(bytes).map(drop))
     } else if has("counter") || name.ends_with(crate::keys::ELECTOR) {

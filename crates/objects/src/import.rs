@@ -1,0 +1,134 @@
+//! The objects through which members agree on importing etcd's data directories (docs/file-format.md).
+
+use crate::manifest::{CHECKSUMMED_SCHEMA_VERSION, ClusterManifest, JsonObject, ManifestError, MemberId};
+use netsy_api::ids::{Nonce, UnixMillis};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+const FIELD: &str = "etcd_import";
+
+/// What one etcd data directory holds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DirectorySummary {
+    /// etcd's cluster ID.
+    pub cluster_id: MemberId,
+    /// etcd's member ID.
+    pub member_id: MemberId,
+    /// `etcdutl snapshot restore` wrote it, and etcd has not served from it.
+    pub restored: bool,
+    /// A hash of the data if it is `restored`, and otherwise the position of its WAL.
+    pub contents: String,
+    /// When its WAL was last modified, which tells two restores of one snapshot apart.
+    pub written_at: UnixMillis,
+    /// The database has the effect of every Raft entry up to this index.
+    pub applied: u64,
+    /// The index of the last write in the WAL that the database may lack, or 0.
+    pub last_pending: u64,
+}
+
+/// A voting member of the etcd cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EtcdMember {
+    /// etcd's member ID.
+    pub id: MemberId,
+    /// Empty if it was added and never started.
+    pub name: String,
+    /// Its peer URLs.
+    pub peer_urls: Vec<String>,
+}
+
+/// The import that created a cluster. `cluster.json` keeps it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImportRecord {
+    /// Different for every import.
+    pub id: Nonce,
+    /// The directories that were compared, beginning with the imported one.
+    pub sources: Vec<DirectorySummary>,
+    /// The members of the new cluster.
+    pub members: Vec<EtcdMember>,
+}
+
+impl ImportRecord {
+    /// `None` for a cluster that was not imported.
+    pub fn of(manifest: &ClusterManifest) -> Option<Self> {
+        Self::deserialize(manifest.extra.get(FIELD)?).ok()
+    }
+
+    /// Every release keeps the field when it rewrites the manifest.
+    pub fn record(&self, manifest: &mut ClusterManifest) {
+        manifest.extra.insert(FIELD.to_owned(), json!(self));
+    }
+}
+
+/// `import/MEMBER.json`, which only that member writes. Its data directory has a copy once it has joined.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImportReport {
+    schema_version: u32,
+    /// The member's data directory.
+    pub directory: DirectorySummary,
+    /// Different at every start.
+    pub nonce: Nonce,
+    /// The nonces of the other members' reports. A report that has a member's nonce is newer than that member's start.
+    pub seen: Vec<Nonce>,
+    /// The import that the member has joined with this directory.
+    pub joined: Option<Nonce>,
+}
+
+impl ImportReport {
+    /// `nonce` must be random.
+    pub fn new(directory: DirectorySummary, nonce: Nonce) -> Self {
+        Self { schema_version: CHECKSUMMED_SCHEMA_VERSION, directory, nonce, seen: vec![], joined: None }
+    }
+}
+
+/// `import/lock.json`: only its holder may fill or replace the prefix.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImportLock {
+    schema_version: u32,
+    /// `None` once it is released.
+    pub holder: Option<MemberId>,
+    /// Different in every write.
+    pub nonce: Nonce,
+    /// Set while an earlier cluster is being moved away.
+    pub archive: Option<Archive>,
+}
+
+/// Where an earlier cluster's objects go.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Archive {
+    /// The key prefix, relative to the cluster's.
+    pub prefix: String,
+    /// Every object is copied, so the originals may be deleted.
+    pub is_complete: bool,
+}
+
+impl ImportLock {
+    /// `nonce` must be random.
+    pub fn new(holder: Option<MemberId>, nonce: Nonce, archive: Option<Archive>) -> Self {
+        Self { schema_version: CHECKSUMMED_SCHEMA_VERSION, holder, nonce, archive }
+    }
+}
+
+impl JsonObject for ImportReport {
+    const WHAT: &'static str = "the report of an etcd data directory";
+
+    fn schema_version(&self) -> u32 {
+        self.schema_version
+    }
+
+    fn check(&self) -> Result<(), ManifestError> {
+        Ok(())
+    }
+}
+
+impl JsonObject for ImportLock {
+    const WHAT: &'static str = "the import lock";
+
+    fn schema_version(&self) -> u32 {
+        self.schema_version
+    }
+
+    fn check(&self) -> Result<(), ManifestError> {
+        Ok(())
+    }
+}
