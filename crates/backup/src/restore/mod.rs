@@ -15,6 +15,7 @@ use futures::stream;
 use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, NodeId, Nonce, Position, Revision, Session, Term};
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::format::ChunkMeta;
+use netsy_objects::import::ImportRecord;
 use netsy_objects::manifest::{ClusterManifest, PrimaryId, TermRun};
 use netsy_objects::object_log::{Created, LogPoint, NewChunk, ObjectLog};
 use netsy_objects::placeholder::{ClusterObject, Contents, Placeholder};
@@ -81,6 +82,7 @@ pub struct Target {
     settings: ClusterSettings,
     /// Of `cluster.json`.
     version: Option<Version>,
+    import: Option<ImportRecord>,
 }
 
 impl Target {
@@ -88,11 +90,23 @@ impl Target {
     pub async fn open(bucket: Arc<dyn Bucket>, settings: ClusterSettings) -> Result<Self> {
         let version = match ClusterObject::read(&*bucket).await? {
             Some((ClusterObject::Placeholder(Placeholder { holds: Contents::UnfinishedRestore, .. }), version)) => {
+                // They are deleted last when a restored etcd data directory replaces a cluster.
+                if !list_all(&*bucket, keys::NODES, None).await?.is_empty() {
+                    let reason = "an earlier cluster has not been moved out of it yet: start the member with the restored \
+                                  etcd data directory again, or choose an unused prefix";
+                    return Err(Error::unusable(bucket.describe(), reason));
+                }
                 Some(version)
             }
             _ => check_empty(&*bucket).await.map(|()| None)?,
         };
-        Ok(Self { bucket, settings, version })
+        Ok(Self { bucket, settings, version, import: None })
+    }
+
+    /// Makes the new cluster's manifest record this import.
+    #[doc(hidden)]
+    pub fn recording(self, import: ImportRecord) -> Self {
+        Self { import: Some(import), ..self }
     }
 
     /// Reads the source twice: its keys, then the rows to keep. After a failure, nodes refuse the prefix and another
@@ -224,13 +238,17 @@ impl Target {
             extra: Default::default(),
         };
         manifest.raise_feature_level(LEVEL);
+        if let Some(import) = &self.import {
+            import.record(&mut manifest);
+        }
         Ok(manifest)
     }
 }
 
 pub(crate) async fn check_empty(bucket: &dyn Bucket) -> Result<()> {
     let listed = retried(bucket, || bucket.list("", None, LISTED_MAX)).await?;
-    match listed.iter().find(|object| !object.key.starts_with(PROBE_PREFIX)) {
+    let is_leftover = |key: &str| [PROBE_PREFIX, keys::IMPORT].iter().any(|prefix| key.starts_with(prefix));
+    match listed.iter().find(|object| !is_leftover(&object.key)) {
         None => Ok(()),
         Some(object) => {
             let reason = format!("it is not empty (it holds {}): choose an unused prefix or directory", object.key);

@@ -27,7 +27,7 @@ const HASHED_BYTES_PER_READ: usize = 1 << 20;
 /// Yields keys with their history, leases, users and roles, but no members or alarms.
 pub struct EtcdFile {
     pub(super) name: String,
-    bolt: Arc<BoltFile<File>>,
+    pub(super) bolt: Arc<BoltFile<File>>,
 }
 
 impl EtcdFile {

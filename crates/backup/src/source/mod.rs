@@ -1,10 +1,12 @@
 //! What a restore can read.
 
 mod data_directory;
+mod etcd_directory;
 mod etcd_file;
 mod legacy_bucket;
 
 pub use data_directory::DataDirectory;
+pub use etcd_directory::{EtcdDirectory, EtcdPaths};
 pub use etcd_file::EtcdFile;
 pub use legacy_bucket::LegacyBucket;
 

@@ -1,0 +1,194 @@
+//! Reads the data directory of a stopped etcd member, 3.4 to 3.7, and changes nothing in it.
+
+mod effect;
+mod members;
+mod wal;
+
+use super::{EtcdFile, Source};
+use crate::bolt::{BoltFile, damaged};
+use crate::error::{Error, Result};
+use crate::etcd_schema::StoredLease;
+use crate::progress::Progress;
+use effect::Item;
+use netsy_api::etcdserverpb::{AlarmMember, AlarmType};
+use netsy_api::ids::UnixMillis;
+use netsy_objects::import::{DirectorySummary, EtcdMember};
+use netsy_objects::manifest::MemberId;
+use prost::Message;
+use std::collections::BTreeSet;
+use std::fs::{File, TryLockError};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use wal::Wal;
+use xxhash_rust::xxh3::Xxh3;
+
+/// The buckets that a restore reads, except `meta`.
+const DATA_BUCKETS: [&str; 5] = ["key", "lease", "auth", "authUsers", "authRoles"];
+
+/// Where etcd keeps its files.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct EtcdPaths {
+    /// `DATA_DIR/member`.
+    pub member: PathBuf,
+    /// `--wal-dir`, or `member/wal`.
+    pub wal: PathBuf,
+}
+
+impl EtcdPaths {
+    /// The paths for these values of etcd's flags.
+    pub fn new(data_dir: &Path, wal_dir: Option<&Path>) -> Self {
+        let member = data_dir.join("member");
+        Self { wal: wal_dir.map_or_else(|| member.join("wal"), Path::to_owned), member }
+    }
+
+    /// Whether etcd has left a database, a WAL or a Raft snapshot there.
+    pub fn has_data(&self) -> io::Result<bool> {
+        let others = [(self.wal.clone(), "wal"), (self.member.join("wal"), "wal"), (self.member.join("snap"), "snap")];
+        for (directory, extension) in others {
+            if !files_in(&directory, extension)?.is_empty() {
+                return Ok(true);
+            }
+        }
+        self.database().try_exists()
+    }
+
+    /// When the WAL was last modified. 0 if there is none.
+    pub fn written_at(&self) -> io::Result<UnixMillis> {
+        let mut newest = 0;
+        for file in files_in(&self.wal, "wal")? {
+            let metadata = file.metadata()?;
+            newest = newest.max(metadata.mtime() * 1000 + metadata.mtime_nsec() / 1_000_000);
+        }
+        Ok(UnixMillis(newest))
+    }
+
+    fn database(&self) -> PathBuf {
+        self.member.join("snap/db")
+    }
+}
+
+/// An opened data directory. etcd cannot start on it until this is dropped.
+#[doc(hidden)]
+pub struct EtcdDirectory {
+    /// What it holds.
+    pub summary: DirectorySummary,
+    /// The voting members, as far as this member knows.
+    pub voters: Vec<EtcdMember>,
+    /// The database.
+    pub source: Source,
+}
+
+impl EtcdDirectory {
+    /// Fails while etcd runs on the directory. Blocks.
+    pub fn open(paths: &EtcdPaths, progress: &Progress) -> Result<Self> {
+        let name = paths.member.display().to_string();
+        let unusable = |error: io::Error| Error::unusable(&name, error);
+        let file = lock(&paths.database()).map_err(unusable)?;
+        let database = EtcdFile::open(file, &paths.database().display().to_string(), true, progress)?;
+        let (summary, voters) = describe(paths, &database.bolt, progress).map_err(unusable)?;
+        Ok(Self { summary, voters, source: Source::Etcd(database) })
+    }
+}
+
+fn lock(database: &Path) -> io::Result<File> {
+    let file = File::open(database).map_err(|error| {
+        io::Error::other(format!("cannot open snap/db ({error}): make it readable, or restore a snapshot with etcdutl"))
+    })?;
+    match file.try_lock_shared() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => Err(io::Error::other("etcd is running on it: stop etcd first")),
+        Err(TryLockError::Error(error)) => Err(error),
+    }
+}
+
+fn describe(
+    paths: &EtcdPaths,
+    bolt: &BoltFile<File>,
+    progress: &Progress,
+) -> io::Result<(DirectorySummary, Vec<EtcdMember>)> {
+    let files = files_in(&paths.wal, "wal")?;
+    if files.is_empty() {
+        return Err(io::Error::other(format!(
+            "{} has no WAL, so the database may lack acknowledged writes: set --wal-dir as for etcd, or restore a snapshot \
+             with etcdutl",
+            paths.wal.display()
+        )));
+    }
+    check_alarms(bolt)?;
+    progress.begin("reading etcd's WAL");
+    let recorded = consistent_index(bolt)?;
+    let wal = Wal::read(&files, recorded)?;
+    // etcd elects its first leader in term 2, and only etcdutl writes a snapshot before that.
+    let restored = wal.state.term == 1 && wal.snapshot_index > 0;
+    let members = if restored { members::restored(&wal)? } else { members::current(paths, bolt, &wal)? };
+    let mut present: BTreeSet<_> = members.iter().map(|member| Item::Member(member.id)).collect();
+    bolt.for_each("lease", &mut |_, value| {
+        present.insert(Item::Lease(StoredLease::decode(value).map_err(damaged)?.id));
+        Ok(())
+    })?;
+    let (applied, last_pending) = effect::compare(recorded, &present, &wal.tail, wal.state.commit);
+    let summary = DirectorySummary {
+        cluster_id: MemberId(wal.metadata.cluster_id),
+        member_id: MemberId(wal.metadata.member_id),
+        restored,
+        contents: match restored {
+            true => hash_data(bolt, progress)?,
+            false => format!("term {}, entry {}", wal.state.term, wal.last_index),
+        },
+        written_at: paths.written_at()?,
+        applied,
+        last_pending: if wal.snapshot_index > applied { last_pending.max(wal.snapshot_index) } else { last_pending },
+    };
+    Ok((summary, members.into_iter().filter(|member| !member.is_learner).map(Into::into).collect()))
+}
+
+fn consistent_index(bolt: &BoltFile<File>) -> io::Result<u64> {
+    let mut index = 0;
+    bolt.for_each("meta", &mut |key, value| {
+        if key == "consistent_index" {
+            index = u64::from_be_bytes(value[..].try_into().map_err(|_| damaged("its consistent index is malformed"))?);
+        }
+        Ok(())
+    })?;
+    Ok(index)
+}
+
+fn check_alarms(bolt: &BoltFile<File>) -> io::Result<()> {
+    bolt.for_each("alarm", &mut |key, _| match AlarmMember::decode(key).map_err(damaged)?.alarm() {
+        AlarmType::Corrupt => Err(io::Error::other(
+            "etcd has raised the CORRUPT alarm: repair it and disarm the alarm, or restore a snapshot with etcdutl",
+        )),
+        AlarmType::None | AlarmType::Nospace => Ok(()),
+    })
+}
+
+/// The files of two restores of one snapshot differ, but not this.
+fn hash_data(bolt: &BoltFile<File>, progress: &Progress) -> io::Result<String> {
+    progress.begin("reading etcd's database");
+    let mut hash = Xxh3::new();
+    for bucket in DATA_BUCKETS {
+        bolt.for_each(bucket, &mut |key, value| {
+            progress.add(key.len() + value.len());
+            for part in [bucket.as_bytes(), &key, &value] {
+                hash.update(&(part.len() as u64).to_le_bytes());
+                hash.update(part);
+            }
+            Ok(())
+        })?;
+    }
+    Ok(format!("{:032x}", hash.digest128()))
+}
+
+/// Sorted by name, which for etcd's files is by age.
+fn files_in(directory: &Path, extension: &str) -> io::Result<Vec<PathBuf>> {
+    let entries = match directory.read_dir() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(vec![]),
+        entries => entries?,
+    };
+    let mut files = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    files.retain(|file| file.extension().is_some_and(|found| found == extension));
+    files.sort();
+    Ok(files)
+}
