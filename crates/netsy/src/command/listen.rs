@@ -1,6 +1,6 @@
 //! The addresses and certificates of a node started by `netsy server` or `netsy dev`.
 
-use super::run_node::{Mode, Prepared};
+use super::run_node::{Mode, Prepared, StartStatus};
 use crate::config::ClusterConfig;
 use crate::input;
 use anyhow::Context;
@@ -83,7 +83,7 @@ impl Mode for NetsyMode<'_> {
         }
     }
 
-    async fn prepare(&self, _: &Buckets) -> anyhow::Result<Prepared> {
+    async fn prepare(&self, _: &Buckets, _: &StartStatus) -> anyhow::Result<Prepared> {
         let listen = &self.listen;
         let bind = |addr| open_files::listen(addr).with_context(|| format!("cannot listen for other nodes on {addr}"));
         let peers = listen.peer.map(bind).transpose()?;

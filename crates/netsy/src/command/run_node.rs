@@ -50,6 +50,11 @@ pub trait Mode {
     /// Fingerprints of the CAs that the node trusts.
     fn trusted_cas(&self) -> Vec<String>;
 
+    /// Whether the user chose `quorum` and `copies_min`, or at least could have.
+    fn configures_replication(&self) -> bool {
+        true
+    }
+
     /// etcd's `--name`.
     fn member_name(&self) -> Option<String> {
         None
@@ -61,11 +66,29 @@ pub trait Mode {
     }
 
     /// Determines the node's identity and listens for peers. Retried while object storage is unreachable.
-    async fn prepare(&self, buckets: &Buckets) -> anyhow::Result<Prepared>;
+    async fn prepare(&self, buckets: &Buckets, status: &StartStatus) -> anyhow::Result<Prepared>;
 
     /// Runs beside the node, which stops gracefully when this returns.
     async fn supervise(&self, _node: &Node) {
         std::future::pending().await
+    }
+}
+
+/// What probes report during startup. Only work extends systemd's start timeout.
+pub struct StartStatus(watch::Sender<String>);
+
+impl StartStatus {
+    pub fn working(&self) {
+        self.0.send_replace(OPENING.to_owned());
+    }
+
+    pub fn waiting(&self, why: String) {
+        self.0.send_replace(why);
+    }
+
+    /// What startup is waiting for.
+    pub fn obstacle(&self) -> Option<String> {
+        Some(self.0.borrow().clone()).filter(|why| why != OPENING)
     }
 }
 
@@ -243,8 +266,9 @@ async fn serve<M: Mode>(
 async fn start(launch: &Launch, mode: &impl Mode, sockets: Sockets) -> anyhow::Result<(Node, Sockets)> {
     let (buckets, sqlite_vfs) = open_storage(&launch.cluster.storage, &launch.data_dir).await?;
     let (why, status) = watch::channel(OPENING.to_owned());
+    let why = StartStatus(why);
     let opening = async {
-        let Prepared { config, peers } = wait_for_storage(&why, async || mode.prepare(&buckets).await).await?;
+        let Prepared { config, peers } = wait_for_storage(&why, async || mode.prepare(&buckets, &why).await).await?;
         let config = NodeConfig { sqlite_vfs, ..config };
         let mut options = OpenOptions::new(launch.feature_level_max);
         options.peer_tls = Some(peers.as_ref().and_then(|peers| peers.tls.clone()));
@@ -256,7 +280,7 @@ async fn start(launch: &Launch, mode: &impl Mode, sockets: Sockets) -> anyhow::R
     let mut opening = std::pin::pin!(async {
         tokio::select! {
             opened = opening => opened,
-            () = systemd::extend_start(|| *why.borrow() == OPENING) => unreachable!("it never returns"),
+            () = systemd::extend_start(|| why.obstacle().is_none()) => unreachable!("it never returns"),
         }
     });
     let ((opened, peers), sockets) = match tokio::time::timeout(QUIET_START, &mut opening).await {
@@ -267,6 +291,7 @@ async fn start(launch: &Launch, mode: &impl Mode, sockets: Sockets) -> anyhow::R
         }
     };
     let opened = opened.limit_history(launch.history_limit.bytes(&launch.cluster, &launch.data_dir));
+    let opened = opened.configures_replication(mode.configures_replication());
     if !opened.is_registered() {
         // It serves what it can from its disk, and a restart after a start timeout would not help.
         systemd::notify("READY=1");
@@ -277,21 +302,18 @@ async fn start(launch: &Launch, mode: &impl Mode, sockets: Sockets) -> anyhow::R
 }
 
 /// Retries while object storage is unreachable, and tells probes why the node is not ready.
-async fn wait_for_storage<T>(
-    why: &watch::Sender<String>,
-    attempt: impl AsyncFn() -> anyhow::Result<T>,
-) -> anyhow::Result<T> {
+async fn wait_for_storage<T>(why: &StartStatus, attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let is_outage = |error: &anyhow::Error| {
         let is_outage = error.downcast_ref().is_some_and(StartError::storage_is_out);
         if is_outage {
-            why.send_replace(format!("object storage is not responding: {error}"));
+            why.waiting(format!("object storage is not responding: {error}"));
         }
         is_outage
     };
     let attempt = || async {
         let result = attempt().await;
         if result.is_ok() {
-            why.send_replace(OPENING.to_owned());
+            why.working();
         }
         result
     };

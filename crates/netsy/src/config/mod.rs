@@ -8,6 +8,7 @@ pub mod location;
 mod node;
 mod reader;
 mod storage;
+pub mod storage_url;
 pub mod values;
 
 pub use history_limit::HistoryLimit;

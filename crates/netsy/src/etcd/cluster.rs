@@ -5,6 +5,7 @@ use super::member::Member;
 use crate::config::{self, ClusterConfig, document, values};
 use anyhow::{Context, anyhow, bail, ensure};
 use netsy_api::ids::{NAME_CHARS_MAX, check_name};
+use netsy_objects::keys;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -61,7 +62,7 @@ impl Cluster {
         let names_a_store = ["bucket_name", "path", "provider"].iter().any(|key| !settings["storage"][key].is_null());
         let uses_local_store = sources.storage_url.is_none() && !names_a_store;
         if let Some(url) = &sources.storage_url {
-            let location = storage_location(url)?;
+            let location = config::storage_url::location("NETSY_STORAGE_URL", url)?;
             for (key, value) in location.as_object().into_iter().flatten() {
                 let configured = &settings["storage"][key];
                 ensure!(
@@ -181,44 +182,22 @@ pub(super) fn cluster_id(token: &str) -> String {
     (readable.collect::<String>().to_ascii_lowercase() + &hash).trim_start_matches('-').to_owned()
 }
 
-fn storage_location(url: &str) -> anyhow::Result<Value> {
-    const FORMS: &str = "write s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///PATH";
-    let (scheme, rest) = url.split_once("://").unwrap_or_default();
-    let provider = match scheme.to_ascii_lowercase().as_str() {
-        "file" if rest.starts_with('/') => return Ok(json!({ "provider": "file", "path": rest })),
-        // The URL is not echoed, since it may hold a secret.
-        _ if url.contains(['@', '?', '#']) => bail!(
-            "NETSY_STORAGE_URL has a user name, query or fragment: {FORMS}, and set credentials, region and endpoint in \
-             the provider's variables or in NETSY_CONFIG"
-        ),
-        "s3" => "s3",
-        "gs" => "gcs",
-        "az" => "azure",
-        _ => bail!("NETSY_STORAGE_URL {url:?} is not a storage URL: {FORMS}"),
-    };
-    let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-    ensure!(!bucket.is_empty(), "NETSY_STORAGE_URL {url:?} names no bucket: {FORMS}");
-    let mut location = json!({ "provider": provider, "bucket_name": bucket });
-    if !prefix.trim_matches('/').is_empty() {
-        location["key_prefix"] = prefix.trim_matches('/').into();
-    }
-    Ok(location)
-}
-
 fn local_location(member: &Member) -> anyhow::Result<Value> {
+    // As in etcd, data overrides the flags. The import checks the member list in etcd's.
+    let store = local_store(&member.data_dir);
+    let has_data = member.data_dir.join("member/snap/db").exists() || store.join(keys::CLUSTER).exists();
     ensure!(
-        !member.existing,
+        !member.existing || has_data,
         "--initial-cluster-state is existing and NETSY_STORAGE_URL is not set: set it to the bucket of the cluster to \
          join. A member that was started without a bucket cannot be joined until its store is moved to one \
          (docs/replace-etcd.md)"
     );
     ensure!(
-        member.is_alone(),
+        member.is_alone() || has_data,
         "--initial-cluster has {} members and NETSY_STORAGE_URL is not set: set it to the same bucket on every member, \
          like s3://BUCKET/PREFIX",
         member.initial_cluster.len()
     );
-    let store = local_store(&member.data_dir);
     let path =
         store.to_str().with_context(|| format!("--data-dir {:?} is not valid UTF-8: rename it", member.data_dir))?;
     Ok(json!({ "provider": "file", "path": path }))

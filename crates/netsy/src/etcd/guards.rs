@@ -8,14 +8,12 @@ use netsy_objects::keys;
 use netsy_peer::net::{Socket, Stream, Url};
 use netsy_peer::tls::EtcdTls;
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 
-const MIGRATE: &str = "fill the bucket with `netsy restore --from` an etcd snapshot or the running etcd, and start every \
-                       member with an empty data directory (docs/migration.md)";
+const MIGRATE: &str = "stop every etcd member, and start netsy on each one's data directory (docs/migration.md)";
 /// Bounds the delay that an unreachable member adds to a first start.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const PROBE_BYTES_MAX: u64 = 16 << 10;
@@ -23,32 +21,12 @@ const PROBE_BYTES_MAX: u64 = 16 << 10;
 /// Runs before anything is written to the data directory.
 pub fn check_directories(member: &Member, cluster: &Cluster) -> anyhow::Result<()> {
     let data_dir = &member.data_dir;
-    let of_etcd = [data_dir.join("member/wal"), data_dir.join("member/snap")];
-    for directory in of_etcd.iter().chain(&member.wal_dir) {
-        let found = has_etcd_files(directory)
-            .with_context(|| format!("cannot check {} for etcd's data: make it readable", directory.display()))?;
-        ensure!(!found, "{} holds etcd's data, which netsy cannot start from: {MIGRATE}", directory.display());
-    }
     ensure!(
         !cluster.uses_local_store || !LocalDb::is_in(data_dir) || local_store(data_dir).exists(),
         "{} belongs to a cluster with a bucket, and NETSY_STORAGE_URL is not set: set it to that bucket",
         data_dir.display()
     );
     Ok(())
-}
-
-fn has_etcd_files(directory: &Path) -> io::Result<bool> {
-    let entries = match directory.read_dir() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-        entries => entries?,
-    };
-    for entry in entries {
-        let path = entry?.path();
-        if path.ends_with("db") || path.extension().is_some_and(|ending| ending == "wal" || ending == "snap") {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 /// Checks that a new cluster may be created, given that the bucket has none.
@@ -113,7 +91,7 @@ pub async fn check_peers(member: &Member, tls: Option<&Arc<EtcdTls>>) -> anyhow:
     }
     while let Some(probed) = probes.join_next().await {
         if let Some(url) = probed? {
-            bail!("--initial-cluster: {url} is an etcd member, and netsy cannot join an etcd cluster: {MIGRATE}");
+            bail!("{url} is an etcd member, and netsy cannot join an etcd cluster: {MIGRATE}");
         }
     }
     Ok(())

@@ -3,6 +3,8 @@
 use super::flags::Flags;
 use crate::command::server::ipv6_takes_both;
 use anyhow::{Context, anyhow, bail, ensure};
+use netsy_objects::import::EtcdMember;
+use netsy_objects::manifest::MemberId;
 use netsy_peer::net::{Address, Target, Url};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
@@ -10,7 +12,7 @@ use std::path::PathBuf;
 pub const CLIENT_URL: &str = "http://localhost:2379";
 const PEER_URL: &str = "http://localhost:2380";
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Member {
     pub name: String,
     pub data_dir: PathBuf,
@@ -67,6 +69,33 @@ impl Member {
             advertise_peer,
             initial_cluster,
         })
+    }
+
+    /// This member as one of the founders `members`, in which it has the ID `own`. As in etcd, the member list in a data
+    /// directory overrides the `--initial-*` flags.
+    pub fn with_members(&self, members: &[EtcdMember], own: MemberId) -> anyhow::Result<Self> {
+        let mut founder = Self { existing: false, initial_cluster: vec![], sets_advertise_peer: true, ..self.clone() };
+        for member in members {
+            let urls = member.peer_urls.iter().map(|url| url.parse().map_err(|e| anyhow!("etcd's member list: {e}")));
+            let (mut name, mut urls) = (member.name.clone(), urls.collect::<anyhow::Result<Vec<Url>>>()?);
+            if member.id == own {
+                // etcd never uses the URL of a lone member, so the list often has an old one.
+                if members.len() == 1 && self.sets_advertise_peer {
+                    urls.clone_from(&self.advertise_peer);
+                }
+                name.clone_from(&self.name);
+                founder.advertise_peer.clone_from(&urls);
+            }
+            founder.initial_cluster.push((name, urls));
+        }
+        ensure!(
+            members.iter().any(|member| member.id == own),
+            "{} belongs to the etcd member {:x}, which is a learner or was removed: start the voting members first, then \
+             empty this directory and add the member again",
+            self.data_dir.display(),
+            own.0
+        );
+        Ok(founder)
     }
 
     /// Whether this member starts a cluster by itself.

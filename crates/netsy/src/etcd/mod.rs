@@ -9,6 +9,7 @@ mod config_file;
 mod endpoints;
 mod flags;
 mod guards;
+mod import;
 mod logging;
 mod member;
 mod mode;

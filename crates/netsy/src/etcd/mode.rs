@@ -1,9 +1,10 @@
 //! The parts of a node's life that differ under etcd's command line.
 
 use super::cluster::Cluster;
+use super::import::Import;
 use super::member::Member;
 use super::{endpoints, guards};
-use crate::command::run_node::{Mode, Prepared};
+use crate::command::run_node::{Mode, Prepared, StartStatus};
 use anyhow::ensure;
 use netsy_api::ids::Revision;
 use netsy_mvcc::WriteRequest;
@@ -27,8 +28,15 @@ pub struct EtcdMode {
 }
 
 impl EtcdMode {
-    async fn cluster_id(&self, buckets: &Buckets, has_data: bool) -> anyhow::Result<String> {
-        let Self { member, cluster, .. } = self;
+    /// Whether the data directory has a database that has been part of a cluster.
+    async fn has_data(&self) -> anyhow::Result<bool> {
+        let (data_dir, own_id) = (self.member.data_dir.clone(), self.cluster.config.cluster_id.clone());
+        Ok(tokio::task::spawn_blocking(move || netsy_node::has_joined(&data_dir, &own_id)).await?)
+    }
+
+    /// `has_data` includes etcd's.
+    async fn cluster_id(&self, buckets: &Buckets, member: &Member, has_data: bool) -> anyhow::Result<String> {
+        let cluster = &self.cluster;
         let own = &cluster.config.cluster_id;
         let Some(found) = membership::cluster_id(buckets).await? else {
             guards::check_new_cluster(member, cluster)?;
@@ -67,7 +75,7 @@ impl EtcdMode {
             advertise_peer: joined.peer_urls,
             ..self.cluster.config.node_config(joined.node_id, self.member.data_dir.clone())
         };
-        // The defaults depend on the size of --initial-cluster, so a member that joins would warn that they differ.
+        // The defaults depend on the size of --initial-cluster, which says nothing about a cluster that exists.
         if let Some(manifest) = manifest.filter(|_| !self.cluster.has_explicit_replication) {
             (config.quorum, config.copies_min) = (manifest.quorum as i32, manifest.copies_min as usize);
         }
@@ -89,6 +97,10 @@ impl Mode for EtcdMode {
         cas
     }
 
+    fn configures_replication(&self) -> bool {
+        self.cluster.has_explicit_replication
+    }
+
     fn member_name(&self) -> Option<String> {
         Some(self.member.name.clone())
     }
@@ -103,16 +115,19 @@ impl Mode for EtcdMode {
         }
     }
 
-    async fn prepare(&self, buckets: &Buckets) -> anyhow::Result<Prepared> {
-        let member = &self.member;
-        let (data_dir, own_id) = (member.data_dir.clone(), self.cluster.config.cluster_id.clone());
-        let has_data = tokio::task::spawn_blocking(move || netsy_node::has_joined(&data_dir, &own_id)).await?;
-        if !has_data {
+    async fn prepare(&self, buckets: &Buckets, status: &StartStatus) -> anyhow::Result<Prepared> {
+        let (cluster, peer_tls, mut has_data) = (&self.cluster, self.peer_tls.as_ref(), self.has_data().await?);
+        let imported = Import { member: &self.member, cluster, peer_tls, buckets, status }.run(has_data).await?;
+        let member = imported.as_ref().unwrap_or(&self.member);
+        if imported.is_some() {
+            // The import may have quarantined the database.
+            has_data = has_data && self.has_data().await?;
+        } else if !has_data {
             guards::check_initial_cluster(member).await?;
             // Before this member listens: members that start together would wait for each other's response.
             guards::check_peers(member, self.peer_tls.as_ref()).await?;
         }
-        let cluster_id = match self.cluster_id(buckets, has_data).await {
+        let cluster_id = match self.cluster_id(buckets, member, has_data || imported.is_some()).await {
             Err(error) if has_data && error.downcast_ref().is_some_and(StartError::storage_is_out) => {
                 return self.prepare_from_cache()?.ok_or(error);
             }

@@ -2,7 +2,8 @@ use super::cluster::{self, Cluster, Sources};
 use super::flags::{self, Flags, Request};
 use super::member::Member;
 use super::security::{self, TlsPlan};
-use super::{catalog, check_unsupported, config_file, guards};
+use super::{catalog, check_unsupported, config_file};
+use netsy_backup::{EtcdDirectory, EtcdPaths};
 use netsy_fuzz::Verdict;
 use netsy_objects::Provider;
 use netsy_peer::tls::Allowed;
@@ -312,12 +313,13 @@ fn any_token_gives_a_valid_and_stable_cluster_id() {
 fn etcds_data_is_never_replaced_by_an_empty_cluster() {
     for (flag, file) in [("--data-dir", "member/snap/db"), ("--data-dir", "member/wal/0.wal"), ("--wal-dir", "0.wal")] {
         let directory = tempfile::tempdir().unwrap();
-        let Settings { member, cluster, .. } = settings(&format!("{flag} {}", directory.path().display())).unwrap();
+        let Settings { member, .. } = settings(&format!("{flag} {}", directory.path().display())).unwrap();
+        let paths = EtcdPaths::new(&member.data_dir, member.wal_dir.as_deref());
         let file = directory.path().join(file);
         std::fs::create_dir_all(file.parent().unwrap()).unwrap();
-        guards::check_directories(&member, &cluster).expect("only empty directories");
+        assert!(!paths.has_data().unwrap(), "only empty directories");
         std::fs::write(file, "").unwrap();
-        assert_refused(guards::check_directories(&member, &cluster), "docs/migration.md");
+        assert!(paths.has_data().unwrap() && EtcdDirectory::open(&paths, &Default::default()).is_err());
     }
 }
 

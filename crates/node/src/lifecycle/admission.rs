@@ -68,8 +68,7 @@ fn without_registration(
         manifest.primary.session == remote.session
             || manifest.waited_for().any(|voter| voter.incarnation == remote.incarnation)
     });
-    let is_member = |known: &Registration| known.membership().is_none_or(|member| !member.removed);
-    let is_known = known.is_some_and(|known| known.incarnation == remote.incarnation && is_member(known));
+    let is_known = known.is_some_and(|known| known.incarnation == remote.incarnation && !known.is_removed());
     if (in_manifest || is_known) && !has_namesake {
         return Ok(());
     }

@@ -92,7 +92,7 @@ pub(crate) async fn remove_stopped_voters(registry: Arc<Registry>, peers: Arc<Pe
         for voter in &known {
             // The engine's own requests report a failing bucket.
             let Ok(Some((registration, _))) = registry.store.registration(&voter.node_id).await else { continue };
-            if registration.stopped || registration.membership().is_some_and(|member| member.removed) {
+            if registration.stopped || registration.is_removed() {
                 let removed = || registry.manifest().filter(|m| !m.names(voter)).map(drop);
                 let removal = driver.operate(OperatorRequest::RemoveNode(voter.node_id.clone()), removed);
                 let outcome = tokio::time::timeout(REMOVAL_TIMEOUT, removal).await;

@@ -11,6 +11,7 @@ pub(crate) mod options;
 pub(crate) mod peer_handler;
 mod rebuild;
 mod register;
+pub(crate) mod replacement;
 mod resume;
 mod start;
 mod stop;

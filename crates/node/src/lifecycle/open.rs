@@ -37,6 +37,7 @@ pub struct Opened {
     pub(super) local: Local,
     pub(super) contains_panics: bool,
     pub(super) history_bytes_max: Option<u64>,
+    pub(super) configures_replication: bool,
     pub(super) claim_wait: Duration,
     pub(super) pending_registration: Option<PendingRegistration>,
 }
@@ -98,6 +99,7 @@ impl Opened {
             local,
             contains_panics: false,
             history_bytes_max: None,
+            configures_replication: true,
             pending_registration: None,
         })
     }
@@ -114,6 +116,13 @@ impl Opened {
     #[must_use]
     pub fn limit_history(self, bytes: Option<u64>) -> Self {
         Self { history_bytes_max: bytes, ..self }
+    }
+
+    /// Whether a user chose `quorum` and `copies_min`. If not, the node does not warn when the cluster's differ.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn configures_replication(self, configures_replication: bool) -> Self {
+        Self { configures_replication, ..self }
     }
 }
 
@@ -157,7 +166,12 @@ pub(super) async fn check_bucket(
 ) -> Result<Option<ClusterManifest>, StartError> {
     // Read the manifest first: this is the quickest way to detect an unreachable bucket.
     let current = store.read().await?;
-    probe::probe(bucket).await?;
+    let data_dir = config.data_dir.clone();
+    let cache = blocking(move || ClusterCache::read(&data_dir)).await?;
+    match cache.as_ref().and_then(ClusterCache::own).is_some_and(|own| own.has_probed(&store.describe())) {
+        true => probe::probe_conditions(bucket).await?,
+        false => probe::probe(bucket).await?,
+    }
     if let Some(current) = &current {
         check_cluster_id(config, current)?;
     }

@@ -150,7 +150,8 @@ fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartErro
     let control = wire!(ControlCalls { registry, object_log, peers, health, local;
         create_after: create_after, manifests: Default::default(), locks: Default::default() });
     let workers = wire!(Workers { applier, log_thread, streams, loader, peers; uploader: uploader, control: control });
-    let context = wire!(Context { config, host, state, local, registry, health, metrics; });
+    let context = wire!(Context { config, host, state, local, registry, health, metrics;
+        configures_replication: opened.configures_replication });
     let driver = Driver::new(engine, db.end().term, commit_mark, workers, context);
 
     let budget = Arc::new(ResponseBudget::new(config.value_cache_bytes_max.max(POOL_BYTES_MIN)));

@@ -11,6 +11,7 @@ use crate::config::NodeConfig;
 use crate::error::StartError;
 use crate::host::random::nonce;
 use netsy_api::ids::{ClusterUid, NodeId};
+use netsy_objects::Version;
 use netsy_objects::manifest::{ElectorLock, Registration};
 use netsy_objects::member::UNSTARTED;
 use netsy_runtime::simulation::{self, is_mutant};
@@ -80,11 +81,9 @@ pub(super) async fn check(
             match &challenge {
                 None => {
                     tracing::info!(event = "takeover_check", "checking that this node's earlier process is gone");
-                    // If the swap is lost, the holder has renewed the lock or another node has challenged it.
-                    store.swap_lock(Some(&version), &ElectorLock { nonce: nonce()?, ..lock.clone() }).await?;
-                    let is_alone = registrations.iter().filter(|r| !r.stopped).count() == 1;
-                    let next_read = if is_alone { LOCK_READ_ALONE } else { config.leader_timeout / 2 };
-                    challenge = Some((lock.counter, Instant::now() + next_read + CHALLENGE_RESPONSE));
+                    let (counter, running) = (lock.counter, registrations.iter().filter(|r| !r.stopped).count());
+                    let deadline = challenge_lock(store, &(lock, version), running, config.leader_timeout).await?;
+                    challenge = Some((counter, deadline));
                     None
                 }
                 Some((counter, _)) if lock.counter != *counter => Some(format!(
@@ -102,6 +101,19 @@ pub(super) async fn check(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Makes a live Elector renew the lock. Returns the time by which it will have, in a cluster of `running` nodes.
+pub(super) async fn challenge_lock(
+    store: &ManifestStore,
+    (lock, version): &(ElectorLock, Version),
+    running: usize,
+    leader_timeout: Duration,
+) -> Result<Instant, StartError> {
+    // If the swap is lost, the holder has renewed the lock or another node has challenged it.
+    store.swap_lock(Some(version), &ElectorLock { nonce: nonce()?, ..lock.clone() }).await?;
+    let next_read = if running == 1 { LOCK_READ_ALONE } else { leader_timeout / 2 };
+    Ok(Instant::now() + next_read + CHALLENGE_RESPONSE)
 }
 
 /// The responses of the running nodes of the cluster with identity `uid`.

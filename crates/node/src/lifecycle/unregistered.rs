@@ -110,6 +110,7 @@ async fn open_unregistered(
         registrations: cache.registrations,
         contains_panics: false,
         history_bytes_max: None,
+        configures_replication: true,
         claim_wait: Duration::ZERO,
         pending_registration: Some(PendingRegistration { buckets, gate, identity, options: options.clone() }),
     }))

@@ -9,18 +9,18 @@ use std::process::Command;
 const ETCD_ARGS: &str = "--data-dir={data}/etcd\n--listen-client-urls=http://{client}\n--advertise-client-urls=http://{client}\n\
                          --listen-peer-urls=http://{peer}\n--log-level=warn";
 
-fn tool(name: &str) -> PathBuf {
+pub fn tool(name: &str) -> PathBuf {
     let directory = std::env::var_os("ETCD37_BIN").expect("ETCD37_BIN is not set: run scripts/test --full etcd-ci");
     PathBuf::from(directory).join(name)
 }
 
-fn run(name: &str, args: &[&str]) -> String {
+pub fn run(name: &str, args: &[&str]) -> String {
     let output = Command::new(tool(name)).args(args).output().unwrap();
     assert!(output.status.success(), "{name} {args:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn etcdctl(server: &Server, command: &str) -> String {
+pub fn etcdctl(server: &Server, command: &str) -> String {
     let args: Vec<_> = ["--endpoints", server.address()].into_iter().chain(command.split(' ')).collect();
     run("etcdctl", &args)
 }

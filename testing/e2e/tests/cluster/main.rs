@@ -9,6 +9,7 @@ mod capacity;
 mod corruption;
 mod damaged_database;
 mod dev;
+mod etcd_import;
 mod etcd_mode;
 mod etcd_snapshot;
 mod growth;

@@ -43,6 +43,14 @@ impl Node {
         self.0.registry.membership().map_or_else(|| self.is_learner(), |member| member.learner)
     }
 
+    /// etcd's `--name` of a node. A member that was added has a generated node id, so this is what its operator knows.
+    #[doc(hidden)]
+    pub fn member_name(&self, node_id: &NodeId) -> Option<String> {
+        let known = self.0.registry.registrations();
+        let member = known.iter().find(|r| r.node_id == *node_id)?.membership()?;
+        Some(member.name).filter(|name| !name.is_empty())
+    }
+
     /// The node with this member id, among the registrations last read.
     pub fn node_of_member(&self, id: u64) -> Option<NodeId> {
         let known = self.0.registry.registrations();
@@ -101,7 +109,7 @@ async fn amend(
     store.amend(node_id, change).await
 }
 
-fn share_a_url(some: &[String], others: &[String]) -> bool {
+pub(crate) fn share_a_url(some: &[String], others: &[String]) -> bool {
     some.iter().any(|url| others.iter().any(|other| url.trim_end_matches('/') == other.trim_end_matches('/')))
 }
 

@@ -5,11 +5,11 @@ use netsy_e2e::ports::free_address;
 use std::io::{Read, Write};
 
 #[tokio::test]
-async fn a_data_directory_of_etcd_is_refused_and_left_alone() {
-    let mut server = member("a", "https", &["--auto-tls", "--peer-auto-tls"]);
+async fn a_damaged_data_directory_of_etcd_is_refused_and_left_alone() {
+    let server = &mut Members::new(1, "http", &[]).servers[0];
     std::fs::create_dir_all(server.data_dir().join("member/snap")).unwrap();
     std::fs::write(server.data_dir().join("member/snap/db"), "").unwrap();
-    assert_refused(&mut server, "docs/migration.md").await;
+    assert_refused(server, "member/snap/db: it is not an etcd snapshot").await;
     assert_eq!(server.data_dir().read_dir().unwrap().count(), 1);
 }
 

@@ -1,0 +1,193 @@
+//! How the members of a stopped etcd cluster choose the data directory to import.
+//!
+//! Each member writes a report of its directory to the bucket, and adds the nonces of the reports that it reads. A member
+//! trusts only reports with its own nonce, so none that is left from an earlier attempt.
+
+use anyhow::{Context, ensure};
+use netsy_api::ids::Nonce;
+use netsy_objects::import::{DirectorySummary, EtcdMember, ImportRecord, ImportReport};
+use netsy_objects::manifest::JsonObject;
+use netsy_objects::read::{list_all, retried};
+use netsy_objects::settle::{Settled, swap_settled};
+use netsy_objects::{Bucket, Version, keys};
+use std::sync::Arc;
+
+pub const MAY_LACK_WRITES: &str = "so it may lack acknowledged writes: start etcd again, stop its clients, put any key, and \
+                                   stop every member with SIGTERM; or restore a snapshot with etcdutl";
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Choice {
+    /// This member's directory, which is listed first among those that were compared.
+    Own(Vec<DirectorySummary>),
+    Other,
+    /// Why there is none yet.
+    Waiting(String),
+}
+
+pub struct Reports {
+    bucket: Arc<dyn Bucket>,
+    own: ImportReport,
+    /// This member's report as it is in the bucket.
+    stored: Option<ImportReport>,
+    version: Option<Version>,
+}
+
+impl Reports {
+    pub async fn open(bucket: Arc<dyn Bucket>, own: ImportReport) -> anyhow::Result<Self> {
+        let key = keys::import_report(own.directory.member_id);
+        let found = retried(&*bucket, || bucket.get(&key)).await?;
+        let stored = found.as_ref().map(|found| ImportReport::from_json(&found.bytes)).transpose();
+        let stored = stored.with_context(|| format!("{}/{key}: delete it", bucket.describe()))?;
+        Ok(Self { bucket, own, stored, version: found.map(|found| found.version) })
+    }
+
+    pub fn directory(&self) -> &DirectorySummary {
+        &self.own.directory
+    }
+
+    /// Whether this member's directory is one of those that the import was made from.
+    pub fn is_part_of(&self, record: &ImportRecord) -> bool {
+        let own = self.directory();
+        // A member that has joined the import, and has a newer directory now, has restored the same snapshot again.
+        let joined = self.stored.as_ref().filter(|stored| stored.joined == Some(record.id));
+        let is_restored_again =
+            own.restored && joined.is_some_and(|joined| joined.directory.written_at != own.written_at);
+        let matches = |source: &DirectorySummary| {
+            (source.cluster_id, source.restored, &source.contents) == (own.cluster_id, own.restored, &own.contents)
+                && (own.restored || source.member_id == own.member_id)
+        };
+        !is_restored_again && record.sources.iter().any(matches)
+    }
+
+    /// Exchanges reports once. Fails if no directory is known to have every acknowledged write.
+    pub async fn choose(&mut self, voters: &[EtcdMember]) -> anyhow::Result<Choice> {
+        let others = self.read_others().await?;
+        self.own.seen = others.iter().map(|report| report.nonce).collect();
+        self.publish().await?;
+        let current = others.into_iter().filter(|report| report.seen.contains(&self.own.nonce));
+        choose(self.directory(), current.map(|report| report.directory).collect(), voters)
+    }
+
+    /// Records that this directory has joined the import.
+    pub async fn join(&mut self, import: Nonce) -> anyhow::Result<&ImportReport> {
+        self.own.joined = Some(import);
+        self.publish().await?;
+        Ok(&self.own)
+    }
+
+    /// Leaves out damaged reports, whose members then count as missing.
+    async fn read_others(&self) -> anyhow::Result<Vec<ImportReport>> {
+        let (bucket, own, mut reports) = (&*self.bucket, self.directory(), vec![]);
+        for object in
+            list_all(bucket, keys::IMPORT, None).await?.iter().filter(|object| object.key != keys::IMPORT_LOCK)
+        {
+            let found = retried(bucket, || bucket.get(&object.key)).await?;
+            reports.extend(found.and_then(|found| ImportReport::from_json(&found.bytes).ok()));
+        }
+        reports
+            .retain(|other| other.directory.cluster_id == own.cluster_id && other.directory.member_id != own.member_id);
+        Ok(reports)
+    }
+
+    async fn publish(&mut self) -> anyhow::Result<()> {
+        let (key, json) = (keys::import_report(self.directory().member_id), self.own.to_json()?);
+        while self.stored.as_ref() != Some(&self.own) {
+            let is_mine = |found: &[u8]| found == json;
+            match swap_settled(&*self.bucket, &key, self.version.as_ref(), json.clone().into(), &is_mine).await? {
+                Settled::Mine(version) => (self.stored, self.version) = (Some(self.own.clone()), Some(version)),
+                Settled::Theirs(theirs) => self.version = Some(theirs.object.version),
+                Settled::Missing => self.version = None,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Chooses the most advanced directory once every voter has reported.
+fn choose(own: &DirectorySummary, others: Vec<DirectorySummary>, voters: &[EtcdMember]) -> anyhow::Result<Choice> {
+    let mut all: Vec<_> = others.into_iter().chain([own.clone()]).collect();
+    all.retain(|directory| voters.iter().any(|voter| voter.id == directory.member_id));
+    let missing = voters.iter().filter(|voter| all.iter().all(|directory| directory.member_id != voter.id));
+    let missing: Vec<_> = missing.map(|voter| format!("{:?} ({})", voter.name, voter.peer_urls.join(","))).collect();
+    if !missing.is_empty() {
+        return Ok(Choice::Waiting(format!(
+            "waiting for {} to start on etcd's data directory, with the same NETSY_STORAGE_URL. If a member is gone, \
+             remove it from etcd first, or restore a snapshot with etcdutl",
+            missing.join(" and ")
+        )));
+    }
+    all.sort_by_key(|directory| (std::cmp::Reverse(directory.applied), directory.member_id));
+    // etcd acknowledges an entry only once it is in the WALs of a majority.
+    let ahead = all.iter().filter(|directory| directory.last_pending > all[0].applied);
+    ensure!(
+        ahead.clone().count() * 2 <= all.len(),
+        "etcd's WAL has writes up to entry {}, but its database has them only up to entry {}, {MAY_LACK_WRITES}",
+        ahead.map(|directory| directory.last_pending).max().unwrap_or_default(),
+        all[0].applied
+    );
+    Ok(if all[0].member_id == own.member_id { Choice::Own(all) } else { Choice::Other })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use netsy_api::ids::UnixMillis;
+    use netsy_objects::manifest::MemberId;
+
+    fn directory(id: u64, applied: u64, last_pending: u64) -> DirectorySummary {
+        let (cluster_id, member_id, contents) = (MemberId(9), MemberId(id), format!("entry {applied}"));
+        DirectorySummary {
+            cluster_id,
+            member_id,
+            restored: false,
+            contents,
+            written_at: UnixMillis(1),
+            applied,
+            last_pending,
+        }
+    }
+
+    fn voters(count: u64) -> Vec<EtcdMember> {
+        (1..=count).map(|id| EtcdMember { id: MemberId(id), name: format!("m{id}"), peer_urls: vec![] }).collect()
+    }
+
+    /// The choice of member 1, given each member's applied index and last pending write.
+    fn choice(members: &[(u64, u64)]) -> anyhow::Result<Choice> {
+        let mut all: Vec<_> =
+            (1..).zip(members).map(|(id, &(applied, pending))| directory(id, applied, pending)).collect();
+        choose(&all.remove(0), all, &voters(members.len() as u64))
+    }
+
+    #[test]
+    fn the_most_advanced_directory_is_chosen() {
+        assert!(matches!(choice(&[(9, 0), (9, 0), (5, 0)]), Ok(Choice::Own(all)) if all.len() == 3));
+        assert_eq!(choice(&[(8, 9), (9, 0), (5, 9)]).unwrap(), Choice::Other);
+    }
+
+    #[test]
+    fn only_a_write_in_a_majority_of_wals_may_have_been_acknowledged() {
+        assert!(matches!(choice(&[(9, 10), (9, 0), (5, 0)]), Ok(Choice::Own(_))));
+        for members in [&[(9, 10), (9, 0), (5, 10)][..], &[(9, 10)]] {
+            assert!(choice(members).unwrap_err().to_string().contains("may lack acknowledged writes"));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_report_from_an_earlier_attempt_does_not_count() {
+        let folder = tempfile::tempdir().unwrap();
+        let bucket = netsy_objects::open(&netsy_objects::StorageConfig::file(folder.path())).await.unwrap().data;
+        let start = async |id, applied, nonce| {
+            Reports::open(bucket.clone(), ImportReport::new(directory(id, applied, 0), Nonce(nonce))).await.unwrap()
+        };
+        let (mut first, mut second, voters) = (start(1, 5, 1).await, start(2, 5, 2).await, voters(2));
+        for _ in 0..2 {
+            first.choose(&voters).await.unwrap();
+            second.choose(&voters).await.unwrap();
+        }
+        // etcd has run again since, and the second member is ahead now.
+        let mut first = start(1, 6, 3).await;
+        assert!(matches!(first.choose(&voters).await, Ok(Choice::Waiting(why)) if why.contains("\"m2\"")));
+        start(2, 7, 4).await.choose(&voters).await.unwrap();
+        assert_eq!(first.choose(&voters).await.unwrap(), Choice::Other);
+    }
+}

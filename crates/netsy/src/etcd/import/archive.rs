@@ -1,0 +1,88 @@
+//! Moves a stopped cluster's objects to `replaced/TIME/`, from where `netsy restore` reads them.
+//!
+//! Objects are copied unchecked, since damage may be the reason for the restore. The lock records the progress, so that any
+//! member can continue after a crash.
+
+use super::lock::HeldLock;
+use super::nonce;
+use crate::config::ClusterConfig;
+use anyhow::ensure;
+use futures::{StreamExt, TryStreamExt, stream};
+use netsy_backup::Progress;
+use netsy_objects::import::Archive;
+use netsy_objects::placeholder::{ClusterObject, Contents, Placeholder};
+use netsy_objects::read::{delete_all, list_all, retried};
+use netsy_objects::settle::{Settled, create_settled};
+use netsy_objects::{Bucket, Version, keys};
+use std::sync::Arc;
+
+/// Objects in memory at a time.
+const COPIES_PARALLEL: usize = 8;
+
+/// Saves the manifest, which had `version` when the cluster was found stopped, and replaces it with a placeholder. From then
+/// on no node starts on the prefix.
+pub async fn begin(
+    bucket: &Arc<dyn Bucket>,
+    config: &ClusterConfig,
+    version: Option<Version>,
+    lock: &HeldLock,
+) -> anyhow::Result<()> {
+    let prefix = format!("{}{}", keys::REPLACED, jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ"));
+    copy(&**bucket, &prefix, keys::CLUSTER).await?;
+    lock.set_archive(Some(Archive { prefix, is_complete: false })).await?;
+    let placeholder = Placeholder::new(&config.cluster_id, nonce()?, Contents::UnfinishedRestore);
+    ensure!(
+        ClusterObject::Placeholder(placeholder).swap(&**bucket, version.as_ref()).await?.is_some(),
+        "a node of the cluster in {} has just written to it, so the restored snapshot does not replace it: stop all its \
+         members first",
+        bucket.describe()
+    );
+    Ok(())
+}
+
+/// Copies and deletes the other objects, if the lock names an archive.
+pub async fn finish(bucket: &Arc<dyn Bucket>, lock: &HeldLock, progress: &Progress) -> anyhow::Result<()> {
+    let Some(Archive { prefix, is_complete }) = lock.archive().await else { return Ok(()) };
+    let mut objects = vec![];
+    for name in keys::OF_CLUSTER {
+        match name.ends_with('/') {
+            true => objects.extend(list_all(&**bucket, name, None).await?.into_iter().map(|object| object.key)),
+            false => objects.push(name.to_owned()),
+        }
+    }
+    if !is_complete {
+        progress.begin("copying the earlier cluster");
+        let mut copies =
+            stream::iter(&objects).map(|key| copy(&**bucket, &prefix, key)).buffer_unordered(COPIES_PARALLEL);
+        while let Some(bytes) = copies.try_next().await? {
+            progress.add(bytes);
+        }
+        lock.set_archive(Some(Archive { prefix: prefix.clone(), is_complete: true })).await?;
+    }
+    progress.begin("deleting the earlier cluster");
+    // While a registration remains, `netsy restore` refuses the prefix.
+    let (registrations, others): (Vec<_>, Vec<_>) = objects.into_iter().partition(|key| key.starts_with(keys::NODES));
+    delete_all(&**bucket, &others).await?;
+    delete_all(&**bucket, &registrations).await?;
+    tracing::warn!(
+        event = "cluster_replaced",
+        earlier = format!("{}/{prefix}", bucket.describe()),
+        "a restored etcd snapshot replaces the cluster in the bucket; the earlier one stays restorable until you delete it"
+    );
+    lock.set_archive(None).await
+}
+
+/// Returns the object's size.
+async fn copy(bucket: &dyn Bucket, prefix: &str, key: &str) -> anyhow::Result<usize> {
+    let Some(object) = retried(bucket, || bucket.get(key)).await? else { return Ok(0) };
+    let (target, bytes) = (format!("{prefix}/{key}"), object.bytes);
+    let copied = create_settled(bucket, &target, bytes.clone(), &|found| found == bytes).await?;
+    // An earlier attempt may have copied an earlier version of a lock or registration, which holds no data.
+    let is_mutable = key == keys::ELECTOR || key.starts_with(keys::NODES);
+    ensure!(
+        matches!(copied, Settled::Mine(_)) || is_mutable,
+        "{}/{target} differs from the object that it is a copy of: delete it, and start again",
+        bucket.describe()
+    );
+    Ok(bytes.len())
+}

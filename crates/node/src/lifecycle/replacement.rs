@@ -1,0 +1,62 @@
+//! Decides whether a restored etcd data directory may replace the cluster in a bucket.
+
+use super::takeover::challenge_lock;
+use crate::api::membership::share_a_url;
+use crate::cluster::description::survey;
+use crate::cluster::manifest_store::ManifestStore;
+use crate::error::StartError;
+use netsy_objects::Buckets;
+use netsy_objects::manifest::Registration;
+use netsy_objects::member::UNSTARTED;
+use netsy_peer::tls::PeerTls;
+use std::time::Duration;
+
+/// Fails unless the cluster has a member with this name or peer URL, and none of its nodes shows life. The caller must
+/// not be listening for peers.
+#[doc(hidden)]
+pub async fn check_replaceable(
+    buckets: &Buckets,
+    name: &str,
+    peer_urls: &[String],
+    tls: Option<&PeerTls>,
+    leader_timeout: Duration,
+) -> Result<(), StartError> {
+    let store = ManifestStore::new(buckets.control.clone());
+    // The lock is written at the manifest's feature level. A damaged manifest is a reason to restore, not to refuse.
+    if let Err(error) = store.read().await {
+        tracing::debug!(%error, "the manifest of the cluster to replace cannot be read");
+    }
+    let registrations = store.registrations().await?;
+    let name_of = |r: &Registration| r.membership().map_or_else(|| r.node_id.to_string(), |member| member.name);
+    if !registrations.iter().any(|r| name_of(r) == name || share_a_url(&r.peer_urls, peer_urls)) {
+        return Err(StartError::Config(format!(
+            "{} holds a cluster whose members ({:?}) have neither the name {name:?} nor the peer URL {:?}, so the restored \
+             snapshot does not replace it: set NETSY_STORAGE_URL to an empty prefix, or to this cluster's own",
+            store.describe(),
+            registrations.iter().map(name_of).collect::<Vec<_>>(),
+            peer_urls.join(",")
+        )));
+    }
+    let alive = |evidence: String| {
+        Err(StartError::Config(format!(
+            "the cluster in {} is running ({evidence}), so the restored snapshot does not replace it. To restore, stop all \
+             its members first; to replace only this member, empty its data directory; for a separate cluster, set \
+             NETSY_STORAGE_URL to an empty prefix",
+            store.describe()
+        )))
+    };
+    let started = registrations.iter().filter(|r| r.incarnation != UNSTARTED).collect();
+    if let Some(response) = survey(tls, started).await.first() {
+        let member = response.registration;
+        return alive(format!("{:?} responds at {}", name_of(member), member.peer_urls.join(",")));
+    }
+    let running = registrations.iter().filter(|r| !r.stopped).count();
+    let Some(lock) = store.read_lock().await?.filter(|_| running > 0) else { return Ok(()) };
+    tokio::time::sleep_until(challenge_lock(&store, &lock, running, leader_timeout).await?).await;
+    match store.read_lock().await? {
+        Some((renewed, _)) if renewed.counter != lock.0.counter => {
+            alive(format!("{} renews the elector lock", renewed.node_id))
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,144 @@
+//! etcd's disaster runbook: `etcdutl snapshot restore` on every member, then start them.
+
+use super::*;
+use netsy_e2e::Kind;
+use tempfile::NamedTempFile;
+
+/// Writes a value, and saves a snapshot with it.
+fn snapshot_with(server: &Server, value: &str) -> NamedTempFile {
+    let file = NamedTempFile::new().unwrap();
+    etcdctl(server, &format!("put key {value}"));
+    etcdctl(server, &format!("snapshot save {}", file.path().display()));
+    file
+}
+
+/// The last value of the key in each cluster that was replaced, oldest first.
+fn replaced_values(members: &Members) -> Vec<String> {
+    let mut earlier: Vec<_> = bucket(members).join("replaced").read_dir().unwrap().map(|e| e.unwrap().path()).collect();
+    earlier.sort();
+    let last_value = |prefix: &std::path::PathBuf| {
+        let netsy = |args: &[&str]| Command::new(Kind::Netsy.program()).args(args).arg(prefix).output().unwrap();
+        assert!(netsy(&["verify"]).status.success(), "{}", prefix.display());
+        let history = String::from_utf8(netsy(&["history", "key", "--bucket"]).stdout).unwrap();
+        history.lines().rfind(|line| line.contains(" put ")).unwrap().split('"').nth(1).unwrap().to_owned()
+    };
+    earlier.iter().map(last_value).collect()
+}
+
+#[tokio::test]
+async fn three_members_restore_on_an_empty_prefix_and_then_on_their_own() {
+    let mut members = Members::new(3, "http", &[]);
+    start(&mut members.servers, use_etcd).await;
+    let snapshot = snapshot_with(&members.servers[0], "saved");
+    let expected = contents(&members.servers[0]);
+    stop(&mut members.servers).await;
+    for round in ["first", "second"] {
+        members.servers.iter_mut().for_each(|server| restore(server, snapshot.path()));
+        start(&mut members.servers[..2], use_netsy).await;
+        assert_eq!(contents(&members.servers[0]), expected, "{round}");
+        etcdctl(&members.servers[0], &format!("put key {round}"));
+        // A member that starts late joins the others, and rewinds nothing.
+        start(&mut members.servers[2..], use_netsy).await;
+        assert_eq!(value(&members.servers[2]), round);
+        stop(&mut members.servers).await;
+    }
+    assert_eq!(replaced_values(&members), ["first"]);
+}
+
+#[tokio::test]
+async fn nothing_is_replaced_while_a_member_of_the_earlier_cluster_runs() {
+    let mut members = Members::new(3, "http", &[]);
+    start(&mut members.servers, use_netsy).await;
+    let snapshot = snapshot_with(&members.servers[0], "saved");
+    etcdctl(&members.servers[0], "put key current");
+    stop(&mut members.servers[..1]).await;
+    restore(&mut members.servers[0], snapshot.path());
+    assert_refused(&mut members.servers[0], "stop all its members first").await;
+    await_serving(&mut members.servers[1]).await;
+    assert_eq!(value(&members.servers[1]), "current");
+
+    // A member that was not restored cannot bring the earlier cluster back.
+    stop(&mut members.servers[1..]).await;
+    restore(&mut members.servers[1], snapshot.path());
+    start(&mut members.servers[..2], use_netsy).await;
+    assert_refused(&mut members.servers[2], "holds another cluster").await;
+    assert_eq!(value(&members.servers[0]), "saved");
+    assert_eq!(replaced_values(&members), ["current"]);
+}
+
+#[tokio::test]
+async fn a_restored_member_directory_beside_netsys_database_replaces_it_once() {
+    let mut members = Members::new(1, "http", &[]);
+    let servers = &mut members.servers[..];
+    start(servers, use_netsy).await;
+    let snapshot = snapshot_with(&servers[0], "saved");
+    let data_dir = servers[0].data_dir();
+    let swap_in = |server: &mut Server| {
+        let scratch = data_dir.with_file_name("restored");
+        restore_to(server, snapshot.path(), &scratch);
+        if data_dir.join("member").exists() {
+            std::fs::remove_dir_all(data_dir.join("member")).unwrap();
+        }
+        std::fs::rename(scratch.join("member"), data_dir.join("member")).unwrap();
+    };
+    servers[0].kill();
+    swap_in(&mut servers[0]);
+    start(servers, use_netsy).await;
+    assert_eq!(value(&servers[0]), "saved");
+    etcdctl(&servers[0], "put key later");
+    stop(servers).await;
+    start(servers, use_netsy).await;
+    assert_eq!(value(&servers[0]), "later");
+    stop(servers).await;
+
+    // The same snapshot again looks like a copied data directory.
+    swap_in(&mut servers[0]);
+    assert_refused(&mut servers[0], "to restore that snapshot again, delete").await;
+    std::fs::remove_file(data_dir.join("etcd-import.json")).unwrap();
+    start(servers, use_netsy).await;
+    assert_eq!(value(&servers[0]), "saved");
+}
+
+#[tokio::test]
+async fn a_cluster_with_other_members_is_not_replaced() {
+    let mut production = Members::new(1, "http", &["--name=production".into(), "--initial-cluster=".into()]);
+    start(&mut production.servers, use_netsy).await;
+    let snapshot = snapshot_with(&production.servers[0], "saved");
+    stop(&mut production.servers).await;
+    let files = checksums(&bucket(&production).join("log"));
+    let staging = &mut Members::new(1, "http", &[]).servers[0];
+    staging.options_mut().env = vec![production.storage()];
+    restore(staging, snapshot.path());
+    assert_refused(staging, "have neither the name").await;
+    assert_eq!(checksums(&bucket(&production).join("log")), files);
+}
+
+#[tokio::test]
+async fn a_replacement_that_is_killed_at_any_step_continues_and_loses_nothing() {
+    let mut members = Members::new(1, "http", &[]);
+    start(&mut members.servers, use_netsy).await;
+    let snapshot = snapshot_with(&members.servers[0], "saved");
+    etcdctl(&members.servers[0], "put key current");
+    stop(&mut members.servers).await;
+    let store = bucket(&members);
+    let server = &mut members.servers[0];
+    restore(server, snapshot.path());
+    server.options_mut().env.push(("NETSY_TEST_STORE_LATENCY".into(), "150ms".into()));
+    let has = |key: &str, text: &str| std::fs::read_to_string(store.join(key)).is_ok_and(|found| found.contains(text));
+    let steps: [&dyn Fn() -> bool; 4] = [
+        &|| has("cluster.json", "unfinished_restore"),
+        &|| has("import/lock.json", "\"is_complete\": true"),
+        &|| has("import/lock.json", "\"archive\": null"),
+        &|| store.join("snapshots").read_dir().is_ok_and(|mut folders| folders.next().is_some()),
+    ];
+    for is_reached in steps {
+        server.spawn();
+        // A busy machine may miss a step.
+        eventually("the next step", || is_reached() || has("cluster.json", "etcd_import")).await;
+        server.kill();
+    }
+    server.options_mut().env.pop();
+    start(&mut members.servers, use_netsy).await;
+    assert_eq!(value(&members.servers[0]), "saved");
+    assert_eq!(replaced_values(&members), ["current"]);
+}
