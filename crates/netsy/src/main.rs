@@ -124,7 +124,7 @@ unsafe fn parse_command() -> anyhow::Result<Command> {
     unsafe { input::normalize_environment(&Cli::command(), arguments, &mut warnings)? };
     let parsed = Cli::try_parse_from(line).map(|cli| cli.command);
     match &parsed {
-        Ok(Command::Dev(args)) => logs::start(&args.logs)?,
+        Ok(Command::Dev(args)) => command::dev::start_log(args)?,
         Ok(Command::Server(args)) => logs::start(&args.logs)?,
         Err(help) if !help.use_stderr() => help.exit(),
         _ => {}

@@ -1,25 +1,21 @@
 //! `netsy config check`.
 
+use super::cluster_args::ClusterArgs;
 use super::node_client::say;
 use crate::config::{self, Source};
 use crate::logs;
-use anyhow::{Context, anyhow};
+use anyhow::Context;
 use clap::Subcommand;
-use std::path::PathBuf;
 
 #[derive(Subcommand)]
 pub enum ConfigCommand {
     /// Validate a cluster file and print each effective value with its source.
-    Check {
-        /// The cluster's JSONC file.
-        #[arg(long, env = "NETSY_CONFIG", value_name = "FILE")]
-        config: PathBuf,
-    },
+    Check(ClusterArgs),
 }
 
 pub fn run(command: ConfigCommand) -> anyhow::Result<()> {
-    let ConfigCommand::Check { config } = command;
-    let loaded = config::load(&config).map_err(|e| anyhow!("{e}"))?;
+    let ConfigCommand::Check(cluster) = command;
+    let loaded = cluster.load()?;
     let width = loaded.effective.iter().map(|e| e.key.len()).max().unwrap_or(0);
     let mut lines = String::new();
     for line in &loaded.effective {

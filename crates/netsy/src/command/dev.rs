@@ -1,5 +1,6 @@
 //! `netsy dev`: one command, one folder; one node, or a cluster of several.
 
+use super::dev_log;
 use super::dev_nodes::{self, Cluster};
 use super::listen::{Listen, NetsyMode};
 use super::node_client::say;
@@ -47,7 +48,18 @@ fn listen_address(text: &str) -> Result<SocketAddr, &'static str> {
     loopback.or(address.parse()).map_err(|_| "write one loopback address, like 127.0.0.1:2379")
 }
 
+/// With several nodes, each logs to a file.
+pub fn start_log(args: &DevArgs) -> anyhow::Result<()> {
+    if args.nodes == 1 { dev_log::start(&args.logs) } else { logs::start(&args.logs) }
+}
+
 pub fn run(args: DevArgs) -> anyhow::Result<()> {
+    let result = serve(args);
+    dev_log::release();
+    result
+}
+
+fn serve(args: DevArgs) -> anyhow::Result<()> {
     logs::config_warnings(crate::input::path_warning("--data-dir", &args.data_dir).as_slice());
     for address in std::iter::once(args.listen_client).chain(args.listen_health) {
         ensure!(
@@ -139,6 +151,7 @@ fn print_welcome(started: &Started, data_dir: &Path) {
     if let Err(error) = say(&welcome(started, data_dir)) {
         tracing::warn!(event = "welcome_not_printed", "{error:#}");
     }
+    dev_log::release();
 }
 
 fn welcome(started: &Started, data_dir: &Path) -> String {

@@ -17,9 +17,8 @@ use std::path::PathBuf;
 
 #[derive(Args)]
 pub struct ServerArgs {
-    /// The cluster's JSONC file.
-    #[arg(long, env = "NETSY_CONFIG", value_name = "FILE")]
-    config: PathBuf,
+    #[command(flatten)]
+    cluster: super::cluster_args::ClusterArgs,
     /// Node name, unique in the cluster, such as the host name.
     #[arg(long, env = "NETSY_NODE_ID", value_name = "NAME")]
     node_id: String,
@@ -186,7 +185,7 @@ fn listen(args: &ServerArgs, cluster_id: &str, node_id: &NodeId) -> anyhow::Resu
 }
 
 pub fn run(args: ServerArgs) -> anyhow::Result<()> {
-    let mut loaded = config::load(&args.config).map_err(|e| anyhow!("{e}"))?;
+    let mut loaded = args.cluster.load()?;
     loaded.warnings.extend(set_on_creation(&mut loaded.config, args.copies_min, args.quorum)?);
     loaded.warnings.extend(input::path_warning("--data-dir (NETSY_DATA_DIR)", &args.data_dir));
     logs::config_warnings(&loaded.warnings);

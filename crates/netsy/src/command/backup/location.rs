@@ -1,21 +1,24 @@
 //! Names a bucket on the command line: by URL, directory or cluster file.
 
+use crate::command::cluster_args::as_url;
 use crate::config::{self, ClusterConfig};
 use crate::{input, logs};
 use anyhow::{anyhow, bail, ensure};
 use clap::Args;
 use netsy_backup::{Progress, Timeline};
-use netsy_objects::{Bucket, StorageConfig};
+use netsy_objects::{Bucket, StorageConfig, keys};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const FORMS: &str =
     "write s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX, a directory, or a cluster file";
+const DEV_STORE: &str = "./netsy-data/store";
 
 /// The bucket that a command reads.
 #[derive(Args)]
 pub struct BucketArgs {
-    /// The bucket or backup to read: s3://, gs://, az:// or file:// URL, or directory. Defaults to NETSY_STORAGE_URL.
+    /// The bucket or backup to read: s3://, gs://, az:// or file:// URL, or directory. Defaults to NETSY_STORAGE_URL,
+    /// or else to ./netsy-data/store.
     #[arg(long, alias = "from", value_name = "URL", conflicts_with = "config")]
     bucket: Option<String>,
     /// A cluster file whose storage section names the bucket. Defaults to NETSY_CONFIG.
@@ -27,18 +30,30 @@ impl BucketArgs {
     pub fn storage(&self) -> anyhow::Result<StorageConfig> {
         match (&self.bucket, &self.config, std::env::var("NETSY_STORAGE_URL"), std::env::var_os("NETSY_CONFIG")) {
             (Some(location), ..) => parse(location),
-            (_, Some(file), ..) => Ok(cluster_file(file)?.storage),
+            (_, Some(file), ..) => file_or_url(file),
             (.., Ok(url), None) => parse(&url),
-            (.., Err(_), Some(file)) => Ok(cluster_file(Path::new(&file))?.storage),
+            (.., Err(_), Some(file)) => file_or_url(Path::new(&file)),
             (.., Ok(_), Some(_)) => bail!("NETSY_STORAGE_URL and NETSY_CONFIG are both set: pass --bucket or --config"),
+            (.., Err(_), None) if Path::new(DEV_STORE).join(keys::CLUSTER).exists() => {
+                logs::on_stderr(&format!("no bucket is named: reading {DEV_STORE}, the store of `netsy dev`"));
+                parse(DEV_STORE)
+            }
             (.., Err(_), None) => bail!("no bucket is named: pass --bucket URL or --config FILE"),
         }
     }
 }
 
+fn file_or_url(value: &Path) -> anyhow::Result<StorageConfig> {
+    as_url(value).map_or_else(|| Ok(cluster_file(value)?.storage), parse)
+}
+
 /// Must not be called within a runtime.
-pub fn cluster_file(path: &Path) -> anyhow::Result<ClusterConfig> {
-    let mut loaded = config::load(path).map_err(|problems| anyhow!(problems))?;
+fn cluster_file(path: &Path) -> anyhow::Result<ClusterConfig> {
+    prepared(config::load(path).map_err(|problems| anyhow!(problems))?)
+}
+
+/// Reports the warnings, and finds where the cluster is. Must not be called within a runtime.
+pub fn prepared(mut loaded: config::Loaded) -> anyhow::Result<ClusterConfig> {
     logs::config_warnings(&loaded.warnings);
     crate::command::config::keep_existing_location(&mut loaded)?;
     Ok(loaded.config)

@@ -2,6 +2,7 @@
 
 use super::output::{count, size};
 use super::{freshness, location, point, progress};
+use crate::command::cluster_args::ClusterArgs;
 use crate::command::node_client::{NodeArgs, say};
 use crate::logs;
 use anyhow::{Context, bail, ensure};
@@ -20,14 +21,14 @@ const ENDPOINT_SCHEMES: [&str; 4] = ["http", "https", "unix", "unixs"];
 
 #[derive(Args)]
 #[command(mut_arg("endpoints", |flag| flag.hide(true).env(None::<&str>)))]
+#[command(mut_arg("config", |flag| flag.visible_alias("to")))]
 pub struct RestoreArgs {
     /// An etcd snapshot file; the http(s):// URL of a running etcd; a netsy bucket, backup or Go Netsy bucket, by URL,
     /// directory or cluster file; or a stopped node's data directory.
     #[arg(long, value_name = "SOURCE")]
     from: String,
-    /// The new cluster's file. The prefix that it names must be empty.
-    #[arg(long, env = "NETSY_CONFIG", value_name = "FILE")]
-    config: PathBuf,
+    #[command(flatten)]
+    cluster: ClusterArgs,
     /// A revision, a time like 2027-01-05T10:00Z, or "15m ago". Needs a netsy bucket or backup.
     #[arg(long, value_name = "POINT", value_parser = point::parse, default_value = "latest")]
     at: Point,
@@ -59,7 +60,7 @@ enum Origin {
 }
 
 pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
-    let (config, origin) = (location::cluster_file(&args.config)?, origin(&args)?);
+    let (config, origin) = (location::prepared(args.cluster.load()?)?, origin(&args)?);
     ensure!(
         !args.skip_hash_check || matches!(origin, Origin::EtcdFile(_)),
         "--skip-hash-check applies only to an etcd database file: leave it out"
@@ -95,7 +96,9 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
         }
         Ok((restored, name, when))
     })?;
-    warn(&restored, config.db_bytes_max);
+    for warning in warnings(&restored, config.db_bytes_max) {
+        logs::on_stderr(&format!("warning: {warning}"));
+    }
     let (keys, leases) = (count(restored.keys, "key"), count(restored.leases, "lease"));
     let Restored { source, revision, .. } = restored;
     let outcome = match revision == source.revision {
@@ -118,20 +121,18 @@ fn warn_of_source(timeline: &Timeline, args: &RestoreArgs, restored: &Restored) 
     }
 }
 
-fn warn(restored: &Restored, db_bytes_max: u64) {
-    if restored.detached_keys > 0 {
-        logs::on_stderr(&format!(
-            "warning: the source lacks the lease of {}; without one they do not expire",
+pub fn warnings(restored: &Restored, db_bytes_max: u64) -> Vec<String> {
+    let detached = (restored.detached_keys > 0).then(|| {
+        format!(
+            "the source lacks the lease of {}; without one they do not expire",
             count(restored.detached_keys, "key")
-        ));
-    }
-    if restored.bytes >= db_bytes_max {
-        logs::on_stderr(&format!(
-            "warning: the data has {} and limits.db_bytes_max is {}: raise it, or the cluster will refuse writes",
-            size(restored.bytes),
-            size(db_bytes_max)
-        ));
-    }
+        )
+    });
+    let too_large = (restored.bytes >= db_bytes_max).then(|| {
+        let (bytes, quota) = (size(restored.bytes), size(db_bytes_max));
+        format!("the data has {bytes} and limits.db_bytes_max is {quota}: raise it, or the cluster will refuse writes")
+    });
+    detached.into_iter().chain(too_large).collect()
 }
 
 fn origin(args: &RestoreArgs) -> anyhow::Result<Origin> {
@@ -160,7 +161,7 @@ fn origin(args: &RestoreArgs) -> anyhow::Result<Origin> {
         if path.join("member/snap/db").exists() {
             bail!(
                 "{from} is etcd's data directory, whose database may lack the last writes: start that etcd, and pass \
-                 its URL or a file from `etcdctl snapshot save` as --from"
+                 its URL or a file from `etcdctl snapshot save` as --from; or start `netsy etcd` on it, which imports it"
             );
         }
     }

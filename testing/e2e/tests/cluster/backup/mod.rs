@@ -4,6 +4,7 @@ mod backups;
 mod copies;
 mod identity;
 mod incomplete;
+mod naming;
 mod retention;
 mod revert;
 mod sources;

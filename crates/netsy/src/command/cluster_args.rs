@@ -1,0 +1,55 @@
+//! Names a cluster on the command line: by its file, or by just its bucket.
+
+use crate::config::{self, Loaded};
+use crate::input;
+use anyhow::{Context, anyhow, ensure};
+use clap::Args;
+use serde_json::json;
+use std::path::{Path, PathBuf};
+
+/// That of `netsy etcd` without `--initial-cluster-token`.
+const CLUSTER_ID: &str = "etcd-cluster";
+
+#[derive(Args)]
+pub struct ClusterArgs {
+    /// The cluster's JSONC file, or just its bucket: an s3://, gs://, az:// or file:// URL. Defaults to NETSY_STORAGE_URL.
+    #[arg(long, env = "NETSY_CONFIG", value_name = "FILE|URL")]
+    config: Option<PathBuf>,
+    /// The cluster's name, if there is no file [default: etcd-cluster].
+    #[arg(long, value_name = "NAME")]
+    cluster_id: Option<String>,
+}
+
+impl ClusterArgs {
+    /// With a URL, every other setting has its default.
+    pub fn load(&self) -> anyhow::Result<Loaded> {
+        let (what, url) = match &self.config {
+            None => {
+                let url = std::env::var("NETSY_STORAGE_URL");
+                (
+                    "NETSY_STORAGE_URL",
+                    url.ok().context("no cluster is named: pass --config with a file or a bucket's URL")?,
+                )
+            }
+            Some(value) => match as_url(value) {
+                Some(url) => ("--config", url.to_owned()),
+                None => {
+                    ensure!(
+                        self.cluster_id.is_none(),
+                        "--cluster-id applies only to a URL: set cluster_id in the file"
+                    );
+                    return config::load(value).map_err(|problems| anyhow!(problems));
+                }
+            },
+        };
+        let storage = config::storage_url::location(what, input::trim(&url))?;
+        let settings = json!({ "cluster_id": self.cluster_id.as_deref().unwrap_or(CLUSTER_ID), "storage": storage });
+        config::parse(&settings.to_string())
+            .map_err(|problems| anyhow!("{what} or --cluster-id: {}", problems.join("; ")))
+    }
+}
+
+/// The value of `--config`, if it is a bucket's URL and not a path.
+pub fn as_url(value: &Path) -> Option<&str> {
+    value.to_str().filter(|text| text.contains("://") && !value.exists())
+}

@@ -1,0 +1,40 @@
+//! Naming a cluster without a cluster file.
+
+use super::*;
+use netsy_e2e::ports::free_address;
+use netsy_harness::Process;
+use std::time::Instant;
+
+#[tokio::test]
+async fn a_url_stands_for_a_cluster_file() {
+    let (source, client) = started(1, "").await;
+    client.put("key", "value").await;
+    let mut target = Nodes::new(1, "");
+    let (from, url) = (text(source.store()), format!("file://{}", text(target.store())));
+    let mut restore = netsy(&["restore", "--from", &from, "--cluster-id", "e2e"]);
+    assert!(restore.env("NETSY_STORAGE_URL", &url).output().unwrap().status.success());
+    target.start().await;
+    assert_eq!(target.node(1).client().await.get("key").await.unwrap().value, "value");
+
+    assert!(run(&["history", "key", "--config", &url]).unwrap().contains("1 change"));
+    let checked = run(&["config", "check", "--config", "s3://bucket/prefix"]).unwrap();
+    assert!(checked.contains("etcd-cluster") && checked.contains("prefix"), "{checked}");
+    let both = run(&["config", "check", "--config", &cluster_file(&target), "--cluster-id", "other"]).unwrap_err();
+    assert!(both.contains("--cluster-id applies only to a URL"), "{both}");
+    assert!(run(&["restore", "--from", &from]).unwrap_err().contains("no cluster is named"));
+}
+
+#[tokio::test]
+async fn netsy_dev_begins_with_its_banner_and_the_history_commands_find_its_store() {
+    let (folder, address, began) = (tempfile::tempdir().unwrap(), free_address(), Instant::now());
+    let history = || netsy(&["history", "key"]).current_dir(folder.path()).output().unwrap();
+    assert!(String::from_utf8(history().stderr).unwrap().contains("no bucket is named: pass"));
+    let mut dev = Process::new("dev", folder.path().join("output"));
+    dev.start(netsy(&["dev", "--listen-client", &address]).current_dir(folder.path())).unwrap();
+    netsy_e2e::eventually("it is ready", || dev.log_tail().contains("event=ready")).await;
+    let output = std::fs::read_to_string(dev.log()).unwrap();
+    // A slow start shows its log after five seconds.
+    assert!(output.starts_with("netsy ") || began.elapsed() >= Duration::from_secs(5), "{output}");
+    assert!(output.contains("event=node_started"), "{output}");
+    assert!(String::from_utf8(history().stderr).unwrap().contains("0 changes"), "{:?}", history());
+}
