@@ -1,7 +1,7 @@
 //! `netsy member`: the nodes of a running cluster.
 
+use super::member_names::MemberNames;
 use super::node_client::{NodeArgs, described, say, short};
-use crate::input::node_name;
 use anyhow::bail;
 use clap::{Args, Subcommand};
 use netsy_api::operator::{ClusterRequest, ClusterView, MovePrimaryRequest, NodeView, RemoveNodeRequest};
@@ -47,11 +47,13 @@ pub struct RemoveArgs {
 pub fn run(command: MemberCommand) -> anyhow::Result<()> {
     match command {
         MemberCommand::List(args) => {
-            let view: ClusterView = args.node.ask("Cluster", &ClusterRequest {})?;
+            let view = args.node.ask("Cluster", &ClusterRequest {})?;
+            let view = MemberNames::fetch(&args.node).in_view(view);
             say(&format!("{}\n{}", described(&view), table(&view)))
         }
         MemberCommand::MovePrimary(args) => {
-            let question = MovePrimaryRequest { to: node_name(&args.to.unwrap_or_default()) };
+            let names = MemberNames::fetch(&args.node);
+            let question = MovePrimaryRequest { to: names.id(&args.to.unwrap_or_default()) };
             let mut view: ClusterView = args.node.ask("MovePrimary", &question)?;
             // The node that is asked may not know yet what the old Primary does.
             let (asked, term) = (Instant::now(), view.term);
@@ -59,11 +61,12 @@ pub fn run(command: MemberCommand) -> anyhow::Result<()> {
                 std::thread::sleep(LOOK_PAUSE);
                 view = args.node.ask("Cluster", &ClusterRequest {})?;
             }
-            say(&moved(&view, &question.to)?)
+            say(&moved(&names.in_view(view), names.name(&question.to))?)
         }
         MemberCommand::Remove(args) => {
-            let view: ClusterView =
-                args.node.ask("RemoveNode", &RemoveNodeRequest { node_id: node_name(&args.name) })?;
+            let names = MemberNames::fetch(&args.node);
+            let view =
+                names.in_view(args.node.ask("RemoveNode", &RemoveNodeRequest { node_id: names.id(&args.name) })?);
             say(&format!("{} was removed from cluster {}\n\n{}", args.name, view.cluster_id, table(&view)))
         }
     }

@@ -20,7 +20,8 @@ pub struct RecoverArgs {
 }
 
 pub fn run(mut args: RecoverArgs) -> anyhow::Result<()> {
-    args.lost = input::items(&args.lost).iter().map(|name| input::node_name(name)).collect();
+    let names = super::member_names::MemberNames::fetch(&args.node);
+    args.lost = input::items(&args.lost).iter().map(|name| names.id(name)).collect();
     ensure!(!args.lost.is_empty(), "--lost is empty: name the voters whose data is lost");
     let confirm = args.confirm.clone().unwrap_or_default();
     ensure!(args.confirm.is_none() || !confirm.is_empty(), "--confirm is empty: run the command without it first");

@@ -1,6 +1,7 @@
 //! `netsy status`: what the status page shows, in a terminal. Any node tells it, on its client port or its health port.
 
 use super::backup::output::escaped;
+use super::member_names::MemberNames;
 use super::node_client::{NodeArgs, moment, say};
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
@@ -31,7 +32,8 @@ pub fn run(args: &StatusArgs) -> anyhow::Result<()> {
             return say(&format!("{first:#}\n"));
         }
         tokio::time::sleep(PAUSE).await;
-        let second = ask(&args.node).await?;
+        let mut second = ask(&args.node).await?;
+        MemberNames::of(&second).apply(&mut second);
         say(&described(&first, &second))?;
         // After the samples, so that the scan does not distort the latency.
         let response =

@@ -65,7 +65,7 @@ fn described(service: &Service, overview: &Overview) -> Value {
             "revision": service.node().revision().0,
         },
         "trouble": ([archive.trouble(), service.node().integrity_status().trouble(), trouble(&status, overview)].concat()),
-        "nodes": nodes.map(|(node, progress)| node_of(overview, node, progress.as_ref())).collect::<Vec<_>>(),
+        "nodes": nodes.map(|(node, progress)| node_of(service, overview, node, progress.as_ref())).collect::<Vec<_>>(),
         "database": {
             "size_bytes": status.db_size,
             "in_use_bytes": status.db_size_in_use,
@@ -126,12 +126,13 @@ fn seconds(duration: Duration) -> f64 {
     duration.as_millis() as f64 / 1000.0
 }
 
-fn node_of(overview: &Overview, node: &NodeView, progress: Option<&Progress>) -> Value {
+fn node_of(service: &Service, overview: &Overview, node: &NodeView, progress: Option<&Progress>) -> Value {
     let cluster = &overview.cluster;
     let is = |role: &Option<NodeId>| role.as_ref() == Some(&node.node_id);
     let other_votes = other_votes(node);
     json!({
         "name": node.node_id.as_str(),
+        "member_name": service.node().member_name(&node.node_id),
         "primary": is(&cluster.primary),
         "elector": is(&cluster.elector),
         "voter": node.votes_with.is_some() && !other_votes,

@@ -310,7 +310,14 @@ async function ask() {
   }
   answeredAt = Date.now();
   if (status.starting) verdict([`This node is starting: ${status.starting}`], true);
-  else show(status);
+  else show(withMemberNames(status));
+}
+
+// A member that was added to a running cluster has a generated node ID, so etcd's member names are shown instead.
+function withMemberNames(status) {
+  const names = new Map(status.nodes.filter((node) => node.member_name).map((node) => [node.name, node.member_name]));
+  const idFields = ["name", "node", "primary", "elector", "seen_by"];
+  return JSON.parse(JSON.stringify(status), (field, value) => idFields.includes(field) ? names.get(value) ?? value : value);
 }
 
 document.addEventListener("visibilitychange", () => { if (!document.hidden) ask(); });
