@@ -6,6 +6,7 @@
 #                                        from conda-forge (micromamba, mamba or conda)
 #                                      moto: from PyPI (Python 3.10 with venv); azurite: from npm; s3s: built by cargo
 #                                      etcd37: built by Go into etcd37/bin, beside the source of etcd's tests in etcd37/tests
+#                                      etcd36: the same for the version that kubeadm ships
 #        scripts/tools.sh              moto, rclone, seaweedfs and s3s
 #        scripts/tools.sh --no-s3s     moto, rclone and seaweedfs
 #        scripts/tools.sh --no-builds  moto and rclone
@@ -68,8 +69,8 @@ s3s() {
   rm -rf "$work"
 }
 
-# etcd37 VERSION CHECKSUM. Builds in etcd's test module, so that the binaries and the tests share compiled packages.
-etcd37() {
+# etcd VERSION CHECKSUM LINK. Builds in etcd's test module, so that the binaries and the tests share compiled packages.
+etcd() {
   local prefix="$tools/etcd-$1" module="go.etcd.io/etcd/tests/v3@v$1" download pair
   if [[ ! -x "$prefix/bin/etcdutl" ]]; then
     command -v go >/dev/null || fail "etcd $1 needs 'go' in PATH: install Go 1.26 or later"
@@ -86,7 +87,7 @@ etcd37() {
       CGO_ENABLED=0 go build -C "$prefix/tests" -mod=mod -o "../bin/${pair#*:}" "go.etcd.io/etcd/${pair%:*}/v3"
     done
   fi
-  ln -sfn "etcd-$1" "$tools/etcd37"
+  ln -sfn "etcd-$1" "$tools/$3"
 }
 
 case "$*" in
@@ -103,7 +104,8 @@ for tool; do
   azurite) azurite 3.35.0 ;;
   cargo-deny) conda_forge cargo-deny 0.19.0 cargo-deny ;;
   cargo-machete) conda_forge cargo-machete 0.9.1 cargo-machete ;;
-  etcd37) etcd37 3.7.3 h1:zQEpHCKe1ZGEL67G4B/dvNXH7hZcP0BQM90ltrwecR4= ;;
+  etcd36) etcd 3.6.5 h1:4GcDq8+3FJfEEml52jqevuBbhZgkybbfT/JZtBFMHmA= etcd36 ;;
+  etcd37) etcd 3.7.3 h1:zQEpHCKe1ZGEL67G4B/dvNXH7hZcP0BQM90ltrwecR4= etcd37 ;;
   etcdctl) conda_forge etcd 3.4.16 etcdctl ;;
   helm) conda_forge kubernetes-helm 4.2.0 helm ;;
   moto) moto ;;
@@ -113,8 +115,8 @@ for tool; do
   s3s) s3s 0.14.1 ;;
   seaweedfs) conda_forge seaweedfs 4.18 weed ;;
   shellcheck) conda_forge shellcheck 0.11.0 shellcheck ;;
-  *) fail "unknown tool '$tool': choose from azurite, cargo-deny, cargo-machete, etcd37, etcdctl, helm, moto, mypy, rclone, ruff, s3s,\
- seaweedfs, shellcheck" ;;
+  *) fail "unknown tool '$tool': choose from azurite, cargo-deny, cargo-machete, etcd36, etcd37, etcdctl, helm, moto, mypy, rclone,\
+ ruff, s3s, seaweedfs, shellcheck" ;;
   esac >&2
 done
 echo "$tools"
