@@ -64,6 +64,7 @@ tls:
     duration: 720h
     renewBefore: 240h
     dnsNames: [etcd.example.org]
+  caBundle: netsy-trust
   plainCerts:
     enabled: true
     caSecret: clients-ca

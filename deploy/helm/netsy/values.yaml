@@ -54,6 +54,9 @@ tls:
   secret:
     # Holds ca.crt and, for each pod, node-POD.crt and node-POD.key, as `netsy certs` names them.
     name: ""
+  # A ConfigMap whose ca.crt holds every CA that the nodes trust, so that two can overlap. Empty: only the CA that issued
+  # their certificates.
+  caBundle: ""
   plainCerts:
     # Also accept clients whose certificates have no netsy:// identity, as etcd does. They cannot change the cluster.
     enabled: false

@@ -122,14 +122,14 @@ spec:
             {{- end }}
             {{- if eq .Values.tls.source "secret" }}
             - name: NETSY_TLS_CA_CERT
-              value: /etc/netsy/tls/ca.crt
+              value: {{ if .Values.tls.caBundle }}/etc/netsy/ca-bundle{{ else }}/etc/netsy/tls{{ end }}/ca.crt
             - name: NETSY_TLS_SERVER_CERT
               value: /etc/netsy/tls/node-$(NETSY_NODE_ID).crt
             - name: NETSY_TLS_SERVER_KEY
               value: /etc/netsy/tls/node-$(NETSY_NODE_ID).key
             {{- else }}
             - name: NETSY_TLS_CA_CERT
-              value: /etc/netsy/tls/server/ca.crt
+              value: {{ if .Values.tls.caBundle }}/etc/netsy/ca-bundle{{ else }}/etc/netsy/tls/server{{ end }}/ca.crt
             - name: NETSY_TLS_SERVER_CERT
               value: /etc/netsy/tls/server/tls.crt
             - name: NETSY_TLS_SERVER_KEY
@@ -223,6 +223,11 @@ spec:
               mountPath: /etc/netsy/tls/client
               readOnly: true
             {{- end }}
+            {{- if .Values.tls.caBundle }}
+            - name: ca-bundle
+              mountPath: /etc/netsy/ca-bundle
+              readOnly: true
+            {{- end }}
             {{- if $plainCerts.caSecret }}
             - name: plain-certs
               mountPath: /etc/netsy/plain-certs
@@ -270,6 +275,12 @@ spec:
               csi.cert-manager.io/fs-group: {{ . | int64 | quote }}
               {{- end }}
         {{- end }}
+        {{- end }}
+        {{- with .Values.tls.caBundle }}
+        - name: ca-bundle
+          configMap:
+            name: {{ . | quote }}
+            items: [{ key: ca.crt, path: ca.crt }]
         {{- end }}
         {{- with $plainCerts.caSecret }}
         # Only the certificate: a CA's Secret often holds its key too.
