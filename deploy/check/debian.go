@@ -1,0 +1,103 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+)
+
+// Installs Debian's etcd under systemd, then types the manual's commands that replace it with netsy and bring it back.
+func (at places) debianEtcd() error {
+	if _, err := exec.LookPath("apt-get"); err != nil {
+		return ignored("there is no apt-get")
+	}
+	replace, err := at.recipe("## Plain hosts")
+	if err != nil {
+		return err
+	}
+	rollBack, err := at.recipe("### Roll back")
+	if err != nil {
+		return err
+	}
+	files, err := at.debianPackages("etcd-server", "etcd-client")
+	if err != nil {
+		return err
+	}
+	// No step waits or retries after a start: with Type=notify, systemctl returns only once the member serves.
+	return at.boot("debian-etcd", files, `
+trap 'journalctl --no-pager --unit=etcd' ERR
+property() { systemctl show --property="$1" --value etcd; }
+program() { readlink "/proc/$(property MainPID)/exe"; }
+get() { etcdctl --dial-timeout=30s --command-timeout=30s get --print-value-only "$1"; }
+dpkg --install ./*.deb
+systemctl start etcd
+test "$(property Type)" = notify
+etcdctl --command-timeout=30s put written-by etcd
+install netsy /usr/local/bin/netsy
+
+`+strings.ReplaceAll(replace, "s3://my-bucket/", "file:///var/lib/etcd/")+`
+curl --fail --silent --show-error http://127.0.0.1:2379/health
+test "$(program)" = /usr/local/bin/netsy
+test "$(stat --format=%U "/proc/$(property MainPID)")" = etcd
+test -e /var/lib/etcd/prod/cluster.json
+test "$(get written-by)" = etcd
+etcdctl --command-timeout=30s put written-by netsy
+
+systemctl kill --signal=KILL etcd
+until test "$(property NRestarts) $(property ActiveState)" = "1 active"; do sleep 0.1; done
+test "$(get written-by)" = netsy
+
+dpkg --install etcd-server*.deb
+systemctl restart etcd
+test "$(program)" = /usr/local/bin/netsy
+systemctl stop etcd
+test "$(property Result)" = success
+
+`+rollBack+`
+test "$(program)" = /usr/bin/etcd
+test "$(get written-by)" = etcd
+`)
+}
+
+// The first shell block under a heading of docs/replace-etcd.md.
+func (at places) recipe(heading string) (string, error) {
+	page := filepath.Join(at.deploy, "../docs/replace-etcd.md")
+	text, err := os.ReadFile(page)
+	if err != nil {
+		return "", err
+	}
+	_, section, _ := strings.Cut(string(text), "\n"+heading+"\n")
+	section, _, _ = strings.Cut(section, "\n##")
+	_, block, _ := strings.Cut(section, "```sh\n")
+	commands, _, found := strings.Cut(block, "```")
+	if !found {
+		return "", fmt.Errorf("%s has no shell block under %q", page, heading)
+	}
+	return commands, nil
+}
+
+// Downloads packages, as files for /root of a booted machine.
+func (at places) debianPackages(names ...string) (map[string]string, error) {
+	folder := filepath.Join(at.work, "packages")
+	if err := os.Mkdir(folder, 0o755); err != nil {
+		return nil, err
+	}
+	if _, err := output("env", append([]string{"--chdir", folder, "apt-get", "download"}, names...)...); err != nil {
+		return nil, ignored("apt-get cannot download etcd: " + lastLine(err))
+	}
+	entries, err := os.ReadDir(folder)
+	if err != nil {
+		return nil, err
+	}
+	files := map[string]string{}
+	for _, entry := range entries {
+		content, err := os.ReadFile(filepath.Join(folder, entry.Name()))
+		if err != nil {
+			return nil, err
+		}
+		files["/root/"+entry.Name()] = string(content)
+	}
+	return files, nil
+}
