@@ -6,14 +6,13 @@ use crate::config::values;
 use crate::input;
 use anyhow::{Context, anyhow, bail, ensure};
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Stands in for `NETSY_STORAGE_URL` under supervisors that pass only `ETCD_*` variables.
-pub const STORAGE_URL_VARIABLE: &str = "ETCD_NETSY_STORAGE_URL";
 /// Variables that are not flags.
-const OTHER_VARIABLES: [&str; 5] =
-    [STORAGE_URL_VARIABLE, "ETCD_BIN", "ETCD_UNSUPPORTED_ARCH", "ETCD_VERIFY", "ETCD_VERSION"];
+const OTHER_VARIABLES: [&str; 6] =
+    ["ETCD_NETSY_CONFIG", "ETCD_NETSY_STORAGE_URL", "ETCD_BIN", "ETCD_UNSUPPORTED_ARCH", "ETCD_VERIFY", "ETCD_VERSION"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Value {
@@ -62,6 +61,17 @@ pub fn parse(arguments: &[String]) -> anyhow::Result<Request> {
         flags.set(flag, value).with_context(|| format!("--{name}"))?;
     }
     Ok(if flags.is_true("version") { Request::Version } else { Request::Run(flags) })
+}
+
+/// Reads `name`, or `ETCD_name` for supervisors that pass only `ETCD_*` variables.
+pub fn aliased_variable(name: &str) -> anyhow::Result<Option<OsString>> {
+    let alias = std::env::var(format!("ETCD_{name}")).ok().map(|value| OsString::from(input::trim(&value)));
+    match (std::env::var_os(name), alias.filter(|value| !value.is_empty())) {
+        (Some(value), Some(alias)) if value != alias => {
+            bail!("{name} and ETCD_{name} have different values: remove one")
+        }
+        (value, alias) => Ok(value.or(alias)),
+    }
 }
 
 impl Flags {

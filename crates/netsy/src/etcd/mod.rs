@@ -60,8 +60,11 @@ pub fn run(arguments: &[OsString], server: &clap::Command) -> anyhow::Result<()>
     check_server_variables(server, &mut warnings)?;
 
     let member = Member::new(&flags)?;
-    let sources =
-        Sources { storage_url: storage_url()?, cluster_file: std::env::var_os("NETSY_CONFIG").map(Into::into) };
+    let storage_url = flags::aliased_variable("NETSY_STORAGE_URL")?.map(OsString::into_string).transpose();
+    let sources = Sources {
+        storage_url: storage_url.map_err(|url| anyhow!("NETSY_STORAGE_URL {url:?} is not valid UTF-8: rename it"))?,
+        cluster_file: flags::aliased_variable("NETSY_CONFIG")?.map(Into::into),
+    };
     let mut cluster = Cluster::new(&flags, &member, &sources, &mut warnings)?;
     cluster.config.storage.extra_latency = run_node::store_latency_from_environment()?;
     let client_tls = TlsPlan::for_clients(&flags, &member, &mut warnings)?;
@@ -95,16 +98,6 @@ pub fn run(arguments: &[OsString], server: &clap::Command) -> anyhow::Result<()>
         },
     };
     run_node::run(&launch, &EtcdMode { member, cluster, client_tls, peer_tls }, |_| {})
-}
-
-fn storage_url() -> anyhow::Result<Option<String>> {
-    let alias = std::env::var(flags::STORAGE_URL_VARIABLE).ok().map(|url| input::trim(&url).to_owned());
-    match (std::env::var("NETSY_STORAGE_URL").ok(), alias.filter(|url| !url.is_empty())) {
-        (Some(url), Some(alias)) if url != alias => {
-            bail!("NETSY_STORAGE_URL and {} have different values: remove one", flags::STORAGE_URL_VARIABLE)
-        }
-        (url, alias) => Ok(url.or(alias)),
-    }
 }
 
 /// Tools parse the first line to choose flags and API calls.

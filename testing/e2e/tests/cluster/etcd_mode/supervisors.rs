@@ -108,6 +108,15 @@ async fn the_bucket_may_be_named_by_an_etcd_variable() {
     assert!(replacement.client().await.get("key").await.is_some());
 }
 
+#[tokio::test]
+async fn the_cluster_file_may_be_named_by_an_etcd_variable() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, r#"{"cluster_id": "Not Valid"}"#).unwrap();
+    let mut server = member("a", "http", &[]);
+    server.options_mut().env.push(("ETCD_NETSY_CONFIG".into(), file.path().display().to_string()));
+    assert_refused(&mut server, "Not Valid").await;
+}
+
 /// Supervisors rely on the limit to add one machine at a time.
 #[tokio::test]
 async fn a_learner_beyond_max_learners_is_refused() {
