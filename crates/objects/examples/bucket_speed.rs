@@ -1,4 +1,4 @@
-//! How long the calls of a file bucket take here: `cargo run --release -p netsy-objects --example bucket_speed [FOLDER]`.
+//! Measures the latency of a file bucket: `cargo run --release -p netsy-objects --example bucket_speed [DIR]`.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     report("create 1 KiB", &mut times);
 
-    // The floor: the same two syncs without anything else.
+    // Baseline: the same two syncs and nothing else.
     std::fs::create_dir_all(folder.join("floor"))?;
     let dir = std::fs::File::open(folder.join("floor"))?;
     for n in 0..500 {

@@ -1,4 +1,4 @@
-//! How much processor time writing and reading chunks takes: `cargo run --release -p netsy-objects --example format_speed`.
+//! Measures the CPU time of encoding and decoding: `cargo run --release -p netsy-objects --example format_speed`.
 
 use bytes::Bytes;
 use netsy_api::ids::{ChunkSeq, LeaseId, LogIndex, NodeId, Position, Revision, Session, Term, UnixMillis};
@@ -44,13 +44,13 @@ fn entries(value_bytes: usize, random: bool) -> Vec<Arc<Entry>> {
     (1..=ENTRIES).map(|index| Arc::new(entry(index))).collect()
 }
 
-/// What this thread has used of a processor: others on the machine do not count.
+/// This thread's CPU time, which other load on the machine does not affect.
 fn used() -> Duration {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::new(now.tv_sec as u64, now.tv_nsec as u32)
 }
 
-/// The middle one of several.
+/// The median CPU time of several runs.
 fn time<T>(mut work: impl FnMut() -> T) -> Duration {
     let mut times: Vec<Duration> = (0..ROUNDS)
         .map(|_| {

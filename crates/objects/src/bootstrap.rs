@@ -1,9 +1,9 @@
-//! What a brand-new cluster begins with: `bootstrap.netsy`, which an operator puts into the bucket before the first start.
+//! Initial data for a new cluster: `bootstrap.netsy`, which an operator uploads before the first start.
 //!
-//! It is a chunk of no cluster yet. Whoever makes the cluster first makes it chunk 1 of the object log, under the cluster's
-//! name: from there on it is the log's beginning like any other, and the file is not looked at again. The same file gives the
-//! same chunk, so that it does not matter who does it, how often, or how late. Another one that took its place before the
-//! cluster was made is refused, and not passed over.
+//! The file is a chunk that belongs to no cluster yet. Before a node creates the cluster, it writes the file's entries
+//! as chunk 1 of the object log, under the cluster's ID. From then on that is an ordinary chunk and the file is
+//! ignored. The same file always yields the same chunk, so the step is idempotent: any node may do it, repeatedly or
+//! late. Replacing the file between that step and the cluster's creation is an error.
 
 use crate::bucket::Bucket;
 use crate::format::file::unpacked_bytes;
@@ -17,20 +17,19 @@ use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Position, Revision, Session, Te
 use netsy_api::log::Entry;
 use std::sync::Arc;
 
-/// What the file has in the place of a cluster's name, and of a node's.
+/// The file's placeholder for both the cluster ID and the node ID.
 const NOBODY: &str = "bootstrap";
-/// Its entries are as if the first Primary had made them: no term comes before.
+/// The term of the file's entries. No term is earlier, so they appear to come from the first Primary.
 pub const TERM: Term = Term(1);
-/// Where a file has so many bytes once it is unpacked, the log says that it is read: that takes a while, and may be the last
-/// thing that a node with too little memory does.
+/// Uncompressed size from which reading the file is logged. The read is slow, and a node may run out of memory in it.
 const TOLD_FROM_BYTES: u64 = 256 << 20;
 
-/// What a cluster begins with.
+/// A summary of a cluster's initial data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Begun {
-    /// Entries in it.
+    /// Number of entries.
     pub entries: u64,
-    /// The revision after them.
+    /// The revision after the last entry.
     pub revision: Revision,
 }
 
@@ -40,21 +39,21 @@ impl Begun {
     }
 }
 
-/// How the object log of a cluster that is about to be made begins.
+/// How the object log starts, for a cluster that is about to be created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Beginning {
-    /// There is neither a log nor a file.
+    /// There is neither a log nor a bootstrap file.
     Nothing,
-    /// With what was in the file: it is in the log.
+    /// The log holds the bootstrap file's entries.
     Keys(Begun),
-    /// There is a log that is more than what such a file gives, and the cluster goes on with it.
+    /// A log exists that holds more than a bootstrap file produces. The cluster continues from it.
     Log {
-        /// There is a file, too, which is not used.
+        /// Whether there is also a bootstrap file, which is ignored.
         file: bool,
     },
 }
 
-/// The file for these entries, which begin at index 1 and are of [`TERM`].
+/// Encodes a bootstrap file. The entries must start at index 1 and have the term [`TERM`].
 pub fn encode(entries: &[Arc<Entry>], created_at: UnixMillis) -> Result<Bytes, FormatError> {
     Ok(NewChunk::encode(meta(NOBODY, created_at)?, entries)?.file.bytes)
 }
@@ -74,23 +73,23 @@ fn meta(cluster_id: &str, created_at: UnixMillis) -> Result<ChunkMeta, FormatErr
     })
 }
 
-/// Makes the file the beginning of the object log, unless that has begun.
+/// Writes the bootstrap file as chunk 1, unless the object log has already started.
 ///
 /// # Errors
-/// The file cannot be used, or is not the one that the log began with: no cluster is to be made without what it was to begin
-/// with.
+/// Fails if the file is unusable, or differs from the one that the log started with. A cluster must not be created
+/// without its intended initial data.
 pub async fn begin(log: &ObjectLog) -> Result<Beginning, ReadError> {
     let bucket = &**log.bucket();
     let before = begun_before(log).await?;
     if before == Before::Log {
-        // Where cluster.json was lost: the file, which may be large, or damaged by now, does not count.
+        // `cluster.json` was lost. The file is irrelevant, and may be large or damaged by now, so do not read it.
         let there = retried(bucket, || bucket.get_range(keys::BOOTSTRAP, 0..1)).await?.is_some();
         return Ok(Beginning::Log { file: there });
     }
     let (entries, created_at) = match twice(|| read_file(bucket)).await.map_err(advised)? {
         Some(read) => read,
         None if before == Before::Nothing => return Ok(Beginning::Nothing),
-        // It was removed since: what is in the log is committed all the same (R3).
+        // The file has been removed, but what is in the log stays committed (R3).
         None => {
             return Ok(match log.read_chunk(ChunkSeq(1)).await? {
                 Some(chunk) => Beginning::Keys(Begun::with(&chunk.entries)),
@@ -102,15 +101,15 @@ pub async fn begin(log: &ObjectLog) -> Result<Beginning, ReadError> {
     let (name, content) = (log.cluster_id().to_string(), entries.clone());
     let encode = move || meta(&name, created_at).and_then(|meta| NewChunk::encode(meta, &content));
     let chunk = blocking(encode).await?.map_err(|e| ReadError::format(keys::BOOTSTRAP, &e))?;
-    // Again, as reading may have taken minutes: by now there may be a cluster whose chunk 1 was folded away, and that place
-    // is no free one.
+    // Check again, as the read may have taken minutes. A cluster may exist by now and have merged chunk 1 into a
+    // segment, and the vacated key must not be reused.
     if begun_before(log).await? == Before::Log {
         return Ok(Beginning::Log { file: true });
     }
     match log.create(&chunk).await? {
-        // Where another node, or an earlier start, began it with the same, that is this very chunk.
+        // Also the result if another node, or an earlier start, wrote the identical chunk.
         Created::Landed => Ok(Beginning::Keys(begun)),
-        // With another release of zstd the same content has other bytes.
+        // Another zstd release may compress the same content to different bytes.
         Created::Taken(found) if is_of_file(&found.meta) && found.entries == entries => Ok(Beginning::Keys(begun)),
         Created::Taken(found) if is_of_file(&found.meta) => Err(ReadError::bad(
             keys::BOOTSTRAP,
@@ -125,13 +124,13 @@ pub async fn begin(log: &ObjectLog) -> Result<Beginning, ReadError> {
     }
 }
 
-/// What the object log holds before the cluster is made.
+/// What the object log holds before the cluster is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Before {
     Nothing,
-    /// What a file gave, and nothing else: whoever wrote it did not come to making the cluster.
+    /// Only a bootstrap chunk, whose writer did not get as far as creating the cluster.
     File,
-    /// More than that: there was a cluster.
+    /// More than that, so a cluster has existed.
     Log,
 }
 
@@ -151,7 +150,7 @@ async fn begun_before(log: &ObjectLog) -> Result<Before, ReadError> {
     })
 }
 
-/// What a chunk says of itself; `None`: there is none.
+/// Reads a chunk's header. Returns `None` if the chunk does not exist.
 async fn read_meta(bucket: &dyn Bucket, key: &str) -> Result<Option<ChunkMeta>, ReadError> {
     let Some(bytes) = retried(bucket, || bucket.get_range(key, 0..CHUNK_HEADER_READ_BYTES)).await? else {
         return Ok(None);
@@ -159,14 +158,14 @@ async fn read_meta(bucket: &dyn Bucket, key: &str) -> Result<Option<ChunkMeta>, 
     read_chunk_meta(&bytes).map(Some).map_err(|e| ReadError::format(key, &e))
 }
 
-/// Whether [`meta`] made it: a process of a node has a session of its own.
+/// Whether the header came from [`meta`]. A real node has a random session.
 fn is_of_file(found: &ChunkMeta) -> bool {
     found.node_id.as_str() == NOBODY && found.session == Session(0) && !found.is_seal()
 }
 
-/// The file's entries, and when it was made; `None`: there is no file.
+/// Returns the file's entries and creation time, or `None` if there is no file.
 async fn read_file(bucket: &dyn Bucket) -> Result<Option<(Vec<Arc<Entry>>, UnixMillis)>, ReadError> {
-    // Its beginning first: what is no such file may be larger than the memory.
+    // Read the header first: an unrelated file may not fit in memory.
     let Some(head) = retried(bucket, || bucket.get_range(keys::BOOTSTRAP, 0..CHUNK_HEADER_READ_BYTES)).await? else {
         return Ok(None);
     };
@@ -193,7 +192,7 @@ async fn read_file(bucket: &dyn Bucket) -> Result<Option<(Vec<Arc<Entry>>, UnixM
     Ok(Some((chunk.entries, chunk.meta.created_at)))
 }
 
-/// With what to do about a file that cannot be used.
+/// Adds the remedy to an error about an unusable file.
 fn advised(error: ReadError) -> ReadError {
     match error {
         ReadError::Bad { key, reason } => {
@@ -204,7 +203,7 @@ fn advised(error: ReadError) -> ReadError {
     }
 }
 
-/// Gigabytes are not for the async threads.
+/// Keeps work on gigabytes off the async threads.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, ReadError> {
     let done = netsy_runtime::spawn_blocking(work).await;
     done.map_err(|e| ReadError::bad(keys::BOOTSTRAP, format!("reading it was aborted: {e}")))

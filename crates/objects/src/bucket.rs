@@ -1,4 +1,4 @@
-//! What netsy needs of an object store, and nothing more.
+//! The minimal interface that netsy needs from an object store.
 
 use std::fmt;
 use std::ops::Range;
@@ -9,9 +9,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 
-/// Identifies one write of one object: two reads with the same version saw the same
-/// write, as far as the provider can tell. S3's is the ETag, which is equal for equal
-/// bodies; that is why every body that is swapped carries a fresh nonce (R1).
+/// Identifies one write of one object.
+///
+/// Two reads with the same version saw the same write, as far as the provider can detect. On S3 it is the ETag, which
+/// is equal for equal bodies, so every body written by compare-and-swap carries a fresh nonce (R1).
 #[derive(Clone)]
 pub struct Version {
     token: Arc<str>,
@@ -20,7 +21,7 @@ pub struct Version {
 }
 
 impl Version {
-    /// Some stores quote an ETag in one answer and not in another.
+    /// The token without quotes. Some stores quote an ETag in one response and not in another.
     pub(crate) fn bare(&self) -> &str {
         self.token.trim_matches('"')
     }
@@ -41,7 +42,7 @@ impl std::hash::Hash for Version {
 }
 
 impl Version {
-    /// Made by providers only; callers treat it as opaque.
+    /// For providers only. Callers treat a version as opaque.
     pub fn new(token: impl Into<Arc<str>>) -> Self {
         Version { token: token.into(), in_versioned_bucket: false }
     }
@@ -68,39 +69,38 @@ pub struct Object {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listed {
     pub key: String,
-    /// Bytes.
+    /// Size in bytes.
     pub size: u64,
 }
 
-/// The answer to a create-only write.
+/// The result of a create-only write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CreateOutcome {
     Created(Version),
-    /// The key is taken, perhaps by this very write, if an earlier try of it landed
-    /// unanswered: [`crate::settle::create_settled`] finds out.
+    /// The key exists. An earlier attempt of this same write may have created it and lost its response, which
+    /// [`crate::settle::create_settled`] detects.
     Exists,
 }
 
-/// The answer to a compare-and-swap.
+/// The result of a compare-and-swap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SwapOutcome {
     Swapped(Version),
-    /// The object is not (or no longer) at the expected version. As with
-    /// [`CreateOutcome::Exists`], the one in the way may be the caller's own.
+    /// The object is not at the expected version. As with [`CreateOutcome::Exists`], the conflicting write may be the
+    /// caller's own.
     Conflict,
 }
 
-/// What a failed call leaves behind, which is all that a caller may decide on.
+/// The effect of a failed call. Callers may branch on this and on nothing else in the error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ErrorKind {
-    /// A write that may have been applied, may not, and may still land after this answer.
-    /// Never returned by a call that only reads.
+    /// The outcome of a write is unknown: it may or may not have been applied, and may still be applied later. Reads
+    /// never return this.
     Unclear,
-    /// Nothing was changed by this call, and the same call may succeed later: slow-down
-    /// answers, no connection, a time-out of a read, a full disk.
+    /// Transient, and nothing was changed: throttling, no connection, a read timeout or a full disk.
     Unavailable,
-    /// Nothing was changed, and repeating the call will not help: permissions, a missing
-    /// bucket, credentials that cannot be had, a malformed key.
+    /// Permanent, and nothing was changed: missing permissions, a missing bucket, unusable credentials or a malformed
+    /// key.
     Refused,
 }
 
@@ -132,13 +132,13 @@ impl StoreError {
         Self::new(ErrorKind::Refused, op, key, reason)
     }
 
-    /// The write may have landed or may land yet.
+    /// Whether the outcome is unknown: the write may have been applied, or may be applied later.
     pub fn is_unclear(&self) -> bool {
         self.kind == ErrorKind::Unclear
     }
 
-    /// Worth trying again later. True of [`ErrorKind::Unclear`] too: a conditional write
-    /// may be repeated with the same bytes.
+    /// Whether a later retry may succeed. Includes [`ErrorKind::Unclear`], because a conditional write can be repeated
+    /// with the same bytes.
     pub fn is_retryable(&self) -> bool {
         self.kind != ErrorKind::Refused
     }
@@ -146,13 +146,13 @@ impl StoreError {
 
 pub type Result<T, E = StoreError> = std::result::Result<T, E>;
 
-/// How long and how often the settle layer tries.
+/// Retry limits for [`crate::settle`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetryPolicy {
-    /// All tries of one operation together; then it fails with
-    /// [`ErrorKind::Unavailable`] or, if any try of a write was unclear, `Unclear`.
+    /// Total time for all attempts of one operation. It then fails with [`ErrorKind::Unavailable`], or with `Unclear`
+    /// if any attempt of a write had an unknown outcome.
     pub max_age: Duration,
-    /// The first pause between two tries; it doubles, with jitter, up to `pause_max`.
+    /// The initial backoff. It doubles, with jitter, up to `pause_max`.
     pub pause_min: Duration,
     pub pause_max: Duration,
 }
@@ -167,12 +167,12 @@ impl Default for RetryPolicy {
     }
 }
 
-/// An object being read piece by piece.
+/// A streaming read.
 pub struct Download {
-    /// Bytes of the whole object.
+    /// Size of the whole object, in bytes.
     pub size: u64,
     pub version: Version,
-    /// A piece is at most a few MiB. An error ends the stream.
+    /// Each item is at most a few MiB. An error ends the stream.
     pub body: BoxStream<'static, Result<Bytes>>,
 }
 
@@ -182,34 +182,34 @@ impl fmt::Debug for Download {
     }
 }
 
-/// An object being written piece by piece. Nothing shows under the key before
-/// [`Upload::finish`]; dropping it without `finish` leaves the key as it was.
+/// A streaming write.
+///
+/// Nothing is visible under the key before [`Upload::finish`]. Dropping the upload leaves the key unchanged.
 #[async_trait]
 pub trait Upload: Send {
-    /// Takes any amount; holds back at most one part (some MiB) and waits while the
-    /// store is behind.
+    /// Accepts any amount. Buffers at most one part (a few MiB), and waits while the store is behind.
     async fn write(&mut self, bytes: Bytes) -> Result<()>;
-    /// Makes the object appear, whole.
+    /// Publishes the object atomically.
     async fn finish(self: Box<Self>) -> Result<()>;
-    /// Frees what the store holds of it.
+    /// Discards the data uploaded so far.
     async fn abort(self: Box<Self>) -> Result<()>;
 }
 
-/// A bucket, or the part of one below `storage.key_prefix`: keys are relative to that.
+/// A bucket, or the part of one under `storage.key_prefix`. Keys are relative to that prefix.
 ///
 /// A key is at most [`KEY_BYTES_MAX`] bytes of `/`-separated segments; a segment is one
 /// or more of `A-Z a-z 0-9 . _ - = + @ ,` and is not `.` or `..` and does not start with
 /// a dot. Anything else is [`ErrorKind::Refused`].
 ///
-/// Calls are cancel-safe for the caller, but a write whose future was dropped may land.
-/// Reads repeat by themselves within the provider's time limits; conditional writes are
-/// sent once, so that their answers mean what they say.
+/// Calls are cancel-safe for the caller, but a write whose future was dropped may still be applied. Reads are retried
+/// within the provider's time limits. Conditional writes are sent only once, so that a reported conflict is never
+/// caused by a hidden retry.
 #[async_trait]
 pub trait Bucket: Send + Sync + fmt::Debug {
     /// The whole object; `None` if there is none.
     async fn get(&self, key: &str) -> Result<Option<Object>>;
 
-    /// Bytes `range` of the object, cut at its end; `None` if there is no object.
+    /// Reads `range`, truncated at the end of the object. Returns `None` if there is no object.
     async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>>;
 
     /// Writes the object if there is none. Sent once: an error may be
@@ -220,15 +220,16 @@ pub trait Bucket: Send + Sync + fmt::Debug {
     /// the same as `create`. Sent once.
     async fn swap(&self, key: &str, expected: Option<&Version>, bytes: Bytes) -> Result<SwapOutcome>;
 
-    /// Up to `limit` objects whose keys start with `prefix` and sort after `after`, in the
-    /// byte order of their keys. Fewer than `limit` means that there were no more. `prefix` is empty
-    /// or ends in `/`. The limit may exceed a page of the provider's.
+    /// Lists up to `limit` objects whose keys start with `prefix` and sort after `after`, in byte order.
+    ///
+    /// Fewer than `limit` results means that there are no more. `prefix` is empty or ends in `/`. `limit` may exceed
+    /// the provider's page size.
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>>;
 
-    /// Removes the object; one that does not exist is a success.
+    /// Deletes the object. Succeeds if it does not exist.
     async fn delete(&self, key: &str) -> Result<()>;
 
-    /// Removes several, in no particular order; after an error any of them may be gone.
+    /// Deletes several objects, in any order. After an error, any of them may have been deleted.
     async fn delete_many(&self, keys: &[String]) -> Result<()> {
         for key in keys {
             self.delete(key).await?;
@@ -236,22 +237,22 @@ pub trait Bucket: Send + Sync + fmt::Debug {
         Ok(())
     }
 
-    /// Starts a streaming write that replaces what is there without a condition: only for
-    /// keys named by their content or never written twice.
+    /// Starts an unconditional streaming write, which replaces any existing object. Only for keys that are
+    /// content-addressed or never written twice.
     async fn upload(&self, key: &str) -> Result<Box<dyn Upload>>;
 
     /// Starts a streaming read; `None` if there is no object.
     async fn download(&self, key: &str) -> Result<Option<Download>>;
 
-    /// A call for this key is made again, as the one before came to nothing: for a layer that counts.
+    /// Reports that a failed call for this key is being retried, for metrics.
     fn repeats(&self, _key: &str) {}
 
-    /// How long the settle layer goes on.
+    /// The retry limits for [`crate::settle`].
     fn retry_policy(&self) -> RetryPolicy {
         RetryPolicy::default()
     }
 
-    /// Whether [`crate::probe`] can find out anything that opening it did not.
+    /// Whether [`crate::probe`] can detect anything that opening the bucket did not.
     fn needs_probe(&self) -> bool {
         true
     }
@@ -268,10 +269,10 @@ pub trait Bucket: Send + Sync + fmt::Debug {
 
 /// Longest key with its prefix, in bytes. S3 and GCS allow 1,024.
 pub const KEY_BYTES_MAX: usize = 1024;
-/// Longest segment of a key, in bytes: what file systems allow, less room for suffixes.
+/// Longest segment of a key, in bytes: the file system limit, less space for suffixes.
 pub const KEY_SEGMENT_BYTES_MAX: usize = 200;
 
-/// Checks a key against the rule at [`Bucket`].
+/// Checks a key against the rules documented on [`Bucket`].
 pub fn check_key(op: &'static str, key: &str) -> Result<()> {
     match key_fault(key) {
         None => Ok(()),
@@ -290,7 +291,7 @@ pub fn check_prefix(op: &'static str, prefix: &str) -> Result<()> {
     }
 }
 
-/// What is wrong with a key, if anything.
+/// Why the key is invalid, if it is.
 pub(crate) fn key_fault(key: &str) -> Option<String> {
     if key.is_empty() {
         return Some("it is empty".into());

@@ -1,5 +1,5 @@
-//! Counts what is asked of object storage: calls by the kind of object, at a layer around the bucket; HTTP requests where
-//! they are sent.
+//! Object storage metrics. A wrapper around the bucket counts calls by kind of object, and the HTTP client counts
+//! requests.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::histogram::{self, Histogram};
 use crate::keys;
 use crate::provider::is_list_query;
 
-/// What an object is, for metrics.
+/// The kind of an object, for metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum ObjectKind {
@@ -27,22 +27,22 @@ pub enum ObjectKind {
     Elector,
     /// A registration.
     Node,
-    /// Of the object log.
+    /// A chunk of the object log.
     Chunk,
-    /// A folded run of chunks.
+    /// A run of merged chunks.
     Segment,
-    /// A part or the manifest of one.
+    /// A snapshot's part or manifest.
     Snapshot,
-    /// Anything else, such as what the start-up check tries.
+    /// Anything else, such as the objects of the startup probe.
     Other,
 }
 
 impl ObjectKind {
-    /// By number.
+    /// All kinds, in discriminant order.
     pub const ALL: [Self; 7] =
         [Self::Cluster, Self::Elector, Self::Node, Self::Chunk, Self::Segment, Self::Snapshot, Self::Other];
 
-    /// As metrics name it.
+    /// The metric label.
     pub fn label(self) -> &'static str {
         match self {
             Self::Cluster => "cluster",
@@ -55,7 +55,7 @@ impl ObjectKind {
         }
     }
 
-    /// By a key, or the prefix of a listing.
+    /// Classifies a key, or the prefix of a listing.
     fn of(key: &str) -> Self {
         match key {
             keys::CLUSTER => Self::Cluster,
@@ -69,36 +69,36 @@ impl ObjectKind {
     }
 }
 
-/// How a call ended.
+/// The outcome of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum CallEnd {
-    /// It was done.
+    /// The call succeeded.
     Success,
-    /// Of a read: there is no such object.
+    /// Reads only: the object does not exist.
     Missing,
-    /// Of a write: something else was there.
+    /// Writes only: the precondition failed.
     Conflict,
-    /// Of a write: it may have landed, or may land yet. One that nobody waits for any more is such a one.
+    /// Writes only: it may have been applied, or may be applied later. Includes cancelled writes.
     Unknown,
-    /// Nothing was done; it may succeed later.
+    /// A transient failure that changed nothing.
     Unavailable,
-    /// Nothing was done, and trying again does not help.
+    /// A permanent failure that changed nothing.
     Refused,
-    /// Of a read: nobody waited for it any more.
+    /// Reads only: the caller cancelled it.
     Abandoned,
 }
 
 impl CallEnd {
     const COUNT: usize = 7;
-    /// How a read can end.
+    /// The possible outcomes of a read.
     pub const OF_READS: &[Self] = &[Self::Success, Self::Missing, Self::Unavailable, Self::Refused, Self::Abandoned];
-    /// How a write can end.
+    /// The possible outcomes of a write.
     pub const OF_WRITES: &[Self] = &[Self::Success, Self::Conflict, Self::Unknown, Self::Unavailable, Self::Refused];
-    /// How a deletion can end.
+    /// The possible outcomes of a deletion.
     pub const OF_DELETES: &[Self] = &[Self::Success, Self::Unknown, Self::Unavailable, Self::Refused];
 
-    /// As metrics name it.
+    /// The metric label.
     pub fn label(self) -> &'static str {
         match self {
             Self::Success => "success",
@@ -122,18 +122,18 @@ impl From<ErrorKind> for CallEnd {
     }
 }
 
-/// Calls that do the same, for one kind of object.
+/// Statistics of one operation on one kind of object.
 #[derive(Debug, Default)]
 pub struct CallCounts {
     ends: [AtomicU64; CallEnd::COUNT],
-    /// Time of each, however it ended.
+    /// Duration of each call, whatever its outcome.
     pub seconds: Histogram<histogram::Calls>,
-    /// Bytes of the object, where it was read or written.
+    /// Bytes transferred by each successful read or write.
     pub bytes: Histogram<histogram::Bytes>,
 }
 
 impl CallCounts {
-    /// How many ended so.
+    /// The number of calls with this outcome.
     pub fn ended(&self, end: CallEnd) -> u64 {
         self.ends.get(end as usize).map_or(0, |count| count.load(Ordering::Relaxed))
     }
@@ -145,20 +145,20 @@ impl CallCounts {
     }
 }
 
-/// What is counted of one kind of object.
+/// Statistics of one kind of object.
 #[derive(Debug, Default)]
 pub struct KindCounts {
     /// Writes, conditional or not.
     pub writes: CallCounts,
     /// Reads and listings.
     pub reads: CallCounts,
-    /// Objects deleted; their times and bytes are not measured.
+    /// Deleted objects. Durations and sizes are not measured.
     pub deletes: CallCounts,
-    /// Calls made again, as the one before came to nothing.
+    /// Retries of failed calls.
     pub retries: AtomicU64,
 }
 
-/// Everything that is counted.
+/// All object storage statistics.
 #[derive(Debug, Default)]
 pub struct StoreMetrics {
     kinds: [KindCounts; ObjectKind::ALL.len()],
@@ -167,14 +167,14 @@ pub struct StoreMetrics {
 }
 
 impl StoreMetrics {
-    /// What was asked for objects of this kind.
+    /// The statistics of one kind of object.
     pub fn of(&self, kind: ObjectKind) -> &KindCounts {
-        // One for each.
+        // The array has an element for each kind.
         &self.kinds[kind as usize]
     }
 }
 
-/// HTTP requests by method and answer: one by one, as a store bills them.
+/// HTTP requests by method and status class, counted individually, as a store bills them.
 #[derive(Debug, Default)]
 pub struct Requests([[AtomicU64; ANSWERS.len()]; METHODS.len()]);
 
@@ -182,7 +182,7 @@ const METHODS: [&str; 7] = ["GET", "LIST", "HEAD", "PUT", "POST", "DELETE", "oth
 const ANSWERS: [&str; 5] = ["none", "2xx", "3xx", "4xx", "5xx"];
 
 impl Requests {
-    /// One ended; `answer`: if it got one.
+    /// Counts a finished request. `answer` is the status of its response, if there was one.
     pub(crate) fn ended(&self, method: &Method, query: &str, answer: Option<StatusCode>) {
         let method = match method.as_str() {
             // Billed like a write.
@@ -200,7 +200,7 @@ impl Requests {
         }
     }
 
-    /// Those there were: method, answer, how many.
+    /// The non-zero counts, as (method, status class, count).
     pub fn counts(&self) -> impl Iterator<Item = (&'static str, &'static str, u64)> {
         METHODS
             .into_iter()
@@ -213,11 +213,11 @@ impl Requests {
     }
 }
 
-/// A call under way. If it is dropped, nobody waited for it any more.
+/// A call in flight. It is counted when dropped, so cancelled calls count too.
 struct Call<'a> {
     counts: &'a CallCounts,
     began: Instant,
-    /// If it is dropped.
+    /// The outcome to count. Starts as that of a cancelled call.
     end: CallEnd,
 }
 
@@ -324,7 +324,7 @@ impl Bucket for CountedBucket {
 
     async fn delete_many(&self, keys: &[String]) -> Result<()> {
         let done = self.inner.delete_many(keys).await;
-        // After an error any of them may be gone.
+        // After an error, any of them may have been deleted.
         let end = done.as_ref().map_or(CallEnd::Unknown, |()| CallEnd::Success);
         for key in keys {
             self.of(key).deletes.count(end);
@@ -346,7 +346,7 @@ impl Bucket for CountedBucket {
         }
     }
 
-    /// Counted once it begins, with the bytes that are to come.
+    /// Counted when the download starts, with the object's full size.
     async fn download(&self, key: &str) -> Result<Option<Download>> {
         self.read(key, self.inner.download(key), |download| usize::try_from(download.size).unwrap_or(usize::MAX)).await
     }
@@ -395,7 +395,7 @@ impl Written {
     }
 }
 
-/// One that is never finished leaves the key as it was, and is not counted.
+/// An upload that is never finished leaves the key unchanged, and is not counted.
 #[async_trait]
 impl Upload for CountedUpload {
     async fn write(&mut self, bytes: Bytes) -> Result<()> {

@@ -1,9 +1,9 @@
-//! Deleting what is covered: chunks by segments, everything by snapshots.
+//! Garbage collection: deletes chunks that segments cover, and everything that snapshots cover.
 //!
-//! Never deleted: seals, the newest chunk (R4), the newest checked snapshot, what a remaining
-//! snapshot names, and the log above the oldest remaining snapshot, but for chunks that a checked segment
-//! holds. The rules for snapshots and why they need no clock stand at [`crate::snapshot`]. A crash
-//! at any point, and deletes that land late, leave a bucket that loads.
+//! It never deletes seals, the newest chunk (R4), the newest checked snapshot or parts that a remaining snapshot
+//! references. In the log after the oldest remaining snapshot, it deletes only chunks that a checked segment contains.
+//! [`crate::snapshot`] gives the rules for snapshots and explains why they need no clock. The bucket stays restorable
+//! after a crash at any point, and when deletes take effect late.
 
 mod size_limit;
 
@@ -23,22 +23,21 @@ use netsy_api::ids::{ChunkSeq, LogIndex, UnixMillis};
 use netsy_runtime::simulation::is_mutant;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-/// Snapshots kept whatever their age: a bad one can be gone around.
+/// Snapshots kept regardless of age, so that a restore can fall back from a damaged one.
 pub const SNAPSHOTS_MIN: usize = 2;
-/// Within the retention, about this many snapshots are kept to begin from.
+/// About this many snapshots are kept within the retention period, as starting points for a restore.
 pub const SNAPSHOTS_PER_RETENTION: i64 = 24;
-/// Headers of chunks read at a time.
+/// Chunk headers read concurrently.
 const HEADERS_PARALLEL: usize = 16;
-/// Chunks looked at before those of them that may go are deleted: where there are too many for the time that clean-up
-/// has, the next one goes on from there.
+/// Chunks examined before each batch of deletes, so that a run that times out still makes progress.
 const COVERED_PER_STEP: usize = 1000;
 
-/// How much history stays.
+/// How much history to retain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CleanupPolicy {
-    /// Every state since this long ago can be restored, in milliseconds.
+    /// Every state within this many milliseconds of `now` stays restorable.
     pub retention_ms: i64,
-    /// The time now. A wrong clock keeps too much or too little history, never harms the newest state.
+    /// The current time. A wrong clock retains too much or too little history, but never harms the newest state.
     pub now: UnixMillis,
 }
 
@@ -60,11 +59,11 @@ pub struct CleanupReport {
     pub snapshots: usize,
     /// Number of snapshot parts.
     pub parts: usize,
-    /// Objects that are wrong and therefore kept what they should cover.
+    /// Invalid objects. What they should have covered was not deleted.
     pub bad: Vec<ReadError>,
 }
 
-/// What is known of a remaining snapshot.
+/// What garbage collection needs from a remaining snapshot's manifest.
 #[derive(Clone, Debug)]
 struct Kept {
     seq: ChunkSeq,
@@ -80,16 +79,16 @@ impl Kept {
     }
 }
 
-/// Cleans up again and again; remembers what need not be read twice.
+/// The garbage collector. Caches immutable facts between runs.
 #[derive(Debug)]
 pub struct Cleaner {
     log: ObjectLog,
-    /// Manifests never change.
+    /// Cached, as manifests never change.
     manifests: BTreeMap<LogIndex, Kept>,
-    /// Seals met so far: one for each term since the process began.
+    /// Seals found so far: one for each term seen since the process started.
     seals: BTreeSet<ChunkSeq>,
-    /// What was listed and not there, this time and the time before: another node may have deleted it in between, but
-    /// then it is not listed again.
+    /// Keys that were listed but then missing, in this run and in the previous one. An object that another node deleted
+    /// after the listing is not listed again, so only a repeat is damage.
     gone: HashSet<String>,
     gone_before: HashSet<String>,
     history_bytes_max: Option<u64>,
@@ -97,7 +96,7 @@ pub struct Cleaner {
 }
 
 impl Cleaner {
-    /// Cleans this log and the snapshots beside it.
+    /// Creates a collector for this log and the snapshots in its bucket.
     pub fn new(log: ObjectLog) -> Self {
         Self {
             log,
@@ -110,8 +109,10 @@ impl Cleaner {
         }
     }
 
-    /// Deletes what may be deleted. `newest` is the newest snapshot this process knows to be checked;
-    /// without one only chunks that segments hold are deleted.
+    /// Runs one garbage collection.
+    ///
+    /// `newest` is the newest snapshot that this process has checked. Without it, only chunks that segments contain are
+    /// deleted.
     pub async fn run(
         &mut self,
         newest: Option<&CheckedSnapshot>,
@@ -134,7 +135,7 @@ impl Cleaner {
         Ok(report)
     }
 
-    /// Reports what is wrong; of what is not there, only if it was not there the last time either.
+    /// Adds an error to the report. A missing object counts only if it was also missing in the previous run.
     fn wrong(&mut self, report: &mut CleanupReport, error: ReadError) {
         match &error {
             ReadError::Missing { key } if !self.gone_before.contains(key) => {
@@ -159,12 +160,12 @@ impl Cleaner {
             match self.kept(index).await {
                 Ok(kept) => older.push((index, kept.created_at)),
                 Err(ReadError::Store(error)) => return Err(error),
-                // Of no use to any loader; what only it names goes with it.
+                // No loader can use it, so it expires, along with the parts that only it references.
                 Err(error @ ReadError::Bad { .. }) => {
                     report.bad.push(error);
                     older.push((index, UnixMillis(i64::MIN)));
                 }
-                // A newer netsy's, or just deleted by another node.
+                // Written by a newer netsy, or just deleted by another node.
                 Err(_) => {}
             }
         }
@@ -185,15 +186,15 @@ impl Cleaner {
         Ok(is_limited)
     }
 
-    /// Deletes parts that no remaining manifest names; gives the last chunk that all remaining snapshots
-    /// cover, if they reach back to `horizon`.
+    /// Deletes parts that no remaining manifest references. Returns the last chunk that all remaining snapshots cover,
+    /// or 0 if the oldest one is newer than `horizon`.
     async fn sweep_parts(
         &mut self,
         newest: &CheckedSnapshot,
         horizon: UnixMillis,
         report: &mut CleanupReport,
     ) -> Result<ChunkSeq, StoreError> {
-        // This LIST begins after the deletes: a manifest that a part's naming hangs on is in it.
+        // This LIST must start after the manifest deletes, so that it returns every manifest that can protect a part.
         let (indexes, parts) = self.list_snapshots().await?;
         let mut named = HashSet::new();
         let mut oldest: Option<(ChunkSeq, UnixMillis)> = None;
@@ -204,7 +205,7 @@ impl Cleaner {
                     named.extend(kept.parts.keys().cloned());
                 }
                 Err(ReadError::Store(error)) => return Err(error),
-                // What it names is not known, so no part is certain to be unused.
+                // Its references are unknown, so no part is certain to be unused.
                 Err(error) => {
                     self.wrong(report, error);
                     return Ok(ChunkSeq(0));
@@ -222,7 +223,7 @@ impl Cleaner {
         Ok(covered.min(newest.manifest().seq))
     }
 
-    /// Indexes with a manifest, and all parts with the index of their folder.
+    /// Returns the indexes that have a manifest, and every part's key with the index in its prefix.
     async fn list_snapshots(&mut self) -> Result<(Vec<LogIndex>, Vec<(LogIndex, String)>), StoreError> {
         let mut indexes = Vec::new();
         let mut parts = Vec::new();
@@ -245,7 +246,7 @@ impl Cleaner {
         self.manifests.get(&index).ok_or_else(|| ReadError::Missing { key: keys::snapshot_manifest(index) })
     }
 
-    /// Deletes chunks that a checked segment holds, and segments that the snapshots cover.
+    /// Deletes chunks that a checked segment contains, and segments that the snapshots cover.
     async fn delete_folded(
         &mut self,
         listing: &LogListing,
@@ -277,7 +278,7 @@ impl Cleaner {
         Ok(())
     }
 
-    /// The chunks in a segment's range that are still in the log, but for known seals and the newest.
+    /// The chunks in a segment's range that still exist, except known seals and the newest chunk.
     fn deletable(&self, listing: &LogListing, segment: &ListedSegment) -> Vec<ListedChunk> {
         let newest = listing.chunks.last().map(|chunk| chunk.seq).filter(|_| !is_mutant("GcNewest"));
         let begin = listing.chunks.partition_point(|chunk| chunk.seq < segment.first);
@@ -285,8 +286,8 @@ impl Cleaner {
         in_range.filter(|chunk| Some(chunk.seq) != newest && !self.seals.contains(&chunk.seq)).copied().collect()
     }
 
-    /// Those of `chunks` that the segment holds. An object of another size than was folded may be
-    /// a seal that fell into a hole, and stays.
+    /// The keys of the `chunks` that the segment contains, except seals. An object whose size differs from the merged
+    /// chunk's may be a void seal, written into a gap that garbage collection left (R4), so it is kept too.
     fn held(&mut self, segment: &CheckedSegment, chunks: &[ListedChunk]) -> Vec<String> {
         let mut keys = Vec::new();
         for chunk in chunks {
@@ -301,7 +302,7 @@ impl Cleaner {
         keys
     }
 
-    /// Deletes chunks up to `covered` that are no seals.
+    /// Deletes chunks up to `covered`, except seals and the newest chunk.
     async fn delete_covered(
         &mut self,
         listing: &LogListing,
@@ -333,7 +334,7 @@ impl Cleaner {
                 Ok(Some(true)) => seals.push(seq),
                 Ok(None) => {}
                 Err(ReadError::Store(error)) => return Err(error),
-                // It may be a seal.
+                // Kept, because it may be a seal.
                 Err(error) => report.bad.push(error),
             }
         }
@@ -345,7 +346,7 @@ impl Cleaner {
     }
 }
 
-/// `None`: it is gone.
+/// Returns `None` if the chunk no longer exists.
 async fn is_seal(log: &ObjectLog, seq: ChunkSeq) -> Result<Option<bool>, ReadError> {
     let key = keys::chunk(seq);
     let bucket = &**log.bucket();
@@ -356,16 +357,16 @@ async fn is_seal(log: &ObjectLog, seq: ChunkSeq) -> Result<Option<bool>, ReadErr
     Ok(Some(meta.is_seal() && !is_mutant("SealsDeleted")))
 }
 
-/// Which of the older snapshots go. `older` ascends by index and lacks the newest, which stays.
+/// Selects the snapshots to delete. `older` ascends by index and excludes the newest, which is always kept.
 ///
-/// The last one from before the retention stays, as everything since builds on it; after it, one for
-/// each step of time; and always the newest few.
+/// Keeps the last snapshot from before the retention period (the anchor), because restores to later times start from
+/// it. After the anchor it keeps one per time step, and always the newest [`SNAPSHOTS_MIN`].
 fn expired(older: &[(LogIndex, UnixMillis)], newest: UnixMillis, policy: &CleanupPolicy) -> Vec<LogIndex> {
     let retention = policy.retention_ms.max(0);
     let horizon = policy.horizon().0;
     let step = (retention / SNAPSHOTS_PER_RETENTION).unsigned_abs();
     let spared = older.len().saturating_sub(SNAPSHOTS_MIN - 1);
-    // The newest itself may be the one to reach back from.
+    // The newest snapshot may itself be the anchor.
     let anchor = if newest.0 <= horizon {
         older.len()
     } else {
@@ -376,9 +377,9 @@ fn expired(older: &[(LogIndex, UnixMillis)], newest: UnixMillis, policy: &Cleanu
     for (at, &(index, created_at)) in older.iter().enumerate() {
         let keep = at >= spared
             || at == anchor
-            // Either way: after one from a clock that was far ahead, all that follow would be too early.
+            // Absolute difference: after a snapshot from a clock far ahead, all later ones would look too early.
             || (at > anchor && last_kept.is_none_or(|last| created_at.0.abs_diff(last) >= step));
-        // One that cannot be read has no time.
+        // `i64::MIN` marks an unreadable manifest.
         let readable = created_at.0 > i64::MIN;
         if keep && readable {
             last_kept = Some(created_at.0);
@@ -406,7 +407,7 @@ mod tests {
         assert_eq!(left(&[10, 20, 30, 40], 50, 1000, 60), [10, 40]);
         assert_eq!(left(&[10, 52, 104, 156], 208, 1200, 210), [10, 104, 156]);
         assert_eq!(left(&[], 50, 0, 60), [0; 0]);
-        // A clock that went back keeps more, a clock that went ahead less, never the newest.
+        // A clock that is behind keeps more, and one that is ahead keeps less. The newest snapshots always stay.
         assert_eq!(left(&[10, 20, 30], 40, 10, -100), [10, 20, 30]);
         assert_eq!(left(&[10, 20, 30], 40, 10, i64::MAX), [30]);
         assert_eq!(left(&[10, i64::MIN, 30], 40, 1000, 50), [10, 30]);

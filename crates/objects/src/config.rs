@@ -1,4 +1,4 @@
-//! Where a cluster keeps its objects: the `storage.*` keys of the cluster file.
+//! Object storage settings: the `storage.*` keys of the cluster file.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,40 +15,40 @@ pub enum Provider {
 /// Server-side encryption.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Encryption {
-    /// What the provider does by itself (Amazon and Google encrypt everything): nothing is
-    /// asked for, as stores without encryption answer that with an error.
+    /// The provider's default (Amazon and Google encrypt everything). No encryption header is sent, because stores
+    /// without encryption reject it.
     ProviderManaged,
-    /// A key of the customer's in the provider's key service.
+    /// A customer-managed key in the provider's key management service.
     CustomerManaged { kms_key_id: String },
-    /// For stores without server-side encryption: nothing is asked for.
+    /// For stores without server-side encryption. No encryption header is sent.
     None,
 }
 
-/// Plain values, already parsed; [`crate::open`] checks them.
+/// Parsed but unvalidated settings. [`crate::open`] validates them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StorageConfig {
     pub provider: Provider,
     /// S3, GCS: the bucket's name. Azure: the container's.
     pub bucket: String,
-    /// File: the folder, on a local file system.
+    /// File: the directory, on a local file system.
     pub path: PathBuf,
     /// Prepended to every key with a `/`; empty for none.
     pub key_prefix: String,
-    /// `None`: from the provider's usual environment.
+    /// `None` uses the provider's standard environment variables.
     pub endpoint: Option<String>,
     pub region: Option<String>,
     /// S3: `endpoint/bucket/key` instead of `bucket.endpoint/key`. `None`: on if an endpoint is set.
     pub path_style: Option<bool>,
-    /// Lets an `http://` endpoint through.
+    /// Allows an `http://` endpoint.
     pub allow_http: bool,
     /// `STANDARD` and so on; `None` is `STANDARD`.
     pub class: Option<String>,
     pub encryption: Encryption,
-    /// One call.
+    /// Timeout of one call.
     pub timeout: Duration,
-    /// All tries of one operation.
+    /// Total time for all attempts of one operation.
     pub retry_max_age: Duration,
-    /// Added before each call. For benchmarks only: it stands in for a distant store.
+    /// Delay added before each call, to simulate a distant store. For benchmarks only.
     pub extra_latency: Duration,
 }
 
@@ -77,7 +77,7 @@ impl StorageConfig {
         crate::provider::validate(self).map_err(|error| error.reason)
     }
 
-    /// A folder.
+    /// The settings for a local directory.
     pub fn file(path: impl Into<PathBuf>) -> Self {
         StorageConfig { path: path.into(), ..Self::new(Provider::File) }
     }

@@ -1,5 +1,6 @@
-//! A bucket that fails on demand, above any provider: for tests of what uses a bucket.
-//! (`netsy-fakestore` fails below, on the wire.)
+//! Fault injection above any provider, for testing code that uses a bucket.
+//!
+//! `netsy-fakestore` injects faults below the provider, at the HTTP level.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -26,25 +27,24 @@ pub enum BucketOp {
     Download,
 }
 
-/// What happens to a call.
+/// The fault to inject into a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BucketFault {
-    /// Not done, and the error says so.
+    /// Not applied; fails with a transient error.
     Unavailable,
-    /// Not done, and it will not help to try again.
+    /// Not applied; fails with a permanent error.
     Refused,
-    /// Not done, but the error cannot say. Of a read: `Unavailable`.
+    /// Not applied; reports an unknown outcome. A read fails with `Unavailable`.
     UnclearNotDone,
-    /// Done, but the error cannot say.
+    /// Applied; reports an unknown outcome.
     UnclearDone,
-    /// The error cannot say, and it is done after this long, whoever still waits.
+    /// Reports an unknown outcome, and is applied after this delay, even if the caller is gone.
     UnclearLate(Duration),
-    /// Done, but the answer says that the key was taken or the version stale: what a repeated
-    /// try below would make of a lost answer.
+    /// Applied, but reports a conflict, as when a lower layer retries after a lost response.
     FalseLoss,
-    /// Done after this long, and answered.
+    /// Runs normally after this delay.
     Delay(Duration),
-    /// Not answered for this long, then as `UnclearNotDone`.
+    /// Hangs for this long, then behaves like `UnclearNotDone`.
     Hang(Duration),
 }
 
@@ -58,7 +58,7 @@ struct Rule {
     hits: Arc<AtomicU64>,
 }
 
-/// Passes everything on, but for the calls that a rule is for.
+/// Forwards every call, except those that match a fault rule.
 #[derive(Debug)]
 pub struct FaultBucket {
     inner: Arc<dyn Bucket>,
@@ -72,14 +72,14 @@ impl FaultBucket {
         FaultBucket { inner, rules: Mutex::default(), policy }
     }
 
-    /// Other limits for the settle layer than the provider's.
+    /// Overrides the provider's retry policy.
     pub fn with_retry_policy(self, policy: RetryPolicy) -> Self {
         FaultBucket { policy, ..self }
     }
 
-    /// The next `times` calls of this kind on keys with this prefix, after `skip` others,
-    /// meet the fault. Returns the count of those that did. Of several rules for a call, the
-    /// one added first is taken.
+    /// Injects `fault` into `times` calls of `op` on keys under `prefix`, after skipping `skip` such calls.
+    ///
+    /// Returns a counter of the affected calls. If several rules match a call, the one added first applies.
     pub fn inject(
         &self,
         op: impl Into<Option<BucketOp>>,
@@ -94,7 +94,7 @@ impl FaultBucket {
         hits
     }
 
-    /// Ends all faults.
+    /// Removes all rules.
     pub fn clear(&self) {
         self.rules.lock().clear();
     }
@@ -115,7 +115,7 @@ impl FaultBucket {
         None
     }
 
-    /// Applies the fault of a call that only reads.
+    /// Applies any fault to a read.
     async fn before_read(&self, op: BucketOp, name: &'static str, key: &str) -> Result<()> {
         match self.take(op, key) {
             None | Some(BucketFault::FalseLoss) => Ok(()),
@@ -132,7 +132,7 @@ impl FaultBucket {
         }
     }
 
-    /// Applies the fault of a write; `lost` is the answer of one that says it lost.
+    /// Applies any fault to a write. `lost` is the result that reports a conflict.
     async fn write<T, F, W>(&self, op: BucketOp, name: &'static str, key: &str, lost: T, work: W) -> Result<T>
     where
         T: Send + 'static,

@@ -5,21 +5,21 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::time::Duration;
 
-/// What is observed.
+/// The unit and buckets of a histogram.
 pub trait Unit {
     /// Upper bounds of the buckets, ascending.
     const BOUNDS: &'static [u64];
-    /// How many make one of the unit that is shown.
+    /// Observed units per exported unit, such as microseconds per second.
     const SHOWN: f64;
 }
 
-/// Time of a call or a commit, in microseconds: 100 µs to 30 s.
+/// Duration of a call or a commit, in microseconds: 100 µs to 30 s.
 pub struct Calls;
-/// Time of work on much data, in microseconds: 100 ms to an hour.
+/// Duration of bulk work, in microseconds: 100 ms to an hour.
 pub struct Work;
 /// Bytes: 1 KB to 100 MB.
 pub struct Bytes;
-/// Things that came together.
+/// Number of items in a batch.
 pub struct Count;
 
 impl Unit for Calls {
@@ -56,9 +56,9 @@ impl Unit for Count {
     const SHOWN: f64 = 1.0;
 }
 
-/// See the module.
+/// A histogram with the buckets of the unit `U`.
 pub struct Histogram<U> {
-    /// In the unit that is shown.
+    /// In the exported unit.
     inner: prometheus::Histogram,
     unit: PhantomData<fn() -> U>,
 }
@@ -80,22 +80,22 @@ impl<U: Unit> fmt::Debug for Histogram<U> {
 }
 
 impl<U: Unit> Histogram<U> {
-    /// Counts one.
+    /// Records a value.
     pub fn observe(&self, value: u64) {
         self.inner.observe(value as f64 / U::SHOWN);
     }
 
-    /// Counts one that took so long; for units of time.
+    /// Records a duration. For time units only.
     pub fn took(&self, time: Duration) {
         self.observe(u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
     }
 
-    /// How many were counted.
+    /// The number of observations.
     pub fn count(&self) -> u64 {
         self.inner.get_sample_count()
     }
 
-    /// Each upper bound, as it is shown, with how many were not above it.
+    /// Each bucket's upper bound, in the exported unit, with its cumulative count.
     pub fn up_to(&self) -> impl Iterator<Item = (f64, u64)> {
         let buckets = self.metric().get_histogram().get_bucket().to_vec();
         buckets.into_iter().map(|bucket| (bucket.upper_bound(), bucket.cumulative_count()))
@@ -106,7 +106,7 @@ impl<U: Unit> Histogram<U> {
         self.inner.metric()
     }
 
-    /// All together, as it is shown.
+    /// The sum of all observations, in the exported unit.
     pub fn sum(&self) -> f64 {
         self.inner.get_sample_sum()
     }

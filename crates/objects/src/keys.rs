@@ -1,7 +1,7 @@
-//! The names of all objects. Nothing else in netsy spells one.
+//! The keys of all objects. No other code in netsy constructs one.
 //!
-//! Numbers are written with 20 digits, so that the byte order of keys is the order of numbers and
-//! every `u64` fits. Keys are relative to `storage.key_prefix`, which the bucket adds.
+//! Numbers have 20 digits, so that keys sort in numeric order and every `u64` fits. Keys are relative to
+//! `storage.key_prefix`, which the bucket adds.
 
 use crate::manifest::MemberId;
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Position};
@@ -12,15 +12,15 @@ pub const CLUSTER: &str = "cluster.json";
 pub const IDENTITY: &str = "identity.json";
 /// The elector's lock.
 pub const ELECTOR: &str = "elector.json";
-/// What a brand-new cluster starts from, put there by an operator.
+/// Initial data for a new cluster, uploaded by an operator.
 pub const BOOTSTRAP: &str = "bootstrap.netsy";
 /// Registrations.
 pub const NODES: &str = "nodes/";
 /// The object log.
 pub const LOG: &str = "log/";
-/// Folded runs of chunks.
+/// Merged runs of chunks.
 pub const SEGMENTS: &str = "segments/";
-/// Snapshots, one folder each.
+/// Snapshots, each under its own prefix.
 pub const SNAPSHOTS: &str = "snapshots/";
 /// What members exchange while they import etcd's data directories.
 #[doc(hidden)]
@@ -77,7 +77,7 @@ pub fn parse_segment(key: &str) -> Option<(ChunkSeq, ChunkSeq)> {
     (first <= last).then_some((ChunkSeq(first), ChunkSeq(last)))
 }
 
-/// The folder of a snapshot, with its closing slash.
+/// The key prefix of a snapshot, with its trailing slash.
 pub fn snapshot_folder(index: LogIndex) -> String {
     format!("{SNAPSHOTS}{:020}/", index.0)
 }
@@ -87,7 +87,7 @@ pub fn snapshot_manifest(index: LogIndex) -> String {
     format!("{}{MANIFEST}", snapshot_folder(index))
 }
 
-/// A snapshot part, by the place of its first row and the SHA-256 of its content.
+/// A snapshot part, named by the position of its first row and the SHA-256 of its content.
 pub fn snapshot_part(index: LogIndex, first: Position, sha256: &str) -> String {
     format!("{}{:020}-{sha256}{SUFFIX}", snapshot_folder(index), first.0)
 }
@@ -97,18 +97,18 @@ pub fn snapshot_part(index: LogIndex, first: Position, sha256: &str) -> String {
 pub enum SnapshotKey {
     /// The manifest of the snapshot at this index.
     Manifest(LogIndex),
-    /// A part in that snapshot's folder.
+    /// A part under a snapshot's prefix.
     Part {
         /// The snapshot it was first written for.
         index: LogIndex,
         /// Position of its first row.
         first: Position,
-        /// Of its content, 64 hexadecimal digits.
+        /// SHA-256 of its content, as 64 hexadecimal digits.
         sha256: String,
     },
 }
 
-/// What a key below [`SNAPSHOTS`] names; `None` for what netsy did not put there.
+/// Parses a key under [`SNAPSHOTS`]. Returns `None` for keys that netsy did not create.
 pub fn parse_snapshot(key: &str) -> Option<SnapshotKey> {
     let (index, name) = key.strip_prefix(SNAPSHOTS)?.split_once('/')?;
     let index = LogIndex(number(index)?);

@@ -1,10 +1,10 @@
-//! Object storage: the permanent home of a cluster's data.
+//! Object storage: the permanent copy of a cluster's data.
 //!
-//! For: opening a bucket (`file`, `s3`, `gcs`), conditional writes whose outcome is
-//! settled even when their answer is lost, and the objects netsy keeps there: manifest,
-//! registrations, object log, snapshots. Nothing outside this crate names an object key.
+//! This crate opens buckets (`file`, `s3`, `gcs`, `azure`), resolves the outcome of conditional writes whose response
+//! was lost, and reads and writes netsy's objects: manifest, registrations, object log and snapshots. Nothing outside
+//! it names an object key.
 //!
-//! Not for: the local database, gRPC, or deciding who may write what (`protocol`).
+//! It does not cover the local database, gRPC, or deciding who may write what (`protocol`).
 //!
 //! Start at [`Bucket`].
 

@@ -1,5 +1,4 @@
-//! Reading the object log: several objects at a time, handed out in order, each checked against the
-//! one before.
+//! Reads the object log: fetches objects concurrently, yields them in order, and checks that each follows the last.
 
 use crate::format::file::unpacked_bytes;
 use crate::format::{ChunkFile, ChunkInfo, FILE_BYTES_MAX, SegmentFile, decode_chunk, decode_segment};
@@ -14,18 +13,18 @@ use netsy_api::log::Entry;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Objects fetched at a time, and decoded at a time.
+/// Objects fetched concurrently, and decoded concurrently.
 pub const READ_PARALLEL: usize = 32;
-/// Stored bytes of objects that are fetched and not yet decoded; one larger object is let through alone.
+/// Limit on the stored bytes of objects that are fetched but not yet decoded. A larger object is admitted alone.
 pub const READ_BYTES_MAX: u64 = 64 << 20;
-/// What the entries of decoded objects take until these are dropped, in bytes; one larger object is let through alone.
+/// Limit on the memory of decoded objects that have not been dropped, in bytes. A larger object is admitted alone.
 pub const UNPACKED_BYTES_MAX: u64 = 256 << 20;
-/// What unpacks to more than this is decoded off the async threads, in bytes.
+/// Objects whose decoded size exceeds this many bytes are decoded off the async threads.
 const DECODE_INLINE_BYTES: u64 = 128 << 10;
 
 const PERMIT_BYTES: u64 = 1 << 10;
 
-/// Bounds what is fetched ahead.
+/// Bounds the memory used by read-ahead.
 #[derive(Clone)]
 pub(crate) struct ReadBudget {
     permits: Arc<Semaphore>,
@@ -38,39 +37,40 @@ impl ReadBudget {
         Self { permits: Arc::new(Semaphore::new(permits_max as usize)), permits_max }
     }
 
-    /// Waits for room. To be called in the order of use, before the fetch is begun: whoever is
-    /// first in line then never waits for those behind.
+    /// Waits for a memory permit. Call it in consumption order, before starting the fetch, so that the first object in
+    /// line never waits for permits that later ones hold.
     pub(crate) async fn take(&self, bytes: u64) -> Option<OwnedSemaphorePermit> {
         let permits = u32::try_from(bytes / PERMIT_BYTES).unwrap_or(u32::MAX).clamp(1, self.permits_max);
-        // Never closed; without a permit the bound is off, not the read.
+        // The semaphore is never closed. If it were, the read would continue without a bound.
         self.permits.clone().acquire_many_owned(permits).await.ok()
     }
 }
 
-/// Runs a decoder where it holds up nothing else: in a thread that gives way, unless others wait for what is read.
+/// Runs a decoder without stalling other tasks. Large input goes to a low-priority thread, unless the read is
+/// [`Awaited`](crate::low_priority::Awaited).
 pub(crate) async fn decode<T: Send + 'static>(
     bytes: Bytes,
     decoder: impl Fn(&Bytes) -> T + Send + Sync + 'static,
 ) -> Result<T, String> {
-    // Text may unpack to a hundred times as much. A header that cannot be read is told by the decoder.
+    // Text can expand a hundredfold, so use the decoded size. The decoder reports an unreadable header.
     if unpacked_bytes(&bytes).unwrap_or(0).max(bytes.len() as u64) <= DECODE_INLINE_BYTES {
-        // On an async thread, which does not wait for its turn.
+        // Inline, so that small objects do not queue for a low-priority thread.
         return Ok(decoder(&bytes));
     }
     let decoded = aside(bytes, move |bytes| decoder(bytes)).await;
     decoded.map(|(_, decoded)| decoded).map_err(|e| format!("decoding was aborted: {e}"))
 }
 
-/// A chunk or segment as read.
+/// A decoded chunk or segment.
 #[derive(Debug)]
 pub struct LogPiece {
-    /// Its object.
+    /// The object's key.
     pub key: String,
     /// The chunks it holds, in order; never empty.
     pub chunks: Vec<ChunkInfo>,
     /// Position of the first mutation.
     pub first_position: Position,
-    /// Position of the last.
+    /// Position of the last mutation.
     pub last_position: Position,
     /// All entries.
     pub entries: Vec<Arc<Entry>>,
@@ -79,7 +79,7 @@ pub struct LogPiece {
 }
 
 impl LogPiece {
-    /// A chunk as a piece of the log, for instance one found in the way of a seal (R4).
+    /// Wraps a chunk, such as one found at the key intended for a seal (R4).
     pub fn from_chunk(key: String, chunk: ChunkFile) -> Self {
         Self {
             key,
@@ -111,25 +111,25 @@ impl LogPiece {
     }
 }
 
-/// What an object of the log is.
+/// The content of a log object.
 pub(crate) enum LogFile {
     Chunk(ChunkFile),
     Segment(SegmentFile),
 }
 
-/// An object of the log as read.
+/// A decoded log object and its memory permit.
 pub(crate) struct ReadObject {
     key: String,
     pub(crate) file: LogFile,
-    /// What its entries take, in bytes.
+    /// The memory that its entries use, in bytes.
     pub(crate) unpacked: u64,
-    /// For that. Who keeps the entries of several objects lets it go: the next one may wait for it.
+    /// The permit for `unpacked`. A caller that accumulates several objects must release it, or the next read may wait
+    /// for it forever.
     room: Option<OwnedSemaphorePermit>,
 }
 
 impl ObjectLog {
-    /// Reads these, [`READ_PARALLEL`] at a time, and hands them out in order. The stream ends after
-    /// its first error.
+    /// Reads `sources`, [`READ_PARALLEL`] at a time, and yields them in order. The stream ends after its first error.
     pub fn read(&self, sources: Vec<Source>) -> BoxStream<'static, Result<LogPiece, ReadError>> {
         self.read_objects(sources).map(|read| read.map(LogPiece::of)).boxed()
     }
@@ -137,8 +137,7 @@ impl ObjectLog {
     pub(crate) fn read_objects(&self, sources: Vec<Source>) -> BoxStream<'static, Result<ReadObject, ReadError>> {
         let (stored, unpacked) = (ReadBudget::new(READ_BYTES_MAX), ReadBudget::new(UNPACKED_BYTES_MAX));
         let (fetcher, decoder) = (self.clone(), self.clone());
-        // Room is taken in order, one after the other; the fetches themselves, handed out as futures,
-        // then run beside each other.
+        // Memory permits are acquired in order. The fetches are yielded as futures and then run concurrently.
         #[allow(clippy::async_yields_async)]
         let fetched = stream::iter(sources).then(move |source| {
             let (log, stored) = (fetcher.clone(), stored.clone());
@@ -147,12 +146,12 @@ impl ObjectLog {
                 async move { log.fetch(&source).await.map(|bytes| (source, bytes, room)) }
             }
         });
-        // The same once more: what an object unpacks to is known when it is there.
+        // A second round of permits, because an object's decoded size is known only after the fetch.
         #[allow(clippy::async_yields_async)]
         let decoded = fetched.buffered(READ_PARALLEL).then(move |fetched| {
             let (log, budget) = (decoder.clone(), unpacked.clone());
             async move {
-                // A header that cannot be read is told by who decodes it.
+                // The decoder reports an unreadable header.
                 let unpacked = fetched.as_ref().map_or(0, |(_, bytes, _)| unpacked_bytes(bytes).unwrap_or(0));
                 let room = budget.take(unpacked).await;
                 async move {
@@ -184,7 +183,7 @@ impl ObjectLog {
         get(&**self.bucket(), &key).await
     }
 
-    /// Decodes what was fetched; fetches it again where it is bad.
+    /// Decodes a fetched object, and fetches it again if it is invalid.
     async fn decode_fetched(&self, source: &Source, bytes: Bytes) -> Result<LogFile, ReadError> {
         decode_twice(bytes, || self.fetch(source), |bytes| self.decode_source(source, bytes)).await
     }
@@ -216,8 +215,9 @@ impl ObjectLog {
 }
 
 impl LogPoint {
-    /// Checks that `piece` follows this point without a gap, and moves behind it. A piece may begin
-    /// before the point; it gives back how many of its entries lie before.
+    /// Checks that `piece` follows this point without a gap, and advances to its end.
+    ///
+    /// The piece may start before the point. Returns the number of its entries that precede the point.
     pub fn follow(&mut self, piece: &LogPiece) -> Result<usize, ReadError> {
         let bad = |reason: String| ReadError::bad(&piece.key, reason);
         let (Some(first), Some(last)) = (piece.chunks.first(), piece.chunks.last()) else {
@@ -253,7 +253,7 @@ impl LogPoint {
             return Err(bad(format!("it continues at position {position}, expected position {}", self.next_position)));
         }
         if let Some(entry) = piece.entries.get(skip) {
-            // The first entry may begin at any revision: see `bootstrap`.
+            // The log's first entry may have any revision: see `bootstrap`.
             let begins = self.last_index == LogIndex(0) && entry.revision >= self.revision;
             if entry.term < self.last_term || !(begins || entry.follows_revision(self.revision)) {
                 return Err(bad(format!(

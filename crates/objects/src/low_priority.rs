@@ -1,5 +1,7 @@
-//! Work that takes seconds of processor time, and has time: restoring gigabytes, writing snapshots of them. It leaves a processor
-//! to whoever serves meanwhile, on this node or on another one of the same machine, and steps aside on the others.
+//! Throttles CPU-heavy work that is not urgent, such as restoring gigabytes or writing snapshots of them.
+//!
+//! Such work leaves one CPU free for serving requests, by this node or another on the same machine. On the other CPUs
+//! it runs at idle priority and yields regularly.
 
 use parking_lot::{Condvar, Mutex};
 use std::cell::{Cell, RefCell};
@@ -11,38 +13,38 @@ use std::thread::{available_parallelism, scope};
 use std::time::{Duration, Instant};
 use tokio::task::JoinError;
 
-/// Work that took so long, and got less than one part in [`CROWDED_SHARE`] of that from a processor, shows that others leave
-/// nothing: for [`CROWDED_FOR`] all work of this process takes its place among them.
+/// Work is starved if it has run this long and received less than 1/[`CROWDED_SHARE`] of that as CPU time. All work in
+/// this process then runs at normal priority for [`CROWDED_FOR`].
 const CROWDED_AFTER: Duration = Duration::from_secs(2);
 const CROWDED_SHARE: u32 = 10;
 const CROWDED_FOR: Duration = Duration::from_secs(60);
 
-/// So long it works at a stretch: the kernel takes the processor from it at its next tick only, up to 4 ms after another
-/// thread wants it.
+/// Longest run between two sleeps. The kernel preempts only at its next tick, up to 4 ms after another thread becomes
+/// runnable.
 const STRETCH_MAX: Duration = Duration::from_micros(250);
-/// Then it sleeps so long, and about 60 µs on top, as timers have it. `sched_yield` would leave it the processor where the thread
-/// that wants one waits at another.
+/// The sleep after each run; timer slack adds about 60 µs. `sched_yield` would keep the CPU if the waiting thread is
+/// queued on another one.
 const REST: Duration = Duration::from_micros(150);
-/// What others wait for sleeps for as short a time as timers allow.
+/// The shortest sleep that timers allow, for work that others wait for.
 pub(crate) const REST_MIN: Duration = Duration::from_micros(1);
-/// So much is worked on between two calls of [`give_way`], in bytes.
+/// Bytes processed between two calls of [`give_way`].
 pub(crate) const PIECE_BYTES: usize = 64 << 10;
 
 static PLACES: LazyLock<Places> =
     LazyLock::new(|| Places::new(available_parallelism().map_or(1, |processors| processors.get().saturating_sub(1))));
 static CROWD: Mutex<Crowd> = Mutex::new(Crowd { took: Duration::ZERO, worked: Duration::ZERO, until: None });
-/// How many [`Awaited`] there are.
+/// The number of live [`Awaited`] guards.
 static AWAITED: AtomicUsize = AtomicUsize::new(0);
 static THROTTLED: AtomicBool = AtomicBool::new(true);
 
 thread_local! {
-    /// Since when the thread has given way.
+    /// When this thread dropped to idle priority.
     static GIVES_WAY: Cell<Option<Instant>> = const { Cell::new(None) };
-    /// How long the thread sleeps after each stretch of work.
+    /// How long this thread sleeps after each run of work.
     static RESTS: Cell<Option<Duration>> = const { Cell::new(None) };
-    /// Since when it has worked at a stretch.
+    /// When the current run of work started.
     static STRETCH: Cell<Option<Instant>> = const { Cell::new(None) };
-    /// What a thread had of a processor that works for this one, in nanoseconds.
+    /// CPU time of this thread's helper thread, in nanoseconds.
     static HELPED: RefCell<Option<Arc<AtomicU64>>> = const { RefCell::new(None) };
 }
 
@@ -55,11 +57,12 @@ pub(crate) fn is_throttled() -> bool {
     THROTTLED.load(Ordering::Relaxed) && !netsy_runtime::simulation::is_active()
 }
 
-/// While there is one, others wait for what this process restores: no work that begins gives way.
+/// A guard that marks a restore as urgent, because others wait for it. While one exists, new work runs at normal
+/// priority.
 pub struct Awaited(());
 
 impl Awaited {
-    /// From now on.
+    /// Creates the guard.
     pub fn begin() -> Self {
         AWAITED.fetch_add(1, Ordering::Relaxed);
         Self(())
@@ -72,16 +75,17 @@ impl Drop for Awaited {
     }
 }
 
-/// Runs this in a thread that gives way to all others, and waits for it; or here, while it is [`Awaited`]. Blocks.
+/// Runs `work` on an idle-priority thread and blocks until it ends. While an [`Awaited`] exists, runs it on the calling
+/// thread instead.
 ///
 /// # Errors
-/// The system has no thread for it: the work was not begun.
+/// Fails, without starting the work, if no thread can be spawned.
 pub fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T> {
     if AWAITED.load(Ordering::Relaxed) > 0 || !is_throttled() {
         return Ok(work());
     }
     let _place = PLACES.take();
-    // Others may wait for it by the time it has its place.
+    // The work may have become urgent while it waited for a slot.
     let lowered = !CROWD.lock().is_there() && AWAITED.load(Ordering::Relaxed) == 0;
     let begun = Instant::now();
     let ended = scope(|scope| {
@@ -104,10 +108,11 @@ pub fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T
     Ok(done)
 }
 
-/// The same from an async thread, with what it works on; where the system has no thread for it, at the usual priority.
+/// Async version of [`at_low_priority`], which lends `on` to the work and returns it. Falls back to normal priority if
+/// no thread can be spawned.
 ///
 /// # Errors
-/// It panicked, or the runtime ends.
+/// Fails if the work panics or the runtime shuts down.
 pub(crate) async fn aside<S: Send + 'static, T: Send + 'static>(
     mut on: S,
     work: impl Fn(&mut S) -> T + Send + Sync + 'static,
@@ -119,10 +124,10 @@ pub(crate) async fn aside<S: Send + 'static, T: Send + 'static>(
     netsy_runtime::spawn_blocking(work).await
 }
 
-/// [`aside`], [with long rests](with_long_rests).
+/// Like [`aside`], but also [limited to half a CPU](with_long_rests).
 ///
 /// # Errors
-/// As there.
+/// As for [`aside`].
 pub(crate) async fn upkeep<S: Send + 'static, T: Send + 'static>(
     on: S,
     work: impl Fn(&mut S) -> T + Send + Sync + 'static,
@@ -130,19 +135,23 @@ pub(crate) async fn upkeep<S: Send + 'static, T: Send + 'static>(
     aside(on, move |on| with_long_rests(|| work(on))).await
 }
 
-/// Whether the calling thread gives way to others that leave it nothing. Work of seconds asks now and then: it is over sooner
-/// if it is given up, and done again where it was asked for.
+/// Whether the calling thread runs at idle priority and is starved of CPU time.
+///
+/// Long work should poll this: once starved, it finishes sooner if it aborts and restarts on the thread that requested
+/// it.
 pub fn is_left_out() -> bool {
     GIVES_WAY.get().is_some_and(|since| is_crowded(since.elapsed(), worked()))
 }
 
-/// Runs this here, and sleeps half of the time, wherever it calls [`give_way`]: for upkeep of a node that serves. A container's
-/// limit of processor time counts work at low priority as well, and whoever is over it stands still, up to 100 ms. Blocks.
+/// Runs `work` on this thread, sleeping half of the time in its calls of [`give_way`]. Blocks.
+///
+/// For maintenance on a serving node. A container's CPU quota counts low-priority work too, and a container that
+/// exceeds its quota stalls for up to 100 ms.
 pub fn with_long_rests<T>(work: impl FnOnce() -> T) -> T {
     with_rests(STRETCH_MAX, work)
 }
 
-/// Runs this here, and sleeps so long after each stretch of it, wherever it calls [`give_way`]. Blocks.
+/// Runs `work` on this thread, sleeping for `rest` in [`give_way`] after each run of work. Blocks.
 pub(crate) fn with_rests<T>(rest: Duration, work: impl FnOnce() -> T) -> T {
     struct Before(Option<Duration>);
     impl Drop for Before {
@@ -154,7 +163,8 @@ pub(crate) fn with_rests<T>(rest: Duration, work: impl FnOnce() -> T) -> T {
     work()
 }
 
-/// Called by long work several times in a millisecond: has others run, if the calling thread is to give way to them.
+/// A yield point: sleeps if the calling thread is throttled and has run for long enough. Long work should call it
+/// several times per millisecond.
 pub fn give_way() {
     if let Some(rest) = RESTS.get() {
         rest_if_due(rest);
@@ -170,7 +180,9 @@ fn rest_if_due(rest: Duration) -> bool {
     due
 }
 
-/// For one thread that works for the calling one: does what [`give_way`] would do here. `None`: that is nothing.
+/// Returns a yield point for one helper thread, which throttles it as [`give_way`] does the calling thread.
+///
+/// Returns `None` if the calling thread is not throttled.
 pub fn gives_way_alike() -> Option<impl Fn() + Send + Sync> {
     let rest = RESTS.get()?;
     let helped = Arc::new(AtomicU64::new(0));
@@ -183,18 +195,18 @@ pub fn gives_way_alike() -> Option<impl Fn() + Send + Sync> {
     })
 }
 
-/// These bytes piece by piece; gives way before each.
+/// Splits `bytes` into pieces, with a yield point before each.
 pub(crate) fn in_pieces(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     bytes.chunks(PIECE_BYTES).inspect(|_| give_way())
 }
 
-/// Whether others leave anything to what gives way to them.
+/// Detects whether idle-priority work is starved of CPU time.
 struct Crowd {
-    /// What was done since it was last judged: how long that took …
+    /// Wall time of the work since the last evaluation.
     took: Duration,
-    /// … and what it had of a processor.
+    /// CPU time of the same work.
     worked: Duration,
-    /// When it is tried again.
+    /// When to try idle priority again.
     until: Option<Instant>,
 }
 
@@ -203,8 +215,8 @@ impl Crowd {
         self.until.is_some_and(|until| Instant::now() < until)
     }
 
-    /// Counts in work that gave way. Much of it is done in pieces of milliseconds. What waits for a disk looks the same, and needs
-    /// little of a processor at whatever priority.
+    /// Accounts for finished idle-priority work, much of which takes only milliseconds. Work that waits for a disk also
+    /// looks starved, which is harmless: it needs little CPU at any priority.
     fn add(&mut self, took: Duration, worked: Duration) {
         self.took += took;
         self.worked += worked;
@@ -223,30 +235,30 @@ fn is_crowded(took: Duration, worked: Duration) -> bool {
     took >= CROWDED_AFTER && worked * CROWDED_SHARE < took
 }
 
-/// Has the calling thread run only while no other one wants the processor. There is no way back.
+/// Moves the calling thread to `SCHED_IDLE`, so that it runs only on an otherwise idle CPU. This is not reversible.
 #[cfg(target_os = "linux")]
 fn lower() {
     let param = libc::sched_param { sched_priority: 0 };
-    // SAFETY: 0 is the calling thread; `param` is read during the call only. Not allowed or not known: nothing changes.
+    // SAFETY: 0 is the calling thread, and `param` is read only during the call. On failure nothing changes.
     unsafe { libc::sched_setscheduler(0, libc::SCHED_IDLE, &param) };
 }
 
 #[cfg(not(target_os = "linux"))]
 fn lower() {}
 
-/// What the calling thread has had of a processor, and who works for it: one may wait for the other.
+/// CPU time of the calling thread and its helper. Both count, because one may wait for the other.
 fn worked() -> Duration {
     let helped = HELPED.with_borrow(|helped| helped.as_ref().map_or(0, |helped| helped.load(Ordering::Relaxed)));
     processor_time() + Duration::from_nanos(helped)
 }
 
-/// What the calling thread has had.
+/// CPU time of the calling thread.
 fn processor_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec.try_into().unwrap_or_default(), time.tv_nsec.try_into().unwrap_or_default())
 }
 
-/// So many may be taken at a time.
+/// A blocking semaphore that limits concurrent low-priority work.
 struct Places {
     free: Mutex<usize>,
     given_back: Condvar,
@@ -255,7 +267,7 @@ struct Places {
 struct Place<'a>(&'a Places);
 
 impl Places {
-    /// At least one.
+    /// Always has at least one slot.
     fn new(places: usize) -> Self {
         Self { free: Mutex::new(places.max(1)), given_back: Condvar::new() }
     }
@@ -287,7 +299,7 @@ mod tests {
         let policy = || unsafe { libc::sched_getscheduler(0) };
         let before = policy();
         let gives_way = || {
-            // On a busy machine this test's own threads may have waited so long that they show it to be crowded.
+            // On a busy machine, this test's own threads may have triggered starvation detection.
             CROWD.lock().until = None;
             at_low_priority(policy).expect("a thread")
         };
@@ -297,7 +309,7 @@ mod tests {
         assert_eq!(at_low_priority(policy).expect("it needs none"), before, "others wait for it");
         drop(awaited);
         assert_eq!(gives_way(), libc::SCHED_IDLE);
-        // Others begin to wait for it while it waits for its place.
+        // The work becomes urgent while it waits for a slot.
         let places = available_parallelism().map_or(1, |processors| processors.get() - 1).max(1);
         let taken: Vec<_> = (0..places).map(|_| PLACES.take()).collect();
         scope(|scope| {
@@ -337,7 +349,7 @@ mod tests {
         assert!(!is_left_out());
         GIVES_WAY.set(Some(Instant::now()));
         assert!(!is_left_out(), "it has just begun");
-        // As if others had the processor meanwhile.
+        // Simulate wall time passing without CPU time.
         GIVES_WAY.set(Instant::now().checked_sub(CROWDED_AFTER));
         assert!(is_left_out());
     }
@@ -382,7 +394,7 @@ mod tests {
                     while processor_time() < worked_there {
                         alike();
                     }
-                    // What came after the last rest is not told yet.
+                    // The helper publishes its CPU time only when it sleeps, so force one more sleep.
                     std::thread::sleep(STRETCH_MAX);
                     alike();
                 });

@@ -1,9 +1,8 @@
-//! The small JSON objects: manifest (R1), elector lock, registrations, and what a snapshot is made of.
+//! The JSON objects: manifest (R1), elector lock, registrations and snapshot manifests.
 //!
-//! Objects that are compared and swapped keep fields this program does not know and write them
-//! back, so that an older node does not undo what a newer one wrote; a `schema_version` above
-//! [`CHECKSUMMED_SCHEMA_VERSION`] is refused. A snapshot's manifest is never rewritten: there an unknown field
-//! is refused, as it may say what the parts mean.
+//! Objects that are written by compare-and-swap preserve unknown fields, so that an older node does not undo what a
+//! newer one wrote. A `schema_version` above [`CHECKSUMMED_SCHEMA_VERSION`] is rejected. A snapshot manifest is never
+//! rewritten, and an unknown field in it is rejected, because it might change the meaning of the parts.
 
 use netsy_api::ids::{
     ChunkSeq, Incarnation, LogIndex, NodeId, Nonce, Position, Revision, Session, Term, UnixMillis, check_name,
@@ -24,7 +23,7 @@ pub const JSON_BYTES_MAX: usize = 64 << 20;
 /// Why a JSON object cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ManifestError {
-    /// It is damaged, or breaks a rule.
+    /// It is damaged or fails validation.
     Invalid(String),
     /// A newer netsy wrote it.
     Unsupported(String),
@@ -40,7 +39,7 @@ impl fmt::Display for ManifestError {
 
 impl std::error::Error for ManifestError {}
 
-/// What every JSON object of ours can do.
+/// Encoding, decoding and validation shared by all JSON objects.
 pub trait JsonObject: Serialize + DeserializeOwned {
     /// Its name in errors.
     const WHAT: &'static str;
@@ -48,7 +47,7 @@ pub trait JsonObject: Serialize + DeserializeOwned {
     /// The version it was written with.
     fn schema_version(&self) -> u32;
 
-    /// What its fields must fulfil together.
+    /// Validates the invariants among its fields.
     fn check(&self) -> Result<(), ManifestError>;
 
     /// A better error than a missing field, where `bytes` are another kind of object.
@@ -56,7 +55,7 @@ pub trait JsonObject: Serialize + DeserializeOwned {
         None
     }
 
-    /// Reads and checks it.
+    /// Decodes and validates the object.
     fn from_json(bytes: &[u8]) -> Result<Self, ManifestError> {
         if bytes.len() > JSON_BYTES_MAX {
             return Err(ManifestError::Invalid(format!(
@@ -65,7 +64,7 @@ pub trait JsonObject: Serialize + DeserializeOwned {
                 bytes.len()
             )));
         }
-        // The version first: what else a newer one holds is not for this program to judge.
+        // Check the version first: this binary cannot validate the fields of a newer schema.
         #[derive(Deserialize)]
         struct Versioned {
             schema_version: u32,
@@ -99,7 +98,7 @@ pub trait JsonObject: Serialize + DeserializeOwned {
         Ok(object)
     }
 
-    /// Checks it and writes it, indented: people read these.
+    /// Validates and encodes the object, indented for human readers.
     fn to_json(&self) -> Result<Vec<u8>, ManifestError> {
         self.check()?;
         let bad = |e| ManifestError::Invalid(format!("{} cannot be written: {e}", Self::WHAT));
@@ -118,7 +117,7 @@ fn checksum_of(content: &serde_json::Value) -> serde_json::Value {
     format!("{:016x}", crate::format::crc::checksum(content.to_string().as_bytes())).into()
 }
 
-/// Fields this program does not know, kept as they are.
+/// Fields without a struct member, preserved verbatim.
 pub type Extra = serde_json::Map<String, serde_json::Value>;
 
 /// An etcd member id: written as etcd prints it, 16 hexadecimal digits.
@@ -142,7 +141,7 @@ impl<'de> Deserialize<'de> for MemberId {
     }
 }
 
-/// Who acts in a term: this very process (R1).
+/// The Primary of a term, identified down to its process (R1).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PrimaryId {
@@ -154,23 +153,23 @@ pub struct PrimaryId {
     pub session: Session,
 }
 
-/// Whose durable copy counts (R5).
+/// A voter: a database whose durable copy counts toward quorum (R5).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct VoterId {
     /// The node.
     pub node_id: NodeId,
-    /// Its database: with another one it is no voter (R11).
+    /// Its database. With any other incarnation, the node is not a voter (R11).
     pub incarnation: Incarnation,
 }
 
-/// An operator said that voters are gone for good (R12).
+/// Records that an operator declared voters permanently lost (R12).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Recovered {
-    /// The term that began from what was left.
+    /// The first term after the recovery.
     pub term: Term,
-    /// Where it began.
+    /// The index up to which the recovery kept the log.
     pub index: LogIndex,
 }
 
@@ -183,42 +182,42 @@ pub struct ClusterManifest {
     pub cluster_id: String,
     /// The newest term.
     pub term: Term,
-    /// Who acts in it.
+    /// The Primary of that term.
     pub primary: PrimaryId,
-    /// Who acted before, so that a new Primary can tell whether it must wait (R9).
+    /// The previous Primary, from which a new one determines whether it must wait out a read lease (R9).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous: Option<PrimaryId>,
-    /// A Primary's session that gave up its read lease for ever (R9).
+    /// The session of a Primary that permanently released its read lease (R9).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub released: Option<Session>,
-    /// Whose copies count.
+    /// The nodes that count toward quorum.
     pub voters: Vec<VoterId>,
-    /// -1 majority, 0 object storage, N replica receipts.
+    /// -1 for a majority, 0 for object storage, or N for N replica receipts.
     pub quorum: i64,
-    /// Fewest disks a write is on before it is acknowledged without the bucket.
+    /// The minimum number of disks that must hold a write for it to commit without the bucket.
     pub copies_min: u32,
     /// The longest read lease that a Primary may take, milliseconds (R9).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_lease_ms: Option<u64>,
-    /// One more with every write.
+    /// Incremented by every write.
     pub config_version: u64,
-    /// Another with every write.
+    /// Different in every write.
     pub nonce: Nonce,
-    /// etcd member ids, never given to another node.
+    /// etcd member IDs. An ID is never reassigned to another node.
     pub members: BTreeMap<NodeId, MemberId>,
-    /// The last time an operator gave voters up.
+    /// The latest recovery from quorum loss (R12).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovered: Option<Recovered>,
-    /// Whose log that kept, until a Primary has put it into the object log: no election goes without it.
+    /// The database whose log the recovery kept. Every election needs it until a Primary has uploaded that log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<VoterId>,
-    /// What a newer netsy wrote.
+    /// Additional fields, including any from a newer netsy.
     #[serde(flatten)]
     pub extra: Extra,
 }
 
 impl ClusterManifest {
-    /// What is to be swapped in for this one after `change`: `config_version` and nonce move (R1).
+    /// The next manifest to swap in: applies `change`, increments `config_version` and sets the nonce (R1).
     pub fn succeeded_by(&self, nonce: Nonce, change: impl FnOnce(&mut Self)) -> Self {
         let mut next = self.clone();
         change(&mut next);
@@ -279,13 +278,13 @@ pub struct ElectorLock {
     pub node_id: NodeId,
     /// The holder's process.
     pub session: Session,
-    /// Where peers reach it.
+    /// The holder's peer address.
     pub address: String,
-    /// One more with every renewal.
+    /// Incremented by every renewal.
     pub counter: u64,
-    /// Another with every write.
+    /// Different in every write.
     pub nonce: Nonce,
-    /// What a newer netsy wrote.
+    /// Additional fields, including any from a newer netsy.
     #[serde(flatten)]
     pub extra: Extra,
 }
@@ -313,19 +312,19 @@ pub struct Registration {
     pub node_id: NodeId,
     /// Its database.
     pub incarnation: Incarnation,
-    /// Starts of that database: one behind this is a restored backup (R11).
+    /// The database's boot counter. A database with a lower one was restored from a backup (R11).
     pub boot: u64,
-    /// Whether it stopped gracefully and may be forgotten by health checks.
+    /// Whether the node stopped gracefully, so that health checks may ignore it.
     pub stopped: bool,
     /// Where clients reach it, as URLs.
     pub client_urls: Vec<String>,
     /// Where peers reach it, as URLs.
     pub peer_urls: Vec<String>,
-    /// Of the program.
+    /// The version of the node's binary.
     pub version: String,
-    /// Another with every write but the one that marks it as stopped.
+    /// Different in every write, except the one that sets `stopped`.
     pub nonce: Nonce,
-    /// What a newer netsy wrote.
+    /// Additional fields, including any from a newer netsy.
     #[serde(flatten)]
     pub extra: Extra,
 }
@@ -347,7 +346,7 @@ impl JsonObject for Registration {
     }
 }
 
-/// Entries up to `last_index` have this term, from where the run before ended (R7).
+/// A run of entries with the same term, from the end of the previous run to `last_index` (R7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TermRun {
@@ -361,7 +360,7 @@ pub struct TermRun {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SnapshotPart {
-    /// Its key; often in an older snapshot's folder.
+    /// Its key, often under an older snapshot's prefix.
     pub key: String,
     /// SHA-256 of its uncompressed body.
     pub sha256: String,
@@ -371,7 +370,7 @@ pub struct SnapshotPart {
     pub first_position: Position,
     /// Position of its last row.
     pub last_position: Position,
-    /// How many rows.
+    /// Number of rows.
     pub rows: u64,
     /// CRC-64/NVME over its rows' stored frames, uncompressed.
     #[serde(with = "hex64")]
@@ -394,31 +393,30 @@ pub struct SnapshotManifest {
     pub term: Term,
     /// That chunk's last entry: the snapshot's index.
     pub last_index: LogIndex,
-    /// Of all entries up to `last_index`, in order.
+    /// The term runs of all entries up to `last_index`, in order.
     pub runs: Vec<TermRun>,
     /// The position of the first mutation after it.
     pub next_position: Position,
     /// The store's revision.
     pub revision: Revision,
-    /// The lowest readable revision; 0: nothing was compacted.
+    /// The lowest readable revision; 0 if nothing was compacted.
     pub compact_revision: Revision,
-    /// CRC-64/NVME over all rows' stored frames in order: equal rows give an equal digest however
-    /// they are cut into parts.
+    /// CRC-64/NVME over the stored frames of all rows, in order. It does not depend on the part boundaries.
     #[serde(with = "hex64")]
     pub state_digest: u64,
-    /// How many rows.
+    /// Number of rows.
     pub rows: u64,
     /// The index of the snapshot whose parts this one uses, if any.
     pub base: Option<LogIndex>,
-    /// Who wrote it.
+    /// The node that wrote it.
     pub node_id: NodeId,
-    /// That process.
+    /// The process that wrote it.
     pub session: Session,
-    /// When it was begun, by the writer's clock: retention counts from it.
+    /// When it was started, by the writer's clock. Retention counts from this time.
     pub created_at: UnixMillis,
-    /// Of the program that wrote it.
+    /// The version of the binary that wrote it.
     pub version: String,
-    /// In order of position.
+    /// The parts, in position order.
     pub parts: Vec<SnapshotPart>,
 }
 

@@ -44,7 +44,7 @@ impl Registration {
         UnixMillis(self.extra.get(REMOVED_AT_FIELD).and_then(|at| at.as_i64()).unwrap_or(0))
     }
 
-    /// Removes the member for good.
+    /// Removes the member permanently.
     #[doc(hidden)]
     pub fn remove(&mut self, now: UnixMillis) {
         self.set_membership(&Membership { removed: true, ..self.membership().unwrap_or_default() });

@@ -1,4 +1,4 @@
-//! The object log: listing it, adding to it, and the second LIST of R4.
+//! Lists and appends to the object log, and checks after a seal that nothing follows it (R4).
 
 use crate::bucket::{Bucket, StoreError};
 use crate::format::{ChunkFile, ChunkMeta, EncodedFile, decode_chunk, encode_chunk};
@@ -13,10 +13,10 @@ use serde::{Deserialize, Serialize};
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// A place in the object log: right after a chunk, or before the first.
+/// A point in the object log: just after a chunk, or before the first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogPoint {
-    /// The chunk; 0: before the first.
+    /// The chunk; 0 before the first.
     pub seq: ChunkSeq,
     /// The term that wrote it.
     pub term: Term,
@@ -26,7 +26,7 @@ pub struct LogPoint {
     pub last_term: Term,
     /// The position of the next mutation.
     pub next_position: Position,
-    /// The store's revision there.
+    /// The store's revision at this point.
     pub revision: Revision,
 }
 
@@ -45,9 +45,9 @@ impl LogPoint {
 /// A chunk ready to be created.
 #[derive(Clone, Debug)]
 pub struct NewChunk {
-    /// What it says of itself.
+    /// Its header.
     pub meta: ChunkMeta,
-    /// Its bytes: the same at every try (R3).
+    /// Its bytes, which are identical in every attempt (R3).
     pub file: EncodedFile,
 }
 
@@ -60,15 +60,15 @@ impl NewChunk {
     }
 }
 
-/// How a chunk's creation ended (R3).
+/// The outcome of creating a chunk (R3).
 #[derive(Clone, Debug)]
 pub enum Created {
-    /// It is in the log: all that it covers is committed (R5 b).
+    /// Uploaded: the chunk is in the log, and everything up to its end is committed (R5 b).
     Landed,
-    /// Another chunk has its number: its writer is deposed (R3), or, while it is sealing, adopts it
-    /// and goes on (R4).
+    /// Another chunk has this number. The caller is deposed (R3) or, if it is sealing, adopts that chunk and continues
+    /// (R4).
     Taken(Box<ChunkFile>),
-    /// The number was taken by what is deleted by now: list again.
+    /// The number was taken by a chunk that has since been garbage-collected. List the log again.
     CleanedUp,
 }
 
@@ -92,7 +92,7 @@ pub struct ListedSegment {
     pub bytes: u64,
 }
 
-/// Where entries are read from.
+/// An object to read entries from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
     /// A chunk.
@@ -102,7 +102,7 @@ pub enum Source {
 }
 
 impl Source {
-    /// Its object.
+    /// The object's key.
     pub fn key(&self) -> String {
         match self {
             Source::Chunk(chunk) => keys::chunk(chunk.seq),
@@ -119,7 +119,7 @@ impl Source {
     }
 }
 
-/// What a LIST of the log and of its segments showed.
+/// The chunks and segments that a listing returned.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogListing {
     /// Ascending.
@@ -129,16 +129,17 @@ pub struct LogListing {
 }
 
 impl LogListing {
-    /// The greatest chunk number known; 0: none. A segment is made of chunks that have a later one.
+    /// The greatest chunk number listed, or 0. Segments count too, although a later chunk follows each of them.
     pub fn end(&self) -> ChunkSeq {
         let chunk = self.chunks.last().map_or(ChunkSeq(0), |chunk| chunk.seq);
         let segment = self.segments.iter().map(|segment| segment.last).max().unwrap_or(ChunkSeq(0));
         chunk.max(segment)
     }
 
-    /// From where to read everything after chunk `after` up to the end, using none of the objects
-    /// in `without`. Segments come first: a chunk below one may be a seal that fell into a hole
-    /// that clean-up left (R4).
+    /// Chooses the objects that cover the log from after chunk `after` to its end, avoiding the keys in `without`.
+    ///
+    /// Segments take precedence: a chunk within a segment's range may be a void seal, written into a gap that garbage
+    /// collection left (R4).
     pub fn plan(&self, after: ChunkSeq, without: &HashSet<String>) -> Result<Vec<Source>, ReadError> {
         let end = self.end();
         let usable = |source: Source| (without.is_empty() || !without.contains(&source.key())).then_some(source);
@@ -148,7 +149,7 @@ impl LogListing {
         let mut at = after;
         while at < end {
             let next = at.next();
-            // Of the segments that begin by now, the one that reaches furthest.
+            // Among the segments that start at or before `next`, find the one that reaches furthest.
             while let Some(&segment) = segments.next_if(|segment| segment.first <= next) {
                 if reaching.is_none_or(|best| best.last < segment.last) && usable(Source::Segment(segment)).is_some() {
                     reaching = Some(segment);
@@ -183,7 +184,7 @@ pub struct ObjectLog {
 }
 
 impl ObjectLog {
-    /// The log of this cluster; objects of another one are errors.
+    /// The log of `cluster_id`. Reading an object of another cluster is an error.
     pub fn new(bucket: Arc<dyn Bucket>, cluster_id: &str) -> Self {
         Self { bucket, cluster_id: cluster_id.into() }
     }
@@ -198,16 +199,17 @@ impl ObjectLog {
         &self.cluster_id
     }
 
-    /// LISTs everything after chunk `after` to the end (R4): the greatest chunk in it is one that
-    /// was the greatest at some moment after the call.
+    /// Lists the log from after chunk `after` to its end (R4).
+    ///
+    /// The greatest chunk returned was the log's end at some moment after the call started.
     pub async fn list(&self, after: ChunkSeq) -> Result<LogListing, StoreError> {
-        // Chunks before segments: a chunk is deleted only when its segment is there to be listed.
+        // List chunks before segments: a chunk is deleted only after its segment exists, so none is missed.
         let mut listing = self.list_chunks(after).await?;
         self.list_segments(after, &mut listing).await?;
         Ok(listing)
     }
 
-    /// The chunks after `after` alone: enough where none of them was folded away.
+    /// Lists only the chunks after `after`. That suffices if none of them has been merged and deleted.
     pub async fn list_chunks(&self, after: ChunkSeq) -> Result<LogListing, StoreError> {
         let after_key = (after.0 > 0).then(|| keys::chunk(after));
         let listed = list_all(&*self.bucket, keys::LOG, after_key.as_deref()).await?;
@@ -217,7 +219,7 @@ impl ObjectLog {
         Ok(LogListing { chunks: chunks.collect(), segments: vec![] })
     }
 
-    /// Adds the segments to a listing of chunks that was made before.
+    /// Adds the segments to an earlier listing of chunks.
     pub(crate) async fn list_segments(&self, after: ChunkSeq, listing: &mut LogListing) -> Result<(), StoreError> {
         let listed = list_all(&*self.bucket, keys::SEGMENTS, None).await?;
         let segments = listed.iter().filter_map(|listed| {
@@ -228,19 +230,19 @@ impl ObjectLog {
         Ok(())
     }
 
-    /// The second LIST of R4: whether a chunk above `seq` exists. After one's own seal that means
-    /// that the seal fell into a hole and counts for nothing.
+    /// Whether a chunk above `seq` exists: the second LIST of R4.
+    ///
+    /// If one follows the caller's own seal, that seal was written into a gap left by garbage collection and is void.
     pub async fn anything_after(&self, seq: ChunkSeq) -> Result<bool, StoreError> {
-        // What else lies there, such as somebody's copy of a chunk, is not the log's: with it every seal would be taken
-        // for one in a hole.
+        // Ignore foreign keys, such as a manual copy of a chunk. Otherwise one of them would void every seal.
         Ok(!self.list_chunks(seq).await?.chunks.is_empty())
     }
 
-    /// Creates a chunk or a seal, whose number the caller knows to follow the log's end (R3).
+    /// Creates a chunk or a seal. The caller must know that its number follows the log's end (R3).
     ///
-    /// Goes on through lost and unclear answers with the same bytes. An `Unclear` error after the
-    /// store's whole retry time leaves one way: call again with the same chunk. A chunk that could
-    /// not be read is an error that names it.
+    /// Retries with the same bytes while the outcome is unknown. If it fails with `Unclear` at the end of the retry
+    /// policy, the only safe step is to call it again with the same chunk. If a conflicting chunk is unreadable, the
+    /// error names it.
     pub async fn create(&self, chunk: &NewChunk) -> Result<Created, ReadError> {
         let key = keys::chunk(chunk.meta.seq);
         let is_mine = |bytes: &[u8]| bytes == &chunk.file.bytes[..];
@@ -257,13 +259,13 @@ impl ObjectLog {
             Settled::Theirs(theirs) => {
                 let found = match self.decode(&key, chunk.meta.seq, &theirs.object.bytes) {
                     Ok(found) => found,
-                    // What came may not be what is there.
+                    // It may have been corrupted in transit.
                     Err(_) => match self.read_chunk(chunk.meta.seq).await? {
                         Some(found) => found,
                         None => return Ok(Created::CleanedUp),
                     },
                 };
-                // R3: the same term, session and checksum is this very write.
+                // R3: the same term, session and checksum identify our own write.
                 let (ours, theirs) = (&chunk.meta, &found.meta);
                 if (ours.term, ours.session, chunk.file.checksum) == (theirs.term, theirs.session, found.checksum) {
                     return Ok(Created::Landed);
@@ -273,7 +275,7 @@ impl ObjectLog {
         }
     }
 
-    /// Reads a chunk; `None` if there is none (any more).
+    /// Reads a chunk. Returns `None` if it does not exist or has been deleted.
     pub async fn read_chunk(&self, seq: ChunkSeq) -> Result<Option<ChunkFile>, ReadError> {
         let key = keys::chunk(seq);
         let read = twice(async || self.decode(&key, seq, &get(&*self.bucket, &key).await?)).await;

@@ -89,7 +89,7 @@ pub enum Contents {
     UnfinishedRestore,
     /// A backup.
     Backup {
-        /// The checksum of the source's first seal, which tells apart clusters of one name.
+        /// The checksum of the source's first seal, which distinguishes clusters of the same name.
         origin: Option<String>,
         /// `None` until the first run has finished.
         state: Option<BackupState>,
@@ -102,7 +102,7 @@ pub enum Contents {
 pub struct BackupState {
     /// Objects beyond this point belong to a run that has not finished.
     pub end: LogPoint,
-    /// The checksum of the chunk at `end`, which tells the source from a copy that has diverged.
+    /// The checksum of the chunk at `end`, which distinguishes the source from a copy that has diverged.
     pub end_checksum: Option<String>,
     /// The backup holds every write that was acknowledged until this time.
     pub taken_at: UnixMillis,

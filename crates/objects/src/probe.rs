@@ -1,9 +1,9 @@
-//! Is this store fit to keep a cluster's log?
+//! The startup probe, which checks that a store can safely hold a cluster's log.
 //!
-//! Stores that speak S3 differ in the one thing that matters here: some ignore the
-//! conditions of a write, some look at them and then write, so that of two writers at once both
-//! win. So the probe tries each condition, one by one and then in races, and a store that
-//! fails is refused with the check that it failed. It costs about ten round trips.
+//! S3-compatible stores differ in their conditional writes. Some ignore the condition, and some check it
+//! non-atomically, so that two concurrent writers both succeed. The probe tests each condition, first sequentially and
+//! then in races. A store that fails is rejected with the name of the failed check. The probe costs about ten round
+//! trips.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -14,20 +14,19 @@ use crate::bucket::{Bucket, ErrorKind, Object, StoreError, SwapOutcome, Version}
 use crate::provider::is_not_implemented;
 use crate::settle::{Settled, Tries, create_settled, swap_probing};
 
-/// Where the probe's objects are while it runs.
+/// The prefix of the probe's temporary objects.
 pub const PROBE_PREFIX: &str = "probe/";
 
-/// Objects raced for at once. They do not get in each other's way, so that many cost
-/// hardly more time than one.
+/// Races run concurrently, one per object. They are independent, so many take little longer than one.
 const RACES: usize = 16;
-/// Writers to each. SeaweedFS lets contenders wait their turn, for seconds if there are many.
+/// Writers per race. SeaweedFS queues contending writers, for seconds if there are many.
 const WRITERS: usize = 2;
-/// A probe that is this old was killed: what it left is cleared away. Far more than clocks are apart, since one that is
-/// under way must not lose its objects: it would take the store for unfit.
+/// Age at which a probe's objects count as abandoned and are deleted. Far above any clock skew, because a running probe
+/// that lost its objects would reject the store.
 const STALE_SECONDS: u64 = 24 * 3_600;
 const STALE_OBJECTS_MAX: usize = 500;
 
-/// Why a store is not used.
+/// Why the probe rejected a store.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("object storage {store} failed the start-up check \"{check}\": {found}. {remedy}")]
 pub struct ProbeFailed {
@@ -35,11 +34,11 @@ pub struct ProbeFailed {
     pub check: &'static str,
     pub found: String,
     pub remedy: String,
-    /// The store could not be asked: trying again later may succeed. Otherwise it is unfit.
+    /// Whether the store was unavailable, so that a retry may succeed. Otherwise it is unsuitable.
     pub unavailable: bool,
 }
 
-/// Tries everything that netsy relies on and removes what it wrote.
+/// Tests every operation that netsy relies on, and deletes what it wrote.
 pub async fn probe(bucket: &dyn Bucket) -> Result<(), ProbeFailed> {
     probe_with(bucket, true).await
 }
@@ -176,7 +175,7 @@ impl Probe<'_> {
         self.bucket.get(key).await.map_err(|e| self.error(check, &e))
     }
 
-    /// A create is a create, and a second one leaves the first in place.
+    /// Checks that a create succeeds, and that a second one leaves the first in place.
     async fn create(&self) -> Result<(String, Version), ProbeFailed> {
         let check = "create an object";
         let key = self.key("object");
@@ -198,8 +197,7 @@ impl Probe<'_> {
         }
     }
 
-    /// A swap from the version that a write gave succeeds, and one from a version that a
-    /// read gave.
+    /// Checks that a swap succeeds both from a version that a write returned and from one that a read returned.
     async fn swap(&self, key: &str, written: &Version) -> Result<Version, ProbeFailed> {
         let check = "compare-and-swap (If-Match) from the current version";
         match self.swap_from(check, key, written, "swapped once").await {
@@ -253,7 +251,7 @@ impl Probe<'_> {
         }
     }
 
-    /// Several create the same object at once: at most one may be told that it did.
+    /// Races creates of one object. At most one may succeed.
     async fn create_races(&self) -> Result<(), ProbeFailed> {
         let check = "race of create-only writes";
         let races = (0..RACES).map(|n| async move {
@@ -263,7 +261,7 @@ impl Probe<'_> {
         self.require_winner(check, join_all(races).await)
     }
 
-    /// Several swap from the same version at once.
+    /// Races swaps from one version. At most one may succeed.
     async fn swap_races(&self) -> Result<(), ProbeFailed> {
         let check = "race of compare-and-swaps";
         let races = (0..RACES).map(|n| async move {
@@ -325,7 +323,7 @@ impl Probe<'_> {
         }
     }
 
-    /// A listing shows what was just written, in order, from a key on; a deletion takes it away.
+    /// Checks that a listing returns new objects in order from a start key, and omits a deleted one.
     async fn list_and_delete(&self) -> Result<(), ProbeFailed> {
         let check = "list objects from a start key";
         let expected: Vec<String> = (0..RACES).map(|n| self.key(format_args!("swapped-{n:02}"))).collect();

@@ -1,4 +1,4 @@
-//! Reads that outlast a store's bad minutes, and errors that name the object that is wrong.
+//! Reads that retry through transient failures, and errors that name the offending object.
 
 use crate::bucket::{Bucket, ErrorKind, Listed, StoreError};
 use crate::format::{Fault, FormatError};
@@ -14,13 +14,13 @@ const DELETE_MAX: usize = 1000;
 /// Why something could not be read from the bucket.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The store did not answer in time, or refused.
+    /// The store timed out or rejected the request.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// An object is damaged, or is not what its place asks for.
+    /// An object is damaged, or does not belong at its key.
     #[error("object {key}: {reason}")]
     Bad {
-        /// Which.
+        /// The object's key.
         key: String,
         /// What is wrong.
         reason: String,
@@ -28,32 +28,32 @@ pub enum ReadError {
     /// An object was written by a newer netsy.
     #[error("object {key}: {reason}")]
     Unsupported {
-        /// Which.
+        /// The object's key.
         key: String,
-        /// What this program does not know.
+        /// What this binary does not support.
         reason: String,
     },
-    /// An object that something else names is not there.
+    /// A referenced object does not exist.
     #[error("object {key} is missing")]
     Missing {
-        /// Which.
+        /// The object's key.
         key: String,
     },
-    /// Chunks are missing below the log's end, and no segment or snapshot stands in for them.
+    /// Chunks are missing before the log's end, and no segment or snapshot covers them.
     #[error(
         "the object log has a gap: chunks {first} to {last} are missing and no segment or snapshot covers them \
          (was something other than netsy deleting in the bucket, such as a lifecycle rule?)"
     )]
     Gap {
-        /// The first missing.
+        /// The first missing chunk.
         first: ChunkSeq,
-        /// The last missing.
+        /// The last missing chunk.
         last: ChunkSeq,
     },
 }
 
 impl ReadError {
-    /// The object that is wrong, if one is.
+    /// The key of the offending object, if there is one.
     pub fn key(&self) -> Option<&str> {
         match self {
             ReadError::Bad { key, .. } | ReadError::Unsupported { key, .. } | ReadError::Missing { key } => Some(key),
@@ -82,8 +82,7 @@ impl ReadError {
     }
 }
 
-/// Repeats a call that changes nothing, or only deletes, while the store is unavailable, within its
-/// retry policy.
+/// Retries a read or a delete after transient errors, within the bucket's retry policy.
 pub async fn retried<T, F, Fut>(bucket: &dyn Bucket, mut call: F) -> Result<T, StoreError>
 where
     F: FnMut() -> Fut,
@@ -104,7 +103,7 @@ where
     }
 }
 
-/// Reads again what is bad: it may have been damaged on its way, and be whole in the bucket.
+/// Repeats a read once if the object is invalid: it may have been corrupted in transit and be intact in the bucket.
 pub(crate) async fn twice<T, F, Fut>(mut read: F) -> Result<T, ReadError>
 where
     F: FnMut() -> Fut,
@@ -113,7 +112,7 @@ where
     match read().await {
         Err(error @ ReadError::Bad { .. }) => {
             let again = read().await;
-            // Else whoever asked says what is wrong.
+            // If it fails again, the caller reports the error.
             if again.is_ok() {
                 tracing::warn!(
                     event = "object_damaged_on_way",
@@ -127,7 +126,7 @@ where
     }
 }
 
-/// Decodes what was fetched. Where it is bad, it is fetched again, as [`twice`] says.
+/// Decodes `fetched`. If it is invalid, fetches it once more, as in [`twice`].
 pub(crate) async fn decode_twice<T, F, D>(
     fetched: Bytes,
     fetch: impl Fn() -> F,
@@ -152,7 +151,7 @@ where
     twice(read).await
 }
 
-/// The whole object.
+/// Reads a whole object, with retries. A missing object is an error.
 pub async fn get(bucket: &dyn Bucket, key: &str) -> Result<Bytes, ReadError> {
     match retried(bucket, || bucket.get(key)).await? {
         Some(object) => Ok(object.bytes),
@@ -160,16 +159,16 @@ pub async fn get(bucket: &dyn Bucket, key: &str) -> Result<Bytes, ReadError> {
     }
 }
 
-/// All keys below `prefix` that sort after `after`, in order.
+/// Lists all keys under `prefix` that sort after `after`, in order.
 ///
-/// In one call, whose pages the provider follows: a store that lists in no order (S3 Express) has to read the whole prefix
-/// for each. Where there is an order, a key created while that goes on may be missing only if it sorts below one that was
-/// already read.
+/// This is one call, which the provider paginates, because a store with unordered listings (S3 Express) must scan the
+/// whole prefix for every call. With ordered listings, a key created meanwhile can be missed only if it sorts before
+/// one that was already returned.
 pub async fn list_all(bucket: &dyn Bucket, prefix: &str, after: Option<&str>) -> Result<Vec<Listed>, StoreError> {
     retried(bucket, || bucket.list(prefix, after, usize::MAX)).await
 }
 
-/// Deletes, repeating what is not answered: a delete that lands twice is harmless.
+/// Deletes `keys`, with retries. Deletes are idempotent, so an unknown outcome is retried too.
 pub async fn delete_all(bucket: &dyn Bucket, keys: &[String]) -> Result<(), StoreError> {
     for batch in keys.chunks(DELETE_MAX) {
         retried(bucket, || bucket.delete_many(batch)).await?;

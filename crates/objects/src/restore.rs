@@ -1,8 +1,8 @@
-//! Getting the state back from the bucket: a snapshot and the log after it, or the log alone.
+//! Restores the state from the bucket: a snapshot and the log after it, or the log alone.
 //!
-//! Every checksum is verified and a gap is refused. Where an object is wrong, another way to the same
-//! end is taken if there is one (a segment's chunks, a chunk's segment, an older snapshot and all of
-//! the log after it); where there is none, the error names the object.
+//! Every checksum is verified, and a gap is an error. If an object is invalid, the restore takes another path to the
+//! same state: a segment's chunks, a chunk's segment, or an older snapshot and the whole log after it. If there is no
+//! other path, the error names the object.
 
 use crate::bucket::StoreError;
 use crate::format::ChunkInfo;
@@ -18,57 +18,60 @@ use netsy_api::log::{Entry, Row};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-/// Ways tried before giving up; each one more object is known to be bad.
+/// Restore paths to try before giving up. Each failed one identifies another bad or deleted object.
 const WAYS_MAX: usize = 256;
 
-/// Why the receiver of a restore gave up.
+/// An error from a [`RestoreSink`].
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct SinkError(pub String);
 
-/// What takes the state in.
+/// Receives the restored state.
 #[async_trait]
 pub trait RestoreSink: Send {
-    /// The state begins here, with nothing (`None`) or with the rows of a snapshot, which follow. Called
-    /// again where an object turned out bad: what was given before is void. The log that follows has `log_bytes`, as stored.
+    /// Starts from an empty state (`None`) or from a snapshot, whose rows follow.
+    ///
+    /// Called again if an object turns out to be bad; everything received so far must then be discarded. `log_bytes` is
+    /// the stored size of the log that follows.
     async fn begin(&mut self, snapshot: Option<&SnapshotManifest>, log_bytes: u64) -> Result<(), SinkError>;
 
-    /// Rows of the snapshot, in order of position. May hold them as long as it likes: they are slices of the
-    /// part they came in.
+    /// Receives the snapshot's rows, in position order. The sink may keep them, but they are slices of their part's
+    /// buffer.
     async fn rows(&mut self, rows: Vec<Row>) -> Result<(), SinkError>;
 
-    /// Entries that follow, in order; none if these are all seals. `chunks` are the chunks they came
-    /// in, whose terms are to be promised before the entries are accepted (R2), and `end` is the
-    /// place in the log after them.
+    /// Receives the next entries, in order. `entries` is empty if all the chunks are seals.
+    ///
+    /// `chunks` are the chunks that held them, whose terms must be promised before the entries are accepted (R2). `end`
+    /// is the log point after them.
     async fn entries(&mut self, entries: &[Arc<Entry>], chunks: &[ChunkInfo], end: &LogPoint) -> Result<(), SinkError>;
 }
 
 /// What was restored.
 #[derive(Clone, Debug)]
 pub struct Restored {
-    /// The snapshot it began with.
+    /// The snapshot that the restore started from.
     pub snapshot: Option<Arc<SnapshotManifest>>,
-    /// The end of the log as far as it was listed: R4 goes on from here.
+    /// The end of the log, as listed. Sealing (R4) continues from here.
     pub end: LogPoint,
-    /// Objects that were wrong and could be gone around, with what is wrong: an operator should know.
+    /// The errors of bad objects that the restore bypassed. Report them to the operator.
     pub passed_over: Vec<ReadError>,
 }
 
-/// Why there is no state.
+/// Why a restore failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The bucket does not hold the whole state in good order, or does not answer.
+    /// The bucket is incomplete, damaged or unavailable.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// An object is wrong, and nothing stands in for it.
+    /// An object is bad, and no other restore path avoids it.
     #[error("the bucket cannot be restored from: {bad}; there is no other way to the same state: {otherwise}")]
     NoWay {
-        /// The first object that was wrong.
+        /// The error of the first bad object.
         bad: ReadError,
         /// Why an older snapshot or other objects do not help.
         otherwise: String,
     },
-    /// The receiver gave up.
+    /// The sink failed.
     #[error("the restored state could not be installed: {0}")]
     Sink(#[from] SinkError),
 }
@@ -79,12 +82,12 @@ impl From<StoreError> for RestoreError {
     }
 }
 
-/// Gives the whole state to `sink`, from the newest snapshot that leads to it.
+/// Restores the whole state into `sink`, from the newest snapshot that has a usable log after it.
 pub async fn restore(log: &ObjectLog, sink: &mut dyn RestoreSink) -> Result<Restored, RestoreError> {
     let mut search = Search::new(log);
     let mut followed: Option<Way> = None;
     for _ in 0..WAYS_MAX {
-        // What was taken in stays, where the log leads on from there: others fold it meanwhile, and delete what they folded.
+        // Resume after what the sink already has, if possible. Other nodes merge and delete chunks during a restore.
         let goes_on = match followed.take() {
             Some(way) => search.go_on(way).await?,
             None => None,
@@ -98,7 +101,7 @@ pub async fn restore(log: &ObjectLog, sink: &mut dyn RestoreSink) -> Result<Rest
             Ok(end) if end.last_index >= way.reach => {
                 return Ok(Restored { snapshot: way.snapshot, end, passed_over: search.wrong.passed_over });
             }
-            // A snapshot came up after the log was listed: list it again, once.
+            // A snapshot appeared after the log was listed: list again, once.
             Ok(end) if !search.too_short => {
                 tracing::debug!(end = %end.last_index, reach = %way.reach, "the log was listed too early");
                 search.too_short = true;
@@ -114,25 +117,28 @@ pub async fn restore(log: &ObjectLog, sink: &mut dyn RestoreSink) -> Result<Rest
     Err(search.give_up(format!("{WAYS_MAX} restore paths were tried")))
 }
 
-/// How a catch-up ended.
+/// The result of [`catch_up`].
 #[derive(Clone, Debug)]
 pub enum CaughtUp {
-    /// The log was followed to this end.
+    /// The log was read up to this point.
     End(LogPoint),
-    /// The entries after the starting point are folded away in a snapshot: [`restore`] is needed.
+    /// Only a snapshot still covers the entries after the starting point, so [`restore`] is needed.
     NeedsSnapshot,
-    /// The log ends before the starting point: it is another log, as the newest chunk is never deleted (R4).
+    /// The log ends before the starting point. It must be a different log, as the newest chunk is never deleted (R4).
     Shorter,
 }
 
-/// The chunk after which [`catch_up`] from `from` lists: with the chunk of `from` itself, as the newest one is always there.
+/// The chunk after which [`catch_up`] lists. The listing includes `from` itself, which must exist if it is the newest
+/// chunk.
 pub fn listed_after(from: ChunkSeq) -> ChunkSeq {
     ChunkSeq(from.0.saturating_sub(1))
 }
 
-/// Gives everything after `from` to `sink` (which is not told to begin): for a node that has the
-/// entries up to `last`, at least up to `from`. Entries it has may come again. `listed` is a LIST of chunks that was
-/// made before, of those after [`listed_after`] or more: used once, if it reaches `from`.
+/// Sends everything after `from` to `sink`, without calling [`RestoreSink::begin`].
+///
+/// For a node that has the entries up to `last`, which is at or after `from`. It may receive entries that it already
+/// has. `listed` is an earlier listing of at least the chunks after [`listed_after`]. It replaces the first LIST if it
+/// reaches `from`.
 pub async fn catch_up(
     log: &ObjectLog,
     mut from: LogPoint,
@@ -143,8 +149,8 @@ pub async fn catch_up(
     let mut wrong = Wrong::default();
     let mut listed = listed.filter(|listing| listing.end() >= from.seq);
     for _ in 0..WAYS_MAX {
-        // Of segments nothing is asked where chunks tell all, which is so in every take-over from a Primary that was
-        // followed to the end.
+        // List segments only if the chunks do not suffice. They always do for a replica that takes over after following
+        // its Primary to the end.
         let before = listed_after(from.seq);
         let mut listing = match listed.take() {
             Some(listing) => listing,
@@ -158,7 +164,7 @@ pub async fn catch_up(
         }
         let plan = match listing.plan(from.seq, &wrong.bad) {
             Err(ReadError::Gap { .. }) => {
-                // A snapshot of what this node has is as good a place to begin.
+                // A snapshot that covers only entries which this node has is an equally good starting point.
                 let Some(point) = snapshot_within(log, last).await?.filter(|point| point.seq > from.seq) else {
                     return Ok(CaughtUp::NeedsSnapshot);
                 };
@@ -197,11 +203,11 @@ async fn snapshot_within(log: &ObjectLog, last: LogIndex) -> Result<Option<LogPo
     Ok(manifest.map(|manifest| manifest.covers()))
 }
 
-/// A way to the whole state.
+/// A restore path: an optional snapshot, and the log objects after it.
 struct Way {
     snapshot: Option<Arc<SnapshotManifest>>,
     plan: Vec<Source>,
-    /// What was taken in ends here; `None`: not even the whole snapshot was.
+    /// The end of what the sink has received; `None` until the whole snapshot is loaded.
     taken: Option<LogPoint>,
     /// The state is known to reach at least this far.
     reach: LogIndex,
@@ -210,29 +216,29 @@ struct Way {
 /// Objects that could not be read.
 #[derive(Default)]
 struct Wrong {
-    /// Those to go around.
+    /// Keys to avoid.
     bad: HashSet<String>,
-    /// Those that were not there once.
+    /// Keys that were found missing once.
     gone: HashSet<String>,
-    /// What is wrong with the bad ones.
+    /// The errors of the keys in `bad`.
     passed_over: Vec<ReadError>,
 }
 
-/// What is to be done about an object that could not be read.
+/// How to proceed after an object could not be read.
 #[derive(PartialEq, Eq)]
 enum Noted {
-    /// There may be a way around it.
+    /// Look for a path that avoids it.
     Bad,
-    /// What was listed is not what is there any more.
+    /// The listing is stale: list again.
     LookAgain,
 }
 
 impl Wrong {
-    /// Notes an object that is bad; other errors end the search.
+    /// Records a bad object. Other errors end the search.
     ///
-    /// One that is not there is not missing yet: another node's clean-up may have deleted it since it was listed, as
-    /// something else holds what it held. The bucket has to be looked at again; what it still names then, and is still
-    /// not there, is missing. (What is not named any more, and nothing holds, is a gap in the log.)
+    /// An object counts as bad only when it is found missing a second time. The first time, another node may have
+    /// garbage-collected it after the listing, because another object covers it, so the caller must list again. If it
+    /// is then neither listed nor covered, the log has a gap.
     fn note(&mut self, error: ReadError) -> Result<Noted, RestoreError> {
         if let ReadError::Missing { key } = &error
             && self.gone.insert(key.clone())
@@ -242,7 +248,7 @@ impl Wrong {
         }
         match error.key() {
             Some(key) if self.bad.insert(key.to_string()) => {
-                // Whoever asked says what there is to say: once, however often it is tried.
+                // Debug level: the caller reports it once, however many paths are tried.
                 tracing::debug!(%error, "looking for an alternative restore path");
                 self.passed_over.push(error);
                 Ok(Noted::Bad)
@@ -252,7 +258,7 @@ impl Wrong {
     }
 }
 
-/// Looks for ways around the objects that are known to be bad.
+/// Searches for a restore path that avoids the known bad objects.
 struct Search<'a> {
     log: &'a ObjectLog,
     wrong: Wrong,
@@ -265,11 +271,11 @@ impl<'a> Search<'a> {
         Self { log, wrong: Wrong::default(), manifests: HashMap::new(), too_short: false }
     }
 
-    /// The newest snapshot, none at last, from which the log can be followed to its end. `None`: something was deleted
-    /// while it was looked for.
+    /// Finds the newest snapshot from which the log is complete, falling back to the log alone. Returns `None` if an
+    /// object was deleted during the search.
     async fn find(&mut self) -> Result<Option<Way>, RestoreError> {
-        // The log before the snapshots: what clean-up deletes in between is covered by a snapshot
-        // that is there to be listed.
+        // List the log before the snapshots: whatever garbage collection deletes in between is then covered by a listed
+        // snapshot.
         let mut listing = self.log.list(ChunkSeq(0)).await?;
         let snapshots = list_snapshots(&**self.log.bucket()).await?;
         let reach = snapshots.last().copied().unwrap_or(LogIndex(0));
@@ -281,7 +287,7 @@ impl<'a> Search<'a> {
                 Err(Noted::LookAgain) => return Ok(None),
             };
             if manifest.seq > listing.end() {
-                // Written since the log was listed; its chunk, or a later one, stays for ever.
+                // The snapshot was written after the log was listed. Its chunk, or a later one, always exists.
                 listing = self.log.list(ChunkSeq(0)).await?;
             }
             if manifest.seq > listing.end() {
@@ -315,12 +321,13 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// The same way from where what was taken in ends, if there is one.
+    /// Plans the rest of `way` from the end of what the sink has received, if that is possible.
     async fn go_on(&mut self, way: Way) -> Result<Option<Way>, RestoreError> {
         let Some(taken) = way.taken else { return Ok(None) };
         let listing = self.log.list(listed_after(taken.seq)).await?;
-        // Section 6: what a snapshot covers that is the oldest by now was cleaned up, and whatever lies there since is no part of
-        // the log. After the LIST of that, so that none of it is in there.
+        // Garbage collection deletes the chunks that the oldest snapshot covers, and whatever was written to their keys
+        // since is not part of the log. List snapshots after the log, so that the check covers every such object in the
+        // listing.
         let oldest = list_snapshots(&**self.log.bucket()).await?.first().copied();
         if listing.end() < taken.seq || oldest.is_some_and(|oldest| oldest > taken.last_index) {
             return Ok(None);
@@ -332,7 +339,7 @@ impl<'a> Search<'a> {
         listing.plan(after, &self.wrong.bad)
     }
 
-    /// A snapshot's manifest, or what was noted of it.
+    /// A snapshot's manifest, or how to proceed if it is unreadable.
     async fn manifest(&mut self, index: LogIndex) -> Result<Result<Arc<SnapshotManifest>, Noted>, RestoreError> {
         if self.wrong.bad.contains(&keys::snapshot_manifest(index)) {
             return Ok(Err(Noted::Bad));
@@ -363,7 +370,7 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Follows it from where it was left.
+/// Follows `way`, resuming where it stopped.
 async fn follow(log: &ObjectLog, way: &mut Way, sink: &mut dyn RestoreSink) -> Result<LogPoint, RestoreError> {
     let mut point = match way.taken {
         Some(taken) => taken,
@@ -374,7 +381,7 @@ async fn follow(log: &ObjectLog, way: &mut Way, sink: &mut dyn RestoreSink) -> R
     followed.map(|()| point)
 }
 
-/// Has `sink` begin; gives the place in the log after what it began with.
+/// Starts `sink` and loads the snapshot, if any. Returns the log point to continue from.
 async fn load(log: &ObjectLog, way: &Way, sink: &mut dyn RestoreSink) -> Result<LogPoint, RestoreError> {
     let snapshot = way.snapshot.as_deref();
     sink.begin(snapshot, way.plan.iter().map(Source::bytes).sum()).await?;
@@ -386,7 +393,7 @@ async fn load(log: &ObjectLog, way: &Way, sink: &mut dyn RestoreSink) -> Result<
     Ok(manifest.covers())
 }
 
-/// Gives all of it to `sink`; `point` is where what that has taken in ends.
+/// Sends the planned objects to `sink`, advancing `point` past each one.
 async fn read_plan(
     log: &ObjectLog,
     plan: &[Source],

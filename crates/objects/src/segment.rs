@@ -1,4 +1,4 @@
-//! Folding runs of small chunks into segments, so that a write per chunk does not leave an object per
+//! Merges ("folds") runs of small chunks into segments, so that one chunk per write does not leave one object per
 //! write.
 
 use crate::format::{ChunkFile, ChunkInfo, encode_segment};
@@ -14,21 +14,21 @@ use netsy_api::ids::ChunkSeq;
 use netsy_runtime::simulation::is_mutant;
 use std::collections::HashSet;
 
-/// Objects that may have gone while they were folded, before that is an error.
+/// How many objects may disappear during a merge before that is an error.
 const LOOKS_MAX: usize = 64;
 
-/// What is folded.
+/// Which chunks to merge into segments.
 #[derive(Clone, Copy, Debug)]
 pub struct FoldPolicy {
-    /// Chunks above this many stored bytes stay as they are.
+    /// Chunks with more stored bytes than this are not merged.
     pub chunk_bytes_max: u64,
     /// A shorter run of chunks waits for more.
     pub run_chunks_min: usize,
-    /// A run ends at this many chunks,
+    /// Maximum number of chunks in a run.
     pub run_chunks_max: usize,
-    /// or at this many stored bytes.
+    /// Maximum stored bytes of a run.
     pub run_bytes_max: u64,
-    /// What the entries of one segment take in memory, in bytes: a run that takes more becomes several.
+    /// Maximum decoded size of a segment's entries, in bytes. A larger run is split into several segments.
     pub unpacked_bytes_max: u64,
 }
 
@@ -44,12 +44,12 @@ impl Default for FoldPolicy {
     }
 }
 
-/// Chunks that follow each other and are to become a segment.
+/// Consecutive chunks to merge into a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FoldRun {
-    /// The first.
+    /// The first chunk.
     pub first: ChunkSeq,
-    /// The last.
+    /// The last chunk.
     pub last: ChunkSeq,
     /// Their stored bytes.
     pub bytes: u64,
@@ -61,8 +61,9 @@ impl FoldRun {
     }
 }
 
-/// A segment that was read back: the chunks it lists may be deleted, but for seals and the newest.
-/// Only [`fold`] and [`check_segment`] make one.
+/// A segment that was read back and verified, so that its chunks may be deleted, except seals and the newest chunk.
+///
+/// Only [`fold`] and [`check_segment`] create one.
 #[derive(Clone, Debug)]
 pub struct CheckedSegment {
     chunks: Vec<ChunkInfo>,
@@ -75,8 +76,10 @@ impl CheckedSegment {
     }
 }
 
-/// The runs worth folding: chunks above `above` that no segment covers. The newest chunk is left alone,
-/// and so are numbers at or below `above`, where clean-up may have left holes with a late seal in one.
+/// Selects the runs to merge, among the chunks after `above` that no segment covers.
+///
+/// Skips the newest chunk. At or below `above`, garbage collection may have left gaps into which a late seal was
+/// written.
 pub fn plan_folds(listing: &LogListing, above: ChunkSeq, policy: &FoldPolicy) -> Vec<FoldRun> {
     let newest = listing.chunks.last().map(|chunk| chunk.seq);
     let mut runs: Vec<FoldRun> = Vec::new();
@@ -114,24 +117,24 @@ pub fn plan_folds(listing: &LogListing, above: ChunkSeq, policy: &FoldPolicy) ->
     runs
 }
 
-/// Something could not be folded.
+/// A merge that failed at least in part.
 #[derive(Debug)]
 pub struct Unfolded {
-    /// What was, all the same.
+    /// The segments that were written nonetheless.
     pub folded: Vec<CheckedSegment>,
-    /// Why the first of the rest was not.
+    /// The first error.
     pub error: ReadError,
 }
 
-/// Folds everything that is worth it, and can be.
+/// Merges every eligible run that it can.
 pub async fn fold_all(log: &ObjectLog, policy: &FoldPolicy) -> Result<Vec<CheckedSegment>, Unfolded> {
     let (mut gone, mut folded) = (HashSet::new(), Vec::new());
     loop {
         match fold_listed(log, policy, &mut folded).await {
             Ok(None) => return Ok(folded),
             Ok(Some(error)) => return Err(Unfolded { folded, error }),
-            // Listed, and not there: another node may have folded it meanwhile, or a snapshot covers it. Not so if it
-            // is listed again.
+            // Another node may have merged it since the listing, or a snapshot may cover it. It is really missing only
+            // if it is listed again.
             Err(ReadError::Missing { key }) if gone.len() < LOOKS_MAX && gone.insert(key.clone()) => {
                 tracing::debug!(%key, "an object was deleted while chunks were merged: listing again");
             }
@@ -140,7 +143,7 @@ pub async fn fold_all(log: &ObjectLog, policy: &FoldPolicy) -> Result<Vec<Checke
     }
 }
 
-/// Folds what a LIST shows. Runs with a damaged chunk are left out, and the first of them is told.
+/// Lists the log and merges the eligible runs. Skips runs with a damaged chunk, and returns the first such error.
 async fn fold_listed(
     log: &ObjectLog,
     policy: &FoldPolicy,
@@ -159,15 +162,17 @@ async fn fold_listed(
     Ok(wrong)
 }
 
-/// Clean-up deletes chunks that no segment covers only up to the oldest snapshot.
+/// The last chunk that the oldest snapshot covers. Garbage collection deletes unmerged chunks only up to there.
 async fn oldest_snapshot_seq(log: &ObjectLog) -> Result<ChunkSeq, ReadError> {
     let indexes = list_snapshots(&**log.bucket()).await?;
-    // One that cannot be read is no reason for a deletion either.
+    // Skip unreadable snapshots: garbage collection does not rely on them either.
     let oldest = first_readable(&**log.bucket(), log.cluster_id(), indexes).await?;
     Ok(oldest.map_or(ChunkSeq(0), |manifest| manifest.seq))
 }
 
-/// Writes the segment of a run, or several where it unpacks to too much for one, reads them back and adds them to `folded`.
+/// Merges a run into a segment, verifies it by reading it back, and appends it to `folded`.
+///
+/// Writes several segments if the run's decoded size is too large for one.
 pub async fn fold(
     log: &ObjectLog,
     run: FoldRun,
@@ -182,7 +187,7 @@ pub async fn fold(
         let read = read?;
         let LogFile::Chunk(chunk) = read.file else { continue };
         if unpacked + read.unpacked > policy.unpacked_bytes_max {
-            // One alone stays as it is, like one of many stored bytes.
+            // A single chunk is left unmerged, like one with too many stored bytes.
             if chunks.len() > 1 {
                 folded.push(write_segment(log, std::mem::take(&mut chunks)).await?);
             }
@@ -191,7 +196,7 @@ pub async fn fold(
         unpacked += read.unpacked;
         chunks.push(chunk);
     }
-    // What is left of a longer run waits for more, as a short one does.
+    // A short remainder waits for more chunks, like any short run.
     if chunks.len() >= policy.run_chunks_min.max(2) {
         folded.push(write_segment(log, chunks).await?);
     }
@@ -208,7 +213,7 @@ async fn write_segment(log: &ObjectLog, chunks: Vec<ChunkFile>) -> Result<Checke
         .await
         .map_err(|e| ReadError::bad(&key, format!("merging was aborted: {e}")))?;
     let encoded = encoded.map_err(|e| ReadError::bad(&key, format!("its chunks cannot be merged: {e}")))?;
-    // Whoever folds this run writes this content; what is there is judged by reading it back.
+    // Every node that merges this run writes the same content. The read-back below verifies whichever copy won.
     let is_mine = |found: &[u8]| found == &encoded.bytes[..];
     if let Settled::Missing = create_settled(&**log.bucket(), &key, encoded.bytes.clone(), &is_mine).await? {
         return Err(ReadError::Missing { key });
@@ -221,8 +226,10 @@ async fn write_segment(log: &ObjectLog, chunks: Vec<ChunkFile>) -> Result<Checke
     Ok(checked)
 }
 
-/// The last chunk of a run is the log's own: the chunk after it goes on from there. A seal that fell into the hole which
-/// another node's folding left there since the LIST has no continuation.
+/// Checks that the run's last chunk belongs to the log, by checking that the next chunk continues from it.
+///
+/// Since the listing, another node may have merged and deleted that chunk, and a void seal may have taken its key.
+/// Nothing continues from such a seal.
 async fn check_continues(log: &ObjectLog, run: &[ChunkInfo]) -> Result<(), ReadError> {
     let Some(last) = run.last().filter(|_| !is_mutant("FoldUnchecked")) else { return Ok(()) };
     let next = last.seq.next();
@@ -241,7 +248,7 @@ async fn check_continues(log: &ObjectLog, run: &[ChunkInfo]) -> Result<(), ReadE
     Ok(())
 }
 
-/// A chunk that is in a segment by now.
+/// Looks up a chunk that has already been merged into a segment.
 async fn folded(log: &ObjectLog, seq: ChunkSeq) -> Result<Option<ChunkInfo>, ReadError> {
     let listing = log.list(ChunkSeq(seq.0.saturating_sub(1))).await?;
     let holds = listing.segments.iter().find(|segment| segment.first <= seq && seq <= segment.last);
@@ -250,7 +257,7 @@ async fn folded(log: &ObjectLog, seq: ChunkSeq) -> Result<Option<ChunkInfo>, Rea
     Ok(checked.chunks.into_iter().find(|chunk| chunk.seq == seq))
 }
 
-/// Reads a segment back, whole.
+/// Reads a whole segment back and verifies it.
 pub async fn check_segment(log: &ObjectLog, listed: ListedSegment) -> Result<CheckedSegment, ReadError> {
     let key = keys::segment(listed.first, listed.last);
     let segment = twice(async || log.decode_segment(&listed, get(&**log.bucket(), &key).await?).await).await?;

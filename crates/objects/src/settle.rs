@@ -1,9 +1,8 @@
-//! Conditional writes whose outcome is settled: any answer but success is decided by
-//! reading the object (R3).
+//! Conditional writes with a resolved ("settled") outcome: after anything but success, reading the object decides (R3).
 //!
-//! A lost answer, a time-out, a closed connection or a 5xx says nothing about whether a
-//! write landed, and "already exists" may be the writer's own earlier try. Every body
-//! carries its writer's token (term, session, nonce), so reading the object tells.
+//! A lost response, a timeout, a closed connection or a 5xx does not show whether a write was applied, and "already
+//! exists" may refer to the writer's own earlier attempt. Every body carries its writer's token (term, session, nonce),
+//! so reading the object reveals who wrote it.
 
 use crate::keys;
 use netsy_runtime::simulation::is_mutant;
@@ -43,32 +42,34 @@ enum Mode {
     Probing,
 }
 
-/// How a settled write ended.
+/// The resolved outcome of a conditional write.
 #[derive(Debug, Clone)]
 pub enum Settled {
-    /// The caller's bytes are in place.
+    /// The caller's bytes are stored.
     Mine(Version),
-    /// Somebody else's are.
+    /// Another writer's bytes are stored.
     Theirs(Theirs),
-    /// The store said that the key was taken, or swapped away, and then that there is no
-    /// object: it was cleaned up. A log is to be listed again (R3).
+    /// The store reported a conflict, but the object does not exist: it was garbage-collected. A writer of chunks must
+    /// list the log again (R3).
     Missing,
 }
 
 #[derive(Debug, Clone)]
 pub struct Theirs {
     pub object: Object,
-    /// A try of ours ended without an answer, so that ours may have been in place before
-    /// the one found (swap) or may land yet, where the key becomes free.
+    /// One of our attempts had an unknown outcome. Our swap may have preceded the write that was found, and our write
+    /// may still be applied if the key becomes free.
     pub ours_unclear: bool,
 }
 
-/// Creates an object, once, whatever happens to the answers. `is_mine` looks at a body
-/// that is in the way and says whether it is this very write.
+/// Creates an object, resolving lost responses by reading it back.
 ///
-/// Errors: `Refused` at once; after [`RetryPolicy::max_age`] `Unavailable` (it is certain that
-/// nothing was written) or `Unclear`: the same bytes may land later, so the caller goes on
-/// with the same bytes under this key and with no other.
+/// `is_mine` receives the body of a conflicting object, and returns whether it came from this write.
+///
+/// # Errors
+/// `Refused` is returned immediately. After [`RetryPolicy::max_age`], the error is `Unavailable` if nothing was written
+/// for certain, and otherwise `Unclear`. The bytes may then still be applied, so the caller must retry this key with
+/// the same bytes and no others.
 pub async fn create_settled(
     bucket: &dyn Bucket,
     key: &str,
@@ -78,7 +79,7 @@ pub async fn create_settled(
     swap_settled(bucket, key, None, bytes, is_mine).await
 }
 
-/// Replaces an object that is at `expected` (`None`: absent), once. See [`create_settled`].
+/// Replaces an object if it is at the version `expected` (`None` for absent). See [`create_settled`].
 ///
 /// A store that keeps refusing the swap although the object is still at `expected` gives `Refused`. No other writer has
 /// won, so a caller that read the object and tried again would never finish.
@@ -137,7 +138,7 @@ async fn settle(
         unclear |= hedges_left < hedges_before;
         let error = match written {
             Ok(Some(version)) => return Ok(Settled::Mine(version)),
-            // Taken: by whom, the object says.
+            // A conflict: read the object to find out who wrote it.
             Ok(None) => match bucket.get(key).await {
                 Ok(Some(found)) if mode != Mode::Probing && is_unchanged(&found) => {
                     false_conflicts += 1;
@@ -151,7 +152,7 @@ async fn settle(
             Err(e) if e.kind == ErrorKind::Unclear => {
                 unclear = true;
                 match bucket.get(key).await {
-                    // Still as before: the same bytes again.
+                    // Unchanged so far: retry with the same bytes.
                     Ok(None) if expected.is_none() => e,
                     Ok(Some(found)) if is_unchanged(&found) => e,
                     Ok(found) => return Ok(judge(found, unclear, is_mine)),
@@ -203,7 +204,7 @@ async fn write_hedged(
     }
 }
 
-/// `Some` if written, `None` if something was in the way.
+/// Returns the new version, or `None` on a conflict.
 async fn write_once(
     bucket: &dyn Bucket,
     key: &str,
@@ -236,7 +237,7 @@ fn judge(found: Option<Object>, ours_unclear: bool, is_mine: &(dyn Fn(&[u8]) -> 
     }
 }
 
-/// An error of a later try must not hide that an earlier one may have landed.
+/// Keeps a later attempt's error from hiding that an earlier attempt may have been applied.
 fn with_doubt(mut error: StoreError, unclear: bool) -> StoreError {
     if unclear && error.kind != ErrorKind::Unclear {
         error.reason = format!("{} (an earlier attempt got no response and may have succeeded)", error.reason);
@@ -245,7 +246,7 @@ fn with_doubt(mut error: StoreError, unclear: bool) -> StoreError {
     error
 }
 
-/// Pauses between tries, with jitter, and their common deadline.
+/// Exponential backoff with jitter and an overall deadline.
 pub(crate) struct Tries {
     policy: RetryPolicy,
     deadline: Instant,
@@ -258,10 +259,9 @@ impl Tries {
         Tries { policy, deadline: Instant::now() + policy.max_age, pause: policy.pause_min, count: 1 }
     }
 
-    /// Waits before the next try; false if there is to be none.
+    /// Sleeps before the next attempt. Returns false if the deadline allows no further one.
     pub(crate) async fn pause(&mut self) -> bool {
-        // Between half and the whole of the nominal pause, so that nodes that were
-        // slowed down together do not come back together.
+        // Use 50 to 100 % of the nominal backoff, so that nodes that were throttled together do not retry together.
         let jittered = self.pause.mul_f64(0.5 + 0.5 * netsy_runtime::jitter());
         self.pause = (self.pause * 2).min(self.policy.pause_max);
         self.count += 1;

@@ -1,4 +1,4 @@
-//! A bucket made slow, for benchmarks and tests.
+//! A bucket with added latency, for benchmarks and tests.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What a new cluster begins with, over a bucket in memory.
+//! Bootstrapping a new cluster, on an in-memory bucket.
 
 mod support;
 
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use support::*;
 
-/// What `netsy export` writes of one key.
+/// The output of `netsy export` for one key.
 fn file(value: &'static str) -> Bytes {
     made_at(1, value)
 }
@@ -45,7 +45,7 @@ fn log(bucket: &Arc<MemBucket>) -> ObjectLog {
     ObjectLog::new(bucket.clone(), CLUSTER)
 }
 
-/// A bucket with this file, whose log a node began with it; that node ended before it made the cluster.
+/// A bucket whose node wrote the bootstrap chunk, then exited before it created the cluster.
 async fn broken_off(value: &'static str) -> Arc<MemBucket> {
     let bucket = MemBucket::new();
     bucket.put(keys::BOOTSTRAP, file(value));
@@ -95,11 +95,11 @@ async fn a_file_that_was_replaced_half_way_is_not_passed_over() {
     let error = begin(&log(&bucket)).await.expect_err("which of them is wanted?").to_string();
     let first = keys::chunk(ChunkSeq(1));
     assert!(error.contains("bootstrap.netsy: it was replaced") && error.contains(&first), "{error}");
-    // One way that it names …
+    // The first remedy that the error names.
     let other = bucket.copy_of();
     other.remove(&first);
     assert_eq!(begin(&log(&other)).await.expect("begun anew"), BEGUN);
-    // … and the other.
+    // The second remedy.
     bucket.remove(keys::BOOTSTRAP);
     assert_eq!(begin(&log(&bucket)).await.expect("the one before"), BEGUN);
 }
@@ -141,7 +141,7 @@ async fn a_file_that_cannot_be_used_is_refused_with_what_to_do() {
     }
 }
 
-/// It may be larger than the memory: a backup of another program's, say.
+/// The file could be larger than memory, such as another tool's backup.
 #[tokio::test]
 async fn what_is_no_file_of_ours_is_not_read_whole() {
     let dir = tempfile::tempdir().expect("a folder");

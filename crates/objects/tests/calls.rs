@@ -1,4 +1,4 @@
-//! What is counted of the calls to a bucket, and of the requests they become.
+//! Metrics of bucket calls and of the HTTP requests that they cause.
 
 mod common;
 
@@ -14,7 +14,7 @@ use netsy_objects::settle::{Settled, create_settled};
 
 const KEY: &str = "log/00000000000000000001.netsy";
 
-/// Those that there were, by how they ended.
+/// The non-zero counts, by outcome.
 fn ends(counts: &CallCounts) -> Vec<(&'static str, u64)> {
     let all = CallEnd::OF_READS.iter().chain(CallEnd::OF_WRITES);
     let found: BTreeMap<&str, u64> = all.map(|end| (end.label(), counts.ended(*end))).collect();
@@ -56,7 +56,7 @@ async fn every_kind_of_object_is_told_from_the_others() {
         assert_eq!(ends(&counts.writes), [("conflict", 1), ("success", 1)], "{key}");
         assert_eq!(ends(&counts.deletes), [("success", 1)], "{key}");
     }
-    // Nobody waits for it: it may have landed.
+    // A cancelled write may have been applied.
     drop(futures::FutureExt::now_or_never(buckets.data.create(KEY, Bytes::from_static(b"x"))));
     assert_eq!(buckets.metrics.of(ObjectKind::Chunk).writes.ended(CallEnd::Unknown), 1);
 }

@@ -1,6 +1,7 @@
-//! Several nodes write, fold, snapshot and clean up at once, over a bucket that delays calls and lets
-//! creates and deletes land a second time, late. At every moment the bucket restores, and no checked
-//! snapshot ever misses a part.
+//! Concurrent appends, merges, snapshots and garbage collection.
+//!
+//! The bucket delays calls, and applies some creates and deletes a second time, late. It must be restorable at every
+//! moment, and no checked snapshot may ever lack a part.
 
 mod support;
 
@@ -27,7 +28,7 @@ enum Late {
     Delete(String),
 }
 
-/// Delays every call by a few turns of the scheduler and repeats some writes much later.
+/// Delays every call by a few scheduler turns, and replays some writes much later.
 #[derive(Debug)]
 struct Weather {
     inner: Arc<MemBucket>,
@@ -62,7 +63,7 @@ impl Weather {
         });
     }
 
-    /// Waits; true if the write is to land again later.
+    /// Yields a few times. Returns the call count at which to replay the write, if it is to be replayed.
     async fn delay(&self) -> Option<u64> {
         let roll = self.roll();
         for _ in 0..roll % 8 {
@@ -100,7 +101,7 @@ impl Bucket for Weather {
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>> {
         self.delay().await;
-        // Small pages: a listing of many keys is no single moment.
+        // Small pages, so that a long listing is not atomic.
         let mut all: Vec<Listed> = Vec::new();
         while all.len() < limit {
             let after = all.last().map(|listed| listed.key.clone()).or(after.map(str::to_string));
@@ -139,7 +140,7 @@ impl Bucket for Weather {
 struct World {
     bucket: Arc<dyn Bucket>,
     memory: Arc<MemBucket>,
-    /// What the log is, as written; the bucket may be behind by the chunk that is on its way.
+    /// The log as written. The bucket may lag by the chunk in flight.
     writer: tokio::sync::Mutex<Writer>,
     states: Mutex<BTreeMap<LogIndex, State>>,
     done: AtomicBool,
@@ -154,7 +155,7 @@ struct State {
     lasting: Vec<Row>,
 }
 
-/// Whether no compaction removes this row.
+/// Whether this row survives every compaction.
 fn lasts(row: &Row) -> bool {
     !mix(row.position.0).is_multiple_of(3)
 }
@@ -197,7 +198,7 @@ impl World {
         self.done.store(true, SeqCst);
     }
 
-    /// A node that folds, snapshots and cleans up on its own.
+    /// An independent node that merges, writes snapshots and collects garbage.
     async fn keep_house(&self, seed: u64) {
         let log = ObjectLog::new(self.bucket.clone(), CLUSTER);
         let mut cleaner = Cleaner::new(log.clone());
@@ -214,7 +215,7 @@ impl World {
                 }
                 2 => {
                     let keep = CleanupPolicy { retention_ms: 0, now: UnixMillis(1) };
-                    // A restarted node looks the newest snapshot over first.
+                    // A restarted node first checks the newest snapshot.
                     if mix(seed ^ round << 9).is_multiple_of(3) {
                         let newest = netsy_objects::snapshot::list_snapshots(&*self.bucket).await.unwrap();
                         if let Some(&newest) = newest.last() {
@@ -237,7 +238,7 @@ impl World {
         let mut rows = self.writer.lock().await.rows()[..state.rows].to_vec();
         rows.retain(|row| survives(row, compaction));
         let options = SnapshotOptions { part_bytes_target: 400, parallel: 2 };
-        // Slow to read: others overtake it.
+        // Slow rows, so that other snapshots overtake this one.
         let stream = stream_of(rows).then(|batch| async {
             for _ in 0..20 {
                 tokio::task::yield_now().await;
@@ -264,12 +265,12 @@ impl World {
         }
     }
 
-    /// As the bucket is in this instant.
+    /// Checks an atomic copy of the bucket.
     async fn check(&self) {
         let copy = self.memory.copy_of();
         for checked in self.checked.lock().unwrap().iter() {
             let keys = copy.objects.lock().unwrap();
-            // A manifest that landed again after it was deleted is not relied on: newer ones are there.
+            // Only the newest counts: a deleted manifest may be recreated by a late write, and nothing relies on it.
             let newest = keys.keys().rev().find(|key| key.ends_with("/manifest.json"));
             if newest == Some(&keys::snapshot_manifest(checked.index())) {
                 for part in &checked.manifest().parts {

@@ -25,7 +25,7 @@ async fn fake_gcs_conforms() {
     no_upload_left(&fake).await;
 }
 
-/// Dropping an upload frees its parts in the background.
+/// Waits for dropped uploads to be aborted, which happens in the background.
 async fn no_upload_left(fake: &FakeStore) {
     for _ in 0..100 {
         if fake.open_uploads() == 0 {
@@ -59,7 +59,7 @@ async fn whatever_makes_an_object_names_the_customers_key_for_it() {
         let CreateOutcome::Created(version) = created else { panic!("it was there") };
         buckets.control.swap("one", Some(&version), Bytes::from_static(b"2")).await.unwrap();
         assert!(buckets.data.get("one").await.unwrap().is_some());
-        // In two parts: begun once, with the key.
+        // A multipart upload names the key once, when it starts.
         let mut upload = buckets.data.upload("two").await.unwrap();
         upload.write(vec![0; 9 << 20].into()).await.unwrap();
         upload.finish().await.unwrap();

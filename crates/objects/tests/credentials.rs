@@ -1,6 +1,7 @@
-//! The chains of credentials, each as a user sets it up. As they are set up by the
-//! environment, each case runs in a process of its own, which writes one object; the fake store
-//! says who wrote it.
+//! The credential chains, configured as a user would.
+//!
+//! They read the environment, so each case runs in its own process. That process writes one object, and the fake store
+//! reports which credentials it used.
 
 #[path = "credentials/azure.rs"]
 mod azure;
@@ -25,7 +26,7 @@ const CHILD_GCS: &str = "NETSY_TEST_GCS";
 const CHILD_READS: &str = "NETSY_TEST_READS";
 const EXPIRES: &str = "2999-01-01T00:00:00Z";
 
-/// Started again by the tests as a child; alone it does nothing.
+/// Does nothing unless another test runs it as a child process.
 #[tokio::test]
 async fn child_writes() {
     let Ok(endpoint) = std::env::var(CHILD_ENDPOINT) else { return };
@@ -95,13 +96,13 @@ impl Case {
         self.home.path().join(path).display().to_string()
     }
 
-    /// Who wrote, or the error.
+    /// Returns the credentials that signed the write, or the error.
     async fn run(&self) -> Result<String, String> {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args(["--exact", "child_writes", "--nocapture"]).env_clear();
         command.env("PATH", std::env::var_os("PATH").unwrap_or_default());
         command.env("HOME", self.home.path()).env(CHILD_ENDPOINT, self.fake.endpoint());
-        // Nothing here may ask the machine's own metadata service.
+        // No test may contact the machine's real metadata service.
         for name in [
             "AWS_METADATA_ENDPOINT",
             "AWS_EC2_METADATA_SERVICE_ENDPOINT",
@@ -137,7 +138,7 @@ async fn keys_in_the_environment() {
         .env("AWS_ACCESS_KEY_ID", "AKENV")
         .env("AWS_SECRET_ACCESS_KEY", "s")
         .env("AWS_SESSION_TOKEN", "tok");
-    // They go before a profile.
+    // They take precedence over a profile.
     let case = case.file(".aws/credentials", "[default]\naws_access_key_id = AKFILE\naws_secret_access_key = s\n");
     let who = case.run().await.unwrap();
     assert!(who.contains("Credential=AKENV/") && who.ends_with(" tok"), "{who}");

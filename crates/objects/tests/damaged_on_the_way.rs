@@ -1,4 +1,4 @@
-//! Objects that are whole in the bucket and arrive changed or cut: they are read again.
+//! Objects that are intact in the bucket but corrupted in transit are read again.
 
 mod common;
 mod support;
@@ -11,7 +11,7 @@ use netsy_objects::object_log::{Created, ObjectLog};
 use netsy_objects::{keys, open};
 use support::{CLUSTER, MemBucket, Writer};
 
-/// The first read of each key is damaged.
+/// Corrupts the next read of `key`.
 fn damage(fake: &FakeStore, key: &str) -> FaultHandle {
     fake.inject(Fault::new(Calls::new(Op::Get, key), FaultKind::FlipBody(70)).once())
 }
@@ -36,14 +36,14 @@ async fn the_log_and_its_ends() {
 
         damage(&fake, &keys::chunk(ChunkSeq(2)));
         assert_eq!(log.read_chunk(ChunkSeq(2)).await.unwrap().unwrap().entries.len(), 5);
-        // Twice is no accident.
+        // A second corrupt read counts as damage.
         let twice = Fault::new(Calls::new(Op::Get, &keys::chunk(ChunkSeq(2))), FaultKind::FlipBody(70)).times(2);
         fake.inject(twice);
         assert!(log.read_chunk(ChunkSeq(2)).await.is_err());
     }
 }
 
-/// The answer to a create is lost, and what settles it arrives damaged.
+/// The response to a create is lost, and the read that resolves it is corrupted.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_read_that_settles_a_create() {
     for dialect in [Dialect::S3, Dialect::Gcs] {
@@ -57,7 +57,7 @@ async fn the_read_that_settles_a_create() {
         let hit = damage(&fake, &key);
         assert!(matches!(log.create(&chunk).await.unwrap(), Created::Landed));
         assert_eq!(hit.hits(), 1);
-        // Somebody else's is told, too.
+        // Another writer's chunk is also recognized despite a corrupt read.
         let other = ObjectLog::new(open(&config(&fake)).await.unwrap().data, CLUSTER);
         let mut second = Writer::new(&MemBucket::new());
         second.session = netsy_api::ids::Session(77);
@@ -68,7 +68,7 @@ async fn the_read_that_settles_a_create() {
     }
 }
 
-/// Of several pages any may be an error with status 200, which is no page without keys.
+/// Any page may be an error body with status 200, which must not be read as an empty page.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_listing_with_an_error_inside() {
     for dialect in [Dialect::S3, Dialect::Gcs] {

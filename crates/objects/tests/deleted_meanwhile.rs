@@ -1,5 +1,6 @@
-//! Objects that were listed and are not there when they are read: deleted by another node's clean-up in between, which
-//! is nothing to speak of, or missing, which is said.
+//! Objects that disappear between a listing and a read.
+//!
+//! One that another node garbage-collected is not reported. One that is really missing is.
 
 mod support;
 
@@ -23,7 +24,7 @@ use std::sync::{Arc, Mutex};
 use support::*;
 
 const SMALL_PARTS: SnapshotOptions = SnapshotOptions { part_bytes_target: 600, parallel: 3 };
-/// Everything older than the newest two snapshots goes.
+/// Retains only the newest two snapshots.
 const NO_RETENTION: CleanupPolicy = CleanupPolicy { retention_ms: 0, now: UnixMillis(1_000_000) };
 
 fn fold_policy() -> FoldPolicy {
@@ -33,8 +34,7 @@ fn fold_policy() -> FoldPolicy {
 /// What another node does just before an object is read.
 type Deed = BoxFuture<'static, ()>;
 
-/// A bucket in which something is done by another node before the first read of one key, and in which one object is
-/// listed that cannot be read.
+/// A bucket that runs another node's action before the first read of one key, or lists an object that reads as missing.
 struct Meanwhile {
     inner: Arc<MemBucket>,
     deed: Mutex<Option<(String, Deed)>>,
@@ -112,7 +112,7 @@ impl Bucket for Meanwhile {
     }
 }
 
-/// Takes entries that come again once.
+/// A sink that drops duplicate entries.
 struct FirstTime {
     collect: Collect,
     through: LogIndex,
@@ -153,7 +153,7 @@ async fn snapshot(w: &Writer, known: Option<&CheckedSnapshot>) -> CheckedSnapsho
     write_snapshot(&dynamic(&w.bucket), w.spec(0), stream_of(w.rows()), known, SMALL_PARTS).await.unwrap()
 }
 
-/// Another node folds chunks and deletes them.
+/// Another node merges chunks and deletes them.
 fn folds(w: &Writer) -> impl Future<Output = ()> + Send + 'static {
     let log = w.log.clone();
     async move {
@@ -163,9 +163,9 @@ fn folds(w: &Writer) -> impl Future<Output = ()> + Send + 'static {
     }
 }
 
-/// Another node has made two more snapshots, and deletes what they cover.
+/// Another node writes two more snapshots, and deletes what they cover.
 async fn covers(w: &mut Writer, newest: &CheckedSnapshot) -> (CheckedSnapshot, impl Future<Output = ()> + use<>) {
-    // Written beside, and brought into the bucket when the time has come.
+    // Written to a copy, and moved into the bucket when the action runs.
     let aside = w.bucket.copy_of();
     let (bucket, log) = (w.bucket.clone(), w.log.clone());
     w.bucket = aside.clone();
@@ -189,7 +189,7 @@ async fn covers(w: &mut Writer, newest: &CheckedSnapshot) -> (CheckedSnapshot, i
     (newest, deed)
 }
 
-/// How often it began.
+/// Asserts a complete restore without warnings. Returns how often the sink was started.
 async fn restores_without_a_word(w: &Writer, log: &ObjectLog) -> usize {
     let mut sink = Collect::default();
     let restored = restore(log, &mut sink).await.unwrap_or_else(|error| panic!("{error}"));
@@ -205,7 +205,7 @@ async fn chunks_that_are_folded_while_they_are_read() {
         let w = written(16).await;
         let log = Meanwhile::log(&w, keys::chunk(ChunkSeq(seq)), folds(&w));
         assert_eq!(restores_without_a_word(&w, &log).await, 1, "what was taken in before stays");
-        // The deed was done.
+        // The other node did delete the chunk.
         assert!(!w.bucket.keys().contains(&keys::chunk(ChunkSeq(seq))));
     }
 }
@@ -274,12 +274,12 @@ async fn a_copy_whose_segments_are_newer_than_its_log() {
     fold_all(&w.log, &FoldPolicy { chunk_bytes_max, ..fold_policy() }).await.unwrap();
     copied(&w, keys::SEGMENTS);
 
-    // The large chunk is in neither part, and those after it are.
+    // The copy lacks the large chunk, but its segments hold the later ones.
     let log = ObjectLog::new(copy.clone(), CLUSTER);
     let refused = restore(&log, &mut Collect::default()).await;
     assert!(matches!(refused, Err(RestoreError::Read(ReadError::Gap { .. }))), "{refused:?}");
 
-    // Hence the page has segments removed that begin after the log's end.
+    // Removing the segments that start after the log's end makes the copy restorable.
     let last = copy.keys_below(keys::LOG).pop().unwrap();
     for key in copy.keys_below(keys::SEGMENTS) {
         if key.strip_prefix(keys::SEGMENTS) > last.strip_prefix(keys::LOG) {
@@ -311,7 +311,7 @@ async fn what_is_listed_again_and_not_there_is_missing() {
     let missing = fold_all(&log, &fold_policy()).await.unwrap_err();
     assert!(matches!(missing.error, ReadError::Missing { .. }), "{missing:?}");
 
-    // Where there is a way around, it is said all the same.
+    // It is reported even if the restore can bypass it.
     fold_all(&w.log, &fold_policy()).await.unwrap();
     let key = keys::segment(ChunkSeq(5), ChunkSeq(8));
     let log = Meanwhile::without(&w, key.clone());
@@ -319,7 +319,7 @@ async fn what_is_listed_again_and_not_there_is_missing() {
     assert_eq!(restored.passed_over[0].key(), Some(key.as_str()));
     let mut cleaner = Cleaner::new(log);
     assert!(cleaner.run(None, &NO_RETENTION).await.unwrap().bad.is_empty());
-    // Listed twice, and not there twice.
+    // Listed and missing for the second time.
     assert_eq!(cleaner.run(None, &NO_RETENTION).await.unwrap().bad[0].key(), Some(key.as_str()));
 }
 

@@ -1,5 +1,4 @@
-//! The settle layer over the file provider, with faults above it: what it says agrees with
-//! what is there.
+//! Resolved write outcomes must match what is stored. Uses the file provider, with faults injected above it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -65,7 +64,7 @@ async fn an_error_says_whether_the_write_may_be_there() {
     faulty.inject(BucketOp::Create, "", 0, u64::MAX, BucketFault::Unavailable);
     assert_eq!(create(&faulty).await.unwrap_err().kind, ErrorKind::Unavailable);
     faulty.clear();
-    // One unclear try among many that certainly did nothing keeps the doubt.
+    // One attempt with an unknown outcome makes the result unknown, although all the others certainly failed.
     faulty.inject(BucketOp::Create, "", 2, 1, BucketFault::UnclearLate(Duration::from_millis(400)));
     faulty.inject(BucketOp::Create, "", 0, u64::MAX, BucketFault::Unavailable);
     assert_eq!(create(&faulty).await.unwrap_err().kind, ErrorKind::Unclear);
@@ -78,14 +77,14 @@ async fn an_error_says_whether_the_write_may_be_there() {
     assert!(matches!(create(&faulty).await.unwrap(), Settled::Mine(_)));
 }
 
-/// A swap that landed unanswered and was then overtaken: the doubt is handed on.
+/// A swap is applied, loses its response and is then overwritten. The result must report that uncertainty.
 #[tokio::test]
 async fn a_swap_that_was_overtaken_says_that_ours_may_have_been_there() {
     let dir = tempfile::tempdir().unwrap();
     let (inner, faulty) = bucket(&dir).await;
     let Settled::Mine(first) = create(&faulty).await.unwrap() else { panic!() };
     faulty.inject(BucketOp::Swap, "", 0, 1, BucketFault::UnclearDone);
-    // Our look at the object comes late enough for somebody else's swap.
+    // Delay our read-back until another writer has swapped.
     faulty.inject(BucketOp::Get, "", 0, 1, BucketFault::Delay(Duration::from_millis(100)));
     let overtake = async {
         tokio::time::sleep(Duration::from_millis(30)).await;

@@ -35,7 +35,7 @@ async fn conforms_below_a_prefix() {
     assert!(dir.path().join("new/folder/team/one/s/one").exists());
 }
 
-/// Started again as a child by the next test; alone it does nothing.
+/// Does nothing unless another test runs it as a child process.
 #[tokio::test]
 async fn child_counts() {
     let Some(folder) = std::env::var_os(CHILD_FOLDER) else { return };
@@ -43,7 +43,7 @@ async fn child_counts() {
     let me = std::process::id();
     for step in 0..STEPS {
         while !common::increment(&*bucket, "counter", &format!("{me}.{step}")).await {}
-        // The log as the protocol uses it: each number taken exactly once.
+        // Append as the protocol does: each number is taken exactly once.
         let mut number = 1;
         while bucket.create(&format!("log/{number:020}"), Bytes::from(me.to_string())).await.unwrap()
             == CreateOutcome::Exists
@@ -76,7 +76,7 @@ async fn several_processes_lose_no_update() {
     assert_eq!(log.len(), PROCESSES * STEPS);
 }
 
-/// A writer killed at any moment leaves whole objects and nothing that is in anybody's way.
+/// A writer that is killed at any moment leaves only complete objects, and nothing that blocks others.
 #[tokio::test]
 async fn killed_writers_leave_whole_objects_and_no_litter() {
     let dir = tempfile::tempdir().unwrap();
@@ -94,18 +94,18 @@ async fn killed_writers_leave_whole_objects_and_no_litter() {
         child.wait().unwrap();
         common::count(&*watching, "counter").await;
     }
-    // The log is dense, and every object in it is whole.
+    // The log is dense, and every object in it is complete.
     let log = watching.list("log/", None, usize::MAX).await.unwrap();
     for (n, object) in log.iter().enumerate() {
         assert_eq!(object.key, format!("log/{:020}", n + 1));
         assert!(object.size > 0);
     }
     assert!(log.len() > 20, "the children did nothing");
-    // Locks died with their holders.
+    // The killed processes' locks were released.
     assert!(common::increment(&*watching, "counter", "after").await);
-    // The next to open clears away what the killed ones were writing.
+    // The next open removes the temporary files of the killed processes.
     drop(watching);
-    // (On a busy machine a killed one may hold its lock for a moment yet.)
+    // On a busy machine, a killed process may hold its lock a little longer.
     let mut left = 0;
     for _ in 0..50 {
         let _again = bucket(dir.path()).await;
@@ -118,7 +118,7 @@ async fn killed_writers_leave_whole_objects_and_no_litter() {
     assert_eq!(left, 1, "temporary files of dead processes were left");
 }
 
-/// What a writer has shown but not synced, a reader syncs before it acts on it.
+/// A reader syncs an object that is visible but not yet durable before acting on it.
 #[tokio::test]
 async fn whoever_meets_a_pending_object_makes_it_durable() {
     let dir = tempfile::tempdir().unwrap();
@@ -153,7 +153,7 @@ async fn versions_do_not_come_back_after_a_deletion() {
     }
 }
 
-/// The clock may stand still or go back: the next version is past the last all the same.
+/// Each version is later than the last, even if the clock stops or goes back.
 #[tokio::test]
 async fn versions_do_not_depend_on_the_clock() {
     let dir = tempfile::tempdir().unwrap();
@@ -219,7 +219,7 @@ async fn a_folder_that_cannot_be_used_is_refused_with_the_reason() {
     assert!(open(&config).await.unwrap_err().to_string().contains("storage.key_prefix"));
 }
 
-/// Objects that an operator put there by hand (bootstrap.netsy) are objects.
+/// Files that an operator copies in, such as `bootstrap.netsy`, are ordinary objects.
 #[tokio::test]
 async fn files_put_there_by_hand_are_objects() {
     let dir = tempfile::tempdir().unwrap();
@@ -231,11 +231,11 @@ async fn files_put_there_by_hand_are_objects() {
         bucket.swap("bootstrap.netsy", Some(&found.version), Bytes::from_static(b"new")).await.unwrap(),
         SwapOutcome::Swapped(_)
     ));
-    // Exactly the object's bytes are in the file: tools can read it, and copy it elsewhere.
+    // The file holds exactly the object's bytes, so other tools can read and copy it.
     assert_eq!(std::fs::read(dir.path().join("bootstrap.netsy")).unwrap(), b"new");
 }
 
-/// Else it would be written again, beside the first try, and read again from its beginning, for ever.
+/// Otherwise a write would be retried beside its first attempt, and a read restarted, forever.
 #[tokio::test]
 async fn a_large_object_gets_the_time_that_a_slow_disk_takes() {
     let dir = tempfile::tempdir().unwrap();

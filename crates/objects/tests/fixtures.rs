@@ -1,6 +1,8 @@
-//! Files as this version writes them, kept for later versions to read, and Netsy 1.0 files made by the
-//! documented rules. `cargo test -p netsy-objects --test fixtures -- --ignored` writes them anew, which
-//! is right only when a new schema version is begun: under another name.
+//! Files as this version writes them, which later versions must read, and Netsy 1.0 files built from its documented
+//! format.
+//!
+//! `cargo test -p netsy-objects --test fixtures -- --ignored` rewrites them. Do that only for a new schema version, and
+//! under new names.
 
 mod support;
 
@@ -26,7 +28,7 @@ fn read(name: &str) -> Bytes {
     std::fs::read(path(name)).unwrap_or_else(|e| panic!("fixture {name}: {e}")).into()
 }
 
-/// Two chunks and a seal between.
+/// Two chunks with a seal between them.
 fn writer() -> (Writer, Vec<(netsy_objects::format::ChunkMeta, Bytes)>) {
     let mut w = Writer::new(&MemBucket::new());
     let mut chunks = Vec::new();
@@ -78,8 +80,8 @@ fn cluster() -> ClusterManifest {
     }
 }
 
-/// With every field that may be missing: one that is not known by its name any more would be kept as a newer netsy's, and
-/// not be heeded.
+/// Sets every optional field. A renamed field would otherwise go unnoticed: it would be preserved as unknown, and
+/// ignored.
 fn whole_cluster() -> ClusterManifest {
     let (node_id, incarnation) = (netsy_api::ids::NodeId::new("n2").unwrap(), netsy_api::ids::Incarnation(21));
     ClusterManifest {
@@ -126,7 +128,7 @@ fn snapshot() -> SnapshotManifest {
     let named = SnapshotPart {
         key: netsy_objects::keys::snapshot_part(index, encoded.rows.first_position, &encoded.sha256),
         sha256: encoded.sha256,
-        // Of the compressed file, which another zstd may make a little different.
+        // The fixture's size, as another zstd version may compress slightly differently.
         bytes: read("part-v2-zstd.netsy").len() as u64,
         first_position: encoded.rows.first_position,
         last_position: encoded.rows.last_position,
@@ -155,7 +157,7 @@ fn snapshot() -> SnapshotManifest {
     }
 }
 
-/// CRC-64/XZ bit by bit, so that nothing of the reader is used.
+/// A bitwise CRC-64/XZ, independent of the reader's implementation.
 fn crc64_xz(bytes: &[u8]) -> u64 {
     let mut crc = !0u64;
     for byte in bytes {
@@ -260,7 +262,7 @@ fn chunks_of_version_2_read() {
     for (name, (meta, _)) in ["chunk-v2.netsy", "seal-v2.netsy", "chunk-v2-zstd.netsy"].iter().zip(&chunks) {
         let chunk = decode_chunk(&read(name)).unwrap_or_else(|e| panic!("{name}: {e}"));
         assert_eq!(&chunk.meta, meta, "{name}");
-        // This version still writes what it wrote, but for what zstd may choose otherwise.
+        // This version still writes the same bytes, except that zstd's output may vary.
         if !name.contains("zstd") {
             assert_eq!(encode_chunk(meta, &chunk.entries).unwrap().bytes, read(name), "{name}");
         }
@@ -353,18 +355,18 @@ fn inspect_shows_damaged_files_as_far_as_they_go() {
             let mut bytes = good.to_vec();
             bytes[at] ^= 0x04;
             let (inspection, _) = inspected(name, &bytes.into(), InspectFormat::Text);
-            // Changed text in a JSON object may still be sound, and schema 0's checksums are those of what was
-            // understood, not of the bytes.
+            // A changed JSON object may still be valid, and schema 0's checksums cover the re-encoded messages, not the
+            // stored bytes.
             let covered = !name.ends_with("json") && !name.contains("v0");
             assert!(!covered || !inspection.faults.is_empty(), "{name}: byte {at} of a {kind}");
         }
         for len in [0, 1, good.len() / 2, good.len() - 1] {
             let (inspection, _) = inspected(name, &good.slice(..len), InspectFormat::JsonLines);
-            // A JSON object's last byte is the end of its line.
+            // A JSON object is still valid without its last byte, a newline.
             assert!(!inspection.faults.is_empty() || name.ends_with("json"), "{name}: cut to {len}");
         }
     }
-    // The records before the damage are there.
+    // The records before the damage are printed.
     let good = read("chunk-v2.netsy");
     let mut bytes = good.to_vec();
     let at = good.len() * 3 / 4;
@@ -386,7 +388,7 @@ fn a_manifest_keeps_what_a_newer_netsy_added_and_refuses_a_newer_version() {
 
     let newer = text.replacen("\"schema_version\": 2", "\"schema_version\": 4", 1);
     assert!(matches!(ClusterManifest::from_json(newer.as_bytes()), Err(ManifestError::Unsupported(_))));
-    // A snapshot's manifest may not say what this program does not know.
+    // A snapshot manifest must not have unknown fields.
     let text = String::from_utf8(snapshot().to_json().unwrap()).unwrap();
     let more = text.replacen("\"rows\"", "\"colour\": 1, \"rows\"", 1);
     assert!(SnapshotManifest::from_json(more.as_bytes()).unwrap_err().to_string().contains("colour"));

@@ -1,5 +1,5 @@
-//! Bytes that are not, or no longer, files of ours: every flipped bit and every cut is noticed, and
-//! nothing makes a decoder panic or take more memory than the bytes justify.
+//! Damaged and foreign input. Every flipped bit and truncation is detected, and no input makes a decoder panic or
+//! allocate more than its size justifies.
 
 mod support;
 
@@ -52,7 +52,7 @@ fn part(count: u64) -> Bytes {
     builder.finish().unwrap().encode().file.bytes
 }
 
-/// Name, decoder, file: of every kind, plain and compressed.
+/// The name, decoder and bytes of a file of every kind, plain and compressed.
 fn files() -> Vec<(&'static str, Decoder, Bytes)> {
     let files = vec![
         ("seal", DECODERS[0].1, chunk(&[])),
@@ -125,7 +125,7 @@ fn two_chunks_with_equal_lengths_have_different_checksums() {
     assert_ne!(checksum(&one), checksum(&other));
 }
 
-/// A file as its writer would make it, from parts that its writer would never write.
+/// A correctly framed file with arbitrary content.
 struct Forged {
     header: FileHeader,
     records: Vec<Vec<u8>>,
@@ -282,7 +282,7 @@ fn whole_checksums_do_not_excuse_wrong_content() {
     });
 }
 
-/// Found by `inspect` of cut files: a frame of length 0 without room for its checksum.
+/// Includes a zero-length frame without space for its checksum.
 #[test]
 fn bodies_too_short_for_a_frame_are_damaged() {
     for len in 0..20 {
@@ -304,17 +304,17 @@ fn decompression_bombs_take_no_memory() {
     forged.header.compression = Compression::Zstd as i32;
     let bomb = zstd::bulk::compress(&vec![0u8; 64 << 20], 1).unwrap();
     assert!(bomb.len() < 10_000);
-    // The header tells the truth about its size: nothing there is a record.
+    // The header's size is right, but the body holds no valid record.
     forged.stored_body = Some(bomb.clone());
     forged.header.body_bytes = 64 << 20;
     assert_eq!(forged.error().fault, Fault::Damaged);
-    // It lies: never unpacked.
+    // The header's size is wrong, so the body is never decompressed.
     forged.header.body_bytes = 100;
     assert_eq!(forged.error().fault, Fault::Invalid);
-    // A frame that does not say its size, as streams do.
+    // A frame without a content size, as streaming encoders write.
     forged.stored_body = Some(zstd::stream::encode_all(&vec![0u8; 1 << 20][..], 1).unwrap());
     assert_eq!(forged.error().fault, Fault::Invalid);
-    // Frames behind the frame.
+    // A second frame after the first.
     let body = Forged::chunk(4).body();
     let mut two = zstd::bulk::compress(&body, 1).unwrap();
     forged.header.body_bytes = body.len() as u64;
@@ -323,7 +323,7 @@ fn decompression_bombs_take_no_memory() {
     two.extend(zstd::bulk::compress(&[], 1).unwrap());
     forged.stored_body = Some(two);
     assert_eq!(forged.error().fault, Fault::Damaged);
-    // Cut off.
+    // A truncated frame.
     forged.stored_body = Some(bomb[..bomb.len() / 2].to_vec());
     assert_eq!(forged.error().fault, Fault::Damaged);
 }
@@ -349,8 +349,7 @@ proptest! {
         try_all(&bytes);
     }
 
-    /// Any bytes as header, record and footer messages with all checksums right: past the checksums the
-    /// decoders must stand on their own.
+    /// Arbitrary header and record messages with valid checksums: decoders must not rely on checksums for safety.
     #[test]
     fn no_messages_make_a_decoder_panic(
         header in proptest::collection::vec(any::<u8>(), 0..60),
@@ -378,7 +377,7 @@ proptest! {
         try_all(&file);
     }
 
-    /// Changed bytes in true files, with checksums made right again.
+    /// Valid files with changed bytes and recomputed checksums.
     #[test]
     fn changed_records_do_not_panic(which in 0usize..4, at: u64, to: u8, cut in 0usize..20) {
         let mut forged = Forged::chunk(4);

@@ -1,4 +1,4 @@
-//! What is written reads back, in one form only, and as `prost` would have it.
+//! Files round-trip, their encoding is deterministic, and their records match `prost`'s.
 
 mod support;
 
@@ -44,7 +44,7 @@ fn mutation() -> impl Strategy<Value = Mutation> {
     ]
 }
 
-/// Entries that follow each other, from any index and revision.
+/// Consecutive entries, starting at any index and revision.
 fn entries() -> impl Strategy<Value = Vec<Arc<Entry>>> {
     let one = (proptest::collection::vec(mutation(), 1..5), any::<i64>(), 0..2u64, 0..2i64);
     (1..1u64 << 60, 1..1i64 << 60, 1..1u64 << 60, proptest::collection::vec(one, 0..30)).prop_map(
@@ -124,7 +124,7 @@ proptest! {
         prop_assert_eq!(segment.chunks.len(), 2);
         prop_assert_eq!(segment.chunks[1].checksum, chunks[1].checksum);
         prop_assert_eq!((segment.first_position, segment.last_position), (whole.first_position, whole.last_position));
-        // Chunks in another order, or not of one log, cannot be folded.
+        // Chunks out of order cannot be merged, nor can an empty run.
         let swapped: Vec<_> = chunks.iter().rev().cloned().collect();
         prop_assert!(encode_segment(&swapped).is_err());
         prop_assert!(encode_segment(&chunks[..0]).is_err());
@@ -154,7 +154,7 @@ proptest! {
         prop_assert_eq!(part.sha256(), encoded.sha256);
     }
 
-    /// Bytes of records are those that the generated code writes, found in an uncompressed file.
+    /// An uncompressed file contains each record exactly as `prost` encodes it.
     #[test]
     fn records_are_plain_protobuf(mutation in mutation(), index in 1u64..1 << 40) {
         let entry = Arc::new(Entry {
@@ -206,7 +206,7 @@ fn large_chunks_are_compressed_and_small_ones_are_not() {
     assert!(size(&[entry(5, vec![b'x'; 4_000])]) > 4_000);
     let many: Vec<_> = (5..500).map(|index| entry(index, vec![b'x'; 100])).collect();
     assert!(size(&many) < 495 * 100 / 4);
-    // What does not shrink is stored as it is.
+    // Incompressible data is stored uncompressed.
     let noise = (0..20_000u64).map(|n| support::mix(n) as u8).collect::<Vec<_>>();
     let plain = encode_chunk(&meta(&[entry(5, noise.clone())], 1), &[entry(5, noise.clone())]).unwrap();
     assert!(plain.bytes.windows(1_000).any(|window| window == &noise[..1_000]));

@@ -1,5 +1,5 @@
-//! Changed files and JSON objects of the bucket: each is refused or read, and what is read can be written and
-//! applied. See `netsy_fuzz`.
+//! Fuzzes the bucket's files and JSON objects. Each input is rejected or decoded, and what is decoded can be encoded
+//! again and applied. See `netsy_fuzz`.
 
 mod support;
 
@@ -16,7 +16,7 @@ use prost::Message;
 use std::fmt::Debug;
 use std::path::Path;
 
-/// The fixtures whose names begin so.
+/// The fixtures whose names start with one of `prefixes`.
 fn fixtures(prefixes: &[&str]) -> Vec<Vec<u8>> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
     let mut names: Vec<_> = std::fs::read_dir(&folder).unwrap().map(|item| item.unwrap().path()).collect();
@@ -27,7 +27,7 @@ fn fixtures(prefixes: &[&str]) -> Vec<Vec<u8>> {
     names.iter().map(|path| std::fs::read(path).unwrap()).collect()
 }
 
-/// Everything that reads a file of any kind; whether any took it.
+/// Runs every file decoder, and returns whether any accepted the input.
 fn read(bytes: &Bytes) -> Verdict {
     let mut taken = false;
     if let Ok(chunk) = decode_chunk(bytes) {
@@ -60,7 +60,7 @@ fn fuzz_files() {
     });
 }
 
-/// The messages of a version 2 file, each after its length in two bytes, header first.
+/// The messages of a schema 2 file, header first, each prefixed with a two-byte length.
 fn messages_of(file: &[u8]) -> Vec<u8> {
     let (header, rest) = split_frame(file);
     let decoded = FileHeader::decode(header).unwrap();
@@ -100,7 +100,7 @@ fn frame(message: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// A file of changed messages whose checksums and lengths are right, so that nothing but the content is.
+/// Frames mutated messages with correct checksums and lengths, so that only the content can be invalid.
 fn forge(mut input: &[u8]) -> Bytes {
     let mut messages = Vec::new();
     while let [low, high, rest @ ..] = input {
@@ -160,7 +160,7 @@ fn fuzz_json_objects() {
     });
 }
 
-/// A listing may name anything.
+/// A listing may return any key.
 #[test]
 fn fuzz_object_keys() {
     let corpus = [

@@ -1,4 +1,5 @@
-//! Objects that unpack to much: a request that deletes millions of keys is one entry, and a log may compress to almost nothing.
+//! Objects with a large decoded size: a request that deletes millions of keys is one entry, and a log may compress to
+//! almost nothing.
 
 mod support;
 
@@ -13,7 +14,7 @@ use std::time::Duration;
 use support::*;
 
 const MIB: usize = 1 << 20;
-/// Each takes much memory, or measures it.
+/// Serializes the tests, which use much memory or measure it.
 static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 fn resident_bytes() -> usize {
@@ -21,7 +22,7 @@ fn resident_bytes() -> usize {
     pages.split(' ').nth(1).unwrap().parse::<usize>().unwrap() * 4096
 }
 
-/// Puts a chunk with one entry of these mutations into the log.
+/// Appends a chunk with one entry of these mutations.
 async fn append(w: &mut Writer, mutations: Vec<Mutation>) {
     let entry = Entry {
         index: w.at.last_index.next(),
@@ -34,7 +35,7 @@ async fn append(w: &mut Writer, mutations: Vec<Mutation>) {
     assert!(matches!(w.log.create(&chunk).await.unwrap(), Created::Landed));
 }
 
-/// So many chunks of 32 MiB each, a few KiB stored.
+/// A log of chunks that each decode to 32 MiB and are stored in a few KiB.
 async fn compressible(chunks: usize) -> Writer {
     let mut w = Writer::new(&MemBucket::new());
     let value = Bytes::from(vec![0; 32 * MIB]);
@@ -68,7 +69,7 @@ async fn what_is_read_ahead_is_bounded_as_it_is_unpacked() {
     while let Some(piece) = pieces.next().await {
         entries += piece.unwrap().entries.len();
         if entries == 1 {
-            // What was begun goes on while the first is worked on.
+            // Let the read-ahead continue while the consumer holds the first piece.
             tokio::time::sleep(Duration::from_secs(1)).await;
             let more = resident_bytes().saturating_sub(before) / MIB;
             assert!(more < 400, "{more} MiB");

@@ -1,4 +1,4 @@
-//! The object log and restore over a bucket in memory: R3, R4, gaps, bad objects, ways around them.
+//! The object log and restores on an in-memory bucket: R3, R4, gaps, bad objects and alternative restore paths.
 
 mod support;
 
@@ -79,7 +79,7 @@ async fn a_create_whose_answer_was_lost_is_settled_as_landed() {
     let chunk = w.next(w.make(2));
     w.bucket.lose_answers.store(3, SeqCst);
     assert!(matches!(w.log.create(&chunk).await.unwrap(), Created::Landed));
-    // And again, by the same process: the same bytes are there.
+    // A retry by the same process finds its own bytes.
     assert!(matches!(w.log.create(&chunk).await.unwrap(), Created::Landed));
     restores_whole(&w).await;
 }
@@ -170,7 +170,7 @@ async fn every_damaged_chunk_is_named_and_never_skipped() {
     restores_whole(&w).await;
 }
 
-#[allow(clippy::ptr_arg)] // as `cut`, which needs it
+#[allow(clippy::ptr_arg)] // must have the same type as `cut`
 fn flip(bytes: &mut Vec<u8>) {
     let at = bytes.len() / 2;
     bytes[at] ^= 0x10;
@@ -195,14 +195,14 @@ async fn a_chunk_in_anothers_place_is_named() {
 async fn a_chunk_that_does_not_continue_the_one_before_is_named() {
     let mut w = written(6).await;
     let mut stale = Writer::new(&w.bucket);
-    // As if another history had chunk 7: indexes of its own.
+    // Chunk 7 of another history, with different indexes.
     (stale.at, stale.term) = (w.at, Term(3));
     stale.at.last_index = LogIndex(1_000);
     let chunk = stale.next(stale.make(1));
     w.bucket.put(&keys::chunk(ChunkSeq(7)), chunk.file.bytes);
     let error = restored(&w).await.0.unwrap_err().to_string();
     assert!(error.contains(&keys::chunk(ChunkSeq(7))) && error.contains("index 1001"), "{error}");
-    // Nor may a term go back.
+    // The term must not decrease either.
     w.bucket.remove(&keys::chunk(ChunkSeq(7)));
     w.term = Term(2);
     let chunk = NewMeta::seal_at(&w);
@@ -255,7 +255,8 @@ async fn a_bad_snapshot_falls_back_to_an_older_one_where_that_loses_nothing() {
             assert_eq!(sink.base, Some(first.index()));
             assert_eq!(result.passed_over[0].key(), Some(key.as_str()));
 
-            // With a chunk in between gone it would lose something: refused, the bad object named.
+            // Without a chunk in between, the fallback would lose data. It is refused, and the error names the bad
+            // object.
             let between = keys::chunk(ChunkSeq(17));
             let chunk = w.bucket.bytes(&between);
             w.bucket.remove(&between);
@@ -347,8 +348,8 @@ async fn a_seal_that_fell_into_a_hole_is_not_folded() {
     for _ in 0..10 {
         w.append(2).await;
     }
-    // One node folded 5 to 9 and deleted them; a Primary that slept seals where it saw the log's end; another node, that
-    // had listed chunks 4 to 6 before, reads the last of them only now.
+    // One node merges chunks 5 to 9 and deletes them. A stalled Primary then seals at what it saw as the log's end.
+    // Another node, which listed chunks 4 to 6 earlier, reads chunk 6 only now.
     fold_run(&w, 5, 9).await.unwrap();
     let mut late = Writer::new(&w.bucket);
     (late.at, late.term, late.session) = (end, w.term, Session(1234));
@@ -358,7 +359,7 @@ async fn a_seal_that_fell_into_a_hole_is_not_folded() {
     }
     let error = fold_run(&w, 4, 6).await.unwrap_err().to_string();
     assert!(error.contains("it does not belong to the log"), "{error}");
-    // Next to what is in a segment already.
+    // A run whose next chunk is already in a segment can still be merged.
     fold_run(&w, 3, 4).await.unwrap();
     restores_whole(&w).await;
 }
@@ -370,7 +371,7 @@ async fn a_snapshot_in_the_middle_of_a_segment_restores() {
     for _ in 0..6 {
         w.append(2).await;
     }
-    // Folded from before the snapshot, as a node does whose snapshot came up meanwhile.
+    // The segment starts before the snapshot, as when a snapshot appears during a merge.
     fold_run(&w, 4, 12).await.unwrap();
     for seq in 1..=12 {
         w.bucket.remove(&keys::chunk(ChunkSeq(seq)));
@@ -394,7 +395,7 @@ async fn catching_up_gives_what_is_missing_or_asks_for_a_snapshot() {
         other => panic!("{other:?}"),
     }
     assert_eq!(sink.entries, w.entries[before..]);
-    // Everything folded away in a snapshot.
+    // Only a snapshot still covers the missing entries.
     let middle = w.at;
     snapshot(&w, None).await;
     w.append(2).await;
@@ -404,7 +405,7 @@ async fn catching_up_gives_what_is_missing_or_asks_for_a_snapshot() {
     let mut sink = Collect::default();
     let behind = catch_up(&w.log, from, from.last_index, None, &mut sink).await.unwrap();
     assert!(matches!(behind, CaughtUp::NeedsSnapshot));
-    // A node that has what the snapshot has begins there.
+    // A node that has all the snapshot's entries starts from there.
     let mut sink = Collect { next_position: middle.next_position.0, ..Collect::default() };
     match catch_up(&w.log, from, middle.last_index, None, &mut sink).await.unwrap() {
         CaughtUp::End(end) => assert_eq!((end, sink.entries.len()), (w.at, 2)),
@@ -436,7 +437,7 @@ async fn a_list_made_before_is_used_once_and_only_if_it_reaches_what_is_known() 
     w.append(2).await;
     w.bucket.calls.store(0, SeqCst);
     let mut sink = Collect { next_position: from.next_position.0, ..Collect::default() };
-    // What came after it is found by who puts its seal there (R4).
+    // Chunks created after the listing are found when the seal conflicts with them (R4).
     let caught_up = catch_up(&w.log, from, from.last_index, Some(before.clone()), &mut sink).await.unwrap();
     assert!(matches!(caught_up, CaughtUp::End(end) if end == from));
     assert_eq!(w.bucket.calls.load(SeqCst), 0);
@@ -444,7 +445,7 @@ async fn a_list_made_before_is_used_once_and_only_if_it_reaches_what_is_known() 
     let caught_up = catch_up(&w.log, from, from.last_index, Some(before), &mut sink).await.unwrap();
     assert!(matches!(caught_up, CaughtUp::End(end) if end == from), "not that the log is shorter: {caught_up:?}");
     assert_eq!(w.bucket.calls.load(SeqCst), 1);
-    // What it names is gone meanwhile: a new one tells what there is.
+    // If a listed chunk no longer exists, the log is listed again.
     let mut wrong = w.log.list_chunks(listed_after(from.seq)).await.unwrap();
     let last = *wrong.chunks.last().unwrap();
     wrong.chunks.push(ListedChunk { seq: last.seq.next(), ..last });

@@ -1,6 +1,7 @@
-//! The file provider when the power goes: cut before every single file operation of a
-//! small history, with different luck for what was not synced. What was acknowledged is
-//! there, what anybody saw is there, and every object is whole.
+//! The file provider under power loss.
+//!
+//! The power is cut before each file operation of a short history, with several random outcomes for unsynced data.
+//! Whatever was acknowledged or observed must survive, and no object may be torn.
 
 mod common;
 
@@ -14,7 +15,7 @@ use netsy_objects::{Bucket, CreateOutcome, StorageConfig, SwapOutcome, open_over
 use parking_lot::Mutex;
 
 const KEYS: [&str; 6] = ["cluster.json", "log/1", "log/2", "nodes/a/deep.json", "part/x", "part/y"];
-/// Of those, the ones that the history also deletes.
+/// The keys that the history also deletes.
 const DELETED: [&str; 2] = ["nodes/a/deep.json", "part/y"];
 const LUCK: u64 = 6;
 
@@ -22,10 +23,10 @@ async fn bucket(fs: &SimFs, config: &StorageConfig) -> Option<Arc<dyn Bucket>> {
     Some(open_over(config, Arc::new(fs.clone())).await.ok()?.data)
 }
 
-/// What an acknowledgement promised: a body, or that there is none.
+/// The acknowledged state of each key: its body, or `None` if it was deleted.
 type Promised = BTreeMap<&'static str, Option<&'static str>>;
 
-/// Every kind of write; stops at the first that fails, whose key it returns.
+/// Runs every kind of write. Stops at the first failure and returns its key.
 async fn history(b: &dyn Bucket, promised: &Mutex<Promised>) -> Option<&'static str> {
     let promise = |key, body| promised.lock().insert(key, body);
     for (key, body) in
@@ -53,7 +54,7 @@ async fn history(b: &dyn Bucket, promised: &Mutex<Promised>) -> Option<&'static 
         }
         promise("part/x", Some(body));
     }
-    // Empties a folder, which goes too.
+    // This empties a directory, which is removed too.
     if b.delete("nodes/a/deep.json").await.is_err() {
         return Some("nodes/a/deep.json");
     }
@@ -62,7 +63,7 @@ async fn history(b: &dyn Bucket, promised: &Mutex<Promised>) -> Option<&'static 
         return Some("part/y");
     }
     promise("part/y", None);
-    // And comes again.
+    // The directory is recreated.
     let Ok(CreateOutcome::Created(_)) = b.create("nodes/a/deep.json", Bytes::from_static(b"n2")).await else {
         return Some("nodes/a/deep.json");
     };
@@ -89,7 +90,7 @@ async fn contents(b: &dyn Bucket) -> BTreeMap<&'static str, Option<Bytes>> {
     all
 }
 
-/// How somebody else looks at the store just before the power goes.
+/// How another process observes the store just before the power fails.
 #[derive(Clone, Copy, Debug)]
 enum Look {
     Get,
@@ -97,12 +98,12 @@ enum Look {
     Create,
 }
 
-/// Returns the number of operations that the history takes, if the cut came after it.
+/// Returns the history's number of operations, if it finished before the cut.
 async fn run(cut: u64, look: Look) -> Option<u64> {
     let dir = tempfile::tempdir().unwrap();
     let config = StorageConfig::file(dir.path());
     let fs = SimFs::new();
-    // Whoever looks opened the store before.
+    // The observer opens the store first.
     let onlooker = bucket(&fs.bystander(), &config).await.unwrap();
     let seen: Arc<Mutex<Vec<&'static str>>> = Arc::default();
     {
@@ -114,7 +115,7 @@ async fn run(cut: u64, look: Look) -> Option<u64> {
                     let there = match look {
                         Look::Get => onlooker.get(key).await.unwrap().is_some(),
                         Look::List => onlooker.list("", None, 100).await.unwrap().iter().any(|l| l.key == key),
-                        // Only where the key is taken, as otherwise it would be written.
+                        // Only for existing keys, as the create would otherwise write one.
                         Look::Create => {
                             disk.stat(&root.join(key)).is_ok_and(|s| s.is_file)
                                 && onlooker.create(key, Bytes::new()).await.unwrap() == CreateOutcome::Exists
@@ -125,7 +126,7 @@ async fn run(cut: u64, look: Look) -> Option<u64> {
                     }
                 }
             };
-            // On a thread of its own, as the operation may be one of a task's.
+            // On its own thread, because the hook may run inside a task.
             std::thread::spawn(move || runtime.block_on(looking)).join().unwrap();
         });
     }
@@ -142,19 +143,19 @@ async fn run(cut: u64, look: Look) -> Option<u64> {
         for key in KEYS {
             let body = found[key].as_deref().map(|b| std::str::from_utf8(b).unwrap());
             let case = format!("cut before operation {cut}, luck {luck}, {look:?}: {key} is {body:?}");
-            // Whole, if there.
+            // An object that exists is complete.
             assert!(body.is_none_or(|b| bodies(key).contains(&b)), "torn: {case}");
             if failed != Some(key) {
                 assert_eq!(body, promised.get(key).copied().flatten(), "not as acknowledged: {case}");
             } else if let Some(Some(last)) = promised.get(key) {
-                // A write of it was under way: the old or the new one, or a deletion.
+                // A write was in flight: the old body, the new one or a deletion are all valid.
                 assert!(body.is_none_or(|b| b >= *last), "older than acknowledged: {case}");
                 assert!(body.is_some() || DELETED.contains(&key), "gone: {case}");
             }
-            // Seen is as good as acknowledged.
+            // An observed write must be as durable as an acknowledged one.
             assert!(!seen.lock().contains(&key) || body.is_some() || DELETED.contains(&key), "seen, then gone: {case}");
         }
-        // It can be written again, and the dead writer's temporary files are in nobody's way.
+        // The store accepts writes again, despite the dead writer's temporary files.
         let more = luck > 0 || history_goes_on(&*b).await;
         assert!(more, "cut before operation {cut}, luck {luck}: the store does not work any more");
     }
@@ -181,7 +182,7 @@ async fn the_power_may_go_at_any_operation() {
     }
 }
 
-/// Whoever syncs a few bytes on the same disk waits for no more than that.
+/// This bounds how long a small sync on the same disk has to wait.
 #[tokio::test]
 async fn large_objects_are_synced_bit_by_bit() {
     const MIB: usize = 1 << 20;

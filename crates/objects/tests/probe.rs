@@ -1,5 +1,4 @@
-//! The start-up check: fit stores pass and are left clean, each way of being unfit is
-//! refused by name.
+//! The startup probe: suitable stores pass and are left clean, and each defect is rejected with the name of its check.
 
 mod common;
 
@@ -102,8 +101,7 @@ async fn a_store_that_cannot_be_asked_is_told_from_one_that_is_unfit() {
     }
 }
 
-/// A fit store with a bad network is not refused: whichever of the probe's calls meets a
-/// fault, it passes.
+/// A suitable store behind a bad network passes, whichever of the probe's writes hits a fault.
 #[tokio::test(flavor = "multi_thread")]
 async fn faults_on_the_way_make_no_store_unfit() {
     let kinds = [

@@ -1,5 +1,4 @@
-//! Real servers: the fit ones conform as the fakes do and pass the start-up probe, the
-//! unfit ones are refused by it.
+//! Real servers. Suitable ones pass the conformance suite and the startup probe, and the probe rejects the others.
 
 mod common;
 
@@ -11,7 +10,7 @@ use netsy_fakestore::real::RealServer as Server;
 use netsy_objects::probe::{ProbeFailed, probe};
 use netsy_objects::{Bucket, Encryption, Provider, StorageConfig, open};
 
-/// SeaweedFS lets contenders for one key wait, for seconds if there are many.
+/// A small workload, because SeaweedFS queues contending writers, for seconds if there are many.
 const FEW: Effort = Effort { listed_keys: 2_500, race_rounds: 5, race_width: 3, counter_tasks: 2, counter_steps: 10 };
 
 fn config(server: &Server) -> StorageConfig {
@@ -37,7 +36,7 @@ async fn assert_empty(bucket: &dyn Bucket) {
     assert_eq!(bucket.list("", None, 10).await.unwrap(), [], "the probe left objects");
 }
 
-/// The server's 404s must have the error codes that tell them from a proxy's.
+/// The server's 404s must have the error codes that distinguish them from a proxy's.
 async fn assert_404s_are_believed(config: &StorageConfig) {
     let bucket = open(config).await.unwrap().data;
     assert!(bucket.get("absent/key").await.unwrap().is_none());
@@ -88,12 +87,12 @@ async fn rclones_server_is_refused_as_it_ignores_conditions() {
     assert!(failed.check.contains("create-only write") && !failed.unavailable, "{failed}");
 }
 
-/// The fakes' racy mode stands in for it in `tests/probe.rs`.
+/// `tests/probe.rs` covers the same defect with the fakes' racy mode.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "s3s-fs is built from source: scripts/tools.sh s3s"]
 async fn s3s_fs_is_refused_as_its_conditions_lose_races() {
     let server = Server::s3s_fs();
-    // A race is a matter of luck, which must not last.
+    // Races are probabilistic, so check that the probe catches this one repeatedly.
     for _ in 0..3 {
         let failed = probed(&server).await.unwrap_err();
         assert!(failed.check.contains("race") && !failed.unavailable, "{failed}");

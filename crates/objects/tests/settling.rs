@@ -1,5 +1,5 @@
-//! The traps of conditional writes over a network, one by one, on every dialect: whatever
-//! happens to an answer, a write is done once and its writer learns what became of it.
+//! The pitfalls of conditional writes over a network, on every dialect. Whatever happens to a response, the write is
+//! applied once and its writer learns the outcome.
 
 mod common;
 
@@ -41,7 +41,7 @@ fn kept(fake: &FakeStore) -> String {
     fake.object(KEY).map_or_else(|| "(nothing)".into(), |b| String::from_utf8_lossy(&b).into_owned())
 }
 
-/// Answers that say nothing though the write was done.
+/// Faults that hide the outcome of a write that was applied.
 fn after() -> Vec<FaultKind> {
     vec![
         FaultKind::StatusAfter(500),
@@ -54,7 +54,7 @@ fn after() -> Vec<FaultKind> {
     ]
 }
 
-/// The same where it was not done.
+/// Faults after which the write was not applied.
 fn before() -> Vec<FaultKind> {
     vec![
         FaultKind::StatusBefore(500),
@@ -103,7 +103,7 @@ async fn a_swap_whose_answer_was_lost_but_which_landed_is_found_to_be_ours() {
             assert_eq!((hits.hits(), kept(&fake).as_str()), (1, "second"), "{kind:?}");
             assert_eq!(bucket.get(KEY).await.unwrap().unwrap().version, second);
             assert_eq!(puts(&fake), 2, "{kind:?}: written again before it was looked for");
-            // The version that was read is one to go on from.
+            // The version from the read-back works for the next swap.
             mine(swap(&*bucket, &second, "third").await);
         })
         .await;
@@ -126,8 +126,8 @@ async fn a_write_that_was_not_done_is_done_again() {
     }
 }
 
-/// 409 is what S3 says while another conditional write is under way: nothing was lost
-/// to anybody, and nothing exists.
+/// S3 responds with 409 while another conditional write is in progress. It means neither a lost race nor an existing
+/// object.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_409_is_no_loss() {
     both(async |fake, bucket| {
@@ -174,7 +174,7 @@ async fn a_key_that_is_somebody_elses_is_handed_back() {
     }
 }
 
-/// "Taken", and then nothing there: cleaned up. The caller lists again.
+/// A conflict followed by no object means that it was garbage-collected. The caller lists again.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_object_that_is_cleaned_up_while_we_look_is_missing() {
     both(async |fake, bucket| {
@@ -188,8 +188,8 @@ async fn an_object_that_is_cleaned_up_while_we_look_is_missing() {
     .await;
 }
 
-/// S3's version is a function of the body: a stale one is accepted once the old bytes are
-/// back. So every body carries a nonce, which this shows to be enough.
+/// The ABA problem: S3's version is a function of the body, so a stale one matches again once the old bytes are back. A
+/// nonce in every body prevents that.
 #[tokio::test(flavor = "multi_thread")]
 async fn equal_bodies_have_equal_versions_on_s3_and_nonces_keep_them_apart() {
     both(async |fake, bucket| {
@@ -210,8 +210,8 @@ async fn equal_bodies_have_equal_versions_on_s3_and_nonces_keep_them_apart() {
     .await;
 }
 
-/// A slow-down that ends within `retry_max_age` is waited out, one that does not ends in an
-/// error that says what is known; afterwards the same call succeeds.
+/// Throttling that ends within `retry_max_age` is waited out. Longer throttling gives a retryable error, and the same
+/// call succeeds afterwards.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_down_longer_than_the_retries_is_a_typed_error_and_no_loss() {
     let slow_down = |n| Fault::new(Calls::all(), FaultKind::StatusBefore(503)).times(n);
@@ -251,7 +251,7 @@ async fn no_connection_is_unavailable_and_certainly_not_written() {
         let config = StorageConfig { retry_max_age: Duration::from_millis(400), ..config(&fake) };
         let bucket = open(&config).await.unwrap().data;
         let address = fake.endpoint().trim_start_matches("http://").to_owned();
-        drop(fake); // its port is closed, a moment later
+        drop(fake); // its port closes shortly afterwards
         while tokio::net::TcpStream::connect(&address).await.is_ok() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -261,10 +261,10 @@ async fn no_connection_is_unavailable_and_certainly_not_written() {
     }
 }
 
-/// A write that lands after its call gave up: it lands once, or not at all.
+/// A write that is applied after its call timed out still takes effect at most once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_create_that_lands_late_is_still_one_create() {
-    // Lands before the second try, and after it.
+    // Applied before the retry, and after it.
     for late in [TIMEOUT + TIMEOUT / 20, TIMEOUT * 3] {
         both(async |fake, bucket| {
             fake.inject(put_fault(FaultKind::ApplyLate(late)));
@@ -290,8 +290,8 @@ async fn a_swap_that_lands_late_undoes_nothing() {
     .await;
 }
 
-/// The caller gave up, the store did not: the error said that this may happen, and going on
-/// with the same bytes finds the write.
+/// The store applies a write after the caller gave up. The error warned of that, and a retry with the same bytes finds
+/// the write.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_create_that_lands_after_the_caller_gave_up_is_found_by_going_on() {
     futures::future::join_all(DIALECTS.map(async |dialect| {
@@ -300,7 +300,7 @@ async fn a_create_that_lands_after_the_caller_gave_up_is_found_by_going_on() {
             open(&StorageConfig { retry_max_age: Duration::from_millis(1_200), ..config(&fake) }).await.unwrap().data;
         let late = TIMEOUT * 4;
         fake.inject(put_fault(FaultKind::ApplyLate(late)));
-        // Whatever comes after it is turned away.
+        // All later requests are rejected.
         let storm = Fault::new(Calls::all(), FaultKind::StatusBefore(503));
         fake.inject(storm);
         let error = create(&*bucket, "mine").await.unwrap_err();
@@ -310,13 +310,13 @@ async fn a_create_that_lands_after_the_caller_gave_up_is_found_by_going_on() {
         assert_eq!(kept(&fake), "mine");
         fake.clear_faults();
         mine(create(&*bucket, "mine").await);
-        // And a stranger does not take it for its own.
+        // Another writer does not mistake it for its own.
         assert!(matches!(create(&*bucket, "other").await.unwrap(), Settled::Theirs(_)));
     }))
     .await;
 }
 
-/// Refused is refused: at once, and with the remedy.
+/// Permanent errors are returned immediately, with the remedy.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_cannot_succeed_is_not_repeated() {
     both(async |fake, bucket| {
@@ -346,7 +346,7 @@ async fn what_cannot_succeed_is_not_repeated() {
     }
 }
 
-/// A node that starts would wait for ever for a store that it takes for silent.
+/// If this were transient, a starting node would wait forever.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bucket_in_another_region_is_refused_with_the_remedy() {
     let (fake, buckets) = start(Dialect::S3).await;
@@ -361,7 +361,7 @@ async fn a_bucket_in_another_region_is_refused_with_the_remedy() {
     }
 }
 
-/// Google's answer to a token that has ended: the next call has another one.
+/// Google responds with 401 to an expired token. The next call may have a new one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_that_has_ended_is_no_refusal() {
     let (fake, buckets) = start(Dialect::Gcs).await;
@@ -374,7 +374,7 @@ async fn a_token_that_has_ended_is_no_refusal() {
     assert!(error.to_string().contains("token"), "{error}");
 }
 
-/// `object_store` has no path for some keys, and fails the whole listing for one of them.
+/// `object_store` fails a whole listing for one key that is not a valid path.
 #[tokio::test(flavor = "multi_thread")]
 async fn listings_pass_over_what_somebody_else_put_there() {
     both(async |fake, bucket| {
@@ -401,7 +401,7 @@ async fn large_objects_are_read_whole() {
     assert!(buckets.data.get(KEY).await.unwrap().unwrap().bytes == large);
 }
 
-/// Reads and listings go on by themselves, also in the middle of a body or between pages.
+/// Reads and listings retry automatically, even in the middle of a body or between pages.
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_survive_breaks() {
     both(async |fake, bucket| {
@@ -467,7 +467,7 @@ async fn streaming_uploads_survive_breaks() {
     .await;
 }
 
-/// Every write of a small history meets every fault: the history is what it should be.
+/// Injects every fault into every write of a short history. The final state must be the same.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_history_is_the_same_whichever_write_meets_whichever_fault() {
     const WRITES: u64 = 4;
@@ -496,7 +496,7 @@ async fn a_history_is_the_same_whichever_write_meets_whichever_fault() {
             assert_eq!(fake.object("log/1").unwrap(), "chunk 1", "{dialect:?} {kind:?} {nth}");
             assert_eq!(fake.object("log/2").unwrap(), "chunk 2", "{dialect:?} {kind:?} {nth}");
             assert_eq!(kept(&fake), "manifest, nonce 2", "{dialect:?} {kind:?} {nth}");
-            // Nobody else could have had them.
+            // The key remains taken.
             assert_eq!(b.create("log/1", Bytes::new()).await.unwrap(), CreateOutcome::Exists);
         }))
         .await;

@@ -1,4 +1,4 @@
-//! Snapshots, clean-up, and a stop after every single call to the bucket.
+//! Snapshots and garbage collection, including a crash at every call to the bucket.
 
 mod support;
 
@@ -28,7 +28,7 @@ const FOLD: FoldPolicy = FoldPolicy {
     unpacked_bytes_max: 128 << 20,
 };
 
-/// Everything older than the newest two snapshots goes.
+/// Retains only the newest two snapshots.
 const NO_RETENTION: CleanupPolicy = CleanupPolicy { retention_ms: 0, now: UnixMillis(1_000_000) };
 
 async fn snapshot_of(w: &Writer, rows: Vec<Row>, known: Option<&CheckedSnapshot>, at: i64) -> CheckedSnapshot {
@@ -149,8 +149,8 @@ async fn a_part_damaged_on_its_way_is_noticed_by_reading_back() {
     check_snapshot(&dynamic(&w.bucket), CLUSTER, checked.index(), None).await.unwrap();
 }
 
-/// Two snapshots on the same base: only the one written first can be relied on (parts of the other may go
-/// with the base), and the next is written whole.
+/// Of two snapshots with the same base, only the one that finishes first passes its check: the other's parts may be
+/// deleted with the base. The next snapshot is written in full.
 #[tokio::test]
 async fn of_two_at_once_one_counts() {
     let mut w = Writer::new(&MemBucket::new());
@@ -162,7 +162,7 @@ async fn of_two_at_once_one_counts() {
     let (spec, rows) = (w.spec(0), w.rows());
     w.append(5).await;
     let rival_bucket = dynamic(&w.bucket);
-    // While the later one reads its rows, the earlier one is written whole.
+    // The earlier snapshot is written completely while the later one reads its rows.
     let (rival_spec, rival_rows) = (spec, rows);
     let base_too = base.clone();
     let late_rows = w.rows();
@@ -181,8 +181,8 @@ async fn of_two_at_once_one_counts() {
     assert!(check_snapshot(&dynamic(&w.bucket), CLUSTER, next.index(), None).await.is_ok());
 }
 
-/// Flaw 14b of the protocol's review. Parts are named by their content: had two writers of one snapshot the same names for
-/// them, what is created once would be of both.
+/// Two nodes may write the same snapshot at once, so parts are named by their content. If they were numbered,
+/// create-only writes would leave a mix of both writers' parts.
 #[tokio::test]
 async fn parts_of_two_who_write_one_snapshot_do_not_mix() {
     let mut w = Writer::new(&MemBucket::new());
@@ -190,7 +190,7 @@ async fn parts_of_two_who_write_one_snapshot_do_not_mix() {
         w.append(5).await;
     }
     let mut tries = vec![];
-    // Another version may cut elsewhere.
+    // Another version may choose other part boundaries.
     for part_bytes_target in [300, 1_500] {
         let bucket = w.bucket.copy_of();
         let options = SnapshotOptions { part_bytes_target, ..SMALL_PARTS };
@@ -202,7 +202,7 @@ async fn parts_of_two_who_write_one_snapshot_do_not_mix() {
     for by_number in [false, true] {
         let bucket = w.bucket.copy_of();
         for (number, part) in later.parts.iter().enumerate() {
-            // Under one name, what came first stays.
+            // With numbered names, the first writer's part would win.
             let taken = earlier.parts.get(number).filter(|_| by_number);
             let bytes = taken.map_or_else(|| late.bytes(&part.key), |first| early.bytes(&first.key));
             bucket.put(&part.key, bytes);
@@ -276,7 +276,7 @@ async fn seals_and_the_newest_chunk_stay() {
     }
     assert!(w.bucket.keys_below(keys::SEGMENTS).is_empty());
     assert_eq!(list_snapshots(&*w.bucket).await.unwrap().len(), 2);
-    // Even with nothing else in the log.
+    // The newest chunk stays even when the snapshot covers the whole log.
     let checked = snapshot(&w, known.as_ref()).await;
     clean(&w, &checked).await;
     clean(&w, &checked).await;
@@ -314,7 +314,7 @@ async fn history_within_the_retention_stays() {
     assert_restores(&w.bucket, &w, "retention").await;
 }
 
-/// Else a log that takes longer to look through than clean-up has would never get shorter.
+/// Otherwise a log too long to scan within one run's time limit would never shrink.
 #[tokio::test]
 async fn a_clean_up_that_does_not_end_has_deleted_what_it_looked_at() {
     let mut w = Writer::new(&MemBucket::new());
@@ -342,7 +342,7 @@ async fn clean_up_keeps_parts_that_a_remaining_snapshot_names_and_those_being_wr
         w.append(5).await;
         let rows: Vec<Row> = w.rows().into_iter().filter(|row| mix(row.position.0) % 40 >= round).collect();
         let checked = snapshot_of(&w, rows.clone(), known.as_ref(), 0).await;
-        // One that is just being written by another node, its manifest still to come.
+        // A part that another node is writing, whose manifest does not exist yet.
         let index = LogIndex(checked.index().0 + 1);
         let unfinished = keys::snapshot_part(index, netsy_api::ids::Position(1), &"ab".repeat(32));
         w.bucket.put(&unfinished, "part");
@@ -384,7 +384,7 @@ async fn a_damaged_segment_keeps_its_chunks() {
 async fn a_number_that_was_taken_and_cleaned_up_says_so() {
     let mut w = history().await;
     let chunk = w.next(w.make(1));
-    // The create finds the key taken, the read that follows finds nothing.
+    // The create reports a conflict, and the read-back finds nothing.
     #[derive(Debug)]
     struct Vanishing(Arc<MemBucket>);
     #[async_trait::async_trait]
@@ -435,7 +435,7 @@ async fn a_number_that_was_taken_and_cleaned_up_says_so() {
     assert!(matches!(log.create(&chunk).await.unwrap(), Created::CleanedUp));
 }
 
-/// One round of everything that runs in the background.
+/// One round of all background work: merge, garbage collection and snapshot.
 async fn background(bucket: &Arc<MemBucket>, w: &Writer, known: Option<&CheckedSnapshot>) -> Option<CheckedSnapshot> {
     let log = ObjectLog::new(bucket.clone(), CLUSTER);
     let mut cleaner = Cleaner::new(log.clone());
@@ -443,7 +443,7 @@ async fn background(bucket: &Arc<MemBucket>, w: &Writer, known: Option<&CheckedS
     cleaner.run(known, &NO_RETENTION).await.ok()?;
     let checked = match write_snapshot(&dynamic(bucket), w.spec(0), stream_of(w.rows()), known, SMALL_PARTS).await {
         Ok(checked) => checked,
-        // A try before the stop got as far as the manifest.
+        // The attempt before the crash had already written the manifest.
         Err(WriteError::NotNewer { .. }) => {
             check_snapshot(&dynamic(bucket), CLUSTER, w.at.last_index, None).await.ok()?
         }
@@ -453,8 +453,8 @@ async fn background(bucket: &Arc<MemBucket>, w: &Writer, known: Option<&CheckedS
     Some(checked)
 }
 
-/// The process stops at call k, for every k, with and without that call's effect: what is in the bucket
-/// restores to the same state, and the next process finishes the work.
+/// Crashes at each call in turn, with and without that call's effect. The bucket must restore to the same state, and
+/// the next process must finish the work.
 #[tokio::test]
 async fn a_stop_at_any_call_leaves_a_bucket_that_restores() {
     let mut w = history().await;
@@ -466,7 +466,7 @@ async fn a_stop_at_any_call_leaves_a_bucket_that_restores() {
     for _ in 0..15 {
         w.append(2).await;
     }
-    // What a snapshot that was never finished left.
+    // Leftovers of an unfinished snapshot.
     for n in [1, 2] {
         let part = keys::snapshot_part(first.index(), netsy_api::ids::Position(n), &"ab".repeat(32));
         w.bucket.put(&part, "part");

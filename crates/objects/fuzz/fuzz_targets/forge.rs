@@ -1,5 +1,6 @@
-//! Makes checksums right, so that the fuzzer gets past them: input is
-//! `header_len:u8 header body_frames…`, where each body frame is `len:u16 message`.
+//! Builds files with valid checksums, so that the fuzzer reaches the code behind them.
+//!
+//! The input is `header_len:u8 header body_frames…`, where each body frame is `len:u16 message`.
 
 use netsy_objects::format::crc;
 
@@ -16,7 +17,7 @@ fn frame(file: &mut Vec<u8>, message: &[u8]) {
     file.extend_from_slice(&crc.to_le_bytes());
 }
 
-/// A file of these messages.
+/// Frames the messages in `input` as a file.
 pub fn file(input: &[u8]) -> Vec<u8> {
     let mut file = Vec::new();
     let Some((&len, rest)) = input.split_first() else { return file };

@@ -1,9 +1,8 @@
 //! Credentials for S3.
 //!
-//! In this order: keys in the environment; a profile (`~/.aws/config`, `~/.aws/credentials`:
-//! keys, assumed roles and their chains, SSO, `credential_process`), if there is one; web
-//! identity (EKS service accounts); the container's (ECS, EKS pod identity); the machine's
-//! (IMDSv2).
+//! In this order: keys in the environment; a profile, if there is one (`~/.aws/config`, `~/.aws/credentials`: keys,
+//! chains of assumed roles, SSO, `credential_process`); web identity (EKS service accounts); container credentials
+//! (ECS, EKS pod identity); instance metadata (IMDSv2).
 //!
 //! `aws-config` (feature `aws-profile`) runs this chain, except where variables select a source that `object_store`
 //! implements. `aws-config` would read those differently: it sends STS requests to `AWS_ENDPOINT_URL`, restricts
@@ -20,10 +19,10 @@ use crate::provider::{Wire, chain, dns_suffix};
 
 pub(crate) const DEFAULT_REGION: &str = "us-east-1";
 
-/// Where credentials come from, and the region that came with them.
+/// A credential provider, and the region configured with it.
 pub(crate) struct Found {
     pub provider: AwsCredentialProvider,
-    /// Of the profile; the environment's and `storage.region` go before it.
+    /// The profile's region. `storage.region` and the environment take precedence.
     pub region: Option<String>,
 }
 
@@ -80,7 +79,7 @@ async fn profile_region() -> Option<String> {
     None
 }
 
-/// What makes us look at profiles: one is named, or there is a file with some.
+/// Why profiles apply, if they do: `AWS_PROFILE` is set, or a profile file exists.
 fn profile() -> Option<String> {
     if let Some(name) = env("AWS_PROFILE") {
         return Some(format!("AWS_PROFILE names {name:?}"));

@@ -1,4 +1,4 @@
-//! AWS profiles, through `aws-config` with our own HTTP client under it.
+//! AWS profiles, through `aws-config` on top of netsy's HTTP client.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -25,11 +25,11 @@ use super::aws::Found;
 use crate::bucket::{Result, StoreError};
 use crate::provider::{Wire, chain};
 
-/// Credentials are replaced this long before they expire.
+/// Credentials are refreshed this long before they expire.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(300);
-/// And looked at again after this long, if they do not say when they expire.
+/// Credentials without an expiry time are refreshed after this long.
 const UNDATED_AGE_MAX: Duration = Duration::from_secs(900);
-/// An answer of a token service.
+/// Size limit for a token service's response.
 const ANSWER_BYTES_MAX: usize = 1024 * 1024;
 
 /// The selected profile's region. Reads files only.
@@ -65,7 +65,7 @@ impl CredentialProvider for Bridge {
     type Credential = AwsCredential;
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        // Held while they are fetched: one fetch serves all that wait.
+        // The lock is held during the fetch, so that one fetch serves all waiters.
         let mut kept = self.kept.lock().await;
         let now = SystemTime::now();
         if let Some((credential, until)) = &*kept
@@ -83,7 +83,7 @@ impl CredentialProvider for Bridge {
             token: found.session_token().map(str::to_string),
         });
         let until = match found.expiry() {
-            // Ones that live for less than the margin are used to half of their lives.
+            // Short-lived credentials are used for at least half their lifetime, despite the margin.
             Some(expiry) => (expiry - EXPIRY_MARGIN).max(now + expiry.duration_since(now).unwrap_or_default() / 2),
             None => now + UNDATED_AGE_MAX,
         };
@@ -92,8 +92,7 @@ impl CredentialProvider for Bridge {
     }
 }
 
-/// The client of [`Wire`], as the AWS libraries want it: so that there is one TLS
-/// library, and one set of trusted roots.
+/// Adapts the client of [`Wire`] to the AWS SDK, so that there is one TLS library and one set of trusted roots.
 #[derive(Debug, Clone)]
 struct Client(Wire);
 

@@ -1,4 +1,4 @@
-//! Tells rejected credentials from an outage of the service that issues them.
+//! Distinguishes rejected credentials from an outage of the service that issues them.
 //!
 //! The store's rules do not apply here: these services report throttling with status 400, and a restart with 404. The
 //! libraries expose their errors only as text, so the verdict travels in the text too.

@@ -1,10 +1,9 @@
-//! Credentials for Google Cloud Storage: Google's application default credentials.
+//! Credentials for Google Cloud Storage: Application Default Credentials.
 //!
-//! In this order: the file that `GOOGLE_APPLICATION_CREDENTIALS` names, the one that
-//! `gcloud auth application-default login` writes, the machine's metadata service.
-//! `object_store` reads keys of service accounts and users' own credentials; the other kinds of
-//! file (`external_account`: workload identity federation; `impersonated_service_account`)
-//! need feature `gcp-external-account`.
+//! In this order: the file that `GOOGLE_APPLICATION_CREDENTIALS` names, the file that
+//! `gcloud auth application-default login` writes, the metadata server. `object_store` reads service account keys and
+//! user credentials. The other file types (`external_account` for workload identity federation, and
+//! `impersonated_service_account`) need the feature `gcp-external-account`.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use super::{env, outlasting_sleep, retry};
 use crate::bucket::{Result, StoreError};
 use crate::provider::{Wire, chain};
 
-/// `endpoint`: one without TLS is an emulator's, which is given no real token.
+/// An `endpoint` without TLS is assumed to be an emulator, and never gets a real token.
 pub(crate) async fn provider(endpoint: Option<&str>, wire: &Wire) -> Result<GcpCredentialProvider> {
     if endpoint.is_some_and(|e| e.starts_with("http://")) {
         return Ok(Arc::new(StaticCredentialProvider::new(GcpCredential { bearer: "emulator".into() })));
@@ -38,7 +37,7 @@ pub(crate) async fn provider(endpoint: Option<&str>, wire: &Wire) -> Result<GcpC
     })
 }
 
-/// The file of credentials, if there is one, and the `type` it says it is of.
+/// The path and `type` field of the credentials file, if there is one.
 fn file_kind() -> Result<Option<(PathBuf, String)>> {
     let (path, named) = match env("GOOGLE_APPLICATION_CREDENTIALS") {
         Some(path) => (PathBuf::from(path), true),
@@ -53,7 +52,7 @@ fn file_kind() -> Result<Option<(PathBuf, String)>> {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound && !named => return Ok(None),
         read => read.map_err(|e| refuse(e.to_string()))?,
     };
-    // Of its content nothing but the type may come into a message.
+    // The file holds secrets: errors may quote only its type.
     let file: serde_json::Value = serde_json::from_slice(&text)
         .map_err(|e| refuse(format!("not JSON (line {}, column {})", e.line(), e.column())))?;
     match file.get("type").and_then(serde_json::Value::as_str) {
@@ -96,7 +95,7 @@ mod external {
         Ok(Arc::new(bridge))
     }
 
-    /// Keeps no tokens itself: the library does, and replaces them in time.
+    /// Caches no tokens, because the library caches and refreshes them.
     #[derive(Debug)]
     struct Bridge {
         credentials: Mutex<Option<AccessTokenCredentials>>,
@@ -142,7 +141,7 @@ mod tests {
 
     use super::*;
 
-    /// Started again as a child by the next test, which sets its environment up.
+    /// Does nothing unless the next test runs it as a child process with a prepared environment.
     #[tokio::test]
     async fn child_gets_a_token() {
         if env("NETSY_TEST_CHILD").is_none() {
@@ -153,7 +152,7 @@ mod tests {
         println!("token: {}", credentials.get_credential().await.unwrap().bearer);
     }
 
-    /// Workload identity federation: a token of somebody else's, from a file, is exchanged.
+    /// Workload identity federation: a third-party token from a file is exchanged for an access token.
     #[test]
     fn an_external_account_exchanges_its_token() {
         let sts = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -162,7 +161,7 @@ mod tests {
             let (mut socket, _) = sts.accept().unwrap();
             let mut request = vec![0; 64 * 1024];
             let mut length = 0;
-            // Head and form come in one or several pieces.
+            // The headers and the form body may arrive in several reads.
             while !String::from_utf8_lossy(&request[..length]).contains("subject-of-the-pod") {
                 length += socket.read(&mut request[length..]).unwrap();
             }

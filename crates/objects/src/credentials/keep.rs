@@ -1,7 +1,8 @@
-//! Credentials go on being used while others are fetched, or cannot be had.
+//! Keeps using the current credentials while a refresh is in progress or failing.
 //!
-//! Libraries fetch new ones minutes before the old ones end, and have every call to the store wait for that, or fail
-//! with it: a token service that hangs or is being restarted would cut a node off from a bucket that still lets it in.
+//! The libraries refresh credentials minutes before they expire, and make every call to the store wait for the refresh
+//! or fail with it. A token service that hangs or restarts would then cut a node off from a bucket that still accepts
+//! its credentials.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,30 +16,30 @@ use parking_lot::Mutex;
 use super::failure::classified;
 use crate::provider::chain;
 
-/// What was given so long ago is good yet: credentials are replaced four minutes or more before they end. (Where they
-/// live for less, a call may be refused, and is repeated.)
+/// How long credentials stay usable after a provider returned them: providers refresh at least four minutes before
+/// expiry. With shorter-lived credentials, a call may be rejected and is then retried.
 const GOOD_FOR: Duration = Duration::from_secs(180);
-/// Pause after a failure.
+/// Backoff after a failed refresh.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 type Last<T> = Mutex<Option<(Arc<T>, Instant)>>;
 
 struct Kept<T> {
     inner: Arc<dyn CredentialProvider<Credential = T>>,
-    /// What `inner` gave last, and when.
+    /// The credentials that `inner` last returned, and when.
     last: Arc<Last<T>>,
-    /// When `inner` failed last. Held while it is asked, which one does for all.
+    /// When `inner` last failed. Locked during a refresh, so that only one runs at a time.
     failed: Arc<tokio::sync::Mutex<Option<Instant>>>,
 }
 
-/// Gives what `inner` gives, and what it gave last while it has nothing at hand.
+/// Wraps `inner`, falling back to its last credentials when it cannot return any immediately.
 pub(crate) fn kept<T: Send + Sync + 'static>(
     inner: Arc<dyn CredentialProvider<Credential = T>>,
 ) -> Arc<dyn CredentialProvider<Credential = T>> {
     Arc::new(Kept { inner, last: Arc::default(), failed: Arc::default() })
 }
 
-/// Without the credentials.
+/// Omits the credentials.
 impl<T> fmt::Debug for Kept<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Kept").finish_non_exhaustive()
@@ -71,7 +72,7 @@ impl<T: Send + Sync + 'static> CredentialProvider for Kept<T> {
             };
         }
         .boxed();
-        // Mostly they are at hand. Where they have to be fetched, nobody waits for that.
+        // Usually `inner` has them cached. Otherwise the fetch continues in the background.
         if (&mut asked).now_or_never().is_none() {
             tokio::spawn(asked);
         }
@@ -114,7 +115,7 @@ mod tests {
         }
     }
 
-    /// What is given when the service does this, one after the other; 0: an error.
+    /// The credentials returned as the service goes through `steps`. 0 stands for an error.
     async fn given(steps: &[Now]) -> Vec<u8> {
         let service = Arc::new(Service(Mutex::new(Now::Fails)));
         let kept = kept::<u8>(service.clone());

@@ -1,4 +1,4 @@
-//! Where credentials for the store come from: each provider's whole standard chain.
+//! Object storage credentials, from each provider's full default chain.
 
 pub(crate) mod aws;
 #[cfg(feature = "aws-profile")]
@@ -17,15 +17,15 @@ pub(crate) use self::failure::failure_kind;
 pub(crate) use self::keep::kept;
 use self::sleep::outlasting_sleep;
 
-/// One call to a token or metadata service.
+/// Timeout of one call to a token or metadata service.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Such a service answers at once or is not there.
+/// Few retries, because these services either respond quickly or do not exist.
 fn retry() -> RetryConfig {
     RetryConfig { max_retries: 3, retry_timeout: Duration::from_secs(10), ..RetryConfig::default() }
 }
 
-/// A variable that is set to something.
+/// An environment variable, unless it is unset or empty.
 pub(crate) fn env(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|v| !v.is_empty())
 }

@@ -1,7 +1,7 @@
-//! Credentials after the machine has slept.
+//! Discards cached tokens after the machine was suspended.
 //!
-//! Libraries count the time that a token has left on a clock that stands still while the machine is suspended. They would
-//! show one that ended meanwhile for as long again as it had left before: an hour at Google, six at Amazon.
+//! The libraries measure a token's remaining lifetime on a monotonic clock, which stops during suspend. After a resume
+//! they would keep sending an expired token for the lifetime that it had left: up to an hour on Google, six on Amazon.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,13 +13,13 @@ use parking_lot::Mutex;
 
 use crate::bucket::Result;
 
-/// Tokens are replaced minutes before they end: less does not matter.
+/// Shorter suspends do not matter, because tokens are refreshed minutes before they expire.
 const SLEPT_MIN: Duration = Duration::from_secs(60);
 
 type Provider<T> = Arc<dyn CredentialProvider<Credential = T>>;
 type Make<T> = Box<dyn Fn() -> Result<Provider<T>> + Send + Sync>;
 
-/// Gives what the provider gives that this makes, and has another one made, which knows no token yet, after a sleep.
+/// Wraps the provider that `make` builds, and rebuilds it, with an empty token cache, after a suspend.
 pub(crate) fn outlasting_sleep<T: Send + Sync + 'static>(
     make: impl Fn() -> Result<Provider<T>> + Send + Sync + 'static,
 ) -> Result<Provider<T>> {
@@ -31,7 +31,7 @@ struct Awake<T> {
     made: Mutex<Made<T>>,
 }
 
-/// A provider, and when it was made, by both clocks.
+/// A provider and its creation time, on the monotonic and the wall clock.
 struct Made<T> {
     provider: Provider<T>,
     at: Instant,
@@ -43,7 +43,7 @@ impl<T> Made<T> {
         Made { provider, at: Instant::now(), wall: SystemTime::now() }
     }
 
-    /// Or the clock was set, after which a new token does no harm.
+    /// Also true after a step of the wall clock, where a new token does no harm.
     fn slept_since(&self) -> bool {
         self.wall.elapsed().unwrap_or_default().abs_diff(self.at.elapsed()) >= SLEPT_MIN
     }
@@ -57,7 +57,7 @@ impl<T> Awake<T> {
 
     fn provider(&self) -> Provider<T> {
         let mut made = self.made.lock();
-        // Where none can be made, as a file is gone, the old one says what is wrong once its token is refused.
+        // If rebuilding fails (a file is missing, say), the old provider reports it once its token is rejected.
         if made.slept_since()
             && let Ok(provider) = (self.make)()
         {
@@ -67,7 +67,7 @@ impl<T> Awake<T> {
     }
 }
 
-/// Without the credentials.
+/// Omits the credentials.
 impl<T> fmt::Debug for Awake<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Awake").finish_non_exhaustive()
@@ -101,7 +101,7 @@ mod tests {
         let awake = Awake::new(make).unwrap();
         assert_eq!(*awake.get_credential().await.unwrap(), 0);
         assert_eq!(*awake.get_credential().await.unwrap(), 0);
-        // An hour's sleep, by the clock that goes on meanwhile.
+        // Simulate an hour's suspend, during which only the wall clock advances.
         awake.made.lock().wall -= Duration::from_secs(3_600);
         assert_eq!(*awake.get_credential().await.unwrap(), 1);
         assert_eq!(*awake.get_credential().await.unwrap(), 1);

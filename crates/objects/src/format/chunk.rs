@@ -1,4 +1,4 @@
-//! Chunks and seals: the objects of the log (protocol.md section 1, R3, R4).
+//! Chunks and seals: the objects of the log (R3, R4).
 
 use super::error::FormatError;
 use super::file::{BodyWriter, EncodedFile, FileReader, assemble, read_header};
@@ -9,29 +9,28 @@ use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Position, Revision, Session, Te
 use netsy_api::log::Entry;
 use std::sync::Arc;
 
-/// What a chunk says of itself. Together with the entries it gives the file's bytes: nothing else
-/// goes in, so that a retry sends the same ones.
+/// A chunk's header. The header and the entries alone determine the file's bytes, so a retry sends identical ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChunkMeta {
     /// The cluster's name.
     pub cluster_id: String,
     /// The node that wrote it.
     pub node_id: NodeId,
-    /// That process: makes every body unique (R3).
+    /// The process that wrote it. Makes every body unique (R3).
     pub session: Session,
     /// Its number in the object log.
     pub seq: ChunkSeq,
-    /// The term in which it was written; its entries' terms are not above.
+    /// The term in which it was written. No entry has a higher one.
     pub term: Term,
-    /// The entry after the previous chunk's last.
+    /// The index after the previous chunk's last entry.
     pub first_index: LogIndex,
-    /// `first_index` − 1: a seal (R4).
+    /// The index of the last entry; `first_index` − 1 in a seal (R4).
     pub last_index: LogIndex,
     /// The position after the previous chunk's last.
     pub first_position: Position,
     /// The position of the last mutation; `first_position` − 1 in a seal.
     pub last_position: Position,
-    /// When it was made, for people and retention.
+    /// Creation time, for display and retention.
     pub created_at: UnixMillis,
 }
 
@@ -41,7 +40,7 @@ impl ChunkMeta {
         self.last_index < self.first_index
     }
 
-    /// Sets `last_index` and `last_position` to what these entries make them.
+    /// Sets `last_index` and `last_position` to match `entries`.
     pub fn covering(mut self, entries: &[Arc<Entry>]) -> Self {
         let mutations: u64 = entries.iter().map(|e| e.mutations.len() as u64).sum();
         self.last_index = LogIndex(self.first_index.0.saturating_sub(1).saturating_add(entries.len() as u64));
@@ -50,22 +49,22 @@ impl ChunkMeta {
     }
 }
 
-/// A chunk read back: every checksum held, its entries fit the header.
+/// A decoded chunk, whose checksums are valid and whose entries match its header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChunkFile {
-    /// From the header.
+    /// The header.
     pub meta: ChunkMeta,
     /// The file's checksum: with seq, term and session it identifies the chunk (R3).
     pub checksum: u64,
     /// Stored size in bytes.
     pub bytes: u64,
-    /// In order; keys and values are slices of the file read.
+    /// The entries, in order. Keys and values are slices of the file's body.
     pub entries: Vec<Arc<Entry>>,
 }
 
-/// The bytes of a chunk. The same arguments give the same bytes, bit for bit.
+/// Encodes a chunk. The same arguments always give identical bytes.
 ///
-/// Fails if the entries do not fit `meta` (a caller's mistake) or are too many for one file.
+/// Fails if the entries do not match `meta` (a bug in the caller) or are too large for one file.
 pub fn encode_chunk(meta: &ChunkMeta, entries: &[Arc<Entry>]) -> Result<EncodedFile, FormatError> {
     let mut check = EntryCheck::new(meta.first_index, meta.first_position, meta.term);
     let mut bytes = 64;
@@ -82,13 +81,12 @@ pub fn encode_chunk(meta: &ChunkMeta, entries: &[Arc<Entry>]) -> Result<EncodedF
     Ok(assemble(Kind::Chunk, header_of(meta), &body.finish(Vec::new())?))
 }
 
-/// The bytes of a seal: a chunk without entries, right after what `meta` says came before (its
-/// `last_index` and `last_position` are set here).
+/// Encodes a seal: a chunk without entries. Overrides `last_index` and `last_position` in `meta`.
 pub fn encode_seal(meta: &ChunkMeta) -> Result<EncodedFile, FormatError> {
     encode_chunk(&meta.clone().covering(&[]), &[])
 }
 
-/// Reads a chunk and checks everything about it.
+/// Decodes and fully validates a chunk.
 pub fn decode_chunk(bytes: &Bytes) -> Result<ChunkFile, FormatError> {
     let mut file = FileReader::open(bytes, Kind::Chunk)?;
     let meta = meta_of(&file.header)?;
@@ -108,8 +106,9 @@ pub fn decode_chunk(bytes: &Bytes) -> Result<ChunkFile, FormatError> {
     Ok(ChunkFile { meta, checksum: file.checksum, bytes: bytes.len() as u64, entries })
 }
 
-/// Reads what a chunk says of itself from its first bytes
-/// ([`CHUNK_HEADER_READ_BYTES`](super::CHUNK_HEADER_READ_BYTES) suffice). Only the header's checksum is checked.
+/// Decodes a chunk's header from a prefix of the file, and verifies only the header's checksum.
+///
+/// A prefix of [`CHUNK_HEADER_READ_BYTES`](super::CHUNK_HEADER_READ_BYTES) suffices.
 pub fn read_chunk_meta(bytes: &Bytes) -> Result<ChunkMeta, FormatError> {
     let (header, _) = read_header(bytes)?;
     if header.kind != Kind::Chunk as i32 {
@@ -165,7 +164,7 @@ fn check_meta(meta: &ChunkMeta, records: u64) -> Result<(), FormatError> {
     check_span(meta.first_index, meta.last_index, meta.first_position, meta.last_position, records)
 }
 
-/// Entries and positions that a header claims must be possible for its number of records.
+/// Checks that a header's ranges of indexes and positions are consistent with its record count.
 pub(super) fn check_span(
     first_index: LogIndex,
     last_index: LogIndex,
@@ -184,7 +183,7 @@ pub(super) fn check_span(
     Ok(())
 }
 
-/// Walks entries and checks that they follow each other.
+/// Checks that entries are consecutive.
 pub(super) struct EntryCheck {
     next_index: u64,
     next_position: u64,

@@ -16,11 +16,11 @@ pub fn checksum(bytes: &[u8]) -> u64 {
 const MASK_TURN: u32 = 27;
 const MASK_ADD: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// The stored form of a frame's checksum.
+/// Masks a frame's checksum for storage.
 ///
-/// A CRC over bytes followed by their own CRC is the same number whatever the bytes are, so a
-/// checksum of a whole file of plainly checksummed records would only depend on their lengths: two
-/// records of equal length could change places unnoticed. Turning and adding breaks that.
+/// The CRC of data followed by its own CRC is a constant. Without masking, the checksum of a whole file would depend
+/// only on the lengths of its records, and two records of equal length could be swapped undetected. Rotating and adding
+/// a constant prevents that.
 pub fn mask(crc: u64) -> u64 {
     crc.rotate_right(MASK_TURN).wrapping_add(MASK_ADD)
 }

@@ -1,24 +1,24 @@
 use std::fmt;
 
-/// What kind of trouble a file is in.
+/// The kind of a [`FormatError`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// Bytes are missing, changed or too many: a checksum, a length or a count does not hold.
+    /// Bytes are missing, changed or surplus: a checksum, length or count does not match.
     Damaged,
-    /// The checksums hold, yet the content breaks a rule of the format.
+    /// The checksums match, but the content violates the format.
     Invalid,
-    /// A version or feature this program does not know.
+    /// A version or feature that this binary does not support.
     Unsupported,
-    /// Beyond what this program reads or writes.
+    /// Exceeds this binary's size limits.
     TooLarge,
 }
 
-/// Why bytes are no file of ours.
+/// Why a file could not be encoded or decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FormatError {
-    /// Sort of trouble.
+    /// The kind of error.
     pub fault: Fault,
-    /// What exactly.
+    /// The details.
     pub reason: String,
 }
 

@@ -23,16 +23,16 @@ pub use netsy_api::file::Kind;
 /// A file as it is stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EncodedFile {
-    /// All of it.
+    /// The whole file.
     pub bytes: Bytes,
-    /// Its last 8 bytes as a number: CRC-64/NVME of all before them.
+    /// The value of the last 8 bytes: the CRC-64/NVME of everything before them.
     pub checksum: u64,
 }
 
-/// How hard zstd tries. Fixed for each kind, so that the same content gives the same bytes.
+/// The zstd level. It is fixed per kind, so that equal content gives equal bytes.
 ///
-/// Chunks are on a write's way and live for a day: at level 1 compressing them costs more than all the
-/// rest of encoding. Segments and parts are made in the background and stay.
+/// Chunks are on the write path and live for a day; at level 1, compression would cost more than the rest of encoding.
+/// Segments and parts are built in the background and kept longer.
 fn zstd_level(kind: Kind) -> i32 {
     match kind {
         Kind::SnapshotPart | Kind::Segment => 1,
@@ -96,24 +96,24 @@ pub(super) struct Body {
     pub(super) records_bytes: u64,
 }
 
-/// What a block of zstd holds at most, in bytes, stored or not.
+/// Maximum size of a zstd block, compressed or not, in bytes.
 const ZSTD_BLOCK_BYTES_MAX: usize = 128 << 10;
-/// The header of a zstd frame at most (RFC 8878, 3.1.1).
+/// Maximum size of a zstd frame header, in bytes (RFC 8878, 3.1.1).
 const ZSTD_HEADER_BYTES_MAX: usize = 18;
 
 thread_local! {
-    // Making a compressor costs more than compressing a small chunk.
+    // Creating a compression context costs more than compressing a small chunk.
     static COMPRESSOR: RefCell<Option<CCtx<'static>>> = const { RefCell::new(None) };
 }
 
-/// Bodies above this are tried on a sample first, in bytes,
+/// A body larger than this is compressed only if a sample of it compresses.
 const SAMPLE_ABOVE_BYTES: usize = 64 << 10;
-/// of this many pieces,
+/// Number of evenly spaced pieces in the sample.
 const SAMPLE_PIECES: usize = 4;
-/// each of this many bytes.
+/// Size of each piece.
 const SAMPLE_PIECE_BYTES: usize = 4 << 10;
 
-/// `None` where it saves less than a sixteenth. The same bytes give the same result.
+/// Returns `None` if compression saves less than a sixteenth. Deterministic.
 fn compress(bytes: &[u8], level: i32) -> Option<Vec<u8>> {
     if bytes.len() > SAMPLE_ABOVE_BYTES {
         let piece =
@@ -134,7 +134,7 @@ fn compress_all(bytes: &[u8], level: i32) -> Option<Vec<u8>> {
     (compressed.len() < bytes.len() - bytes.len() / 16).then_some(compressed)
 }
 
-/// One frame that says its size. Block by block, so that it can give way.
+/// Writes one frame that declares its content size. Works block by block, so that it can yield in between.
 fn compress_with(context: &mut CCtx<'_>, mut bytes: &[u8], level: i32) -> Result<Vec<u8>, ErrorCode> {
     context.reset(ResetDirective::SessionOnly)?;
     context.set_parameter(CParameter::CompressionLevel(level))?;
@@ -144,7 +144,7 @@ fn compress_with(context: &mut CCtx<'_>, mut bytes: &[u8], level: i32) -> Result
     loop {
         let (block, rest) = bytes.split_at(bytes.len().min(ZSTD_BLOCK_BYTES_MAX));
         let then = if rest.is_empty() { ZSTD_EndDirective::ZSTD_e_end } else { ZSTD_EndDirective::ZSTD_e_continue };
-        // There is room for all that it may come to: it takes the whole block.
+        // The output has worst-case capacity, so one call consumes the whole block.
         context.compress_stream2(&mut to, &mut InBuffer::around(block), then)?;
         if rest.is_empty() {
             break;
@@ -155,7 +155,7 @@ fn compress_with(context: &mut CCtx<'_>, mut bytes: &[u8], level: i32) -> Result
     Ok(compressed)
 }
 
-/// Puts header and body together. `header` lacks what follows from the body.
+/// Builds the file from header and body. Fills in the header fields that depend on the body.
 pub(super) fn assemble(kind: Kind, mut header: FileHeader, body: &Body) -> EncodedFile {
     let compressed =
         if body.bytes.len() > COMPRESS_ABOVE_BYTES { compress(&body.bytes, zstd_level(kind)) } else { None };
@@ -173,7 +173,7 @@ pub(super) fn assemble(kind: Kind, mut header: FileHeader, body: &Body) -> Encod
     EncodedFile { bytes: buf.into(), checksum }
 }
 
-/// Reads the header at the beginning of `bytes`, which may be only the first part of a file.
+/// Reads the header at the start of `bytes`, which may be only a prefix of the file.
 pub(super) fn read_header(bytes: &Bytes) -> Result<(FileHeader, usize), FormatError> {
     let mut frames = FrameReader::new(bytes.clone());
     let message = frames.next(|| "header".to_string(), HEADER_BYTES_MAX)?;
@@ -201,7 +201,7 @@ pub(super) fn read_header(bytes: &Bytes) -> Result<(FileHeader, usize), FormatEr
     Ok((header, frames.at()))
 }
 
-/// What the entries of a chunk or segment take in memory once it is read, in bytes: the header at the beginning of `bytes` says it.
+/// The memory that a chunk's or segment's entries need once decoded, in bytes, according to its header.
 pub(crate) fn unpacked_bytes(bytes: &Bytes) -> Result<u64, FormatError> {
     let (header, _) = read_header(bytes)?;
     let mutations = header.last_position.saturating_add(1).saturating_sub(header.first_position);
@@ -210,7 +210,7 @@ pub(crate) fn unpacked_bytes(bytes: &Bytes) -> Result<u64, FormatError> {
     Ok(header.body_bytes.saturating_add(structs))
 }
 
-/// A file whose checksum and header hold; its records are still to be read.
+/// A file whose checksum and header are valid, and whose records are still to be read.
 pub(crate) struct FileReader {
     pub(crate) header: FileHeader,
     /// CRC-64/NVME of all bytes but the last 8, which hold it.
@@ -220,32 +220,34 @@ pub(crate) struct FileReader {
     records: u64,
 }
 
-/// Memory for bodies of many files that are read one after the other: fresh memory costs more than unpacking into it.
+/// A pool of decompression buffers ("rooms") for reading many files in sequence.
+///
+/// Faulting in fresh memory costs more than decompressing into it.
 #[derive(Default)]
 pub struct Rooms(Mutex<Vec<Vec<u8>>>);
 
-/// So many are kept.
+/// Maximum number of idle buffers.
 const ROOMS_MAX: usize = 4;
-/// Address space of one at least, in bytes: nearly all parts of snapshots fit into half of it.
+/// Minimum capacity of a buffer, in bytes. Nearly all snapshot parts fit into half of it.
 const ROOM_BYTES: usize = 64 << 20;
 
 impl Rooms {
-    /// An empty one with room for so many bytes.
+    /// Returns an empty buffer with a capacity of at least `bytes`.
     fn take(&self, bytes: usize) -> Result<Vec<u8>, TryReserveError> {
         let mut kept = self.0.lock();
-        // The one that was used last: much of it may be in the processor's cache yet.
+        // Prefer the most recently used buffer, which may still be in the CPU cache.
         let fits = kept.iter().rposition(|room| room.capacity() >= bytes);
         if let Some(room) = fits.map(|at| kept.remove(at)) {
             return Ok(room);
         }
         let mut room = Vec::new();
-        // Room for each of the others as well. What is not used is only an address.
+        // Large enough to be reused for other files. Unused capacity costs only address space.
         room.try_reserve_exact(bytes.max(ROOM_BYTES))?;
         Ok(room)
     }
 }
 
-/// A body that leaves its room to others when nothing of it is used any more.
+/// A body that returns its buffer to the pool when its last slice is dropped.
 struct Lent {
     body: Vec<u8>,
     rooms: Arc<Rooms>,
@@ -273,7 +275,7 @@ impl FileReader {
         Self::open_in(bytes, expected, None)
     }
 
-    /// Unpacks it into one of these rooms.
+    /// Like `open`, but decompresses into a buffer from `rooms`, if given.
     pub(super) fn open_in(bytes: &Bytes, expected: Kind, rooms: Option<&Arc<Rooms>>) -> Result<Self, FormatError> {
         let reader = Self::open_any(bytes, rooms)?;
         if reader.header.kind != expected as i32 {
@@ -310,7 +312,7 @@ impl FileReader {
         Ok(Self { header, checksum, frames: FrameReader::new(body.clone()), body, records: 0 })
     }
 
-    /// For an inspector: goes on past what does not hold, and says what that was.
+    /// A lenient `open` for `netsy inspect`: continues past errors, and returns them.
     pub(crate) fn open_faulty(bytes: &Bytes) -> Result<(Self, Vec<FormatError>), FormatError> {
         let mut faults = Vec::new();
         let (header, header_bytes) = read_header(bytes)?;
@@ -331,7 +333,7 @@ impl FileReader {
         Ok((Self { header, checksum, frames: FrameReader::new(body.clone()), body, records: 0 }, faults))
     }
 
-    /// Records named in the header.
+    /// The record count in the header.
     pub(crate) fn records_count(&self) -> u64 {
         self.header.records_count as u64
     }
@@ -346,7 +348,7 @@ impl FileReader {
         &self.body
     }
 
-    /// The next record's message and number from 0; `None` after the last.
+    /// The next record's zero-based number and message; `None` after the last.
     pub(crate) fn next_record(&mut self) -> Result<Option<(u64, Bytes)>, FormatError> {
         if self.records == self.records_count() {
             return Ok(None);
@@ -358,7 +360,7 @@ impl FileReader {
         Ok(Some((number, message)))
     }
 
-    /// After the last record: the footer, and nothing behind it.
+    /// Reads and verifies the footer, which must end the body. Call it after the last record.
     pub(crate) fn finish(&mut self) -> Result<FileFooter, FormatError> {
         let records_end = self.frames.at();
         let message = self.frames.next(|| "footer".to_string(), BODY_BYTES_MAX)?;
@@ -384,7 +386,7 @@ impl FileReader {
     }
 }
 
-/// Compares the file's checksum with its bytes.
+/// Verifies the checksum of the whole file, and returns it.
 fn check_whole(bytes: &Bytes) -> Result<u64, FormatError> {
     if bytes.len() < FRAME_BYTES_MIN + CRC_BYTES {
         return Err(FormatError::damaged(format!("only {} bytes: truncated or not a netsy file", bytes.len())));
@@ -395,7 +397,7 @@ fn check_whole(bytes: &Bytes) -> Result<u64, FormatError> {
     if stored == computed {
         return Ok(computed);
     }
-    // A newer schema may end otherwise: say so rather than call it damaged.
+    // A newer schema may have another trailer: report it as unsupported, not as damaged.
     if let Err(e) = read_header(bytes)
         && e.fault == super::Fault::Unsupported
     {
@@ -407,8 +409,8 @@ fn check_whole(bytes: &Bytes) -> Result<u64, FormatError> {
 }
 
 fn decompress(stored: &[u8], body_bytes: u64, rooms: Option<&Arc<Rooms>>) -> Result<Bytes, FormatError> {
-    // One frame that says its size, which is the header's, and nothing behind it: what is allocated follows from that, and
-    // is a few times as much at most.
+    // Require exactly one frame, whose declared content size matches the header. That size determines the allocation,
+    // which is at most a few times as large.
     let frame_bytes = zstd::zstd_safe::find_frame_compressed_size(stored)
         .map_err(|e| FormatError::damaged(format!("the compressed body: {}", zstd::zstd_safe::get_error_name(e))))?;
     if frame_bytes != stored.len() {
@@ -436,14 +438,14 @@ fn decompress(stored: &[u8], body_bytes: u64, rooms: Option<&Arc<Rooms>>) -> Res
     })
 }
 
-/// Unpacks it into `body`, which has room for it. Block by block, so that it can give way.
+/// Decompresses into `body`, which must have enough capacity. Works block by block, so that it can yield in between.
 fn decompress_to(mut stored: &[u8], body: &mut Vec<u8>) -> std::io::Result<()> {
     let mut decoder = Decoder::new()?;
-    // It stays where it is: nothing is unpacked to another place first.
+    // The output buffer never moves, so zstd can write into it without an intermediate copy.
     decoder.set_parameter(DParameter::StableOutBuffer(true))?;
     let mut body = OutBuffer::around(body);
-    // It says how much it can use next: up to the end of a block. With the whole frame in hand it would unpack all of it, and a
-    // hundred kilobytes may be eight megabytes of text.
+    // Feed only the decoder's size hint, which reaches to the end of a block. Given the whole frame, it would
+    // decompress all of it in one call, and 100 kB can expand to 8 MB of text.
     let mut wanted = ZSTD_HEADER_BYTES_MAX;
     while wanted > 0 {
         let (piece, _) = stored.split_at(wanted.min(stored.len()));
@@ -465,7 +467,7 @@ mod tests {
     use super::*;
     use crate::low_priority::with_long_rests;
 
-    /// How often the calling thread has slept.
+    /// The calling thread's voluntary context switches, which include its sleeps.
     fn rests() -> i64 {
         // SAFETY: numbers only, for which zero is a value.
         let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
@@ -481,7 +483,7 @@ mod tests {
         assert!(packed.len() < ZSTD_BLOCK_BYTES_MAX);
         let (mut body, before) = (Vec::with_capacity(text.len()), rests());
         with_long_rests(|| decompress_to(&packed, &mut body)).expect("unpacked");
-        // Milliseconds of work, and a rest after each quarter of one.
+        // The work takes milliseconds, with a sleep every 250 µs.
         assert!(rests() - before >= 3, "{} rests", rests() - before);
         assert!(body == text);
     }

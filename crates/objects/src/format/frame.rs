@@ -1,4 +1,4 @@
-//! `uvarint(length) message crc`: how every message of a file is stored.
+//! The frame in which every message of a file is stored: `uvarint(length) message crc`.
 
 use super::crc;
 use super::error::FormatError;
@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 /// Bytes of a stored checksum.
 pub(super) const CRC_BYTES: usize = 8;
-/// The fewest bytes a frame has: the length 0 and a checksum.
+/// The smallest frame: a zero length and a checksum.
 pub(super) const FRAME_BYTES_MIN: usize = 1 + CRC_BYTES;
 
 /// Appends a LEB128 number.
@@ -23,7 +23,7 @@ pub(super) fn varint_len(value: u64) -> usize {
     (64 - (value | 1).leading_zeros() as usize).div_ceil(7)
 }
 
-/// Reads a LEB128 number; `None` if it is cut off, longer than it need be, or above 64 bits.
+/// Reads a LEB128 number and its length. Returns `None` if it is truncated, not minimal, or wider than 64 bits.
 pub(super) fn read_varint(bytes: &[u8]) -> Option<(u64, usize)> {
     let mut value = 0u64;
     for (i, &byte) in bytes.iter().take(10).enumerate() {
@@ -50,7 +50,7 @@ pub(super) fn put_frame(buf: &mut Vec<u8>, len: usize, write: impl FnOnce(&mut V
     buf.extend_from_slice(&crc.to_le_bytes());
 }
 
-/// Frames one after the other.
+/// Reads consecutive frames.
 pub(super) struct FrameReader {
     bytes: Bytes,
     at: usize,
@@ -70,7 +70,7 @@ impl FrameReader {
         self.bytes.len() - self.at
     }
 
-    /// The next message, checked; `what` names it in errors.
+    /// Returns the next message after verifying its checksum. `what` names it in errors.
     pub(super) fn next(&mut self, what: impl Fn() -> String, len_max: usize) -> Result<Bytes, FormatError> {
         let rest = &self.bytes[self.at..];
         let damaged = |reason: String| FormatError::damaged(format!("{} at byte {}: {reason}", what(), self.at));

@@ -1,7 +1,7 @@
-//! Netsy 1.0's data files (schema 0): read for `netsy inspect`, never written.
+//! Netsy 1.0's data files (schema 0), which are read but never written.
 //!
-//! `uvarint(length) message` for header, records and footer; with compression, all behind the
-//! header is one zstd stream. Checksums are CRC-64/XZ of messages encoded again with `crc` left out.
+//! The header, each record and the footer are `uvarint(length) message`. With compression, everything after the header
+//! is one zstd stream. A checksum is the CRC-64/XZ of the message, re-encoded without its `crc` field.
 
 use super::error::FormatError;
 use super::frame::read_varint;
@@ -13,19 +13,19 @@ use std::io::Read;
 
 /// The largest message Netsy 1.0 itself reads, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
-/// The largest body that is unpacked, in bytes.
+/// The largest body that is decompressed, in bytes.
 const BODY_BYTES_MAX: usize = 1 << 30;
 
-/// A Netsy 1.0 file, with what is wrong about it: an inspector shows damaged files too.
+/// A Netsy 1.0 file and its errors, so that `netsy inspect` can print damaged files too.
 #[derive(Clone, Debug)]
 pub struct LegacyFile {
     /// First message.
     pub header: FileHeader,
-    /// As far as they can be read.
+    /// The records, up to the first undecodable one.
     pub records: Vec<Record>,
     /// Last message, if it could be read.
     pub footer: Option<FileFooter>,
-    /// Everything that does not hold; empty in a good file.
+    /// Every error found; empty for a valid file.
     pub faults: Vec<String>,
 }
 
@@ -42,7 +42,7 @@ pub fn is_legacy(bytes: &[u8]) -> bool {
     FileHeader::decode(message).is_ok_and(|h| h.schema_version == 0 && (1..=2).contains(&h.kind))
 }
 
-/// Reads a Netsy 1.0 file as far as it goes. An error only where there is no header.
+/// Reads as much of a Netsy 1.0 file as possible. Fails only if the header is unreadable.
 pub fn read_legacy(bytes: &Bytes) -> Result<LegacyFile, FormatError> {
     let mut at = 0;
     let message = next(bytes, &mut at).map_err(|e| FormatError::damaged(format!("header: {e}")))?;

@@ -1,9 +1,9 @@
-//! netsy's files, byte by byte (docs/file-format.md): chunks, segments, snapshot parts; and a
-//! reader of Netsy 1.0's.
+//! Encoders and decoders for chunks, segments and snapshot parts (docs/file-format.md), and a reader for Netsy 1.0's
+//! files.
 //!
-//! A file is taken in and given out whole, as `Bytes`: files are bounded ([`BODY_BYTES_MAX`]) and
-//! what is read is handed out as slices of it. Decoders take bytes from anywhere: they neither
-//! panic nor allocate more than those bytes justify.
+//! Files are encoded and decoded whole, as `Bytes`. Their size is bounded ([`BODY_BYTES_MAX`]), and decoded keys and
+//! values are slices of the body. Decoders accept untrusted input: they never panic, and allocate no more than the
+//! input justifies.
 
 pub mod chunk;
 pub mod crc;
@@ -22,7 +22,7 @@ pub use file::{EncodedFile, Kind};
 pub use part::{EncodedPart, PartBuilder, PartFile, decode_part};
 pub use segment::{ChunkInfo, SegmentFile, decode_segment, encode_segment};
 
-/// The version this program writes.
+/// The schema version that this binary writes.
 pub const SCHEMA_VERSION: u32 = 2;
 /// The largest header message read, in bytes.
 pub const HEADER_BYTES_MAX: usize = 64 << 10;
@@ -32,7 +32,7 @@ pub const BODY_BYTES_MAX: usize = 4 << 30;
 const _: () = assert!(netsy_api::log::ENTRY_BYTES_MAX < BODY_BYTES_MAX - HEADER_BYTES_MAX);
 /// The largest file written and read, in bytes.
 pub const FILE_BYTES_MAX: u64 = BODY_BYTES_MAX as u64 + 2 * HEADER_BYTES_MAX as u64;
-/// Bodies above this are compressed where that saves something, in bytes.
+/// Bodies larger than this many bytes are compressed, if that saves enough space.
 pub const COMPRESS_ABOVE_BYTES: usize = 4 << 10;
-/// Bytes of a file's beginning that are certain to hold the header of a chunk, for a ranged read.
+/// Length of a file prefix that always contains a chunk's header, for ranged reads.
 pub const CHUNK_HEADER_READ_BYTES: u64 = 1 << 10;

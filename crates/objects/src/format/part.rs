@@ -1,7 +1,7 @@
-//! Snapshot parts: surviving rows in order of position.
+//! Snapshot parts: rows that survived compaction, in position order.
 //!
-//! A part says nothing of the snapshot it was written for, so that equal rows make equal content,
-//! named by its SHA-256, which later snapshots use again.
+//! A part does not identify the snapshot that it was written for. Equal rows thus give equal content, which is named by
+//! its SHA-256 and reused by later snapshots.
 
 use super::error::FormatError;
 use super::file::{Body, BodyWriter, EncodedFile, FileReader, Rooms, assemble};
@@ -13,7 +13,7 @@ use netsy_api::ids::{LogIndex, Position};
 use netsy_api::log::Row;
 use std::sync::Arc;
 
-/// A part being filled. Rows are written into it at once and not kept.
+/// Builds a part. Rows are encoded immediately and not retained.
 pub struct PartBuilder {
     cluster_id: String,
     body: BodyWriter,
@@ -34,7 +34,7 @@ impl PartBuilder {
         Self { cluster_id: cluster_id.to_string(), body: BodyWriter::with_capacity(64 << 10), span: None }
     }
 
-    /// Appends a row; it must come after the one before. Gives the bytes it took.
+    /// Appends a row, which must follow the previous one. Returns its encoded size in bytes.
     pub fn push(&mut self, row: &Row) -> Result<usize, FormatError> {
         check_row(row, self.span.map(|span| (span.last, span.last_index)))?;
         let before = self.body.len();
@@ -60,7 +60,7 @@ impl PartBuilder {
         self.body.records()
     }
 
-    /// Ends the part. An empty one is refused.
+    /// Finishes the part. Fails if it is empty.
     pub fn finish(self) -> Result<FinishedPart, FormatError> {
         let span = self.span.ok_or_else(|| FormatError::invalid("a snapshot part without rows"))?;
         let body = self.body.finish(Vec::new())?;
@@ -69,8 +69,7 @@ impl PartBuilder {
     }
 }
 
-/// A part whose content and name are settled and which is not compressed yet: where the bucket
-/// holds it already, it need not be.
+/// A part whose content and name are final. It is not compressed yet, as the bucket may already have it.
 pub struct FinishedPart {
     cluster_id: String,
     span: Span,
@@ -89,7 +88,7 @@ impl FinishedPart {
         self.span.first
     }
 
-    /// What a manifest says of its rows.
+    /// The summary of its rows that a manifest records.
     pub fn rows(&self) -> PartRows {
         PartRows {
             first_position: self.span.first,
@@ -100,7 +99,7 @@ impl FinishedPart {
         }
     }
 
-    /// The file.
+    /// Compresses and encodes the file.
     pub fn encode(&self) -> EncodedPart {
         let header = FileHeader {
             cluster_id: self.cluster_id.clone(),
@@ -115,14 +114,14 @@ impl FinishedPart {
     }
 }
 
-/// The rows of a part in numbers.
+/// A summary of a part's rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartRows {
     /// Position of the first row.
     pub first_position: Position,
     /// Position of the last row.
     pub last_position: Position,
-    /// How many.
+    /// Number of rows.
     pub rows: u64,
     /// CRC-64/NVME over their stored frames, uncompressed.
     pub rows_crc: u64,
@@ -137,11 +136,11 @@ pub struct EncodedPart {
     pub file: EncodedFile,
     /// SHA-256 of the uncompressed body.
     pub sha256: String,
-    /// Its rows in numbers.
+    /// A summary of its rows.
     pub rows: PartRows,
 }
 
-/// A part read back: every checksum held, rows ascend.
+/// A decoded part, whose checksums are valid and whose rows ascend.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartFile {
     /// The cluster's name.
@@ -151,25 +150,26 @@ pub struct PartFile {
     pub checksum: u64,
     /// Stored size in bytes.
     pub bytes: u64,
-    /// The rows in numbers.
+    /// A summary of its rows.
     pub summary: PartRows,
-    /// In order of position; keys and values are slices of the file read.
+    /// The rows, in position order. Keys and values are slices of the file's body.
     pub rows: Vec<Row>,
 }
 
 impl PartFile {
-    /// SHA-256 of the uncompressed body, as in its name. Computed here: it takes longer than all checksums of the file.
+    /// SHA-256 of the uncompressed body, as in the part's name. Computed on demand, because it costs more than all the
+    /// file's CRCs.
     pub fn sha256(&self) -> String {
         sha256(&self.body)
     }
 }
 
-/// Reads a part and checks everything about it but its name.
+/// Decodes a part and validates everything except the SHA-256 in its name.
 pub fn decode_part(bytes: &Bytes) -> Result<PartFile, FormatError> {
     decode_opened(bytes, FileReader::open(bytes, Kind::SnapshotPart)?)
 }
 
-/// The same for one of many: unpacks it into one of these rooms, which it has until nothing of its rows is used any more.
+/// Like [`decode_part`], but decompresses into a pooled buffer, which stays in use until all the rows are dropped.
 pub(crate) fn decode_part_in(bytes: &Bytes, rooms: &Arc<Rooms>) -> Result<PartFile, FormatError> {
     decode_opened(bytes, FileReader::open_in(bytes, Kind::SnapshotPart, Some(rooms))?)
 }
@@ -245,7 +245,7 @@ mod tests {
     use netsy_api::ids::{LeaseId, Revision, Term, UnixMillis};
     use netsy_api::log::Mutation;
 
-    /// Large enough to be compressed, and of several of zstd's blocks.
+    /// A part that is large enough to be compressed, and spans several zstd blocks.
     fn part(byte: u8) -> EncodedPart {
         let mut part = PartBuilder::new("test");
         let mut state = u64::from(byte);

@@ -1,5 +1,7 @@
-//! Entries and rows written straight from their types: what `prost` would write, without the
-//! intermediate messages (chunks hold thousands of small entries).
+//! Encodes entries and rows directly from their types.
+//!
+//! The bytes are those that `prost` would write, without building intermediate messages: a chunk holds thousands of
+//! small entries.
 
 use super::error::FormatError;
 use super::frame::{put_varint, varint_len};
@@ -41,7 +43,7 @@ fn message_len(len: usize) -> usize {
     1 + varint_len(len as u64) + len
 }
 
-/// Field number in `Mutation` and length of the message there.
+/// The variant's field number in `Mutation`, and the length of its message.
 fn kind_len(mutation: &Mutation) -> (u64, usize) {
     match mutation {
         Mutation::Put { key, value, create_revision, version, lease } => (

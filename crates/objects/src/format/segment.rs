@@ -1,7 +1,6 @@
-//! Segments: runs of small chunks folded into one object (protocol.md section 6).
+//! Segments: runs of small chunks merged into one object (docs/protocol.md, section 6).
 //!
-//! A segment has no writer and no time of its own: whoever folds the same chunks writes the same
-//! content.
+//! A segment records no writer or time of its own, so any node that merges the same chunks writes the same content.
 
 use super::chunk::{ChunkFile, EntryCheck, check_span, session_of};
 use super::error::FormatError;
@@ -13,7 +12,7 @@ use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Position, Session, Term, UnixMi
 use netsy_api::log::Entry;
 use std::sync::Arc;
 
-/// What a segment keeps of each chunk folded into it.
+/// The metadata that a segment keeps for each merged chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChunkInfo {
     /// Its number.
@@ -24,15 +23,15 @@ pub struct ChunkInfo {
     pub session: Session,
     /// The node that wrote it.
     pub node_id: NodeId,
-    /// Its first entry.
+    /// The index of its first entry.
     pub first_index: LogIndex,
-    /// Its last; `first_index` − 1: it is a seal, and is still in the log.
+    /// The index of its last entry. For a seal, which also stays in the log, `first_index` − 1.
     pub last_index: LogIndex,
     /// The chunk file's checksum.
     pub checksum: u64,
     /// The chunk file's size.
     pub bytes: u64,
-    /// When it was made.
+    /// Its creation time.
     pub created_at: UnixMillis,
 }
 
@@ -42,7 +41,7 @@ impl ChunkInfo {
         self.last_index < self.first_index
     }
 
-    /// What a segment keeps of this chunk.
+    /// The metadata of `chunk`.
     pub fn of(chunk: &ChunkFile) -> Self {
         let meta = &chunk.meta;
         Self {
@@ -87,12 +86,12 @@ impl ChunkInfo {
     }
 }
 
-/// A segment read back: every checksum held, chunks and entries are without a gap.
+/// A decoded segment, whose checksums are valid and whose chunks and entries have no gaps.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentFile {
     /// The cluster's name.
     pub cluster_id: String,
-    /// The chunks folded, in order; never empty.
+    /// The merged chunks, in order; never empty.
     pub chunks: Vec<ChunkInfo>,
     /// Position of the first mutation.
     pub first_position: Position,
@@ -106,7 +105,7 @@ pub struct SegmentFile {
     pub entries: Vec<Arc<Entry>>,
 }
 
-/// Folds chunks that follow each other. Fails if they do not.
+/// Merges chunks into a segment. Fails unless they are consecutive.
 pub fn encode_segment(chunks: &[ChunkFile]) -> Result<EncodedFile, FormatError> {
     let (Some(first), Some(last)) = (chunks.first(), chunks.last()) else {
         return Err(FormatError::invalid("a segment of no chunks"));
@@ -148,7 +147,7 @@ pub fn encode_segment(chunks: &[ChunkFile]) -> Result<EncodedFile, FormatError> 
     Ok(assemble(Kind::Segment, header, &body))
 }
 
-/// Reads a segment and checks everything about it.
+/// Decodes and fully validates a segment.
 pub fn decode_segment(bytes: &Bytes) -> Result<SegmentFile, FormatError> {
     let mut file = FileReader::open(bytes, Kind::Segment)?;
     let header = file.header.clone();
@@ -186,7 +185,7 @@ pub fn decode_segment(bytes: &Bytes) -> Result<SegmentFile, FormatError> {
     })
 }
 
-/// Chunks follow each other: dense numbers and indexes, terms that never decrease (R3).
+/// Checks that chunks are consecutive: dense numbers and indexes, and terms that never decrease (R3).
 fn check_chunks(chunks: &[ChunkInfo]) -> Result<(), FormatError> {
     for chunk in chunks {
         let spans = chunk.last_index.0.checked_add(1).is_some_and(|end| end >= chunk.first_index.0);

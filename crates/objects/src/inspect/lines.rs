@@ -1,4 +1,4 @@
-//! One JSON object a line, for programs or for people.
+//! Prints one JSON object per line, as JSON or as text.
 
 use super::values::escaped;
 use serde_json::{Value, json};
@@ -7,9 +7,9 @@ use std::io::{self, Write};
 /// How an object is printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InspectFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// One JSON object a line, for programs.
+    /// One JSON object per line.
     JsonLines,
 }
 
@@ -23,7 +23,7 @@ impl<'a> Lines<'a> {
         Self { out, format }
     }
 
-    /// A line; for people, lists of objects inside it follow indented.
+    /// Prints one line. In text format, nested lists of objects follow on indented lines.
     pub(super) fn line(&mut self, value: Value) -> io::Result<()> {
         match self.format {
             InspectFormat::JsonLines => writeln!(self.out, "{value}"),
@@ -34,7 +34,7 @@ impl<'a> Lines<'a> {
         }
     }
 
-    /// A whole JSON object: as it is for people.
+    /// Prints a whole JSON document. The text format pretty-prints it.
     pub(super) fn document(&mut self, kind: &str, value: Value) -> io::Result<()> {
         match self.format {
             InspectFormat::JsonLines => self.line(json!({"type": kind, "content": value})),
@@ -51,7 +51,7 @@ impl<'a> Lines<'a> {
         let is_list = |value: &Value| matches!(value, Value::Array(items) if items.iter().any(Value::is_object));
         for (name, field) in fields.iter().filter(|(name, field)| *name != "type" && !is_list(field)) {
             match field {
-                // Kept whole in JSON lines only.
+                // Only JSON lines print long values in full.
                 Value::String(text) if name == "value" || name == "value_hex" => {
                     write!(self.out, " {name}={}", escaped(text))?;
                 }

@@ -1,5 +1,7 @@
-//! Printing any of our objects, for `netsy inspect`: chunks, seals, segments, snapshot parts, the JSON
-//! objects, and Netsy 1.0's files. Damaged ones are printed as far as they go, with what is wrong.
+//! Prints any stored object, for `netsy inspect`.
+//!
+//! Handles chunks, seals, segments, snapshot parts, the JSON objects and Netsy 1.0's files. A damaged object is printed
+//! as far as it is readable, followed by its errors.
 
 mod lines;
 mod values;
@@ -20,17 +22,17 @@ use values::{hex, time_of};
 
 pub use lines::InspectFormat;
 
-/// What an object turned out to be.
+/// The result of inspecting an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inspection {
     /// `chunk`, `seal`, `segment`, `snapshot part`, `manifest`, `elector lock`, `identity`, `registration`,
     /// `snapshot manifest`, `netsy 1.0 chunk`, `netsy 1.0 snapshot`, `unknown`.
     pub kind: &'static str,
-    /// What is wrong with it; empty: it is sound.
+    /// The errors found; empty for a valid object.
     pub faults: Vec<String>,
 }
 
-/// Prints an object to `out`. `name` is its key or path. Fails only where `out` does.
+/// Prints an object to `out`. `name` is its key or path. Fails only if writing fails.
 pub fn inspect(name: &str, bytes: &Bytes, format: InspectFormat, out: &mut dyn Write) -> io::Result<Inspection> {
     let mut lines = Lines::new(out, format);
     lines.line(json!({"type": "object", "name": name, "bytes": bytes.len()}))?;
@@ -76,7 +78,7 @@ fn inspect_file(bytes: &Bytes, lines: &mut Lines<'_>) -> io::Result<Inspection> 
         Err(fault) => faults.push(fault),
     }
     if faults.is_empty() {
-        // The strict reader has the last word.
+        // Only the strict decoder checks every rule.
         faults.extend(check(&file.header, bytes).err());
     }
     Ok(Inspection { kind, faults: faults.iter().map(FormatError::to_string).collect() })

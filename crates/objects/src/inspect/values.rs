@@ -1,11 +1,11 @@
-//! What is printed of entries, rows and Netsy 1.0's records.
+//! The printed form of entries, rows and Netsy 1.0's records.
 
 use netsy_api::legacy;
 use netsy_api::log::{Entry, Mutation, Row};
 use serde_json::{Map, Value, json};
 use std::fmt::Write;
 
-/// Characters of a value that people are shown.
+/// Characters of a value that the text format prints.
 const VALUE_CHARS_SHOWN: usize = 80;
 
 pub(super) fn hex(bytes: &[u8]) -> String {
@@ -15,7 +15,7 @@ pub(super) fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// The beginning of a long text, quoted.
+/// Quotes `text`, truncating it if it is long.
 pub(super) fn escaped(text: &str) -> String {
     match text.char_indices().nth(VALUE_CHARS_SHOWN) {
         Some((end, _)) => format!("{:?}… ({} bytes)", &text[..end], text.len()),
@@ -39,7 +39,7 @@ pub(super) fn time_of(ms: i64) -> String {
     format!("{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{ms:03}Z", s / 3_600, s / 60 % 60, s % 60)
 }
 
-/// Text as it is, other bytes in hexadecimal under another name.
+/// Inserts UTF-8 as a string, and other bytes in hexadecimal under `{name}_hex`.
 fn put_bytes(fields: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
         Ok(text) => fields.insert(name.to_string(), text.into()),
@@ -131,7 +131,7 @@ fn timestamp(time: Option<&legacy::Timestamp>) -> Value {
         None => Value::Null,
         Some(time) => {
             let ms = time.seconds.saturating_mul(1_000).saturating_add(i64::from(time.nanos) / 1_000_000);
-            // Beyond the year 9999 only in damaged files: the number says more there.
+            // Only damaged files have times beyond the year 9999, and there the raw number is more useful.
             if (-62_000_000_000_000..=253_000_000_000_000).contains(&ms) { time_of(ms).into() } else { ms.into() }
         }
     }
@@ -203,7 +203,7 @@ mod tests {
         ] {
             assert_eq!(time_of(ms), text);
         }
-        // No panic at the ends.
+        // Extreme values do not panic.
         let _ = (time_of(i64::MAX), time_of(i64::MIN));
     }
 }

@@ -1,10 +1,14 @@
-//! Every file operation of the file provider, so that a test can put a layer under it
-//! that loses whatever was not synced: [`crate::open_over`]. (Its locks and the folders in
-//! `.netsy` are not objects and do not go through here.)
+//! The file provider's file operations, behind a trait.
 //!
-//! The provider relies on these promises and no others: what `NewFile::sync` returned
-//! from survives a power cut, under the names whose folder `sync_dir` returned from
-//! afterwards; `publish` is atomic and never replaces; `replace` is atomic.
+//! A test can substitute a layer that loses unsynced writes, with [`crate::open_over`]. Locks and the directories in
+//! `.netsy` are not objects, and bypass the trait.
+//!
+//! The provider relies on these guarantees only:
+//!
+//! - Data survives a power loss once `NewFile::sync` has returned, under every name whose directory was then synced
+//!   with `sync_dir`.
+//! - `publish` is atomic and never replaces a file.
+//! - `replace` is atomic.
 
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
@@ -15,13 +19,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::fs::{CWD, RenameFlags};
 
-/// Mode of an object whose name is not known to be durable yet.
+/// File mode of an object whose directory entry is not yet known to be durable.
 const MODE_PENDING: u32 = 0o400;
-/// Mode of an object whose name is.
+/// File mode of an object whose directory entry is durable.
 const MODE_DURABLE: u32 = 0o600;
 const MODE_DIR: u32 = 0o700;
 
-/// What a file is known by.
+/// A file's metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stat {
     pub inode: u64,
@@ -30,16 +34,15 @@ pub struct Stat {
     pub size: u64,
     pub is_file: bool,
     pub is_dir: bool,
-    /// Shown under its name, which a power cut may still take away again: whoever is
-    /// about to act on it syncs the folder first.
+    /// The file is visible, but a power loss could still undo its rename. Sync the directory before acting on it.
     pub is_pending: bool,
 }
 
-/// A file being written under a temporary name. Its mode says pending.
+/// A file being written under a temporary name. Its mode marks it as pending.
 pub trait NewFile: Send {
     fn write_all(&mut self, bytes: &[u8]) -> io::Result<()>;
     fn set_modified(&mut self, ns: i64) -> io::Result<()>;
-    /// Content and attributes are durable.
+    /// Makes content and attributes durable.
     fn sync(&mut self) -> io::Result<()>;
     fn stat(&self) -> io::Result<Stat>;
 }
@@ -51,36 +54,36 @@ pub trait ReadFile: Send + Sync {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
 }
 
-/// One name in a folder.
+/// A directory entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DirEntry {
     pub name: String,
     pub is_dir: bool,
 }
 
-/// See the module.
+/// The file operations that [this module](self) describes.
 pub trait FsOps: Send + Sync + fmt::Debug {
     fn create_new(&self, path: &Path) -> io::Result<Box<dyn NewFile>>;
     /// Does not follow a symbolic link.
     fn open(&self, path: &Path) -> io::Result<Box<dyn ReadFile>>;
     /// Does not follow a symbolic link.
     fn stat(&self, path: &Path) -> io::Result<Stat>;
-    /// Moves a file to a name that must be free: `AlreadyExists` if it is not.
+    /// Renames a file without replacing another. Fails with `AlreadyExists` if `to` exists.
     fn publish(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Moves a file over another.
+    /// Renames a file, replacing any file at `to`.
     fn replace(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Clears the mark that [`Stat::is_pending`] shows.
+    /// Clears [`Stat::is_pending`].
     fn mark_durable(&self, path: &Path) -> io::Result<()>;
     fn remove(&self, path: &Path) -> io::Result<()>;
     fn create_dir(&self, path: &Path) -> io::Result<()>;
     fn remove_dir(&self, path: &Path) -> io::Result<()>;
-    /// The names in the folder are durable. Returns the folder's inode.
+    /// Makes the directory's entries durable, and returns its inode.
     fn sync_dir(&self, path: &Path) -> io::Result<u64>;
     /// Names that are not UTF-8 are left out.
     fn read_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>>;
 }
 
-/// The operating system's.
+/// The operating system's file operations.
 #[derive(Debug, Clone, Copy)]
 pub struct HostFs;
 
@@ -102,7 +105,7 @@ impl FsOps for HostFs {
     fn publish(&self, from: &Path, to: &Path) -> io::Result<()> {
         match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
             Ok(()) => Ok(()),
-            // Not every file system has it.
+            // Not every file system supports `RENAME_NOREPLACE`.
             Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS | rustix::io::Errno::OPNOTSUPP) => {
                 fs::hard_link(from, to)?;
                 fs::remove_file(from)
@@ -150,7 +153,7 @@ impl FsOps for HostFs {
     }
 }
 
-// The same on every Unix that netsy builds on, but not the same number.
+// Every supported Unix has this flag, but its value differs.
 const O_NOFOLLOW: i32 = rustix::fs::OFlags::NOFOLLOW.bits() as i32;
 
 struct HostNewFile(File);
@@ -211,7 +214,7 @@ fn time_of(ns: i64) -> SystemTime {
     if ns >= 0 { UNIX_EPOCH + magnitude } else { UNIX_EPOCH - magnitude }
 }
 
-/// A small file whole; used for nothing that the crash layer must see.
+/// Reads a small file, bypassing [`FsOps`]. Only for files that power-loss tests need not see.
 #[cfg_attr(not(target_os = "linux"), allow(dead_code))]
 pub(crate) fn read_text(path: &Path) -> io::Result<String> {
     let mut text = String::new();

@@ -14,36 +14,36 @@ use crate::slow::SlowBucket;
 
 pub(crate) use cloud::{Wire, chain, dns_suffix, is_list_query, is_not_implemented, is_throttled, validate};
 
-/// What is written or read in one piece gets longer than the plain time-out, as if it went at no more than this.
+/// The slowest expected transfer rate, by which timeouts grow with the size of a transfer.
 const SLOWEST_BYTES_PER_SECOND: u64 = 1 << 20;
 
-/// How long one call may take that moves so many bytes.
+/// The timeout for one call that transfers `bytes`.
 pub(crate) fn time_for(timeout: Duration, bytes: u64) -> Duration {
     timeout + Duration::from_millis(bytes.saturating_mul(1_000) / SLOWEST_BYTES_PER_SECOND)
 }
 
-/// One bucket through two sets of connections.
+/// One bucket, through two connection pools with different timeouts.
 #[derive(Debug, Clone)]
 pub struct Buckets {
-    /// For the log, segments and snapshots: patient (`storage.timeout`, `storage.retry_max_age`).
+    /// For the log, segments and snapshots. Uses `storage.timeout` and `storage.retry_max_age`.
     pub data: Arc<dyn Bucket>,
-    /// For `cluster.json`, `elector.json` and registrations: short time-outs, as those
-    /// calls are worth little when late. The same as `data` for the file provider.
+    /// For `cluster.json`, `elector.json` and registrations. Uses short timeouts, because a late result is of little
+    /// use. For the file provider, the same as `data`.
     pub control: Arc<dyn Bucket>,
-    /// What is asked of both.
+    /// The statistics of both.
     pub metrics: Arc<StoreMetrics>,
 }
 
 impl Buckets {
-    /// Counts the calls to both from here on.
+    /// Wraps both buckets to count their calls.
     fn counted(data: Arc<dyn Bucket>, control: Arc<dyn Bucket>, metrics: Arc<StoreMetrics>) -> Buckets {
         let counted = |bucket| Arc::new(CountedBucket::new(bucket, Arc::clone(&metrics)));
         Buckets { data: counted(data), control: counted(control), metrics }
     }
 }
 
-/// For benchmarks only: adds this much (`30ms`) to every call, to stand in for a distant
-/// store. [`StorageConfig::extra_latency`] does the same and wins.
+/// A variable that adds a delay (such as `30ms`) to every call, to simulate a distant store in benchmarks.
+/// [`StorageConfig::extra_latency`] takes precedence.
 pub const LATENCY_VARIABLE: &str = "NETSY_TEST_STORE_LATENCY";
 
 /// Sets the provider up. Call [`crate::probe::probe`] before relying on the store: this function sends no
@@ -73,13 +73,13 @@ pub async fn open_read_only(config: &StorageConfig) -> Result<Arc<dyn Bucket>> {
     }
 }
 
-/// [`open`] for the file provider, over another layer of file operations than the system's.
+/// Like [`open`] for the file provider, with custom file operations.
 pub async fn open_over(config: &StorageConfig, fs: Arc<dyn fs_ops::FsOps>) -> Result<Buckets> {
     let (data, control) = file_bucket(config, fs).await?;
     Ok(Buckets::counted(data, control, Arc::default()))
 }
 
-/// For the log, and for the cluster's small objects.
+/// The data bucket and the control bucket.
 type Pair = (Arc<dyn Bucket>, Arc<dyn Bucket>);
 
 async fn file_bucket(config: &StorageConfig, fs: Arc<dyn fs_ops::FsOps>) -> Result<Pair> {

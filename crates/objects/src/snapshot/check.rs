@@ -1,4 +1,4 @@
-//! Reading a snapshot back, and what makes it a reason to delete.
+//! Verifies a snapshot by reading it back, so that garbage collection may rely on it.
 
 use super::load::{Check, read_parts, read_snapshot_manifest};
 use crate::bucket::Bucket;
@@ -10,43 +10,46 @@ use netsy_api::ids::LogIndex;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-/// A snapshot that was read back and passed the check of [this module](crate::snapshot): what it
-/// covers may be deleted. Only [`check_snapshot`] and [`write_snapshot`](super::write_snapshot) make one.
+/// A snapshot that passed [the check](crate::snapshot), so that what it covers may be deleted.
+///
+/// Only [`check_snapshot`] and [`write_snapshot`](super::write_snapshot) create one.
 #[derive(Clone, Debug)]
 pub struct CheckedSnapshot {
     manifest: Arc<SnapshotManifest>,
 }
 
 impl CheckedSnapshot {
-    /// Its manifest.
+    /// The snapshot's manifest.
     pub fn manifest(&self) -> &Arc<SnapshotManifest> {
         &self.manifest
     }
 
-    /// Its index.
+    /// The last log index that the snapshot covers.
     pub fn index(&self) -> LogIndex {
         self.manifest.last_index
     }
 }
 
-/// Why a snapshot is no reason to delete anything.
+/// Why garbage collection must not rely on a snapshot.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum NotChecked {
-    /// It could not be read, or an object of it is wrong.
+    /// A read failed, or one of the snapshot's objects is missing or invalid.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// Others were written at the same time, and parts of this one may go with clean-up.
+    /// Another snapshot was written concurrently, so garbage collection may delete parts of this one.
     #[error("snapshot {index} is not used for garbage collection: snapshot {other} was written concurrently")]
     Overtaken {
-        /// This one.
+        /// The snapshot being checked.
         index: LogIndex,
-        /// The one in its way.
+        /// The concurrent snapshot.
         other: LogIndex,
     },
 }
 
-/// Reads a whole snapshot back and checks it. `known` is one that this process checked before: parts
-/// that it names too are only looked up in a listing, not read again.
+/// Reads a whole snapshot back and verifies it.
+///
+/// `known` is a snapshot that this process checked earlier. Parts shared with it are only looked up in a listing, not
+/// read again.
 pub async fn check_snapshot(
     bucket: &Arc<dyn Bucket>,
     cluster_id: &str,
@@ -62,7 +65,7 @@ pub async fn check_snapshot(
     Ok(CheckedSnapshot { manifest })
 }
 
-/// The LIST, begun after the manifest was seen in place.
+/// Checks for concurrent snapshots and missing parts. The LIST must start after the manifest was read.
 async fn check_listing(bucket: &dyn Bucket, manifest: &SnapshotManifest) -> Result<(), NotChecked> {
     let index = manifest.last_index;
     let listed = list_all(bucket, keys::SNAPSHOTS, None).await.map_err(ReadError::from)?;

@@ -1,20 +1,20 @@
-//! Where one part ends and the next begins.
+//! Chooses the boundaries between snapshot parts.
 //!
-//! The rows themselves decide, by their positions: the same rows are cut at the same places whatever
-//! came before or is gone since, so most parts of a snapshot are those of the one before, however
-//! thinly the survivors of compaction are spread. Fixed ranges of positions would be either far too many or
-//! far too large. Readers do not depend on this rule.
+//! As in content-defined chunking, a boundary depends on a hash of the row's position. The same rows are thus split at
+//! the same places whatever was added or removed elsewhere, and a snapshot can reuse most parts of its predecessor,
+//! however sparse compaction has left the rows. Fixed ranges of positions would give either far too many parts or far
+//! too large ones. Readers do not depend on this rule.
 
 use netsy_api::ids::Position;
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
-/// What a part has on average, in uncompressed bytes.
+/// Average uncompressed size of a part, in bytes.
 pub const PART_BYTES_TARGET: usize = 8 << 20;
-/// A part is ended at this size at the latest; its last row may reach beyond it.
+/// Uncompressed size at which a part always ends, in bytes. Its last row may exceed the limit.
 pub const PART_BYTES_MAX: usize = 32 << 20;
 
-/// Decides after each row.
+/// Decides after each row whether the part ends.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cutter {
     target: usize,
@@ -23,13 +23,13 @@ pub(crate) struct Cutter {
 }
 
 impl Cutter {
-    /// Parts of about `target` uncompressed bytes, at most four times that.
+    /// Aims for parts of `target` uncompressed bytes, and always ends one at four times that.
     pub(crate) fn new(target: usize) -> Self {
         let target = target.clamp(1, PART_BYTES_TARGET);
         Self { target, bytes_min: target / 8, bytes_max: target * (PART_BYTES_MAX / PART_BYTES_TARGET) }
     }
 
-    /// Whether a part that has `part_bytes` with the row at `position`, of `row_bytes`, ends there.
+    /// Whether the part ends after the row at `position`. `part_bytes` includes that row's `row_bytes`.
     pub(crate) fn ends(&self, position: Position, row_bytes: usize, part_bytes: usize) -> bool {
         if part_bytes >= self.bytes_max {
             return true;
@@ -37,13 +37,13 @@ impl Cutter {
         if part_bytes < self.bytes_min {
             return false;
         }
-        // One chance in target/row_bytes, decided by the position alone.
+        // The probability is `row_bytes / target`, and the draw depends only on the position.
         let threshold = (u64::MAX / self.target as u64).saturating_mul(row_bytes as u64);
         scatter(position.0) <= threshold
     }
 }
 
-/// splitmix64: every bit of the result depends on every bit of the number.
+/// Hashes with SplitMix64, in which every output bit depends on every input bit.
 fn scatter(number: u64) -> u64 {
     SplitMix64::seed_from_u64(number).next_u64()
 }
@@ -52,7 +52,7 @@ fn scatter(number: u64) -> u64 {
 mod tests {
     use super::*;
 
-    /// The parts, as (first, last) positions.
+    /// Returns the first and last position of each part.
     fn cut(cutter: Cutter, rows: impl Iterator<Item = (u64, usize)>) -> Vec<(u64, u64)> {
         let (mut parts, mut first, mut bytes) = (Vec::new(), None, 0);
         let mut last = 0;

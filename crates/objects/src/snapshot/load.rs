@@ -1,4 +1,4 @@
-//! Reading snapshots: parts in parallel, rows in order, bounded memory.
+//! Reads snapshots: fetches parts in parallel and yields rows in order, with bounded memory.
 
 use crate::bucket::Bucket;
 use crate::format::file::Rooms;
@@ -15,16 +15,15 @@ use netsy_api::ids::LogIndex;
 use netsy_api::log::Row;
 use std::sync::Arc;
 
-/// Parts fetched at a time.
+/// Parts fetched concurrently.
 pub(super) const PARTS_PARALLEL: usize = 8;
-/// Parts unpacked at a time, before the one that is taken in: that is done by one thread, and takes it longer.
+/// Parts decoded ahead of the consumer, which is single-threaded and slower than decoding.
 const UNPACKED_AHEAD: usize = 2;
-/// Bytes, stored and unpacked, of parts that are fetched and not yet taken; one larger part is let through
-/// alone.
+/// Limit on the stored plus uncompressed bytes of parts that are fetched but not yet consumed. A larger part is
+/// admitted alone.
 const LOAD_BYTES_MAX: u64 = 128 << 20;
 
-/// The indexes of all snapshots with a manifest, ascending. Whether they can be loaded is another
-/// question.
+/// The indexes of all snapshots that have a manifest, ascending. Some may not be loadable.
 pub async fn list_snapshots(bucket: &dyn Bucket) -> Result<Vec<LogIndex>, ReadError> {
     let listed = list_all(bucket, keys::SNAPSHOTS, None).await?;
     let manifests = listed.iter().filter_map(|listed| match keys::parse_snapshot(&listed.key) {
@@ -34,7 +33,7 @@ pub async fn list_snapshots(bucket: &dyn Bucket) -> Result<Vec<LogIndex>, ReadEr
     Ok(manifests.collect())
 }
 
-/// The manifest of the first of these snapshots, all of which were listed, that can be read.
+/// The first readable manifest among `indexes`, which come from a listing.
 pub(crate) async fn first_readable(
     bucket: &dyn Bucket,
     cluster_id: &str,
@@ -44,7 +43,7 @@ pub(crate) async fn first_readable(
         match read_snapshot_manifest(bucket, cluster_id, index).await {
             Ok(manifest) => return Ok(Some(manifest)),
             Err(ReadError::Store(error)) => return Err(error.into()),
-            // Listed a moment ago: clean-up took it since.
+            // Garbage-collected since the listing.
             Err(error @ ReadError::Missing { .. }) => tracing::debug!(%error, "a snapshot was deleted"),
             Err(error) => tracing::warn!(event = "snapshot_unusable", %error, "a snapshot's manifest cannot be used"),
         }
@@ -52,12 +51,12 @@ pub(crate) async fn first_readable(
     Ok(None)
 }
 
-/// The manifest of the newest snapshot that has a readable one, if any has.
+/// The newest snapshot manifest that is readable, if any.
 pub async fn newest_snapshot(bucket: &dyn Bucket, cluster_id: &str) -> Result<Option<SnapshotManifest>, ReadError> {
     first_readable(bucket, cluster_id, list_snapshots(bucket).await?.into_iter().rev()).await
 }
 
-/// Reads a snapshot's manifest and checks everything about it but its parts.
+/// Reads and validates a snapshot's manifest. Does not check the parts.
 pub async fn read_snapshot_manifest(
     bucket: &dyn Bucket,
     cluster_id: &str,
@@ -85,28 +84,29 @@ async fn read_manifest(bucket: &dyn Bucket, cluster_id: &str, index: LogIndex) -
     Ok(manifest)
 }
 
-/// The rows of a snapshot, part by part in order, every checksum checked but the SHA-256 that parts are named by. The stream
-/// ends after its first error.
+/// Streams a snapshot's rows in order, one part at a time.
+///
+/// Verifies every checksum except the SHA-256 in a part's name. The stream ends after its first error.
 pub fn load_snapshot(
     bucket: Arc<dyn Bucket>,
     manifest: &SnapshotManifest,
 ) -> BoxStream<'static, Result<Vec<Row>, ReadError>> {
     let manifest = Arc::new(manifest.clone());
     let parts = (0..manifest.parts.len()).collect();
-    // Of its rows the manifest has checksum and size, which tell damage: SHA-256 took an eighth of a restore's processor time.
+    // The manifest's CRC and size of the rows detect corruption. SHA-256 would take an eighth of a restore's CPU time.
     read_parts(bucket, manifest, parts, Check::Rows).map(|part| part.map(|part| part.rows)).boxed()
 }
 
-/// What of a whole part is compared with what the manifest says.
+/// How much of a part is verified against the manifest.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Check {
-    /// Everything but its SHA-256: for a restore.
+    /// Everything except the SHA-256. For restores.
     Rows,
-    /// That too, as later snapshots find it by that: for a node that serves meanwhile.
+    /// The SHA-256 too, because later snapshots reuse parts by it. Throttled, as the node is serving meanwhile.
     Name,
 }
 
-/// The parts with these numbers, in this order.
+/// Streams the parts with the given numbers, in that order.
 pub(super) fn read_parts(
     bucket: Arc<dyn Bucket>,
     manifest: Arc<SnapshotManifest>,
@@ -116,7 +116,7 @@ pub(super) fn read_parts(
     let (budget, rooms) = (ReadBudget::new(LOAD_BYTES_MAX), Arc::new(Rooms::default()));
     let read = Read { bucket, manifest, check, rooms };
     let fetcher = read.clone();
-    // Room is taken in order; the fetches, handed out as futures, then run beside each other.
+    // Memory permits are acquired in order. The fetches are yielded as futures and then run concurrently.
     #[allow(clippy::async_yields_async)]
     let fetches = stream::iter(numbers).then(move |number| {
         let (read, budget) = (fetcher.clone(), budget.clone());
@@ -133,7 +133,7 @@ pub(super) fn read_parts(
         .buffered(PARTS_PARALLEL)
         .map(move |(number, fetched, room)| {
             let read = read.clone();
-            // Begun at once: the stream is not polled while a part is taken in.
+            // Spawned, because the stream is not polled while the consumer processes a part.
             let decoded = netsy_runtime::spawn(async move {
                 let part = read.decode_fetched(number, fetched?).await;
                 part.map(|part| (part, room))
@@ -145,7 +145,7 @@ pub(super) fn read_parts(
             }
         })
         .buffered(UNPACKED_AHEAD)
-        // The room is given back when the part is taken: what the taker holds is not bounded here.
+        // The permit is released on delivery, so memory that the consumer holds is not bounded here.
         .map(|part| part.map(|(part, _room)| part))
         .take_while(move |part| {
             let go_on = !failed;
@@ -155,7 +155,7 @@ pub(super) fn read_parts(
         .boxed()
 }
 
-/// How parts are read.
+/// State shared by the reads of one snapshot's parts.
 #[derive(Clone)]
 struct Read {
     bucket: Arc<dyn Bucket>,
@@ -175,7 +175,7 @@ impl Read {
         get(&*self.bucket, &self.named(number)?.key).await
     }
 
-    /// Decodes what was fetched; fetches it again where it is bad.
+    /// Decodes a fetched part, and fetches it again if it is invalid.
     async fn decode_fetched(&self, number: usize, fetched: Bytes) -> Result<PartFile, ReadError> {
         let named = self.named(number)?;
         decode_twice(fetched, || self.fetch(number), |bytes| self.decode(named, bytes)).await
@@ -194,7 +194,7 @@ impl Read {
                     let sha256 = part.sha256();
                     Ok((part, Some(sha256)))
                 };
-                // However small it is: it sleeps, which an async thread must not.
+                // Even a small part goes to another thread: throttling sleeps, which an async thread must not.
                 let decoded = upkeep(bytes, decode).await;
                 decoded.map(|(_, decoded)| decoded).map_err(|e| format!("decoding was aborted: {e}"))
             }
@@ -206,7 +206,7 @@ impl Read {
     }
 }
 
-/// A whole part must also be the one that the manifest means, and fit the log.
+/// Checks that an intact part is the one that the manifest references, and that its rows match the snapshot's log.
 fn check_part(
     manifest: &SnapshotManifest,
     named: &SnapshotPart,

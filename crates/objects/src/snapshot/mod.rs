@@ -1,28 +1,28 @@
-//! Snapshots: the surviving rows up to a chunk of the log, in parts, and a manifest that names them.
+//! Snapshots: the rows that survive compaction as of one chunk of the log, split into parts that a manifest lists.
 //!
-//! How snapshots are written while old ones are cleaned up, without clocks or locks:
+//! Writers and garbage collection run concurrently, without clocks or locks, under these rules:
 //!
-//! - A snapshot's index is the last index of a chunk known to exist. Parts and manifest are created
-//!   once and never replaced; the manifest comes last.
-//! - A snapshot may use parts that another one's manifest names: its *base*, the newest snapshot
-//!   when it was begun, itself checked.
-//! - A snapshot is *checked* ([`CheckedSnapshot`]) once all its parts were read back whole, and a
-//!   LIST begun after its manifest was in place showed no manifest with a greater index and none
-//!   between its base's and its own. Only a checked snapshot is a reason to delete anything.
-//! - Clean-up that knows a checked snapshot X deletes manifests below X; a part in a folder below
-//!   X's, if a LIST begun after those deletes, read together with all manifests it shows, has no
-//!   manifest naming it; and log objects that the oldest remaining snapshot covers. The newest
-//!   checked snapshot is never deleted.
+//! - A snapshot's index is the last index of a chunk that is known to exist. Parts and manifest are create-only, and
+//!   the manifest is written last.
+//! - A snapshot may reuse the parts of its *base*: the newest snapshot when it was started, which must be checked.
+//! - A snapshot is *checked* ([`CheckedSnapshot`]) once all its parts have been read back intact, and a LIST that
+//!   started after its manifest was created has returned no manifest with a greater index, and none between its base's
+//!   index and its own. Only a checked snapshot justifies a deletion.
+//! - Given a checked snapshot X, garbage collection may delete, in this order: manifests below X; parts under a prefix
+//!   below X's that no manifest references, according to a LIST that started after those deletes; and log objects that
+//!   the oldest remaining snapshot covers. It never deletes the newest checked snapshot.
 //!
-//! So no part of a checked snapshot N is ever deleted while N's manifest is there: a part in N's own
-//! folder only falls to one who knew a checked X above N, and X or one above it stays for ever, so
-//! N's check would have shown it, unless the check came first, and then the later LIST shows N. A part of
-//! N's base B falls only after B's manifest did, which takes a checked X above B; if that was there
-//! before N's check it was seen by it (it, or one above it, lies between B and N or above N); if not, B was deleted
-//! after N's manifest was in place, and the LIST before the part's deletion shows N. Deletes and creates
-//! that land late change nothing: no key that was a candidate for deletion is named by a snapshot
-//! that can still be checked. A snapshot that fails its check, or whose writer died, is garbage that
-//! loaders step over and that goes with the next clean-up.
+//! Hence no part of a checked snapshot N is deleted while N's manifest exists:
+//!
+//! - Deleting a part under N's own prefix requires a checked X above N. From then on, X or a newer snapshot always
+//!   exists. N's check listed neither, so it ran before X existed, and the collector's later LIST returns N.
+//! - Deleting a part of N's base B requires deleting B's manifest first, and so a checked X above B. Had X existed
+//!   before N's check, the check would have failed: X or a newer snapshot lies between B and N, or above N. So B was
+//!   deleted after N's manifest was created, and the LIST that precedes the part's deletion returns N.
+//!
+//! Deletes and creates that take effect late are harmless: a snapshot that can still pass its check references no key
+//! that was ever a candidate for deletion. A snapshot that fails its check, or whose writer crashed, is garbage.
+//! Loaders skip it and garbage collection removes it.
 
 mod audit;
 mod check;
@@ -43,7 +43,7 @@ use crate::manifest::SnapshotManifest;
 use crate::object_log::LogPoint;
 
 impl SnapshotManifest {
-    /// The place in the log that it covers.
+    /// The log point up to which the snapshot covers the log.
     pub fn covers(&self) -> LogPoint {
         LogPoint {
             seq: self.seq,

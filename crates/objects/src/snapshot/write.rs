@@ -18,33 +18,33 @@ use netsy_api::log::Row;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// What a snapshot is of.
+/// The state that a snapshot captures, and its writer.
 #[derive(Clone, Debug)]
 pub struct SnapshotSpec {
     /// The cluster's name.
     pub cluster_id: String,
-    /// Who writes it.
+    /// The writing node.
     pub node_id: NodeId,
-    /// That process.
+    /// The writing process.
     pub session: Session,
-    /// A chunk known to be in the object log: the rows are the state after its last entry.
+    /// The end of a chunk that is known to be in the object log. The rows are the state after its last entry.
     pub covers: LogPoint,
-    /// Of all entries up to there.
+    /// The term runs of all entries up to `covers`.
     pub runs: Vec<TermRun>,
-    /// The lowest readable revision there.
+    /// The lowest readable revision at `covers`.
     pub compact_revision: Revision,
-    /// Now.
+    /// The current time.
     pub created_at: UnixMillis,
-    /// Of this program.
+    /// The version of the writing binary.
     pub version: String,
 }
 
 /// How a snapshot is written.
 #[derive(Clone, Copy, Debug)]
 pub struct SnapshotOptions {
-    /// Uncompressed bytes of an average part.
+    /// Average uncompressed size of a part, in bytes.
     pub part_bytes_target: usize,
-    /// Parts compressed and uploaded at a time; each is held in memory.
+    /// Parts compressed and uploaded concurrently. Each is held in memory.
     pub parallel: usize,
 }
 
@@ -54,40 +54,40 @@ impl Default for SnapshotOptions {
     }
 }
 
-/// Why there is no new snapshot.
+/// Why writing a snapshot failed.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
-    /// One that reaches as far exists already.
+    /// A snapshot at the same or a greater index already exists.
     #[error("snapshot {existing} is as new as snapshot {wanted} would be")]
     NotNewer {
-        /// The one asked for.
+        /// The requested index.
         wanted: LogIndex,
-        /// The one that exists.
+        /// The index of the existing snapshot.
         existing: LogIndex,
     },
-    /// The rows could not be had.
+    /// The row stream or a background task failed.
     #[error("the rows of snapshot {index} could not be read: {reason}")]
     Rows {
-        /// The snapshot's.
+        /// The snapshot's index.
         index: LogIndex,
-        /// What the stream said.
+        /// The underlying error.
         reason: String,
     },
-    /// The rows are not those of a state.
+    /// The rows do not form a valid state.
     #[error("snapshot {index}: {error}")]
     Format {
-        /// The snapshot's.
+        /// The snapshot's index.
         index: LogIndex,
-        /// What is wrong.
+        /// The violation.
         error: FormatError,
     },
-    /// What it was to be of cannot be.
+    /// The [`SnapshotSpec`] yields an invalid manifest.
     #[error(transparent)]
     Manifest(#[from] ManifestError),
-    /// The bucket did not take it, or an object in it is wrong.
+    /// Object storage failed, or an object in it is invalid.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// It is in place, but cannot be relied on.
+    /// The snapshot was written but failed its check.
     #[error(transparent)]
     NotChecked(#[from] NotChecked),
 }
@@ -98,9 +98,10 @@ impl From<StoreError> for WriteError {
     }
 }
 
-/// Writes a snapshot of `rows` (ascending by position, in batches of any size), reads it back and
-/// checks it. Parts that the newest snapshot has are not written again. `known` is the newest one that
-/// this process checked. A failed try leaves objects that clean-up removes.
+/// Writes a snapshot of `rows`, then reads it back and checks it.
+///
+/// `rows` must ascend by position, in batches of any size. Parts of the newest snapshot are reused. `known` is the
+/// newest snapshot that this process has checked. A failed attempt leaves objects for garbage collection to remove.
 pub async fn write_snapshot(
     bucket: &Arc<dyn Bucket>,
     spec: SnapshotSpec,
@@ -138,7 +139,7 @@ pub async fn write_snapshot_with_schema(
     Ok(checked)
 }
 
-/// The newest snapshot, if it can be relied on; whole if this process has not checked it.
+/// The newest snapshot, if it passes its check. Checks it now unless it is `known`.
 async fn find_base(
     bucket: &Arc<dyn Bucket>,
     spec: &SnapshotSpec,
@@ -155,7 +156,7 @@ async fn find_base(
     match check_snapshot(bucket, &spec.cluster_id, newest, known).await {
         Ok(checked) => Ok(Some(checked)),
         Err(NotChecked::Read(ReadError::Store(error))) => Err(error.into()),
-        // Nothing is wrong with it.
+        // A lost race is not damage, so there is no warning.
         Err(reason @ NotChecked::Overtaken { .. }) => {
             tracing::debug!(%reason, "the next snapshot is written in full");
             Ok(None)
@@ -201,15 +202,15 @@ async fn create_manifest(bucket: &Arc<dyn Bucket>, manifest: &SnapshotManifest) 
     let settled = create_settled(&**bucket, &keys::snapshot_manifest(index), bytes.clone().into(), &is_mine).await?;
     match settled {
         Settled::Mine(_) => Ok(()),
-        // Written by another node in the meantime; or that and cleaned up again.
+        // Another node wrote this snapshot meanwhile. If it is missing, it has been garbage-collected too.
         Settled::Theirs(_) | Settled::Missing => Err(WriteError::NotNewer { wanted: index, existing: index }),
     }
 }
 
-/// Rows filled into a part on the async threads at most; more are handed to a blocking one.
+/// The most rows that are encoded on an async thread. Larger batches go to a blocking thread.
 const FILL_INLINE_ROWS: usize = 64;
 
-/// Cuts rows into parts.
+/// Splits rows into parts.
 struct Filler {
     cluster_id: String,
     covers: LogPoint,
@@ -218,7 +219,7 @@ struct Filler {
 }
 
 impl Filler {
-    /// The parts that end within these rows.
+    /// Appends `rows`, and returns the parts that they complete.
     fn fill(&mut self, rows: &[Row]) -> Result<Vec<FinishedPart>, FormatError> {
         let mut finished = Vec::new();
         for row in rows {
@@ -237,19 +238,19 @@ impl Filler {
         Ok(finished)
     }
 
-    /// What is left at the end.
+    /// Ends the current part, if there is one.
     fn finish(&mut self) -> Result<Option<FinishedPart>, FormatError> {
         self.part.take().map(PartBuilder::finish).transpose()
     }
 }
 
-/// Uploads the parts that are new, a few at a time.
+/// Uploads the parts that the base lacks, with bounded concurrency.
 struct PartsWriter<'a> {
     bucket: &'a Arc<dyn Bucket>,
     index: LogIndex,
     base: HashMap<&'a str, &'a SnapshotPart>,
     parallel: usize,
-    /// Out on a blocking thread while rows are filled in.
+    /// `None` while it is lent to a blocking thread.
     filler: Option<Filler>,
     uploads: FuturesUnordered<tokio::task::JoinHandle<Result<(usize, SnapshotPart), WriteError>>>,
     parts: Vec<Option<SnapshotPart>>,
@@ -280,8 +281,8 @@ impl<'a> PartsWriter<'a> {
         }
     }
 
-    /// Fills rows in and begins the uploads of what is finished. Encoding and hashing megabytes would
-    /// hold up others on an async thread.
+    /// Appends rows and starts uploading the completed parts. Large batches are encoded on a blocking thread, because
+    /// encoding and hashing megabytes would stall other tasks.
     async fn push(&mut self, rows: Vec<Row>) -> Result<(), WriteError> {
         let index = self.index;
         let Some(mut filler) = self.filler.take() else { return Ok(()) };
@@ -341,7 +342,7 @@ impl<'a> PartsWriter<'a> {
 
 impl Drop for PartsWriter<'_> {
     fn drop(&mut self) {
-        // Uploads of a snapshot that will not come.
+        // The snapshot is abandoned, so its uploads are useless.
         self.uploads.iter().for_each(|upload| upload.abort());
     }
 }
@@ -357,7 +358,7 @@ async fn upload(bucket: &dyn Bucket, index: LogIndex, part: FinishedPart) -> Res
     let is_mine = |found: &[u8]| found == &encoded.file.bytes[..];
     match create_settled(bucket, &key, encoded.file.bytes.clone(), &is_mine).await? {
         Settled::Mine(_) => {}
-        // Another try at this snapshot, perhaps by a version that compresses otherwise.
+        // From another attempt at this snapshot, possibly by a version that compresses differently.
         Settled::Theirs(theirs) => {
             let found = decode_part(&theirs.object.bytes).map_err(|e| ReadError::format(&key, &e))?;
             if found.sha256() != encoded.sha256 || found.summary != encoded.rows {

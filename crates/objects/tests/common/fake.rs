@@ -12,7 +12,7 @@ pub const TIMEOUT: Duration = Duration::from_millis(1_000);
 pub const RETRY_MAX_AGE: Duration = Duration::from_secs(8);
 
 pub fn config(fake: &FakeStore) -> StorageConfig {
-    // Explicit credentials, so that nothing asks the machine's metadata service.
+    // Explicit credentials, so that nothing contacts the machine's metadata service.
     credentials();
     let provider = match fake.dialect() {
         Dialect::S3 => Provider::S3,
@@ -30,10 +30,10 @@ pub fn config(fake: &FakeStore) -> StorageConfig {
     }
 }
 
-/// Those that every server of the tests is given.
+/// Sets the dummy credentials that every test server accepts.
 pub fn credentials() {
     static ONCE: std::sync::Once = std::sync::Once::new();
-    // SAFETY: each test calls this first, and nothing else in these programs writes the environment.
+    // SAFETY: each test calls this first, and nothing else in these binaries writes the environment.
     ONCE.call_once(|| unsafe {
         std::env::set_var("AWS_ACCESS_KEY_ID", "test");
         std::env::set_var("AWS_SECRET_ACCESS_KEY", "testtest");

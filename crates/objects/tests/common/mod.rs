@@ -1,7 +1,6 @@
-//! What every bucket must do, whatever is behind it: the same assertions run against the
-//! file provider, the fake stores and real servers.
+//! The bucket conformance suite. The same assertions run against the file provider, the fake stores and real servers.
 
-// Each test program uses its own part of this.
+// Each test binary uses only part of this module.
 #![allow(dead_code)]
 
 pub mod fake;
@@ -31,7 +30,7 @@ async fn keys(bucket: &dyn Bucket, prefix: &str, after: Option<&str>, limit: usi
     bucket.list(prefix, after, limit).await.expect("list").into_iter().map(|l| l.key).collect()
 }
 
-/// How hard to try; slow servers get less.
+/// The size of the workload. Slow servers get a smaller one.
 #[derive(Clone, Copy)]
 pub struct Effort {
     pub listed_keys: usize,
@@ -46,10 +45,10 @@ impl Effort {
         Effort { listed_keys: 2_500, race_rounds: 50, race_width: 8, counter_tasks: 4, counter_steps: 25 };
 }
 
-/// Does a write by swap leave a version that was there before, when the bytes were?
+/// Whether restoring an object's earlier bytes also restores its earlier version.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Versions {
-    /// Versions never come back.
+    /// Versions never repeat.
     Unique,
     /// S3: the version is a function of the bytes.
     OfContent,
@@ -127,7 +126,7 @@ async fn names(b: &dyn Bucket) {
         }
     }
     assert!(b.list("no-slash", None, 1).await.is_err());
-    // What keys may hold, the store must hand back as it was.
+    // Every character that a key may contain must round-trip.
     for odd in ["n/a+b", "n/a=b@c,d", "n/A_b-c.json"] {
         created(b, odd, odd).await;
         assert_eq!(&b.get(odd).await.unwrap().unwrap().bytes[..], odd.as_bytes());
@@ -141,7 +140,7 @@ async fn delete(b: &dyn Bucket) {
     b.delete("d/one").await.unwrap();
     assert!(b.get("d/one").await.unwrap().is_none());
     let second = created(b, "d/one", "x").await;
-    // With equal bodies S3 cannot tell; elsewhere a new object has a new version.
+    // On S3, equal bodies have equal versions. Elsewhere a recreated object has a new one.
     let _ = (first, second);
     created(b, "d/two", "x").await;
     created(b, "d/deep/er/three", "x").await;
@@ -159,7 +158,7 @@ async fn ranges_and_streams(b: &dyn Bucket) {
     assert_eq!(range(500..600).await.len(), 0);
     assert_eq!(range(4..4).await.len(), 0);
 
-    // Three parts and a rest, in pieces that fit nothing.
+    // Three full parts and a remainder, written in unaligned pieces.
     let all: Vec<u8> = (0..27_000_001_u32).map(|n| (n % 251) as u8).collect();
     for (key, length) in [("r/none", 0), ("r/small", 1_000), ("r/part", 8 << 20), ("r/large", all.len())] {
         let mut upload = b.upload(key).await.unwrap();
@@ -194,7 +193,7 @@ async fn ranges_and_streams(b: &dyn Bucket) {
 
 async fn listing(b: &dyn Bucket, count: usize) {
     let expected: Vec<String> = (1..=count).map(|n| format!("log/{n:020}.netsy")).collect();
-    // `0` sorts after `/`, `.` before it: order is that of whole keys.
+    // Objects sort by their whole keys: `.` before `/`, and `0` after it.
     for odd in ["log.json", "log0", "logs/1"] {
         created(b, odd, "x").await;
     }
@@ -221,7 +220,7 @@ async fn listing(b: &dyn Bucket, count: usize) {
         }
     }
     assert_eq!(walked, expected);
-    // Folders in folders, from a key in the middle of one.
+    // Nested directories, listed from a key inside one.
     let deep = ["deep/1/a", "deep/1/b", "deep/10/a", "deep/2/a/x", "deep/2/b", "deep/3"];
     for key in deep {
         created(b, key, "x").await;
@@ -272,12 +271,12 @@ async fn counter(bucket: &Arc<dyn Bucket>, effort: Effort) {
     assert_eq!(count(&**bucket, "counter").await, effort.counter_tasks * effort.counter_steps);
 }
 
-/// One try to add one; the nonce keeps bodies, and so ETags, apart.
+/// Makes one attempt to increment. The nonce keeps bodies, and so ETags, distinct.
 pub async fn increment(bucket: &dyn Bucket, key: &str, nonce: &str) -> bool {
     let found = bucket.get(key).await.unwrap().expect("the counter is gone");
     let next = format!("{} {nonce}", number(&found.bytes) + 1);
     let is_mine = |bytes: &[u8]| bytes == next.as_bytes();
-    // Both a loss and one that was overtaken unseen: the latter cannot happen without faults.
+    // False also covers a swap that was applied and then overwritten, but that needs an injected fault.
     matches!(swap_settled(bucket, key, Some(&found.version), body(&next), &is_mine).await.unwrap(), Settled::Mine(_))
 }
 

@@ -1,5 +1,4 @@
-//! A file system in memory whose power can be cut: it keeps apart what was synced and what
-//! was not.
+//! An in-memory file system that simulates power loss by tracking what has been synced.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,14 +11,14 @@ use parking_lot::Mutex;
 
 #[derive(Debug, Clone)]
 struct Inode {
-    /// `None`: a folder.
+    /// `None` for a directory.
     bytes: Option<Vec<u8>>,
     synced: Option<Vec<u8>>,
     modified_ns: i64,
     pending: bool,
 }
 
-/// A name given (or, if `None`, taken away) since the folder's last sync.
+/// A directory entry added (or, if `None`, removed) since the directory's last sync.
 type Change = (String, Option<u64>);
 
 #[derive(Debug, Clone, Default)]
@@ -59,7 +58,7 @@ type Hook = Box<dyn FnOnce() + Send>;
 struct Power {
     off: bool,
     operations: u64,
-    /// Runs before the operation with this number; then the power goes off.
+    /// The operation before which the hook runs and the power fails.
     cut: Option<(u64, Hook)>,
 }
 
@@ -67,9 +66,9 @@ struct Power {
 pub struct SimFs {
     disk: Arc<Mutex<Disk>>,
     power: Arc<Mutex<Power>>,
-    /// Only what this handle does counts towards the cut.
+    /// Whether this handle's operations count toward the cut.
     counts: bool,
-    /// Before each write to a file, and each read of one.
+    /// Delay before each file read and write.
     pause: Duration,
 }
 
@@ -93,13 +92,12 @@ impl SimFs {
         SimFs { disk: Arc::new(Mutex::new(disk)), power: Arc::default(), counts: true, pause: Duration::ZERO }
     }
 
-    /// Takes so long for each write to a file, and each read of one.
+    /// Delays each file read and write by `pause`.
     pub fn slow(self, pause: Duration) -> SimFs {
         SimFs { pause, ..self }
     }
 
-    /// Another user of the same disk, whose operations are not counted and who still has
-    /// power at the cut's hook.
+    /// Another handle on the same disk. Its operations are not counted, and it still works during the cut's hook.
     pub fn bystander(&self) -> SimFs {
         SimFs { counts: false, ..self.clone() }
     }
@@ -108,18 +106,18 @@ impl SimFs {
         self.power.lock().operations
     }
 
-    /// Most bytes that one file ever had to be synced at a time.
+    /// The most unsynced bytes that any one file ever had.
     pub fn unsynced_max(&self) -> usize {
         self.disk.lock().unsynced_max
     }
 
-    /// Before the operation with this number, counted from 0, runs `hook`, then nothing works any more.
+    /// Before this operation, counted from 0, runs `hook` and cuts the power, so that all later operations fail.
     pub fn cut_before(&self, operation: u64, hook: impl FnOnce() + Send + 'static) {
         self.power.lock().cut = Some((operation, Box::new(hook)));
     }
 
-    /// What is found when the power is back. Of what was not synced some is kept, by chance:
-    /// a first part of the changes of each folder, and of a file's bytes all, none or some.
+    /// The disk after a reboot. A random part of the unsynced state survives: a prefix of each directory's changes, and
+    /// all, none or a prefix of each file's bytes.
     pub fn after_power_cut(&self, seed: u64) -> SimFs {
         let mut random = netsy_fuzz::Random::new(seed);
         let mut chance = move |n: u64| random.below(n);
@@ -221,7 +219,7 @@ impl FsOps for SimFs {
     fn create_new(&self, path: &Path) -> io::Result<Box<dyn NewFile>> {
         self.step()?;
         let mut disk = self.disk.lock();
-        // Where temporary files go is made on the real disk, past this one.
+        // The provider creates its temporary directory on the real disk, so create it here on demand.
         let mut above: Vec<PathBuf> = path.ancestors().skip(1).map(Path::to_path_buf).collect();
         above.reverse();
         for dir in above.iter().skip(1).filter(|_| path.to_string_lossy().contains("/.netsy/")) {

@@ -1,4 +1,4 @@
-//! A token or metadata service on loopback: answers by path, and notes what it was asked.
+//! A fake token or metadata service on loopback that records its requests.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// A request's line and body.
+/// The request line and body of each request.
 pub type Asked = Vec<(String, String)>;
 
 pub struct TokenServer {
@@ -15,8 +15,8 @@ pub struct TokenServer {
 }
 
 impl TokenServer {
-    /// `answer` is given the request line and the body, and gives content type and body, or
-    /// nothing for 404. Its thread ends with the test program.
+    /// `answer` maps a request line and body to a content type and body, or to `None` for a 404. The server's thread
+    /// runs until the test binary exits.
     pub fn start(answer: impl Fn(&str, &str) -> Option<(&'static str, String)> + Send + 'static) -> TokenServer {
         Self::failing_first(0, (500, ""), answer)
     }
@@ -80,6 +80,6 @@ fn reply(mut socket: TcpStream, (status, kind, body): (u16, &str, String)) {
          x-aws-ec2-metadata-token-ttl-seconds: 21600\r\n\r\n{body}",
         body.len()
     );
-    // A client that left is its own business.
+    // The client may have disconnected.
     let _ = socket.write_all(head.as_bytes());
 }

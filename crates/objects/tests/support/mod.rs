@@ -1,4 +1,4 @@
-//! A bucket in memory that can stop at any call, a log to put into it, and a sink to restore into.
+//! An in-memory bucket that can simulate a crash at any call, a log writer, and a restore sink.
 #![allow(dead_code)]
 
 use async_trait::async_trait;
@@ -20,18 +20,18 @@ use std::time::Duration;
 
 pub const CLUSTER: &str = "test";
 
-/// A bucket in memory. After a set number of calls every further one fails: the process is dead.
+/// An in-memory bucket. From a set call on, every call fails, as if the process had crashed.
 #[derive(Debug, Default)]
 pub struct MemBucket {
     pub objects: Mutex<BTreeMap<String, (Bytes, u64)>>,
     versions: AtomicU64,
     /// Calls made.
     pub calls: AtomicI64,
-    /// The first call that fails; 0: none.
+    /// The first call that fails; 0 for none.
     pub stop_at: AtomicI64,
-    /// Whether that one has its effect all the same.
+    /// Whether that call still takes effect.
     pub last_call_lands: std::sync::atomic::AtomicBool,
-    /// Answers of creates to lose, though they land.
+    /// The number of creates that are applied but lose their response.
     pub lose_answers: AtomicI64,
     /// Keys in the order they were deleted.
     pub deleted: Mutex<Vec<String>>,
@@ -39,7 +39,7 @@ pub struct MemBucket {
 
 enum Fate {
     Fine,
-    /// It lands, the caller does not learn.
+    /// The call is applied, but the caller gets an error.
     LandsUnheard,
     Dead,
 }
@@ -200,7 +200,7 @@ fn check_key_of(key: &str) -> Result<()> {
     bucket::check_key("create", key)
 }
 
-/// A small deterministic sequence.
+/// A deterministic hash.
 pub fn mix(number: u64) -> u64 {
     netsy_fuzz::Random::new(number).number()
 }
@@ -209,7 +209,7 @@ pub fn node() -> NodeId {
     NodeId::new("n1").unwrap()
 }
 
-/// A writer of the log: what a Primary would put into the bucket.
+/// Writes the log as a Primary would.
 pub struct Writer {
     pub bucket: Arc<MemBucket>,
     pub log: ObjectLog,
@@ -264,7 +264,7 @@ impl Writer {
             .collect()
     }
 
-    /// The next chunk, encoded; moves on as if it landed.
+    /// Encodes the next chunk, and advances as if it had been uploaded.
     pub fn next(&mut self, entries: Vec<Arc<Entry>>) -> NewChunk {
         let chunk = NewChunk::encode(self.meta(), &entries).unwrap();
         self.at = LogPoint {
@@ -326,7 +326,7 @@ pub fn rows_of(entries: &[Arc<Entry>]) -> Vec<Row> {
     rows
 }
 
-/// One of a repertoire, by its index. `revision` is that before it.
+/// A sample entry, whose kind depends on `index`. `revision` is the revision before it.
 pub fn entry(index: u64, term: Term, revision: Revision, value_bytes: usize) -> Entry {
     let r = mix(index);
     let key = |n: u64| Bytes::from(format!("/registry/pods/{:05}", mix(n) % 1000));

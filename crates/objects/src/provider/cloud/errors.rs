@@ -1,4 +1,4 @@
-//! What `object_store`'s errors mean for the caller.
+//! Classifies `object_store`'s errors for the caller.
 
 use http::StatusCode;
 use object_store::Error;
@@ -7,19 +7,19 @@ use super::wire::{Fate, FateNote, chain};
 use crate::bucket::{ErrorKind, StoreError};
 use crate::credentials;
 
-/// What a conditional write that was not a success is.
+/// Why a conditional write did not succeed.
 pub(crate) enum NotWritten {
-    /// The condition does not hold.
+    /// The precondition failed.
     Condition,
     Error(StoreError),
 }
 
-/// A conditional write, sent once.
+/// Classifies the error of a conditional write, which is sent only once.
 pub(crate) fn of_conditional(op: &'static str, key: &str, e: &Error, note: &FateNote) -> NotWritten {
     let text = chain(e);
     let error = |kind| NotWritten::Error(StoreError::new(kind, op, key, explain(&text)));
     let status = match note.get() {
-        // Not even sent: no connection, or no credentials.
+        // Never sent: no connection, or no credentials.
         None | Some(Fate::NotSent) => return error(credentials::failure_kind(&text).unwrap_or(ErrorKind::Unavailable)),
         Some(Fate::Unanswered) => return error(ErrorKind::Unclear),
         Some(Fate::Answered(status)) => status,
@@ -29,25 +29,25 @@ pub(crate) fn of_conditional(op: &'static str, key: &str, e: &Error, note: &Fate
         _ if blob_locked(&text) => error(ErrorKind::Refused),
         StatusCode::CONFLICT if text.contains("BlobAlreadyExists") => NotWritten::Condition,
         StatusCode::PRECONDITION_FAILED | StatusCode::NOT_MODIFIED => NotWritten::Condition,
-        // S3: another conditional write of the key was under way; nothing was written.
+        // S3: another conditional write of the key was in progress, and nothing was written.
         StatusCode::CONFLICT => error(ErrorKind::Unavailable),
-        // Refused before it was looked at.
+        // Throttled before it was processed.
         StatusCode::TOO_MANY_REQUESTS => error(ErrorKind::Unavailable),
         // Nothing there that could be replaced.
         StatusCode::NOT_FOUND if op == "swap" && no_object(&text) => NotWritten::Condition,
         StatusCode::REQUEST_TIMEOUT => error(ErrorKind::Unclear),
         _ if text.contains(REQUEST_TIMEOUT) => error(ErrorKind::Unclear),
         s if transient(s, &text) => error(ErrorKind::Unavailable),
-        // Written, but the answer lacks its version: reading the object will tell it.
+        // Written, but the response lacks the version. Reading the object will provide it.
         s if s.is_success() => error(ErrorKind::Unclear),
         StatusCode::NOT_IMPLEMENTED => error(ErrorKind::Refused),
-        // Whatever failed may have failed after the write.
+        // The server may have failed after applying the write.
         s if s.is_server_error() => error(ErrorKind::Unclear),
         _ => error(ErrorKind::Refused),
     }
 }
 
-/// Any other call: `late` is what one leaves that ended without a clear answer.
+/// Classifies the error of any other call. `late` is the kind to use if there was no definite response.
 pub(crate) fn of_plain(op: &'static str, key: &str, e: &Error, late: ErrorKind) -> StoreError {
     let text = chain(e);
     let kind = match e {
@@ -94,8 +94,8 @@ fn blob_locked(text: &str) -> bool {
     text.contains("<Code>LeaseIdMissing") || text.contains("<Code>BlobImmutable")
 }
 
-/// Answers of the kind "not now", whatever their number: temporary credentials and tokens being
-/// replaced, a request that arrived too slowly.
+/// Whether a 4xx response is transient, as for credentials that are being replaced or a request that arrived too
+/// slowly.
 fn transient(status: StatusCode, text: &str) -> bool {
     status.is_client_error() && transient_text(text)
 }
@@ -108,16 +108,17 @@ fn transient_text(text: &str) -> bool {
             .any(|code| text.contains(code))
 }
 
-/// Google's words, with status 401, for a token that it does not take any more: the next one may be good. (Stores that speak
-/// S3 have others for wrong keys, which no time mends.)
+/// Google's error codes, with status 401, for a token that is no longer valid. The next token may work. S3-compatible
+/// stores use other codes for wrong keys, which are permanent errors.
 fn token_ended(text: &str) -> bool {
     text.contains("AuthenticationRequired") || text.contains("InvalidAuthentication")
 }
 
-/// S3's word, with status 400, for a body that did not arrive in time.
+/// S3's error code, with status 400, for a request body that did not arrive in time.
 const REQUEST_TIMEOUT: &str = "RequestTimeout";
 
-/// `object_store`'s words for a redirect to nowhere: S3's answer where the bucket is in another region, which no time mends.
+/// `object_store`'s message for a redirect without a location. S3 sends one if the bucket is in another region, which
+/// is a permanent error.
 const OTHER_REGION: &str = "incorrectly configured region";
 
 /// Precedes the body of a 404 that [`Wire`](super::Wire) has turned into a 502.
@@ -140,7 +141,7 @@ pub(super) fn is_stores_404(body: &str) -> bool {
     no_object(body) || no_bucket(body) || has_code(body, &["NoSuchUpload", "ResourceNotFound"])
 }
 
-/// Adds the remedy where there is a usual one.
+/// Prefixes the remedy, for errors that have a common one.
 fn explain(text: &str) -> String {
     if text.contains(FOREIGN_404) {
         let received = text.replacen(&format!("{}: ", StatusCode::BAD_GATEWAY), "", 1);
@@ -180,11 +181,11 @@ fn explain(text: &str) -> String {
     format!("{remedy} ({text})")
 }
 
-/// Of an error's body, in a message.
+/// The most bytes of an error body that a message quotes.
 const TOLD_BYTES_MAX: usize = 4 * 1024;
 
-/// What of an error in XML says what is wrong. The others repeat the request with its signature and the session's token,
-/// which is a credential: messages go to the log and to whoever asks for the node's health.
+/// The elements of an XML error that messages may quote. The others echo the request, including its signature and
+/// session token, and messages reach the log and the health endpoint.
 const TOLD: [&str; 12] = [
     "Code",
     "Message",
@@ -200,7 +201,7 @@ const TOLD: [&str; 12] = [
     "HeaderName",
 ];
 
-/// An error's body as messages have it.
+/// Redacts and truncates an error body for use in messages.
 pub(crate) fn for_messages(body: &str) -> String {
     let element = |name: &&str| {
         let end = format!("</{name}>");

@@ -51,7 +51,7 @@ pub(super) fn validate(config: &StorageConfig) -> Result<()> {
     object_headers(config).map(drop)
 }
 
-/// Where Google's own libraries look for an emulator, which may lack the scheme.
+/// The emulator's endpoint, from the variable that Google's libraries use. Its value may lack a scheme.
 fn emulator() -> Option<String> {
     let host = std::env::var("STORAGE_EMULATOR_HOST").ok().filter(|v| !v.is_empty())?;
     Some(if host.contains("://") { host } else { format!("http://{host}") })
@@ -66,7 +66,7 @@ fn bucket(
     credentials: &GcpCredentialProvider,
     wire: &Wire,
 ) -> Result<CloudBucket> {
-    let options = ClientOptions::new().with_allow_http(true); // `check_endpoint` decided
+    let options = ClientOptions::new().with_allow_http(true); // `check_endpoint` has enforced `allow_http`.
     let build = |retry: RetryConfig| -> Result<Arc<GoogleCloudStorage>> {
         let mut builder = GoogleCloudStorageBuilder::new()
             .with_bucket_name(&config.bucket)
@@ -90,7 +90,7 @@ fn bucket(
     })
 }
 
-/// What the store is to encrypt objects with: the client has no setting for it.
+/// The header for a customer-managed encryption key, for which `object_store` has no setting.
 fn object_headers(config: &StorageConfig) -> Result<HeaderMap> {
     let mut headers = HeaderMap::new();
     let Encryption::CustomerManaged { kms_key_id } = &config.encryption else { return Ok(headers) };

@@ -21,7 +21,7 @@ impl CloudBucket {
         // An offset before the prefix excludes nothing, and makes older SeaweedFS versions return an empty listing.
         let mut objects = match after.filter(|after| *after >= prefix) {
             None => self.patient.list(from),
-            // Not parsed as a key: a caller may start in the middle of nowhere.
+            // Not validated as a key: `after` may be any string.
             Some(after) => self.patient.list_with_offset(from, &Path::from(format!("{}{after}", self.prefix))),
         };
         let mut listed: Vec<Listed> = Vec::new();
@@ -31,7 +31,7 @@ impl CloudBucket {
             let Some(meta) = objects.next().await else { break };
             let meta = meta.map_err(|e| fail(&e))?;
             let Some(key) = meta.location.as_ref().strip_prefix(&self.prefix) else { continue };
-            // Somebody else's.
+            // Skip foreign objects, and keys that are not after the offset.
             if key_fault(key).is_some() || after.is_some_and(|a| key <= a) {
                 continue;
             }

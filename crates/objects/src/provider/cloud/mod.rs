@@ -1,8 +1,7 @@
 //! S3, Google Cloud Storage and Azure Blob Storage through `object_store`.
 //!
-//! Conditional writes are sent once, by a client that repeats nothing: a repeated one
-//! could meet its own first try and take it for somebody else's. Everything else repeats
-//! by itself.
+//! Conditional writes use a client without retries, because a retry could conflict with its own first attempt and
+//! mistake it for another writer's. All other calls are retried automatically.
 
 mod azure;
 mod checksum;
@@ -51,12 +50,12 @@ pub(crate) use self::s3::open as open_s3;
 pub(crate) use self::wire::{Wire, chain, is_list_query};
 
 const STANDARD: &str = "STANDARD";
-/// Deletions under way at once.
+/// Concurrent deletes.
 const DELETES_MAX: usize = 16;
-/// One call of a control bucket; see [`super::Buckets`].
+/// Timeout of one call on the control bucket; see [`super::Buckets`].
 const CONTROL_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 const CONTROL_RETRY_MAX: Duration = Duration::from_secs(10);
-/// Of its reads, which are repeated by themselves.
+/// Total retry time of a read on the control bucket.
 const CONTROL_READ_RETRY_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone)]
@@ -65,13 +64,13 @@ enum Dialect {
         /// Set by the probe. Shared by the data and control buckets.
         unquoted_etags: Arc<AtomicBool>,
     },
-    /// Directory buckets: listings come in no order.
+    /// S3 directory buckets, whose listings are unordered.
     S3Express,
     Gcs,
     Azure(Box<azure::AzureClient>),
 }
 
-/// The time limits of one of the two buckets.
+/// The time limits of the data or the control bucket.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
     timeout: Duration,
@@ -96,7 +95,7 @@ impl Limits {
         }
     }
 
-    /// For reads, listings, deletions and parts of uploads.
+    /// The retry settings for reads, listings, deletes and upload parts.
     fn patient(&self) -> RetryConfig {
         RetryConfig {
             backoff: BackoffConfig {
@@ -104,7 +103,7 @@ impl Limits {
                 max_backoff: self.policy.pause_max,
                 base: 2.0,
             },
-            // The age is what limits.
+            // Effectively unlimited: `retry_timeout` is the bound.
             max_retries: 10_000,
             retry_timeout: self.read_retry_max,
         }
@@ -217,7 +216,7 @@ impl CloudBucket {
     }
 }
 
-/// Reads a body of known length, which must be what arrives.
+/// Reads a whole body, and checks it against the declared length.
 async fn collect(op: &'static str, key: &str, found: GetResult) -> Result<Bytes> {
     let expected = found.range.end.saturating_sub(found.range.start);
     if expected > FILE_BYTES_MAX {
@@ -228,7 +227,7 @@ async fn collect(op: &'static str, key: &str, found: GetResult) -> Result<Bytes>
     let mut whole: Option<Bytes> = None;
     let mut many = BytesMut::new();
     while let Some(piece) = body.try_next().await.map_err(|e| of_plain(op, key, &e, ErrorKind::Unavailable))? {
-        // Mostly there is one piece, which need not be copied.
+        // Most bodies arrive as one piece, which needs no copy.
         match whole.take() {
             None if many.is_empty() => whole = Some(piece),
             None => many.extend_from_slice(&piece),
@@ -265,7 +264,7 @@ impl Bucket for CloudBucket {
         match self.get_with("get", key, options).await {
             Ok(Some(found)) => Ok(Some(collect("get", key, found).await?)),
             Ok(None) => Ok(None),
-            // From behind its end on there is nothing, which the stores call an error (416).
+            // Stores reject a range that starts at or past the end (416). Return it as empty.
             Err(e) => match self.size(key).await? {
                 Some(size) if size <= range.start => Ok(Some(Bytes::new())),
                 _ => Err(e),
@@ -293,7 +292,7 @@ impl Bucket for CloudBucket {
                 Dialect::Gcs => UpdateVersion { e_tag: None, version: Some(v.as_str().into()) },
             }),
         };
-        // A create that finds no bucket is no conflict.
+        // `op` determines what a 404 means: only for a swap can it be a conflict.
         let op = if expected.is_some() { "swap" } else { "create" };
         Ok(match self.put(op, key, mode, bytes).await? {
             Some(version) => SwapOutcome::Swapped(version),
@@ -375,7 +374,7 @@ fn require_bucket(config: &StorageConfig) -> Result<()> {
     Ok(())
 }
 
-/// `key_prefix` as keys start with it.
+/// `key_prefix` with a trailing slash, or an empty string.
 fn prefix_of(config: &StorageConfig) -> Result<String> {
     if config.key_prefix.is_empty() {
         return Ok(String::new());
@@ -388,7 +387,7 @@ fn prefix_of(config: &StorageConfig) -> Result<String> {
     }
 }
 
-/// Chunks live for hours, and such classes bill an object for a month or more.
+/// Chunks live for hours, but these classes bill each object for at least a month.
 fn warn_of_class(class: &str) {
     tracing::warn!(
         event = "storage_class_costly",
@@ -397,11 +396,11 @@ fn warn_of_class(class: &str) {
     );
 }
 
-/// An endpoint must be a URL, and one without TLS must be wanted.
+/// Checks that an endpoint is a URL, and uses TLS unless `allow_http` is set.
 fn check_endpoint(endpoint: &str, allow_http: bool) -> Result<()> {
     let refuse = |why: &str| Err(StoreError::refused("open", "", format_args!("storage.endpoint {endpoint:?}: {why}")));
     if endpoint.contains('@') {
-        // Not repeated: it would be in the log.
+        // Do not quote the endpoint: the password would reach the log.
         let why = "storage.endpoint holds a name or a password: credentials come from the environment or a profile";
         return Err(StoreError::refused("open", "", why));
     }

@@ -1,4 +1,4 @@
-//! Amazon S3 and stores that speak its API.
+//! Amazon S3 and compatible stores.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::calls::StoreMetrics;
 use crate::config::{Encryption, StorageConfig};
 use crate::credentials::{self, env};
 
-/// An extra file of trusted certificates, as the AWS tools read it.
+/// The AWS tools' variable for a file of additional trusted certificates.
 const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
 
 pub(crate) async fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) -> Result<Pair> {
@@ -163,7 +163,7 @@ impl<'a> Setup<'a> {
         Wire::new(timeout, self.extra_roots.as_deref())
     }
 
-    /// Without time limits and credentials.
+    /// A builder without retry limits or credentials.
     fn plain_builder(&self) -> AmazonS3Builder {
         let mut builder = AmazonS3Builder::from_env()
             .with_bucket_name(&self.config.bucket)
@@ -171,7 +171,7 @@ impl<'a> Setup<'a> {
             .with_virtual_hosted_style_request(!self.path_style)
             .with_conditional_put(S3ConditionalPut::ETagMatch)
             .with_s3_express(self.is_express())
-            // One plain DELETE per key: not every store has the call for many.
+            // One DELETE per key: not every store implements DeleteObjects.
             .with_disable_bulk_delete(true);
         if let Some(region) = &self.region {
             builder = builder.with_region(region);
@@ -192,7 +192,7 @@ impl<'a> Setup<'a> {
         }
     }
 
-    /// `object_store` wants the bucket in the host name put there.
+    /// For virtual-hosted requests, `object_store` expects the endpoint to include the bucket's name.
     fn bucket_endpoint(&self, endpoint: &str) -> String {
         match endpoint.split_once("://") {
             // This variable is taken as it is, and may be a host name of the bucket itself.
@@ -256,7 +256,8 @@ mod tests {
         let credentials: AwsCredentialProvider = Arc::new(StaticCredentialProvider::new(secret));
         let setup = Setup::new(&config).unwrap();
         let mut bucket = setup.bucket(Limits::data(&config), &credentials, None, &Arc::default()).unwrap();
-        // The sessions of real directory buckets are had from Amazon only.
+        // Set the dialect only after the client is built: a real directory bucket needs sessions, which only Amazon
+        // issues.
         bucket.dialect = Dialect::S3Express;
         bucket
     }

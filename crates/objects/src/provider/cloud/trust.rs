@@ -12,7 +12,7 @@ use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootC
 
 /// Trusts the PEM certificates in `bundle` and the system's, which `SSL_CERT_FILE` and `SSL_CERT_DIR` replace.
 pub(super) fn client_config(bundle: Option<&[u8]>) -> Result<ClientConfig, String> {
-    // An embedding program may have chosen a provider.
+    // An embedding application may have chosen a provider.
     let _already = rustls::crypto::ring::default_provider().install_default();
     let provider = CryptoProvider::get_default().ok_or("no TLS provider is installed")?;
 

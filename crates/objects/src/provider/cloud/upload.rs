@@ -1,4 +1,4 @@
-//! A streaming write in parts.
+//! Streaming writes, as multipart uploads.
 
 use std::sync::Arc;
 
@@ -16,9 +16,9 @@ use super::errors::of_plain;
 use crate::bucket::{ErrorKind, Result, RetryPolicy, StoreError, Upload};
 use crate::settle::Tries;
 
-/// At least 5 MiB (S3), and at most 10,000 of them: 80 GiB.
+/// S3 requires at least 5 MiB per part and allows 10,000 parts, so an object is limited to about 80 GiB.
 const PART_BYTES: usize = 8 * 1024 * 1024;
-/// Parts on their way at once; with the one being filled they are what an upload holds in memory.
+/// Parts in flight. These and the part being filled are all that an upload holds in memory.
 const PARTS_MAX: usize = 2;
 
 pub(super) struct CloudUpload {
@@ -28,10 +28,10 @@ pub(super) struct CloudUpload {
     attributes: Attributes,
     policy: RetryPolicy,
     part: PutPayloadMut,
-    /// Started with the second part: one that fits a single part is one plain write.
+    /// The multipart upload. Starts only when a second part is needed; a smaller object takes a single PUT.
     many: Option<Box<dyn MultipartUpload>>,
     under_way: FuturesUnordered<UploadPart>,
-    /// Bytes taken so far.
+    /// Bytes accepted so far.
     total: u64,
 }
 
@@ -60,8 +60,8 @@ impl CloudUpload {
         of_plain("upload", &self.key, e, ErrorKind::Unavailable)
     }
 
-    /// Repeated here, as `object_store` does not repeat it after a lost answer; that may
-    /// leave a second upload open, without parts.
+    /// Starts the multipart upload. Retries here, because `object_store` does not after a lost response. A retry may
+    /// leave an extra, empty upload open.
     async fn start(&mut self) -> Result<Box<dyn MultipartUpload>> {
         let mut tries = Tries::new(self.policy);
         loop {
@@ -95,7 +95,7 @@ impl Upload for CloudUpload {
     async fn write(&mut self, mut bytes: Bytes) -> Result<()> {
         self.total += bytes.len() as u64;
         while !bytes.is_empty() {
-            // Not before there is more: what fits one part needs no parts.
+            // Send a full part only when more data follows, so that a single part needs no multipart upload.
             if self.part.content_length() == PART_BYTES {
                 self.send_part().await?;
             }
@@ -121,14 +121,14 @@ impl Upload for CloudUpload {
         }
         let Some(mut many) = self.many.take() else { return Ok(()) };
         let Err(e) = many.complete().await else { return Ok(()) };
-        // The answer to a completion that landed may be lost, and its repetition then finds
-        // no such upload. What is under the key tells: nobody writes other bytes there.
+        // If the response to a successful completion is lost, the retry finds no such upload. The object's size
+        // decides, because nobody writes different bytes to this key.
         if let Ok(found) = self.store.head(&self.path).await
             && found.size == self.total
         {
             return Ok(());
         }
-        // Whole or not, the parts are of no more use.
+        // Whether or not it completed, the parts are no longer needed.
         if let Err(e) = many.abort().await {
             tracing::debug!(key = %self.key, error = %e, "could not remove the parts of a failed upload");
         }
@@ -146,7 +146,7 @@ impl Upload for CloudUpload {
 
 impl Drop for CloudUpload {
     fn drop(&mut self) {
-        // The store keeps (and bills) the parts of an upload that was given up.
+        // The store keeps, and bills, the parts of an abandoned upload.
         let (Some(mut many), Ok(runtime)) = (self.many.take(), tokio::runtime::Handle::try_current()) else { return };
         let key = std::mem::take(&mut self.key);
         runtime.spawn(async move {

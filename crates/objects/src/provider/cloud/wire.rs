@@ -1,6 +1,6 @@
-//! The HTTP client under `object_store`: its time-outs, and a note of what happened to
-//! each request, which `object_store`'s own errors blur (a 409 and a 412 become one, a 5xx
-//! and a closed connection another).
+//! The HTTP client under `object_store`, which applies timeouts and records the outcome of each request.
+//!
+//! `object_store`'s own errors lose that detail: they conflate a 409 with a 412, and a 5xx with a closed connection.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -26,23 +26,23 @@ use crate::bucket::{Result, StoreError};
 use crate::calls::StoreMetrics;
 
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(5);
-/// Kept connections are dropped before the store is likely to close them, since a request
-/// on a connection that is being closed ends unanswered.
+/// Idle connections are dropped before the store is likely to close them, because a request on a closing connection
+/// gets no response.
 const IDLE_CONNECTION_MAX: Duration = Duration::from_secs(15);
-/// Of an error's body. S3 repeats the request in it, in several forms.
+/// Size limit for an error body. S3 echoes the request in it, in several forms.
 const ERROR_BODY_BYTES_MAX: usize = 64 * 1024;
 
-/// What became of a request, as far as this end can tell.
+/// The outcome of a request, as far as the client knows.
 #[derive(Debug, Clone)]
 pub(crate) enum Fate {
-    /// No connection: the store has not seen it.
+    /// The connection failed, so the store never saw the request.
     NotSent,
     Answered(StatusCode),
-    /// Sent, wholly or in part, and no answer.
+    /// Sent, wholly or in part, without a response.
     Unanswered,
 }
 
-/// Travels with a request through `object_store` and is filled in by [`Wire`].
+/// A request extension that passes through `object_store` and is filled in by [`Wire`].
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FateNote(Arc<Mutex<Option<Fate>>>);
 
@@ -55,11 +55,11 @@ impl FateNote {
 #[derive(Debug, Clone)]
 pub(crate) struct Wire {
     client: reqwest::Client,
-    /// Until the answer's head; then again between any two pieces of its body.
+    /// Limits the wait for the response headers, and then for each frame of the body.
     timeout: Duration,
     /// Set if requests go to the store, and not to a credential service.
     metrics: Option<Arc<StoreMetrics>>,
-    /// Of requests that make an object, beside what `object_store` gives them.
+    /// Extra headers for requests that create an object.
     object_headers: HeaderMap,
     /// Whether uploads carry `x-goog-hash`.
     goog_hash: bool,
@@ -90,8 +90,8 @@ impl Wire {
         Wire { metrics: Some(metrics.clone()), ..self }
     }
 
-    /// Each request that makes an object has these headers, too. (Default headers of [`ClientOptions`] go to the client
-    /// that this one stands in for.)
+    /// Adds these headers to each request that creates an object. The default headers of [`ClientOptions`] have no
+    /// effect, as they apply to the client that this one replaces.
     pub fn with_object_headers(self, object_headers: HeaderMap) -> Wire {
         Wire { object_headers, ..self }
     }
@@ -162,8 +162,8 @@ impl HttpService for Wire {
         set(Fate::Answered(answer.status()));
         let answer: http::Response<reqwest::Body> = answer.into();
         let (mut parts_back, body) = answer.into_parts();
-        // An error's body is text for a message: one that is too long or not text would
-        // make `object_store` report that instead of the status.
+        // Error bodies are sanitized below. `object_store` would otherwise report an oversized or non-text body instead
+        // of the status.
         let plain = parts_back.status.is_success() || parts.method == Method::HEAD;
         let body = Watched { body, idle: Box::pin(tokio::time::sleep(self.timeout)), timeout: self.timeout };
         let lists = parts.method == Method::GET && parts.uri.query().is_some_and(is_list_query);
@@ -172,7 +172,7 @@ impl HttpService for Wire {
             if let Some(format) = listing_format(&page) {
                 return Ok(HttpResponse::from_parts(parts_back, HttpResponseBody::from(listable(&page, format))));
             }
-            // Asked again, as after any error of the store's own.
+            // Report it as a server error, so that it is retried.
             parts_back.status = StatusCode::INTERNAL_SERVER_ERROR;
             let text = for_messages(&String::from_utf8_lossy(&page));
             return Ok(HttpResponse::from_parts(parts_back, HttpResponseBody::from(text)));
@@ -192,7 +192,7 @@ impl HttpService for Wire {
     }
 }
 
-/// Whether the request writes an object, or begins one that comes in parts.
+/// Whether the request writes an object or starts a multipart upload.
 fn makes_object(method: &Method, query: &str) -> bool {
     match method.as_str() {
         "PUT" => !query.contains("uploadId="),
@@ -228,18 +228,22 @@ static LISTING_FORMATS: [ListingFormat; 2] = [
     ListingFormat { root: "EnumerationResults", object: ("<Blob>", "</Blob>"), key: ("<Name>", "</Name>") },
 ];
 
-/// Amazon's S3 may answer with status 200 and an error in the body, which `object_store` takes for the last page, without keys:
-/// the log would seem to end before it does, and parts of snapshots to be named by none.
+/// The page's format, or `None` if it is not a listing.
+///
+/// Amazon S3 may return an error body with status 200, which `object_store` reads as an empty last page. The log would
+/// then seem to end early, and snapshot parts would seem unreferenced.
 fn listing_format(page: &[u8]) -> Option<&'static ListingFormat> {
     (0..page.len()).find_map(|at| LISTING_FORMATS.iter().find(|format| page[at..].starts_with(format.root.as_bytes())))
 }
 
-/// A page of a listing without what can only be somebody else's: keys that `object_store` has no path for, such as `a//b`,
-/// for one of which it fails the whole listing, and markers of folders, `a/`, which it would call `a`.
+/// Removes keys that netsy cannot have written from a page of a listing.
+///
+/// A key that is not a valid `object_store` path, such as `a//b`, would fail the whole listing, and a directory marker,
+/// `a/`, would be reported as `a`.
 fn listable(page: &Bytes, format: &ListingFormat) -> Bytes {
     let (start, end) = format.object;
     let Ok(mut rest) = std::str::from_utf8(page) else { return page.clone() };
-    // Control characters come as `&#…;`.
+    // Control characters are escaped as `&#…;`.
     let has_path = |key: &str| !key.ends_with('/') && !key.contains("&#") && Path::parse(key).is_ok();
     let mut kept = String::with_capacity(rest.len());
     while let Some(begin) = rest.find(start)
@@ -266,7 +270,7 @@ fn http_error(e: reqwest::Error) -> HttpError {
     HttpError::new(kind, std::io::Error::other(text))
 }
 
-/// An error and what is behind it, in one line.
+/// Formats an error and its sources as one line.
 pub(crate) fn chain(e: &dyn std::error::Error) -> String {
     let mut text = e.to_string();
     let mut next = e.source();
@@ -284,7 +288,7 @@ pub(crate) fn chain(e: &dyn std::error::Error) -> String {
 #[error("no response within {0:?}")]
 struct TimedOut(Duration);
 
-/// A body that fails when nothing of it arrives for a while.
+/// A response body with an idle timeout.
 struct Watched {
     body: reqwest::Body,
     idle: Pin<Box<tokio::time::Sleep>>,

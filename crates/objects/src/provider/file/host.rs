@@ -1,4 +1,4 @@
-//! Is this folder on a file system that the file provider can rely on?
+//! Detects network file systems, which the file provider cannot rely on.
 
 // The detection is implemented for Linux only.
 #![cfg_attr(not(target_os = "linux"), allow(dead_code))]
@@ -8,8 +8,8 @@ use std::path::Path;
 #[cfg(target_os = "linux")]
 use super::super::fs_ops::read_text;
 
-/// Kernel file systems behind a network: their locks, exclusive names and syncs do not
-/// hold between machines the way they do on one. (linux/magic.h and the file systems' own headers)
+/// Magic numbers of network file systems, from linux/magic.h and their own headers. Their locks, exclusive creates and
+/// syncs do not give the same guarantees across machines as on one.
 const NETWORK_MAGIC: &[(u64, &str)] = &[
     (0x6969, "nfs"),
     (0xff53_4d42, "cifs"),
@@ -30,7 +30,7 @@ const NETWORK_MAGIC: &[(u64, &str)] = &[
 
 const FUSE_MAGIC: u64 = 0x6573_5546;
 
-/// FUSE says nothing about what is behind it, but these names do.
+/// FUSE subtypes that are known to be remote. All FUSE mounts share one magic number.
 const NETWORK_FUSE: &[&str] = &[
     "sshfs",
     "s3fs",
@@ -80,8 +80,8 @@ pub(crate) fn network_file_system(_folder: &Path) -> std::io::Result<Option<Stri
     Ok(None)
 }
 
-/// Finds the mount that holds `folder` in the text of `mountinfo` (proc(5)) and says its
-/// type if that is a FUSE file system with a network behind it.
+/// The type of the mount that contains `folder`, if it is a network FUSE file system. `mounts` is the text of
+/// `mountinfo` (proc(5)).
 fn network_fuse(mounts: &str, folder: &Path) -> Option<String> {
     let mut best: Option<(usize, &str)> = None;
     for line in mounts.lines() {

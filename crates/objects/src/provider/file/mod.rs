@@ -1,15 +1,13 @@
-//! A bucket in a folder of a local file system, shared by the processes of one machine.
+//! A bucket in a local directory, shared by the processes of one machine.
 //!
-//! *Durable*: an object is written and synced under a temporary name, moved to its own,
-//! and its folder is synced. Until then its mode says *pending*, and whoever reads it or
-//! finds it in the way syncs the folder first, so that nobody acts on what a power cut may
-//! still take away.
+//! *Durability*: an object is written and synced under a temporary name, then renamed, and then its directory is
+//! synced. Until that last sync, its file mode marks it as *pending*. A process that reads a pending object, or
+//! conflicts with one, syncs the directory first, so that nobody acts on a write that a power loss could undo.
 //!
-//! *Atomic*: a create is a move to a name that must be free; a swap compares and replaces
-//! under a lock that holds between processes.
+//! *Atomicity*: a create is a rename that never replaces. A swap compares and replaces under an inter-process lock.
 //!
-//! *Versions*: (inode, modification time, size). The time is set by the writer, past its
-//! predecessor's, so that no version of an object ever comes back.
+//! *Versions*: a version is (inode, modification time, size). The writer sets the time past that of the previous
+//! version, so that a version never recurs.
 
 mod host;
 mod ops;
@@ -37,10 +35,10 @@ use crate::config::StorageConfig;
 use ops::{FileDownload, FileUpload, Found};
 use root::Root;
 
-/// File operations under way at once; each takes a thread while it lasts.
+/// Concurrent file operations. Each occupies a thread.
 const CONCURRENT_OPS_MAX: usize = 32;
-/// Small objects read over and over (the manifest, for every batch of reads) are kept, and only
-/// their versions are read again.
+/// Small objects are cached, and revalidated by version, because some are read constantly: the manifest is read for
+/// every batch of reads.
 const HOT_OBJECTS_MAX: usize = 32;
 const HOT_OBJECT_BYTES_MAX: usize = 64 * 1024;
 
@@ -76,8 +74,8 @@ impl FileBucket {
         }
     }
 
-    /// Runs a file operation on a thread of its own. `late` is what a time-out leaves: a
-    /// write that was started may yet be done.
+    /// Runs a file operation on a blocking thread. `late` is the error kind after a timeout, when a write may still
+    /// complete.
     async fn run<T, F>(&self, op: &'static str, key: &str, late: ErrorKind, work: F) -> Result<T>
     where
         T: Send + 'static,
@@ -86,7 +84,7 @@ impl FileBucket {
         self.run_for(0, op, key, late, work).await
     }
 
-    /// The same, with the time that so many bytes may take.
+    /// Like `run`, with the timeout extended for a transfer of `bytes`.
     async fn run_for<T, F>(&self, bytes: u64, op: &'static str, key: &str, late: ErrorKind, work: F) -> Result<T>
     where
         T: Send + 'static,
@@ -96,8 +94,7 @@ impl FileBucket {
         run_blocking(&self.ops, time_for(self.timeout, bytes), op, key, late, move || work(&root)).await
     }
 
-    /// The object as kept, if it is still at the version kept. A look at the file's
-    /// attributes is a microsecond, so it is not worth a thread.
+    /// The cached object, if its version is still current. A `stat` takes about a microsecond, so it runs inline.
     fn hot(&self, key: &str) -> Option<Object> {
         let kept = self.hot.lock().get(key).cloned()?;
         let stat = self.root.fs.stat(&self.root.path_of(key)).ok()?;
@@ -194,7 +191,7 @@ impl Bucket for FileBucket {
                 CreateOutcome::Exists => SwapOutcome::Conflict,
             });
         };
-        // Half of the time is left for the write itself.
+        // Wait for the lock for at most half the timeout, leaving the rest for the write.
         let (name, patience) = (key.to_string(), self.timeout / 2);
         self.run("swap", key, ErrorKind::Unclear, move |root| ops::swap(root, &name, &expected, &bytes, patience)).await
     }
@@ -214,7 +211,7 @@ impl Bucket for FileBucket {
         for key in keys {
             check_key("delete", key)?;
         }
-        // One call's worth of keys at a time, so that each fits the time-out.
+        // Delete in batches, so that each finishes within the timeout.
         for some in keys.chunks(256) {
             let (names, patience) = (some.to_vec(), self.timeout / 2);
             self.run("delete", &some[0], ErrorKind::Unclear, move |root| ops::delete(root, &names, patience)).await?;
@@ -244,7 +241,7 @@ impl Bucket for FileBucket {
         self.retry
     }
 
-    /// Its locks were tried when it was opened; the rest is this crate's own code.
+    /// Locking was tested when the bucket was opened, and the rest is this crate's own code.
     fn needs_probe(&self) -> bool {
         false
     }

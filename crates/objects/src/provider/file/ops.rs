@@ -1,4 +1,4 @@
-//! The file bucket's operations, each on the thread that runs it.
+//! The file bucket's blocking operations, and its streaming reads and writes.
 
 use std::collections::HashSet;
 use std::io;
@@ -20,9 +20,9 @@ use crate::bucket::{
 };
 use crate::low_priority::{self, REST_MIN, give_way, in_pieces, with_rests};
 
-/// So much of a large object is written before it is synced.
+/// Bytes of a large object that are written between two syncs.
 const SYNCED_BYTES: usize = 256 << 10;
-/// A larger object is read in a step of its own, whose time depends on its size.
+/// A larger object is read in a separate step, whose timeout depends on its size.
 const LARGE_BYTES: u64 = 1 << 20;
 /// Largest piece of a download.
 const PIECE_BYTES: u64 = 1024 * 1024;
@@ -31,14 +31,14 @@ pub(crate) fn version_of(stat: &Stat) -> Version {
     Version::new(format!("{:x}-{:x}-{:x}", stat.inode, stat.modified_ns, stat.size))
 }
 
-/// An error that left everything as it was.
+/// Classifies the error of an operation that changed nothing.
 fn untouched(op: &'static str, key: &str, e: &io::Error) -> StoreError {
     use io::ErrorKind as K;
     let kind = match e.kind() {
         K::PermissionDenied | K::ReadOnlyFilesystem | K::NotADirectory | K::IsADirectory | K::CrossesDevices => {
             ErrorKind::Refused
         }
-        // A symbolic link where an object should be: it could lead out of the folder.
+        // A symbolic link in place of an object, which could lead out of the directory.
         _ if e.raw_os_error() == Some(rustix::io::Errno::LOOP.raw_os_error()) => ErrorKind::Refused,
         _ => ErrorKind::Unavailable,
     };
@@ -46,11 +46,11 @@ fn untouched(op: &'static str, key: &str, e: &io::Error) -> StoreError {
 }
 
 fn absent(e: &io::Error) -> bool {
-    // A file where the key has a folder: no such object either.
+    // If a file occupies one of the key's parent directories, the object does not exist either.
     matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 
-/// Opens an object and makes sure that it will still be there after a power cut.
+/// Opens an object, and ensures that it will survive a power loss.
 pub(crate) fn open_durable(root: &Root, op: &'static str, key: &str) -> Result<Option<(Box<dyn ReadFile>, Stat)>> {
     let path = root.path_of(key);
     match root.check_dirs_of(&path) {
@@ -65,7 +65,7 @@ pub(crate) fn open_durable(root: &Root, op: &'static str, key: &str) -> Result<O
     };
     let stat = file.stat().map_err(|e| untouched(op, key, &e))?;
     if !stat.is_file {
-        return Ok(None); // a folder of keys
+        return Ok(None); // a directory, not an object
     }
     if stat.is_pending {
         make_durable(root, &path).map_err(|e| untouched(op, key, &e))?;
@@ -73,10 +73,10 @@ pub(crate) fn open_durable(root: &Root, op: &'static str, key: &str) -> Result<O
     Ok(Some((file, stat)))
 }
 
-/// Syncs an object's name and says so in its mode.
+/// Syncs an object's directory entry, and clears its pending mode.
 fn make_durable(root: &Root, path: &Path) -> io::Result<()> {
     root.sync_name(path)?;
-    // Only spares the next reader a sync.
+    // Only an optimization: it saves the next reader a sync.
     if !root.is_read_only()
         && let Err(e) = root.fs.mark_durable(path)
         && !absent(&e)
@@ -86,8 +86,11 @@ fn make_durable(root: &Root, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Megabytes at once would hold up whoever wants the processor, and synced at once whoever syncs a few bytes on the same disk: the
-/// log of a node, with all its writes, for up to half a second. `unsynced`: bytes written before that are not synced yet.
+/// Writes in pieces, yielding and syncing in between.
+///
+/// Writing megabytes at once would hog the CPU. Syncing them at once would delay small syncs on the same disk, such as
+/// those of a node's log, and so all its writes, by up to half a second. `unsynced` counts the bytes written since the
+/// last sync.
 fn write_in_pieces(file: &mut dyn NewFile, bytes: &[u8], unsynced: &mut usize) -> io::Result<()> {
     with_rests(REST_MIN, || {
         in_pieces(bytes).try_for_each(|piece| {
@@ -123,10 +126,10 @@ fn read_exactly(file: &dyn ReadFile, offset: u64, len: u64) -> io::Result<Bytes>
     Ok(buffer.into())
 }
 
-/// An object that is there.
+/// An existing object.
 pub(crate) enum Found {
     Whole(Object),
-    /// It is yet to be [`read`].
+    /// Opened, but still to be [`read`].
     Large(Box<dyn ReadFile>, Stat),
 }
 
@@ -189,7 +192,7 @@ fn discard(root: &Root, temporary: &Path) {
 pub(crate) fn create(root: &Root, key: &str, bytes: &[u8]) -> Result<CreateOutcome> {
     let path = root.path_of(key);
     let plain = |e: io::Error| untouched("create", key, &e);
-    // Spares the write where the answer is known; the move below decides.
+    // Fast path that avoids the write. The rename below is authoritative.
     if exists_durably(root, key, &path)? {
         return Ok(CreateOutcome::Exists);
     }
@@ -199,7 +202,7 @@ pub(crate) fn create(root: &Root, key: &str, bytes: &[u8]) -> Result<CreateOutco
     if matches!(&moved, Err(e) if e.kind() == io::ErrorKind::NotFound)
         && let Some(dir) = path.parent()
     {
-        // Somebody's deletion left the folder empty and removed it.
+        // A concurrent delete emptied the directory and removed it.
         moved = root.make_dir_anew(dir).and_then(|()| root.fs.publish(&written.path, &path));
     }
     match moved {
@@ -207,7 +210,7 @@ pub(crate) fn create(root: &Root, key: &str, bytes: &[u8]) -> Result<CreateOutco
         Err(e) => {
             discard(root, &written.path);
             if e.kind() == io::ErrorKind::AlreadyExists {
-                // It may have been removed again by now; it was there.
+                // Report `Exists` even if it has been deleted since.
                 exists_durably(root, key, &path)?;
                 return Ok(CreateOutcome::Exists);
             }
@@ -219,7 +222,7 @@ pub(crate) fn create(root: &Root, key: &str, bytes: &[u8]) -> Result<CreateOutco
     Ok(CreateOutcome::Created(written.version))
 }
 
-/// Is there an object, and will it survive a power cut?
+/// Whether the object exists. If so, ensures that it will survive a power loss.
 fn exists_durably(root: &Root, key: &str, path: &Path) -> Result<bool> {
     match root.fs.stat(path) {
         Err(e) if absent(&e) => Ok(false),
@@ -270,7 +273,7 @@ pub(crate) fn delete(root: &Root, keys: &[String], patience: Duration) -> Result
     let mut dirs: HashSet<PathBuf> = HashSet::new();
     for key in keys {
         let path = root.path_of(key);
-        // Else a swap that has compared could put back what is removed here.
+        // Without the lock, a swap that has passed its comparison could recreate the deleted object.
         let _lock = root.lock(key, patience).map_err(|e| StoreError::unclear("delete", key, e))?;
         match root.fs.stat(&path) {
             Ok(stat) if stat.is_dir => continue,
@@ -330,7 +333,7 @@ pub(crate) fn list(root: &Root, prefix: &str, after: Option<&str>, limit: usize)
     Ok(listed)
 }
 
-/// Collects the keys below `dir`, whose own key is `prefix`, that sort after `after`.
+/// Collects the keys under `dir`, whose own key is `prefix`, that sort after `after`.
 fn walk(root: &Root, dir: &Path, prefix: &str, after: Option<&str>, keys: &mut Vec<String>) -> io::Result<()> {
     let entries = match root.fs.read_dir(dir) {
         Ok(entries) => entries,
@@ -338,14 +341,14 @@ fn walk(root: &Root, dir: &Path, prefix: &str, after: Option<&str>, keys: &mut V
         Err(e) => return Err(e),
     };
     for entry in entries {
-        // Ours (`.netsy`), or somebody else's who put files here.
+        // Skip `.netsy` and foreign files.
         if key_fault(&entry.name).is_some() {
             continue;
         }
         let key = format!("{prefix}{}", entry.name);
         if entry.is_dir {
             let below = format!("{key}/");
-            // Skipped whole if even its greatest key sorts before: `0` follows `/`.
+            // Skip the directory if all its keys sort before `after`. `0` is the character after `/`.
             if after.is_none_or(|a| a < format!("{key}0").as_str()) {
                 walk(root, &dir.join(&entry.name), &below, after, keys)?;
             }
@@ -428,13 +431,13 @@ impl Upload for FileUpload {
 
     async fn abort(mut self: Box<Self>) -> Result<()> {
         self.file = None;
-        Ok(()) // the rest is done by drop
+        Ok(()) // `drop` removes the file.
     }
 }
 
 impl Drop for FileUpload {
     fn drop(&mut self) {
-        // After `finish` the name is gone already.
+        // After `finish`, the temporary name no longer exists.
         discard(&self.root, &self.temporary);
     }
 }

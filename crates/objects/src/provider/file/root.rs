@@ -1,4 +1,4 @@
-//! The folder a file bucket lives in: checks, locks and temporary files.
+//! A file bucket's root directory: startup checks, locks and temporary files.
 //!
 //! ```text
 //! <storage.path>/
@@ -23,32 +23,32 @@ use super::host;
 use crate::bucket::{Result, StoreError, key_fault};
 
 const LOCKS: u64 = 64;
-/// Pauses between tries for a lock that another process or task holds.
+/// Backoff while another process or task holds a lock.
 const LOCK_PAUSE_MIN: Duration = Duration::from_micros(100);
 const LOCK_PAUSE_MAX: Duration = Duration::from_millis(10);
-/// Coarsest time stamps that can hold a version, in nanoseconds.
+/// The coarsest timestamp resolution that can distinguish versions, in nanoseconds.
 const TIME_GRAIN_MAX: i64 = 1_000;
 
 pub(crate) struct Root {
     pub fs: Arc<dyn FsOps>,
-    /// Where keys start: `storage.path` and the key prefix.
+    /// The directory that keys are relative to: `storage.path` and the key prefix.
     objects: PathBuf,
     locks: PathBuf,
     temporary: PathBuf,
     /// Held for as long as this process uses `temporary`. `None`: the store is only read.
     alive: Option<File>,
     next_temporary: AtomicU64,
-    /// Nanoseconds that the file system's time stamps come in.
+    /// The file system's timestamp resolution, in nanoseconds.
     grain: i64,
-    /// State of a small generator that spreads the versions of objects made in the same millisecond.
+    /// Random generator state for the low bits of modification times, which separate versions within one millisecond.
     spread: AtomicU64,
-    /// Folders below `objects` known to be durable, with their inodes: one that another
-    /// process removed and made anew has another.
+    /// Directories under `objects` that are known to be durable. The inode reveals one that another process removed and
+    /// recreated.
     known_dirs: Mutex<HashMap<PathBuf, u64>>,
 }
 
 impl Root {
-    /// Makes the folder if need be, and refuses one that cannot keep the provider's promises.
+    /// Creates the directory if necessary, and rejects one that cannot support the provider's guarantees.
     pub fn open(path: &Path, key_prefix: &str, fs: Arc<dyn FsOps>) -> Result<Root> {
         let fail = |what: &str, e: io::Error| {
             StoreError::refused(
@@ -138,7 +138,7 @@ impl Root {
         &self.objects
     }
 
-    /// `key` was checked: it cannot name anything outside the root.
+    /// `key` must have been validated, so that it cannot name anything outside the root.
     pub fn path_of(&self, key: &str) -> PathBuf {
         self.objects.join(key)
     }
@@ -147,9 +147,10 @@ impl Root {
         self.temporary.join(self.next_temporary.fetch_add(1, Ordering::Relaxed).to_string())
     }
 
-    /// A modification time that no version of this object had before: past its
-    /// predecessor's, whatever the clock says, and with random low bits, so that one made after a
-    /// deletion differs from the deleted one even if the clock went back.
+    /// A modification time that no earlier version of the object had.
+    ///
+    /// It is later than `before`, whatever the clock says. Its low bits are random, so that a recreated object differs
+    /// from the deleted one even if the clock went back.
     pub fn next_modified(&self, before: Option<i64>) -> i64 {
         const SPREAD_NS: u64 = 1 << 20; // about a millisecond
         let now =
@@ -163,7 +164,7 @@ impl Root {
 
     /// Serialises swaps and deletes of an object between tasks and processes.
     pub fn lock(&self, key: &str, patience: Duration) -> io::Result<File> {
-        // FNV-1a: the same in every build of netsy that shares the folder.
+        // FNV-1a, because every build of netsy that shares the directory must choose the same lock.
         let hash = self
             .path_of(key)
             .as_os_str()
@@ -189,7 +190,7 @@ impl Root {
         }
     }
 
-    /// Makes the folder of an object, durably.
+    /// Durably creates an object's directory.
     pub fn ensure_dir_of(&self, object: &Path) -> io::Result<()> {
         let Some(dir) = object.parent() else { return Ok(()) };
         if dir == self.objects || self.known_dirs.lock().contains_key(dir) {
@@ -198,7 +199,7 @@ impl Root {
         self.make_dir_anew(dir)
     }
 
-    /// Forgets what was known of the folder and makes it again.
+    /// Durably creates the directory, even if it is cached as existing.
     pub fn make_dir_anew(&self, dir: &Path) -> io::Result<()> {
         self.known_dirs.lock().remove(dir);
         make_dirs(&*self.fs, dir)?;
@@ -208,7 +209,7 @@ impl Root {
         Ok(())
     }
 
-    /// The folders of an object must be folders: a link could lead outside.
+    /// Checks that an object's parents are real directories: a symbolic link could lead outside the root.
     pub fn check_dirs_of(&self, object: &Path) -> io::Result<()> {
         match object.parent() {
             Some(dir) if dir != self.objects && !self.known_dirs.lock().contains_key(dir) => self.check_dirs(dir),
@@ -230,8 +231,7 @@ impl Root {
         Ok(())
     }
 
-    /// Makes the name of an object durable, and the folders above it if they are not the
-    /// ones this process made durable itself.
+    /// Syncs an object's directory, and its ancestors unless this process has already made them durable.
     pub fn sync_name(&self, object: &Path) -> io::Result<()> {
         let Some(dir) = object.parent() else { return Ok(()) };
         let inode = self.fs.sync_dir(dir)?;
@@ -242,7 +242,7 @@ impl Root {
             self.fs.sync_dir(above)?;
         }
         let mut known = self.known_dirs.lock();
-        // A snapshot has a folder of its own: do not remember all there ever were.
+        // Every snapshot has its own directory, so the cache needs a bound.
         if known.len() >= KNOWN_DIRS_MAX {
             known.clear();
         }
@@ -250,11 +250,11 @@ impl Root {
         Ok(())
     }
 
-    /// Removes folders that a deletion left empty.
+    /// Removes directories that a delete left empty.
     pub fn remove_empty_dirs(&self, object: &Path) {
         for dir in object.ancestors().skip(1).take_while(|a| *a != self.objects && a.starts_with(&self.objects)) {
             if self.fs.remove_dir(dir).is_err() {
-                return; // not empty, or made use of by somebody
+                return; // not empty, or in use
             }
             self.known_dirs.lock().remove(dir);
         }
@@ -271,7 +271,7 @@ impl std::fmt::Debug for Root {
 
 impl Drop for Root {
     fn drop(&mut self) {
-        // Whatever uploads were not finished go with it; after a crash the next `open` does this.
+        // Also removes unfinished uploads. After a crash, the next `open` does it.
         if !self.is_read_only()
             && let Err(e) = std::fs::remove_dir_all(&self.temporary)
         {
@@ -280,7 +280,7 @@ impl Drop for Root {
     }
 }
 
-/// As `create_dir_all`, but what it made is durable.
+/// Like `create_dir_all`, but the new directories are durable.
 fn make_dirs(fs: &dyn FsOps, dir: &Path) -> io::Result<()> {
     let mut made = Vec::new();
     for above in dir.ancestors() {
@@ -291,12 +291,12 @@ fn make_dirs(fs: &dyn FsOps, dir: &Path) -> io::Result<()> {
             }
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists => break,
             Err(e) if e.kind() == io::ErrorKind::NotFound => made.push(above),
-            // Not ours to make (the root of the file system, a read-only parent): it exists.
+            // It exists but could not be created, like the file system's root or a child of a read-only directory.
             Err(_) if above.is_dir() => break,
             Err(e) => return Err(e),
         }
     }
-    // The deepest that could be made was made last; the others from there down.
+    // `made` runs from the deepest directory up. Create and sync them from the top down.
     for dir in made.iter().rev() {
         match fs.create_dir(dir) {
             Ok(()) => {}
@@ -318,8 +318,8 @@ fn open_lock(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)
 }
 
-/// Two openings of one file must not both get its lock. Busy counts as working: then it
-/// is another process that shows it.
+/// Checks that two handles of one file cannot both lock it. A lock that another process holds also shows that locking
+/// works.
 fn check_locking(path: &Path) -> Result<(), String> {
     let open = || open_lock(path).map_err(|e| format!("cannot hold a lock file: {e}"));
     let (first, second) = (open()?, open()?);
@@ -345,7 +345,7 @@ fn claim_temporary(all: &Path) -> io::Result<(PathBuf, File)> {
         getrandom::fill(&mut raw).map_err(|e| io::Error::other(format!("cannot generate random bytes: {e}")))?;
         let dir = all.join(format!("{:016x}", u64::from_le_bytes(raw)));
         std::fs::create_dir(&dir)?;
-        // Somebody who cleans up may remove it before the lock is held: then again.
+        // Another process may remove the directory as stale before the lock is held. If so, retry.
         let Ok(alive) = open_lock(&dir.join(".lock")) else { continue };
         if alive.try_lock().is_ok() && dir.join(".lock").exists() {
             return Ok((dir, alive));
@@ -353,14 +353,13 @@ fn claim_temporary(all: &Path) -> io::Result<(PathBuf, File)> {
     }
 }
 
-/// Removes what processes that are gone left behind.
+/// Removes the temporary files of processes that have exited.
 fn remove_stale_temporary(all: &Path) {
     let Ok(entries) = std::fs::read_dir(all) else { return };
     for dir in entries.flatten().map(|e| e.path()) {
-        // None: just made, by a process that will take its lock in a moment; or left by one that died in that moment:
-        // nothing is in it then, and it stays.
+        // Without a lock file, its process is about to create one, or died just before. It is empty, so leave it.
         let Ok(lock) = File::open(dir.join(".lock")) else { continue };
-        // Held until it is gone: its maker may be about to take it.
+        // Hold the lock until the directory is gone: its creator may be about to take it.
         if lock.try_lock().is_ok()
             && let Err(e) = std::fs::remove_dir_all(&dir)
         {
@@ -374,10 +373,10 @@ fn remove_stale_temporary(all: &Path) {
     }
 }
 
-/// The unit, in nanoseconds, of the file system's time stamps.
+/// The file system's timestamp resolution, in nanoseconds.
 fn time_grain(fs: &dyn FsOps, scratch: &Path) -> io::Result<i64> {
     let mut file = fs.create_new(scratch)?;
-    // 999,999,999 ns past a whole and even second: what is kept shows the unit.
+    // 999,999,999 ns past an even second: the amount that is truncated reveals the resolution.
     let asked = 1_700_000_000 * 1_000_000_000 + 999_999_999;
     file.set_modified(asked)?;
     let kept = file.stat()?.modified_ns;
