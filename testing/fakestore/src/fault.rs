@@ -1,4 +1,4 @@
-//! What can go wrong with a call.
+//! Faults to inject into calls.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,7 +21,7 @@ pub enum Op {
     Complete,
 }
 
-/// Which calls.
+/// Selects calls by operation and key.
 #[derive(Debug, Clone)]
 pub struct Calls {
     op: Option<Op>,
@@ -32,7 +32,7 @@ pub struct Calls {
 }
 
 impl Calls {
-    /// `pattern` is a key with at most one `*`, which stands for anything. A listing's key is its prefix.
+    /// `pattern` is a key with at most one `*` wildcard. The key of a listing is its prefix.
     pub fn new(op: impl Into<Option<Op>>, pattern: &str) -> Calls {
         let (prefix, suffix, exact) = match pattern.split_once('*') {
             Some((prefix, suffix)) => (prefix, suffix, false),
@@ -53,10 +53,11 @@ impl Calls {
     }
 }
 
-/// What happens. "Before" is without doing what was asked, "after" is having done it.
+/// The fault. With `…Before` the request is not applied; with `…After` it is applied first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FaultKind {
-    /// Any status; 503 says SlowDown, 409 ConditionalRequestConflict, 401 AuthenticationRequired, 500 InternalError.
+    /// Responds with this status. The error code is SlowDown for 503, ConditionalRequestConflict for 409,
+    /// AuthenticationRequired for 401 and InternalError for 500.
     StatusBefore(u16),
     StatusAfter(u16),
     /// Not done, and rejected with this status and error code.
@@ -65,22 +66,22 @@ pub enum FaultKind {
     Proxy(u16, &'static str),
     CloseBefore,
     CloseAfter,
-    /// No answer for this long, then a closed connection.
+    /// No response for this long, then the connection closes.
     StallBefore(Duration),
     StallAfter(Duration),
-    /// No answer, and it is done after this long, whether or not anybody still waits.
+    /// No response. The request is applied after this delay, even if the client is gone.
     ApplyLate(Duration),
-    /// As asked, but only after this long.
+    /// Handled normally after this delay.
     Delay(Duration),
-    /// A read's body ends after this many bytes, though the head promised all.
+    /// A read's body ends after this many bytes, although `Content-Length` declares all of them.
     CutBody(usize),
-    /// A read's body is shorter, and the head agrees.
+    /// A read's body is truncated to this many bytes, with a matching `Content-Length`.
     ShortBody(usize),
-    /// One bit of a read's body is another; the offset counts from the body's start.
+    /// One bit of a read's body is flipped, in the byte at this offset.
     FlipBody(usize),
-    /// A write is done and answered without the headers that name its version.
+    /// A write is applied, but its response lacks the version headers.
     NoVersion,
-    /// Not done, and answered with status 200 and an error in the body, as Amazon's S3 may.
+    /// Not applied. The response has status 200 and an error body, as Amazon S3's may.
     ErrorInside,
 }
 
@@ -93,7 +94,7 @@ pub struct Fault {
 }
 
 impl Fault {
-    /// Every matching call, until told otherwise.
+    /// Affects every matching call, until the faults are cleared.
     pub fn new(calls: Calls, kind: FaultKind) -> Fault {
         Fault { calls, kind, skip: 0, times: u64::MAX }
     }
@@ -114,12 +115,12 @@ impl Fault {
     }
 }
 
-/// Counts what a fault did.
+/// Counts the calls that a fault affected.
 #[derive(Debug, Clone, Default)]
 pub struct FaultHandle(Arc<AtomicU64>);
 
 impl FaultHandle {
-    /// Calls that it hit.
+    /// The number of affected calls.
     pub fn hits(&self) -> u64 {
         self.0.load(Ordering::SeqCst)
     }

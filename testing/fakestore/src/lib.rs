@@ -1,13 +1,11 @@
-//! An object store in the test's own process, on a loopback port, that speaks what
-//! `object_store` needs of Amazon S3, Azure Blob Storage and Google Cloud Storage's XML interface, and fails
-//! on demand.
+//! An in-process object store with fault injection, for testing code that uses a bucket over HTTP.
 //!
-//! For: tests of whatever uses a bucket over HTTP. Its conditional writes are atomic, its
-//! listings come in pages, its ETags (S3) are equal for equal bodies and its generations
-//! (GCS) never repeat; the conformance suite in `objects` runs against it and against real
-//! servers, so that it can be believed.
+//! It listens on loopback and implements what `object_store` needs of Amazon S3, Azure Blob Storage and Google Cloud
+//! Storage's XML API. Conditional writes are atomic, listings are paginated, S3 ETags are equal for equal bodies, and
+//! GCS generations never repeat. The conformance suite in `objects` runs against both the fake and real servers, which
+//! keeps the fake faithful.
 //!
-//! Not for: anything but tests. It checks no signatures and keeps everything in memory.
+//! It is only for tests: it checks no signatures and keeps everything in memory.
 //!
 //! Start at [`FakeStore::start`] and [`Fault`]; [`real`] starts real servers.
 
@@ -34,7 +32,7 @@ pub use objects::{Conditions, Dialect};
 
 use server::State;
 
-/// The one bucket that there is at the start.
+/// The name of the only bucket.
 pub const BUCKET: &str = "test";
 
 /// A running fake. It stops when dropped.
@@ -86,17 +84,17 @@ impl FakeStore {
         self.state.dialect
     }
 
-    /// Adds a fault. Of several that match a call, the one added first is taken.
+    /// Adds a fault. If several match a call, the one added first applies.
     pub fn inject(&self, fault: Fault) -> FaultHandle {
         self.state.faults.add(fault)
     }
 
-    /// Ends all faults, but not the late landings already on their way.
+    /// Removes all faults. Requests that [`FaultKind::ApplyLate`] has already delayed are still applied.
     pub fn clear_faults(&self) {
         self.state.faults.clear();
     }
 
-    /// Keys of a listing's page; 1,000 at the start.
+    /// Sets the number of keys per listing page. The default is 1,000.
     pub fn set_page_size(&self, keys: usize) {
         *self.state.page_size.lock() = keys.max(1);
     }
@@ -121,7 +119,7 @@ impl FakeStore {
         Some(self.state.last_headers.lock().get(name)?.to_str().ok()?.to_string())
     }
 
-    /// Makes it one of the stores that must be refused.
+    /// Changes how write conditions are treated, to imitate a defective store.
     pub fn set_conditions(&self, conditions: Conditions) {
         *self.state.conditions.lock() = conditions;
     }
@@ -131,7 +129,7 @@ impl FakeStore {
         *self.state.versioning.lock() = true;
     }
 
-    /// What is kept under a key, past all faults.
+    /// The stored object, bypassing faults.
     pub fn object(&self, key: &str) -> Option<Bytes> {
         self.state.objects.lock().get(key).map(|o| o.bytes.clone())
     }
@@ -140,7 +138,7 @@ impl FakeStore {
         self.state.objects.lock().keys()
     }
 
-    /// Replaces an object behind everybody's back.
+    /// Writes an object directly, bypassing faults and conditions.
     pub fn put_object(&self, key: &str, bytes: impl Into<Bytes>) {
         self.state.objects.lock().put(key, bytes.into());
     }
@@ -159,12 +157,12 @@ impl FakeStore {
         self.state.authorization.lock().clone()
     }
 
-    /// Calls so far that named a key of the customer's to encrypt with, and that key. Nothing is encrypted.
+    /// The calls so far that named a customer-managed encryption key, with that key. Nothing is encrypted.
     pub fn customer_keys(&self) -> Vec<(Op, String)> {
         self.state.customer_keys.lock().clone()
     }
 
-    /// Calls so far that were of this kind, faulty ones included.
+    /// The number of matching calls so far, including those that hit a fault.
     pub fn calls(&self, calls: &Calls) -> u64 {
         self.state.seen.lock().iter().filter(|(op, key)| calls.matches(*op, key)).count() as u64
     }

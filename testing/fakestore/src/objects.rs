@@ -1,4 +1,4 @@
-//! The objects themselves and their conditional writes.
+//! The stored objects and their conditional writes.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
@@ -13,17 +13,17 @@ pub enum Dialect {
     Azure,
 }
 
-/// Whether conditional writes are what they should be.
+/// How the store treats the conditions of writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Conditions {
     Enforced,
-    /// As Garage and rclone's server do.
+    /// Ignored, as by Garage and rclone's server.
     Ignored,
-    /// Looked at some time before the write, as s3s-fs does: right one by one, wrong in a race.
+    /// Checked some time before the write, as by s3s-fs: correct sequentially, wrong in a race.
     Racy,
-    /// Creates are right, swaps take any version.
+    /// Creates are enforced, but a swap accepts any version.
     SwapIgnored,
-    /// Creates are right, no swap is ever accepted.
+    /// Creates are enforced, but every swap is rejected.
     SwapRefused,
     /// Enforced, but a quoted ETag never matches, as in some Ceph versions.
     UnquotedOnly,
@@ -38,12 +38,12 @@ pub(crate) struct Stored {
     pub bytes: Bytes,
     /// In quotes. A function of the bytes, except on Azure.
     pub e_tag: String,
-    /// Never the same twice in one store.
+    /// Unique within one store.
     pub generation: u64,
     written: Instant,
 }
 
-/// What a write asks to hold.
+/// The precondition of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Condition {
     None,
@@ -134,7 +134,7 @@ impl Objects {
         self.objects.remove(key).is_some()
     }
 
-    /// Up to `limit` objects with the prefix, after a key, and whether there are more.
+    /// Up to `limit` objects with the prefix, from `start`, and whether there are more.
     pub fn list(&self, prefix: &str, start: Bound<&str>, limit: usize) -> (Vec<(String, Stored)>, bool) {
         if self.shuffled {
             return self.list_shuffled(prefix, start, limit);
@@ -200,7 +200,7 @@ fn e_tag(dialect: Dialect, bytes: &[u8]) -> String {
     let hex: String = digest.as_ref().iter().take(16).map(|b| format!("{b:02x}")).collect();
     match dialect {
         Dialect::S3 | Dialect::Azure => format!("\"{hex}\""),
-        // Google's XML interface quotes it too; it is not what conditions take.
+        // Google's XML API also returns a quoted ETag, but its conditions use the generation.
         Dialect::Gcs => format!("\"gcs-{hex}\""),
     }
 }

@@ -13,12 +13,12 @@ use crate::{BUCKET, azure, signed};
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The key id that these servers are given.
+/// The access key ID that these servers accept.
 pub const KEY_ID: &str = "test";
-/// And the secret that belongs to it.
+/// The secret for [`KEY_ID`].
 pub const SECRET: &str = "testtest";
 
-/// A running server with the bucket [`BUCKET`]; killed when dropped. Where it cannot be started, the test panics.
+/// A running server with the bucket [`BUCKET`], killed when dropped. The constructors panic if it cannot start.
 pub struct RealServer {
     name: &'static str,
     child: Child,
@@ -38,7 +38,7 @@ impl Drop for RealServer {
     }
 }
 
-/// Where the programs are: `NETSY_TOOLS`, or `.tools` in the root of the repository.
+/// The path of a server's binary, under `NETSY_TOOLS` or the repository's `.tools`. Installs it if it is missing.
 fn tool(name: &str, path: &str) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let tools = match std::env::var_os("NETSY_TOOLS") {
@@ -48,7 +48,7 @@ fn tool(name: &str, path: &str) -> PathBuf {
     // Servers run in their own directory.
     let tool = std::path::absolute(tools.join(path)).unwrap();
     if !tool.exists() {
-        // It may be building them just now (`scripts/test`), and is waited for.
+        // If `scripts/test` is installing it right now, this waits for that.
         let installed = Command::new(root.join("scripts/tools.sh")).arg(name).stdout(Stdio::null()).status();
         assert!(installed.is_ok_and(|status| status.success()), "scripts/tools.sh failed");
     }
@@ -61,8 +61,7 @@ fn tool(name: &str, path: &str) -> PathBuf {
     tool
 }
 
-/// Starts moto with one request at a time: it checks a condition and acts on it without a lock, so that of two writers
-/// at once both may win.
+/// Runs moto with one request at a time. It checks conditions without a lock, so two concurrent writers could both win.
 const MOTO: &str = "\
 import sys, threading
 import moto.server as server
@@ -129,7 +128,7 @@ impl RealServer {
         format!("http://127.0.0.1:{}{}", self.port, self.path)
     }
 
-    /// SeaweedFS, which is fit.
+    /// SeaweedFS, which enforces conditional writes.
     pub fn seaweedfs() -> RealServer {
         Self::seaweedfs_with(tempfile::tempdir().unwrap())
     }
@@ -142,7 +141,7 @@ impl RealServer {
     }
 
     fn seaweedfs_with(dir: tempfile::TempDir) -> RealServer {
-        // Each has a default, on which two tests would meet.
+        // Set every port, because concurrent tests would collide on the defaults.
         let services = ["s3", "master", "volume", "filer", "admin"];
         let flags = services.iter().flat_map(|name| [format!("{name}.port"), format!("{name}.port.grpc")]);
         let flags: Vec<String> = flags.chain(["s3.port.iceberg".to_owned()]).collect();
@@ -158,7 +157,7 @@ impl RealServer {
         server
     }
 
-    /// moto, which is fit.
+    /// moto, which enforces conditional writes once its requests are serialized.
     pub fn moto() -> RealServer {
         let dir = tempfile::tempdir().unwrap();
         let port = free_ports(1);
@@ -194,7 +193,7 @@ impl RealServer {
         RealServer::start("rclone", port, dir, &mut command)
     }
 
-    /// s3s-fs, whose conditions lose races.
+    /// s3s-fs, whose conditional writes are not atomic.
     pub fn s3s_fs() -> RealServer {
         let dir = tempfile::tempdir().unwrap();
         let port = free_ports(1);
@@ -227,7 +226,7 @@ impl RealServer {
         answer.split(' ').nth(1)?.parse().ok()
     }
 
-    /// SeaweedFS listens before it can make one.
+    /// Retries, because SeaweedFS listens before it can create a bucket.
     fn make_bucket(&self) {
         let give_up = Instant::now() + START_TIMEOUT;
         while !signed::make_bucket(self.address(), BUCKET) {

@@ -1,4 +1,4 @@
-//! Connections, faults, and the calls.
+//! The HTTP server: connections, fault injection and request handlers.
 
 use std::convert::Infallible;
 use std::ops::Bound;
@@ -23,14 +23,14 @@ use crate::objects::{Condition, Conditions, Dialect, Objects, Refusal, Stored};
 use crate::wire::{self, Call};
 
 const BODY_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// Between the look and the write of a racy store.
+/// The time between a racy store's check and its write.
 const RACE_WINDOW: Duration = Duration::from_millis(5);
-/// How long a call that will never be answered is kept open, if its fault does not say.
+/// The minimum time for which a request that gets no response is kept open.
 const SILENCE: Duration = Duration::from_secs(60);
 
 type Answer = Response<BoxBody<Bytes, BrokenOff>>;
 
-/// Returned to hyper, it closes the connection.
+/// The error that makes hyper close the connection.
 #[derive(Debug)]
 pub(crate) struct BrokenOff;
 
@@ -51,10 +51,10 @@ pub(crate) struct State {
     pub conditions: Mutex<Conditions>,
     pub versioning: Mutex<bool>,
     pub seen: Mutex<Vec<(Op, String)>>,
-    /// Of the last call: who made it, for tests of credentials.
+    /// The credentials of the last call.
     pub authorization: Mutex<String>,
     pub last_headers: Mutex<HeaderMap>,
-    /// Calls that named a key of the customer's to encrypt with, and that.
+    /// The calls that named a customer-managed encryption key, with that key.
     pub customer_keys: Mutex<Vec<(Op, String)>>,
 }
 
@@ -86,7 +86,7 @@ pub(crate) async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>, stat
 }
 
 async fn connect(socket: TcpStream, tls: Option<TlsAcceptor>, state: Arc<State>) {
-    // Without it small answers wait for the client's acknowledgement.
+    // Otherwise Nagle's algorithm delays small responses.
     let _ = socket.set_nodelay(true);
     let Some(tls) = tls else { return serve(socket, state).await };
     if let Ok(stream) = tls.accept(socket).await {
@@ -96,7 +96,7 @@ async fn connect(socket: TcpStream, tls: Option<TlsAcceptor>, state: Arc<State>)
 
 async fn serve(socket: impl AsyncRead + AsyncWrite + Unpin, state: Arc<State>) {
     let service = service_fn(move |request| handle(request, Arc::clone(&state)));
-    // An error is a client that left, or a fault.
+    // An error means a disconnected client or an injected fault.
     let _ = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
         .serve_connection(TokioIo::new(socket), service)
@@ -153,7 +153,7 @@ async fn handle(request: Request<Incoming>, state: Arc<State>) -> Result<Answer,
             Err(BrokenOff)
         }
         Some(FaultKind::ApplyLate(time)) => {
-            // In a task of its own: this one ends when the client leaves.
+            // Spawned, because this task ends when the client disconnects.
             tokio::spawn(async move {
                 tokio::time::sleep(time).await;
                 todo.answer().await;
@@ -174,7 +174,7 @@ async fn handle(request: Request<Incoming>, state: Arc<State>) -> Result<Answer,
     }
 }
 
-/// A call about to be done.
+/// A parsed request that is ready to run.
 struct Todo {
     state: Arc<State>,
     method: Method,
@@ -248,7 +248,7 @@ impl Todo {
                 looked
             }
             _ => {
-                // The look and the write under one lock.
+                // Check and write under one lock.
                 let mut objects = self.state.objects.lock();
                 if let Err(refusal) = objects.check(key, &asked) {
                     return refused(&refusal);
@@ -396,7 +396,7 @@ async fn spoil(answer: Answer, kind: &FaultKind) -> Answer {
                 head.headers.insert("content-length", bytes.len().into());
             }
             FaultKind::CutBody(length) => {
-                // The head keeps its content-length; the stream fails before it.
+                // `Content-Length` is unchanged, and the stream fails before reaching it.
                 bytes.truncate(length);
                 let pieces = [Ok(Frame::data(Bytes::from(bytes))), Err(BrokenOff)];
                 let body = StreamBody::new(futures::stream::iter(pieces)).boxed();

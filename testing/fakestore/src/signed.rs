@@ -1,4 +1,4 @@
-//! Single signed requests (AWS Signature Version 4), for what a server does for nobody without a signature.
+//! One-off requests with AWS Signature Version 4, for servers that reject anonymous ones.
 
 use crate::real::{KEY_ID, SECRET};
 use ring::{digest, hmac};
@@ -8,14 +8,14 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 use time::OffsetDateTime;
 
-/// Gets an object: status and the whole answer; `None`: nobody answers.
+/// Gets an object. Returns the status and the whole response, or `None` if there is no response.
 pub fn get(server: SocketAddr, bucket: &str, key: &str) -> Option<(u16, String)> {
     request(server, "GET", &format!("/{bucket}/{key}"))
 }
 
-/// Whether there is such a bucket now.
+/// Creates a bucket, and returns whether it now exists.
 pub fn make_bucket(server: SocketAddr, bucket: &str) -> bool {
-    // 409: one of the calls before made it, late.
+    // 409: an earlier attempt created it late.
     request(server, "PUT", &format!("/{bucket}")).is_some_and(|(status, _)| matches!(status, 200 | 409))
 }
 

@@ -1,4 +1,4 @@
-//! Requests as the two dialects spell them, and the XML of their answers.
+//! Parses the requests of each dialect, and builds the XML responses of S3 and GCS.
 
 use std::collections::HashMap;
 
@@ -7,17 +7,17 @@ use http::{HeaderMap, Method, Uri};
 use crate::fault::Op;
 use crate::objects::{Condition, Stored};
 
-/// A request understood.
+/// A parsed request.
 #[derive(Debug)]
 pub(crate) struct Call {
     pub op: Op,
     pub bucket: String,
-    /// Of a listing: its prefix.
+    /// For a listing, its prefix.
     pub key: String,
     pub query: HashMap<String, String>,
 }
 
-/// `None` if it is nothing that this server has.
+/// Returns `None` for an unsupported request.
 pub(crate) fn understand(method: &Method, uri: &Uri) -> Option<Call> {
     let query: HashMap<String, String> = uri
         .query()
@@ -52,7 +52,7 @@ pub(crate) fn understand(method: &Method, uri: &Uri) -> Option<Call> {
     Some(Call { op, bucket, key, query })
 }
 
-/// The condition of a write; an unreadable one fails like one that does not hold.
+/// The precondition of a write. A malformed one never matches.
 pub(crate) fn condition(headers: &HeaderMap) -> Condition {
     let text = |name: &str| headers.get(name).and_then(|v| v.to_str().ok()).map(str::to_string);
     if let Some(generation) = text("x-goog-if-generation-match") {
@@ -67,7 +67,7 @@ pub(crate) fn condition(headers: &HeaderMap) -> Condition {
     }
 }
 
-/// `bytes=a-b`, `bytes=a-`, `bytes=-n` against an object of `size` bytes. `Err`: 416.
+/// Resolves `bytes=a-b`, `bytes=a-` or `bytes=-n` for an object of `size` bytes. `Err` means status 416.
 pub(crate) fn range(headers: &HeaderMap, size: usize) -> Result<Option<(usize, usize)>, ()> {
     let Some(spec) = headers.get("range").and_then(|v| v.to_str().ok()).and_then(|v| v.strip_prefix("bytes=")) else {
         return Ok(None);
