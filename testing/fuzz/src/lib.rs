@@ -1,12 +1,14 @@
-//! Fuzzing without a special toolchain: true inputs are changed at random and handed to a decoder, which may refuse
-//! them but not panic. An input that is accepted becomes one to change further.
+//! Mutation fuzzing on the stable toolchain.
 //!
-//! Everything that reads bytes from outside has a test named `fuzz_…` that calls [`run`]: the files and JSON objects of
-//! the bucket (`crates/objects`), the local database (`crates/localdb`), entries and rows on their way into the state
-//! machine (`crates/mvcc`), requests and connections (`crates/server`), the configuration (`crates/netsy`). They run a
-//! bounded number of inputs with the other tests; `scripts/fuzz SECONDS` runs them for longer.
+//! Valid inputs are mutated at random and passed to a decoder, which may reject them but must not panic. An accepted
+//! input joins the corpus.
 //!
-//! - `NETSY_FUZZ_SECONDS`: how long each goes on, instead of its usual number of inputs.
+//! All code that reads external bytes has a test named `fuzz_…` that calls [`run`]: the bucket's files and JSON objects
+//! (`crates/objects`), the local database (`crates/localdb`), entries and rows entering the state machine
+//! (`crates/mvcc`), requests and connections (`crates/server`) and the configuration (`crates/netsy`). With the other
+//! tests they run a fixed number of inputs; `scripts/fuzz SECONDS` runs them for longer.
+//!
+//! - `NETSY_FUZZ_SECONDS`: runs each test for this long instead.
 //! - `NETSY_SEED`: repeats a run.
 
 mod mutate;
@@ -18,19 +20,19 @@ pub use random::Random;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::{Duration, Instant};
 
-/// Inputs kept to be changed further.
+/// Maximum number of inputs in the corpus.
 const CORPUS_MAX: usize = 512;
-/// Longest input made.
+/// Maximum size of a generated input.
 const INPUT_BYTES_MAX: usize = 1 << 20;
-/// Changes made to an input, at most.
+/// Maximum number of mutations per input.
 const CHANGES_MAX: u64 = 6;
 
-/// What a decoder made of an input.
+/// A decoder's result for one input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is one of its kind: changes of it are worth a try.
+    /// The input is valid, and so worth mutating further.
     Accepted,
-    /// It is not.
+    /// The input is invalid.
     Refused,
 }
 
@@ -40,19 +42,19 @@ impl<T, E> From<&Result<T, E>> for Verdict {
     }
 }
 
-/// How a run went.
+/// The statistics of a run.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Report {
     /// Inputs tried.
     pub inputs: u64,
-    /// Of these accepted.
+    /// Inputs accepted.
     pub accepted: u64,
 }
 
-/// Changes inputs of `corpus` and has `decode` judge each; `usual` of them, unless `NETSY_FUZZ_SECONDS` is set.
+/// Passes mutations of `corpus` to `decode`: `usual` of them, unless `NETSY_FUZZ_SECONDS` is set.
 ///
 /// # Panics
-/// If `decode` does: the message ends with how to repeat it. If an environment variable is no number.
+/// Panics if `decode` does, after printing the seed and the input, or if an environment variable is not a number.
 pub fn run(name: &str, corpus: &[Vec<u8>], usual: u64, mut decode: impl FnMut(&[u8]) -> Verdict) -> Report {
     assert!(!corpus.is_empty(), "{name}: there is nothing to change");
     let seed = number("NETSY_SEED").unwrap_or_else(random::seed);
@@ -79,7 +81,7 @@ pub fn run(name: &str, corpus: &[Vec<u8>], usual: u64, mut decode: impl FnMut(&[
             if corpus.len() < CORPUS_MAX {
                 corpus.push(input);
             } else {
-                // The true ones stay.
+                // Never evict the initial corpus.
                 let at = true_ones + random.below((CORPUS_MAX - true_ones).max(1) as u64) as usize;
                 if let Some(old) = corpus.get_mut(at) {
                     *old = input;
@@ -104,7 +106,7 @@ fn hex(bytes: &[u8]) -> String {
 mod tests {
     use super::*;
 
-    /// A decoder with a mistake behind a check of three bytes, which only changes of accepted inputs get past.
+    /// A decoder with a bug behind a prefix check, which only accumulated mutations of accepted inputs can reach.
     #[test]
     fn finds_what_is_hidden_behind_checks() {
         let found = catch_unwind(|| {

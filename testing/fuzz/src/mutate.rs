@@ -1,8 +1,8 @@
-//! One change of an input.
+//! Applies one random mutation to an input.
 
 use crate::Random;
 
-/// Numbers at which arithmetic goes wrong.
+/// Boundary values, which expose overflows.
 const NUMBERS: [u64; 16] = [
     0,
     1,
@@ -22,7 +22,7 @@ const NUMBERS: [u64; 16] = [
     1 << 40,
 ];
 
-/// What texts are made of.
+/// Tokens for text formats.
 const WORDS: [&[u8]; 16] = [
     b"null",
     b"true",
@@ -42,7 +42,7 @@ const WORDS: [&[u8]; 16] = [
     b"18446744073709551616",
 ];
 
-/// Changes `input` at one place; `other` is what a piece may be taken from.
+/// Mutates `input` in one place. `other` is a source of bytes to splice in.
 pub fn mutate(input: &mut Vec<u8>, other: &[u8], random: &mut Random) {
     let at = random.below(input.len() as u64 + 1) as usize;
     match random.below(13) {
@@ -75,7 +75,7 @@ pub fn mutate(input: &mut Vec<u8>, other: &[u8], random: &mut Random) {
             insert(input, at, &other[from..from + piece(random, other.len() - from)]);
         }
         7 => {
-            // A new end.
+            // Replace the tail with one from `other`.
             let from = random.below(other.len() as u64 + 1) as usize;
             input.truncate(at);
             input.extend_from_slice(&other[from..]);
@@ -83,13 +83,13 @@ pub fn mutate(input: &mut Vec<u8>, other: &[u8], random: &mut Random) {
         8 => input.truncate(at),
         9 => overwrite(input, at, &fixed(random)),
         10 => {
-            // A length or number of protobuf.
+            // Replace a protobuf varint.
             let end = (at..input.len()).find(|i| input[*i] < 0x80).map_or(input.len(), |i| i + 1);
             let bytes = varint(number(random));
             input.splice(at..end, bytes);
         }
         11 => {
-            // A number of a text.
+            // Replace a decimal number.
             let Some(from) = (at..input.len()).find(|i| input[*i].is_ascii_digit()) else { return };
             let end = (from..input.len()).find(|i| !input[*i].is_ascii_digit()).unwrap_or(input.len());
             let text = number(random).to_string();
@@ -99,7 +99,7 @@ pub fn mutate(input: &mut Vec<u8>, other: &[u8], random: &mut Random) {
     }
 }
 
-/// A length up to `most`, likelier a short one.
+/// A random length up to `most`, biased toward short ones.
 fn piece(random: &mut Random, most: usize) -> usize {
     let bound = if random.below(4) == 0 { most } else { most.min(16) };
     random.below(bound as u64 + 1) as usize
