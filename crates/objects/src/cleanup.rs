@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshots_go_by_age_but_for_the_one_to_reach_back_from_and_the_newest() {
+    fn snapshots_expire_by_age_except_the_anchor_and_the_newest() {
         assert_eq!(left(&[10, 20, 30, 40], 50, 24, 60), [30, 40]);
         assert_eq!(left(&[10, 20, 30, 40], 50, 0, 60), [40]);
         assert_eq!(left(&[10, 20, 30, 40], 50, 1000, 60), [10, 40]);
@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stays_stays_when_time_goes_on() {
+    fn retained_snapshots_stay_few_and_cover_the_retention_over_time() {
         let (retention, mut kept) = (2400, Vec::new());
         for now in (0..20_000).step_by(10) {
             kept = left(&kept, now, retention, now);
@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn one_from_a_clock_that_was_far_ahead_keeps_no_history_from_going() {
+    fn a_snapshot_dated_far_in_the_future_does_not_block_expiry() {
         let (retention, mut kept) = (2400, Vec::new());
         for now in (0..20_000).step_by(10) {
             let newest = if now == 5_000 { 1_000_000 } else { now };

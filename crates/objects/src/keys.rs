@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_read_back_and_sort_as_their_numbers() {
+    fn keys_round_trip_and_sort_numerically() {
         for seq in [1, 9, 10, u64::MAX] {
             assert_eq!(parse_chunk(&chunk(ChunkSeq(seq))), Some(ChunkSeq(seq)));
         }
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn what_netsy_did_not_name_is_no_key_of_its() {
+    fn foreign_keys_do_not_parse() {
         for key in ["log/1.netsy", "log/00000000000000000001.json", "log/+0000000000000000001.netsy", "log/", "x"] {
             assert_eq!(parse_chunk(key), None, "{key}");
         }

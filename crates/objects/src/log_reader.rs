@@ -283,7 +283,7 @@ mod tests {
     use netsy_api::log::{Mutation, Row};
 
     #[tokio::test]
-    async fn what_is_little_waits_for_no_other_thread() {
+    async fn small_objects_are_decoded_inline() {
         let decoded_by = |bytes: Bytes| decode(bytes, |_| std::thread::current().id());
         let here = std::thread::current().id();
         let limit = DECODE_INLINE_BYTES as usize;

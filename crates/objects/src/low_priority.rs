@@ -294,7 +294,7 @@ mod tests {
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn it_gives_way_and_the_caller_does_not() {
+    fn work_runs_at_idle_priority_unless_awaited() {
         // SAFETY: 0 is the calling thread.
         let policy = || unsafe { libc::sched_getscheduler(0) };
         let before = policy();
@@ -322,14 +322,14 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_is_the_callers() {
+    fn a_panic_propagates_to_the_caller() {
         let panicked = std::panic::catch_unwind(|| at_low_priority(|| panic!("on purpose")));
         assert!(panicked.is_err());
-        at_low_priority(|| ()).expect("its place was given back");
+        at_low_priority(|| ()).expect("its slot was released");
     }
 
     #[test]
-    fn no_more_than_there_are_places() {
+    fn concurrency_is_limited_to_the_slots() {
         let places = Places::new(0);
         let (first, taken) = (places.take(), AtomicBool::new(false));
         scope(|scope| {
@@ -338,14 +338,14 @@ mod tests {
                 taken.store(true, Ordering::SeqCst);
             });
             std::thread::sleep(Duration::from_millis(20));
-            assert!(!taken.load(Ordering::SeqCst), "there is one place");
+            assert!(!taken.load(Ordering::SeqCst), "there is one slot");
             drop(first);
         });
         assert!(taken.load(Ordering::SeqCst));
     }
 
     #[test]
-    fn only_who_gives_way_is_left_out() {
+    fn only_an_idle_priority_thread_counts_as_starved() {
         assert!(!is_left_out());
         GIVES_WAY.set(Some(Instant::now()));
         assert!(!is_left_out(), "it has just begun");
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn small_pieces_that_get_nothing_give_way_no_more_for_a_while() {
+    fn starved_short_jobs_suspend_idle_priority_for_a_while() {
         let mut crowd = Crowd { took: Duration::ZERO, worked: Duration::ZERO, until: None };
         let piece = |worked| (Duration::from_millis(100), Duration::from_millis(worked));
         (0..100).for_each(|_| crowd.add(piece(50).0, piece(50).1));
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn who_gives_way_rests_after_each_stretch() {
+    fn throttled_work_sleeps_after_each_run() {
         let stretches = 20;
         let begun = Instant::now();
         with_long_rests(|| {
@@ -384,10 +384,10 @@ mod tests {
     }
 
     #[test]
-    fn what_another_thread_does_for_it_counts() {
-        assert!(gives_way_alike().is_none(), "this thread gives way to nobody");
+    fn cpu_time_includes_the_helper_thread() {
+        assert!(gives_way_alike().is_none(), "this thread is not throttled");
         with_long_rests(|| {
-            let alike = gives_way_alike().expect("it rests");
+            let alike = gives_way_alike().expect("it is throttled");
             let worked_there = Duration::from_millis(5);
             scope(|scope| {
                 scope.spawn(|| {
@@ -405,10 +405,10 @@ mod tests {
     }
 
     #[test]
-    fn who_gets_nothing_gives_way_no_more() {
+    fn starvation_needs_a_long_run_and_a_low_cpu_share() {
         let seconds = Duration::from_secs;
         assert!(is_crowded(seconds(30), seconds(1)));
-        assert!(!is_crowded(seconds(30), seconds(4)), "it gets on");
+        assert!(!is_crowded(seconds(30), seconds(4)), "it makes progress");
         assert!(!is_crowded(seconds(1), Duration::ZERO), "that may be a disk");
     }
 }

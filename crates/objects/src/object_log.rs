@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn segments_stand_in_for_chunks() {
+    fn segments_are_preferred_to_chunks() {
         let listing = listing(&[2, 5, 6], &[(1, 3), (2, 4)]);
         assert_eq!(listing.end(), ChunkSeq(6));
         let plan = listing.plan(ChunkSeq(0), &HashSet::new()).unwrap();
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_known_to_be_bad_is_gone_around() {
+    fn a_plan_avoids_objects_known_to_be_bad() {
         let listing = listing(&[1, 2, 3], &[(1, 2)]);
         let without = HashSet::from([keys::segment(ChunkSeq(1), ChunkSeq(2))]);
         let plan = keys_of(listing.plan(ChunkSeq(0), &without).unwrap());

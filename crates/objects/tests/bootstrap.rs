@@ -54,17 +54,17 @@ async fn broken_off(value: &'static str) -> Arc<MemBucket> {
 }
 
 #[tokio::test]
-async fn where_there_is_a_log_the_file_is_not_read() {
+async fn the_file_is_not_read_if_a_log_exists() {
     let mut w = Writer::new(&MemBucket::new());
     w.seal(1).await;
-    assert_eq!(begin(&w.log).await.expect("a seal is no beginning of a file's"), Beginning::Log { file: false });
+    assert_eq!(begin(&w.log).await.expect("a seal is not a bootstrap chunk"), Beginning::Log { file: false });
     w.append(3).await;
     w.bucket.put(keys::BOOTSTRAP, "left there for years, and damaged by now");
     assert_eq!(begin(&w.log).await.expect("it does not count"), Beginning::Log { file: true });
 }
 
 #[tokio::test]
-async fn a_start_that_is_broken_off_anywhere_is_taken_up_by_the_next() {
+async fn a_bootstrap_interrupted_at_any_call_is_resumed() {
     let mut calls = 0;
     for lands in [false, true] {
         for stop_at in 1.. {
@@ -89,30 +89,30 @@ async fn a_start_that_is_broken_off_anywhere_is_taken_up_by_the_next() {
 }
 
 #[tokio::test]
-async fn a_file_that_was_replaced_half_way_is_not_passed_over() {
+async fn a_file_replaced_during_bootstrap_is_an_error() {
     let bucket = broken_off("a").await;
     bucket.put(keys::BOOTSTRAP, file("b"));
-    let error = begin(&log(&bucket)).await.expect_err("which of them is wanted?").to_string();
+    let error = begin(&log(&bucket)).await.expect_err("the intended file is ambiguous").to_string();
     let first = keys::chunk(ChunkSeq(1));
     assert!(error.contains("bootstrap.netsy: it was replaced") && error.contains(&first), "{error}");
     // The first remedy that the error names.
     let other = bucket.copy_of();
     other.remove(&first);
-    assert_eq!(begin(&log(&other)).await.expect("begun anew"), BEGUN);
+    assert_eq!(begin(&log(&other)).await.expect("bootstrapped again"), BEGUN);
     // The second remedy.
     bucket.remove(keys::BOOTSTRAP);
     assert_eq!(begin(&log(&bucket)).await.expect("the one before"), BEGUN);
 }
 
 #[tokio::test]
-async fn the_same_content_in_other_bytes_is_taken_up() {
+async fn a_reencoded_file_with_the_same_entries_is_accepted() {
     let bucket = broken_off("a").await;
     bucket.put(keys::BOOTSTRAP, made_at(2, "a"));
     assert_eq!(begin(&log(&bucket)).await.expect("nothing is to be decided"), BEGUN);
 }
 
 #[tokio::test]
-async fn a_file_that_cannot_be_used_is_refused_with_what_to_do() {
+async fn an_unusable_file_is_refused_with_a_remedy() {
     let whole = file("a");
     let mut of_a_cluster = Writer::new(&MemBucket::new());
     let entries = of_a_cluster.make(3);
@@ -143,8 +143,8 @@ async fn a_file_that_cannot_be_used_is_refused_with_what_to_do() {
 
 /// The file could be larger than memory, such as another tool's backup.
 #[tokio::test]
-async fn what_is_no_file_of_ours_is_not_read_whole() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn a_foreign_file_is_not_read_whole() {
+    let dir = tempfile::tempdir().expect("a directory");
     let buckets = netsy_objects::open(&StorageConfig::file(dir.path())).await.expect("a bucket");
     std::fs::write(dir.path().join(keys::BOOTSTRAP), vec![7u8; 1 << 20]).expect("put there");
     begin(&ObjectLog::new(buckets.data, CLUSTER)).await.expect_err("it is no file of ours");
@@ -153,7 +153,7 @@ async fn what_is_no_file_of_ours_is_not_read_whole() {
 }
 
 #[tokio::test]
-async fn without_a_file_a_cluster_begins_with_nothing() {
+async fn without_a_file_a_cluster_starts_empty() {
     let bucket = MemBucket::new();
     assert_eq!(begin(&log(&bucket)).await.expect("nothing"), Beginning::Nothing);
     assert!(bucket.keys().is_empty());

@@ -22,7 +22,7 @@ fn ends(counts: &CallCounts) -> Vec<(&'static str, u64)> {
 }
 
 #[tokio::test]
-async fn a_write_that_was_tried_twice_is_counted_as_that() {
+async fn a_retried_write_counts_both_attempts() {
     for dialect in DIALECTS {
         let (fake, buckets) = start(dialect).await;
         fake.inject(Fault::new(Calls::new(Op::Put, KEY), FaultKind::StatusBefore(503)).once());
@@ -42,14 +42,14 @@ async fn a_write_that_was_tried_twice_is_counted_as_that() {
 }
 
 #[tokio::test]
-async fn every_kind_of_object_is_told_from_the_others() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn each_kind_of_object_is_counted_separately() {
+    let dir = tempfile::tempdir().expect("a directory");
     let buckets = netsy_objects::open(&StorageConfig::file(dir.path())).await.expect("a bucket");
     let keys =
         ["cluster.json", "elector.json", "nodes/a.json", KEY, "segments/1-2", "snapshots/1/x", "bootstrap.netsy"];
     for (key, kind) in keys.into_iter().zip(ObjectKind::ALL) {
         for _ in 0..2 {
-            buckets.control.create(key, Bytes::from_static(b"x")).await.expect("answered");
+            buckets.control.create(key, Bytes::from_static(b"x")).await.expect("a response");
         }
         buckets.data.delete(key).await.expect("deleted");
         let counts = buckets.metrics.of(kind);

@@ -316,7 +316,7 @@ async fn run(seed: u64) -> u64 {
 }
 
 #[tokio::test]
-async fn nodes_that_clean_up_at_once_lose_nothing() {
+async fn concurrent_garbage_collection_loses_nothing() {
     let seeds = std::env::var("NETSY_SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(30);
     let mut snapshots = 0;
     for seed in 0..seeds {

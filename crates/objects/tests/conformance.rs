@@ -50,7 +50,7 @@ async fn the_control_buckets_conform_below_a_prefix() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whatever_makes_an_object_names_the_customers_key_for_it() {
+async fn every_object_creation_names_the_customer_managed_key() {
     for dialect in [Dialect::S3, Dialect::Gcs] {
         let fake = FakeStore::start(dialect).await.unwrap();
         let encryption = Encryption::CustomerManaged { kms_key_id: "projects/p/keys/k".into() };

@@ -126,7 +126,7 @@ impl Case {
         match outcome.as_deref() {
             Some("written") => Ok(self.fake.last_authorization()),
             Some(error) => Err(error.to_string()),
-            None => panic!("the child said nothing of an outcome: {text}"),
+            None => panic!("the child printed no outcome: {text}"),
         }
     }
 }
@@ -158,7 +158,7 @@ async fn the_container_of_eks_pod_identity() {
 }
 
 #[tokio::test]
-async fn the_machines_role() {
+async fn an_instance_role_from_the_metadata_service() {
     let service = TokenServer::start(|line, _| {
         let role =
             format!(r#"{{"AccessKeyId":"AKROLE","SecretAccessKey":"s","Token":"role","Expiration":"{EXPIRES}"}}"#);
@@ -215,7 +215,7 @@ async fn the_configured_endpoint_wins_unless_the_cluster_is_at_the_variables() {
 }
 
 #[tokio::test]
-async fn nothing_at_all_is_an_error_that_says_so() {
+async fn missing_credentials_are_a_clear_error() {
     let case = Case::new().await;
     let error = case.run().await.unwrap_err();
     assert!(error.contains(&case.other_services.endpoint) || error.contains("credentials"), "{error}");
@@ -311,7 +311,7 @@ mod profiles {
     const SHA1_OF_CORP: &str = "ee0bfd2552fbd840c02cc48b6e823320543c450f";
 
     #[tokio::test]
-    async fn a_profile_that_is_not_there_is_an_error_that_names_it() {
+    async fn a_missing_profile_is_named_in_the_error() {
         let case = Case::new().await.env("AWS_PROFILE", "missing").file(".aws/config", "[profile other]\nregion = x\n");
         let error = case.run().await.unwrap_err();
         assert!(error.contains("AWS_PROFILE names \"missing\""), "{error}");

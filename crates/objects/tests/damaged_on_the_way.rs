@@ -17,7 +17,7 @@ fn damage(fake: &FakeStore, key: &str) -> FaultHandle {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_log_and_its_ends() {
+async fn a_chunk_corrupted_in_transit_is_read_again() {
     for dialect in [Dialect::S3, Dialect::Gcs] {
         let (fake, buckets) = start(dialect).await;
         let log = ObjectLog::new(buckets.data, CLUSTER);
@@ -45,7 +45,7 @@ async fn the_log_and_its_ends() {
 
 /// The response to a create is lost, and the read that resolves it is corrupted.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_read_that_settles_a_create() {
+async fn a_corrupt_read_does_not_change_the_outcome_of_a_create() {
     for dialect in [Dialect::S3, Dialect::Gcs] {
         let (fake, buckets) = start(dialect).await;
         let log = ObjectLog::new(buckets.data, CLUSTER);
@@ -70,7 +70,7 @@ async fn the_read_that_settles_a_create() {
 
 /// Any page may be an error body with status 200, which must not be read as an empty page.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_listing_with_an_error_inside() {
+async fn a_listing_page_with_an_error_body_is_retried() {
     for dialect in [Dialect::S3, Dialect::Gcs] {
         let (fake, buckets) = start(dialect).await;
         fake.set_page_size(2);

@@ -200,18 +200,18 @@ async fn restores_without_a_word(w: &Writer, log: &ObjectLog) -> usize {
 }
 
 #[tokio::test]
-async fn chunks_that_are_folded_while_they_are_read() {
+async fn chunks_merged_during_a_restore() {
     for seq in [2, 7, 14] {
         let w = written(16).await;
         let log = Meanwhile::log(&w, keys::chunk(ChunkSeq(seq)), folds(&w));
-        assert_eq!(restores_without_a_word(&w, &log).await, 1, "what was taken in before stays");
+        assert_eq!(restores_without_a_word(&w, &log).await, 1, "the restore resumes without restarting");
         // The other node did delete the chunk.
         assert!(!w.bucket.keys().contains(&keys::chunk(ChunkSeq(seq))));
     }
 }
 
 #[tokio::test]
-async fn chunks_that_are_folded_while_a_node_catches_up() {
+async fn chunks_merged_during_a_catch_up() {
     let mut w = written(4).await;
     let from = w.at;
     for _ in 0..10 {
@@ -229,7 +229,7 @@ async fn chunks_that_are_folded_while_a_node_catches_up() {
 }
 
 #[tokio::test]
-async fn everything_that_newer_snapshots_cover_while_it_is_read() {
+async fn objects_superseded_by_snapshots_during_a_restore() {
     let mut w = written(12).await;
     let first = snapshot(&w, None).await;
     w.append(2).await;
@@ -293,7 +293,7 @@ async fn a_copy_whose_segments_are_newer_than_its_log() {
 }
 
 #[tokio::test]
-async fn chunks_that_another_node_folds_first() {
+async fn chunks_that_another_node_merges_first() {
     let w = written(16).await;
     let log = Meanwhile::log(&w, keys::chunk(ChunkSeq(6)), folds(&w));
     fold_all(&log, &fold_policy()).await.unwrap();
@@ -302,7 +302,7 @@ async fn chunks_that_another_node_folds_first() {
 }
 
 #[tokio::test]
-async fn what_is_listed_again_and_not_there_is_missing() {
+async fn an_object_listed_and_absent_twice_is_missing() {
     let w = written(16).await;
     let key = keys::chunk(ChunkSeq(6));
     let log = Meanwhile::without(&w, key.clone());
@@ -324,7 +324,7 @@ async fn what_is_listed_again_and_not_there_is_missing() {
 }
 
 #[tokio::test]
-async fn a_chunk_that_was_deleted_by_somebody_else_is_missing() {
+async fn a_chunk_deleted_outside_netsy_is_missing() {
     let w = written(16).await;
     let (bucket, key) = (w.bucket.clone(), keys::chunk(ChunkSeq(6)));
     let log = Meanwhile::log(&w, key.clone(), async move { bucket.remove(&key) });

@@ -25,7 +25,7 @@ async fn create(bucket: &FaultBucket) -> Result<Settled, netsy_objects::StoreErr
 }
 
 #[tokio::test]
-async fn every_fault_of_a_create_and_a_swap_settles_to_the_truth() {
+async fn creates_and_swaps_resolve_correctly_under_every_fault() {
     for fault in [
         BucketFault::Unavailable,
         BucketFault::UnclearNotDone,
@@ -58,7 +58,7 @@ async fn every_fault_of_a_create_and_a_swap_settles_to_the_truth() {
 }
 
 #[tokio::test]
-async fn an_error_says_whether_the_write_may_be_there() {
+async fn an_error_reports_whether_the_write_may_have_been_applied() {
     let dir = tempfile::tempdir().unwrap();
     let (inner, faulty) = bucket(&dir).await;
     faulty.inject(BucketOp::Create, "", 0, u64::MAX, BucketFault::Unavailable);
@@ -79,7 +79,7 @@ async fn an_error_says_whether_the_write_may_be_there() {
 
 /// A swap is applied, loses its response and is then overwritten. The result must report that uncertainty.
 #[tokio::test]
-async fn a_swap_that_was_overtaken_says_that_ours_may_have_been_there() {
+async fn an_overwritten_swap_reports_that_it_may_have_been_applied() {
     let dir = tempfile::tempdir().unwrap();
     let (inner, faulty) = bucket(&dir).await;
     let Settled::Mine(first) = create(&faulty).await.unwrap() else { panic!() };

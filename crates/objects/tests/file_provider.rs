@@ -78,7 +78,7 @@ async fn several_processes_lose_no_update() {
 
 /// A writer that is killed at any moment leaves only complete objects, and nothing that blocks others.
 #[tokio::test]
-async fn killed_writers_leave_whole_objects_and_no_litter() {
+async fn killed_writers_leave_complete_objects_and_no_temporary_files() {
     let dir = tempfile::tempdir().unwrap();
     let watching = bucket(dir.path()).await;
     watching.create("counter", Bytes::from_static(b"0 start")).await.unwrap();
@@ -120,7 +120,7 @@ async fn killed_writers_leave_whole_objects_and_no_litter() {
 
 /// A reader syncs an object that is visible but not yet durable before acting on it.
 #[tokio::test]
-async fn whoever_meets_a_pending_object_makes_it_durable() {
+async fn accessing_a_pending_object_makes_it_durable() {
     let dir = tempfile::tempdir().unwrap();
     let bucket = bucket(dir.path()).await;
     let file = dir.path().join("x/one");
@@ -140,7 +140,7 @@ async fn whoever_meets_a_pending_object_makes_it_durable() {
 }
 
 #[tokio::test]
-async fn versions_do_not_come_back_after_a_deletion() {
+async fn versions_do_not_repeat_after_a_deletion() {
     let dir = tempfile::tempdir().unwrap();
     let bucket = bucket(dir.path()).await;
     let mut seen = std::collections::HashSet::new();
@@ -148,7 +148,7 @@ async fn versions_do_not_come_back_after_a_deletion() {
         let CreateOutcome::Created(version) = bucket.create("same", Bytes::from_static(b"same")).await.unwrap() else {
             panic!("exists")
         };
-        assert!(seen.insert(version), "a version came back");
+        assert!(seen.insert(version), "a version was repeated");
         bucket.delete("same").await.unwrap();
     }
 }
@@ -205,7 +205,7 @@ async fn links_that_lead_outside_are_not_followed() {
 }
 
 #[tokio::test]
-async fn a_folder_that_cannot_be_used_is_refused_with_the_reason() {
+async fn an_unusable_directory_is_refused_with_the_reason() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("file");
     std::fs::write(&file, "").unwrap();
@@ -237,7 +237,7 @@ async fn files_put_there_by_hand_are_objects() {
 
 /// Otherwise a write would be retried beside its first attempt, and a read restarted, forever.
 #[tokio::test]
-async fn a_large_object_gets_the_time_that_a_slow_disk_takes() {
+async fn the_timeout_grows_with_the_object_size() {
     let dir = tempfile::tempdir().unwrap();
     let config = StorageConfig { timeout: Duration::from_millis(300), ..StorageConfig::file(dir.path()) };
     let disk = SimFs::new().slow(Duration::from_millis(10));

@@ -348,7 +348,7 @@ fn inspect_prints_every_kind() {
 }
 
 #[test]
-fn inspect_shows_damaged_files_as_far_as_they_go() {
+fn inspect_prints_damaged_files_up_to_the_damage() {
     for (name, kind, _) in ALL {
         let good = read(name);
         for at in (0..good.len()).step_by(1 + good.len() / 500) {
@@ -395,7 +395,7 @@ fn a_manifest_keeps_what_a_newer_netsy_added_and_refuses_a_newer_version() {
 }
 
 #[test]
-fn manifests_that_cannot_be_are_refused() {
+fn invalid_manifests_are_refused() {
     let refused = |change: &dyn Fn(&mut ClusterManifest), reason: &str| {
         let mut manifest = cluster();
         change(&mut manifest);

@@ -85,7 +85,7 @@ fn every_flipped_bit_is_noticed() {
 }
 
 #[test]
-fn every_cut_and_every_appendix_is_noticed() {
+fn every_truncation_and_trailing_data_is_noticed() {
     for (name, decode, good) in files() {
         for len in 0..good.len() {
             assert!(decode(&good.slice(..len)).is_err(), "{name}: cut to {len}");
@@ -102,7 +102,7 @@ fn every_cut_and_every_appendix_is_noticed() {
 }
 
 #[test]
-fn a_file_of_one_kind_is_none_of_another() {
+fn a_file_does_not_decode_as_another_kind() {
     let files = [chunk(&entries(4, 5)), segment(6), part(4)];
     for (i, bytes) in files.iter().enumerate() {
         for (j, (_, decode)) in DECODERS[..3].iter().enumerate() {
@@ -198,13 +198,13 @@ impl Forged {
 }
 
 #[test]
-fn a_forged_file_is_the_writers_own() {
+fn an_unmodified_forged_file_equals_the_encoders_output() {
     let forged = Forged::chunk(4);
     assert_eq!(forged.bytes(), chunk(&entries(4, 5)));
 }
 
 #[test]
-fn whole_checksums_do_not_excuse_wrong_content() {
+fn invalid_content_is_rejected_despite_valid_checksums() {
     let case = |name: &str, fault: Fault, change: fn(&mut Forged)| {
         let mut forged = Forged::chunk(4);
         change(&mut forged);
@@ -406,12 +406,12 @@ const MANIFEST: &str = r#"{"schema_version":2,"cluster_id":"test","term":1,"prim
 "quorum":-1,"copies_min":2,"config_version":1,"nonce":"00000000000000000000000000000003","members":{"a":"00000000000000a1"}}"#;
 
 #[test]
-fn the_manifest_changed_above_is_one() {
+fn the_unmodified_sample_manifest_is_valid() {
     ClusterManifest::from_json(MANIFEST.as_bytes()).unwrap();
 }
 
 #[test]
-fn a_bucket_cannot_make_a_seal_look_like_anything_else() {
+fn a_seal_is_recognized_from_its_header() {
     let seal = chunk(&[]);
     let meta = read_chunk_meta(&seal).unwrap();
     assert!(meta.is_seal());

@@ -213,7 +213,7 @@ fn large_chunks_are_compressed_and_small_ones_are_not() {
 }
 
 #[test]
-fn entries_that_do_not_fit_are_not_written() {
+fn entries_that_contradict_the_header_are_not_encoded() {
     let good: Vec<Arc<Entry>> = (5..8).map(|index| Arc::new(support::entry(index, Term(2), Revision(3), 5))).collect();
     let meta = meta(&good, 1);
     let broken = |change: fn(&mut Entry)| {

@@ -59,7 +59,7 @@ async fn an_entry_of_more_than_a_gibibyte_is_stored_and_read() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
-async fn what_is_read_ahead_is_bounded_as_it_is_unpacked() {
+async fn what_is_read_ahead_is_bounded_by_decoded_size() {
     let _alone = ALONE.lock().await;
     let w = compressible(40).await;
     let plan = w.log.list(ChunkSeq(0)).await.unwrap().plan(ChunkSeq(0), &Default::default()).unwrap();
@@ -79,7 +79,7 @@ async fn what_is_read_ahead_is_bounded_as_it_is_unpacked() {
 }
 
 #[tokio::test]
-async fn a_segment_is_bounded_as_it_is_unpacked() {
+async fn a_segment_is_bounded_by_decoded_size() {
     let _alone = ALONE.lock().await;
     let w = compressible(12).await;
     let folded = fold_all(&w.log, &FoldPolicy { run_chunks_min: 2, ..FoldPolicy::default() }).await.unwrap();

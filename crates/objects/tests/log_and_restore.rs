@@ -74,7 +74,7 @@ async fn the_log_alone_restores() {
 }
 
 #[tokio::test]
-async fn a_create_whose_answer_was_lost_is_settled_as_landed() {
+async fn a_create_whose_response_was_lost_resolves_as_uploaded() {
     let mut w = written(3).await;
     let chunk = w.next(w.make(2));
     w.bucket.lose_answers.store(3, SeqCst);
@@ -85,7 +85,7 @@ async fn a_create_whose_answer_was_lost_is_settled_as_landed() {
 }
 
 #[tokio::test]
-async fn a_taken_number_shows_who_took_it() {
+async fn a_conflicting_create_returns_the_existing_chunk() {
     let mut w = written(5).await;
     let before = w.at;
     let ours = w.make(2);
@@ -116,7 +116,7 @@ async fn the_same_entries_of_another_session_are_not_ours() {
 }
 
 #[tokio::test]
-async fn the_second_list_shows_a_seal_in_a_hole() {
+async fn the_second_list_detects_a_seal_in_a_gap() {
     let w = written(9).await;
     w.bucket.remove(&keys::chunk(ChunkSeq(3)));
     assert!(w.log.anything_after(ChunkSeq(3)).await.unwrap());
@@ -181,7 +181,7 @@ fn cut(bytes: &mut Vec<u8>) {
 }
 
 #[tokio::test]
-async fn a_chunk_in_anothers_place_is_named() {
+async fn a_chunk_under_the_wrong_key_is_named() {
     let w = written(12).await;
     w.bucket.put(&keys::chunk(ChunkSeq(4)), w.bucket.bytes(&keys::chunk(ChunkSeq(5))));
     let error = restored(&w).await.0.unwrap_err().to_string();
@@ -269,7 +269,7 @@ async fn a_bad_snapshot_falls_back_to_an_older_one_where_that_loses_nothing() {
 }
 
 #[tokio::test]
-async fn a_part_that_is_gone_or_another_is_gone_around_by_the_log() {
+async fn a_missing_or_wrong_part_falls_back_to_the_log() {
     let mut w = written(15).await;
     let checked = snapshot(&w, None).await;
     w.append(2).await;
@@ -302,7 +302,7 @@ async fn segments_restore_with_and_without_their_chunks() {
     let mut w = written(20).await;
     let folded = fold_all(&w.log, &fold_all_policy()).await.unwrap();
     assert_eq!(folded.iter().map(|segment| segment.chunks().len()).sum::<usize>(), 19);
-    assert!(fold_all(&w.log, &fold_all_policy()).await.unwrap().is_empty(), "folding is done once");
+    assert!(fold_all(&w.log, &fold_all_policy()).await.unwrap().is_empty(), "chunks are merged only once");
     restores_whole(&w).await;
     for seq in [2, 3, 4, 7, 8, 12, 19] {
         w.bucket.remove(&keys::chunk(ChunkSeq(seq)));
@@ -315,7 +315,7 @@ async fn segments_restore_with_and_without_their_chunks() {
 }
 
 #[tokio::test]
-async fn a_bad_segment_is_gone_around_by_its_chunks_and_a_bad_chunk_by_its_segment() {
+async fn segments_and_chunks_substitute_for_each_other_when_damaged() {
     let w = written(20).await;
     fold_all(&w.log, &fold_all_policy()).await.unwrap();
     let segment = keys::segment(ChunkSeq(5), ChunkSeq(8));
@@ -331,7 +331,7 @@ async fn a_bad_segment_is_gone_around_by_its_chunks_and_a_bad_chunk_by_its_segme
 }
 
 #[tokio::test]
-async fn a_seal_that_fell_into_a_hole_below_a_segment_is_ignored() {
+async fn a_void_seal_within_a_segments_range_is_ignored() {
     let w = written(20).await;
     fold_all(&w.log, &fold_all_policy()).await.unwrap();
     let mut late = Writer::new(&w.bucket);
@@ -342,7 +342,7 @@ async fn a_seal_that_fell_into_a_hole_below_a_segment_is_ignored() {
 }
 
 #[tokio::test]
-async fn a_seal_that_fell_into_a_hole_is_not_folded() {
+async fn a_void_seal_is_not_merged() {
     let mut w = written(5).await;
     let end = w.at;
     for _ in 0..10 {
@@ -382,7 +382,7 @@ async fn a_snapshot_in_the_middle_of_a_segment_restores() {
 }
 
 #[tokio::test]
-async fn catching_up_gives_what_is_missing_or_asks_for_a_snapshot() {
+async fn catch_up_returns_missing_entries_or_needs_a_snapshot() {
     let mut w = written(10).await;
     let from = w.at;
     let before = w.entries.len();
@@ -414,7 +414,7 @@ async fn catching_up_gives_what_is_missing_or_asks_for_a_snapshot() {
 }
 
 #[tokio::test]
-async fn a_take_over_from_a_log_that_was_followed_costs_one_list() {
+async fn catch_up_of_an_up_to_date_node_costs_one_list() {
     let mut w = written(10).await;
     let from = w.at;
     w.bucket.calls.store(0, SeqCst);
@@ -430,7 +430,7 @@ async fn a_take_over_from_a_log_that_was_followed_costs_one_list() {
 }
 
 #[tokio::test]
-async fn a_list_made_before_is_used_once_and_only_if_it_reaches_what_is_known() {
+async fn an_earlier_listing_is_used_once_and_only_if_it_reaches_the_start() {
     let mut w = written(10).await;
     let from = w.at;
     let before = w.log.list_chunks(listed_after(from.seq)).await.unwrap();
@@ -454,7 +454,7 @@ async fn a_list_made_before_is_used_once_and_only_if_it_reaches_what_is_known() 
 }
 
 #[tokio::test]
-async fn a_log_that_ends_before_what_was_seen_of_it_is_another_log() {
+async fn a_log_that_ends_before_the_known_end_is_reported_as_shorter() {
     let mut w = written(10).await;
     w.append(2).await;
     let seen = w.at;
@@ -464,7 +464,7 @@ async fn a_log_that_ends_before_what_was_seen_of_it_is_another_log() {
 }
 
 #[tokio::test]
-async fn a_store_that_does_not_answer_is_an_error_and_not_an_empty_log() {
+async fn a_failing_store_is_an_error_and_not_an_empty_log() {
     let w = written(10).await;
     w.bucket.calls.store(0, SeqCst);
     w.bucket.stop_at.store(3, SeqCst);

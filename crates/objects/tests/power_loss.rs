@@ -169,7 +169,7 @@ async fn history_goes_on(b: &dyn Bucket) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_power_may_go_at_any_operation() {
+async fn power_loss_at_any_operation_loses_nothing_acknowledged() {
     for look in [Look::Get, Look::List, Look::Create] {
         let mut cut = 0;
         let operations = loop {
@@ -184,7 +184,7 @@ async fn the_power_may_go_at_any_operation() {
 
 /// This bounds how long a small sync on the same disk has to wait.
 #[tokio::test]
-async fn large_objects_are_synced_bit_by_bit() {
+async fn large_objects_are_synced_incrementally() {
     const MIB: usize = 1 << 20;
     let dir = tempfile::tempdir().unwrap();
     let fs = SimFs::new();

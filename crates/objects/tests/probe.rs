@@ -10,7 +10,7 @@ use netsy_objects::probe::{ConditionCheck, probe};
 use netsy_objects::{StorageConfig, SwapOutcome, open};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fit_stores_pass_and_are_left_as_they_were() {
+async fn suitable_stores_pass_and_are_left_clean() {
     for dialect in DIALECTS {
         let (fake, buckets) = start(dialect).await;
         fake.put_object("probe/000000000001-0000000000000000/object", "left by a probe that was killed long ago");
@@ -23,7 +23,7 @@ async fn fit_stores_pass_and_are_left_as_they_were() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_check_of_a_node_whose_clock_is_hours_behind_is_left_alone() {
+async fn the_probe_objects_of_a_node_whose_clock_is_hours_behind_are_kept() {
     for dialect in DIALECTS {
         let (fake, buckets) = start(dialect).await;
         let hours_ago = UNIX_EPOCH.elapsed().unwrap().as_secs() - 2 * 3_600;
@@ -35,7 +35,7 @@ async fn the_check_of_a_node_whose_clock_is_hours_behind_is_left_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_file_provider_needs_none() {
+async fn the_file_provider_needs_no_probe() {
     let dir = tempfile::tempdir().unwrap();
     let bucket = open(&StorageConfig::file(dir.path())).await.unwrap().data;
     probe(&*bucket).await.unwrap();
@@ -43,7 +43,7 @@ async fn the_file_provider_needs_none() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_way_of_being_unfit_is_refused_by_name() {
+async fn every_defect_fails_its_named_check() {
     let cases = [
         (Conditions::Ignored, "create-only write"),
         (Conditions::SwapIgnored, "from a stale version"),
@@ -80,7 +80,7 @@ async fn damage_and_missing_versions_are_found() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_that_cannot_be_asked_is_told_from_one_that_is_unfit() {
+async fn an_unavailable_store_is_distinguished_from_an_unsuitable_one() {
     for dialect in DIALECTS {
         let fake = FakeStore::start(dialect).await.unwrap();
         let config = StorageConfig { retry_max_age: Duration::from_millis(500), ..config(&fake) };
@@ -103,7 +103,7 @@ async fn a_store_that_cannot_be_asked_is_told_from_one_that_is_unfit() {
 
 /// A suitable store behind a bad network passes, whichever of the probe's writes hits a fault.
 #[tokio::test(flavor = "multi_thread")]
-async fn faults_on_the_way_make_no_store_unfit() {
+async fn network_faults_do_not_fail_the_probe() {
     let kinds = [
         FaultKind::StatusAfter(500),
         FaultKind::CloseAfter,

@@ -80,7 +80,7 @@ where
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_create_whose_answer_was_lost_but_which_landed_is_found_to_be_ours() {
+async fn an_applied_create_with_a_lost_response_resolves_as_ours() {
     for kind in after() {
         both(async |fake, bucket| {
             let hits = fake.inject(put_fault(kind.clone()));
@@ -94,7 +94,7 @@ async fn a_create_whose_answer_was_lost_but_which_landed_is_found_to_be_ours() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_swap_whose_answer_was_lost_but_which_landed_is_found_to_be_ours() {
+async fn an_applied_swap_with_a_lost_response_resolves_as_ours() {
     for kind in after() {
         both(async |fake, bucket| {
             let first = mine(create(&*bucket, "first").await);
@@ -111,7 +111,7 @@ async fn a_swap_whose_answer_was_lost_but_which_landed_is_found_to_be_ours() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_that_was_not_done_is_done_again() {
+async fn a_write_that_was_not_applied_is_retried() {
     for kind in before() {
         both(async |fake, bucket| {
             let hits = fake.inject(put_fault(kind.clone()));
@@ -129,16 +129,16 @@ async fn a_write_that_was_not_done_is_done_again() {
 /// S3 responds with 409 while another conditional write is in progress. It means neither a lost race nor an existing
 /// object.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_409_is_no_loss() {
+async fn a_409_is_not_a_lost_race() {
     both(async |fake, bucket| {
         let conflict = || put_fault(FaultKind::StatusBefore(409)).times(2);
         fake.inject(conflict());
         let raw = bucket.create(KEY, Bytes::from_static(b"x")).await.unwrap_err();
-        assert_eq!(raw.kind, ErrorKind::Unavailable, "taken for a taken key");
+        assert_eq!(raw.kind, ErrorKind::Unavailable, "mistaken for an existing key");
         let first = mine(create(&*bucket, "first").await);
         fake.inject(conflict());
         let raw = bucket.swap(KEY, Some(&first), Bytes::from_static(b"x")).await.unwrap_err();
-        assert_eq!(raw.kind, ErrorKind::Unavailable, "taken for a lost swap");
+        assert_eq!(raw.kind, ErrorKind::Unavailable, "mistaken for a lost race");
         mine(swap(&*bucket, &first, "second").await);
         assert_eq!((kept(&fake).as_str(), puts(&fake)), ("second", 6));
     })
@@ -146,7 +146,7 @@ async fn a_409_is_no_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_that_is_somebody_elses_is_handed_back() {
+async fn another_writers_object_is_returned() {
     for kind in [
         None,
         Some(FaultKind::CloseBefore),
@@ -176,7 +176,7 @@ async fn a_key_that_is_somebody_elses_is_handed_back() {
 
 /// A conflict followed by no object means that it was garbage-collected. The caller lists again.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_object_that_is_cleaned_up_while_we_look_is_missing() {
+async fn an_object_deleted_before_the_read_back_is_missing() {
     both(async |fake, bucket| {
         fake.inject(put_fault(FaultKind::StatusBefore(412)));
         assert!(matches!(create(&*bucket, "mine").await.unwrap(), Settled::Missing));
@@ -213,7 +213,7 @@ async fn equal_bodies_have_equal_versions_on_s3_and_nonces_keep_them_apart() {
 /// Throttling that ends within `retry_max_age` is waited out. Longer throttling gives a retryable error, and the same
 /// call succeeds afterwards.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slow_down_longer_than_the_retries_is_a_typed_error_and_no_loss() {
+async fn throttling_that_outlasts_the_retries_is_a_retryable_error() {
     let slow_down = |n| Fault::new(Calls::all(), FaultKind::StatusBefore(503)).times(n);
     futures::future::join_all(DIALECTS.map(async |dialect| {
         let fake = FakeStore::start(dialect).await.unwrap();
@@ -263,7 +263,7 @@ async fn no_connection_is_unavailable_and_certainly_not_written() {
 
 /// A write that is applied after its call timed out still takes effect at most once.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_create_that_lands_late_is_still_one_create() {
+async fn a_create_applied_late_takes_effect_once() {
     // Applied before the retry, and after it.
     for late in [TIMEOUT + TIMEOUT / 20, TIMEOUT * 3] {
         both(async |fake, bucket| {
@@ -277,7 +277,7 @@ async fn a_create_that_lands_late_is_still_one_create() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_swap_that_lands_late_undoes_nothing() {
+async fn a_swap_applied_late_undoes_nothing() {
     both(async |fake, bucket| {
         let first = mine(create(&*bucket, "first").await);
         let late = TIMEOUT * 3;
@@ -293,7 +293,7 @@ async fn a_swap_that_lands_late_undoes_nothing() {
 /// The store applies a write after the caller gave up. The error warned of that, and a retry with the same bytes finds
 /// the write.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_create_that_lands_after_the_caller_gave_up_is_found_by_going_on() {
+async fn a_create_applied_after_the_caller_gave_up_is_found_by_a_retry() {
     futures::future::join_all(DIALECTS.map(async |dialect| {
         let fake = FakeStore::start(dialect).await.unwrap();
         let bucket =
@@ -305,7 +305,7 @@ async fn a_create_that_lands_after_the_caller_gave_up_is_found_by_going_on() {
         fake.inject(storm);
         let error = create(&*bucket, "mine").await.unwrap_err();
         assert_eq!(error.kind, ErrorKind::Unclear, "{error}");
-        assert!(fake.object(KEY).is_none(), "landed too early for this test");
+        assert!(fake.object(KEY).is_none(), "applied too early for this test");
         tokio::time::sleep(late).await;
         assert_eq!(kept(&fake), "mine");
         fake.clear_faults();
@@ -318,7 +318,7 @@ async fn a_create_that_lands_after_the_caller_gave_up_is_found_by_going_on() {
 
 /// Permanent errors are returned immediately, with the remedy.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_succeed_is_not_repeated() {
+async fn permanent_errors_are_not_retried() {
     both(async |fake, bucket| {
         for (status, says) in [(403, "permission"), (400, "400"), (501, "501")] {
             let hits = fake.inject(Fault::new(Calls::new(Op::Put, KEY), FaultKind::StatusBefore(status)));
@@ -363,7 +363,7 @@ async fn a_bucket_in_another_region_is_refused_with_the_remedy() {
 
 /// Google responds with 401 to an expired token. The next call may have a new one.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_that_has_ended_is_no_refusal() {
+async fn an_expired_token_is_a_transient_error() {
     let (fake, buckets) = start(Dialect::Gcs).await;
     let unauthorized = |op| Fault::new(Calls::new(op, KEY), FaultKind::StatusBefore(401)).once();
     fake.inject(unauthorized(Op::Put));
@@ -376,7 +376,7 @@ async fn a_token_that_has_ended_is_no_refusal() {
 
 /// `object_store` fails a whole listing for one key that is not a valid path.
 #[tokio::test(flavor = "multi_thread")]
-async fn listings_pass_over_what_somebody_else_put_there() {
+async fn listings_skip_foreign_keys() {
     both(async |fake, bucket| {
         let strange = ["log/", "log//1", "log/1//2", "log/1/", "log/../1", "log/1&2", "log/a b"];
         for key in strange.into_iter().chain(["log/1", "log/1-2", "log/3"]) {
@@ -403,7 +403,7 @@ async fn large_objects_are_read_whole() {
 
 /// Reads and listings retry automatically, even in the middle of a body or between pages.
 #[tokio::test(flavor = "multi_thread")]
-async fn reads_survive_breaks() {
+async fn reads_survive_interruptions() {
     both(async |fake, bucket| {
         let bytes: Vec<u8> = (0..3_000_000_u32).map(|n| (n % 241) as u8).collect();
         fake.put_object("big", bytes.clone());
@@ -442,7 +442,7 @@ async fn reads_survive_breaks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn streaming_uploads_survive_breaks() {
+async fn streaming_uploads_survive_interruptions() {
     both(async |fake, bucket| {
         let bytes: Vec<u8> = (0..20_000_000_u32).map(|n| (n % 239) as u8).collect();
         for (n, (op, kind)) in [
@@ -469,7 +469,7 @@ async fn streaming_uploads_survive_breaks() {
 
 /// Injects every fault into every write of a short history. The final state must be the same.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_history_is_the_same_whichever_write_meets_whichever_fault() {
+async fn any_fault_on_any_write_gives_the_same_final_state() {
     const WRITES: u64 = 4;
     let mut kinds = [before(), after()].concat();
     kinds.push(FaultKind::StatusBefore(409));

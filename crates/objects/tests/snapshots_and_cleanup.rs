@@ -55,7 +55,7 @@ async fn assert_restores(bucket: &Arc<MemBucket>, w: &Writer, context: &str) {
 }
 
 #[tokio::test]
-async fn unchanged_parts_are_used_again() {
+async fn unchanged_parts_are_reused() {
     let mut w = Writer::new(&MemBucket::new());
     for _ in 0..40 {
         w.append(5).await;
@@ -105,7 +105,7 @@ async fn a_state_without_rows_has_a_snapshot_too() {
 }
 
 #[tokio::test]
-async fn rows_that_cannot_be_of_the_state_are_refused() {
+async fn rows_inconsistent_with_the_snapshot_are_refused() {
     let mut w = Writer::new(&MemBucket::new());
     w.append(9).await;
     let early = w.spec(0);
@@ -113,7 +113,7 @@ async fn rows_that_cannot_be_of_the_state_are_refused() {
     let write = async |rows: Vec<Row>| {
         write_snapshot(&dynamic(&w.bucket), early.clone(), stream_of(rows), None, SMALL_PARTS).await.unwrap_err()
     };
-    assert!(matches!(write(w.rows()).await, WriteError::Format { .. }), "rows behind the snapshot");
+    assert!(matches!(write(w.rows()).await, WriteError::Format { .. }), "rows past the snapshot's end");
     let mut rows: Vec<Row> = w.rows().into_iter().filter(|row| row.index <= early.covers.last_index).collect();
     rows.reverse();
     assert!(matches!(write(rows).await, WriteError::Format { .. }), "rows out of order");
@@ -133,7 +133,7 @@ async fn an_index_has_one_snapshot() {
 }
 
 #[tokio::test]
-async fn a_part_damaged_on_its_way_is_noticed_by_reading_back() {
+async fn a_corrupt_part_is_detected_by_the_read_back() {
     let mut w = Writer::new(&MemBucket::new());
     w.append(30).await;
     let checked = snapshot(&w, None).await;
@@ -152,7 +152,7 @@ async fn a_part_damaged_on_its_way_is_noticed_by_reading_back() {
 /// Of two snapshots with the same base, only the one that finishes first passes its check: the other's parts may be
 /// deleted with the base. The next snapshot is written in full.
 #[tokio::test]
-async fn of_two_at_once_one_counts() {
+async fn only_one_of_two_concurrent_snapshots_passes_its_check() {
     let mut w = Writer::new(&MemBucket::new());
     for _ in 0..10 {
         w.append(5).await;
@@ -184,7 +184,7 @@ async fn of_two_at_once_one_counts() {
 /// Two nodes may write the same snapshot at once, so parts are named by their content. If they were numbered,
 /// create-only writes would leave a mix of both writers' parts.
 #[tokio::test]
-async fn parts_of_two_who_write_one_snapshot_do_not_mix() {
+async fn parts_from_two_writers_of_one_snapshot_do_not_mix() {
     let mut w = Writer::new(&MemBucket::new());
     for _ in 0..10 {
         w.append(5).await;
@@ -220,7 +220,7 @@ async fn parts_of_two_who_write_one_snapshot_do_not_mix() {
 }
 
 #[tokio::test]
-async fn a_snapshot_below_a_newer_one_is_no_reason_to_delete() {
+async fn a_snapshot_below_a_newer_one_fails_its_check() {
     let mut w = Writer::new(&MemBucket::new());
     w.append(5).await;
     let first = snapshot(&w, None).await;
@@ -260,7 +260,7 @@ async fn seals_and_the_newest_chunk_stay() {
     expected.extend([6, 11].map(|seq| keys::chunk(ChunkSeq(seq))));
     expected.push(newest(&w));
     expected.sort();
-    assert_eq!(w.bucket.keys_below(keys::LOG), expected, "folded: large chunks, seals and the newest are left");
+    assert_eq!(w.bucket.keys_below(keys::LOG), expected, "merged: large chunks, seals and the newest are left");
 
     let mut known = None;
     for _ in 0..3 {
@@ -310,13 +310,13 @@ async fn history_within_the_retention_stays() {
     let later = CleanupPolicy { now: UnixMillis(10_600), ..policy };
     cleaner.run(Some(&second), &later).await.unwrap();
     assert_eq!(w.bucket.keys_below(keys::LOG).len(), 3, "seals and the newest");
-    assert_eq!(list_snapshots(&*w.bucket).await.unwrap().len(), 2, "the first is where to reach back from");
+    assert_eq!(list_snapshots(&*w.bucket).await.unwrap().len(), 2, "the first is the anchor");
     assert_restores(&w.bucket, &w, "retention").await;
 }
 
 /// Otherwise a log too long to scan within one run's time limit would never shrink.
 #[tokio::test]
-async fn a_clean_up_that_does_not_end_has_deleted_what_it_looked_at() {
+async fn an_interrupted_garbage_collection_makes_progress() {
     let mut w = Writer::new(&MemBucket::new());
     for _ in 0..1_100 {
         w.append(1).await;
@@ -332,7 +332,7 @@ async fn a_clean_up_that_does_not_end_has_deleted_what_it_looked_at() {
 }
 
 #[tokio::test]
-async fn clean_up_keeps_parts_that_a_remaining_snapshot_names_and_those_being_written() {
+async fn garbage_collection_keeps_referenced_parts_and_those_being_written() {
     let mut w = Writer::new(&MemBucket::new());
     for _ in 0..20 {
         w.append(5).await;
@@ -381,7 +381,7 @@ async fn a_damaged_segment_keeps_its_chunks() {
 }
 
 #[tokio::test]
-async fn a_number_that_was_taken_and_cleaned_up_says_so() {
+async fn a_conflict_with_a_deleted_chunk_is_reported_as_deleted() {
     let mut w = history().await;
     let chunk = w.next(w.make(1));
     // The create reports a conflict, and the read-back finds nothing.

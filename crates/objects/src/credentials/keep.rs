@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn credentials_that_are_good_outlast_a_service_that_is_not() {
+    async fn valid_credentials_are_used_while_the_service_fails_or_hangs() {
         assert_eq!(given(&[Now::Fails, Now::Gives(1), Now::Gives(2), Now::Fails, Now::Fails]).await, [0, 1, 2, 2, 2]);
         assert_eq!(given(&[Now::Gives(1), Now::Hangs, Now::Hangs]).await, [1, 1, 1]);
     }

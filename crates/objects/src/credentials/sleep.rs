@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_token_from_before_a_sleep_is_not_shown_after_it() {
+    async fn a_token_from_before_a_suspend_is_not_used_after_it() {
         let tokens = AtomicU8::new(0);
         let make = move || -> Result<Provider<u8>> {
             Ok(Arc::new(StaticCredentialProvider::new(tokens.fetch_add(1, Ordering::Relaxed))))

@@ -477,14 +477,14 @@ mod tests {
     }
 
     #[test]
-    fn what_was_packed_well_is_unpacked_bit_by_bit() {
+    fn highly_compressed_input_yields_during_decompression() {
         let text = vec![b'a'; 32 << 20];
         let packed = zstd::bulk::compress(&text, 1).expect("packed");
         assert!(packed.len() < ZSTD_BLOCK_BYTES_MAX);
         let (mut body, before) = (Vec::with_capacity(text.len()), rests());
         with_long_rests(|| decompress_to(&packed, &mut body)).expect("unpacked");
         // The work takes milliseconds, with a sleep every 250 µs.
-        assert!(rests() - before >= 3, "{} rests", rests() - before);
+        assert!(rests() - before >= 3, "{} sleeps", rests() - before);
         assert!(body == text);
     }
 }

@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_that_are_read_one_after_the_other_share_their_memory() {
+    fn consecutive_parts_reuse_pooled_buffers() {
         let rooms = Arc::default();
         let first = decode_part_in(&part(1).file.bytes, &rooms).expect("the first");
         let second = decode_part_in(&part(2).file.bytes, &rooms).expect("the second");

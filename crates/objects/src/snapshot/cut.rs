@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_are_near_the_target_whatever_the_rows() {
+    fn part_size_is_near_the_target_for_any_row_size() {
         let cutter = Cutter::new(100_000);
         for row_bytes in [10, 300, 20_000, 1_000_000] {
             let rows = 40_000_000 / row_bytes;
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_that_is_gone_changes_the_parts_next_to_it_only() {
+    fn removing_a_row_changes_only_nearby_parts() {
         let cutter = Cutter::new(10_000);
         let all = cut(cutter, (1..100_000).map(|position| (position, 100)));
         let without = cut(cutter, (1..100_000).filter(|&position| position != 50_000).map(|position| (position, 100)));

@@ -105,7 +105,7 @@ async fn swap(b: &dyn Bucket, versions: Versions) {
     };
     match versions {
         Versions::Unique => {
-            assert_ne!(first, third, "a version came back");
+            assert_ne!(first, third, "a version was repeated");
             assert_eq!(b.swap("s/one", Some(&first), body("d")).await.unwrap(), SwapOutcome::Conflict);
         }
         Versions::OfContent => assert_eq!(first, third, "equal bodies, equal versions: then every body needs a nonce"),
@@ -165,7 +165,7 @@ async fn ranges_and_streams(b: &dyn Bucket) {
         for piece in all[..length].chunks(999_999) {
             upload.write(Bytes::copy_from_slice(piece)).await.unwrap();
         }
-        assert!(b.get(key).await.unwrap().is_none(), "{key} shows before it is finished");
+        assert!(b.get(key).await.unwrap().is_none(), "{key} is visible before it is finished");
         upload.finish().await.unwrap();
         let download = b.download(key).await.unwrap().unwrap();
         assert_eq!(download.size, length as u64);

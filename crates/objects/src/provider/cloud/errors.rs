@@ -223,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_store_repeats_of_a_request_is_in_no_message() {
+    fn messages_omit_the_request_that_a_store_echoes() {
         let body = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<Error><Code>SignatureDoesNotMatch</Code><Message>The \
                     signature does not match.</Message><AWSAccessKeyId>ASIA1</AWSAccessKeyId><SignatureProvided>5ec7e7\
                     </SignatureProvided><CanonicalRequest>PUT\n/b/k\n\nx-amz-security-token:5ec7e7\n</CanonicalRequest>\
@@ -232,11 +232,11 @@ mod tests {
         let known = "<Error><Code>SignatureDoesNotMatch</Code><Message>The signature does not match.</Message>\
                      <RequestId>R1</RequestId></Error>";
         assert_eq!(told, known);
-        assert!(explain(&told).starts_with("the credentials are wrong"), "what to do is found all the same");
+        assert!(explain(&told).starts_with("the credentials are wrong"), "the remedy survives redaction");
     }
 
     #[test]
-    fn other_bodies_are_told_as_they_are_but_not_without_end() {
+    fn other_bodies_are_quoted_verbatim_up_to_a_limit() {
         assert_eq!(for_messages("{\"error\":\"invalid_grant\"}"), "{\"error\":\"invalid_grant\"}");
         assert_eq!(for_messages(""), "");
         let long = for_messages(&"é".repeat(TOLD_BYTES_MAX));

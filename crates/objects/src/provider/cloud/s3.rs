@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_long_prefix_that_comes_in_no_order_is_read_once() {
+    async fn a_long_unordered_listing_is_read_once() {
         let fake = FakeStore::start(netsy_fakestore::Dialect::S3).await.unwrap();
         let expected: Vec<String> = (1..=2_500).map(|seq| keys::chunk(ChunkSeq(seq))).collect();
         expected.iter().for_each(|key| fake.put_object(key, "x"));

@@ -115,7 +115,7 @@ mod tests {
 ";
 
     #[test]
-    fn fuse_mounts_with_a_network_behind_them_are_told_from_others() {
+    fn network_fuse_mounts_are_distinguished_from_local_ones() {
         let of = |p: &str| network_fuse(MOUNTS, Path::new(p));
         assert_eq!(of("/mnt/far away/x").as_deref(), Some("fuse.sshfs"));
         assert_eq!(of("/mnt/near/x"), None);
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn this_machines_temporary_folder_is_local() {
+    fn the_temporary_directory_is_local() {
         assert_eq!(network_file_system(&std::env::temp_dir()).unwrap(), None);
     }
 }
