@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nth_call_and_no_other() {
+    fn a_fault_can_hit_only_the_nth_call() {
         let faults = Faults::default();
         let handle = faults.add(Fault::new(Calls::all(), FaultKind::CloseAfter).skip(2).once());
         let taken: Vec<bool> = (0..5).map(|_| faults.take(Op::Put, "k").is_some()).collect();
