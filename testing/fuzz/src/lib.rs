@@ -108,7 +108,7 @@ mod tests {
 
     /// A decoder with a bug behind a prefix check, which only accumulated mutations of accepted inputs can reach.
     #[test]
-    fn finds_what_is_hidden_behind_checks() {
+    fn finds_a_bug_behind_a_prefix_check() {
         let found = catch_unwind(|| {
             run("mistaken", &[b"header 12 rest".to_vec()], 2_000_000, |input| {
                 if !input.starts_with(b"head") {
