@@ -1,4 +1,6 @@
-//! Changing voters, `quorum` or `copies_min` (R10): joint from its start until its outcome is known.
+//! Changes of the voters, `quorum` or `copies_min` by joint consensus (R10).
+//!
+//! A change stays joint from its start until the outcome of its manifest swap is known.
 
 use crate::command::{Command, Report, StoreCall};
 use crate::commit::Electorate;
@@ -11,12 +13,12 @@ use crate::outbox::Purpose;
 use crate::primary::Phase;
 use netsy_api::ids::{LogIndex, Nonce};
 
-/// A change that has not been sent to the manifest may be given up after this.
+/// A change whose swap has not been sent is cancelled after this long, unless the node is shutting down.
 const WAITS_MAX: Millis = 5_000;
-/// Pause before the manifest is read again for an outcome that is not known.
+/// Delay before retrying the manifest read that determines a swap's outcome.
 const RETRY: Millis = 300;
 
-/// What an operator wants the manifest to hold.
+/// Manifest changes that were requested and are not in effect yet.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Wanted {
     pub(crate) quorum: Option<i32>,
@@ -27,20 +29,20 @@ pub(crate) struct Wanted {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// (2): the new rule's quorum, or the object log, is to hold everything that was there as of (1).
+    /// R10 (2): waits until the log as of step (1) is durable on the new quorum or is in the object log.
     Waiting,
-    /// (3): the outcome is awaited, or has to be read.
+    /// R10 (3): the swap, or the read that determines its outcome, is in flight.
     Swapping,
     ReadAt(Millis),
 }
 
-/// A change under way.
+/// A change in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Change {
     pub(crate) new: Manifest,
-    /// The nonce it swaps from.
+    /// The nonce of the manifest that the swap replaces.
     from: Nonce,
-    /// The log's end as of (1).
+    /// The last index of the log at step (1).
     target: LogIndex,
     /// Must be in the object log, because unregistered voters acknowledged it with witnesses under the old rule (R11).
     upload_target: LogIndex,
@@ -51,7 +53,7 @@ pub(crate) struct Change {
 }
 
 impl Engine {
-    /// Begins a change; `apply` makes the new manifest from the present one. False: not now.
+    /// Starts a change, in which `apply` edits a copy of the current manifest. Returns false if none may start now.
     pub(crate) fn begin_change(&mut self, apply: impl FnOnce(&mut Manifest)) -> bool {
         let bound = self.is_bound();
         let mut nonce = self.random.nonce();
@@ -59,14 +61,14 @@ impl Engine {
         let (now, committed) = (self.now, self.committed());
         let (early, keeps_witnesses) = (mutant!(self, ChangeBeforeReady), mutant!(self, WitnessesSurviveChange));
         let Some(primary) = &mut self.primary else { return false };
-        // Only after R4, one at a time; and nothing by who promised above its term.
+        // Only after the takeover (R4), one at a time, and never after promising a later term (R2).
         let ready = primary.phase == Phase::Ready || early && primary.uploads();
         if primary.change.is_some() || bound || !ready {
             return false;
         }
         let mut new = primary.manifest.clone();
         apply(&mut new);
-        // R12: with R4 done, what a recovery kept is in the object log.
+        // R12: the takeover (R4) has uploaded the log that a recovery kept.
         new.kept = None;
         new.config_version = primary.manifest.config_version + 1;
         if mutant!(self, AbaEtag) {
@@ -91,7 +93,7 @@ impl Engine {
             flushed: false,
             unclear: false,
         });
-        // R9 (iii): no lease from here until it is known to be done.
+        // R9 (iii): no read lease until the change has finished. Under the new rule a successor might not wait for it.
         if !mutant!(self, LeaseDuringChange)
             && let Some(primary) = &mut self.primary
         {
@@ -110,7 +112,7 @@ impl Engine {
         true
     }
 
-    /// Whether step (2) is done.
+    /// Whether step (2) is complete: the log as of step (1) is durable under the new rule.
     fn change_is_held(&self) -> bool {
         let Some(primary) = &self.primary else { return false };
         let (Some(change), Some(tracker)) = (&primary.change, &primary.tracker) else {
@@ -154,7 +156,7 @@ impl Engine {
         match result {
             StoreResult::Done => self.change_done(nonce),
             _ => {
-                // Lost, or unknown: a read tells. "Lost" may be the answer to the repetition of one that landed.
+                // A read determines the outcome. Even `Lost` may be the response to a retry of a swap that succeeded.
                 if let Some(change) = self.change_of(nonce) {
                     change.unclear |= result == StoreResult::Unknown;
                 }
@@ -177,7 +179,7 @@ impl Engine {
         let from = change.from;
         match result {
             StoreResult::Manifest(Some(found)) if found.nonce == nonce => self.change_done(nonce),
-            // Still the old one: the swap may land yet. The same one again, and joint until then.
+            // The swap may still take effect, so stay joint and retry the same swap.
             StoreResult::Manifest(Some(found)) if found.nonce == from => {
                 if failed {
                     self.cancel_change();
@@ -186,7 +188,7 @@ impl Engine {
                 }
             }
             StoreResult::Manifest(Some(found)) => {
-                // Somebody else wrote: ours can never land any more.
+                // Another write won, so this swap can no longer succeed.
                 self.outbox.report(Report::ChangeLost);
                 let (term, same) = (found.term, self.primary.as_ref().is_some_and(|p| p.term == found.term));
                 self.observe_manifest(found.clone());
@@ -200,7 +202,7 @@ impl Engine {
         }
     }
 
-    /// (4): the new rule alone.
+    /// R10 (4): switches to the new rule alone.
     fn change_done(&mut self, nonce: Nonce) {
         let Some(change) = self.primary.as_mut().and_then(|p| p.change.take_if(|c| c.new.nonce == nonce)) else {
             return;
@@ -228,7 +230,7 @@ impl Engine {
         let Some(primary) = &mut self.primary else { return };
         primary.change = None;
         primary.lease.ended();
-        // Confirmations gathered under the old rule do not count.
+        // Read confirmations collected under the old rule do not count.
         primary.round = None;
         let committed = primary.tracker.as_mut().and_then(|tracker| tracker.settle(electorate));
         if let Some(committed) = committed {
@@ -238,7 +240,7 @@ impl Engine {
         self.start_reads();
     }
 
-    /// Gives a change up that was not sent, or that the broken variant takes for failed.
+    /// Cancels a change whose swap was not sent. Only a mutant cancels one after that.
     fn cancel_change(&mut self) {
         self.outbox.report(Report::ChangeLost);
         let Some(primary) = &mut self.primary else { return };

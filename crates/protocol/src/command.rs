@@ -1,4 +1,4 @@
-//! What the engine tells its driver to do.
+//! The commands that the engine issues to its driver.
 
 use crate::config::{Millis, RegisteredNode};
 use crate::event::{CallId, LocalSeq, StreamId};
@@ -7,313 +7,322 @@ use crate::message::{Hello, Message, ToPrimary, ToReplica};
 use crate::read::ReadId;
 use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, NodeId, Nonce, Revision, Session, Term};
 
-/// Why a wish to move the Primary is declined, though it may be fulfilled a moment later.
+/// Why a leadership transfer is rejected when no successor has caught up. A retry may succeed.
 pub const NOT_CAUGHT_UP: &str = "no such voter has caught up";
-/// Another such.
+/// Why a leadership transfer is rejected when there is no Elector. A retry may succeed.
 pub const NO_ELECTOR: &str = "there is currently no Elector";
 
-/// An operation on the local database. All of them, and the entries of
-/// [`Engine::appended`](crate::engine::Engine::appended), are executed in the order of their numbers.
+/// An operation on the local database.
+///
+/// The driver executes these, and stores the entries of [`Engine::appended`](crate::engine::Engine::appended), in
+/// [`LocalSeq`] order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LocalOp {
-    /// Stores the promise.
+    /// Persists the promised term (R2).
     Promise(Term),
-    /// Deletes every entry after this one; never a shown one.
+    /// Deletes every entry after `after`. None of them has been applied.
     Truncate {
-        /// The last one that stays.
+        /// The last index to keep.
         after: LogIndex,
     },
-    /// Stores entries of the append or the piece of the object log that is being handled.
+    /// Stores entries of the append, or the piece of the object log, that is being handled.
     Store {
-        /// The first to store; those before it are there already.
+        /// The first index to store. Earlier entries are already stored.
         from: LogIndex,
-        /// The last.
+        /// The last index to store.
         through: LogIndex,
     },
-    /// Reads the snapshot whose manifest is being handled and puts it in the place of everything that is stored. What
-    /// is shown stays as it is until `Show` goes past the snapshot.
+    /// Loads the snapshot whose manifest is being handled, replacing the whole database. The applied state does not
+    /// change until a `Show` reaches the snapshot's index.
     InstallSnapshot {
-        /// Its index.
+        /// The snapshot's index.
         index: LogIndex,
     },
-    /// Notes that this process led this term to the end of R4 and had waited for every lease before (R9): the next
-    /// process of this database need not wait for this one's.
+    /// Records that this session finished the takeover of this term (R4) and waited out all earlier read leases (R9).
+    /// The next process of this database then need not wait for this one's lease.
     Led(Session, Term),
 }
 
-/// A call to object storage. It answers with [`StoreDone`](crate::event::Event::StoreDone), once, whatever happens.
+/// An object storage request. Each ends with exactly one [`StoreDone`](crate::event::Event::StoreDone).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoreCall {
-    /// Reads `cluster.json`. Every try is a new read begun after this command.
+    /// Reads `cluster.json`. Every attempt must be a new read that starts after this command (R9).
     ReadManifest,
-    /// Swaps `cluster.json`.
+    /// Compare-and-swaps `cluster.json`.
     SwapManifest {
-        /// The nonce of what is to be there; `None`: nothing.
+        /// The nonce of the expected manifest, or `None` if there must be none.
         expected: Option<Nonce>,
-        /// What is to be there then.
+        /// The new manifest.
         manifest: Box<Manifest>,
     },
     /// Reads `elector.json`.
     ReadLock,
-    /// Swaps `elector.json`.
+    /// Compare-and-swaps `elector.json`.
     SwapLock {
-        /// The nonce of what is to be there; `None`: nothing.
+        /// The nonce of the expected lock, or `None` if there must be none.
         expected: Option<Nonce>,
-        /// What is to be there then.
+        /// The new lock.
         lock: Box<ElectorLock>,
     },
     /// Reads all registrations.
     ListNodes,
-    /// Marks a registration as stopped, by compare-and-swap, if it is of this incarnation. Done also if it is gone or
-    /// of another one.
+    /// Marks a registration as stopped, by compare-and-swap. The result is also `Done` if the registration is missing
+    /// or has another incarnation.
     MarkStopped {
-        /// Whose.
+        /// The registered node.
         node_id: NodeId,
-        /// Of which database.
+        /// The incarnation that the registration must have.
         incarnation: Incarnation,
     },
-    /// LISTs the object log to its end and reads what the local database lacks, giving each part to the engine as a
-    /// `LogPiece` first and doing what it then says; a missing number below the end means a segment or a snapshot.
+    /// Lists the object log to its end and reads what the local database lacks.
+    ///
+    /// The driver offers each part to the engine as a `LogPiece` and executes the resulting commands before storing it.
+    /// If a chunk below the end is missing, a segment or a snapshot covers it.
     LoadLog,
-    /// Creates a seal at the number after the log's end (R4).
+    /// Creates a seal directly after the object log's last chunk (R4).
     CreateSeal {
-        /// The number.
+        /// The seal's sequence number.
         seq: ChunkSeq,
-        /// The term.
+        /// The term that the seal starts.
         term: Term,
     },
-    /// LISTs what is above the seal (R4).
+    /// Lists the keys above the seal (R4).
     CheckSeal {
-        /// The seal's number.
+        /// The seal's sequence number.
         seq: ChunkSeq,
     },
 }
 
-/// How an election came to its end.
+/// The outcome of an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ElectionEnd {
-    /// The manifest names the one who won.
+    /// The manifest names the winner.
     Won,
     /// Too few voters promised in time.
     NoQuorum,
-    /// Another election, or another change of the manifest or of the Elector, came first.
+    /// Another election, manifest write or Elector came first.
     Overtaken,
-    /// R12: nothing may be given up.
+    /// The recovery was rejected (R12).
     Declined,
 }
 
-/// Something to log, count or show.
+/// An occurrence for the driver to log, count or display.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Report {
-    /// This node is the Elector.
+    /// This node became the Elector.
     BecameElector,
-    /// It is not any more.
+    /// This node is no longer the Elector.
     NoElector,
-    /// An election begins.
+    /// This node started an election.
     ElectionBegan {
-        /// The term it is for.
+        /// The proposed term.
         term: Term,
-        /// Why.
+        /// The reason for the election.
         why: &'static str,
     },
-    /// It is over.
+    /// An election ended.
     ElectionOver {
-        /// How.
+        /// The outcome.
         end: ElectionEnd,
         /// Nodes that promised.
         promised: usize,
-        /// Nodes that refused, as they had promised more.
+        /// Nodes that refused because they had promised a later term.
         refused: usize,
-        /// Nodes that did not answer.
+        /// Nodes that did not respond.
         silent: usize,
     },
-    /// It came to nothing; another one follows where it must.
+    /// An election failed. Another follows if one is still needed.
     ElectionFailed {
-        /// The term it was for.
+        /// The proposed term.
         term: Term,
-        /// Why.
+        /// The reason for the failure.
         why: &'static str,
     },
-    /// It was won by this process.
+    /// An election that this node ran has succeeded.
     Elected {
-        /// The term.
+        /// The new term.
         term: Term,
-        /// By.
+        /// The winner.
         primary: ProcessId,
     },
-    /// R12: no election as long as these voters do not answer.
+    /// No election is possible until more voters respond (R12).
     QuorumLost {
-        /// Promises wanted.
+        /// The number of promises required.
         needed: usize,
-        /// Voters that answered.
+        /// Voters that responded.
         answered: Vec<NodeId>,
-        /// Voters that did not.
+        /// Voters that did not respond.
         missing: Vec<NodeId>,
     },
-    /// R12 is over.
+    /// An election succeeded after a quorum loss (R12).
     QuorumBack,
-    /// The quorum is late: writes go to the object log (R8).
+    /// The quorum missed `quorum_timeout`, so writes commit through the bucket (R8).
     QuorumLate,
-    /// It has caught up.
+    /// The quorum has caught up and commits writes again.
     QuorumInTime,
-    /// The seal fell into a hole that clean-up left; R4 starts over.
+    /// The seal was created in a hole left by garbage collection, so the takeover restarts (R4).
     SealInHole(ChunkSeq),
-    /// The seal's number was taken.
+    /// Another chunk took the seal's sequence number.
     SealTaken(ChunkSeq),
-    /// A change of voters, quorum or copies began.
+    /// A change of the voters, `quorum` or `copies_min` started (R10).
     ChangeBegan,
-    /// It is done.
+    /// The change took effect.
     ChangeDone,
-    /// It was cut short: another write came first.
+    /// The change was abandoned: another manifest write won, or it timed out before its swap.
     ChangeLost,
-    /// An unknown outcome turned out to have landed.
+    /// A swap with an unknown outcome turned out to have succeeded.
     LateSwap,
-    /// The configuration differs from the manifest, whose values count.
+    /// The configuration differs from the manifest, which is authoritative.
     ConfigDiffers {
-        /// The manifest's.
+        /// The manifest's `quorum`.
         quorum: i32,
-        /// The manifest's.
+        /// The manifest's `copies_min`.
         copies_min: usize,
     },
-    /// R12: what an operator gave up.
+    /// An operator recovered the cluster from quorum loss (R12).
     Recovered {
-        /// The term that began.
+        /// The term that the recovery started.
         term: Term,
-        /// The end of the log it began from: entries after it, and of terms later than its own, that were acknowledged
-        /// may be missing.
+        /// The last index of the log that was kept. Acknowledged entries may be lost if they are after this index, or
+        /// of a later term than the entry at this index.
         index: LogIndex,
     },
-    /// An operator's wish cannot be fulfilled; says why.
+    /// An operator's request was rejected, with the reason.
     Declined(String),
-    /// A peer that reports less than was seen of it is refused, and starts with a new database (R11).
+    /// A replica holds less than it acknowledged. It is refused, and restarts with a new database (R11).
     Forgetful(NodeId),
-    /// A replica lacks so much of the log that it is sent to object storage for it.
+    /// A replica is so far behind that it is directed to load the object log.
     FarBehind(NodeId),
-    /// An operation on the local database is not done after seconds, or that one is done.
+    /// A local database operation has stalled for seconds (true), or the stalled one has finished (false).
     DiskHangs(bool),
-    /// A node that votes no more was silent for `elector.deregistration_timeout`: its registration counts no more.
+    /// A non-voter was silent for `elector.deregistration_timeout`, so its registration is marked as stopped.
     Deregistered(NodeId),
 }
 
-/// What the driver is to do. Commands are taken in order; those that say nothing else may run at the same time.
+/// An action for the driver. Commands start in order, and may run concurrently unless their description says otherwise.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Command {
-    /// Sends a message; may be lost.
+    /// Sends a message, which may be lost.
     Send {
-        /// To.
+        /// The recipient.
         to: NodeId,
-        /// What.
+        /// The message.
         message: Message,
     },
-    /// An operation on the local database, in its turn; `LocalDone` once it is durable.
+    /// Queues an operation on the local database. The driver reports `LocalDone` once it is durable.
     Local {
-        /// Its number.
+        /// The operation's position in the queue.
         seq: LocalSeq,
-        /// What.
+        /// The operation.
         op: LocalOp,
     },
-    /// A call to object storage.
+    /// Starts an object storage request.
     Store {
-        /// Its number.
+        /// Identifies the request in its `StoreDone`.
         call: CallId,
-        /// Which.
+        /// The request.
         what: StoreCall,
     },
-    /// A `LoadLog` for a take-over is likely to follow within one call: its first LIST may begin now, beside the read of
-    /// the manifest. A hint: `LoadLog` makes a LIST of its own where this one is old, came to nothing, or ends before what
-    /// the local log is known to equal (decision 0012).
+    /// A hint that a takeover's `LoadLog` will probably follow the manifest read, so its first LIST may start now.
+    ///
+    /// `LoadLog` lists again if this listing is old, failed, or ends before the part of the object log that the local
+    /// log is known to match (decision 0012).
     ListAhead,
-    /// Breaks off a `LoadLog` or `CreateSeal`: nothing more of it is wanted; it still ends with `StoreDone`.
+    /// Cancels a `LoadLog` or `CreateSeal`. It still ends with `StoreDone`.
     Abandon(CallId),
-    /// Replica: opens a stream to the Primary; an older one is closed.
+    /// Replica: opens a stream to the Primary, closing any older one.
     Follow {
-        /// This node's number for it.
+        /// This node's ID for the stream.
         stream: StreamId,
         /// The Primary's node.
         primary: NodeId,
         /// The first frame.
         hello: Box<Hello>,
     },
-    /// Primary: sends a frame. After `Welcome` the driver sends appends from `common` + 1 on, as entries come.
+    /// Primary: sends a frame. After `Welcome`, the driver streams entries from `common + 1` as they are appended.
     ToReplica {
         /// The stream.
         stream: StreamId,
-        /// What.
+        /// The frame.
         frame: ToReplica,
     },
     /// Replica: sends a frame.
     ToPrimary {
         /// The stream.
         stream: StreamId,
-        /// What.
+        /// The frame.
         frame: ToPrimary,
     },
-    /// Ends a stream, of either side.
+    /// Closes a stream, on either side.
     CloseStream(StreamId),
-    /// Readers and watches see entries up to here (R8). On a replica all of them are durable.
+    /// Applies entries through this index, making them visible to reads and watches (R8). On a replica they are all
+    /// durable.
     Show(LogIndex),
-    /// Primary: the seal stands; chunks may be created after it, one at a time, each asked for with
-    /// [`may_start_chunk`](crate::engine::Engine::may_start_chunk). Everything in the log goes up at once.
+    /// Primary: the seal is valid, so uploads may start, beginning at once with the whole local log. Chunks are created
+    /// one at a time, each after checking [`may_start_chunk`](crate::engine::Engine::may_start_chunk).
     StartUploads {
-        /// The term.
+        /// The Primary's term.
         term: Term,
-        /// The log's end: the seal.
+        /// The seal, which is the object log's last chunk.
         after: ChunkSeq,
-        /// The last entry in it.
+        /// The last index in the object log.
         last_index: LogIndex,
     },
-    /// Primary: everything up to here is wanted in the object log now.
+    /// Primary: uploads everything through this index now.
     Flush(LogIndex),
-    /// Primary: whether chunks leave as soon as there is something to upload (R5 b, R8), or by size and age.
+    /// Primary: whether to upload entries immediately (R5 b, R8), or in batches by size and age.
     UploadAtOnce(bool),
-    /// Primary: R4 is done. The state is brought to the log's end, all of which is committed and shown; leases get
-    /// their time anew; then `Leading`, and requests are taken.
+    /// Primary: the takeover is complete (R4), and the whole log is committed. The driver applies it, restarts the
+    /// lease timers, responds with `Leading` and accepts requests.
     Lead {
-        /// The term.
+        /// The Primary's term.
         term: Term,
     },
-    /// No Primary any more: no entry is created, waiting writes end with an unknown outcome, uploads stop after the
-    /// one in flight, what was not shown leaves the state (`Store::rollback`); streams to replicas are closed. The
-    /// stored log stays.
+    /// This node is no longer the Primary.
+    ///
+    /// The driver creates no more entries, fails pending writes with an unknown outcome, starts no further upload,
+    /// rolls back to the applied state (`Store::rollback`) and closes the streams to replicas. The stored log is kept.
     StepDown {
         /// The term that ended.
         term: Term,
-        /// The last `Show` before: what the state keeps.
+        /// The applied index (the last `Show`), to which the state is rolled back.
         shown: LogIndex,
     },
-    /// Reads up to this one may be answered from what is visible at `index` or later.
+    /// Reads up to `through` may be served once `index` is applied.
     ReadsReady {
-        /// The greatest of them.
+        /// The newest read that is released.
         through: ReadId,
         /// The read index.
         index: LogIndex,
     },
-    /// Reads up to this one cannot be confirmed now: they wait for a Primary again, or fail.
+    /// Reads up to `through` cannot be confirmed now. They wait for a Primary again, or fail.
     ReadsFailed {
-        /// The greatest of them.
+        /// The newest read that is affected.
         through: ReadId,
     },
-    /// Nodes and their addresses are known anew.
+    /// The known nodes and their addresses, replacing the previous list.
     Nodes(Vec<RegisteredNode>),
-    /// No watch begins below this revision any more; then `WatchFloorSet`.
+    /// Rejects new watches below this revision. The driver responds with `WatchFloorSet`.
     RefuseWatchesBelow(Revision),
-    /// Primary: all nodes agreed: compact here.
+    /// Primary: compacts at this revision, on which all reachable nodes have agreed.
     Compact(Revision),
-    /// R12: this node's log holds what an operator gave up. The database is set aside and the node starts anew.
+    /// Quarantines the database and restarts the node with a new one. Either it holds entries that a recovery discarded
+    /// (R12), or it has lost state, as a restored backup has (R11).
     Rebuild(String),
-    /// R7: a committed entry would have to be deleted. The node ends, loudly.
+    /// A committed entry would have to be deleted, so the engine halts with this error (R7).
     Halt(String),
-    /// The graceful stop has come so far that the cluster does not need this process any more: it is no voter, and no
-    /// Primary but the last one, of which the bucket has everything. It goes on following; requests that are under way
-    /// are finished, then `Event::Finish`.
+    /// The cluster no longer needs this process, which is shutting down.
+    ///
+    /// It is not a voter. If it is still the Primary, it is the last one and has uploaded everything. It keeps
+    /// following while the driver drains its requests and then sends `Event::Finish`.
     Left,
-    /// The graceful stop is done: the process may end.
+    /// The graceful shutdown has ended, and the process may exit.
     Stopped {
-        /// What was left undone; empty: nothing.
+        /// What was left undone, or empty after a clean shutdown.
         undone: String,
     },
-    /// To log, count or show.
+    /// Reports an occurrence for logs, metrics or status.
     Report(Report),
-    /// The next `Tick` is wanted by then.
+    /// Requests a `Tick` by this time.
     Wake(Millis),
 }

@@ -1,42 +1,42 @@
-//! When an entry is committed (R5) and how a Primary may count its own copy (R2).
+//! The commit rule (R5): tracks durable copies and uploads to advance the commit index.
 
 use crate::quorum::{QuorumRule, Voter};
 use netsy_api::ids::{LogIndex, Term};
 use std::collections::BTreeMap;
 
-/// A rule and those it counts.
+/// A voter configuration: the voters and their quorum rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Electorate {
-    /// The rule.
+    /// The quorum sizes.
     pub rule: QuorumRule,
-    /// Who counts.
+    /// The voters.
     pub voters: Vec<Voter>,
 }
 
 impl Electorate {
-    /// Whether enough of its voters are among those for which `yes` holds to make a commit quorum.
+    /// Whether the voters that satisfy `yes` form a commit quorum.
     pub fn commits(&self, yes: impl Fn(&Voter) -> bool) -> bool {
         self.rule.commit.is_some_and(|quorum| self.voters.iter().filter(|v| yes(v)).count() >= quorum)
     }
 }
 
-/// A Primary's view of who durably holds what, for one term.
+/// A Primary's record of each node's durable index and of the commit index, for one term.
 #[derive(Clone, Debug)]
 pub struct CommitTracker {
     term: Term,
     current: Electorate,
-    /// While a change is under way (R10): the new rule, which counts as well.
+    /// The new configuration during a joint change (R10). A commit needs a quorum of both.
     joint: Option<Electorate>,
-    /// First index created in this term: counting copies commits nothing before it (R5 a).
+    /// The first index of this term. Counting copies never commits an earlier index by itself (R5 a).
     first_of_term: LogIndex,
-    /// Of voters and learners: a learner may become a voter.
+    /// Each node's durable index. Includes learners, because they may become voters.
     held: BTreeMap<Voter, LogIndex>,
     landed: LogIndex,
     committed: LogIndex,
 }
 
 impl CommitTracker {
-    /// For the Primary of `term` whose log ended at `log_end` once R4 was done, all of it in the object log.
+    /// Starts tracking `term` after its takeover (R4), when the log ends at `log_end` and is fully uploaded.
     pub fn new(term: Term, rule: QuorumRule, voters: Vec<Voter>, log_end: LogIndex) -> Self {
         Self {
             term,
@@ -49,9 +49,11 @@ impl CommitTracker {
         }
     }
 
-    /// `voter` durably holds everything up to `through`, as verified with this term's Primary. The Primary
-    /// reports its own copy the same way. Returns the new commit index if it moved. Copies of those who are no voters,
-    /// or of another incarnation than the manifest names (R11), are noted and do not count.
+    /// Records that `voter` has durably stored everything up to `through`, verified against this term's Primary.
+    /// Returns the new commit index if it advanced.
+    ///
+    /// The Primary reports its own copy the same way. Copies on non-voters, or on another incarnation than the manifest
+    /// names (R11), are recorded but not counted.
     #[must_use]
     pub fn held(&mut self, voter: &Voter, through: LogIndex) -> Option<LogIndex> {
         match self.held.get_mut(voter) {
@@ -64,26 +66,27 @@ impl CommitTracker {
         self.advance()
     }
 
-    /// A chunk that ends at `last_index` is in the object log (R5 b). Returns the new commit index if it moved.
+    /// Records an uploaded chunk that ends at `last_index` (R5 b). Returns the new commit index if it advanced.
     #[must_use]
     pub fn landed(&mut self, last_index: LogIndex) -> Option<LogIndex> {
         self.landed = self.landed.max(last_index);
         self.advance()
     }
 
-    /// R10 (1): from now on both the old and the new rule count.
+    /// R10 (1): from now on, a commit needs a quorum of both the old and the new configuration.
     pub fn begin_joint(&mut self, new: Electorate) {
         self.joint = Some(new);
     }
 
-    /// The change was never begun: the old rule alone counts on. Returns the new commit index if it moved.
+    /// Reverts to the old configuration after a change whose swap was never sent. Returns the new commit index if it
+    /// advanced.
     #[must_use]
     pub fn cancel_joint(&mut self) -> Option<LogIndex> {
         self.joint = None;
         self.advance()
     }
 
-    /// R10 (4): `new` alone counts. Returns the new commit index if it moved.
+    /// R10 (4): switches to `new` alone. Returns the new commit index if it advanced.
     #[must_use]
     pub fn settle(&mut self, new: Electorate) -> Option<LogIndex> {
         self.current = new;
@@ -91,7 +94,7 @@ impl CommitTracker {
         self.advance()
     }
 
-    /// Forgets what `voter` holds: it is gone, and no voter.
+    /// Drops the durable index of a disconnected node, unless it is a voter.
     pub fn forget(&mut self, voter: &Voter) {
         let joint = self.joint.as_ref().is_some_and(|joint| joint.voters.contains(voter));
         if !joint && !self.current.voters.contains(voter) {
@@ -99,16 +102,16 @@ impl CommitTracker {
         }
     }
 
-    /// What `voter` is known to hold.
+    /// The durable index of `voter`, if known.
     pub fn held_by(&self, voter: &Voter) -> Option<LogIndex> {
         self.held.get(voter).copied()
     }
 
-    /// The greatest index that a commit quorum of `electorate` holds; `None`: counting commits nothing.
+    /// The greatest index that is durable on a commit quorum of `electorate`, or `None` if only uploads commit.
     pub fn counted_by(&self, electorate: &Electorate) -> Option<LogIndex> {
         let quorum = electorate.rule.commit?;
         if electorate.voters.len() == 3 && quorum == 2 {
-            // The usual cluster, on the path of every receipt: the middle one of three.
+            // Fast path for the usual cluster, as this runs for every receipt: the median of three.
             let at = |i: usize| electorate.voters.get(i).and_then(|v| self.held.get(v)).copied().unwrap_or_default();
             let (a, b, c) = (at(0), at(1), at(2));
             return Some(a.max(b).min(a.min(b).max(c)));
@@ -119,18 +122,18 @@ impl CommitTracker {
         held.get(quorum.checked_sub(1)?).copied()
     }
 
-    /// What counting copies alone commits by now; `None`: nothing ever.
+    /// The greatest index that is durable on every quorum in force, or `None` if only uploads commit.
     pub fn counted(&self) -> Option<LogIndex> {
         let current = self.counted_by(&self.current)?;
         match &self.joint {
-            // R10 (1): both.
+            // R10 (1): a joint change needs both quorums.
             Some(joint) => Some(current.min(self.counted_by(joint)?)),
             None => Some(current),
         }
     }
 
     fn advance(&mut self) -> Option<LogIndex> {
-        // R5 (a): only entries of the own term are committed by counting; earlier ones go with them.
+        // R5 (a): counting commits only entries of the current term. Earlier entries commit with them.
         let counted = self.counted().filter(|index| *index >= self.first_of_term).unwrap_or_default();
         let committed = counted.max(self.landed);
         (committed > self.committed).then(|| {
@@ -139,32 +142,32 @@ impl CommitTracker {
         })
     }
 
-    /// Greatest committed index.
+    /// The commit index.
     pub fn committed(&self) -> LogIndex {
         self.committed
     }
 
-    /// Greatest index the object log holds, as far as known.
+    /// The greatest index known to be uploaded.
     pub fn in_object_log(&self) -> LogIndex {
         self.landed
     }
 
-    /// The term it is for.
+    /// The term being tracked.
     pub fn term(&self) -> Term {
         self.term
     }
 
-    /// The rule it counts by; while a change is under way, the old one.
+    /// The quorum rule in force. During a joint change, the old one.
     pub fn rule(&self) -> QuorumRule {
         self.current.rule
     }
 
-    /// Who counts; while a change is under way, those of the old rule.
+    /// The configuration in force. During a joint change, the old one.
     pub fn current(&self) -> &Electorate {
         &self.current
     }
 
-    /// The new rule, while a change is under way.
+    /// The new configuration during a joint change.
     pub fn joint(&self) -> Option<&Electorate> {
         self.joint.as_ref()
     }
@@ -177,7 +180,7 @@ impl CommitTracker {
         }
     }
 
-    /// Whether only the object log commits by now.
+    /// Whether writes currently commit only through the bucket.
     pub fn only_object_log(&self) -> bool {
         self.current.rule.only_object_log() || self.joint.as_ref().is_some_and(|joint| joint.rule.only_object_log())
     }

@@ -1,39 +1,39 @@
-//! What an [`Engine`](crate::engine::Engine) is set up with.
+//! The settings and stored state from which an [`Engine`](crate::engine::Engine) starts.
 
 use crate::manifest::ProcessId;
 use crate::reconcile::Runs;
 use netsy_api::ids::{LogIndex, NodeId, Session, Term};
 
-/// Milliseconds of a clock that goes on while the machine is suspended. Only differences count.
+/// Milliseconds on a monotonic clock that counts suspended time. Only differences are meaningful.
 pub type Millis = u64;
 
-/// The settings of the configuration that the rules use (config.md); the same on every node.
+/// The configuration that the protocol uses. It should be the same on every node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// `replication.quorum`, for a cluster that is created.
+    /// `replication.quorum`. Used only to create the cluster.
     pub quorum: i32,
-    /// `replication.copies_min`, for a cluster that is created.
+    /// `replication.copies_min`. Used only to create the cluster.
     pub copies_min: usize,
     /// `replication.voters_max`.
     pub voters_max: usize,
-    /// `replication.quorum_timeout`: then the write goes to the object log (R8).
+    /// `replication.quorum_timeout`: how long a write waits for the quorum before it commits through the bucket (R8).
     pub quorum_timeout: Millis,
-    /// `replication.read_lease`; 0: none (R9 iii).
+    /// `replication.read_lease` (R9 iii). 0 disables the read lease.
     pub read_lease: Millis,
     /// `heartbeat_interval`.
     pub heartbeat_interval: Millis,
-    /// `elector.degradation_count`: misses until a node counts as lost.
+    /// `elector.degradation_count`: the number of missed heartbeats after which a node is considered lost.
     pub degradation_count: u32,
-    /// `elector.deregistration_timeout`; 0: nobody is removed automatically.
+    /// `elector.deregistration_timeout`. 0 disables the automatic removal of nodes.
     pub deregistration_timeout: Millis,
-    /// `elector.leader_timeout`: age at which the elector lock alone may be taken over.
+    /// `elector.leader_timeout`: how long the elector lock must go without renewal before any node may take it.
     pub leader_timeout: Millis,
-    /// `drain_timeout`: a graceful stop's limit.
+    /// `drain_timeout`: the time limit of a graceful shutdown.
     pub drain_timeout: Millis,
-    /// A replica that lacks more bytes of the log than this, all of them in object storage, reads them there (section 5).
-    /// So much a Primary has in memory: to stream that costs it next to nothing and takes no call to object storage, of
-    /// which restoring has half a dozen before its first entry. What is more it would read from the disk that its writes
-    /// wait for.
+    /// A replica that lacks more than this many bytes of uploaded entries loads them from object storage (section 5).
+    ///
+    /// The Primary has this much in memory, so streaming it is cheap, whereas loading takes about six object storage
+    /// requests before the first entry. Streaming more would read from the disk that the Primary's writes wait for.
     pub stream_bytes_max: u64,
 }
 
@@ -56,43 +56,45 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Silence after which a node counts as lost.
+    /// The heartbeat timeout, after which a node is considered lost.
     pub fn silence(&self) -> Millis {
         self.heartbeat_interval.saturating_mul(u64::from(self.degradation_count.max(1)))
     }
 }
 
-/// What the local database holds as the process starts. Registration (R11: the boot counter in the database, then in
-/// `nodes/{id}.json`) is done before the engine is made.
+/// The state of the local database at startup.
+///
+/// Registration comes before the engine is created: it raises the boot counter in the database, then in
+/// `nodes/{id}.json` (R11).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stored {
     /// The durable promise (R2).
     pub promised: Term,
-    /// The whole stored log.
+    /// The terms of the whole stored log.
     pub runs: Runs,
-    /// Up to here entries were shown (R8).
+    /// The applied index (R8).
     pub visible: LogIndex,
-    /// The newest process of this database that led a term to the end of R4, and that term
+    /// The latest session of this database that completed a takeover (R4), and its term
     /// ([`LocalOp::Led`](crate::command::LocalOp)).
     pub led: Option<(Session, Term)>,
 }
 
-/// Everything an engine begins with.
+/// The inputs of a new engine.
 #[derive(Clone, Debug)]
 pub struct Start {
-    /// The cluster's name: goes into a first manifest.
+    /// The cluster's name, for the first manifest.
     pub cluster_id: String,
     /// This process.
     pub me: ProcessId,
-    /// Where peers reach it: goes into the elector lock and to other nodes.
+    /// This node's peer address, which is published in the elector lock and to other nodes.
     pub address: String,
     /// The settings.
     pub settings: Settings,
-    /// What the local database holds.
+    /// The state of the local database.
     pub stored: Stored,
-    /// Random bits of the system: all nonces, ids and jitter come from here. Never the same twice.
+    /// The source of all nonces, IDs and jitter. It must be random and never reused.
     pub seed: u128,
-    /// Nodes known from the registrations read at the start, this one included; may be empty.
+    /// The registrations read at startup, including this node's. May be empty.
     pub nodes: Vec<RegisteredNode>,
 }
 
@@ -110,15 +112,15 @@ impl Config {
     }
 }
 
-/// What the rules need of a registration (R11).
+/// The part of a registration that the protocol uses (R11).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegisteredNode {
     /// The node.
     pub node_id: NodeId,
-    /// The database it registered with.
+    /// The incarnation that it registered with.
     pub incarnation: netsy_api::ids::Incarnation,
-    /// It stopped gracefully, or was taken out of the cluster.
+    /// It shut down gracefully, or was removed from the cluster.
     pub stopped: bool,
-    /// Where peers reach it.
+    /// Its peer address.
     pub address: String,
 }

@@ -1,5 +1,4 @@
-//! A Primary whose disk takes nothing, as it is full or hangs: it hands over to a voter that can take its place, or gives
-//! the term up where it does not lead yet.
+//! Handles a full or stalled disk: a Primary transfers leadership to a voter, and a Primary-elect abandons its term.
 
 use crate::command::Report;
 use crate::config::Millis;
@@ -7,51 +6,51 @@ use crate::engine::Engine;
 use crate::event::LocalSeq;
 use crate::primary::Phase;
 
-/// A disk may be full for so long before another node takes over; and then between two tries.
+/// How long the disk may be full before a leadership transfer, and the interval between attempts.
 const FULL_MAX: Millis = 1_000;
-/// One sync may take so long. Two, as an operation may come while another one is synced.
+/// How long an operation may wait for the disk. It allows for two syncs, as one may be running when it is queued.
 const HANGS_MAX: Millis = 4_000;
-/// Ticks come far more often than this, and than heartbeats. Without one for longer this process did not run, and its log
-/// thread did not either: that is no fault of the disk.
+/// A gap between ticks that exceeds both this and the heartbeat interval means that the whole process was paused,
+/// including its log thread. That time does not count against the disk.
 const STOOD_STILL: Millis = 1_000;
 
-/// What the log thread may wait for the disk with.
+/// The disk work that the log thread is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Work {
     /// An operation of the engine.
     Op(LocalSeq),
-    /// Something else, which all operations wait for.
+    /// Any other task. It blocks the engine's operations.
     Task(u64),
 }
 
-/// What the local disk does not take.
+/// The health of the local disk.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Disk {
-    /// Full since then, or since that was last acted on.
+    /// When the disk filled up, or when a transfer was last attempted for that reason.
     full: Option<Millis>,
-    /// What the log thread does beside the engine's operations.
+    /// The log thread's current task, other than the engine's operations.
     task: Option<u64>,
-    /// What is waited for, and since when.
+    /// The pending work, and since when it has been pending.
     waits: Option<(Work, Millis)>,
-    /// The one that was reported as taking too long.
+    /// The work that was reported as stalled.
     hangs: Option<Work>,
-    /// The last tick.
+    /// The time of the last tick.
     ticked: Millis,
 }
 
 impl Engine {
-    /// The local database cannot be written for want of space, or can again.
     pub(crate) fn on_disk_full(&mut self, full: bool) {
         self.disk.full = full.then(|| self.disk.full.unwrap_or(self.now));
     }
 
-    /// The log thread is at this, or at no such thing.
     pub(crate) fn on_disk_task(&mut self, task: Option<u64>) {
         self.disk.task = task;
     }
 
-    /// Writes could go on with the other voters' copies alone, but none of them is made while the log thread waits for the
-    /// disk; an election needs no promise of this node.
+    /// Makes a Primary with a full or stalled disk give up leadership.
+    ///
+    /// The other voters could commit writes without this disk, but no entry is created while the log thread is blocked
+    /// on it. The election does not need this node's promise.
     pub(crate) fn tick_disk(&mut self) {
         let now = self.now;
         let unseen = now.saturating_sub(std::mem::replace(&mut self.disk.ticked, now));
@@ -76,11 +75,11 @@ impl Engine {
         }
         let Some(primary) = self.primary.as_ref().filter(|_| full || hangs) else { return };
         if primary.phase != Phase::Ready {
-            // Much is stored at once while the object log is loaded, which may take long.
+            // Loading the object log stores large batches, so a slow operation then is not a stall.
             let stuck = full || primary.phase == Phase::Starting;
             let followed = !primary.streams.is_empty() || !primary.waiting_hellos.is_empty();
             if stuck && followed {
-                // The Elector sees that nobody takes over, and has another node elected.
+                // The Elector notices that no takeover is in progress, and elects another node.
                 self.step_down();
             }
             return;
@@ -88,7 +87,7 @@ impl Engine {
         if primary.change.is_some() || self.lifecycle.is_stepping_down() || self.is_bound() {
             return;
         }
-        // Tried again after as long.
+        // Restart both timers, so that a failed transfer is retried after the same delay.
         self.disk.full = self.disk.full.map(|_| now);
         self.disk.waits = waits.map(|work| (work, now));
         self.start_hand_over(None, false);

@@ -1,4 +1,4 @@
-//! Electing a Primary (R6), making the first manifest (R1), and giving lost voters up (R12).
+//! Elections (R6), the creation of the first manifest (R1), and recovery from quorum loss (R12).
 
 use crate::command::{Command, ElectionEnd, Report, StoreCall};
 use crate::config::Millis;
@@ -15,28 +15,29 @@ use crate::witness::{Stamp, Stamps, WitnessMessage};
 use netsy_api::ids::{NodeId, Term};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// After enough promises came, others are waited for this long.
+/// How long to wait for further promises once there is an election quorum.
 const GRACE: Millis = 40;
-/// Where no promise is needed, or voters were given up, others are waited for this long.
+/// The grace period when the election quorum is 0, so that any node is a candidate.
 const GRACE_ALL: Millis = 200;
-/// A recovery waits this long for nodes that are no voters, and for a word of those that were given up.
+/// How long a recovery waits for non-voters, and for a response from the voters that were declared lost.
 const GRACE_RECOVER: Millis = 1_500;
-/// A recovery is given up after this if voters that were not given up do not answer.
+/// A recovery fails after this long if a voter that was not declared lost has not responded.
 const GIVE_UP_RECOVER: Millis = 10_000;
-/// Promises are asked for again after this.
+/// The retry interval of promise requests.
 const ASK_AGAIN: Millis = 200;
-/// An election that comes to nothing is given up after this: the manifest may be another one by now.
+/// An election without a result is abandoned after this long, because the manifest may have changed.
 const GIVE_UP: Millis = 3_000;
-/// Pause before the manifest is read again for an outcome that is not known.
+/// Delay before retrying the manifest read that determines a swap's outcome, and the least backoff after a refusal.
 const RETRY: Millis = 200;
 
-/// A Primary whose uploads alone fail, while it waits for them to commit, asks for another after this.
+/// A Primary that commits through the bucket requests a transfer once its uploads have failed for this long, even if
+/// its other requests succeed.
 const UPLOADS_LOST: Millis = 10_000;
 
-/// Why an election that gives voters up begins.
+/// The reason that is reported for a recovery's election.
 const RECOVERS: &str = "an operator declared voters lost";
 
-/// A promise, as it was answered.
+/// A node's response to a promise request.
 #[derive(Clone, Debug)]
 pub(crate) struct Promise {
     pub(crate) process: ProcessId,
@@ -55,7 +56,7 @@ enum Step {
     ReadAt(Millis),
 }
 
-/// An election under way.
+/// An election in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Election {
     id: u64,
@@ -74,7 +75,8 @@ pub(crate) struct Election {
     step: Step,
     new: Option<Manifest>,
     unclear: bool,
-    /// R12: voters that an operator gave up. Databases, not names: a node that lost its disk runs under its name again.
+    /// The voters that an operator declared lost (R12). They include the incarnation, because a node that lost its disk
+    /// comes back with the same node ID.
     pub(crate) recover: Option<BTreeSet<Voter>>,
 }
 
@@ -97,7 +99,7 @@ impl Election {
     }
 }
 
-/// R11: what this database promised; that of another one of the same node does not count.
+/// The promise of `voter`. One from another incarnation of the same node does not count (R11).
 fn promise_of<'a>(promises: &'a BTreeMap<NodeId, Promise>, voter: &Voter) -> Option<&'a Promise> {
     promises.get(&voter.node_id).filter(|promise| promise.process.voter() == *voter)
 }
@@ -105,7 +107,7 @@ fn promise_of<'a>(promises: &'a BTreeMap<NodeId, Promise>, voter: &Voter) -> Opt
 impl Engine {
     // ---- the first manifest (R1) ----
 
-    /// There is no manifest: the Elector makes the cluster.
+    /// Handles a missing manifest: the Elector creates the cluster.
     pub(crate) fn no_manifest(&mut self) {
         self.manifest.set_absent(self.now);
         if !self.failover.lock.held || self.is_making() || self.lifecycle.is_stopping() {
@@ -134,7 +136,7 @@ impl Engine {
         self.outbox.store(Purpose::FirstManifest(Box::new(manifest)), what);
     }
 
-    /// Whether the first manifest is being written here.
+    /// Whether this process is writing the first manifest.
     pub(crate) fn is_making(&self) -> bool {
         self.outbox.in_flight(|p| matches!(p, Purpose::FirstManifest(_)))
     }
@@ -162,7 +164,7 @@ impl Engine {
         recover: Option<BTreeSet<Voter>>,
     ) {
         let Some(manifest) = self.manifest.latest().cloned() else { return };
-        // R1: no term comes twice, though the manifest was made anew beside an old log.
+        // R1: a term is never reused, even if the manifest was recreated beside an existing log.
         let term = manifest.term.next().max(self.log.promised()).max(self.manifest.logged_term.next());
         let id = self.random.next();
         let rule = manifest.rule();
@@ -205,7 +207,7 @@ impl Engine {
             return;
         }
         if current.recover.as_ref().is_some_and(|lost| lost.contains(&promise.process.voter())) {
-            // R12: nothing is given up that is there.
+            // R12: a voter that responds must not be treated as lost.
             return self.decline_recovery(format!(
                 "node {from} responds with the database that holds its vote: it is not lost"
             ));
@@ -214,7 +216,7 @@ impl Engine {
         for stamp in stamps.into_iter().filter(|_| !ignores_stamps) {
             current.stamps.merge(stamp);
         }
-        // R11: such a promise is from an earlier process or from a backup. Its node is asked again.
+        // R11: such a promise is from an earlier process or from a backup. Its node gets another request.
         current.promises.retain(|node, promise| {
             let newer = current.stamps.of(&promise.process.voter()).filter(|s| s.supersedes(promise.stamp.as_ref()));
             newer.map(|stamp| self.outbox.send_witness(node, WitnessMessage::Superseded(stamp.clone()))).is_none()
@@ -231,7 +233,8 @@ impl Engine {
             return;
         }
         current.refused.insert(from);
-        // Somebody else's election is ahead: once more, from the manifest as it is by then, with a term that is free.
+        // Another election has a later term. Back off, then retry from a fresh manifest with a term that is not
+        // refused.
         if current.recover.is_none() {
             let until = self.now + RETRY + self.random.below(RETRY);
             self.failover.end_election(ElectionEnd::Overtaken, "a node has promised a later term", &mut self.outbox);
@@ -300,7 +303,7 @@ impl Engine {
         }
     }
 
-    /// Picks a Primary once enough promised and others had their time.
+    /// Picks the Primary once there are enough promises and the grace period for more has passed.
     fn elect(&mut self) {
         let now = self.now;
         let (index_only, any_one, one_less) =
@@ -317,7 +320,7 @@ impl Engine {
         let rule = manifest.rule();
         let stuck = nobody_elects && manifest.voters.is_empty();
         let everybody = rule.election == 0 && !stuck || election.recover.is_some();
-        // R11: a vote is of the incarnation that the manifest names.
+        // R11: a vote belongs to the incarnation that the manifest names.
         let is_lost = |v: &Voter| election.recover.as_ref().is_some_and(|lost| lost.contains(v));
         let votes = |p: &Promise| {
             everybody && !is_lost(&p.process.voter())
@@ -328,14 +331,14 @@ impl Engine {
         let needed = if one_less { rule.election.saturating_sub(1) } else { rule.election }.max(1);
         let needed = match &election.recover {
             None => needed,
-            // R12: all voters that are not lost.
+            // R12: a recovery needs a promise from every voter that was not declared lost.
             Some(_) => {
                 let all =
                     manifest.voters.iter().filter(|v| !is_lost(v)).all(|v| promise_of(&election.promises, v).is_some());
                 if all { 1 } else { usize::MAX }
             }
         };
-        // R12: what an earlier recovery kept may be with this one alone, which need not be a voter.
+        // R12: the log that an earlier recovery kept may exist only on this node, which need not be a voter.
         let keeper = manifest.kept.as_ref().filter(|v| !is_lost(v) && !forgets_kept);
         let keeper = match keeper.map(|v| promise_of(&election.promises, v)) {
             Some(None) => return,
@@ -356,7 +359,7 @@ impl Engine {
         if open && now.saturating_sub(since) < grace {
             return;
         }
-        // A promise that is not counted takes no part: with enough others, those that are to be avoided are left out.
+        // Any election quorum is safe, so leave out undesirable candidates as long as the rest still form one.
         let reaches = |p: &&Promise| p.store_age.is_some_and(|age| age <= crate::health::STORE_LOST);
         let avoided = |p: &&Promise| election.avoid.as_ref() == Some(&p.process.node_id);
         let mut among = eligible.clone();
@@ -370,19 +373,20 @@ impl Engine {
         {
             among = narrow;
         }
-        // R12: what an earlier recovery gave up is nothing to be ahead by.
+        // R12: entries that an earlier recovery discarded do not count when logs are ranked.
         let given_up = election.manifest.recovered.filter(|_| !comes_back);
         let kept = |end: Run| given_up.map_or(end, |recovered| recovered.kept_of(end));
         if let Some(keeper) = keeper {
             let least = kept(keeper.end);
-            // A term between the one that the kept log ends with and the recovery's was given up whole.
+            // Every term between the kept log's last term and the recovery's term was discarded entirely.
             let given_up = |end: Run| given_up.is_some_and(|r| end.term < r.term) && end.term != least.term;
             let at_least = |end: Run| (end.term, end.last_index) >= (least.term, least.last_index);
             among.retain(|p| !given_up(p.end) && at_least(kept(p.end)));
             among.push(keeper);
         }
-        // The greatest (last entry's term, last index); among equals the wished one, then one whose state is built, as
-        // writes would wait for that, and rather not the Elector itself.
+        // The greatest (last entry's term, last index) wins. Ties go to a node that is not stopping, is not to be
+        // avoided, is the requested one, reaches the bucket, has built its state (writes would wait for that), and is
+        // not the Elector, in that order.
         let rank = |p: &&Promise| {
             let wished = election.prefer.as_ref() == Some(&p.process.node_id);
             let end = kept(p.end);
@@ -399,13 +403,13 @@ impl Engine {
         let mut new = election.manifest.clone();
         new.term = election.term;
         new.previous = Some(new.primary.clone());
-        // R9: a release is of the term that ends here. An older one says nothing of the leases since: its process may
-        // be elected again, and end before it has waited for them.
+        // R9: keep a lease release only if it is from the term that ends here. An older one says nothing about later
+        // leases: its process may be elected again, and exit before it has waited them out.
         new.released = new.released.filter(|session| *session == new.primary.session || release_stays);
         new.primary = best.process.clone();
         new.config_version += 1;
         if let Some(lost) = &election.recover {
-            // R12: this swap alone may change term and voters together.
+            // R12: this is the only swap that may change the term and the voters together.
             new.voters.retain(|v| !lost.contains(v));
             if new.voters.is_empty() {
                 new.voters.push(best.process.voter());
@@ -442,7 +446,7 @@ impl Engine {
         if result == StoreResult::Done {
             return self.elected();
         }
-        // Lost, or unknown: a read tells whose write it is.
+        // The swap was lost or its outcome is unknown. A read shows whose write took effect.
         election.unclear |= result == StoreResult::Unknown;
         self.read_election();
     }
@@ -469,13 +473,13 @@ impl Engine {
             }
             StoreResult::Manifest(Some(found)) if found.nonce == election.manifest.nonce => self.repeat_election_swap(),
             StoreResult::Manifest(Some(found)) => {
-                // Somebody else wrote: again, from there.
+                // Another write won. Any retry starts from that manifest.
                 let (recover, term) = (election.recover.take(), election.manifest.term);
                 let went_on = found.term != term;
                 self.failover.end_election(ElectionEnd::Overtaken, "a concurrent manifest write won", &mut self.outbox);
                 self.observe_manifest(found);
                 match recover {
-                    // An election without giving anybody up, or the same recovery by another node.
+                    // A regular election succeeded, or another node ran the same recovery.
                     Some(_) if went_on => {
                         self.outbox.report(Report::Declined(format!("the cluster has moved past term {term}")))
                     }
@@ -505,7 +509,7 @@ impl Engine {
         self.failover.regain_quorum(&mut self.outbox);
         self.failover.peers.elected(self.now);
         self.observe_manifest(new);
-        // The winner first.
+        // Notify the winner first.
         self.outbox.send(&primary.node_id, Message::Elected { term, primary: primary.clone() });
         for node in self.nodes.running().filter(|n| **n != primary.node_id) {
             if *node != self.config.me.node_id {
@@ -514,7 +518,7 @@ impl Engine {
         }
     }
 
-    // ---- R12 ----
+    // ---- quorum loss (R12) ----
 
     pub(crate) fn lose_quorum(&mut self, needed: usize, answered: Vec<NodeId>) {
         let Some(manifest) = self.manifest.latest() else { return };
@@ -531,7 +535,8 @@ impl Engine {
         }
     }
 
-    /// An operator says that these voters are gone for good. Whichever node is told does it: two at once do no harm.
+    /// Handles an operator's declaration that these voters are permanently lost. Any node may run the recovery, and two
+    /// concurrent ones are safe.
     pub(crate) fn on_recover(&mut self, lost: Vec<NodeId>) {
         match self.why_not_recover(&lost) {
             Some(why) if !mutant!(self, RecoverByTimer) => self.outbox.report(Report::Declined(why)),
@@ -543,7 +548,8 @@ impl Engine {
         }
     }
 
-    /// Why these nodes are not to be given up; as far as it shows here and now: an answer while they are gives the same.
+    /// The reason to reject a recovery, judging by what is known now. A later promise from a lost voter also rejects
+    /// it.
     fn why_not_recover(&self, lost: &[NodeId]) -> Option<String> {
         let Some(manifest) = self.manifest.latest() else {
             return Some("the manifest has not been read yet".to_string());
@@ -568,14 +574,15 @@ impl Engine {
     fn decline_recovery(&mut self, why: String) {
         self.failover.end_election(ElectionEnd::Declined, "the recovery was rejected", &mut self.outbox);
         self.outbox.report(Report::Declined(why));
-        // Promises were asked for: a Primary that they bind is helped by an election.
+        // The promises already given may bind a Primary, which then needs a regular election.
         self.manifest.refresh(self.now, &mut self.outbox);
     }
 
-    // ---- wishes of the Primary ----
+    // ---- leadership transfer requests ----
 
     pub(crate) fn on_hand_over_wish(&mut self, from: NodeId, term: Term, to: Option<NodeId>, reason: HandOverReason) {
-        // A successor needs no lock: two Electors are safe. It saves a bucket call, as it need not read its own swap (R1).
+        // A successor needs no lock, as two Electors are safe. This saves a bucket request, because it need not read
+        // its own swap (R1).
         let is_successor = reason == HandOverReason::Planned
             && to.as_ref() == Some(&self.config.me.node_id)
             && self.has_level_2()
@@ -596,7 +603,8 @@ impl Engine {
         if manifest.term != term || manifest.primary.node_id != from {
             return;
         }
-        // This node has to swap. Where it cannot write, promises would bind the Primary, and nobody could follow it.
+        // This node must be able to swap the manifest. Otherwise the promises would bind the Primary without electing a
+        // successor.
         let fresh = |age: Option<u64>| age.is_some_and(|age| age <= crate::health::STORE_LOST);
         let writes = self.store.wrote_recently(self.now);
         match reason {
@@ -606,11 +614,11 @@ impl Engine {
                     self.outbox.push(Command::ListAhead);
                 }
             }
-            // It asks again, and goes on where that takes too long.
+            // The Primary repeats its request, and resumes writes if the transfer times out.
             HandOverReason::Planned => {}
             HandOverReason::Refused => self.start_election("an election was left incomplete", None, None),
             HandOverReason::StoreUnreachable => {
-                // Only where somebody else reaches object storage, and this node can write there.
+                // Only if another voter reaches object storage, and this node can write to it.
                 let others = manifest.voters.iter().filter(|v| v.node_id != from);
                 let reaches = others.into_iter().any(|v| {
                     v.node_id == self.config.me.node_id && fresh(self.store.age(self.now))
@@ -618,8 +626,8 @@ impl Engine {
                             fresh(report.store_age) && self.now.saturating_sub(*at) <= self.config.silence()
                         })
                 });
-                // Where it was out for all, it may answer here first, and the Primary a moment later. Uploads of this node
-                // that fail are no such outage: it may be that Primary.
+                // After an outage for all nodes, the bucket may respond here just before it responds to the Primary.
+                // This node's own failed uploads do not count as an outage, because it may be that Primary.
                 if reaches && writes && self.store.is_stable(self.now) {
                     self.start_election("the Primary cannot reach object storage", None, Some(from));
                 }
@@ -627,7 +635,7 @@ impl Engine {
         }
     }
 
-    /// A Primary that is refused, or cannot reach object storage, asks for another (section 4).
+    /// Requests an election if this Primary is blocked by a later promise or cannot reach object storage (section 4).
     pub(crate) fn wish_for_another(&mut self) {
         if self.lifecycle.hand_over.as_ref().is_some_and(|transfer| transfer.direct) {
             return; // The Elector does not know of the successor's election, and would start another.
@@ -642,9 +650,10 @@ impl Engine {
         if now < primary.next_wish {
             return;
         }
-        // Where a quorum commits it goes on: the next Primary has to upload the same before it serves, and may fail, too.
+        // If a quorum commits writes, failed uploads are no reason to transfer: a successor would have to upload the
+        // same entries before it serves, and might fail too.
         let waits = primary.tracker.as_ref().is_some_and(|tracker| tracker.only_object_log());
-        // Uploads that fail, and one slow call beside them, are no bucket out of reach.
+        // Nor do failed uploads plus one slow request then mean that the bucket is unreachable.
         let failing_since = if waits { self.store.failing_since() } else { self.store.calls_failing_since() };
         let failing = lasts(failing_since, crate::health::STORE_LOST)
             || waits && lasts(primary.uploads_failing_since, UPLOADS_LOST);
@@ -661,13 +670,13 @@ impl Engine {
         self.outbox.send(&elector, Message::HandOver { term, to: None, reason });
     }
 
-    /// Somebody promised a higher term, or knows of one.
+    /// Handles a peer's report that `term` is promised or, if `exists`, already in the manifest.
     pub(crate) fn on_higher_term(&mut self, term: Term, exists: bool) {
         let now = self.now;
         let pause = if mutant!(self, HigherTermUnheeded) { 0 } else { 1_000 };
         if let Some(primary) = self.primary.as_mut().filter(|p| p.term < term) {
             if exists {
-                // No further chunk until the manifest tells.
+                // Pause uploads until a manifest read settles it.
                 primary.doubted_until = now + pause;
                 self.manifest.refresh_for(self.now, term, &mut self.outbox);
             } else {
@@ -687,7 +696,7 @@ mod tests {
     use crate::reconcile::Runs;
     use netsy_api::ids::{Incarnation, LogIndex, Nonce, Session};
 
-    /// Whom n1 elects once all three voters have promised, with their last index and whether they build their state.
+    /// The node that n1 elects after all three voters promise, given each one's (name, last index, is building).
     fn elected(promises: [(&str, u64, bool); 3]) -> String {
         let process = |name: &str| ProcessId {
             node_id: NodeId::new(name).expect("valid"),

@@ -1,13 +1,13 @@
-//! The engine: all rules of one process, driven from outside.
+//! The protocol state machine of one process, without I/O.
 //!
-//! A driver calls [`Engine::handle`] and the direct methods below, each time followed by taking all commands with
-//! [`Engine::next_command`]. How it must carry them out: `docs/decisions/0006-protocol-engine.md`.
+//! A driver calls [`Engine::handle`] or one of the direct methods below, then drains the commands with
+//! [`Engine::next_command`]. `docs/decisions/0006-protocol-engine.md` specifies how it must execute them.
 //!
-//! [`Engine`] is a set of sub-states. Logic that stays within one of them is a method of that sub-state and borrows what
-//! else it needs. Handlers that span several are `impl Engine` blocks in the file of their rule: `manifest_view` (R1),
-//! `promise` (R2), `take_over` (R4), `primary` (R5, R8), `election` (R6, R12), `streams` and `follower` (R7, R8), `reads`
-//! (R9), `change` and `voter_plan` (R10), `witness` (R11), `lock`, `health`, `hand_over`, `steady` and `disk` (section 4), `snapshots` and
-//! `watch_floor`.
+//! [`Engine`] is a set of sub-states. Logic that stays within one of them is a method of that sub-state and borrows
+//! what else it needs. Handlers that span several are `impl Engine` blocks in the file of their rule: `manifest_view`
+//! (R1), `promise` (R2), `take_over` (R4), `primary` (R5, R8), `election` (R6, R12), `streams` and `follower` (R7, R8),
+//! `reads` (R9), `change` and `voter_plan` (R10), `witness` (R11), `lock`, `health`, `hand_over`, `steady` and `disk`
+//! (section 4), `snapshots` and `watch_floor`.
 
 use crate::command::Command;
 use crate::config::{Config, Millis, Start};
@@ -36,21 +36,20 @@ use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Term};
 /// Whether the writer may create entries now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Creating {
-    /// Yes.
+    /// Entries may be created.
     Yes,
-    /// Not now: a hand-over or a stop is under way. Requests wait; either this node goes on, or `StepDown` comes.
+    /// A leadership transfer or shutdown is in progress. Requests wait until writes resume or `StepDown` is issued.
     Paused,
-    /// Not in this term any more (R2).
+    /// This process is not serving as that term's Primary, or has promised a later term (R2).
     No,
 }
 
-/// Entries were not taken: this process may create none in that term any more. Nothing of the batch counts; it is
-/// dropped before anything is stored.
+/// This process may not create entries in that term. The driver must drop the whole batch without storing it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("no entry may be created in term {0} any more")]
 pub struct NotPrimary(pub Term);
 
-/// See the module.
+/// The protocol state of one process. The module documentation describes how to drive it.
 pub struct Engine {
     pub(crate) config: Config,
     pub(crate) now: Millis,
@@ -74,14 +73,14 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// Begins with what the local database holds. Commands are waiting at once.
+    /// Creates an engine from the stored state. The first commands are available immediately.
     pub fn new(now: Millis, start: Start) -> Self {
         let mut engine = Self::with(now, start);
         engine.begin();
         engine
     }
 
-    /// The same with a rule broken.
+    /// Like [`new`](Self::new), but with one rule deliberately broken.
     #[cfg(feature = "mutants")]
     pub fn broken(now: Millis, start: Start, mutant: Option<crate::mutant::Mutant>) -> Self {
         let mut engine = Self::with(now, start);
@@ -125,7 +124,7 @@ impl Engine {
         self.drain_loopback();
     }
 
-    /// Takes in what happened.
+    /// Handles one event.
     pub fn handle(&mut self, now: Millis, event: Event) {
         self.now = self.now.max(now);
         if self.lifecycle.ended {
@@ -178,7 +177,7 @@ impl Engine {
         }
     }
 
-    /// The next thing to do.
+    /// Takes the next command for the driver.
     pub fn next_command(&mut self) -> Option<Command> {
         self.outbox.next_command()
     }
@@ -198,7 +197,7 @@ impl Engine {
             Message::ElectorGone { query, gone } => self.on_elector_gone(from, query, gone),
             Message::ElectorResigns { session } => self.on_elector_resigns(session),
             Message::Elected { term, primary } => {
-                // Just now; what an old manifest says tells nothing of who runs.
+                // Only news of an election shows that the node is running. An old manifest does not.
                 if self.follower.target.as_ref().is_none_or(|(known, _)| *known < term) {
                     self.nodes.mark_running(&primary.node_id, &mut self.outbox);
                 }
@@ -235,7 +234,7 @@ impl Engine {
         self.tick_witness();
     }
 
-    // ---- object-store answers ----
+    // ---- object storage responses ----
 
     fn on_store(&mut self, call: CallId, result: StoreResult) {
         let Some(purpose) = self.outbox.complete(call) else { return };
@@ -270,12 +269,12 @@ impl Engine {
 
     // ---- the direct methods ----
 
-    /// Tells the nodes that are known: otherwise that is done when something of them changes.
+    /// Issues [`Command::Nodes`] now. Otherwise it is issued when the known nodes change.
     pub fn tell_nodes(&mut self) {
         self.nodes.publish(&mut self.outbox);
     }
 
-    /// Whether the writer may create entries in `term`. Asked before a batch is evaluated.
+    /// Whether the writer may create entries in `term`. Call it before evaluating a batch.
     pub fn may_create(&self, term: Term) -> Creating {
         match &self.primary {
             Some(primary) if primary.term == term && primary.serves() => {
@@ -290,8 +289,10 @@ impl Engine {
         }
     }
 
-    /// The writer created entries of `term` up to `last` and is about to store them as the local operation returned.
-    /// From here on they go down the streams. An error also where creating was paused since it was asked for.
+    /// Records that the writer created entries of `term` through `last`, which may be replicated from now on.
+    ///
+    /// Returns the local operation as which the driver must store them. Also fails if writes were paused since
+    /// [`may_create`](Self::may_create) was checked.
     pub fn appended(&mut self, now: Millis, term: Term, last: LogIndex) -> Result<LocalSeq, NotPrimary> {
         self.now = self.now.max(now);
         if self.may_create(term) != Creating::Yes {
@@ -302,7 +303,7 @@ impl Engine {
         Ok(seq)
     }
 
-    /// All local operations up to this one are durable: the same as `Event::LocalDone`.
+    /// Reports all local operations through `seq` as durable. Equivalent to `Event::LocalDone`.
     pub fn local_done(&mut self, now: Millis, seq: LocalSeq) {
         self.now = self.now.max(now);
         if !self.lifecycle.ended {
@@ -311,7 +312,7 @@ impl Engine {
         }
     }
 
-    /// A receipt came up a stream: the same as `Event::FromReplica` with one.
+    /// Handles a replica's receipt. Equivalent to `Event::FromReplica` with a receipt.
     pub fn receipt(&mut self, now: Millis, stream: StreamId, receipt: Receipt) {
         self.now = self.now.max(now);
         if !self.lifecycle.ended {
@@ -320,7 +321,7 @@ impl Engine {
         }
     }
 
-    /// A part of a frame came down a stream, or one waits to be taken: its Primary is not silent.
+    /// Records that the Primary of `stream` is alive: part of a frame arrived, or a frame is waiting to be handled.
     pub fn heard(&mut self, now: Millis, stream: StreamId) {
         self.now = self.now.max(now);
         if let Some(current) = self.follower.stream.as_mut().filter(|s| s.id == stream) {
@@ -328,13 +329,13 @@ impl Engine {
         }
     }
 
-    /// Whether a chunk may be started in `term` (R2, R3). Asked before each creation, not before the repetition of one.
+    /// Whether a new chunk may be uploaded in `term` (R2, R3). Check it before each chunk, but not before a retry.
     pub fn may_start_chunk(&self, term: Term) -> bool {
         let primary = self.primary.as_ref();
         primary.is_some_and(|p| p.term == term && p.uploads() && self.now >= p.doubted_until) && !self.is_bound()
     }
 
-    /// A chunk of `term` landed.
+    /// Reports that chunk `seq` of `term`, which ends at index `last`, was uploaded.
     pub fn chunk_landed(&mut self, now: Millis, term: Term, seq: ChunkSeq, last: LogIndex) {
         self.now = self.now.max(now);
         if !self.lifecycle.ended {
@@ -344,8 +345,8 @@ impl Engine {
         }
     }
 
-    /// The number of the next chunk of `term` was taken by a chunk of term `by`, or (`None`) by one that is cleaned up
-    /// by now: this term is over (R3).
+    /// Reports that another chunk took the next sequence number, which ends `term` (R3). `by` is that chunk's term, or
+    /// `None` if it has been garbage-collected.
     pub fn chunk_taken(&mut self, now: Millis, term: Term, by: Option<Term>) {
         self.now = self.now.max(now);
         if !self.lifecycle.ended && self.primary.as_ref().is_some_and(|p| p.term == term) {
@@ -355,7 +356,7 @@ impl Engine {
         }
     }
 
-    /// A chunk of `term` did not land; it will be tried again.
+    /// Reports that an upload of `term` failed and will be retried.
     pub fn chunk_failed(&mut self, now: Millis, term: Term) {
         self.now = self.now.max(now);
         self.store.record_upload_failure(self.now);
@@ -364,7 +365,7 @@ impl Engine {
         }
     }
 
-    /// A linearizable read arrived (R9).
+    /// Starts a linearizable read (R9).
     pub fn read_begin(&mut self, now: Millis) -> ReadStart {
         self.now = self.now.max(now);
         if self.lifecycle.ended {
@@ -375,7 +376,8 @@ impl Engine {
         start
     }
 
-    /// Whether what was read after [`read_begin`](Self::read_begin) said `Now` may be answered. If not, begin again.
+    /// Whether a read for which [`read_begin`](Self::read_begin) returned `Now` may return its result. If not, restart
+    /// it.
     pub fn read_end(&self, now: Millis, ticket: ReadTicket) -> bool {
         let now = self.now.max(now);
         let Some(primary) = self.primary.as_ref().filter(|_| !self.is_bound()) else { return false };
@@ -385,17 +387,17 @@ impl Engine {
         }
     }
 
-    /// Entries before this one are not at hand for followers any more.
+    /// Sets the first index that can still be streamed to replicas.
     pub fn set_entries_from(&mut self, first: LogIndex) {
         self.log.entries_from = first;
     }
 
-    /// What an entry takes on average, in bytes: by that a Primary tells how much a replica lacks.
+    /// Sets the average entry size in bytes, from which a Primary estimates how far behind a replica is.
     pub fn set_entry_bytes(&mut self, bytes: u64) {
         self.log.entry_bytes = bytes;
     }
 
-    /// Greatest index known to be committed here: as the Primary, or as its replica.
+    /// The commit index known to this node, whether Primary or replica.
     pub fn committed(&self) -> LogIndex {
         match &self.primary {
             Some(primary) => primary.committed(),
@@ -408,12 +410,12 @@ impl Engine {
         self.log.durable()
     }
 
-    /// The end of the accepted log: what goes down the streams.
+    /// The last accepted entry, which may not be durable yet. Replication streams send up to it.
     pub fn log_end(&self) -> crate::reconcile::Run {
         self.log.end()
     }
 
-    /// The runs of the accepted log from after `after` to `through`: what the driver's sender puts into an `Append`.
+    /// The term runs of the accepted entries in `(after, through]`, for the driver to put into an `Append`.
     pub fn runs_between(&self, after: LogIndex, through: LogIndex) -> Vec<crate::reconcile::Run> {
         self.log.runs().between(after, through)
     }
@@ -423,17 +425,17 @@ impl Engine {
         self.log.runs().term_at(index)
     }
 
-    /// The last entry here of the terms before `term`.
+    /// The last index in the local log whose term is below `term`.
     pub fn log_before(&self, term: Term) -> LogIndex {
         self.log.runs().before(term)
     }
 
-    /// The promise (R2), durable or on its way.
+    /// The promised term (R2), which may not be durable yet.
     pub fn promised(&self) -> Term {
         self.log.promised()
     }
 
-    /// The newest manifest that was read or written here.
+    /// The newest manifest that this process read or wrote.
     pub fn manifest(&self) -> Option<&Manifest> {
         self.manifest.latest()
     }

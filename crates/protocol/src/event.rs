@@ -1,4 +1,4 @@
-//! What a driver tells the engine.
+//! The events that a driver reports to the engine.
 
 use crate::config::RegisteredNode;
 use crate::manifest::{ElectorLock, Manifest};
@@ -6,179 +6,179 @@ use crate::message::{Hello, Message, ToPrimary, ToReplica};
 use crate::reconcile::{Run, Runs};
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Revision, Term};
 
-/// The number of a local operation: they are executed and become durable in this order.
+/// The sequence number of a local operation. Operations execute and become durable in this order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LocalSeq(pub u64);
 
-/// The number of an object-store call.
+/// The ID of an object storage request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CallId(pub u64);
 
-/// A stream as this node numbers it: replica and Primary each have their own number for it.
+/// The local ID of a replication stream. The replica and the Primary each have their own ID for it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreamId(pub u64);
 
-/// A chunk, as far as the rules look at it.
+/// The metadata of a chunk that the protocol uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChunkFact {
-    /// Its number.
+    /// The chunk's sequence number.
     pub seq: ChunkSeq,
     /// The term that wrote it.
     pub term: Term,
-    /// The last entry of the log once it is read: for a seal, that of the chunk before.
+    /// The object log's last index as of this chunk. A seal repeats that of the previous chunk.
     pub last_index: LogIndex,
 }
 
-/// A part of the object log that was read, in order.
+/// A part of the object log that was read. Parts are reported in log order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogPiece {
-    /// Chunks, from chunks or segments.
+    /// Consecutive chunks, read individually or from a segment.
     Chunks {
-        /// Ascending, without a gap.
+        /// In ascending order, without gaps.
         chunks: Vec<ChunkFact>,
         /// The entry before the first of `runs`.
         prev: Run,
-        /// Terms of all entries in them, going on from `prev`; empty if they are all seals.
+        /// The term runs of their entries, continuing from `prev`. Empty if all chunks are seals.
         runs: Vec<Run>,
     },
     /// A snapshot's manifest, before its parts are read.
     Snapshot {
         /// The last chunk it covers.
         covers: ChunkFact,
-        /// All entries up to its index.
+        /// The term runs of all entries through the snapshot's index.
         runs: Runs,
     },
 }
 
-/// How an object-store call ended.
+/// The result of an object storage request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(clippy::large_enum_variant)] // Few exist at a time.
 pub enum StoreResult {
-    /// Of `ReadManifest`.
+    /// The result of `ReadManifest`, or `None` if there is no manifest.
     Manifest(Option<Manifest>),
-    /// Of `ReadLock`.
+    /// The result of `ReadLock`, or `None` if there is no lock.
     Lock(Option<ElectorLock>),
-    /// Of a swap: it is in place. Of `MarkStopped`: it is done.
+    /// A swap or `MarkStopped` succeeded.
     Done,
-    /// Of a swap: what was expected is not there (any more).
+    /// A swap failed because the object is not the expected version.
     Lost,
-    /// Of `ListNodes`.
+    /// The result of `ListNodes`.
     Nodes(Vec<RegisteredNode>),
-    /// Of `LoadLog`: everything was given to the engine as [`LogPiece`]s up to this chunk, which was the last one in a
-    /// LIST begun after the call. `None`: there is no chunk.
+    /// `LoadLog` has offered every [`LogPiece`] through this chunk, the last in a LIST that started after the command.
+    /// `None` if there are no chunks.
     Loaded(Option<ChunkFact>),
-    /// Of `CreateSeal`: it is there.
+    /// `CreateSeal` created the seal.
     Sealed(ChunkFact),
-    /// Of `CreateSeal`: another chunk has the number; it was given to the engine as a [`LogPiece`].
+    /// `CreateSeal` found another chunk at that sequence number, and offered it as a [`LogPiece`].
     SealTaken(ChunkFact),
-    /// Of `CreateSeal`: the number was taken by something that is deleted by now (R3).
+    /// `CreateSeal` conflicted with a chunk that has since been garbage-collected (R3).
     SealCleanedUp,
-    /// Of `CheckSeal`: whether a key above the seal exists.
+    /// The result of `CheckSeal`: whether any key exists above the seal.
     AnythingAfter(bool),
-    /// No answer, or one that leaves the outcome open; a write may yet land.
+    /// There was no response, or an ambiguous one. A write may still take effect.
     Unknown,
-    /// The store refused, or what is there cannot be used; repeating will not help soon. Says why.
+    /// The store rejected the request, or the object is unusable, with the reason. The error is not transient.
     Refused(String),
 }
 
-/// What happened.
+/// An input to the engine.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
-    /// Time passed: at least every tenth of the heartbeat interval, and when the engine asked to be woken.
+    /// Time has passed. Send it at least every tenth of the heartbeat interval, and by each `Wake` deadline.
     Tick,
-    /// A message came.
+    /// A peer's message arrived.
     Message {
-        /// From.
+        /// The sender.
         from: NodeId,
-        /// What.
+        /// The message.
         message: Message,
     },
-    /// A connection to this node is up.
+    /// A connection to this peer was established.
     PeerUp(NodeId),
-    /// The connection to this node broke or was refused: its process is gone, for all this node can see. Not to be
-    /// told where a packet was merely lost.
+    /// The connection to this peer broke or was refused, so its process appears to be gone. Do not report mere packet
+    /// loss.
     PeerDown(NodeId),
     /// All local operations up to this one are durable.
     LocalDone(LocalSeq),
-    /// A part of the object log was read for `LoadLog`, or found by `CreateSeal`.
+    /// `LoadLog` read a part of the object log, or `CreateSeal` found a conflicting chunk.
     LogPiece {
-        /// The call.
+        /// The request that read it.
         call: CallId,
-        /// What.
+        /// The part that was read.
         piece: LogPiece,
     },
-    /// An object-store call ended.
+    /// An object storage request ended.
     StoreDone {
-        /// The call.
+        /// The request.
         call: CallId,
-        /// How.
+        /// Its result.
         result: StoreResult,
     },
     /// Primary: a replica opened a stream.
     StreamHello {
-        /// This node's number for it, never used before.
+        /// This node's ID for the stream. It must be new.
         stream: StreamId,
-        /// Who.
+        /// The replica's handshake.
         hello: Box<Hello>,
     },
-    /// Primary: a frame of a replica.
+    /// Primary: a frame arrived from a replica.
     FromReplica {
         /// The stream.
         stream: StreamId,
-        /// What.
+        /// The frame.
         frame: ToPrimary,
     },
-    /// Replica: a frame of the Primary.
+    /// Replica: a frame arrived from the Primary.
     FromPrimary {
         /// The stream.
         stream: StreamId,
-        /// What.
+        /// The frame.
         frame: ToReplica,
     },
     /// A stream broke, or could not be opened.
     StreamClosed(StreamId),
-    /// The store has its state at the end of the log, and takes requests in this term: the answer to `Lead`.
+    /// The response to `Lead`: the whole log is applied, and the node accepts requests in this term.
     Leading(Term),
-    /// SIGTERM: stop gracefully.
+    /// Starts a graceful shutdown, as on SIGTERM.
     Stop,
-    /// After `Left`: no request is under way here any more.
+    /// The response to `Left`: all requests in flight have finished.
     Finish,
-    /// An operator wants another Primary; `None`: whichever is best.
+    /// An operator requests a leadership transfer to this node or, with `None`, to the best candidate.
     MovePrimary(Option<NodeId>),
-    /// An operator changes what the manifest holds (R10); `None`: as it is.
+    /// An operator changes the quorum settings (R10). `None` keeps the current value.
     SetCluster {
-        /// -1 majority, 0 object storage, N replica receipts.
+        /// -1 for a majority, 0 for object storage, or N for receipts from N replicas.
         quorum: Option<i32>,
-        /// At least 1.
+        /// The least number of disk copies that commit a write. At least 1.
         copies_min: Option<usize>,
     },
-    /// An operator says that the databases with which these nodes vote are gone for good (R12). A node that runs under
-    /// its name with another one is no reason against it.
+    /// An operator declares the voting databases of these nodes permanently lost (R12). The nodes may be running again
+    /// with new databases.
     Recover {
-        /// They.
+        /// The lost voters.
         lost: Vec<NodeId>,
     },
-    /// An operator takes a node that is not running out of the cluster.
+    /// An operator removes a node that is not running from the cluster.
     RemoveNode(NodeId),
-    /// The local database cannot be written, as its disk is full; false: it can again.
+    /// The local disk is full (true), or is writable again (false).
     DiskFull(bool),
-    /// What else the log thread does than operations of the engine, as deleting rows: a number of its own for each.
-    /// `None`: nothing. To be told before each tick.
+    /// The log thread's current task other than the engine's operations, such as deleting rows. Each task has its own
+    /// number, and `None` means no task. Send it before each tick.
     DiskTask(Option<u64>),
-    /// A snapshot takes the place of the local database, and this node's state is still to be built from it; false: it
-    /// is built. To be told before the snapshot is said to be durable.
+    /// The in-memory state is still to be built from an installed snapshot (true), or has been built (false). Send true
+    /// before reporting the snapshot as durable.
     Building(bool),
-    /// The lowest revision that watches on this node need; to be told before each tick. `None`: none needs any.
+    /// The lowest revision that this node's watches need, if any. Send it before each tick.
     WatchLowest(Option<Revision>),
-    /// `RefuseWatchesBelow` is in force; `lowest` was taken after that.
+    /// The response to `RefuseWatchesBelow`: the floor is in force, and `lowest` was measured afterwards.
     WatchFloorSet {
-        /// The floor.
+        /// The revision below which new watches are rejected.
         floor: Revision,
         /// The lowest revision that watches still need.
         lowest: Option<Revision>,
     },
-    /// Primary: a compaction that keeps the retention would go up to here.
+    /// Primary: the retention period allows a compaction at this revision.
     CompactWanted(Revision),
-    /// This node was to make the snapshots, and cannot: another one is to.
+    /// This node failed to write a snapshot, and delegates snapshots to another node.
     SnapshotsFailed,
 }

@@ -12,11 +12,11 @@ use crate::reconcile::{Run, Runs, with_object_log};
 use netsy_api::ids::{LogIndex, Term};
 use std::ops::RangeInclusive;
 
-/// Pause before a stream that broke is opened again.
+/// Delay before reopening a stream that this node closed, and the bound of the backoff's jitter.
 const RETRY: Millis = 50;
-/// The same after the first refusal: a Primary that was just elected may not know it yet.
+/// The initial backoff. It is short because a Primary that was just elected may not know it yet.
 const RETRY_FIRST: Millis = 10;
-/// The longest such pause.
+/// The maximum backoff.
 const RETRY_MAX: Millis = 1_000;
 
 /// A stream to a Primary.
@@ -29,7 +29,7 @@ pub(crate) struct Stream {
     pub(crate) last_heard: Millis,
 }
 
-/// What a replica knows of its Primary.
+/// A replica's replication state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Follower {
     /// The newest term that this node knows of, and its Primary.
@@ -37,16 +37,16 @@ pub(crate) struct Follower {
     pub(crate) stream: Option<Stream>,
     pub(crate) retry_at: Millis,
     pub(crate) pause: Millis,
-    /// Everything up to here equals the log of the Primary of `verified_term`.
+    /// The log through this index matches that of the Primary of `verified_term`.
     pub(crate) verified: LogIndex,
     pub(crate) verified_term: Term,
-    /// Committed, by the word of the Primary of `verified_term`.
+    /// The commit index that the Primary of `verified_term` reported.
     pub(crate) told_commit: LogIndex,
-    /// The last receipt sent on this stream.
+    /// The index in the last receipt sent on this stream.
     receipted: LogIndex,
-    /// How old the Primary's last contact with object storage was, and when it said so.
+    /// The time since the Primary last reached object storage, and when that was reported.
     pub(crate) primary_store: Option<(u64, Millis)>,
-    /// The Primary wants this node to make the snapshots.
+    /// The Primary has delegated snapshots to this node.
     pub(crate) snapshots: bool,
     /// After a failed snapshot, this node delegates snapshots until then.
     pub(crate) no_snapshots_until: Millis,
@@ -54,10 +54,10 @@ pub(crate) struct Follower {
     pub(crate) building: bool,
     next_alive: Millis,
     load: Option<CallId>,
-    /// The load of which a part was refused: what is read after that part does not follow this log.
+    /// The load of which a piece was rejected. Its later pieces do not follow the local log.
     refused: Option<CallId>,
     load_wanted: bool,
-    /// The object log was read since a Primary last took this node: what is missing now is to be streamed.
+    /// The object log was loaded since the last `Welcome`, so whatever is still missing should be streamed.
     loaded: bool,
     recovered: Option<Recovered>,
     lost_commits: Option<RangeInclusive<LogIndex>>,
@@ -69,7 +69,7 @@ impl Engine {
         self.follower.lost_commits.clone()
     }
 
-    /// Whether this node hears the Primary of `term` now.
+    /// Whether this node has a live stream from the Primary of `term`.
     pub(crate) fn hears(&self, term: Term) -> bool {
         self.follower.stream.as_ref().is_some_and(|s| {
             let broken = self.failover.peers.is_down(&s.primary.node_id);
@@ -77,7 +77,7 @@ impl Engine {
         })
     }
 
-    /// A higher term is promised or known: what comes from a lower one is not accepted any more.
+    /// Stops following a Primary of a term below `term`, which is now promised or known to exist.
     pub(crate) fn leave_old_primary(&mut self, term: Term) {
         if let Some(stream) = self.follower.stream.take_if(|s| s.term < term) {
             self.outbox.push(Command::CloseStream(stream.id));
@@ -121,7 +121,7 @@ impl Engine {
         self.outbox.push(Command::ToPrimary { stream: stream.id, frame: ToPrimary::Alive(alive) });
     }
 
-    /// The state is still being built from a snapshot, or is built. Receipts tell of what is durable only.
+    /// Reports a change in whether the state is being built from a snapshot. Receipts show only durability.
     pub(crate) fn on_building(&mut self, building: bool) {
         if std::mem::replace(&mut self.follower.building, building) != building {
             self.send_alive();
@@ -174,12 +174,12 @@ impl Engine {
             if let (true, ToReplica::Append(append)) = (mutant!(self, OldMessageTruncates), frame) {
                 self.truncate_for_old_message(&append);
             }
-            return; // Of a stream that is over.
+            return; // The frame is from a closed stream.
         };
         current.last_heard = self.now;
         match frame {
             ToReplica::Refused { forgetful: true, .. } => {
-                // As another incarnation it has no vote to forget.
+                // R11: rejoin as a new incarnation, which has no vote and so has acknowledged nothing.
                 let text = "the Primary has receipts from this database for entries that it does not hold: it is a \
                             copy of an earlier state, or its disk lost synced writes";
                 self.terminate();
@@ -204,7 +204,7 @@ impl Engine {
         }
     }
 
-    /// Whether something of `term` may be accepted (R2); then nothing of a lower one is from here on.
+    /// Whether anything of `term` may be accepted (R2). If so, raises the promise to it.
     fn accepts(&mut self, term: Term) -> bool {
         if term < self.log.promised() {
             return mutant!(self, AcceptBelowPromise);
@@ -213,7 +213,7 @@ impl Engine {
         true
     }
 
-    /// R7, against a Primary.
+    /// Reconciles the local log with the Primary's (R7).
     fn on_welcome(&mut self, welcome: Welcome) {
         let Some(stream) = self.follower.stream.clone() else { return };
         let ours = stream.term == welcome.term && stream.primary.session == welcome.session && !stream.welcomed;
@@ -229,15 +229,15 @@ impl Engine {
         }
         let own_end = self.log.end().last_index;
         if common > own_end || common > end.last_index {
-            return self.close_stream(RETRY_MAX); // Not about the log that was presented.
+            return self.close_stream(RETRY_MAX); // It does not match the log in the Hello.
         }
         let cut = if mutant!(self, ReconcileAlwaysTruncates) {
             (own_end > common).then_some(common)
         } else if common < end.last_index {
-            // From the first conflicting index; an entry of the Primary's own term is never one.
+            // R7: truncate from the first conflicting index. An entry of the Primary's own term never conflicts.
             (own_end > common).then_some(common)
         } else {
-            // Past the Primary's declared end, what is of an earlier term.
+            // R7: past the Primary's declared end, truncate only entries of an earlier term.
             let first = self.log.runs().term_at(common.next());
             first.is_some_and(|first| first < term).then_some(common)
         };
@@ -266,8 +266,10 @@ impl Engine {
         self.ask_read_index();
     }
 
-    /// Deletes what is after `after`, as the log of `told` differs there, unless it was shown (R7). False: nothing was
-    /// deleted, and this node goes on no more, or not before it has read the manifest of that term.
+    /// Truncates the log after `after`, where it conflicts with the log of term `told` (R7).
+    ///
+    /// Returns false, and deletes nothing, if an applied entry is affected. The node then halts or rebuilds, or first
+    /// reads the manifest of that term.
     pub(crate) fn cut(&mut self, after: LogIndex, told: Term) -> bool {
         let visible = self.log.visible();
         if after < visible {
@@ -281,12 +283,12 @@ impl Engine {
             let recovered = self.follower.recovered.max(learned.and_then(|m| m.recovered));
             let welcomed = self.follower.stream.as_ref().is_some_and(|s| s.term >= told);
             if !welcomed && learned.is_none_or(|m| m.term < told) && !mutant!(self, HaltUnlearned) {
-                // R12: the object log alone does not say whether an operator gave this up.
+                // R12: only the manifest shows whether a recovery discarded these entries.
                 self.manifest.refresh_for(self.now, told, &mut self.outbox);
                 return false;
             }
             if recovered.is_some_and(|recovered| term < recovered.term) && !mutant!(self, HaltOnRecovered) {
-                // R12: an operator gave it up.
+                // R12: a recovery discarded these entries.
                 self.terminate();
                 self.outbox.push(Command::Rebuild(text));
             } else {
@@ -306,7 +308,7 @@ impl Engine {
         if !following || !self.accepts(append.term) {
             return self.close_stream(RETRY);
         }
-        // Every append names what stands before it: no hole, and nothing that was not verified.
+        // Log matching: the append's predecessor must be in the log and verified, so that no gap can arise.
         let Some(merge) =
             self.log.merge(append.prev, &append.runs).filter(|_| append.prev.last_index <= self.follower.verified)
         else {
@@ -351,7 +353,7 @@ impl Engine {
         self.watches.on_announced(beat.watch_floor, &mut self.outbox);
     }
 
-    /// R8: what the Primary says is committed, as far as it is verified, and durable here.
+    /// Applies the entries that the Primary reported as committed, as far as they are verified and durable here (R8).
     pub(crate) fn show_told(&mut self) {
         if self.primary.is_none() {
             let index = self.follower.told_commit.min(self.follower.verified).min(self.log.durable());
@@ -366,7 +368,7 @@ impl Engine {
         }
     }
 
-    /// Tells the Primary what is durable here (R5), if that is more than before.
+    /// Sends the durable, verified index to the Primary (R5) if it has advanced.
     pub(crate) fn send_receipt(&mut self) {
         self.show_told();
         let Some(stream) = self.follower.stream.as_ref().filter(|s| s.welcomed) else { return };
@@ -386,7 +388,7 @@ impl Engine {
 
     // ---- the object log ----
 
-    /// A part of the object log was read, by a replica or by a Primary-to-be.
+    /// Handles a piece of the object log that a replica or a Primary-elect has read.
     pub(crate) fn on_log_piece(&mut self, call: CallId, piece: LogPiece) {
         self.store.record_success(self.now);
         let taking_over = match self.outbox.purpose(call) {
@@ -408,7 +410,7 @@ impl Engine {
             LogPiece::Snapshot { covers, .. } => covers.term,
         };
         match taking_over {
-            // R4: a chunk of a higher term, or a snapshot that covers one.
+            // R4: a chunk of a later term, or a snapshot that covers one, deposes this Primary-elect.
             Some(_) if self.is_outrun_by(chunk_term) && !mutant!(self, SealAfterHigherTerm) => {
                 self.outbox.push(Command::Abandon(call));
                 return self.outrun(chunk_term);
@@ -423,8 +425,8 @@ impl Engine {
             LogPiece::Snapshot { runs, .. } => self.take_snapshot(runs, chunk_term),
         };
         if !taken {
-            // Parts that were read already may come before the call is broken off. What stands before them is named by
-            // this log, where the refused ones are missing.
+            // Pieces that were already read may arrive before the load is cancelled, and must be rejected too. Their
+            // predecessor would be looked up in the local log, which lacks the rejected entries.
             self.follower.refused = Some(call);
             self.outbox.push(Command::Abandon(call));
         } else if mutant!(self, ReplicaAheadOfPrimary) && taking_over.is_none() {
@@ -433,7 +435,7 @@ impl Engine {
         }
     }
 
-    /// R7, against the object log: deletes only from where the two differ in term.
+    /// Reconciles the local log with the object log (R7). Truncates only from where their terms differ.
     fn take_chunks(&mut self, prev: Run, runs: &[Run], told: Term) -> bool {
         let Some(mut merge) = self.log.merge(prev, runs) else { return false };
         if mutant!(self, ReconcileAlwaysTruncates) && merge.store_from.is_none() {
@@ -460,7 +462,7 @@ impl Engine {
     fn take_snapshot(&mut self, runs: Runs, told: Term) -> bool {
         let met = with_object_log(self.log.runs(), &runs);
         if met.fetch_from.is_none() {
-            return true; // The own log has all of it, and maybe more.
+            return true; // The local log already covers the snapshot.
         }
         if met.common < self.log.visible() && met.delete_from.is_some() {
             return self.cut(met.common, told);
@@ -471,11 +473,10 @@ impl Engine {
         true
     }
 
-    /// A replica's load ended.
     pub(crate) fn on_replica_loaded(&mut self, result: &StoreResult) {
         self.follower.load = None;
         self.follower.load_wanted = false;
-        // Also where it came to nothing: the Primary may have it all.
+        // Set after a failure too, because the Primary may still have all the entries.
         self.follower.loaded = true;
         self.follower.retry_at = match result {
             StoreResult::Loaded(_) => self.now,
@@ -484,7 +485,6 @@ impl Engine {
         self.tick_follower();
     }
 
-    /// A process that becomes Primary follows nobody.
     pub(crate) fn stop_following(&mut self) {
         if let Some(stream) = self.follower.stream.take() {
             self.outbox.push(Command::CloseStream(stream.id));
@@ -498,7 +498,7 @@ impl Engine {
     pub(crate) fn on_elected(&mut self, term: Term, primary: ProcessId) {
         let mine = primary == self.config.me;
         let news = self.follower.target.as_ref().is_none_or(|(known, _)| *known < term);
-        // This process is deposed: whoever waits here is to go to the new Primary now, not once the manifest is read.
+        // Step down before the manifest is read, so that waiting requests can go to the new Primary at once.
         if self.primary.as_ref().is_some_and(|p| p.term < term) {
             self.step_down();
             self.manifest.refresh_for(self.now, term, &mut self.outbox);
@@ -514,12 +514,12 @@ impl Engine {
         {
             self.observe_manifest(Manifest { term, primary: self.config.me.clone(), ..known });
         }
-        // R1: it acts only once it read that itself.
+        // R1: a process acts in a term only after it has read the manifest itself.
         if mine && self.lifecycle.last_led < term && self.manifest.is_behind(term) {
             self.manifest.refresh_for(self.now, term, &mut self.outbox);
             if news && !self.lifecycle.has_left() {
-                // The term exists by the Elector's word, which it gives once its swap is certain; and the LIST is but a
-                // guess of the log's end: the seal and the LIST after it decide (R4).
+                // Listing ahead is safe. The Elector announces a term only once its swap is certain, and the LIST is
+                // just a guess at the log's end: the seal and the LIST after it decide (R4).
                 self.outbox.push(Command::ListAhead);
             }
         }

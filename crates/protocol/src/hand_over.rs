@@ -1,4 +1,4 @@
-//! Planned moves of the Primary and graceful stops (section 4).
+//! Leadership transfer and graceful shutdown (section 4).
 
 use crate::command::{Command, NO_ELECTOR, NOT_CAUGHT_UP, Report, StoreCall};
 use crate::config::Millis;
@@ -12,36 +12,36 @@ use crate::read::ReadLease;
 use crate::reconcile::Run;
 use netsy_api::ids::{LogIndex, NodeId, Term};
 
-/// A hand-over on request is given up after this, and the Primary goes on.
+/// A transfer is abandoned after this long, and the Primary continues.
 const MOVE_MAX: Millis = 5_000;
-/// Writes pause for this long at most; then the hand-over is given up.
+/// A transfer is also abandoned once it has paused writes for this long.
 const PAUSE_MAX: Millis = 2_000;
-/// Uploads are waited for this long before a hand-over goes on without them.
+/// How long a transfer waits for uploads before it proceeds without them.
 const FLUSH_MAX: Millis = 1_000;
-/// A stopping Primary whose hand-over came to nothing lets writes through for this long before the next try.
+/// After a failed transfer, a Primary that is shutting down accepts writes for this long before it retries.
 const NEXT_TRY: Millis = 1_000;
-/// Wishes and Leave messages are repeated after this.
+/// The retry interval of transfer requests and `Leave` messages.
 const REPEAT: Millis = 200;
-/// A stopping Primary waits this long for a replica that could follow it to catch up, and for its own take-over.
+/// How long a Primary that is shutting down waits for a successor to catch up, and for its own takeover to finish.
 const CATCH_UP_MAX: Millis = 5_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// Uploading what there is, while writes go on.
+    /// Uploading the log through this index, while writes continue.
     Flushing(LogIndex),
-    /// Writes pause; the rest goes out.
+    /// Writes have been paused since this time, while the remaining entries are replicated and uploaded.
     Settling(Millis),
-    /// The read lease is given up for ever (R9).
+    /// Recording in the manifest that the read lease is released, so that the successor need not wait for it (R9).
     Releasing,
     /// The election was requested.
     Asked,
 }
 
-/// A planned hand-over.
+/// A leadership transfer in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct HandOver {
     to: NodeId,
-    /// An operator's wish.
+    /// An operator requested it.
     wished: bool,
     stopping: bool,
     /// The successor runs the election itself, while the last chunk is uploaded.
@@ -53,18 +53,18 @@ pub(crate) struct HandOver {
     repeat_at: Millis,
 }
 
-/// A graceful stop.
+/// A graceful shutdown in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Stop {
     since: Millis,
     pub(crate) paused: bool,
-    /// It is no voter any more and may end.
+    /// The cluster no longer needs this process.
     pub(crate) left: bool,
-    /// No request is under way any more.
+    /// All requests in flight have finished.
     pub(crate) finishing: bool,
     flushed: Option<LogIndex>,
     repeat_at: Millis,
-    /// No hand-over is tried before this.
+    /// No transfer is attempted before this time.
     next_try: Millis,
     marking: bool,
     bucket_check: BucketCheck,
@@ -80,8 +80,9 @@ enum BucketCheck {
 }
 
 impl Engine {
-    /// Who could follow: a voter that has caught up and is not stopping, the furthest first; a learner if none. One
-    /// whose state is still being built only if there is no other: writes would wait for that.
+    /// Picks the successor among the replicas that have caught up and are not stopping.
+    ///
+    /// It prefers one whose state is built, as writes would wait for that, then a voter, then the longest durable log.
     fn successor(&self, wished: Option<&NodeId>) -> Option<NodeId> {
         let primary = self.primary.as_ref()?;
         let silence = self.config.silence();
@@ -91,7 +92,7 @@ impl Engine {
             .filter(|r| r.held >= primary.end_before && !r.stopping && self.now.saturating_sub(r.last_heard) <= silence)
             .filter(|r| wished.is_none_or(|wished| *wished == r.process.node_id))
             .filter(|r| {
-                // Where promises of voters elect, a learner cannot win.
+                // A learner can win only if the election needs no voter's promise.
                 primary.manifest.names(&r.process.voter()) || primary.manifest.rule().election == 0
             })
             .max_by_key(|r| {
@@ -103,7 +104,7 @@ impl Engine {
     pub(crate) fn on_move_primary(&mut self, to: Option<NodeId>) {
         let ready = self.primary.as_ref().is_some_and(|p| p.phase == Phase::Ready);
         if to.as_ref() == Some(&self.config.me.node_id) && ready {
-            return; // It is there already.
+            return; // This node is already the Primary.
         }
         let why = if !ready {
             "this node is not Primary"
@@ -148,17 +149,17 @@ impl Engine {
         if !paused && now.saturating_sub(hand_over.since) < MOVE_MAX {
             return self.hand_over_may_go_on();
         }
-        // Writes go on here, unless this node promised another term meanwhile: then it is replaced anyway.
+        // Timed out, so writes resume. If this node has promised a later term meanwhile, it is replaced anyway.
         let (stopping, wished) = (hand_over.stopping, hand_over.wished);
         self.lifecycle.hand_over = None;
         if let Some(primary) = &mut self.primary {
             primary.lease = ReadLease::new(self.config.settings.read_lease);
         }
         match &mut self.lifecycle.stop {
-            // Perhaps another one can follow.
+            // Another successor may work.
             Some(stop) if stopping => stop.next_try = now + NEXT_TRY,
             _ if wished => self.outbox.report(Report::Declined("the leadership transfer timed out".into())),
-            // Whatever made this node want it goes on to do so.
+            // The condition that triggered the transfer will trigger another if it persists.
             _ => {}
         }
     }
@@ -173,7 +174,7 @@ impl Engine {
         match hand_over.step {
             Step::Flushing(through) => {
                 let over = now.saturating_sub(hand_over.since) >= FLUSH_MAX;
-                // Without object storage nobody is elected: writes do not pause for that.
+                // An election needs object storage, so do not pause writes while it is failing.
                 if primary.change.is_some() || failing || primary.uploaded < through && !over {
                     return;
                 }
@@ -234,7 +235,7 @@ impl Engine {
         ))
     }
 
-    /// This process is no Primary any more: whatever was planned is done.
+    /// Clears the state of a transfer after this process has stepped down.
     pub(crate) fn hand_over_ended(&mut self, _term: Term) {
         self.lifecycle.hand_over = None;
         if let Some(stop) = &mut self.lifecycle.stop {
@@ -243,7 +244,7 @@ impl Engine {
         }
     }
 
-    // ---- graceful stop ----
+    // ---- graceful shutdown ----
 
     /// Like [`Event::Stop`], but the last Primary keeps its vote until [`bucket_checked`](Self::bucket_checked).
     pub fn stop_with_bucket_check(&mut self, now: Millis) {
@@ -300,7 +301,8 @@ impl Engine {
         let Some(stop) = &mut self.lifecycle.stop else { return };
         let waited = now.saturating_sub(stop.since);
         if stop.left && !stop.finishing {
-            // Requests are being finished, which has a time limit of its own; and the cluster may end meanwhile.
+            // Draining requests has its own time limit. Keep reading the manifest, as the whole cluster may stop
+            // meanwhile.
             if now >= stop.repeat_at {
                 stop.repeat_at = now + REPEAT;
                 self.manifest.refresh(self.now, &mut self.outbox);
@@ -337,11 +339,11 @@ impl Engine {
         }
         stop.repeat_at = now + REPEAT;
         let since = stop.since;
-        // The manifest as of after the stop began: it may have been rewritten by a Primary that is gone by now.
-        // R12: nor is there an election without the log that a recovery kept, which need not be a voter's.
+        // Use a manifest confirmed after the shutdown began, because a Primary that has since exited may have changed
+        // it. R12: elections also need the log that a recovery kept, which may be on a non-voter.
         let needed = match self.manifest.latest() {
             Some(manifest) => manifest.waited_for().any(|v| *v == me) || manifest.primary == self.config.me,
-            // There is no cluster yet: nobody needs it, unless it is making one.
+            // There is no cluster yet, so this node is needed only if it has entries or may be creating the cluster.
             None => self.log.end().last_index > LogIndex(0) || self.manifest.creation_in_doubt || self.is_making(),
         };
         if self.manifest.confirmed_after(since) && !needed {
@@ -360,7 +362,7 @@ impl Engine {
         let Some(primary) = &self.primary else { return };
         let needed = primary.manifest.rule().election > 0 || primary.manifest.kept.is_some();
         if !primary.serves() && !needed && waited >= CATCH_UP_MAX {
-            // The object log takes long to read, or cannot be read. All that was acknowledged is in it.
+            // The object log is slow or impossible to load. Leaving is safe, as it holds every acknowledged write.
             self.step_down();
             return self.leave_done();
         }
@@ -368,7 +370,7 @@ impl Engine {
             return;
         }
         if self.successor(None).is_some() && self.lifecycle.stop.as_ref().is_some_and(|s| !s.paused) {
-            // A stop cannot be done without an Elector and object storage: until then writes go on.
+            // A transfer needs an Elector and object storage. Writes continue until it can start.
             let may = self.lifecycle.stop.as_ref().is_some_and(|s| self.now >= s.next_try)
                 && self.failover.has_elector(self.now, &self.config);
             if may {
@@ -378,12 +380,13 @@ impl Engine {
         }
         let Some(primary) = &mut self.primary else { return };
         let others = primary.streams.values().any(|r| !r.stopping && self.now.saturating_sub(r.last_heard) <= silence);
-        // Once writes have paused for good here, who came since is elected when this node has left.
+        // Once writes are paused for good, do not wait for a replica that connected since. It is elected after this
+        // node has left.
         let paused = self.lifecycle.stop.as_ref().is_some_and(|stop| stop.paused);
         if others && !paused && waited < CATCH_UP_MAX {
             return;
         }
-        // Nobody follows: everything goes into the bucket, and the voters go.
+        // There is no successor: upload everything, then empty the voter set.
         if primary.change.is_some() {
             return;
         }
@@ -449,7 +452,7 @@ impl Engine {
     }
 
     fn mark_stopped(&mut self) {
-        // An election that its Elector leaves half done binds who promised: writes wait until the next one has done it.
+        // Finish a running election first. Otherwise its promises would block writes until the next Elector repeats it.
         if self.failover.has_regular_election() {
             return;
         }
@@ -461,7 +464,7 @@ impl Engine {
             return;
         };
         stop.marking = true;
-        // It elects no more, and object storage may take long: another Elector is needed now.
+        // Resign now: this node runs no more elections, and the write below may be slow.
         self.failover.resign(self.now, &self.config, &mut self.outbox);
         let (node_id, incarnation) = (self.config.me.node_id.clone(), self.config.me.incarnation);
         self.outbox.store(Purpose::MarkSelf, StoreCall::MarkStopped { node_id, incarnation });

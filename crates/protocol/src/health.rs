@@ -1,4 +1,4 @@
-//! What the Elector sees of the nodes, and when it deposes a Primary (section 4).
+//! Failure detection: the Elector's view of the nodes, and its decision to depose a Primary (section 4).
 
 use crate::command::{Report, StoreCall};
 use crate::config::{Millis, RegisteredNode};
@@ -9,57 +9,57 @@ use crate::quorum::Voter;
 use netsy_api::ids::{Incarnation, NodeId, Term};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// After a Primary was spared, it is looked at again after this, the next times later: a voter that said that it hears
-/// it may not have noticed yet that it is gone.
+/// The initial delay before a suspected Primary that was kept is checked again. It doubles each time. A voter that
+/// reported hearing the Primary may not have noticed its failure yet.
 const SPARED_FIRST: Millis = 100;
 /// How long the Elector leaves another node's election alone.
 const OTHER_ELECTION_WAIT: Millis = 500;
-/// How long the voters are waited for when they are asked whether they hear the Primary.
+/// How long to wait for voters to report whether they hear the Primary.
 const HEARS_WAIT: Millis = 200;
-/// A Primary that was elected and does not take over is replaced after this.
+/// A Primary-elect that has not started its takeover after this long is replaced.
 const TAKES_OVER_WITHIN: Millis = 3_000;
-/// A node whose promise keeps it from following is helped by an election after this.
+/// An election starts once a node's promise has kept it from following the Primary for this long.
 const AHEAD_MAX: Millis = 1_500;
-/// A Primary whose take-over or uploads get no answer from object storage counts as cut off from it after this.
+/// A node is considered cut off from object storage after this long without a successful response.
 pub(crate) const STORE_LOST: Millis = 2_000;
 
-/// Why another Primary is elected though the last one to stop still answers.
+/// The reason for an election when the last Primary has left the cluster but still responds.
 const HAS_LEFT: &str = "the Primary has left, and other nodes have joined";
 
-/// A suspicion against the Primary of a term.
+/// A suspected failure of the Primary of a term.
 #[derive(Clone, Debug)]
 struct Suspicion {
     term: Term,
     since: Millis,
-    /// When those that did not answer are asked again.
+    /// When to repeat the query to voters that have not responded.
     ask_at: Millis,
     why: &'static str,
     query: u64,
     asked: BTreeSet<NodeId>,
     answers: BTreeMap<NodeId, (Incarnation, bool, Option<u64>)>,
-    /// The Primary itself answers, or is known to be gone: what the voters hear does not matter.
+    /// The Primary must be replaced, whether or not the voters hear it.
     certain: bool,
     avoid: bool,
 }
 
-/// The nodes as this one sees them.
+/// This node's view of its peers' health.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Peers {
     reports: BTreeMap<NodeId, (NodeReport, Millis)>,
     down: BTreeSet<NodeId>,
     suspicion: Option<Suspicion>,
     query: u64,
-    /// After a Primary was spared, or an election came to nothing.
+    /// No suspicion is raised before this time, after a Primary was kept or an election failed.
     quiet_until: Millis,
-    /// How often in a row a Primary was spared.
+    /// How many times in a row a suspected Primary was kept.
     spared: u32,
     elected_at: Millis,
     next_deregister: Millis,
-    /// Since when a node that answers has promised more than the manifest's term: it cannot follow its Primary.
+    /// Since when a live node has had a promise above the manifest's term, which keeps it from following the Primary.
     ahead_since: Option<Millis>,
-    /// Since when a node is known that has not stopped.
+    /// When each running node was first seen.
     first_seen: BTreeMap<NodeId, Millis>,
-    /// When this node last could hear the others, and since when it can without a break.
+    /// The time of the last health check. `hears_since` is when this process last resumed from a pause.
     listened: Millis,
     hears_since: Millis,
 }
@@ -69,7 +69,7 @@ impl Peers {
         Self { elected_at: now, next_deregister: now, listened: now, hears_since: now, ..Self::default() }
     }
 
-    /// Time in which this node could hear nobody, as it slept, is no silence of the others.
+    /// Detects a pause of this process, which must not count as silence of its peers.
     fn listen(&mut self, now: Millis, silence: Millis) {
         if now.saturating_sub(std::mem::replace(&mut self.listened, now)) > silence {
             self.hears_since = now;
@@ -108,7 +108,7 @@ impl Peers {
         self.reports.get(node)
     }
 
-    /// Nodes that answered within `silence` and whose connection did not break since.
+    /// The nodes that reported within `silence` and whose connection has not broken since.
     pub(crate) fn healthy(&self, now: Millis, silence: Millis) -> Vec<NodeId> {
         let fresh = self.reports.iter().filter(|(n, (_, at))| !self.is_down(n) && now.saturating_sub(*at) <= silence);
         fresh.map(|(node, _)| node.clone()).collect()
@@ -129,7 +129,7 @@ impl Engine {
         }
     }
 
-    /// Tells the Elector what changed here, or that this node is there.
+    /// Sends this node's current state to the Elector.
     pub(crate) fn tell_elector(&mut self) {
         if let Some(elector) = self.failover.lock.elector().filter(|e| **e != self.config.me.node_id).cloned() {
             let report = self.my_report();
@@ -146,11 +146,11 @@ impl Engine {
 
     pub(crate) fn on_report(&mut self, from: NodeId, report: NodeReport) {
         if report.process.node_id != from {
-            return; // A node speaks for itself only.
+            return; // A node may report only its own state.
         }
         self.failover.peers.up(&from);
         let known = self.nodes.get(&from);
-        // One that was stopped and runs again may have kept database and address.
+        // A node that restarts may have the same incarnation and address, so check `stopped` too.
         let same = known.is_some_and(|n| {
             let runs = !n.stopped || report.stopping;
             n.incarnation == report.process.incarnation && n.address == report.address && runs
@@ -159,7 +159,7 @@ impl Engine {
             let node = RegisteredNode {
                 node_id: from.clone(),
                 incarnation: report.process.incarnation,
-                // A late word of one that stopped does not bring it back.
+                // A delayed report from a stopped node does not mark it as running.
                 stopped: report.stopping && known.is_some_and(|n| n.stopped),
                 address: report.address.clone(),
             };
@@ -171,7 +171,7 @@ impl Engine {
         if self.failover.quorum_lost.as_ref().is_some_and(|lost| lost.missing.contains(&from))
             && self.failover.lock.held
         {
-            // One that was missed is back: perhaps it is enough.
+            // A missing voter is back, which may restore the quorum.
             self.failover.peers.quiet(self.now);
         }
         self.failover.peers.reports.insert(from, (report, self.now));
@@ -180,7 +180,7 @@ impl Engine {
         }
     }
 
-    /// How long ago object storage last answered the Primary, by the last beat that told of it.
+    /// The time since the Primary last reached object storage, according to its heartbeats.
     fn told_store_age(&self) -> Option<u64> {
         self.follower.primary_store.map(|(age, at)| age.saturating_add(self.now.saturating_sub(at)))
     }
@@ -211,15 +211,14 @@ impl Engine {
         }
     }
 
-    /// What there is against the Primary that the manifest names: why, whether that is certain, and whether another
-    /// node should follow it.
+    /// Why the manifest's Primary should be replaced, if it should: (reason, is certain, prefer another node).
     fn against_primary(&self) -> Option<(&'static str, bool, bool)> {
         let manifest = self.manifest.latest()?;
         let primary = &manifest.primary;
         let (now, silence) = (self.now, self.config.silence());
         let since = self.failover.peers.elected_at.max(self.failover.lock.since).max(self.failover.peers.hears_since);
         let waited = now.saturating_sub(since);
-        // It stopped as the last one, and takes no writes any more; but its last requests may take long.
+        // The last Primary to shut down accepts no more writes, but may take long to drain its requests.
         let has_left =
             manifest.voters.is_empty() && manifest.released == Some(primary.session) && self.somebody_stays();
         if self.failover.peers.ahead_since.is_some_and(|at| now.saturating_sub(at) >= AHEAD_MAX) {
@@ -247,7 +246,8 @@ impl Engine {
         let Some((report, at)) = heard else {
             return (waited > silence).then_some(("no heartbeat from the Primary", false, true));
         };
-        // One that restores is busy, and no voter can say that it hears it: another one would have to begin from the start.
+        // Allow a Primary-elect more time. Loading the log keeps it busy, no voter can hear it yet, and a replacement
+        // would have to start over.
         let takes_over = report.process.session == primary.session && report.leads == Some((manifest.term, false));
         let silence = if takes_over { silence.max(TAKES_OVER_WITHIN) } else { silence };
         if now.saturating_sub(*at) > silence {
@@ -262,7 +262,7 @@ impl Engine {
         if has_left {
             return Some((HAS_LEFT, true, true));
         }
-        // It asks every two seconds at the least, and a slow answer is no silence.
+        // It reads the manifest at least every two seconds. The factor allows for a slow response.
         let store_lost = report.store_age.is_none_or(|age| age > 2 * STORE_LOST);
         match report.leads {
             Some((term, ready)) if term == manifest.term => (!ready && store_lost && waited > TAKES_OVER_WITHIN)
@@ -271,7 +271,7 @@ impl Engine {
         }
     }
 
-    /// Whether anybody is there who is not about to stop, as far as this node hears.
+    /// Whether this node, or a healthy peer, is not shutting down.
     fn somebody_stays(&self) -> bool {
         let stays = |node: &NodeId| self.failover.peers.report_of(node).is_some_and(|(report, _)| !report.stopping);
         !self.lifecycle.is_stopping() || self.failover.peers.healthy(self.now, self.config.silence()).iter().any(stays)
@@ -283,7 +283,7 @@ impl Engine {
             return;
         }
         self.deregister();
-        // Who is about to resign begins nothing that it could not end.
+        // An Elector that is about to resign starts no election, because it could not finish it.
         if self.failover.election.is_some()
             || self.lifecycle.is_finishing()
             || self.now < self.failover.peers.quiet_until
@@ -329,7 +329,7 @@ impl Engine {
         self.renew_lock();
     }
 
-    /// Decides on a suspicion once the voters answered and the lock was renewed after it arose.
+    /// Decides on a suspicion once the voters have responded and the lock was renewed after it arose.
     fn judge(&mut self) {
         let Some(manifest) = self.manifest.latest() else { return };
         let Some(suspicion) = &self.failover.peers.suspicion else { return };
@@ -354,36 +354,36 @@ impl Engine {
         let own = self.told_store_age();
         let reaches = voters().map(|(_, (_, _, age))| *age).chain([own]).flatten().any(|age| age <= fresh);
         let spared = !suspicion.certain && hear >= rule.commit.unwrap_or(1) && reaches;
-        // The bucket is the whole cluster, and whoever is left is about to stop: a Primary would have nothing to do.
+        // Everything is in the bucket and every remaining node is shutting down, so no Primary is needed.
         let over = manifest.voters.is_empty() && !self.somebody_stays();
         let (why, avoid) = (suspicion.why, suspicion.avoid.then(|| manifest.primary.node_id.clone()));
         let answer = voters().count() + usize::from(mine);
         let answered: Vec<NodeId> = voters().map(|(n, _)| n.clone()).chain(mine.then(|| me.node_id.clone())).collect();
         if spared || over {
-            // Only this node lost it, or nobody needs it.
+            // Only this node has lost the Primary, or none is needed.
             self.failover.peers.suspicion = None;
             let pause = SPARED_FIRST << self.failover.peers.spared.min(8);
             self.failover.peers.spared += 1;
             self.failover.peers.quiet_until = self.now + pause.min(self.config.settings.heartbeat_interval);
             return;
         }
-        // R12: whose log a recovery kept.
+        // R12: the node whose log a recovery kept must respond too.
         let keeps = |v: &Voter| {
             *v == me || suspicion.answers.get(&v.node_id).is_some_and(|(incarnation, ..)| *incarnation == v.incarnation)
         };
         let too_few = answer < rule.election || !manifest.kept.as_ref().is_none_or(keeps);
         if too_few && !all && waited < self.config.silence() {
-            // Busy ones are late: nothing is lost before they had their time.
+            // Busy voters respond late, so wait for the heartbeat timeout before reporting quorum loss.
             return self.ask_again(&open);
         }
         if too_few {
-            // R12: nothing would come of an election but promises that bind those who are there.
+            // R12: an election would fail, and its promises would bind the remaining voters.
             self.lose_quorum(rule.election, answered);
             self.failover.peers.suspicion = None;
             self.failover.peers.quiet_until = self.now + self.config.settings.heartbeat_interval;
             return;
         }
-        // Where nothing speaks against the Primary's node, it goes on in the next term.
+        // Unless the Primary's node is at fault, prefer it for the next term.
         let prefer = avoid.is_none().then(|| manifest.primary.node_id.clone());
         self.failover.peers.suspicion = None;
         self.start_election(why, prefer, avoid);
@@ -402,7 +402,7 @@ impl Engine {
         }
     }
 
-    /// Nodes that were silent for very long and vote no more are taken out of the registrations that count.
+    /// Marks as stopped the registrations of non-voters that have been silent for `deregistration_timeout`.
     fn deregister(&mut self) {
         let timeout = self.config.settings.deregistration_timeout;
         if timeout == 0 || self.now < self.failover.peers.next_deregister {
@@ -411,7 +411,7 @@ impl Engine {
         self.failover.peers.next_deregister = self.now + 1_000;
         let Some(manifest) = self.manifest.latest() else { return };
         let hears_since = self.failover.lock.since.max(self.failover.peers.hears_since);
-        // One that stopped and runs again has its time from then on.
+        // The timeout starts again for a node that stops and restarts.
         let runs = |node: &NodeId| self.nodes.get(node).is_some_and(|known| !known.stopped);
         self.failover.peers.first_seen.retain(|node, _| runs(node));
         let mut gone = vec![];

@@ -1,11 +1,10 @@
-//! The safety rules of the replication protocol (R1 to R12) as plain functions of state and event.
+//! The replication protocol (rules R1 to R14) as a deterministic state machine.
 //!
-//! [`engine::Engine`] is one process's whole behaviour: it takes [`event::Event`]s and gives
-//! [`command::Command`]s. Its parts are one file each, named after what the rules call them.
+//! [`engine::Engine`] is the protocol state of one process: it handles [`event::Event`]s and issues
+//! [`command::Command`]s. Start reading there. Comments cite the rules and sections of `docs/protocol.md`.
 //!
-//! Not here: sockets, files, clocks, randomness, threads, entries' bytes. Time and a seed come in as arguments.
-//!
-//! Start reading at [`engine::Engine`].
+//! The crate uses no socket, file, clock, random source or thread, and never sees the contents of entries. The time and
+//! a random seed are arguments.
 
 #![deny(clippy::disallowed_methods, clippy::iter_over_hash_type)]
 #![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::unreachable))]

@@ -1,4 +1,4 @@
-//! What the local database holds, and what is on its way there (R2, R7).
+//! The engine's model of the local log, including operations that are not durable yet (R2, R7).
 
 use crate::command::LocalOp;
 use crate::config::Stored;
@@ -16,16 +16,16 @@ enum Pending {
     Led,
 }
 
-/// The local log: `runs` is what was accepted, `durable` how much of it a crash leaves.
+/// The local log. `runs` covers all accepted entries, and those through `durable` survive a crash.
 #[derive(Clone, Debug)]
 pub(crate) struct LocalLog {
     runs: Runs,
     durable: LogIndex,
     promised: Term,
     promised_durable: Term,
-    /// Shown: never to be deleted.
+    /// The applied index. Entries through it must never be truncated.
     visible: LogIndex,
-    /// Nothing between `visible` and this can be shown: a snapshot took the place of the entries.
+    /// No index between `visible` and this one can be applied, because a snapshot replaced those entries.
     show_from: LogIndex,
     last_seq: LocalSeq,
     done_seq: LocalSeq,
@@ -36,12 +36,12 @@ pub(crate) struct LocalLog {
     pub(crate) entry_bytes: u64,
 }
 
-/// What is to be done to take over entries of somebody else's log.
+/// The steps that merge another log's entries into the local log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Merge {
-    /// Delete everything after this first.
+    /// First, truncate everything after this index.
     pub(crate) truncate_after: Option<LogIndex>,
-    /// Then store from here to the last; `None`: all of them are there.
+    /// Then store the entries from this index on. `None` if all are already in the log.
     pub(crate) store_from: Option<LogIndex>,
 }
 
@@ -89,7 +89,7 @@ impl LocalLog {
         self.visible
     }
 
-    /// The last operation that was given a number.
+    /// The most recently queued operation.
     pub(crate) fn last_seq(&self) -> LocalSeq {
         self.last_seq
     }
@@ -99,7 +99,7 @@ impl LocalLog {
         self.pending.front().map(|(seq, _)| *seq)
     }
 
-    /// Everything up to here is durable.
+    /// The last operation known to be durable.
     pub(crate) fn done_seq(&self) -> LocalSeq {
         self.done_seq
     }
@@ -110,7 +110,7 @@ impl LocalLog {
         self.last_seq
     }
 
-    /// Shows entries up to `index`, if that is further and can be shown. True: it is now.
+    /// Advances the applied index to `index` if possible, and returns whether it did.
     pub(crate) fn show(&mut self, index: LogIndex) -> bool {
         if index <= self.visible || index < self.show_from {
             return false;
@@ -128,20 +128,20 @@ impl LocalLog {
         (self.push(Pending::Led), LocalOp::Led(session, term))
     }
 
-    /// Own entries of a Primary: the driver stores them itself.
+    /// Records entries that this Primary created. The driver stores them without a command.
     pub(crate) fn append_own(&mut self, term: Term, last: LogIndex) -> Result<LocalSeq, NotALog> {
         self.runs.extend(term, last)?;
         Ok(self.push(Pending::Store(last)))
     }
 
-    /// Deletes what is after `after`; the caller has checked that none of it was shown.
+    /// Truncates the log after `after`. The caller has checked that none of those entries was applied.
     pub(crate) fn truncate(&mut self, after: LogIndex) -> (LocalSeq, LocalOp) {
         self.runs.truncate(after);
         self.durable = self.durable.min(after);
         (self.push(Pending::Truncate(after)), LocalOp::Truncate { after })
     }
 
-    /// Adds entries `from` to the end of `runs`, which follow the log's end.
+    /// Appends the entries of `runs` from index `from`, which must directly follow the log's end.
     pub(crate) fn store(&mut self, from: LogIndex, runs: &[Run]) -> Result<(LocalSeq, LocalOp), NotALog> {
         for run in runs.iter().filter(|run| run.last_index >= from) {
             self.runs.extend(run.term, run.last_index)?;
@@ -150,7 +150,7 @@ impl LocalLog {
         Ok((self.push(Pending::Store(through)), LocalOp::Store { from, through }))
     }
 
-    /// A snapshot takes the place of everything; up to `common` it is the same as what is there.
+    /// Replaces the log with a snapshot, which matches it through `common`.
     pub(crate) fn install(&mut self, runs: Runs, common: LogIndex) -> (LocalSeq, LocalOp) {
         let index = runs.end().last_index;
         self.runs = runs;
@@ -160,7 +160,7 @@ impl LocalLog {
         (self.push(Pending::Store(index)), LocalOp::InstallSnapshot { index })
     }
 
-    /// All operations up to `seq` are durable.
+    /// Marks all operations through `seq` as durable.
     pub(crate) fn done(&mut self, seq: LocalSeq) {
         while let Some((at, _)) = self.pending.front()
             && *at <= seq
@@ -170,7 +170,7 @@ impl LocalLog {
             match what {
                 Pending::Promise(term) => self.promised_durable = self.promised_durable.max(term),
                 Pending::Store(through) => {
-                    // What a later operation is to delete does not count, though it was stored.
+                    // Entries that a queued truncation will delete do not count as durable.
                     let cut = self.pending.iter().filter_map(|(_, p)| match p {
                         Pending::Truncate(after) => Some(*after),
                         _ => None,
@@ -183,16 +183,16 @@ impl LocalLog {
         }
     }
 
-    /// How entries that go on from `prev` fit into the log: those that are there with the same term stay, and from the
-    /// first that differs the others take over. `None`: `prev` is not in the log.
+    /// Plans the merge of the entries that follow `prev`: matching local entries stay, and the rest are replaced from
+    /// the first conflict. Returns `None` if `prev` is not in the log.
     pub(crate) fn merge(&self, prev: Run, runs: &[Run]) -> Option<Merge> {
         if self.runs.term_at(prev.last_index) != Some(prev.term) {
             return None;
         }
         let end = self.end().last_index;
-        let mut same = prev.last_index; // all up to here is the same
+        let mut same = prev.last_index; // Both logs match through this index.
         for run in runs {
-            // Within one run of theirs, ours is the same as long as its term is theirs: terms never fall.
+            // Terms never decrease, so the logs match until either the incoming run or the local run of that term ends.
             let reach = run.last_index.min(end);
             if reach <= same {
                 break;

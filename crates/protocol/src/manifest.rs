@@ -1,7 +1,7 @@
-//! The objects that are compared and swapped, as the rules see them (R1, R10, section 4).
+//! The manifest and the elector lock, which are updated by compare-and-swap (R1, R10, section 4).
 //!
-//! Contents never repeat, as each write carries a fresh nonce: the nonce therefore stands for the version to swap
-//! from. The driver keeps the store's own version of what it read, and fields this program does not know.
+//! Every write carries a fresh nonce, so the nonce identifies the version to swap from. The driver keeps the store's
+//! own version of what it read, and any fields that this binary does not know.
 
 use crate::config::Millis;
 use crate::quorum::{QuorumRule, Voter};
@@ -9,37 +9,36 @@ use crate::reconcile::Run;
 use netsy_api::ids::{Incarnation, LogIndex, NodeId, Nonce, Session, Term};
 use std::collections::BTreeMap;
 
-/// A process: who acts in a term (R1).
+/// Identifies one process, the unit that acts in a term (R1).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProcessId {
     /// The node.
     pub node_id: NodeId,
     /// Its database.
     pub incarnation: Incarnation,
-    /// The process.
+    /// This start of the process.
     pub session: Session,
 }
 
 impl ProcessId {
-    /// It as a voter.
+    /// The voter identity of this process.
     pub fn voter(&self) -> Voter {
         Voter { node_id: self.node_id.clone(), incarnation: self.incarnation }
     }
 }
 
-/// An operator said that voters are gone for good (R12).
+/// The record of a recovery, in which an operator declared voters permanently lost (R12).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Recovered {
-    /// The term that began from what was left.
+    /// The term that the recovery started.
     pub term: Term,
-    /// The last entry of what was left. What was acknowledged after it is given up, and so is what was acknowledged in
-    /// terms later than that entry's, at whatever index, unless the object log has it.
+    /// The last index of the log that was kept. Acknowledged entries after it are discarded, as are those of a later
+    /// term than this entry's at any index, unless they are in the object log.
     pub index: LogIndex,
 }
 
 impl Recovered {
-    /// A node's log that ends with `end`, without what was given up: entries of terms before the recovery that are
-    /// after what it went on with.
+    /// The end of a log without the discarded entries: those after `index` whose term is before the recovery.
     pub(crate) fn kept_of(&self, end: Run) -> Run {
         if end.term < self.term { Run { last_index: end.last_index.min(self.index), ..end } } else { end }
     }
@@ -52,41 +51,41 @@ pub struct Manifest {
     pub cluster_id: String,
     /// The newest term.
     pub term: Term,
-    /// Who acts in it.
+    /// The Primary of that term.
     pub primary: ProcessId,
-    /// Who acted before (R9: whose leases may run).
+    /// The previous Primary, whose read lease may not have expired (R9).
     pub previous: Option<ProcessId>,
-    /// A session that gave up its read lease for ever.
+    /// A session that has released its read lease, so that its successor need not wait (R9).
     pub released: Option<Session>,
-    /// Whose copies count.
+    /// The voters.
     pub voters: Vec<Voter>,
-    /// -1 majority, 0 object storage, N replica receipts.
+    /// -1 for a majority, 0 for object storage, or N for receipts from N replicas.
     pub quorum: i32,
-    /// Fewest disks a write is on before it is acknowledged without the bucket.
+    /// The least number of disk copies with which a write is acknowledged before it is uploaded.
     pub copies_min: usize,
-    /// The longest read lease that a Primary may take, milliseconds: so long a later one waits, whatever its own setting
-    /// (R9 iii). `None`: not noted yet, and nobody takes one.
+    /// The longest read lease that a Primary may take, in milliseconds. A successor waits this long, whatever its own
+    /// setting (R9 iii). `None` if it has not been recorded yet, in which case no lease is taken.
     pub read_lease: Option<Millis>,
-    /// One more with every write.
+    /// Incremented by every write.
     pub config_version: u64,
-    /// Another with every write.
+    /// Fresh for every write.
     pub nonce: Nonce,
-    /// etcd member ids.
+    /// Each node's etcd member ID.
     pub members: BTreeMap<NodeId, u64>,
-    /// The last time an operator gave voters up.
+    /// The most recent recovery (R12).
     pub recovered: Option<Recovered>,
-    /// Whose log that recovery kept, until a Primary has put it into the object log and served: what it kept may be on
-    /// that disk only, so there is no election without it.
+    /// The database whose log that recovery kept, until a Primary has uploaded that log and served. The entries may be
+    /// on that disk only, so every election needs its promise.
     pub kept: Option<Voter>,
 }
 
 impl Manifest {
-    /// What its numbers mean.
+    /// The quorum sizes that follow from the voters and settings.
     pub fn rule(&self) -> QuorumRule {
         QuorumRule::new(self.voters.len(), self.quorum, self.copies_min)
     }
 
-    /// Those without whom there may be no election: the voters, and whose log a recovery kept, where that is none.
+    /// The nodes whose promises an election may need: the voters, and the node whose log a recovery kept.
     pub fn waited_for(&self) -> impl Iterator<Item = &Voter> {
         self.voters.iter().chain(self.kept.iter().filter(|kept| !self.voters.contains(kept)))
     }
@@ -102,18 +101,20 @@ impl Manifest {
 pub struct ElectorLock {
     /// The holder's node.
     pub node_id: NodeId,
-    /// The holder's process.
+    /// The holder's session.
     pub session: Session,
-    /// Where peers reach it.
+    /// The holder's peer address.
     pub address: String,
-    /// One more with every renewal.
+    /// Incremented by every renewal.
     pub counter: u64,
-    /// Another with every write.
+    /// Fresh for every write.
     pub nonce: Nonce,
 }
 
-/// The etcd member id that a node gets unless it is taken: FNV-1a of cluster and node, so that a node knows it before
-/// the manifest names it. Positive also where a client reads it as a signed number.
+/// The etcd member ID that a node gets unless another node has it.
+///
+/// It is an FNV-1a hash of the cluster and node IDs, so a node knows it before the manifest lists it. It is positive
+/// even if a client reads it as a signed number.
 pub fn usual_member_id(cluster_id: &str, node_id: &NodeId) -> u64 {
     let text = format!("{cluster_id}/{node_id}");
     let hash = text

@@ -71,7 +71,8 @@ impl ManifestView {
         true
     }
 
-    /// The periodic read also probes object storage: a Primary that cannot reach it yields to a node that can (section 4).
+    /// The periodic read also probes object storage: a Primary that cannot reach it yields to a node that can
+    /// (section 4).
     pub(crate) fn tick(&mut self, now: Millis, outbox: &mut Outbox) {
         if now >= self.next_refresh {
             self.refresh(now, outbox);
@@ -135,7 +136,7 @@ impl Engine {
             return;
         }
         if is_new_term {
-            // Whoever elected this Primary, it gets its time to take over.
+            // Give this Primary time to take over, whichever node elected it.
             self.failover.peers.elected(self.now);
             self.failover.peers.quiet(self.now);
         }

@@ -1,334 +1,334 @@
-//! What nodes say to each other. Entries travel beside [`Append`], never inside: the engine deals in positions.
+//! The messages between nodes. The engine handles only log positions, so entries travel alongside an [`Append`].
 //!
-//! Unary messages ([`Message`]) may be lost, late, doubled and reordered. Stream frames ([`ToReplica`], [`ToPrimary`])
-//! arrive in order until the stream breaks; what comes of a broken stream later is ignored.
+//! A [`Message`] may be lost, delayed, duplicated or reordered. Stream frames ([`ToReplica`], [`ToPrimary`]) arrive in
+//! order until the stream breaks, and later frames of a broken stream are ignored.
 
 use crate::config::RegisteredNode;
 use crate::manifest::ProcessId;
 use crate::reconcile::{Run, Runs};
 use netsy_api::ids::{Incarnation, LogIndex, NodeId, Revision, Session, Term};
 
-/// What a node says of itself to the Elector.
+/// A node's report of its own state to the Elector.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeReport {
-    /// Who it is.
+    /// The sender.
     pub process: ProcessId,
-    /// Where peers reach it.
+    /// Its peer address.
     pub address: String,
-    /// Its promise.
+    /// Its promised term.
     pub promised: Term,
     /// The end of its durable log.
     pub end: Run,
-    /// The term it acts in as Primary, and whether R4 is done; `None`: it is no Primary.
+    /// The term in which it is Primary, if any, and whether its takeover is complete (R4).
     pub leads: Option<(Term, bool)>,
-    /// The term of the Primary that it hears now; `None`: none.
+    /// The term of the Primary from which it has a live stream, if any.
     pub hears: Option<Term>,
-    /// How long ago a call to object storage last succeeded, in milliseconds; `None`: never.
+    /// Milliseconds since it last reached object storage, or `None` if it never has.
     pub store_age: Option<u64>,
-    /// It is on its way out.
+    /// It is shutting down.
     pub stopping: bool,
 }
 
-/// The Elector makes itself known, every heartbeat interval.
+/// The Elector's heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ElectorBeat {
     /// The process that holds the lock.
     pub elector: ProcessId,
-    /// Where peers reach it.
+    /// Its peer address.
     pub address: String,
-    /// How often it renewed the lock: of two Electors the one further on counts.
+    /// The lock's renewal counter. Of two Electors, the one with the greater counter prevails.
     pub counter: u64,
     /// The newest term it knows, and its Primary.
     pub primary: Option<(Term, ProcessId)>,
     /// The nodes it knows.
     pub nodes: Vec<RegisteredNode>,
-    /// R12: why there is no election.
+    /// Set while quorum loss prevents an election (R12).
     pub quorum_lost: Option<crate::status::QuorumLost>,
 }
 
-/// Why a Primary wants another one in its place.
+/// Why a Primary requests a leadership transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HandOverReason {
-    /// It stops, or was asked to by an operator: all it has is on the node that should follow.
+    /// A shutdown, an operator's request or a failing disk. The successor has the Primary's whole log.
     Planned,
     /// It cannot reach object storage.
     StoreUnreachable,
-    /// A voter refused it with a higher promise: an election was left half done.
+    /// An incomplete election left the Primary or another node with a promise for a later term.
     Refused,
 }
 
-/// A message outside of streams.
+/// A message that is sent outside the replication streams.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
     /// The Elector's heartbeat.
     Beat(ElectorBeat),
-    /// The answer to it; also sent unasked, by a node that starts or whose state changed.
+    /// The response to `Beat`. A node also sends it unprompted when it starts or its state changes.
     Report(NodeReport),
-    /// The Elector asks for a promise (R2).
+    /// The Elector requests a promise (R2).
     PromiseAsk {
-        /// Which election.
+        /// The election's ID.
         election: u64,
-        /// The term.
+        /// The proposed term.
         term: Term,
     },
-    /// Granted: durable, as is all that it reports.
+    /// Grants a promise. The promise and the log that it reports are durable.
     Promised {
-        /// Which election.
+        /// The election's ID.
         election: u64,
-        /// The term.
+        /// The promised term.
         term: Term,
-        /// Who promised.
+        /// The sender.
         process: ProcessId,
-        /// The end of its log: all of it durable.
+        /// The end of its log, which is entirely durable.
         end: Run,
-        /// It is on its way out.
+        /// It is shutting down.
         stopping: bool,
-        /// How long ago object storage last answered it, in milliseconds.
+        /// Milliseconds since it last reached object storage.
         store_age: Option<u64>,
         /// Its state is still being built from a snapshot.
         building: bool,
     },
-    /// Not granted.
+    /// Refuses a promise.
     PromiseRefused {
-        /// Which election.
+        /// The election's ID.
         election: u64,
-        /// What it promised already.
+        /// The term that the sender has already promised.
         promised: Term,
     },
-    /// Before it deposes a Primary, the Elector asks whether others hear it.
+    /// Before it deposes a Primary, the Elector queries whether the voters still hear it.
     HearsAsk {
-        /// Tells answers apart.
+        /// The query's ID.
         query: u64,
-        /// The term.
+        /// The suspected Primary's term.
         term: Term,
     },
-    /// The answer.
+    /// The response to `HearsAsk`.
     Hears {
-        /// Of which question.
+        /// The query's ID.
         query: u64,
-        /// The incarnation that answers.
+        /// The sender's incarnation.
         incarnation: Incarnation,
         /// Whether it hears the Primary of that term.
         hears: bool,
-        /// How long ago that Primary last reached object storage, by its own word, in milliseconds.
+        /// Milliseconds since that Primary last reached object storage, according to its heartbeats.
         primary_store_age: Option<u64>,
     },
-    /// A node that lost the Elector asks whether others lost it too.
+    /// A node that has lost the Elector queries whether others have lost it too.
     ElectorGoneAsk {
-        /// Tells answers apart.
+        /// The query's ID.
         query: u64,
-        /// The Elector's process.
+        /// The Elector's session.
         session: Session,
     },
-    /// The answer.
+    /// The response to `ElectorGoneAsk`.
     ElectorGone {
-        /// Of which question.
+        /// The query's ID.
         query: u64,
-        /// Whether it is gone for the one that answers, too.
+        /// Whether the sender has also lost the Elector.
         gone: bool,
     },
-    /// The Elector stops: the receiver may take the lock over at once.
+    /// The Elector is shutting down, so the recipient may take the lock immediately.
     ElectorResigns {
-        /// The Elector's process.
+        /// The Elector's session.
         session: Session,
     },
-    /// A new Primary was elected: to it, and to all others.
+    /// Announces a new Primary, to the winner and to all other nodes.
     Elected {
-        /// The term.
+        /// The new term.
         term: Term,
-        /// Who acts in it.
+        /// Its Primary.
         primary: ProcessId,
     },
-    /// A Primary asks for another one in its place.
+    /// A Primary requests a leadership transfer.
     HandOver {
-        /// The term it acts in.
+        /// The sender's term.
         term: Term,
-        /// Who should follow.
+        /// The preferred successor.
         to: Option<NodeId>,
-        /// Why.
+        /// The reason for the transfer.
         reason: HandOverReason,
     },
-    /// A Primary makes sure that it still is one (R9 i).
+    /// A Primary requests a leadership confirmation (R9 i).
     Confirm {
         /// Its term.
         term: Term,
-        /// Numbers the round.
+        /// The confirmation round.
         round: u64,
     },
-    /// The answer: nothing above that term is promised.
+    /// The response to `Confirm`: the sender has promised nothing above that term.
     Confirmed {
-        /// The term.
+        /// The Primary's term.
         term: Term,
-        /// The round.
+        /// The confirmation round.
         round: u64,
-        /// Of the answering node (R11).
+        /// The sender's incarnation (R11).
         incarnation: Incarnation,
     },
-    /// A higher term is promised, or known to exist: who acts in a lower one reads the manifest.
+    /// A later term is promised or exists. A Primary of an earlier term then reads the manifest.
     HigherTerm {
         /// That term.
         term: Term,
-        /// The manifest is known to name it; otherwise it is only promised.
+        /// The term is known to be in the manifest. Otherwise it is only promised.
         exists: bool,
     },
-    /// A replica asks for a read index.
+    /// A replica requests a read index.
     ReadIndexAsk {
-        /// Tells answers apart: of one process, rising.
+        /// The request's ID, which increases within a process.
         id: u64,
-        /// The asking process.
+        /// The sender's session.
         session: Session,
     },
-    /// The answer: what is visible from `index` on is linearizable for all that waited.
+    /// The response to `ReadIndexAsk`. The reads that it covers are linearizable once `index` is applied.
     ReadIndex {
-        /// Of which question.
+        /// The request's ID.
         id: u64,
-        /// The term that answers.
+        /// The responding Primary's term.
         term: Term,
         /// The read index.
         index: LogIndex,
     },
-    /// Not Primary, or not yet or no longer able to say.
+    /// The sender cannot give a read index: it is not the Primary, is not ready, or has promised a later term.
     ReadIndexRefused {
-        /// Of which question.
+        /// The request's ID.
         id: u64,
     },
-    /// A replica stops gracefully and wants to be no voter any more (R10).
+    /// A replica that is shutting down requests its removal from the voters (R10).
     Leave {
-        /// Who.
+        /// The sender.
         process: ProcessId,
     },
-    /// It is none any more.
+    /// The response to `Leave`: the replica is no longer a voter.
     Left {
-        /// Who.
+        /// The replica that has left.
         process: ProcessId,
     },
 }
 
-/// The first frame of a stream: a replica presents itself.
+/// The replica's handshake, which is the first frame of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// Who.
+    /// The replica.
     pub process: ProcessId,
-    /// The term and session it wants to follow.
+    /// The term that it wants to follow.
     pub term: Term,
-    /// The Primary's process it means.
+    /// The session that it expects that term's Primary to have.
     pub session: Session,
-    /// Its promise.
+    /// Its promised term.
     pub promised: Term,
-    /// All runs of its log, accepted ones included.
+    /// The term runs of its whole log, including entries that are not durable yet.
     pub runs: Runs,
-    /// It is on its way out.
+    /// It is shutting down.
     pub stopping: bool,
-    /// It can read the object log now, and may be sent there for entries that the Primary still has.
+    /// It can read the object log now, so the Primary may direct it there instead of streaming.
     pub may_load: bool,
-    /// Its state is still being built from a snapshot: it could not lead before that is done.
+    /// Its state is still being built from a snapshot, and it cannot lead until that is done.
     pub building: bool,
 }
 
-/// The Primary's answer to a Hello.
+/// The Primary's response to a [`Hello`] that it accepts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Welcome {
-    /// The term.
+    /// The Primary's term.
     pub term: Term,
-    /// The Primary's process.
+    /// The Primary's session.
     pub session: Session,
-    /// Greatest index at which both logs have the same term: appends go on from here.
+    /// The greatest index at which both logs have the same term. Appends continue after it.
     pub common: LogIndex,
-    /// The end of the Primary's log at this moment, and its term (R7).
+    /// The current end of the Primary's log (R7).
     pub end: Run,
-    /// Committed.
+    /// The commit index.
     pub commit: LogIndex,
-    /// When it last recovered from quorum loss (R12).
+    /// The most recent recovery from quorum loss (R12).
     pub recovered: Option<crate::manifest::Recovered>,
 }
 
-/// A run of entries; the entries travel beside it.
+/// Describes a batch of consecutive entries. The entries themselves travel alongside it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Append {
     /// The Primary's term.
     pub term: Term,
     /// Index and term of the entry before the first.
     pub prev: Run,
-    /// The entries' terms: runs that go on from `prev` without a gap. Never empty.
+    /// The term runs of the entries, continuing from `prev` without a gap. Never empty.
     pub runs: Vec<Run>,
-    /// Committed, as the Primary knows.
+    /// The Primary's commit index.
     pub commit: LogIndex,
 }
 
 impl Append {
-    /// The last index it brings.
+    /// Index and term of the batch's last entry.
     pub fn last(&self) -> Run {
         self.runs.last().copied().unwrap_or(self.prev)
     }
 }
 
-/// The Primary's sign of life, every heartbeat interval and whenever the commit index moves with nothing to send.
+/// The Primary's heartbeat. It is also sent when the commit index advances and there are no entries to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Beat {
-    /// The term.
+    /// The Primary's term.
     pub term: Term,
-    /// Committed.
+    /// The commit index.
     pub commit: LogIndex,
-    /// How long ago object storage last answered the Primary, in milliseconds.
+    /// Milliseconds since the Primary last reached object storage.
     pub store_age: Option<u64>,
-    /// No watch may begin below this revision any more.
+    /// New watches below this revision must be rejected.
     pub watch_floor: Option<Revision>,
-    /// The replica that hears it is to make the snapshots, and to fold and clean up the object log (section 6).
+    /// The recipient is to write the snapshots, and to merge and garbage-collect the object log (section 6).
     pub snapshots: bool,
 }
 
-/// From the Primary down a stream.
+/// A stream frame from the Primary to a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ToReplica {
-    /// The stream is on.
+    /// Accepts the stream.
     Welcome(Welcome),
-    /// It is not: the sender is no such Primary, or not yet. The higher term it knows, if any.
+    /// Refuses the stream, usually because the sender is not the expected Primary, or not yet.
     Refused {
-        /// A term above the one that was asked for.
+        /// A later term than the requested one, if the sender knows of one.
         higher: Option<Term>,
-        /// The replica's database holds less than its receipts said: it is not the database that it says it is (R11).
+        /// The replica's database holds less than it acknowledged, so it must rejoin as a new incarnation (R11).
         forgetful: bool,
     },
-    /// What the replica needs is not at hand any more, or too much to be streamed: it loads the object log first, then
-    /// comes again.
+    /// The missing entries are no longer available, or too many to stream. The replica loads the object log and
+    /// reconnects.
     LoadObjectLog,
-    /// Entries.
+    /// A batch of entries.
     Append(Append),
-    /// A sign of life.
+    /// A heartbeat.
     Beat(Beat),
 }
 
-/// From a replica up a stream.
+/// A stream frame from a replica to the Primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ToPrimary {
-    /// What it durably holds, verified with this term's Primary.
+    /// Acknowledges entries that are durable and verified against this term's Primary.
     Receipt(Receipt),
-    /// A sign of life, every heartbeat interval.
+    /// A heartbeat.
     Alive(Alive),
 }
 
-/// A replica's sign of life.
+/// A replica's heartbeat.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Alive {
-    /// The lowest revision that its watches need; `None`: no watch needs any.
+    /// The lowest revision that its watches need, if any.
     pub watch_lowest: Option<Revision>,
-    /// The floor below which it takes no watch, as announced and in force when `watch_lowest` was taken.
+    /// The announced floor for new watches that was in force when `watch_lowest` was measured.
     pub watch_floor: Option<Revision>,
-    /// It is on its way out.
+    /// It is shutting down.
     pub stopping: bool,
-    /// It could not make the snapshots lately: another node is to.
+    /// It recently failed to write a snapshot, so another node should write them.
     pub no_snapshots: bool,
     /// Its state is still being built from a snapshot.
     pub building: bool,
 }
 
-/// A receipt (R5).
+/// A replica's acknowledgment that entries are durable (R5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Receipt {
     /// The Primary's term.
     pub term: Term,
-    /// The database that holds it (R11).
+    /// The replica's incarnation (R11).
     pub incarnation: Incarnation,
-    /// Everything up to here is durable and verified.
+    /// The durable index: all entries through it are synced and verified.
     pub held: LogIndex,
 }

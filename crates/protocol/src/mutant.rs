@@ -17,7 +17,7 @@ macro_rules! mutant {
 }
 pub(crate) use mutant;
 
-/// There are no variants. With the name as an argument, conditions that ask for two are not taken for doubled ones.
+/// Always false. The name argument keeps clippy from flagging a condition on two mutants as a duplicate.
 #[cfg(not(feature = "mutants"))]
 #[inline(always)]
 pub(crate) const fn is_none(_name: &str) -> bool {
@@ -27,14 +27,14 @@ pub(crate) const fn is_none(_name: &str) -> bool {
 #[cfg(feature = "mutants")]
 macro_rules! mutants {
     ($($name:ident $text:literal;)*) => {
-        /// A broken variant.
+        /// A deliberately broken variant of one rule.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Mutant {
             $(#[doc = $text] $name,)*
         }
 
         impl Mutant {
-            /// All of them.
+            /// Every mutant, with its name and description.
             pub const ALL: &[(Mutant, &str, &str)] = &[$((Mutant::$name, stringify!($name), $text),)*];
         }
     };

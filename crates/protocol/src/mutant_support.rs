@@ -1,11 +1,11 @@
-//! What only broken variants need.
+//! Helpers that only mutants use.
 
 #[cfg(feature = "mutants")]
 use crate::manifest::Manifest;
 #[cfg(feature = "mutants")]
 use netsy_api::ids::Nonce;
 
-/// A nonce that is the same for the same contents: what a content hash as ETag and no nonce come to.
+/// A nonce derived from the contents. It simulates a manifest without a nonce on a store whose ETag is a content hash.
 #[cfg(feature = "mutants")]
 pub(crate) fn content_nonce(manifest: &Manifest) -> Nonce {
     let mut same = manifest.clone();

@@ -1,4 +1,4 @@
-//! Acting as the Primary of a term: what is committed (R5), and what happens when the quorum is late (R8).
+//! The Primary's state, its commit index (R5), and committing through the bucket when the quorum is late (R8).
 
 use crate::change::Change;
 use crate::command::{Command, Report};
@@ -20,11 +20,11 @@ use crate::witness::Stamped;
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Revision, Session, Term};
 use std::collections::BTreeMap;
 
-/// Late again so soon after it was in time, the quorum is waited for twice as long as before, up to the second of these.
+/// If the quorum is late again this soon after it caught up, `in_time_wait` doubles, up to `IN_TIME_WAIT_MAX`.
 const LATE_AGAIN: Millis = 600_000;
 const IN_TIME_WAIT_MAX: Millis = 60_000;
 
-/// How far the take-over has come (R4).
+/// The progress of the takeover (R4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
     Loading,
@@ -38,52 +38,53 @@ pub(crate) enum Phase {
         through: LogIndex,
     },
     LeaseWait,
-    /// All is committed; the driver brings its state to the log's end.
+    /// The whole log is committed, and the driver is applying it.
     Starting,
     Ready,
 }
 
-/// A Primary, from the manifest that names it on.
+/// The state of a Primary. It exists from the moment that this process sees a manifest that names it.
 #[derive(Clone, Debug)]
 pub(crate) struct Primary {
     pub(crate) term: Term,
-    /// The newest manifest of this term that is known to be in place.
+    /// The newest manifest of this term that is known to be stored.
     pub(crate) manifest: Manifest,
     pub(crate) phase: Phase,
     pub(crate) since: Millis,
-    /// R9: nothing is answered before this.
+    /// No request is served before this time, when earlier read leases have expired (R9).
     pub(crate) lease_wait_until: Millis,
     /// The last chunk of the object log.
     pub(crate) seq: ChunkSeq,
-    /// The last entry in it.
+    /// The last index in the object log.
     pub(crate) uploaded: LogIndex,
-    /// A seal was asked for: a chunk of this term in the log may be this process's own.
+    /// A seal was attempted, so a chunk of this term may be this process's own.
     pub(crate) seal_tried: bool,
     pub(crate) seal_losses: u32,
-    /// From the end of R4 on.
+    /// `None` until the takeover is complete (R4).
     pub(crate) tracker: Option<CommitTracker>,
     pub(crate) streams: BTreeMap<StreamId, Replica>,
-    /// Hellos that came before R4 was done.
+    /// Handshakes that wait for the takeover to complete.
     pub(crate) waiting_hellos: BTreeMap<StreamId, Hello>,
     /// When each voter was last heard from.
     pub(crate) voter_heard: BTreeMap<Voter, Millis>,
     /// The process that last sent receipts for each node.
     pub(crate) receipts_from: BTreeMap<NodeId, Session>,
-    /// When this node last could hear them.
+    /// When voter liveness was last checked, to detect a pause of this process.
     pub(crate) listened: Millis,
     next_beat: Millis,
-    /// An entry that was the newest at some moment, and that moment: what waits for a commit for how long.
+    /// A time, and the then last index, while that index is uncommitted. It measures how long a commit has been
+    /// pending.
     mark: Option<(Millis, LogIndex)>,
-    /// The quorum is late: writes take the object log (R8).
+    /// The quorum is late, so writes commit through the bucket (R8).
     pub(crate) late: bool,
     in_time_since: Option<Millis>,
-    /// For how long the quorum has to be in time before writes wait for it again, and when they last did so again.
+    /// How long the quorum must keep up before writes rely on it again. `in_time_at` is when that last happened.
     in_time_wait: Millis,
     in_time_at: Option<Millis>,
     upload_at_once: Option<bool>,
-    /// The log's end a while ago: who holds that has caught up.
+    /// A recent end of the log. A replica whose durable index reaches it has caught up.
     pub(crate) end_before: LogIndex,
-    /// What that is next. It may be of this very moment, and with writes on their way all the time nobody ever holds it.
+    /// The next value of `end_before`. It is too recent to use: under steady writes, no replica would ever reach it.
     end_noted: LogIndex,
     next_end: Millis,
     pub(crate) change: Option<Change>,
@@ -92,26 +93,26 @@ pub(crate) struct Primary {
     pub(crate) lease_renewed_for_use: bool,
     pub(crate) round: Option<Round>,
     pub(crate) last_round: u64,
-    /// Reads up to this one were confirmed.
+    /// The newest read for which leadership is confirmed.
     pub(crate) confirmed: ReadId,
     pub(crate) remote_reads: BTreeMap<NodeId, RemoteAsk>,
-    /// Since when no chunk lands, though other calls to object storage may.
+    /// Since when uploads have been failing. Other object storage requests may still succeed.
     pub(crate) uploads_failing_since: Option<Millis>,
-    /// Since when voters refuse it, with a higher promise.
+    /// Since when nodes have been refusing this Primary because they promised a later term.
     pub(crate) refused_since: Option<Millis>,
     pub(crate) next_wish: Millis,
-    /// Somebody says that a higher term exists: no chunk is started until then, or until the manifest tells.
+    /// After a report that a later term exists, no chunk starts until this time, or until a manifest read refutes it.
     pub(crate) doubted_until: Millis,
     pub(crate) floor: Option<FloorRound>,
     pub(crate) floor_announced: Option<Revision>,
-    /// Voters that asked to leave.
+    /// Voters that requested their removal.
     pub(crate) leaving: Vec<Voter>,
-    /// Nodes that an operator takes out.
+    /// Nodes that an operator is removing.
     pub(crate) removing: Vec<NodeId>,
-    /// When a voter last gave way to another database of its node.
+    /// When each node's vote last moved to a new incarnation.
     pub(crate) replaced: BTreeMap<NodeId, Millis>,
     pub(crate) wanted: crate::change::Wanted,
-    /// Who makes the snapshots.
+    /// The replica that writes the snapshots, or `None` if this node does.
     pub(crate) snapshot_maker: Option<SnapshotMaker>,
     pub(crate) stamped: Stamped,
 }
@@ -168,12 +169,12 @@ impl Primary {
         }
     }
 
-    /// R4 is done: requests and followers are served.
+    /// Whether the takeover is complete (R4), so that requests and replicas are served.
     pub(crate) fn serves(&self) -> bool {
         matches!(self.phase, Phase::Starting | Phase::Ready)
     }
 
-    /// The seal stands: chunks may be created.
+    /// Whether the seal is valid, so that chunks may be uploaded.
     pub(crate) fn uploads(&self) -> bool {
         matches!(self.phase, Phase::Tail { .. } | Phase::LeaseWait | Phase::Starting | Phase::Ready)
     }
@@ -189,7 +190,7 @@ impl Primary {
 }
 
 impl Engine {
-    /// Who counts by `manifest`, and how.
+    /// The voter configuration of `manifest`.
     pub(crate) fn electorate(&self, manifest: &Manifest) -> Electorate {
         #[allow(unused_mut)]
         let mut rule = manifest.rule();
@@ -224,8 +225,8 @@ impl Engine {
         }
     }
 
-    /// The Primary's own copy, as far as it is durable; if it promised above its term, that is what the promise
-    /// reported, since it accepts nothing more.
+    /// Counts the Primary's own durable index. After it promises a later term it appends nothing, so this never exceeds
+    /// what the promise reported (R2).
     pub(crate) fn own_copy(&mut self) {
         let durable = self.log.durable();
         let me = self.config.me.voter();
@@ -279,25 +280,26 @@ impl Engine {
             primary.next_end = now + self.config.settings.heartbeat_interval / 5;
             primary.end_before = std::mem::replace(&mut primary.end_noted, end);
         }
-        // R8: the write goes to the object log and is never taken back.
+        // R8: a write whose quorum is late commits through the bucket. It is never rolled back.
         let waits = primary.mark.is_some_and(|(since, _)| now.saturating_sub(since) >= timeout);
         let counts = primary.tracker.as_ref().and_then(CommitTracker::counted);
         if waits && !primary.late && counts.is_some() {
             primary.late = true;
             primary.in_time_since = None;
-            // Between rare writes slow voters look as if they were in time, and each write would wait for them first.
+            // Back off: between rare writes, slow voters appear to have caught up, and each write would wait for them
+            // first.
             let again = primary.in_time_at.is_some_and(|at| now.saturating_sub(at) < LATE_AGAIN);
             let longer = if again { primary.in_time_wait.saturating_mul(2).min(IN_TIME_WAIT_MAX) } else { 0 };
             primary.in_time_wait = longer.max(timeout);
             self.outbox.report(Report::QuorumLate);
         } else if primary.late && counts.is_none() && primary.change.is_none() {
-            // Copies count no more, by the manifest: there is no quorum that could come back, and a Primary that does
-            // not reach the bucket has to be replaced.
+            // Under the new manifest only uploads commit, so no quorum can catch up. Clearing `late` lets a Primary
+            // that cannot reach the bucket be replaced.
             primary.late = false;
         } else if primary.late {
-            // Back once `Qc` voters are as far as the object log, for a while.
+            // Return to quorum commits once `Qc` voters have kept up with the object log for a while.
             let caught_up = counts.is_some_and(|counted| counted >= primary.end_before && counted >= primary.uploaded);
-            // A bucket that does not answer is no better way.
+            // Skip the backoff if the bucket is failing too.
             let wait = if failing { timeout } else { primary.in_time_wait };
             if !caught_up {
                 primary.in_time_since = None;
@@ -311,7 +313,7 @@ impl Engine {
         self.wish_for_another();
     }
 
-    /// Whether chunks leave at once: where only the object log commits, or the quorum is late.
+    /// Uploads are immediate while writes commit through the bucket, by configuration or because the quorum is late.
     pub(crate) fn update_upload_mode(&mut self) {
         let Some(primary) = &mut self.primary else { return };
         let Some(tracker) = &primary.tracker else { return };

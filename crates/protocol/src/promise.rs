@@ -1,4 +1,4 @@
-//! Promises (R2): given, kept, and what they bind.
+//! Promises (R2): granting them, making them durable, and their effect on a Primary.
 
 use crate::engine::Engine;
 use crate::event::LocalSeq;
@@ -8,22 +8,22 @@ use crate::reconcile::Run;
 use crate::witness::WitnessMessage;
 use netsy_api::ids::{NodeId, Term};
 
-/// A promise that is answered once it, and all that was accepted before it, is durable.
+/// A response that is sent once the promise, and everything accepted before it, is durable.
 #[derive(Clone, Debug)]
 pub(crate) struct PromiseAnswer {
     after: LocalSeq,
     to: NodeId,
     election: u64,
     term: Term,
-    /// What the broken variant reports.
+    /// The log end that the `PromiseBeforeSync` mutant reports.
     early: Option<Run>,
 }
 
-/// Answers that wait; an Elector that asks more often than the disk answers is answered the last times only.
+/// The bound on pending responses. If requests outpace the disk, the oldest are dropped.
 const ANSWERS_MAX: usize = 64;
 
 impl Engine {
-    /// Promises `term`, if that is more than before. Nothing of a lower term is accepted from here on.
+    /// Raises the promise to `term`. From then on, nothing of an earlier term is accepted.
     pub(crate) fn raise_promise(&mut self, term: Term) {
         if term <= self.log.promised() {
             return;
@@ -43,7 +43,7 @@ impl Engine {
         }
     }
 
-    /// A Primary that promised above its own term: it creates nothing, confirms nothing, starts no chunk.
+    /// Whether this Primary has promised a later term. It then creates no entry, confirms no read and starts no chunk.
     pub(crate) fn is_bound(&self) -> bool {
         if mutant!(self, PrimaryIgnoresOwnPromise) {
             return false;
@@ -52,12 +52,12 @@ impl Engine {
     }
 
     pub(crate) fn on_promise_ask(&mut self, from: NodeId, election: u64, term: Term) {
-        // One that has left is no voter, and cannot act in a term: it takes part in no election.
+        // A process that has left is not a voter and cannot lead, so it takes part in no election.
         // R11: an unregistered database may be a backup.
         if self.lifecycle.has_left() || self.witness.unregistered {
             return;
         }
-        // Granted again for the same term: a lost answer must not block the election for ever.
+        // The same term may be promised again. Otherwise a lost response would block the election forever.
         if term < self.log.promised() || mutant!(self, PromiseOnce) && term == self.log.promised() {
             let promised = self.log.promised();
             return self.outbox.send(&from, Message::PromiseRefused { election, promised });

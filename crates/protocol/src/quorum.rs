@@ -1,29 +1,30 @@
-//! Quorum arithmetic (protocol.md section 2).
+//! Quorum sizes (section 2 of `docs/protocol.md`).
 
 use netsy_api::ids::{Incarnation, NodeId};
 
-/// A node that votes: with another incarnation the same node id is another voter (R11).
+/// The identity of a voter. The same node with another incarnation is a different voter (R11).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Voter {
-    /// The node's name.
+    /// The node.
     pub node_id: NodeId,
-    /// The database it voted with.
+    /// The database that holds the vote.
     pub incarnation: Incarnation,
 }
 
-/// How many copies commit an entry, and how many promises elect a Primary: what follows from the manifest.
+/// The commit and election quorums that follow from a manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QuorumRule {
-    /// `Qc`: voters that must durably hold an entry (R5 a); `None`: counting commits nothing, only the
-    /// object log does (R5 b).
+    /// `Qc`: the number of voters on which an entry must be durable (R5 a), or `None` if only uploads commit (R5 b).
     pub commit: Option<usize>,
-    /// `Qe`: promises an election needs (R6).
+    /// `Qe`: the number of promises that an election needs (R6).
     pub election: usize,
 }
 
 impl QuorumRule {
-    /// The rule for `voters` voters with the manifest's `quorum` (-1 majority, 0 object storage, N replica
-    /// receipts; any other negative number is refused when the config is read) and `copies_min`.
+    /// Computes the quorums of `voters` voters from the manifest's `quorum` and `copies_min`.
+    ///
+    /// `quorum` is -1 for a majority, 0 for object storage, or N for receipts from N replicas. Other negative values
+    /// are rejected when the configuration is read.
     pub fn new(voters: usize, quorum: i32, copies_min: usize) -> Self {
         let wanted = match quorum {
             0 => None,
@@ -38,7 +39,7 @@ impl QuorumRule {
         }
     }
 
-    /// Whether only the object log commits; then nothing but the bucket is needed to elect (`Qe` = 0).
+    /// Whether writes commit only through the bucket. An election then needs no voter's promise (`Qe` = 0).
     pub fn only_object_log(&self) -> bool {
         self.commit.is_none()
     }

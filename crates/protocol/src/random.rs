@@ -1,10 +1,10 @@
-//! The engine's only source of chance: seeded from outside, so that a schedule can be replayed.
+//! The engine's only source of randomness. The driver seeds it, so that a run can be replayed.
 
 use netsy_api::ids::Nonce;
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
-/// Two 64-bit SplitMix streams; 128 bits of seed keep nonces of different processes apart.
+/// Two 64-bit SplitMix generators. The 128-bit seed keeps the nonces of different processes distinct.
 #[derive(Clone, Debug)]
 pub(crate) struct Random {
     a: SplitMix64,
@@ -24,7 +24,7 @@ impl Random {
         self.a.next_u64()
     }
 
-    /// From 0 to below `bound`; 0 for 0.
+    /// A number in `0..bound`, or 0 if `bound` is 0.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         if bound == 0 { 0 } else { self.next() % bound }
     }

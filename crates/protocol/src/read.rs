@@ -1,44 +1,44 @@
-//! When a Primary may answer a linearizable read (R9).
+//! The conditions under which a Primary may serve a linearizable read (R9).
 
 use crate::quorum::{QuorumRule, Voter};
 
-/// The number of a waiting read: they rise with arrival, so that one number stands for all that came before.
+/// The ID of a waiting read. IDs increase in arrival order, so one ID also stands for all earlier reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReadId(pub u64);
 
-/// How a linearizable read is let in.
+/// How a linearizable read proceeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadStart {
-    /// At once: the state is read, then [`Engine::read_end`](crate::engine::Engine::read_end) says whether it counts.
+    /// Read the state now, then validate the result with [`Engine::read_end`](crate::engine::Engine::read_end).
     Now(ReadTicket),
-    /// Once `ReadsReady` or `ReadsFailed` names this or a later read.
+    /// Wait until `ReadsReady` or `ReadsFailed` names this read or a later one.
     Wait(ReadId),
-    /// There is no Primary that this node knows, or it is not ready: wait for one, or fail.
+    /// This node knows no Primary, or its engine has ended. Wait for a Primary, or fail.
     NoPrimary,
 }
 
-/// Proof that a read was let in at once.
+/// Why a read could start without waiting for a leadership confirmation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadTicket {
-    /// This node is the whole commit quorum, in this term.
+    /// This node alone is the commit quorum of this term.
     Own(netsy_api::ids::Term),
-    /// Under the lease of this term.
+    /// This node holds the read lease of this term.
     Lease(netsy_api::ids::Term),
 }
 
-/// What a Primary must have before it answers a read that arrived at some moment.
+/// The kind of leadership confirmation that a Primary needs before it serves a read (R9).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadProof {
-    /// (i) with a commit quorum of one, itself: it knows what it promised.
+    /// R9 (i) with itself as the only voter: it just checks its own promise.
     Own,
-    /// (i) a round of confirmations by `Qc` voters, sent after the read arrived.
+    /// R9 (i): confirmations from `Qc` voters, in a round sent after the read arrived.
     Round(usize),
-    /// (iii), and (ii) where no lease is in force: a read of `cluster.json` that shows its term and session.
+    /// R9 (iii), or (ii) without a valid lease: a read of `cluster.json` that shows its term and session.
     Manifest,
 }
 
 impl ReadProof {
-    /// The proof `me` needs by the rule of the manifest.
+    /// The confirmation that `me` needs under `rule`.
     pub fn needed(rule: QuorumRule, voters: &[Voter], me: &Voter) -> Self {
         match rule.commit {
             None => Self::Manifest,
@@ -48,27 +48,28 @@ impl ReadProof {
     }
 }
 
-/// The read lease of R9 (iii): in force for `length` after a manifest read that showed our term was *sent*.
-/// Times are milliseconds of a clock that goes on while the machine is suspended.
+/// The read lease of R9 (iii). It runs from the moment that a manifest read which confirmed the term was *sent*.
+///
+/// Times are milliseconds on a clock that counts suspended time.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadLease {
     length_ms: u64,
-    /// What the manifest allows.
+    /// The longest lease that the manifest allows.
     noted_ms: u64,
     sent_at_ms: Option<u64>,
 }
 
-/// Clocks of two machines may differ in rate by this much: one part in this many.
+/// The clock rates of two machines may differ by one part in this many.
 const DRIFT_ONE_IN: u64 = 100;
 
 impl ReadLease {
-    /// Not in force yet. `length_ms` 0: never in force.
+    /// Creates a lease that is not valid yet. With `length_ms` 0 it never becomes valid.
     pub fn new(length_ms: u64) -> Self {
         Self { length_ms, noted_ms: 0, sent_at_ms: None }
     }
 
-    /// A manifest read that was sent at `sent_at_ms` showed our term and session, and that leases of `noted_ms` are
-    /// waited for.
+    /// Renews the lease after a manifest read, sent at `sent_at_ms`, showed this term and session. `noted_ms` is the
+    /// manifest's `read_lease`, which a successor waits out.
     pub fn renewed(&mut self, sent_at_ms: u64, noted_ms: u64) {
         self.noted_ms = noted_ms;
         self.sent_at_ms = self.sent_at_ms.max(Some(sent_at_ms));
@@ -78,12 +79,13 @@ impl ReadLease {
         self.length_ms.min(self.noted_ms)
     }
 
-    /// Another term was seen, or a change of the rule begins (flaw 19a): not in force any more.
+    /// Invalidates the lease, because of a later term or a change of the quorum rule (R10). Under the new rule, a
+    /// successor might not wait for the lease to expire.
     pub fn ended(&mut self) {
         self.sent_at_ms = None;
     }
 
-    /// Whether it is in force now; to be asked *after* the state was read.
+    /// Whether the lease is valid. Check it *after* reading the state.
     pub fn holds(&self, now_ms: u64) -> bool {
         self.sent_at_ms.is_some_and(|sent| now_ms.saturating_sub(sent) < self.runs_ms())
     }
@@ -93,8 +95,8 @@ impl ReadLease {
         self.length_ms > 0 && self.sent_at_ms.is_none_or(|sent| now_ms.saturating_sub(sent) >= self.runs_ms() / 2)
     }
 
-    /// How long a new Primary answers nothing after it learned of its swap, so that leases of its
-    /// predecessors have run out on any clock of nearly the same rate.
+    /// How long a new Primary must wait before serving, after it learns of its election. By then, earlier leases have
+    /// expired on any clock of nearly the same rate.
     pub fn takeover_wait_ms(length_ms: u64) -> u64 {
         if length_ms == 0 { 0 } else { length_ms + length_ms / DRIFT_ONE_IN + 1 }
     }

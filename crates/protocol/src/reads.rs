@@ -1,6 +1,6 @@
-//! Linearizable reads (R9): rounds, manifest reads and leases on the Primary, read indexes on replicas.
+//! Linearizable reads (R9): leadership confirmation and read leases on the Primary, read indexes on replicas.
 //!
-//! Reads are numbered as they arrive; one number stands for all that came before, so that nothing is kept per read.
+//! Reads are numbered in arrival order. One ID stands for all earlier reads, so the engine keeps no state per read.
 
 use crate::command::{Command, StoreCall};
 use crate::config::Millis;
@@ -16,22 +16,22 @@ use crate::read::{ReadId, ReadProof, ReadStart, ReadTicket};
 use netsy_api::ids::{Incarnation, LogIndex, NodeId, Session, Term};
 use std::collections::{BTreeSet, VecDeque};
 
-/// A replica repeats a question that was not answered after this.
+/// The retry interval of a replica's read index request.
 const ASK_AGAIN: Millis = 200;
-/// A round that is not confirmed after this is repeated, and the manifest is read as well.
+/// A round that is not confirmed after this long is resent, and the manifest is read as well.
 const ROUND_AGAIN: Millis = 200;
 
-/// A round of confirmations (R9 i).
+/// A leadership confirmation round (R9 i).
 #[derive(Clone, Debug)]
 pub(crate) struct Round {
     number: u64,
-    /// Reads that arrived before it was sent.
+    /// The newest read that arrived before the round was sent.
     covers: ReadId,
     sent: Millis,
     confirmed: BTreeSet<Voter>,
 }
 
-/// A replica's question, waiting for the round that was sent after it came.
+/// A replica's read index request. It waits for a confirmation that starts after its arrival.
 #[derive(Clone, Debug)]
 pub(crate) struct RemoteAsk {
     pub(crate) id: u64,
@@ -39,33 +39,33 @@ pub(crate) struct RemoteAsk {
     read: ReadId,
 }
 
-/// Reads of this node, and how far a replica has asked for them.
+/// This node's waiting reads and, on a replica, its read index requests.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReplicaReads {
-    /// The newest read; also numbers what replicas ask a Primary for.
+    /// The newest read ID. On a Primary, read index requests from replicas also get one.
     pub(crate) last: ReadId,
-    /// Up to here they were let in.
+    /// The newest read that was released.
     served: ReadId,
-    /// The newest of this node's own.
+    /// The newest of this node's own reads.
     own: ReadId,
     asked: Option<Asked>,
     last_ask: u64,
-    /// The read indexes that came and are not visible yet: the first, and all later ones as one. What is waited for
-    /// does not move away while others come.
+    /// Read indexes that are not applied yet: the oldest, and all later ones merged. The oldest stays separate so that
+    /// new reads cannot starve earlier ones.
     granted: VecDeque<Grant>,
     ask_at: Millis,
 }
 
-/// Reads that may be answered once what they are to see is there.
+/// Confirmed reads that wait for their read index to be applied.
 #[derive(Clone, Copy, Debug)]
 struct Grant {
     through: ReadId,
     index: LogIndex,
-    /// Of the Primary that confirmed it.
+    /// The term of the Primary that confirmed them.
     term: Term,
 }
 
-/// One that is waited for, and one for all that came later.
+/// The oldest grant, and one for all later reads.
 const GRANTS_MAX: usize = 2;
 
 #[derive(Clone, Copy, Debug)]
@@ -76,8 +76,8 @@ struct Asked {
 }
 
 impl ReplicaReads {
-    /// Questions are numbered from after `first_ask`: another number in each process, so that an answer to the one before
-    /// is not taken for one to this.
+    /// Request IDs start after `first_ask`. It differs for each process, so that a response to an earlier process is
+    /// not mistaken for one to this process.
     pub(crate) fn new(first_ask: u64) -> Self {
         Self { last_ask: first_ask, ..Self::default() }
     }
@@ -130,7 +130,7 @@ impl Engine {
         ReadStart::Wait(read)
     }
 
-    /// The lease is not used while a change is under way (R9 iii).
+    /// Whether a change is in progress, during which the read lease must not be used (R9 iii).
     fn settings_forbid_lease(&self) -> bool {
         let changing = self.primary.as_ref().is_some_and(|p| p.change.is_some());
         changing && !mutant!(self, LeaseDuringChange)
@@ -138,7 +138,7 @@ impl Engine {
 
     // ---- on the Primary ----
 
-    /// Whether voters can confirm: by the rule in force, and by the new one while a change is under way.
+    /// Whether voters can confirm leadership. During a joint change, both rules must allow it.
     fn counts_confirmations(&self) -> bool {
         let tracker = self.primary.as_ref().and_then(|p| p.tracker.as_ref());
         tracker.is_some_and(|tracker| {
@@ -147,7 +147,7 @@ impl Engine {
         })
     }
 
-    /// Sends a round, or reads the manifest, for the reads that wait, if none is under way.
+    /// Starts a leadership confirmation for the waiting reads, by a round or a manifest read, unless one is in flight.
     pub(crate) fn start_reads(&mut self) {
         let bound = self.is_bound();
         let counts = self.counts_confirmations();
@@ -172,7 +172,7 @@ impl Engine {
         let number = primary.last_round;
         let term = primary.term;
         let mut confirmed = BTreeSet::new();
-        // It promised nothing above its term, or it would send none.
+        // The Primary confirms itself: it would send no round if it had promised a later term.
         confirmed.insert(me);
         primary.round = Some(Round { number, covers, sent: now, confirmed });
         for node in self.round_voters() {
@@ -181,8 +181,8 @@ impl Engine {
         self.round_may_end();
     }
 
-    /// Asks once more, as messages may be lost. While reads wait for it, the round stays the same: voters that need
-    /// longer than this would never confirm one that is replaced each time.
+    /// Resends the round, as messages may be lost. It keeps its number while reads wait for it, or voters slower than
+    /// the retry interval could never confirm one.
     fn repeat_round(&mut self) {
         let now = self.now;
         let Some(primary) = &mut self.primary else { return };
@@ -197,7 +197,7 @@ impl Engine {
         }
     }
 
-    /// The nodes of the voters, of the new set as well.
+    /// The other voters' nodes, including the new voters of a joint change.
     fn round_voters(&self) -> Vec<NodeId> {
         let tracker = self.primary.as_ref().and_then(|p| p.tracker.as_ref());
         let voters = tracker
@@ -235,7 +235,7 @@ impl Engine {
             }
             e.commits(yes)
         };
-        // While a change is joint: of the old and of the new set.
+        // A joint change needs a quorum of both the old and the new voters.
         if enough(tracker.current()) && tracker.joint().is_none_or(|joint| enough(joint) || !joint_counts) {
             let covers = if later { last } else { round.covers };
             primary.round = None;
@@ -243,12 +243,12 @@ impl Engine {
         }
     }
 
-    /// (ii): a read of the manifest started after these reads arrived.
+    /// Confirms leadership by a manifest read that starts after the waiting reads arrived (R9 ii).
     fn read_for_proof(&mut self) {
         let (now, covers) = (self.now, self.reads.last);
         let Some(primary) = &self.primary else { return };
         let term = primary.term;
-        // One at a time, unless the newest seems to hang.
+        // One read at a time, unless the newest has stalled.
         if !self.outbox.in_flight(|p| matches!(p, Purpose::ReadProof { sent, .. } if now < *sent + READ_STALLED)) {
             self.outbox.store(Purpose::ReadProof { term, covers, sent: now }, StoreCall::ReadManifest);
         }
@@ -266,8 +266,9 @@ impl Engine {
             && found.primary.session == me
             && !bound
         {
-            // R9 (iii): only where its own numbers say that nothing but the bucket is needed to elect another.
-            // A session that is recorded as having given its lease up has none until the record is gone.
+            // R9 (iii): take the lease only if the election quorum is 0, because only then does a successor wait for
+            // it. A session that the manifest records as having released its lease takes none until that record is
+            // removed.
             let released = found.released == Some(me) && !mutant!(self, ReleasedLeaseUsed);
             let current = found.nonce == primary.manifest.nonce && !released;
             if found.rule().election == 0 && current && may_lease && primary.phase == Phase::Ready {
@@ -278,7 +279,7 @@ impl Engine {
         self.start_reads();
     }
 
-    /// Reads up to `covers` are confirmed at the index that is committed now.
+    /// Confirms the reads through `covers`, with the current commit index as their read index.
     fn confirmed(&mut self, covers: ReadId) {
         let index = self.committed();
         let Some(primary) = &mut self.primary else { return };
@@ -321,7 +322,7 @@ impl Engine {
             let term = primary.term;
             return self.outbox.send(&from, Message::ReadIndex { id, term, index: committed });
         }
-        // A repeated question keeps its place.
+        // A retried request keeps its place.
         if primary.remote_reads.get(&from).is_some_and(|ask| (ask.session, ask.id) == (session, id)) {
             return;
         }
@@ -331,7 +332,7 @@ impl Engine {
         self.start_reads();
     }
 
-    /// Voters answer for themselves: nothing above `term` is promised (R2, R9 i).
+    /// Confirms the leadership of `term`, unless this node has promised a later one (R2, R9 i).
     pub(crate) fn on_confirm(&mut self, from: NodeId, term: Term, round: u64) {
         let promised = self.log.promised();
         if promised > term && !mutant!(self, ConfirmBelowPromise) {
@@ -345,9 +346,10 @@ impl Engine {
 
     // ---- on a replica ----
 
-    /// Asks the Primary for a read index, for all reads that wait, if no question is open. One that was not answered for
-    /// a while is repeated, to whoever is Primary by now: the same one, so that a proof which takes long, and began after
-    /// it first came, is its answer.
+    /// Requests one read index for all waiting reads, unless a request is in flight.
+    ///
+    /// A request without a response is resent to the current Primary. It keeps its ID, so that a slow confirmation that
+    /// started after its first arrival still serves it.
     pub(crate) fn ask_read_index(&mut self) {
         let now = self.now;
         if self.primary.is_some() || now < self.reads.ask_at {
@@ -387,7 +389,7 @@ impl Engine {
         }
     }
 
-    /// Reads up to `covers` may be answered from what is visible at `index`.
+    /// Releases the reads up to `through` once `index` is applied.
     fn grant(&mut self, through: ReadId, index: LogIndex, term: Term) {
         let granted = &mut self.reads.granted;
         match granted.back_mut().filter(|last| last.index >= index && last.term >= term) {
@@ -405,16 +407,18 @@ impl Engine {
         self.reads_visible();
     }
 
-    /// The visible state moved on, or a read index came, or this node's log was verified with a Primary's.
+    /// Releases the reads that are ready. Called when the applied index advances, a read index arrives or the log is
+    /// verified.
     ///
-    /// What is visible may be further than the read index and still not be of the log that the Primary goes on with: an
-    /// operator gave it up (R12), and this node was away. So it is answered only once the two logs were compared.
+    /// The applied state may be past the read index and yet diverge from the Primary's log, if a recovery discarded
+    /// entries while this node was away (R12). So a read also waits until the log is verified in the term that
+    /// confirmed it.
     pub(crate) fn reads_visible(&mut self) {
         let (visible, verified) = (self.log.visible(), self.follower.verified_term);
-        // A Primary's own log is what all others are compared with.
+        // A Primary's own log is the reference, and needs no verification.
         let unverified = self.primary.as_ref().is_some_and(|p| p.serves()) || mutant!(self, ReadsUnverified);
         let ready = |grant: &Grant| grant.index <= visible && (grant.term <= verified || unverified);
-        // A later one is for all earlier reads, too: after a recovery (R12) it may be of a shorter log.
+        // A later grant also covers all earlier reads. After a recovery (R12), its index may be the lower one.
         let Some(last) = self.reads.granted.iter().rposition(ready) else { return };
         let Some(Grant { through, index, .. }) = self.reads.granted.drain(..=last).next_back() else { return };
         if through > self.reads.served {
@@ -444,7 +448,7 @@ impl Engine {
             primary.lease_renewed_for_use = false;
         }
         if late && waiting && !self.is_bound() {
-            // The round's voters are slow or gone: the manifest is asked, too (ii).
+            // The voters are slow or gone, so also try to confirm through the manifest (R9 ii).
             self.repeat_round();
             self.read_for_proof();
         } else if waiting {

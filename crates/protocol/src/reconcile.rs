@@ -1,37 +1,37 @@
-//! Comparing a node's log with the object log (R7).
+//! Logs as runs of terms, and the comparison of a node's log with the object log (R7).
 
 use netsy_api::ids::{LogIndex, Term};
 use thiserror::Error;
 
-/// A stretch of a log whose entries are all of one term.
+/// Consecutive entries of one term. It also serves as the (term, index) of a single entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Run {
-    /// The term.
+    /// The term of the entries.
     pub term: Term,
-    /// The last index of it.
+    /// The index of the last entry.
     pub last_index: LogIndex,
 }
 
-/// A log as its runs, in order: terms rise, indexes rise. Covers everything from index 1.
+/// The terms of a log from index 1, as runs with increasing terms and indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Runs(Vec<Run>);
 
-/// Why something is no log.
+/// An entry cannot follow the log's end, because its index does not increase or its term is out of order.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("log entry {index} of term {term} follows one of index {last_index} and term {last_term}")]
 pub struct NotALog {
-    /// What was to be added.
+    /// The index of the rejected entry.
     pub index: LogIndex,
     /// Its term.
     pub term: Term,
-    /// The end it was to be added to.
+    /// The log's last index.
     pub last_index: LogIndex,
-    /// That end's term.
+    /// The log's last term.
     pub last_term: Term,
 }
 
 impl Runs {
-    /// From stored runs; checks that they rise.
+    /// Builds a log from stored runs. Fails unless their terms and indexes increase.
     pub fn new(runs: impl IntoIterator<Item = Run>) -> Result<Self, NotALog> {
         let mut out = Self::default();
         for run in runs {
@@ -81,7 +81,7 @@ impl Runs {
         self.0.get(at).map(|run| run.term)
     }
 
-    /// The last index of the terms before `term`; 0: there is none.
+    /// The last index whose term is below `term`, or 0 if there is none.
     pub fn before(&self, term: Term) -> LogIndex {
         let at = self.0.partition_point(|run| run.term < term);
         at.checked_sub(1).and_then(|at| self.0.get(at)).map_or(LogIndex(0), |run| run.last_index)
@@ -99,7 +99,7 @@ impl Runs {
         self.0.get(at..).unwrap_or_default()
     }
 
-    /// The runs of the entries from after `after` to `through`, cut there.
+    /// The runs of the entries in `(after, through]`. The last run is cut off at `through`.
     pub fn between(&self, after: LogIndex, through: LogIndex) -> Vec<Run> {
         let mut runs: Vec<Run> = vec![];
         for run in self.after(after) {
@@ -111,7 +111,7 @@ impl Runs {
         runs
     }
 
-    /// Forgets what is after `last_index`.
+    /// Removes the entries after `last_index`.
     pub fn truncate(&mut self, last_index: LogIndex) {
         let keep = self.0.partition_point(|run| run.last_index <= last_index);
         let cut = self.0.get(keep).copied();
@@ -124,23 +124,22 @@ impl Runs {
     }
 }
 
-/// What a node does with its own log when it meets the object log.
+/// How a node must change its log to match the object log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reconciled {
-    /// Greatest index at which both logs have the same term: all up to it is the same (log matching).
+    /// The greatest index at which both logs have the same term. By log matching, they are identical through it.
     pub common: LogIndex,
-    /// The first index to delete from the own log: where the two differ in term. `None`: nothing is deleted,
-    /// as where the object log is a prefix of the own log.
+    /// The first local index to delete, where the terms differ. `None` if either log is a prefix of the other.
     pub delete_from: Option<LogIndex>,
-    /// The own log misses entries of the object log from here on; `None`: it has them all.
+    /// The first index of the object log that the local log lacks, if any.
     pub fetch_from: Option<LogIndex>,
 }
 
-/// R7, against the object log. Both logs are complete from index 1 as runs.
+/// Compares the local log with the object log (R7). Both must start at index 1.
 pub fn with_object_log(own: &Runs, object_log: &Runs) -> Reconciled {
     let own_end = own.end().last_index;
     let object_end = object_log.end().last_index;
-    // The greatest index with equal terms is the end of a run in one of the two, or the smaller end.
+    // The greatest index with equal terms is always the end of a run in one of the logs.
     let mut common = LogIndex(0);
     let ends = own.0.iter().chain(&object_log.0).map(|run| run.last_index);
     for index in ends {
@@ -176,7 +175,8 @@ mod tests {
 
     #[test]
     fn an_object_log_that_is_a_prefix_deletes_nothing() {
-        // Flaw 4 of protocol-review.md: the quorum-committed tail must stay.
+        // R7: the local entries past the object log may be committed by a quorum and not uploaded yet, so they must
+        // stay.
         let r = with_object_log(&runs(&[(1, 5), (2, 9)]), &runs(&[(1, 5), (2, 7)]));
         assert_eq!(r, Reconciled { common: LogIndex(7), delete_from: None, fetch_from: None });
     }
@@ -198,8 +198,8 @@ mod tests {
 
     #[test]
     fn agrees_with_comparing_entry_by_entry() {
-        // Every pair of logs over three terms that obeys log matching: up to some index the same, and after
-        // it never the same term at the same index.
+        // Covers every pair of logs over three terms that obeys log matching: equal up to some index, and after that
+        // never the same term at the same index.
         let lists: Vec<Vec<(u64, u64)>> = {
             let mut out = vec![vec![]];
             for a in 1..5u64 {

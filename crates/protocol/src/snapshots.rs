@@ -1,5 +1,7 @@
-//! Who makes the snapshots (section 6): a replica where one keeps up, so that the Primary has its machine for writes; two at
-//! once do no harm.
+//! Chooses the node that writes snapshots (section 6).
+//!
+//! An up-to-date replica is preferred, which leaves the Primary's resources for writes. Two concurrent writers are
+//! safe.
 
 use crate::config::Millis;
 use crate::engine::Engine;
@@ -7,12 +9,12 @@ use crate::event::StreamId;
 use crate::primary::{Phase, Primary};
 use netsy_api::ids::NodeId;
 
-/// A replica that has fallen behind for so long is relieved.
+/// A replica that has lagged for this long loses the task.
 const BEHIND_MAX: Millis = 10_000;
-/// One that could not make them is not asked again for so long.
+/// A replica that failed to write a snapshot declines the task for this long.
 const FAILED_PAUSE: Millis = 600_000;
 
-/// The replica that does it.
+/// The replica that writes the snapshots.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotMaker {
     node: NodeId,
@@ -21,7 +23,7 @@ pub(crate) struct SnapshotMaker {
 }
 
 impl Primary {
-    /// Whether the replica on this stream is to make them.
+    /// Whether the replica on `stream` is to write the snapshots.
     pub(crate) fn snapshots_on(&self, stream: StreamId) -> bool {
         let replica = self.streams.get(&stream);
         replica.is_some_and(|r| self.snapshot_maker.as_ref().is_some_and(|maker| maker.node == r.process.node_id))
@@ -29,7 +31,7 @@ impl Primary {
 }
 
 impl Engine {
-    /// Whether this node is to make snapshots now, and to fold and clean up the object log.
+    /// Whether this node is currently to write snapshots, and to merge and garbage-collect the object log.
     pub fn makes_snapshots(&self) -> bool {
         match &self.primary {
             Some(primary) => primary.phase == Phase::Ready && primary.snapshot_maker.is_none(),
@@ -40,12 +42,13 @@ impl Engine {
         }
     }
 
-    /// Whether this node failed to make them lately.
+    /// Whether this node recently failed to write a snapshot.
     pub(crate) fn no_snapshots(&self) -> bool {
         self.now < self.follower.no_snapshots_until
     }
 
-    /// A replica hands the task back. A Primary has nobody to hand it to: it had it for want of a replica that is fit.
+    /// A replica returns the task to the Primary. A Primary keeps it, because it has the task only if no replica is
+    /// fit.
     pub(crate) fn on_snapshots_failed(&mut self) {
         self.follower.no_snapshots_until = self.now + FAILED_PAUSE;
         self.send_alive();

@@ -1,4 +1,4 @@
-//! What a node knows of the cluster, for health, metrics and `netsy member list`.
+//! A node's view of the cluster, for health checks, metrics and `netsy member list`.
 
 use crate::config::{Millis, RegisteredNode};
 use crate::engine::Engine;
@@ -7,87 +7,87 @@ use crate::quorum::Voter;
 use crate::reconcile::Run;
 use netsy_api::ids::{LogIndex, NodeId, Term};
 
-/// What this node does now.
+/// A node's current role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// Follows a Primary.
     Replica,
-    /// Was elected and takes the log over (R4).
+    /// Was elected and is taking over the object log (R4).
     TakingOver,
     /// Acts as Primary.
     Primary,
-    /// Acts as Primary, but takes no new writes: it hands over.
+    /// Is still the Primary, but is transferring leadership or shutting down, so writes may be paused.
     HandingOver,
 }
 
-/// R12: why there is no election.
+/// The quorum loss that prevents an election (R12).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuorumLost {
-    /// Promises wanted.
+    /// The number of promises required.
     pub needed: usize,
-    /// Voters that answered.
+    /// Voters that responded.
     pub answered: Vec<NodeId>,
-    /// Voters that did not.
+    /// Voters that did not respond.
     pub missing: Vec<NodeId>,
 }
 
 /// A node as the Elector or the Primary sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeStatus {
-    /// Who.
+    /// The node's registration.
     pub node: RegisteredNode,
-    /// It answers.
+    /// It is this node, or was heard from within the heartbeat timeout.
     pub healthy: bool,
     /// The manifest names it, with this incarnation.
     pub voter: bool,
-    /// What it durably holds, where this node is the Primary.
+    /// Its durable index. Known only on the Primary.
     pub held: Option<LogIndex>,
-    /// Time since the last word on its stream, where this node is the Primary and it follows.
+    /// Time since the last frame on its stream. Known only on the Primary, for connected replicas.
     pub silent_for: Option<Millis>,
-    /// The end of its log, where this node is the Elector and heard it lately.
+    /// The end of its durable log, from a recent report. Known only on the Elector.
     pub reported: Option<Run>,
 }
 
 /// A node's view of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// What this node does.
+    /// This node's role.
     pub role: Role,
     /// The newest term it knows of.
     pub term: Term,
-    /// Its promise.
+    /// Its promised term.
     pub promised: Term,
-    /// The Primary it follows or is, with its term; `None`: none known.
+    /// The current term and its Primary, if known. It may be this node.
     pub primary: Option<(Term, ProcessId)>,
     /// That Primary serves requests, as far as known here.
     pub primary_ready: bool,
     /// The Elector's node.
     pub elector: Option<NodeId>,
-    /// This node is it.
+    /// This node is the Elector.
     pub is_elector: bool,
     /// The newest manifest it read.
     pub manifest: Option<Manifest>,
-    /// A change of voters or quorum is under way.
+    /// A change of the voters or the quorum is in progress (R10).
     pub changing: bool,
-    /// Writes take the object log, since the quorum is late (R8).
+    /// Writes commit through the bucket because the quorum is late (R8).
     pub quorum_late: bool,
-    /// R12.
+    /// Set while quorum loss prevents an election (R12).
     pub quorum_lost: Option<QuorumLost>,
-    /// Committed, as known here.
+    /// The commit index known to this node.
     pub committed: LogIndex,
-    /// Shown.
+    /// The applied index.
     pub visible: LogIndex,
-    /// The last entry accepted.
+    /// The last accepted index, which may not be durable yet.
     pub end: LogIndex,
-    /// The last entry known to be in the object log, where this node is the Primary.
+    /// The last index known to be uploaded. 0 unless this node is the Primary.
     pub in_object_log: LogIndex,
-    /// The nodes.
+    /// All known nodes.
     pub nodes: Vec<NodeStatus>,
-    /// A graceful stop is under way.
+    /// A graceful shutdown is in progress.
     pub stopping: bool,
     /// This node's state is still being built from a snapshot.
     pub building: bool,
-    /// Milliseconds since object storage last answered this node; `None`: never.
+    /// Milliseconds since this node last reached object storage, or `None` if it never has.
     pub store_age: Option<Millis>,
 }
 
@@ -102,12 +102,12 @@ impl Engine {
         serves.then_some(process)
     }
 
-    /// Time since this process was found to be the Primary, if it is.
+    /// Time since this process learned that it is the Primary, if it is.
     pub fn elected_for(&self, now: Millis) -> Option<Millis> {
         self.primary.as_ref().map(|primary| now.saturating_sub(primary.since))
     }
 
-    /// What this node knows.
+    /// This node's current view of the cluster.
     pub fn status(&self, now: Millis) -> Status {
         let silence = self.config.silence();
         let healthy = self.failover.peers.healthy(now.max(self.now), silence);

@@ -1,4 +1,4 @@
-//! Replicas of a Primary: presenting themselves (R7), receipts (R5, R11), signs of life.
+//! The Primary's side of the replication streams: handshakes (R7), receipts (R5, R11) and heartbeats.
 
 use crate::command::{Command, Report};
 use crate::config::Millis;
@@ -11,21 +11,21 @@ use crate::reconcile::with_object_log;
 use crate::witness::WitnessMessage;
 use netsy_api::ids::{LogIndex, Revision};
 
-/// Streams that a Primary keeps at the same time, waiting ones included.
+/// The bound on a Primary's streams, including those that wait for the takeover.
 const STREAMS_MAX: usize = 256;
 
 /// A replica, as its Primary sees it.
 #[derive(Clone, Debug)]
 pub(crate) struct Replica {
     pub(crate) process: ProcessId,
-    /// Durable there, by its receipts.
+    /// Its durable index, according to its receipts.
     pub(crate) held: LogIndex,
     pub(crate) last_heard: Millis,
     pub(crate) stopping: bool,
     pub(crate) watch_lowest: Option<Revision>,
     pub(crate) watch_floor: Option<Revision>,
     pub(crate) no_snapshots: bool,
-    /// Its state is still being built: as Primary it would keep writes waiting for that.
+    /// Its state is still being built, so writes would wait if it became Primary.
     pub(crate) building: bool,
 }
 
@@ -47,7 +47,7 @@ impl Engine {
             self.outbox.push(refuse(higher));
             return;
         }
-        // R4: a Primary serves followers only once its log is settled.
+        // R4: a Primary serves replicas only after the takeover, which may still change its log.
         if !primary.serves() && !early {
             primary.waiting_hellos.insert(stream, hello);
             return;
@@ -62,8 +62,8 @@ impl Engine {
         }
     }
 
-    /// Whether a replica that has the log up to `common` had better read what follows in object storage: a Primary that reads
-    /// much of its own log for others has slow writes.
+    /// Whether a replica whose log matches through `common` should load the rest from object storage. Reading much of
+    /// its log for replicas would slow the Primary's writes.
     fn is_far_behind(&self, hello: &Hello, common: LogIndex) -> bool {
         let there = self.primary.as_ref().map_or(LogIndex(0), |p| p.uploaded);
         let bytes = there.0.saturating_sub(common.0).saturating_mul(self.log.entry_bytes);
@@ -79,7 +79,7 @@ impl Engine {
         let committed = self.committed();
         let Some(primary) = &mut self.primary else { return };
         let voter = hello.process.voter();
-        // R11: a database that holds less than it once acknowledged is not the database it says it is.
+        // R11: a database that holds less than it acknowledged has lost data, and must not keep its incarnation.
         let seen = primary.tracker.as_ref().and_then(|t| t.held_by(&voter)).unwrap_or_default();
         if common < seen && !mutant!(self, IgnoreIncarnation) {
             // A Hello that was delayed can arrive after the same process has sent receipts on a newer stream.
@@ -90,11 +90,11 @@ impl Engine {
             }
             return;
         }
-        // R11: a backup that lacks its stamp should not wait for an election to find out, which is when its vote is needed.
+        // R11: a backup that lacks its stamp should find out now, not in an election, when its vote is needed.
         if let Some(stamp) = self.witness.stamps.of(&voter) {
             self.outbox.send_witness(&voter.node_id, WitnessMessage::Superseded(stamp.clone()));
         }
-        // One stream per node: an older one is over.
+        // One stream per node: close any older one.
         let old: Vec<StreamId> = primary
             .streams
             .iter()
@@ -143,8 +143,8 @@ impl Engine {
         self.outbox.push(Command::ToReplica { stream, frame: ToReplica::Beat(beat) });
     }
 
-    /// The Primary's sign of life on a stream as of now: for the driver, where the commit index moved and there is nothing
-    /// to send.
+    /// The Primary's current heartbeat for `stream`. The driver sends it when the commit index advances and there are
+    /// no entries to send.
     pub fn beat(&self, stream: StreamId) -> Beat {
         Beat {
             term: self.primary.as_ref().map(|p| p.term).unwrap_or_default(),
@@ -213,7 +213,7 @@ impl Engine {
         self.floor_may_go_on();
     }
 
-    /// R5: what a voter durably holds, as verified with this term's Primary.
+    /// Records a replica's durable index, verified against this term's Primary (R5).
     pub(crate) fn on_receipt(&mut self, stream: StreamId, receipt: Receipt) {
         let (now, end) = (self.now, self.log.end().last_index);
         let Some(primary) = &mut self.primary else { return };
@@ -221,7 +221,7 @@ impl Engine {
             return;
         }
         let Some(replica) = primary.streams.get_mut(&stream) else { return };
-        // R11: checked on every receipt.
+        // R11: every receipt's incarnation is checked.
         if replica.process.incarnation != receipt.incarnation {
             return;
         }

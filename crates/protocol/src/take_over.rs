@@ -1,4 +1,4 @@
-//! Taking over the object log at the start of a term (R4), and stepping down from it.
+//! The takeover of the object log at the start of a term (R4), and stepping down.
 
 use crate::command::{Command, Report, StoreCall};
 use crate::config::Millis;
@@ -12,13 +12,13 @@ use crate::read::ReadLease;
 use crate::reconcile::Run;
 use netsy_api::ids::{ChunkSeq, LogIndex, Term};
 
-/// Pause before an object-store call of the take-over is repeated.
+/// Delay before retrying a failed object storage request of the takeover.
 const RETRY: Millis = 200;
-/// After the seal's number was taken this often, the old Primary is told that it is deposed.
+/// After losing the race for the seal this many times, notify the old Primary that it is deposed.
 const SEAL_LOSSES_TOLD: u32 = 1;
 
 impl Engine {
-    /// A manifest that this process read names its own session: R4 begins.
+    /// Starts the takeover (R4), once this process has read a manifest that names its own session.
     pub(crate) fn take_over(&mut self) {
         let Some(manifest) = self.manifest.latest().cloned() else { return };
         if self.lifecycle.ended || self.lifecycle.has_left() {
@@ -37,7 +37,7 @@ impl Engine {
         }
     }
 
-    /// R9: whether leases of a Primary before may still run, and until when.
+    /// The time until which an earlier Primary's read lease may be valid (R9), or 0 if there can be none.
     fn lease_wait(&self, primary: &Primary) -> Millis {
         let manifest = &primary.manifest;
         let recovered_now = manifest.recovered.is_some_and(|r| r.term == manifest.term);
@@ -46,15 +46,15 @@ impl Engine {
         }
         let over = match &manifest.previous {
             None => true,
-            // Its lease is given up for ever, or it was a process of this very database (whose folder is locked
-            // exclusively) that had itself waited for all leases before.
+            // The previous Primary released its lease, or it was a process of this same database that had itself waited
+            // out all earlier leases. That process has exited, as the data directory is locked exclusively.
             Some(previous) => {
                 manifest.released == Some(previous.session)
                     || self.lifecycle.lease_waited_by == Some(previous.session)
                     || mutant!(self, SameNodeSkipsLeaseWait) && previous.incarnation == self.config.me.incarnation
             }
         };
-        // As long as those before may have taken one, whatever this node's own setting.
+        // Wait for the longest lease that the manifest allowed, whatever this node's own setting.
         let own = self.config.settings.read_lease;
         let longest = manifest.read_lease.filter(|_| !mutant!(self, LeaseWaitByOwnSetting)).unwrap_or(own);
         if over { 0 } else { self.now + ReadLease::takeover_wait_ms(longest) }
@@ -86,7 +86,7 @@ impl Engine {
             primary.phase = Phase::Retry { at: 0, seal: false };
             return self.retry_later(RETRY, false);
         };
-        // R4: a snapshot that the own log reaches is not read, so that the end alone may tell of a higher term.
+        // R4: a snapshot that the local log already covers is not read, so only the end may reveal a later term.
         if let Some(end) = end.filter(|end| !past && self.is_outrun_by(end.term)) {
             return self.outrun(end.term);
         }
@@ -97,23 +97,24 @@ impl Engine {
         }
     }
 
-    /// R4: a chunk of this term in the object log is of a Primary after this one; or, where the manifest was lost and made
-    /// anew, of one that led in this very term before (R1).
+    /// Whether a chunk of term `chunk` deposes this Primary-elect (R4). Either it is from a later Primary, or the
+    /// manifest was lost and recreated, and an earlier Primary led in this same term (R1).
     pub(crate) fn is_outrun_by(&self, chunk: Term) -> bool {
         let resumes = mutant!(self, ResumeTerm);
         self.primary.as_ref().is_some_and(|p| chunk > p.term || chunk == p.term && !p.seal_tried && !resumes)
     }
 
-    /// Steps down for the next election to take a later term than the object log has.
+    /// Steps down, and makes the next election use a term above `term`, which was found in the object log.
     pub(crate) fn outrun(&mut self, term: Term) {
         self.manifest.logged_term = self.manifest.logged_term.max(term);
         self.step_down();
         self.manifest.refresh_for(self.now, term, &mut self.outbox);
     }
 
-    /// R12: what a recovery gave up does not come back, though the one node that has it is the next Primary: entries
-    /// of terms before the recovery that are neither in the object log, which the first Primary after it put all of its
-    /// own into (R4), nor in what that one was elected with. False: this node goes on no more.
+    /// Truncates entries that a recovery discarded, so that they do not return when their holder becomes Primary (R12).
+    ///
+    /// These are the entries of terms before the recovery that are neither in the kept log nor in the object log, to
+    /// which the first Primary after the recovery uploaded its whole log (R4). Returns false if the takeover must stop.
     fn drop_given_up(&mut self, term: Term) -> bool {
         let Some(primary) = self.primary.as_ref() else { return false };
         let Some(recovered) = primary.manifest.recovered else { return true };
@@ -134,7 +135,7 @@ impl Engine {
             return self.sealed();
         }
         let Some(primary) = &mut self.primary else { return };
-        // A Primary that promised above its term starts no chunk (R2): this one waits to be replaced.
+        // R2: a Primary that promised a later term creates no chunk. It waits to be replaced.
         let (term, seq) = (primary.term, primary.seq.next());
         if self.is_bound() {
             return self.retry_later(RETRY, true);
@@ -155,7 +156,7 @@ impl Engine {
             StoreResult::SealTaken(other) if other.term > term && !past => {
                 self.outrun(other.term);
             }
-            // Only this process writes in this term: an earlier try of the same seal.
+            // Only this process writes in this term, so this is an earlier attempt at the same seal.
             StoreResult::SealTaken(other) if other.term == term => self.check_seal(other.seq),
             StoreResult::SealTaken(other) => {
                 primary.seq = other.seq;
@@ -165,14 +166,14 @@ impl Engine {
                 let tell = primary.seal_losses >= SEAL_LOSSES_TOLD && !untold;
                 self.outbox.report(Report::SealTaken(other.seq));
                 if let Some(previous) = previous.filter(|_| tell) {
-                    // The old Primary goes on unaware; as long as it does, this one may lose the race for ever.
+                    // The old Primary is still uploading. Unless it is notified, it could win the race forever.
                     self.outbox.send(&previous.node_id, Message::HigherTerm { term, exists: true });
                 }
                 self.create_seal();
             }
             StoreResult::SealCleanedUp if deposed => self.step_down(),
             StoreResult::SealCleanedUp => self.load_object_log(),
-            // The log is not what was loaded of it: the same seal would be refused again.
+            // The object log differs from what was loaded, so reload it. The same seal would be rejected again.
             StoreResult::Refused(_) => self.retry_later(RETRY, false),
             _ => self.retry_later(RETRY, true),
         }
@@ -196,7 +197,7 @@ impl Engine {
         match result {
             StoreResult::AnythingAfter(false) => self.sealed(),
             StoreResult::AnythingAfter(true) => {
-                // It fell into a hole that clean-up left, and counts for nothing.
+                // The seal is void: it was created in a hole left by garbage collection.
                 self.outbox.report(Report::SealInHole(seq));
                 self.load_object_log();
             }
@@ -206,7 +207,7 @@ impl Engine {
         }
     }
 
-    /// The seal stands: the tail goes up.
+    /// Starts uploading the log's tail once the seal is valid.
     fn sealed(&mut self) {
         let end = self.log.end().last_index;
         let Some(primary) = &mut self.primary else { return };
@@ -219,7 +220,7 @@ impl Engine {
         self.tail_landed();
     }
 
-    /// Once all of the log is in the object log, R4 is done, but for leases of a Primary before.
+    /// Completes the takeover once the whole log is uploaded and earlier read leases have expired (R4, R9).
     pub(crate) fn tail_landed(&mut self) {
         let skip = mutant!(self, NoTailUpload) || mutant!(self, NoTailNoTermCheck);
         let now = self.now;
@@ -287,13 +288,12 @@ impl Engine {
         }
     }
 
-    /// What a take-over still reads or creates is not wanted any more: it must not get in the way of what this node reads as
-    /// a replica.
+    /// Cancels the takeover's load or seal, so that it cannot interfere with this node's loading as a replica.
     pub(crate) fn abandon_take_over(&mut self) {
         self.outbox.abandon_all(|purpose| matches!(purpose, Purpose::Load(Some(_)) | Purpose::Seal(_)));
     }
 
-    /// This term is over for this process.
+    /// Ends this process's term as Primary, and returns to following.
     pub(crate) fn step_down(&mut self) {
         let Some(primary) = self.primary.take() else { return };
         self.abandon_take_over();

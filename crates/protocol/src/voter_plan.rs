@@ -1,4 +1,4 @@
-//! Who should vote: what a Primary changes by itself (R10, R11), and what it is asked to.
+//! Plans changes of the voters (R10, R11): automatic ones, and those that an operator or a replica requests.
 
 use crate::command::{Command, Report, StoreCall};
 use crate::config::Millis;
@@ -12,22 +12,22 @@ use crate::streams::Replica;
 use netsy_api::ids::{LogIndex, NodeId};
 use std::collections::BTreeMap;
 
-/// Pause between two looks at who should vote.
+/// The interval between two evaluations of the voter set.
 const PLAN_PAUSE: Millis = 100;
-/// Pause between two databases of one node that get its vote. Two processes that were started under one name take the stream from
-/// each other until the older one hears of it and ends, which takes half a minute.
+/// The least interval between two replacements of one node's incarnation in the voters. Two processes started with the
+/// same node ID displace each other's stream until the older one notices and exits, which takes half a minute.
 const REPLACE_PAUSE: Millis = 2_000;
 /// After an outage, unregistered voters get this long to register before a change revokes their witnesses (R11).
 const REGISTRATION_WAIT: Millis = 10_000;
 
-/// The set that should vote and the member ids that are missing; `None`: all is as it should be.
+/// The desired voters, and the nodes that still need a member ID.
 struct Plan {
     voters: Vec<Voter>,
     members: Vec<NodeId>,
 }
 
 impl Primary {
-    /// Replicas that have caught up, by node: those that hold the log as it was a moment ago.
+    /// The live replicas whose durable index reaches a recent end of the log, by node.
     fn caught_up(&self, now: Millis, silence: Millis) -> BTreeMap<&NodeId, &Replica> {
         self.streams
             .values()
@@ -36,7 +36,7 @@ impl Primary {
             .collect()
     }
 
-    /// Time in which this node could hear nobody, as it slept or was taking over, is no silence of the voters.
+    /// Discounts time in which this process was paused or taking over, which must not count as silence of the voters.
     fn listen(&mut self, now: Millis, silence: Millis) {
         let deaf = now.saturating_sub(std::mem::replace(&mut self.listened, now));
         if deaf > silence {
@@ -48,8 +48,8 @@ impl Primary {
 }
 
 impl Engine {
-    /// The most voters there may be: with a static quorum of N at most 2N + 1, so that neither a commit nor an election
-    /// needs more than N + 1 (flaw 20).
+    /// The maximum number of voters. A static quorum of N allows 2N + 1, so that neither a commit nor an election needs
+    /// more than N + 1. With more, an election would need more voters than a commit.
     fn voters_limit(&self, quorum: i32) -> usize {
         let unbounded = crate::mutant::mutant!(self, StaticQuorumUnbounded);
         let fixed = usize::try_from(quorum).ok().filter(|n| *n > 0 && !unbounded).map(|n| 2 * n + 1);
@@ -70,7 +70,7 @@ impl Engine {
         }
         primary.next_plan = now + PLAN_PAUSE;
         if self.lifecycle.hand_over.is_some() || self.lifecycle.stop.as_ref().is_some_and(|stop| stop.paused) {
-            return; // One thing at a time.
+            return; // A transfer or shutdown has priority.
         }
         let Some(primary) = &self.primary else { return };
         let wanted = primary.wanted;
@@ -78,15 +78,15 @@ impl Engine {
         let quorum = wanted.quorum.unwrap_or(manifest.quorum);
         let copies = wanted.copies_min.unwrap_or(manifest.copies_min);
         let numbers = (quorum, copies) != (manifest.quorum, manifest.copies_min);
-        // Leases of those before are over: from here on this node's setting counts.
+        // Earlier Primaries' leases have expired, so this node's setting can replace the manifest's.
         let read_lease = Some(self.config.settings.read_lease);
         let other_lease = manifest.read_lease != read_lease;
         if !numbers && let Some(primary) = &mut self.primary {
             primary.wanted = Default::default();
         }
         let plan = self.plan();
-        // A hand-over that came to nothing, or an earlier term of this process, gave the read lease up: taken back
-        // here, before there is one again (R9).
+        // A failed transfer, or an earlier term of this process, released the read lease. That record must be removed
+        // before a new lease is taken (R9).
         let me = self.config.me.session;
         let lease_back = !self.lifecycle.is_stopping()
             && !crate::mutant::mutant!(self, ReleasedLeaseUsed)
@@ -95,14 +95,14 @@ impl Engine {
                 .as_ref()
                 .is_some_and(|p| p.manifest.released == Some(me) && p.manifest.rule().election == 0);
         let recovered = self.recovered_from();
-        // R12: noted by any change.
+        // R12: the kept log is uploaded by now, and any change clears `kept`.
         let safe = self.primary.as_ref().is_some_and(|p| p.manifest.kept.is_some());
         let rewrite = wanted.rewrite;
         if !numbers && !other_lease && plan.is_none() && !lease_back && recovered.is_none() && !safe && !rewrite {
             return self.answer_leavers();
         }
-        // A swap that is sent into an outage leaves the change joint until the bucket is back, and then both sets of voters
-        // are needed. A voter that restarts should not cause that, so the bucket must respond first.
+        // A swap that is sent into an outage leaves the change joint until the bucket is back, and then both sets of
+        // voters are needed. A voter that restarts should not cause that, so the bucket must respond first.
         // A change also revokes witnesses, which may be irreplaceable if the bucket fails again.
         let has_witnessed = self.primary.as_ref().is_some_and(|primary| primary.stamped.any_counted());
         if self.store.calls_failing_since().is_some()
@@ -137,7 +137,7 @@ impl Engine {
                 let usual = usual_member_id(&cluster_id, &node);
                 let taken = |m: &crate::manifest::Manifest, id: u64| m.members.values().any(|other| *other == id);
                 let id = if taken(m, usual) { spare } else { usual };
-                // 0 is no member id, and one that is taken, too, waits for the next plan.
+                // If the fallback ID is 0 (invalid) or also taken, the next plan tries again.
                 if id != 0 && !taken(m, id) {
                     m.members.insert(node, id);
                 }
@@ -145,9 +145,10 @@ impl Engine {
         });
     }
 
-    /// R12: where this term began after voters were given up, if the manifest does not say so yet. Who elected knew the
-    /// logs of the nodes; what the object log holds beyond them, or in place of their end, was found when this Primary took
-    /// over (R4).
+    /// The corrected recovery record, if a recovery started this term and the manifest's index is wrong (R12).
+    ///
+    /// The Elector knew only the nodes' logs. The takeover (R4) may have found entries in the object log that extend
+    /// them or replace their tail.
     fn recovered_from(&self) -> Option<Recovered> {
         let primary = self.primary.as_ref()?;
         let noted = primary.manifest.recovered.filter(|r| r.term == primary.term)?;
@@ -175,8 +176,8 @@ impl Engine {
             if goes {
                 continue;
             }
-            // Registered with another database: replaced in one change, once the new one has caught up (R11). That does
-            // not wait for its state to be built: the old one's vote is lost.
+            // A voter with a new incarnation is replaced in one change once that has caught up (R11). This does not
+            // wait for its state to be built, because the old vote is lost anyway.
             if voter.node_id == me.node_id {
                 voters.push(me.clone());
                 continue;
@@ -191,7 +192,7 @@ impl Engine {
                 _ => voters.push(voter.clone()),
             }
         }
-        // A static quorum that became smaller: those furthest behind become learners; never this node.
+        // If the limit has fallen, the voters furthest behind become learners. This node never does.
         while voters.len() > limit {
             let held = |v: &Voter| primary.tracker.as_ref().and_then(|t| t.held_by(v)).unwrap_or_default();
             let last = voters.iter().filter(|v| **v != me).min_by_key(|v| held(v)).cloned()?;
@@ -203,8 +204,8 @@ impl Engine {
             }
             voters.push(me.clone());
         }
-        // A replica whose state is still being built could be elected, and would keep writes waiting: it gets its vote
-        // after that, or at once where no other voter is there.
+        // A replica that is still building its state could be elected, and would keep writes waiting. So it is promoted
+        // afterwards, unless no other voter is live.
         for building in [false, true] {
             let followed = voters.iter().any(|v| *v != me && now.saturating_sub(heard(v)) <= silence);
             if building && followed {
@@ -220,9 +221,10 @@ impl Engine {
                 }
             }
         }
-        // As long as the bucket alone commits, nobody's copy is needed. To begin to count with one that is not there would make
-        // writes wait for it, and the next election. Not where an operator makes copies count: with copies_min 1 this node
-        // would acknowledge from its own disk alone, though the others are away for a moment only.
+        // While only uploads commit, no voter's copy is needed. Absent voters are dropped before copies start to count,
+        // or writes and the next election would wait for them.
+        // The exception is an operator's change of the settings: with copies_min 1, this node would then acknowledge
+        // from its own disk alone, although the others may be away only briefly.
         let same = (quorum, copies_min) == (manifest.quorum, manifest.copies_min);
         let counts = !QuorumRule::new(voters.len(), quorum, copies_min).only_object_log();
         if same && counts && manifest.rule().only_object_log() {
@@ -239,7 +241,7 @@ impl Engine {
         (old != new || !members.is_empty()).then_some(Plan { voters, members })
     }
 
-    // ---- what it is asked to ----
+    // ---- requested changes ----
 
     pub(crate) fn on_set_cluster(&mut self, quorum: Option<i32>, copies_min: Option<usize>) {
         let bad = quorum.is_some_and(|q| q < -1) || copies_min == Some(0);
@@ -257,20 +259,20 @@ impl Engine {
         self.plan_voters();
     }
 
-    /// Makes a Primary write the manifest again under R10, with the same voters and quorum, so that the driver can update
-    /// fields that the engine does not know. Best effort: the caller repeats it until the write is visible.
+    /// Makes a Primary write the manifest again under R10, with the same voters and quorum, so that the driver can
+    /// update fields that the engine does not know. Best effort: the caller repeats it until the write is visible.
     pub fn request_manifest_rewrite(&mut self) {
         if let Some(primary) = &mut self.primary {
             primary.wanted.rewrite = true;
         }
     }
 
-    /// Sets whether `node` stays a learner after it has caught up. This only delays a promotion: a voter keeps its vote.
+    /// Sets whether `node` stays a learner after catching up. This only delays a promotion: a voter keeps its vote.
     pub fn hold_learner(&mut self, node: &NodeId, held: bool) {
         self.nodes.hold_learner(node, held);
     }
 
-    /// How much of the log `node` holds durably, if it follows this Primary. Unlike the commit tracker, this covers learners.
+    /// The durable index of `node`, voter or learner, if it follows this Primary.
     pub fn held_by_replica(&self, node: &NodeId) -> Option<LogIndex> {
         self.primary.as_ref()?.streams.values().filter(|r| r.process.node_id == *node).map(|r| r.held).max()
     }
@@ -297,12 +299,12 @@ impl Engine {
         self.plan_voters();
     }
 
-    /// A replica stops gracefully.
+    /// Handles a replica's request to leave the voters before it shuts down.
     pub(crate) fn on_leave(&mut self, from: NodeId, process: ProcessId) {
         let now = self.now;
         let Some(primary) = self.primary.as_mut().filter(|p| p.phase == Phase::Ready) else { return };
         if process.node_id != from {
-            return; // A node speaks for itself only.
+            return; // A node may remove only itself.
         }
         let voter = process.voter();
         for replica in primary.streams.values_mut().filter(|r| r.process == process) {
@@ -317,7 +319,7 @@ impl Engine {
         self.stop_may_go_on();
     }
 
-    /// Tells those that asked to leave and are no voters any more.
+    /// Sends `Left` to the replicas that requested their removal and are no longer voters.
     pub(crate) fn answer_leavers(&mut self) {
         let Some(primary) = &self.primary else { return };
         let leavers: Vec<ProcessId> = primary
@@ -334,8 +336,8 @@ impl Engine {
     fn answer_leavers_of(&mut self, process: &ProcessId) {
         let Some(primary) = &mut self.primary else { return };
         let voter = process.voter();
-        // While a change is under way, the old rule still needs it. So do elections where a recovery kept its log, until the
-        // manifest says so no more (R12).
+        // During a joint change, the old rule still needs this voter. Elections also need a node whose log a recovery
+        // kept, until the manifest clears that record (R12).
         if primary.change.is_some() || primary.manifest.waited_for().any(|needed| *needed == voter) {
             return;
         }

@@ -1,5 +1,7 @@
-//! Coordinated compaction: nodes report the lowest revision that their watches need, the Primary announces a floor, nodes
-//! refuse new watches below it, then it compacts. A node that is not heard does not hold it up, or for a moment only.
+//! Coordinates automatic compaction with the watches of all nodes.
+//!
+//! Nodes report the lowest revision that their watches need, the Primary announces a floor, nodes reject new watches
+//! below it, and the Primary compacts. An unreachable node delays this by at most the heartbeat timeout.
 
 use crate::command::Command;
 use crate::config::Millis;
@@ -48,16 +50,16 @@ impl WatchFloor {
     }
 }
 
-/// A floor on its way.
+/// An announced floor that is waiting for the nodes' confirmations.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FloorRound {
     floor: Revision,
     begun: Millis,
-    /// This node's own answer: its watches need nothing below that.
+    /// The lowest revision that this node's watches need, once the floor is in force here.
     own: Option<Option<Revision>>,
 }
 
-/// The lower of what is wanted and what watches need.
+/// The lower of the wanted revision and the one that watches need.
 fn lower(wanted: Revision, lowest: Option<Revision>) -> Revision {
     lowest.map_or(wanted, |lowest| wanted.min(lowest))
 }
@@ -71,7 +73,7 @@ impl Engine {
         };
         let heard = primary.streams.values().filter(|r| now.saturating_sub(r.last_heard) <= silence);
         let floor = heard.map(|r| r.watch_lowest).chain([own]).fold(wanted, lower);
-        // A floor that was announced stays; one that would be lower is no news.
+        // An announced floor never decreases.
         let floor = floor.max(primary.floor_announced.unwrap_or(floor));
         primary.floor = Some(FloorRound { floor, begun: now, own: None });
         primary.floor_announced = Some(floor);
@@ -88,12 +90,12 @@ impl Engine {
         self.floor_may_go_on();
     }
 
-    /// Compacts once everybody that is heard answered with the floor in force.
+    /// Compacts once every live node has reported that the floor is in force.
     pub(crate) fn floor_may_go_on(&mut self) {
         let (now, silence) = (self.now, self.config.silence());
         let Some(primary) = &mut self.primary else { return };
         let Some(FloorRound { floor, begun, own: Some(own) }) = primary.floor else { return };
-        // A node whose stream has just broken off may be there with all its watches: it has a moment to come back.
+        // A node whose stream has just broken may still have its watches, so give it time to reconnect.
         let me = self.config.me.voter();
         let mut heard = primary.voter_heard.iter().filter(|(_, at)| now.saturating_sub(**at) <= silence);
         let is_away = |voter: &Voter| *voter != me && !primary.streams.values().any(|r| r.process.voter() == *voter);

@@ -1,10 +1,12 @@
 //! Witnesses let a voter count in quorums although it started without the bucket and could not register (R11).
 //!
-//! Its database may be a backup that has forgotten a promise, or a backup may replace it later. So the Primary gives the process a
-//! [`Stamp`], and the voter counts once it and `Qc` other voters have stored that stamp. Every election quorum contains one of
-//! them, and ignores the voter's promise unless it carries the stamp. See `docs/decisions/0027-witnesses.md`.
+//! Its database may be a backup that has forgotten a promise, or a backup may replace it later. So the Primary gives
+//! the process a [`Stamp`], and the voter counts once it and `Qc` other voters have stored that stamp. Every election
+//! quorum contains one of them, and ignores the voter's promise unless it carries the stamp. See
+//! `docs/decisions/0027-witnesses.md`.
 //!
-//! The driver exchanges [`WitnessMessage`]s like other messages, and stores [`Engine::take_unsaved_stamps`] with the next promise.
+//! The driver exchanges [`WitnessMessage`]s like other messages, and stores [`Engine::take_unsaved_stamps`] with the
+//! next promise.
 
 use crate::command::Command;
 use crate::commit::Electorate;
@@ -36,14 +38,14 @@ pub struct Stamp {
 /// The messages of this module. They may be lost, delayed, duplicated or reordered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WitnessMessage {
-    /// An unregistered process asks its Primary for a stamp.
+    /// An unregistered process requests a stamp from its Primary.
     Request {
         /// The sender.
         process: ProcessId,
         /// Its database's boot counter. The driver drops the request if it knows of a greater registered one.
         boot: u64,
     },
-    /// The Primary asks a node to store a stamp.
+    /// The Primary requests that a node store a stamp.
     Store {
         /// The stamp.
         stamp: Stamp,
@@ -104,7 +106,7 @@ impl Stamp {
 pub(crate) struct Witness {
     pub(crate) stamps: Stamps,
     unsaved: bool,
-    /// Responses that wait for the disk: the newest request for each stamped node, and who made it.
+    /// Responses that wait for the disk: the newest request for each stamped node, and its sender.
     waiting: BTreeMap<NodeId, (LocalSeq, NodeId, Stamp)>,
     pub(crate) unregistered: bool,
     boot: u64,
@@ -133,7 +135,8 @@ pub(crate) struct Stamped {
 struct StampedProcess {
     stamp: Stamp,
     session: Session,
-    /// The process has stored its stamp. Others store it only afterwards, so that it never supersedes an intact database.
+    /// The process has stored its stamp. Others store it only afterwards, so that it never supersedes an intact
+    /// database.
     stored: bool,
     witnesses: BTreeSet<Voter>,
     counted: bool,
@@ -183,8 +186,8 @@ impl Engine {
         }
     }
 
-    /// Declares that this process, with the boot counter `boot`, has not registered. Call it before any event. Every store call must fail until
-    /// [`registered`](Self::registered).
+    /// Declares that this process, with the boot counter `boot`, has not registered. Call it before any event. Every
+    /// store call must fail until [`registered`](Self::registered).
     pub fn start_unregistered(&mut self, boot: u64) {
         self.witness.boot = boot;
         self.witness.unregistered = !mutant!(self, UnregisteredCounts);
@@ -288,7 +291,8 @@ impl Engine {
         }
     }
 
-    /// Also asks the stamped process itself, whose response says whether it has registered meanwhile.
+    /// Requests the missing witnesses. The stamped process gets a request too, as its response shows whether it has
+    /// registered.
     pub(crate) fn ask_witnesses(&mut self) {
         let (Some(primary), me) = (&self.primary, self.config.me.voter()) else { return };
         let follows = |stamped: &StampedProcess| primary.streams.values().any(|r| r.process.session == stamped.session);

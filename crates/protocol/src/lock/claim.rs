@@ -43,13 +43,13 @@ impl Failover {
 impl Engine {
     pub(super) fn claim_on_lock(&mut self) -> Claim {
         if self.lifecycle.is_finishing() {
-            return Claim::None; // It would elect nobody.
+            return Claim::None; // It would run no election.
         }
         let now = self.now;
         let Some(lock) = self.failover.lock.known.clone() else {
             return if self.failover.lock.absent { Claim::Take } else { Claim::None };
         };
-        // At once: an earlier process of this node, one that stopped gracefully, one that resigned.
+        // Take it at once from an earlier process of this node, or a holder that has shut down or resigned.
         let stopped = self.nodes.is_stopped(&lock.node_id);
         if lock.node_id == self.config.me.node_id || stopped || self.failover.lock.resigned == Some(lock.session) {
             return Claim::Take;
@@ -61,12 +61,12 @@ impl Engine {
         }
         self.steadiness.disturb(now);
         if self.failover.lock.missed_since.is_none() {
-            // Who has stopped lately is not asked, and counts no more.
+            // Nodes that have stopped since the last listing must not be queried or counted.
             self.nodes.refresh_soon(now);
         }
         let since = *self.failover.lock.missed_since.get_or_insert(now);
         self.failover.lock.next_read = self.failover.lock.next_read.min(now + READ_MISSED);
-        // The other registered nodes, this one among them.
+        // The running nodes other than the holder, including this one.
         let others: Vec<NodeId> = self.nodes.running().filter(|n| **n != lock.node_id).cloned().collect();
         let by_timeout = self.claim_by_timeout(&lock, since, others.len() <= 1);
         if others.len() <= 1 || by_timeout == Claim::Take {
@@ -83,7 +83,7 @@ impl Engine {
             }
         }
         let agree = 1 + others.iter().filter(|n| self.failover.lock.gone.contains(*n)).count();
-        // One goes first: by name, the Primary and who is stopping last.
+        // Stagger the candidates by node ID. The Primary, and this node if it is shutting down, go last.
         let primary = self.follower.target.as_ref().map(|(_, p)| &p.node_id);
         let last = |n: &NodeId| primary == Some(n) || *n == self.config.me.node_id && self.lifecycle.is_stopping();
         let mine = (last(&self.config.me.node_id), &self.config.me.node_id);
@@ -109,7 +109,7 @@ impl Engine {
             // The holder misses this node too, and so has been renewing the lock since then.
             return take_if(unchanged >= timeout);
         }
-        // The holder may be steady, and must be told through the lock itself.
+        // The holder may be steady, and can then be challenged only through the lock itself.
         match state.challenged_at.filter(|at| *at >= state.moved_at) {
             Some(at) => take_if(
                 unchanged >= timeout
@@ -131,7 +131,7 @@ impl Engine {
                 self.failover.lock.gone.insert(from);
             } else {
                 self.failover.lock.gone.remove(&from);
-                // It is there, and this node hears nothing of it: it may count this one as stopped.
+                // The Elector is alive but sends this node no heartbeats, so it may consider this node stopped.
                 self.tell_elector();
             }
             self.tick_lock();

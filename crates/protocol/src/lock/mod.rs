@@ -1,4 +1,4 @@
-//! The elector lock (section 4): who watches the nodes and elects. Two at once do no harm.
+//! The elector lock, whose holder monitors the nodes and runs elections (section 4). Two concurrent Electors are safe.
 
 mod claim;
 
@@ -14,8 +14,8 @@ use claim::Claim;
 use netsy_api::ids::{NodeId, Nonce, Session};
 use std::collections::BTreeSet;
 
-/// How often the holder renews the lock: less than once a second, which is what Google Cloud Storage takes of one object.
-/// With a call's time on top it has to stay below [`STOOD_STILL`].
+/// The lock's renewal interval. Google Cloud Storage allows one write per second to an object. This interval plus a
+/// request's latency must stay below [`STOOD_STILL`].
 const RENEW: Millis = 1_100;
 /// How much later a steady cluster renews the lock, and other nodes read it.
 const STEADY_DELAY: Millis = 300_000;
@@ -25,36 +25,36 @@ const READ_ALONE: Millis = 1_000;
 const CHALLENGE_RESPONSE: Millis = 1_500;
 /// Minimum spacing of writes to one object on Google Cloud Storage and Cloudflare R2.
 const WRITE_INTERVAL: Millis = 1_000;
-/// How often others read it; more often while the holder is missed.
+/// How often other nodes read the lock. They use `READ_MISSED` while the holder appears to be gone.
 const READ: Millis = 2_000;
 const READ_MISSED: Millis = 300;
-/// The only other node may take the lock over when its counter has stood still for this long.
+/// The only other node may take the lock once its counter has not advanced for this long.
 const STOOD_STILL: Millis = 2_000;
-/// A swap that was not answered, or refused, is tried again after this by who does not hold the lock.
+/// Delay before a node that does not hold the lock retries a swap that was rejected or had no response.
 const TAKE_AGAIN: Millis = 300;
-/// What a node knows of the lock.
+/// This node's view of the lock.
 #[derive(Clone, Debug)]
 pub(crate) struct Lock {
-    /// This process holds it, as far as it knows.
+    /// This process believes that it holds the lock.
     pub(crate) held: bool,
     known: Option<ElectorLock>,
     absent: bool,
-    /// When another counter, or holder, was last read.
+    /// When a change of the counter or the holder was last seen.
     moved_at: Millis,
     read_at: Millis,
     next_read: Millis,
     next_renew: Millis,
     swap_sent: Millis,
-    /// What the last swap was to write.
+    /// The nonce that the last swap tried to write.
     swap_nonce: Option<Nonce>,
-    /// A swap landed while the lock was being read: that read may tell of the lock before it.
+    /// A swap succeeded while a read was in flight, so that read may be stale.
     overtaken: bool,
     take_at: Millis,
     /// When the last renewal that succeeded was sent.
     renewed: Option<Millis>,
     renewed_done: Millis,
     next_beat: Millis,
-    /// The Elector that was heard last.
+    /// The last Elector heartbeat: its sender, counter and arrival time.
     heard: Option<(ProcessId, u64, Millis)>,
     resigned: Option<Session>,
     missed_since: Option<Millis>,
@@ -133,7 +133,7 @@ impl Engine {
                 return self.failover.lose_lock(&mut self.outbox);
             }
             if self.lifecycle.is_finishing() && self.failover.election.is_none() {
-                return; // It has resigned: whoever did not hear that misses it.
+                return; // It has resigned. Nodes that missed the message notice the lack of heartbeats.
             }
             if !(swapping || is_steady && reading) {
                 if now >= self.failover.lock.next_renew + delay {
@@ -198,7 +198,7 @@ impl Engine {
         self.outbox.store(Purpose::LockSwap(Box::new(lock)), what);
     }
 
-    /// Renews the lock now: before a Primary is deposed (section 4).
+    /// Renews the lock now, which the Elector must do before it deposes a Primary (section 4).
     pub(crate) fn renew_lock(&mut self) {
         self.steadiness.disturb(self.now);
         if !self.failover.lock.written_since(self.now) {
@@ -210,7 +210,7 @@ impl Engine {
     pub(crate) fn on_lock_swap(&mut self, lock: ElectorLock, result: StoreResult) {
         if result != StoreResult::Done {
             self.steadiness.disturb(self.now);
-            // Lost, or unknown: a read tells.
+            // The swap was lost or its outcome is unknown, so read the lock.
             self.failover.lock.next_read = self.now;
             if result != StoreResult::Lost {
                 self.failover.lock.take_at = self.now + TAKE_AGAIN;
@@ -230,7 +230,7 @@ impl Engine {
         }
     }
 
-    /// The lock names this process; `renewed`: by what the last swap wrote.
+    /// Handles a lock that names this process. `renewed` means that the last swap wrote it.
     fn hold_lock(&mut self, renewed: bool) {
         if renewed {
             self.failover.lock.renewed = Some(self.failover.lock.swap_sent);
@@ -260,7 +260,7 @@ impl Engine {
 
     pub(crate) fn on_lock_read(&mut self, result: StoreResult) {
         if std::mem::take(&mut self.failover.lock.overtaken) {
-            // By the old lock this node would give up what it has just taken. Another read tells.
+            // Read again: a stale result would make this node give up the lock that it has just taken.
             self.outbox.store(Purpose::LockRead, StoreCall::ReadLock);
             return;
         }
@@ -283,7 +283,8 @@ impl Engine {
                     self.failover.lock.missed_since = None;
                     self.failover.lock.gone.clear();
                 }
-                // A swap that failed leaves the lock as it was: who cannot write could not finish an election.
+                // Only a successful swap renews the lock, because a node that cannot write could not finish an
+                // election.
                 let renewed = self.failover.lock.swap_nonce == Some(lock.nonce);
                 self.failover.lock.known = Some(lock);
                 if other || mine && !renewed {
@@ -291,11 +292,11 @@ impl Engine {
                     self.steadiness.disturb(self.now);
                 }
                 if mine && !renewed && !self.failover.lock.held {
-                    // It was given up, as it could not be renewed: only a swap that succeeds takes it back.
+                    // The lock was given up because it could not be renewed. Only a successful swap regains it.
                     self.tick_lock();
                 } else if mine {
                     if moved && !renewed {
-                        // It was to be swapped from what is not there any more: from this, it may succeed.
+                        // The last swap expected an outdated version. A retry from this one may succeed.
                         self.failover.lock.next_renew = self.now;
                     }
                     self.hold_lock(renewed);
@@ -341,7 +342,7 @@ impl Engine {
         }
         let mine = self.failover.lock.known.as_ref().filter(|_| self.failover.lock.held).map(|lock| lock.counter);
         if mine.is_some_and(|mine| beat.counter > mine) {
-            // Somebody took it over: a read makes sure.
+            // Another node has taken the lock. A read confirms it.
             self.failover.lock.next_read = self.now;
             self.failover.lose_lock(&mut self.outbox);
         }
