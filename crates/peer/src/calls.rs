@@ -1,4 +1,4 @@
-//! Questions and their answers on one stream, told apart by numbers.
+//! Forwarded requests and their responses, multiplexed on one stream by call ID.
 
 use crate::error::{CallError, Lost, NotSent, Outcome, SendError, Unanswered};
 use crate::handler::{ForwardReply, ForwardRequest, Handler, Remote};
@@ -21,18 +21,18 @@ use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, Notify, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-/// No call is given more time than this, whatever was asked for.
+/// The upper bound on a call's timeout, whatever the caller requested.
 const CALL_TIME_MAX: Duration = Duration::from_secs(24 * 3600);
-/// gRPC's code of an internal error.
+/// gRPC's `INTERNAL` status code.
 const CODE_INTERNAL: u32 = 13;
-/// A longer answer is sent in parts of this size, so that it fits into messages and others get their turn.
+/// A larger response is sent in parts of this size, so that it fits the message limit and does not block other calls.
 const PART_BYTES: usize = 1 << 20;
-/// The most bytes of an answer: what a message of gRPC may have.
+/// The maximum size of a response, which is gRPC's message limit.
 const ANSWER_BYTES_MAX: usize = i32::MAX as usize;
 
 type Answer = Result<(Vec<Bytes>, Forwarded), Lost>;
 
-/// The asking end.
+/// The client side of the call stream.
 pub(crate) struct Caller {
     outbox: Arc<Outbox>,
     message_bytes_max: usize,
@@ -47,7 +47,7 @@ struct Table {
 
 struct Waiting {
     answer: oneshot::Sender<Answer>,
-    /// What came of it.
+    /// The parts of the response received so far.
     parts: Vec<Bytes>,
 }
 
@@ -56,24 +56,24 @@ impl Caller {
         Self { outbox, message_bytes_max, table: Mutex::new(Table { next_id: 1, waiting: HashMap::new(), lost: None }) }
     }
 
-    /// Sends a client's request on, once, and waits for what becomes of it.
+    /// Forwards a client's request at most once, and waits for the outcome.
     pub(crate) async fn forward(&self, request: Box<ForwardRequest>) -> Result<Outcome, CallError> {
         let deadline = request.deadline;
         let (mut call, mut answer) = Call::register(self)?;
         let offset = match self.send(call.id, *request)? {
             Sent::At(offset) => offset,
-            // Seldom: not part of every call's future.
+            // This case is rare, so box it to keep every call's future small.
             Sent::Full(message) => Box::pin(self.send_later(message, deadline)).await?,
         };
         call.sent = true;
         let answered = match timeout_at(deadline, &mut answer).await {
-            // It is done in time, and the answer on its way.
+            // The request finished in time, and its response is still arriving.
             Err(_) if self.has_begun(call.id) => Ok(answer.await),
             answered => answered,
         };
         match answered {
             Err(_) => Err(Unanswered::Deadline.into()),
-            // The table is gone, which is the same as its end.
+            // The sender was dropped with the call table, so the connection has ended.
             Ok(Err(_)) => Err(Unanswered::Lost(Lost::Closed("the connection was dropped".into())).into()),
             Ok(Ok(Err(lost))) => {
                 call.sent = false;
@@ -101,7 +101,7 @@ impl Caller {
         }
     }
 
-    /// Sends a call for the first time, unless there is no room for it now.
+    /// Queues a new call, unless the outbox is full.
     fn send(&self, id: u64, request: ForwardRequest) -> Result<Sent, NotSent> {
         let deadline = request.deadline;
         let forward = Forward {
@@ -116,10 +116,10 @@ impl Caller {
         self.try_send(CallRequest { id, kind: Some(call_request::Kind::Forward(forward)) }, deadline)
     }
 
-    /// Sends a call once there is room for it.
+    /// Queues a call once the outbox has space.
     async fn send_later(&self, mut message: CallRequest, deadline: Instant) -> Result<u64, NotSent> {
         loop {
-            // Not late enough to tell: the next try does.
+            // `try_send` reports an expired deadline.
             let _ = timeout_at(deadline, self.outbox.room()).await;
             match self.try_send(message, deadline)? {
                 Sent::At(offset) => return Ok(offset),
@@ -150,19 +150,19 @@ impl Caller {
         self.table.lock().lost.clone().map_or(NotSent::NotConnected, NotSent::Lost)
     }
 
-    /// Whether the answer came, or a part of it.
+    /// Whether at least a part of the response has arrived.
     fn has_begun(&self, id: u64) -> bool {
         self.table.lock().waiting.get(&id).is_none_or(|waiting| !waiting.parts.is_empty())
     }
 
-    /// Hands out the answers as they come, until the stream ends.
+    /// Dispatches responses to their calls until the stream ends.
     pub(crate) async fn receive(&self, inbox: &mut Inbox) -> Lost {
         loop {
             match inbox.next::<CallResponse>().await {
                 Ok(Some(CallResponse { id, kind: Some(call_response::Kind::Forwarded(forwarded)) })) => {
                     let waiting = self.table.lock().waiting.remove(&id);
                     if let Some(Waiting { answer, parts }) = waiting {
-                        // Refused by a call that was just given up.
+                        // This fails if the call was just cancelled.
                         let _ = answer.send(Ok((parts, forwarded)));
                     }
                 }
@@ -184,16 +184,16 @@ impl Caller {
         }
     }
 
-    /// The connection is about to end: no call leaves any more, while answers may still come. One that was taken now would
-    /// count as sent, and might never leave.
+    /// Stops sending calls because the connection is about to close. Responses may still arrive. A call that HTTP/2
+    /// took now would count as sent, although it might never leave this node.
     pub(crate) fn freeze(&self, lost: &Lost) {
         self.outbox.freeze();
         self.table.lock().lost.get_or_insert_with(|| lost.clone());
     }
 
-    /// The connection is gone: nobody will be answered any more.
+    /// Fails all pending calls after the connection has closed.
     pub(crate) fn close(&self, lost: &Lost) {
-        // Closed first: what was not taken by now never will be.
+        // Close the outbox first, so that `is_taken` is final when the callers check it.
         self.outbox.close();
         let waiting = {
             let mut table = self.table.lock();
@@ -206,15 +206,15 @@ impl Caller {
     }
 }
 
-/// What came of a try to send a call.
+/// The result of an attempt to queue a call.
 enum Sent {
     /// It is in the outbox, at this offset.
     At(u64),
-    /// There is no room for it yet.
+    /// The outbox is full.
     Full(CallRequest),
 }
 
-/// One call under way. Dropped before its answer came, it tells the other end.
+/// A call in flight. Dropping it before the response arrives cancels it on the peer.
 struct Call<'a> {
     caller: &'a Caller,
     id: u64,
@@ -239,7 +239,7 @@ impl Drop for Call<'_> {
     fn drop(&mut self) {
         let was_waiting = self.caller.table.lock().waiting.remove(&self.id).is_some();
         if self.sent && was_waiting {
-            // Without room for it the other end goes on until the call's deadline, which it knows.
+            // If the outbox is full, the peer continues until the call's deadline, which it knows.
             let _ = self
                 .caller
                 .outbox
@@ -248,7 +248,7 @@ impl Drop for Call<'_> {
     }
 }
 
-/// The answering end: what is under way for one other node.
+/// The server side of the call stream: runs the calls of one peer.
 pub(crate) struct Answering {
     pub(crate) remote: Arc<Remote>,
     pub(crate) handler: Arc<dyn Handler>,
@@ -258,20 +258,20 @@ pub(crate) struct Answering {
     calls_bytes_max: usize,
     running: Mutex<Running>,
     fewer: Notify,
-    /// One long answer is sent at a time: the other end has no more than the beginnings of others.
+    /// Serializes multi-part responses, so that the peer buffers at most the first part of any other.
     long: AsyncMutex<()>,
 }
 
-/// Calls under way, by their numbers.
+/// The running calls, by ID.
 #[derive(Default)]
 struct Running {
     calls: HashMap<u64, (AbortHandle, usize)>,
-    /// Of all of them.
+    /// The total size of their requests.
     bytes: usize,
 }
 
 impl Running {
-    /// False: there is one of that number.
+    /// Returns false if a call with that ID is already running.
     fn insert(&mut self, id: u64, abort: AbortHandle, bytes: usize) -> bool {
         self.bytes += bytes;
         self.calls.insert(id, (abort, bytes)).is_none()
@@ -285,7 +285,7 @@ impl Running {
 }
 
 impl Answering {
-    /// `limits`: calls that run at a time, and their bytes.
+    /// The last argument bounds the number of concurrent calls and their total request size.
     pub(crate) fn new(
         remote: Arc<Remote>,
         handler: Arc<dyn Handler>,
@@ -306,10 +306,10 @@ impl Answering {
         })
     }
 
-    /// Takes questions until the stream ends.
+    /// Accepts requests until the stream ends.
     pub(crate) async fn serve(self: Arc<Self>, mut inbox: Inbox) -> Lost {
         loop {
-            // Further questions wait in the connection: its window holds the other end up.
+            // Backpressure: further requests stay unread, so flow control blocks the peer.
             while self.is_full() {
                 self.fewer.notified().await;
             }
@@ -325,7 +325,7 @@ impl Answering {
                     }
                 }
                 Some(call_request::Kind::Cancel(_)) => {
-                    // Answered already, if it is not there.
+                    // A call that is not running has already finished.
                     if let Some(running) = self.running.lock().remove(request.id) {
                         running.abort();
                     }
@@ -363,7 +363,7 @@ impl Answering {
         let this = self.clone();
         self.tasks.spawn(Box::pin(async move {
             let reply = match work.await {
-                // Given up: nobody waits for the answer.
+                // The call was cancelled.
                 Err(_) => return,
                 Ok(Ok(reply)) => reply,
                 Ok(Err(_)) => {
@@ -393,8 +393,10 @@ impl Answering {
         Ok(())
     }
 
-    /// Sends all of a long answer but its end, which is to follow in the answer's own message. `None`: nobody waits for it any
-    /// more. What is longer than may be, or goes to a node that knows no parts, is left whole, and told to be too large.
+    /// Sends all but the last part of a large response, and returns that part for the final message.
+    ///
+    /// Returns `None` if the call was cancelled or the connection closed. A response above `ANSWER_BYTES_MAX`, or to a
+    /// peer that does not support parts, is returned whole, and fails later if it exceeds the message limit.
     async fn begin_answer(&self, id: u64, mut answer: Bytes) -> Option<Bytes> {
         let mut turn = None;
         while (PART_BYTES + 1..=ANSWER_BYTES_MAX).contains(&answer.len()) && self.remote.version >= VERSION_OF_PARTS {
@@ -404,7 +406,7 @@ impl Answering {
             }
             self.outbox.push_wait(&part).await.ok()?;
             if turn.is_none() {
-                // After the first part: by that the other end knows in time that it is done.
+                // Lock only after the first part, which shows the peer that the request finished before its deadline.
                 turn = Some(self.long.lock().await);
             }
         }
@@ -415,7 +417,7 @@ impl Answering {
         let response = CallResponse { id, kind: Some(call_response::Kind::Forwarded(forwarded)) };
         match self.outbox.push_wait(&response).await {
             Ok(_) => {}
-            // The connection is gone, and with it the one that asked.
+            // The connection has closed, so no caller is waiting.
             Err(SendError::Closed) => {}
             Err(error) => {
                 let status = CallStatus {
@@ -425,7 +427,7 @@ impl Answering {
                 };
                 let outcome = Some(forwarded::Outcome::Status(status));
                 let response = CallResponse { id, kind: Some(call_response::Kind::Forwarded(Forwarded { outcome })) };
-                // Small: only refused if the connection is gone.
+                // This message is small, so it fails only if the connection has closed.
                 let _ = self.outbox.push_wait(&response).await;
             }
         }

@@ -1,37 +1,38 @@
-//! Bounds and times of the peer connections.
+//! Limits and timeouts of peer connections.
 
 use std::time::Duration;
 
-/// What the peer connections are allowed; the defaults are for a local network.
+/// The limits and timeouts of peer connections. The defaults suit a local network.
 #[derive(Clone, Debug)]
 pub struct PeerConfig {
-    /// Name and version of this program, as other nodes log it.
+    /// The name and version of this binary, which peers log.
     pub software: String,
-    /// Time for TCP to connect.
+    /// The timeout of the TCP connect.
     pub connect_timeout: Duration,
-    /// Time for TLS and Hello together.
+    /// The timeout of the whole handshake: TLS and Hello.
     pub greeting_timeout: Duration,
-    /// A silent connection is asked for a sign of life after this long.
+    /// The interval between pings, and how long a connection may be silent before `keepalive_timeout` starts.
     pub keepalive_after: Duration,
-    /// And is lost when none comes for this much longer.
+    /// A silent connection is closed if nothing arrives for this much longer.
     pub keepalive_timeout: Duration,
-    /// Pause after a first failed attempt to connect; doubled for each further one.
+    /// The backoff after the first failed connection attempt. It doubles with each further failure.
     pub backoff_min: Duration,
-    /// The longest pause.
+    /// The maximum backoff.
     pub backoff_max: Duration,
-    /// The largest message taken or sent, bytes.
+    /// The maximum size of a sent or received message, in bytes.
     pub message_bytes_max: usize,
-    /// The same of the log's streams: an entry is never divided, and one that deletes millions of keys names them all.
+    /// The same limit for replication streams. It is larger because an entry is never split, and one that deletes
+    /// millions of keys lists them all.
     pub log_message_bytes_max: usize,
-    /// What may wait to be sent on one stream, bytes: engine messages, calls and the log each have one. Behind no more
-    /// than half of it one message of any size is taken.
+    /// The bound on each stream's send queue, in bytes. Engine messages, calls and replication use separate streams. A
+    /// queue that is at most half full accepts one message of any size.
     pub backlog_bytes_max: usize,
-    /// Calls of one other node that run here at a time; further ones wait in its connection.
+    /// The maximum number of one peer's calls that run concurrently. Further ones wait in its connection.
     pub calls_max: usize,
-    /// Bytes of such calls: no further one is taken from its connection while those that run have as many.
+    /// No further call is read from a peer while the requests of its running calls total this many bytes.
     pub calls_bytes_max: usize,
-    /// Open connections accepted. Further ones take the places of those that have not said who they are, or are closed
-    /// at once.
+    /// The maximum number of incoming connections. A further one evicts a connection that has not finished its
+    /// handshake or, if there is none, is closed immediately.
     pub connections_max: usize,
 }
 
@@ -49,7 +50,8 @@ impl Default for PeerConfig {
             log_message_bytes_max: u32::MAX as usize,
             backlog_bytes_max: 8 << 20,
             calls_max: 10_000,
-            // As much as a Primary lets wait for a commit: that bound refuses writes before this one holds up small calls.
+            // Equal to the Primary's bound on uncommitted bytes, which rejects writes before this one blocks small
+            // calls.
             calls_bytes_max: 256 << 20,
             connections_max: 512,
         }

@@ -1,5 +1,4 @@
-//! Drives one connection: everything that happens on it runs in one task, and what became ready in one turn of
-//! it leaves in one write.
+//! Drives one connection. All its work runs in one task, and the output of one poll is sent in one write.
 
 use crate::error::Lost;
 use crate::net::Socket;
@@ -22,41 +21,41 @@ use std::time::Duration;
 use tokio::io::AsyncWrite;
 use tokio::time::{Instant, Sleep, sleep};
 
-/// Flow-control window of one stream: what one stream may have in flight and in memory.
+/// The flow-control window of one stream, which bounds its data in flight and in memory.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 4 << 20;
-/// Of a connection: room for all its streams, so that none holds up another.
+/// The connection's window. It covers the windows of all streams, so that none blocks another.
 pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
-/// Session, calls, and the log's streams, of which old ones may still be ending.
+/// Allows for the session, the calls and the replication streams, of which old ones may still be closing.
 pub(crate) const STREAMS_MAX: u32 = 12;
-/// Large frames: one for most messages.
+/// Large enough that most messages fit in one frame.
 pub(crate) const FRAME_BYTES_MAX: u32 = 256 << 10;
-/// What HTTP/2 holds of one stream beside the outbox.
+/// What HTTP/2 buffers for each stream, in addition to the outbox.
 pub(crate) const SEND_BUFFER_BYTES: usize = 256 << 10;
-/// Size of a call's headers.
+/// The maximum size of a stream's headers.
 pub(crate) const HEADER_BYTES_MAX: u32 = 4 << 10;
-/// Time for the last words of a connection to leave.
+/// How long a graceful close may take to send its last frames.
 const FAREWELL_MAX: Duration = Duration::from_secs(1);
 
-/// The HTTP/2 library's side of it.
+/// The HTTP/2 connection.
 pub(crate) enum Io {
     Client(h2::client::Connection<Wire<Socket>, Bytes>),
     Server(h2::server::Connection<Wire<Socket>, Bytes>),
 }
 
-/// What accepts the calls of the other end.
+/// Accepts a stream that the peer opens.
 pub(crate) type Accept = Box<dyn FnMut(Request<RecvStream>, SendResponse<Bytes>) + Send>;
 
-/// Is told how long a ping and its answer took.
+/// Receives the round-trip time of each ping.
 pub(crate) type RoundTrip = Box<dyn Fn(Duration) + Send>;
 
-/// Times of [`Keepalive`].
+/// The intervals of [`Keepalive`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KeepaliveTimes {
     pub(crate) after: Duration,
     pub(crate) timeout: Duration,
 }
 
-/// One connection.
+/// Runs one connection.
 pub(crate) struct Driver {
     io: Io,
     wire: Wire<Socket>,
@@ -64,7 +63,7 @@ pub(crate) struct Driver {
     running: FuturesUnordered<BoxFuture<'static, ()>>,
     accept: Option<Accept>,
     keepalive: Keepalive,
-    /// What is sent on it last.
+    /// The session stream, which carries the Goodbye.
     session: Arc<Outbox>,
 }
 
@@ -99,8 +98,8 @@ impl Driver {
         Self { io, wire, tasks, running: FuturesUnordered::new(), accept, keepalive, session }
     }
 
-    /// Runs until the connection is over, and says why it is. `leaving` is told before the last words are said, which may take
-    /// a while.
+    /// Runs until the connection ends, and returns the reason. If this side closes it, `leaving` is called before the
+    /// Goodbye is sent, which may take a while.
     pub(crate) async fn run(mut self, leaving: impl FnOnce(&Lost)) -> Lost {
         let (lost, by_us) = poll_fn(|cx| self.poll(cx)).await;
         if by_us {
@@ -108,12 +107,12 @@ impl Driver {
             if self.tasks.is_greeted()
                 && let Some(reason) = reason_for_goodbye(&lost)
             {
-                // Full: the other end then takes it for a crash, which does no harm.
+                // If the outbox is full, the peer sees a crash instead, which is harmless.
                 let _ = self.session.push(&SessionFrame {
                     kind: Some(session_frame::Kind::Goodbye(Goodbye { reason: reason.to_owned() })),
                 });
             }
-            // The last words are a courtesy: without them it looks like a crash.
+            // Best effort: without it, the close looks like a crash to the peer.
             let mut shut = false;
             let farewell = poll_fn(|cx| self.poll_farewell(cx, &mut shut));
             let _ = tokio::time::timeout(FAREWELL_MAX, farewell).await;
@@ -138,12 +137,12 @@ impl Driver {
         self.keepalive.poll(&self.wire, cx).map(|lost| (lost, false))
     }
 
-    /// What arrived before the end is still to be read: a goodbye, answers.
+    /// Processes what arrived before the connection ended, such as a Goodbye or responses.
     fn read_rest(&mut self, cx: &mut Context<'_>) {
         while let Poll::Ready(Some(())) = self.running.poll_next_unpin(cx) {}
     }
 
-    /// Takes what arrived, lets everything run that can. Ready: the other end, or the connection, is gone.
+    /// Reads input and runs all tasks until none can make progress. Ready means that the connection has ended.
     fn poll_work(&mut self, cx: &mut Context<'_>) -> Poll<Lost> {
         loop {
             let mut progress = false;
@@ -184,7 +183,7 @@ impl Driver {
         }
     }
 
-    /// Sends what the session still has to say, and lets the other end read it before the socket closes.
+    /// Sends the rest of the session stream, and lets the peer read it before the socket closes.
     fn poll_farewell(&mut self, cx: &mut Context<'_>, shut: &mut bool) -> Poll<()> {
         self.tasks.register(cx.waker());
         if self.poll_work(cx).is_ready() {
@@ -192,7 +191,7 @@ impl Driver {
             return Poll::Ready(());
         }
         if !*shut && self.session.queued() == 0 {
-            // Has what was just taken from the session framed.
+            // Makes HTTP/2 frame what it has just taken from the session's outbox.
             if self.poll_io(cx).is_ready() {
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
@@ -209,12 +208,12 @@ impl Driver {
 
 impl Drop for Driver {
     fn drop(&mut self) {
-        // Those that never ran hold the connection's state, and that holds the list they are in: neither would go.
+        // Break a reference cycle: tasks that never ran own the connection's state, which owns their list.
         drop(self.tasks.take_new());
     }
 }
 
-/// What the other end is told of an end that is no failure of its own.
+/// The reason to send in a Goodbye, if the connection is being closed deliberately.
 fn reason_for_goodbye(lost: &Lost) -> Option<&str> {
     match lost {
         Lost::Closed(reason) => Some(reason),
@@ -227,7 +226,7 @@ fn closed_by_other_end() -> Lost {
     Lost::Broken("closed by the peer".to_owned())
 }
 
-/// The reason without the library's own words around it.
+/// Converts an HTTP/2 error, unwrapping an I/O error so that its own message is reported.
 fn broken(error: &h2::Error) -> Lost {
     match error.get_io() {
         Some(io) => Lost::Broken(io.to_string()),
@@ -235,15 +234,15 @@ fn broken(error: &h2::Error) -> Lost {
     }
 }
 
-/// Pings the other end, tells how long the answer took, and gives up one that stays silent.
+/// Pings the peer, reports round-trip times, and ends a connection that stays silent.
 struct Keepalive {
     ping_pong: Option<PingPong>,
     times: KeepaliveTimes,
     timer: Pin<Box<Sleep>>,
     reads_seen: u64,
-    /// It was silent.
+    /// Nothing was read in the last interval.
     waiting: bool,
-    /// When the ping was sent that is not answered yet.
+    /// When the outstanding ping was sent.
     pinged: Option<Instant>,
     round_trip: Option<RoundTrip>,
 }
@@ -277,7 +276,7 @@ impl Keepalive {
             }
             self.timer.as_mut().reset(now + next);
         }
-        // The answer itself counts as something read.
+        // The pong counts as a read, so it resets the silence.
         if let (Some(ping_pong), Some(pinged)) = (&mut self.ping_pong, self.pinged)
             && let Poll::Ready(Ok(_)) = ping_pong.poll_pong(cx)
         {

@@ -1,4 +1,4 @@
-//! Asks the node at a peer address who it is, without joining its cluster.
+//! Requests the description of the node at a peer address, without joining its cluster.
 
 use crate::dial::connect_to;
 use crate::error::DialError;

@@ -1,4 +1,4 @@
-//! Keeps a connection to one other node: connects, greets, and does it again when it is lost.
+//! Maintains the outgoing connection to one peer: connects, runs the handshake, and reconnects when it is lost.
 
 use crate::calls::Caller;
 use crate::connection::{
@@ -33,15 +33,15 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// Why a connection ended whose task did not say.
+/// The reason reported for a connection whose task panicked.
 const PANICKED: &str = "a panic in its task, which is a bug: please report it";
 
-/// Keeps the connection until the slot has no address any more or the node stops.
+/// Maintains the connection until the slot loses its address or this node stops.
 pub(crate) async fn keep(hub: Arc<Hub>, slot: Arc<Slot>) {
     let mut addresses = slot.address.subscribe();
     let mut stopping = hub.stopping.subscribe();
     let mut failures = 0u32;
-    // Connections in a row that did not last.
+    // Counts consecutive short-lived connections.
     let mut lost_at_once = 0u32;
     let mut last_error: Option<DialError> = None;
     loop {
@@ -66,7 +66,7 @@ pub(crate) async fn keep(hub: Arc<Hub>, slot: Arc<Slot>) {
         match dialled {
             Ok((link, mut connection)) => {
                 let Remote { node_id, version, software, .. } = &*link.remote;
-                // etcd's words: start-up scripts wait for them.
+                // This is etcd's message, which startup scripts wait for.
                 tracing::info!(event = "peer_outgoing_begun", peer = %node_id, address, version, software, "established TCP streaming connection with remote peer");
                 last_error = None;
                 let since = Instant::now();
@@ -80,7 +80,7 @@ pub(crate) async fn keep(hub: Arc<Hub>, slot: Arc<Slot>) {
                 };
                 let lost = lost.unwrap_or(Lost::Closed("its task was ended".into()));
                 tracing::info!(event = "peer_outgoing_ended", peer = %slot.node_id, address, %lost, "connection lost");
-                // Back at once, but not if it is always lost at once.
+                // Reconnect immediately, unless connections keep being short-lived.
                 let lasted = since.elapsed() >= hub.config.backoff_max;
                 lost_at_once = if lasted { 0 } else { lost_at_once.saturating_add(1) };
                 failures = lost_at_once;
@@ -104,7 +104,7 @@ pub(crate) async fn keep(hub: Arc<Hub>, slot: Arc<Slot>) {
         tokio::select! {
             biased;
             () = tokio::time::sleep(pause(&hub, failures)) => {}
-            // That the other node is there, or is needed, is no reason to hurry where connections do not last.
+            // A nudge does not shorten the backoff after a short-lived connection.
             () = slot.nudge.notified(), if !was_up => {}
             () = other_address(&mut addresses, &address) => failures = 0,
             _ = stopping.wait_for(Option::is_some) => return,
@@ -113,11 +113,11 @@ pub(crate) async fn keep(hub: Arc<Hub>, slot: Arc<Slot>) {
 }
 
 async fn other_address(addresses: &mut tokio::sync::watch::Receiver<Option<String>>, address: &str) {
-    // An error means that the slot is gone, which ends the loop as well.
+    // An error means that the slot was dropped, which also ends the loop.
     let _ = addresses.wait_for(|now| now.as_deref() != Some(address)).await;
 }
 
-/// Doubles with every failure and is never the same twice, so that nodes do not call in step.
+/// Exponential backoff, with jitter so that nodes do not reconnect in lockstep.
 fn pause(hub: &Hub, failures: u32) -> Duration {
     if failures == 0 {
         return Duration::ZERO;
@@ -126,7 +126,7 @@ fn pause(hub: &Hub, failures: u32) -> Duration {
     full.mul_f64(0.75 + 0.25 * netsy_runtime::jitter())
 }
 
-/// Connects and greets. The task it returns ends with the connection.
+/// Connects and runs the handshake. The returned task ends when the connection does.
 async fn dial(hub: &Arc<Hub>, slot: &Arc<Slot>, address: &str) -> Result<(Arc<Link>, JoinHandle<Lost>), DialError> {
     let stream = connect_to(hub.tls.as_ref(), address, hub.config.connect_timeout).await?;
     let deadline = Instant::now() + hub.config.greeting_timeout;
@@ -184,7 +184,7 @@ async fn dial(hub: &Arc<Hub>, slot: &Arc<Slot>, address: &str) -> Result<(Arc<Li
     };
     let work = opening.run(tasks.clone(), session, greeted_send);
     tasks.spawn(Box::pin(work));
-    // Whatever becomes of this future, the end of a connection that was up is told.
+    // A separate task, so that the end of an established connection is reported even if this future is dropped.
     let connection = netsy_runtime::spawn({
         let hub = hub.clone();
         async move {
@@ -203,7 +203,7 @@ async fn dial(hub: &Arc<Hub>, slot: &Arc<Slot>, address: &str) -> Result<(Arc<Li
             lost
         }
     });
-    // Ended if this future is dropped: nobody else would.
+    // Close the connection if this future is dropped, because nothing else would.
     let mut unless_greeted = EndOnDrop { hub: hub.clone(), tasks: Some(tasks) };
     match timeout_at(deadline, greeted).await {
         Ok(Ok(Ok(link))) => {
@@ -211,7 +211,7 @@ async fn dial(hub: &Arc<Hub>, slot: &Arc<Slot>, address: &str) -> Result<(Arc<Li
             Ok((link, connection))
         }
         Ok(Ok(Err(error))) => Err(error),
-        // Dropped before it was told: the connection ended, and the driver knows why.
+        // The sender was dropped because the connection ended. The driver has the reason.
         Ok(Err(_)) => {
             Err(greeting(connection.await.unwrap_or_else(|_| Lost::Closed("its task was ended".into())).to_string()))
         }
@@ -227,7 +227,8 @@ struct EndOnDrop {
 impl Drop for EndOnDrop {
     fn drop(&mut self) {
         if let Some(tasks) = self.tasks.take() {
-            // It may be up already, and nobody have seen it yet: a node that stops gives all the same reason.
+            // The connection may be established without having been reported yet. During shutdown, it must give the
+            // same reason as all others.
             let stopping = self.hub.stopping.borrow().clone();
             let reason = stopping.unwrap_or_else(|| "the handshake failed, or the node has another address now".into());
             tasks.end(Lost::Closed(reason.into()));
@@ -275,8 +276,8 @@ async fn connect(address: &str, limit: Duration) -> Result<Stream, DialError> {
     })
 }
 
-/// Tries one address after the other. One that never answers, as of IPv6 where that is not routed, leaves time for
-/// those after it.
+/// Tries the addresses in turn, each with a share of the remaining time. One that never responds, such as an unrouted
+/// IPv6 address, thus leaves time for the rest.
 async fn first_to_answer<T, F: Future<Output = io::Result<T>>>(
     found: Vec<SocketAddr>,
     deadline: Instant,
@@ -292,17 +293,17 @@ async fn first_to_answer<T, F: Future<Output = io::Result<T>>>(
             Err(_) => silent = true,
         }
     }
-    // That nothing listens at one address does not say that the node is gone, if it may be at a silent one.
+    // A refusal does not show that the node is gone if it may be at an address that timed out.
     Err(last.filter(|_| !silent).unwrap_or_else(|| io::ErrorKind::TimedOut.into()))
 }
 
-/// Addresses are HOST:PORT; a scheme before it is taken as decoration.
+/// Extracts HOST:PORT, ignoring any scheme.
 fn host_port(address: &str) -> &str {
     let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
     rest.trim_end_matches('/')
 }
 
-/// The opening end's part of the greeting.
+/// The dialing side of the handshake.
 struct Opening {
     hub: Arc<Hub>,
     slot: Arc<Slot>,
@@ -310,7 +311,7 @@ struct Opening {
     addr: SocketAddr,
     requests: SendRequest<Bytes>,
     counted: Counted,
-    /// Holds the link from when it is up.
+    /// Set once the connection is established.
     established: Arc<Mutex<Option<Arc<Link>>>>,
 }
 
@@ -324,13 +325,13 @@ impl Opening {
         let (link, session_inbox, calls_inbox) = match self.greet(&tasks, &session).await {
             Ok(opened) => opened,
             Err(error) => {
-                // Nobody waits any more if it took too long.
+                // The receiver is gone if the handshake timed out.
                 let _ = greeted.send(Err(error));
                 return;
             }
         };
         if greeted.send(Ok(link.clone())).is_err() {
-            // Given up meanwhile: nobody would notice its end.
+            // The dial was abandoned, so nothing would notice this connection's end.
             return;
         }
         *self.established.lock() = Some(link.clone());
@@ -398,7 +399,7 @@ impl Opening {
     }
 }
 
-/// A pump whose end is the connection's.
+/// Spawns a stream's pump, whose failure ends the connection.
 fn spawn_pump(tasks: &Arc<Tasks>, outbox: &Arc<Outbox>, send: h2::SendStream<Bytes>) {
     let (outbox, ended) = (outbox.clone(), tasks.clone());
     tasks.spawn(Box::pin(async move {

@@ -1,4 +1,4 @@
-//! Messages of the rules to and from the bytes that a session carries (`netsy/engine.proto`).
+//! Encodes and decodes the engine's messages for the session stream (`netsy/engine.proto`).
 
 use crate::session::token;
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use prost::Message as _;
 use thiserror::Error;
 use wire::message::Kind;
 
-/// Why bytes are no message.
+/// Why a message cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("invalid message: {0}")]
 pub struct InvalidMessage(String);
@@ -23,18 +23,18 @@ pub(crate) fn bad(what: impl Into<String>) -> InvalidMessage {
     InvalidMessage(what.into())
 }
 
-/// The bytes of a message.
+/// Encodes a message.
 pub fn encode(message: &Message) -> Bytes {
     wire::Message { kind: Some(to_kind(message)) }.encode_to_vec().into()
 }
 
-/// The message in `bytes`. Error: it is none that this version knows.
+/// Decodes a message. Fails if it is invalid or unknown to this version.
 pub fn decode(bytes: Bytes) -> Result<Message, InvalidMessage> {
     let message = wire::Message::decode(bytes).map_err(|e| bad(e.to_string()))?;
     from_kind(message.kind.ok_or_else(|| bad("of unknown kind"))?)
 }
 
-/// A process on the wire.
+/// Encodes a process ID.
 pub fn process_to_wire(process: &ProcessId) -> peer::Process {
     peer::Process {
         node_id: process.node_id.as_str().to_owned(),
@@ -43,7 +43,7 @@ pub fn process_to_wire(process: &ProcessId) -> peer::Process {
     }
 }
 
-/// And back.
+/// Decodes a process ID, which must be present.
 pub fn process_from_wire(process: Option<peer::Process>) -> Result<ProcessId, InvalidMessage> {
     let process = process.ok_or_else(|| bad("a process is missing"))?;
     Ok(ProcessId {
@@ -53,51 +53,51 @@ pub fn process_from_wire(process: Option<peer::Process>) -> Result<ProcessId, In
     })
 }
 
-/// An incarnation on the wire.
+/// Encodes an incarnation.
 pub fn incarnation_to_wire(incarnation: Incarnation) -> Bytes {
     Bytes::copy_from_slice(&incarnation.0.to_be_bytes())
 }
 
-/// And back.
+/// Decodes an incarnation.
 pub fn incarnation_from_wire(bytes: &[u8]) -> Result<Incarnation, InvalidMessage> {
     token(bytes).map(Incarnation).ok_or_else(|| bad("an incarnation is not 16 bytes"))
 }
 
-/// A session on the wire.
+/// Encodes a session.
 pub fn session_to_wire(session: Session) -> Bytes {
     Bytes::copy_from_slice(&session.0.to_be_bytes())
 }
 
-/// And back.
+/// Decodes a session.
 pub fn session_from_wire(bytes: &[u8]) -> Result<Session, InvalidMessage> {
     token(bytes).map(Session).ok_or_else(|| bad("a session is not 16 bytes"))
 }
 
-/// The greatest term, index or chunk number that is taken from another node. No cluster comes near it, and a node that
-/// promised the greatest number there is could take part in no election any more.
+/// The greatest term, index or chunk number accepted from a peer. No cluster comes near it, and a node that promised
+/// the maximum integer could never take part in another election.
 const NUMBER_MAX: u64 = u64::MAX >> 2;
 
-/// A number from the wire that others follow. `what` it counts goes into the error.
+/// Rejects a counter from a peer that is close enough to overflow. `what` names it in the error.
 pub fn number_from_wire(what: &str, number: u64) -> Result<u64, InvalidMessage> {
     if number <= NUMBER_MAX { Ok(number) } else { Err(bad(format!("{what} {number} is out of range"))) }
 }
 
-/// A term from the wire.
+/// Decodes and range-checks a term.
 pub fn term_from_wire(term: u64) -> Result<Term, InvalidMessage> {
     number_from_wire("term", term).map(Term)
 }
 
-/// The index of an entry from the wire.
+/// Decodes and range-checks a log index.
 pub fn index_from_wire(index: u64) -> Result<LogIndex, InvalidMessage> {
     number_from_wire("index", index).map(LogIndex)
 }
 
-/// A run on the wire.
+/// Encodes a run.
 pub fn run_to_wire(run: Run) -> peer::Run {
     peer::Run { term: run.term.0, last_index: run.last_index.0 }
 }
 
-/// And back; a missing one is the end of an empty log.
+/// Decodes a run. A missing one is the end of an empty log.
 pub fn run_from_wire(run: Option<peer::Run>) -> Result<Run, InvalidMessage> {
     let run = run.unwrap_or_default();
     Ok(Run { term: term_from_wire(run.term)?, last_index: index_from_wire(run.last_index)? })
@@ -373,7 +373,7 @@ mod tests {
         }
     }
 
-    /// One of each kind, and those whose optional parts are missing.
+    /// One message of each kind, plus variants without their optional fields.
     fn messages() -> Vec<Message> {
         let (election, term, query, session) = (3, Term(9), 4, Session(5));
         let end = Run { term: Term(0), last_index: LogIndex(0) };
@@ -426,8 +426,8 @@ mod tests {
         assert_eq!(kinds.len(), 20, "one of each kind is tried");
     }
 
-    /// Messages as the first release writes them, one a line, in hex: all later ones read them.
-    /// `NETSY_WRITE_FIXTURES=1 cargo test -p netsy-peer --lib fixtures` adds those that are missing.
+    /// The fixture has the first release's encodings, in hex, one per line. Every later release must decode them.
+    /// `NETSY_WRITE_FIXTURES=1 cargo test -p netsy-peer --lib fixtures` adds missing ones.
     #[test]
     fn messages_kept_as_fixtures_are_understood() {
         let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/v1/engine-messages.txt");

@@ -1,4 +1,4 @@
-//! Why nothing came of it: dialling, calls, connections that end.
+//! Errors of dialing, calls and connections.
 
 use crate::version::Versions;
 use netsy_api::ids::NodeId;
@@ -7,160 +7,159 @@ use std::borrow::Cow;
 use std::io;
 use thiserror::Error;
 
-/// Why a connection is no more.
+/// Why a connection ended.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Lost {
-    /// The other end, or the machine between, closed or reset it: a crash looks like this.
+    /// The peer or the network closed or reset it. A crash looks like this.
     #[error("the connection failed: {0}")]
     Broken(String),
-    /// Nothing was heard for the keep-alive's time.
+    /// Nothing arrived within the keepalive timeout, given in milliseconds.
     #[error("nothing received for {0} ms")]
     Silent(u64),
-    /// The other node said goodbye before it closed: it stops gracefully.
+    /// The peer closed it deliberately, with a Goodbye, as in a graceful shutdown.
     #[error("the node closed the session: {0}")]
     Goodbye(String),
-    /// It sent what is no valid message.
+    /// The peer sent an invalid message.
     #[error("this version cannot decode what the node sent: {0}")]
     Malformed(String),
-    /// A newer connection of the same node took its place.
+    /// A newer connection with the same node replaced it.
     #[error("replaced by a newer connection")]
     Superseded,
-    /// This end closed it.
+    /// This node closed it.
     #[error("this node closed it: {0}")]
     Closed(Cow<'static, str>),
 }
 
-/// Why there is no connection.
+/// Why a connection could not be established.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum DialError {
     /// The address cannot be resolved.
     #[error("cannot resolve {address}: {error}")]
     Resolve {
-        /// As it was given.
+        /// The address that was dialed.
         address: String,
-        /// Why.
+        /// The underlying error.
         error: String,
     },
-    /// Nobody listens there: the machine is up and the process is not.
+    /// The connection was refused: the machine is up, but the process is not.
     #[error("{address} refuses connections: nothing listens there")]
     ConnectionRefused {
-        /// As it was given.
+        /// The address that was dialed.
         address: String,
     },
-    /// Any other failure of the network, a timeout included.
+    /// Any other network failure, including a timeout.
     #[error("cannot connect to {address}: {error}")]
     Connect {
-        /// As it was given.
+        /// The address that was dialed.
         address: String,
-        /// Why.
+        /// The underlying error.
         error: String,
     },
-    /// The TLS handshake failed, on either end's judgement.
+    /// The TLS handshake failed, or either side rejected the other's certificate.
     #[error("TLS with {address}: {error}")]
     Tls {
-        /// As it was given.
+        /// The address that was dialed.
         address: String,
-        /// Why.
+        /// The underlying error.
         error: String,
     },
-    /// No protocol version is known to both.
+    /// The nodes have no protocol version in common.
     #[error(
         "node {node} at {address} ({software}) speaks peer protocol {theirs}, this node {ours}: \
          run releases that have a version in common"
     )]
     Version {
-        /// As it was given.
+        /// The address that was dialed.
         address: String,
-        /// Who was called.
+        /// The node that was dialed.
         node: NodeId,
-        /// The other's release.
+        /// The peer's release.
         software: String,
-        /// What the other speaks.
+        /// The versions that the peer supports.
         theirs: Versions,
-        /// What this node speaks.
+        /// The versions that this node supports.
         ours: Versions,
     },
-    /// The other node refused, or is not whom we looked for.
+    /// The peer refused the connection, or is not the expected node.
     #[error("{address}: {text}")]
     Refused {
-        /// As it was given.
+        /// The address that was dialed.
         address: String,
-        /// Whether it refused only because it is stopping.
+        /// Whether it refused only because it is shutting down.
         stopping: bool,
-        /// Why.
+        /// The reason.
         text: String,
     },
-    /// It was connected to, and then did not behave.
+    /// The connection opened, but the handshake failed.
     #[error("{address}: the handshake failed: {error}")]
     Greeting {
-        /// As it was given.
+        /// The address that was dialed.
         address: String,
-        /// Why.
+        /// The underlying error.
         error: String,
     },
 }
 
-/// Why a call has no answer. The difference between the first and the second decides whether a
-/// write may be sent again: what was sent may have happened.
+/// Why a call has no response. The variant decides whether a write may be retried.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum CallError {
-    /// Nothing left this node, or the other node says that it did nothing: it can be sent again.
+    /// The request was not sent, or the peer reported that it had no effect. It is safe to retry.
     #[error("not sent: {0}")]
     NotSent(#[from] NotSent),
-    /// It was sent, and no answer came: it may have happened, and may yet happen.
+    /// The request was sent and no response arrived. It may have taken effect, or may still do so.
     #[error("sent, outcome unknown: {0}")]
     Unknown(#[from] Unanswered),
 }
 
-/// Why a call was not sent, or not run.
+/// Why a call was not sent, or was not executed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum NotSent {
-    /// There is no connection to that node now.
+    /// There is currently no connection to that node.
     #[error("not connected")]
     NotConnected,
-    /// The connection broke before it was sent.
+    /// The connection ended before the request was sent.
     #[error("the connection closed first: {0}")]
     Lost(Lost),
-    /// Its time was over before there was room to send it.
+    /// The deadline passed before the request could be queued.
     #[error("the deadline passed first")]
     Deadline,
-    /// It is larger than what one message may be.
+    /// The request exceeds the message size limit.
     #[error("{bytes} bytes exceed the message size limit ({max})")]
     TooLarge {
-        /// Its size.
+        /// The request's size in bytes.
         bytes: usize,
-        /// The limit.
+        /// The limit in bytes.
         max: usize,
     },
-    /// The other node got it and did nothing.
+    /// The peer received the request and did not execute it.
     #[error("the node did not execute it: {0:?}")]
     NotRun(NotRun),
 }
 
-/// Why a call that was sent has no answer.
+/// Why a call that was sent has no response.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Unanswered {
     /// The connection broke.
     #[error("{0}")]
     Lost(Lost),
-    /// Its time is over. The other node was told to give it up.
+    /// The deadline passed, and the call was cancelled on the peer.
     #[error("the deadline passed")]
     Deadline,
-    /// The other node gave no outcome that this version understands.
+    /// The response has no outcome that this version understands.
     #[error("the response cannot be decoded")]
     Malformed,
 }
 
-/// Why a message cannot be put on its way.
+/// Why a message cannot be queued.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum SendError {
-    /// More is waiting than may wait: the other node is slower than this one.
+    /// The send queue is full, because the peer reads more slowly than this node sends.
     #[error("the queue is full")]
     Full,
-    /// There is no connection, or no more.
+    /// There is no connection, or it has closed.
     #[error("not connected")]
     Closed,
-    /// It is larger than what one message may be.
+    /// The message exceeds the size limit.
     #[error("the message is too large")]
     TooLarge,
 }
@@ -168,26 +167,26 @@ pub enum SendError {
 /// Why the peer port cannot be served.
 #[derive(Debug, Error)]
 pub enum StartError {
-    /// The port cannot be had.
+    /// The address cannot be bound.
     #[error("cannot listen for other nodes on {addr}: {source}; choose another address or stop what uses it")]
     Bind {
-        /// Which.
+        /// The listen address.
         addr: std::net::SocketAddr,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
-/// How a forwarded request ended on the other node.
+/// The result of a request that the peer executed.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
-    /// The response's message.
+    /// The encoded response.
     Answer {
-        /// All of it, unless it is long.
+        /// The whole response, or the first part of a large one.
         begin: bytes::Bytes,
-        /// What follows, in parts: nobody needs them in one piece.
+        /// The remaining parts. They are not concatenated, because no caller needs one buffer.
         rest: Vec<bytes::Bytes>,
     },
-    /// A failure that is the client's to see.
+    /// An error status to return to the client.
     Status(CallStatus),
 }

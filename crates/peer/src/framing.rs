@@ -1,74 +1,74 @@
-//! Cuts gRPC's length-prefixed messages out of the bytes that carry them: for the streams between nodes, and for those of
-//! clients.
+//! Splits a byte stream into gRPC's length-prefixed messages, for both peer and client streams.
 
 use bytes::{Buf, Bytes, BytesMut};
 
-/// Flag byte and length before each message.
+/// The size of the flag byte and length that precede each message.
 pub const PREFIX_BYTES: usize = 5;
 
-/// What a message's prefix announces cannot be taken.
+/// Why a message's prefix is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BadPrefix {
-    /// A flag that is not taken: 1 says that the message is compressed.
+    /// The flag is not supported. 1 marks a compressed message.
     Flag(u8),
-    /// More bytes than a message may have.
+    /// The length exceeds the limit.
     TooLong {
-        /// The bytes announced.
+        /// The declared length in bytes.
         length: usize,
-        /// The most.
+        /// The limit in bytes.
         max: usize,
     },
 }
 
-/// A whole message.
+/// A complete message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// Its flag says that it is compressed.
+    /// Whether its flag marks it as compressed.
     pub compressed: bool,
-    /// What follows the prefix.
+    /// The payload, without the prefix.
     pub bytes: Bytes,
 }
 
-/// What came of one stream and was not taken out yet.
+/// The received bytes of one stream that have not been returned as messages yet.
 #[derive(Debug)]
 pub struct Framing {
-    /// What of the last bytes is not consumed yet.
+    /// The unconsumed part of the latest input.
     chunk: Bytes,
-    /// A message that spans frames, as far as it has come.
+    /// The received part of a message that spans frames.
     gathered: BytesMut,
     message_bytes_max: usize,
-    /// The highest flag that is taken.
+    /// The highest flag value that is accepted.
     flag_max: u8,
 }
 
 impl Framing {
-    /// For messages of at most so many bytes, none of them compressed.
+    /// Accepts uncompressed messages of at most `message_bytes_max` bytes.
     pub fn new(message_bytes_max: usize) -> Self {
         Self { chunk: Bytes::new(), gathered: BytesMut::new(), message_bytes_max, flag_max: 0 }
     }
 
-    /// The same where messages may be compressed: the bound is on them as they are sent.
+    /// Like [`new`](Self::new), but also accepts compressed messages. The limit applies to the compressed size.
     pub fn compressible(message_bytes_max: usize) -> Self {
         Self { flag_max: 1, ..Self::new(message_bytes_max) }
     }
 
-    /// The next bytes of the stream: once [`take`](Self::take) has found no further message.
+    /// Supplies the next bytes of the stream. Call it only after [`take`](Self::take) has returned `None`.
     pub fn put(&mut self, bytes: Bytes) {
         self.chunk = bytes;
     }
 
-    /// Whether the stream may end here: a message is not half there.
+    /// Whether no partial message is buffered, so that the stream may end here.
     pub fn is_between_messages(&self) -> bool {
         self.gathered.is_empty()
     }
 
-    /// Bytes of a message that is not all there yet.
+    /// The number of buffered bytes of a partial message.
     pub fn partial_bytes(&self) -> usize {
         self.gathered.len()
     }
 
-    /// Takes a message out if all of it is there; else everything has moved to what is gathered, each part after `hold`
-    /// allowed for its bytes.
+    /// Returns the next complete message, or buffers the remaining input and returns `None`.
+    ///
+    /// `hold` is called with the size of each part before it is buffered, and can reject it.
     pub fn take<E: From<BadPrefix>>(
         &mut self,
         mut hold: impl FnMut(usize) -> Result<(), E>,
@@ -104,7 +104,7 @@ impl Framing {
         Ok(None)
     }
 
-    /// The length that the prefix at the head of `bytes` announces; None: the prefix is not whole.
+    /// The length declared by the prefix at the start of `bytes`, or `None` if the prefix is incomplete.
     fn length(&self, bytes: &[u8]) -> Result<Option<usize>, BadPrefix> {
         let &[flag, a, b, c, d, ..] = bytes else { return Ok(None) };
         if flag > self.flag_max {

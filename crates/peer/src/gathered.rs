@@ -1,58 +1,58 @@
-//! A socket whose writes are gathered: many frames leave in one system call.
+//! A write buffer for a socket, which coalesces many frames into one system call.
 
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::AsyncWrite;
 
-/// How much is gathered, in bytes.
+/// The sizes of a [`Gathered`] write buffer, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Gathering {
-    /// From here on the buffer is written out without waiting for more.
+    /// A buffer of this size is written without waiting for more.
     pub write: usize,
-    /// The most the buffer takes while the socket does not.
+    /// The buffer accepts no more once it reaches this size while the socket is blocked.
     pub held_max: usize,
-    /// A buffer larger than this is given back once everything is written out.
+    /// A buffer with a larger capacity is freed once it has been drained.
     pub kept_max: usize,
 }
 
-/// A socket, and what is not written to it yet. Where something is written, `wrote` is told of each piece.
+/// A socket with a write buffer. Methods that write call `wrote` with the size of each write to the socket.
 #[derive(Debug)]
 pub struct Gathered<S> {
-    /// To be read from, and not to be written to.
+    /// The socket. Read from it directly, but write only through the buffer.
     pub socket: S,
     sizes: Gathering,
     out: Vec<u8>,
     sent: usize,
-    /// The socket took something that it may hold yet: TLS does where the one below takes nothing.
+    /// The socket may still be buffering written data, as TLS does while the underlying socket is blocked.
     unflushed: bool,
 }
 
 impl<S> Gathered<S> {
-    /// With nothing to write.
+    /// Wraps `socket` with an empty buffer.
     pub fn new(socket: S, sizes: Gathering) -> Self {
         Self { socket, sizes, out: Vec::new(), sent: 0, unflushed: false }
     }
 
-    /// Whether [`poll_empty`](Self::poll_empty) has something to do: all may be written, and not have left yet.
+    /// Whether [`poll_empty`](Self::poll_empty) has work to do: buffered bytes, or written ones that are not flushed.
     #[inline]
     pub fn has_pending(&self) -> bool {
         self.pending() > 0 || self.unflushed
     }
 
-    /// Bytes that are to be written.
+    /// The number of buffered bytes.
     #[inline]
     pub fn pending(&self) -> usize {
         self.out.len() - self.sent
     }
 
-    /// Whether no more is taken, as the socket takes nothing.
+    /// Whether the buffer has reached `held_max`.
     #[inline]
     pub fn is_full(&self) -> bool {
         self.pending() >= self.sizes.held_max
     }
 
-    /// Has room for `room` bytes in all, at once, unless there is room for a write already.
+    /// Reserves a total capacity of `room` bytes in one allocation, unless the capacity already reaches `write`.
     #[inline]
     pub fn make_room(&mut self, room: usize) {
         if self.out.capacity() < self.sizes.write {
@@ -60,14 +60,14 @@ impl<S> Gathered<S> {
         }
     }
 
-    /// Takes all of `bytes`, which are few, however much there is.
+    /// Appends `bytes` even if the buffer is full. Use it only for small amounts.
     pub fn put(&mut self, bytes: &[u8]) {
         self.out.extend_from_slice(bytes);
     }
 }
 
 impl<S: AsyncWrite + Unpin> Gathered<S> {
-    /// Takes what it can of `bytes`, and writes where enough has come together.
+    /// Buffers a prefix of `bytes` and returns its length. If the buffer has reached `write`, it is written first.
     #[inline]
     pub fn poll_take(
         &mut self,
@@ -91,7 +91,7 @@ impl<S: AsyncWrite + Unpin> Gathered<S> {
         Poll::Ready(Ok(taken.len()))
     }
 
-    /// Writes everything out, and gives a large buffer back.
+    /// Writes and flushes everything, then frees a large buffer.
     pub fn poll_empty(&mut self, cx: &mut Context<'_>, wrote: impl FnMut(usize)) -> Poll<io::Result<()>> {
         ready!(self.poll_write_out(cx, wrote))?;
         if self.out.capacity() > self.sizes.kept_max {
@@ -100,7 +100,7 @@ impl<S: AsyncWrite + Unpin> Gathered<S> {
         Poll::Ready(Ok(()))
     }
 
-    /// The same, and closes.
+    /// Like [`poll_empty`](Self::poll_empty), then shuts the socket down.
     pub fn poll_shutdown(&mut self, cx: &mut Context<'_>, wrote: impl FnMut(usize)) -> Poll<io::Result<()>> {
         ready!(self.poll_empty(cx, wrote))?;
         Pin::new(&mut self.socket).poll_shutdown(cx)
@@ -129,7 +129,7 @@ mod tests {
     use super::*;
     use std::task::Waker;
 
-    /// Takes `room` bytes, then none.
+    /// A socket that accepts `room` bytes and then blocks.
     struct Narrow {
         room: usize,
         got: Vec<u8>,

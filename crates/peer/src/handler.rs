@@ -1,4 +1,4 @@
-//! What a node does with what other nodes send.
+//! The interface through which a node receives its peers' messages and connection events.
 
 use crate::error::{DialError, Lost};
 use crate::replicate::FollowerStream;
@@ -12,121 +12,120 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Who this node is.
+/// This node's identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalNode {
-    /// The cluster.
+    /// The cluster's name.
     pub cluster_id: String,
-    /// Its name.
+    /// This node's ID.
     pub node_id: NodeId,
-    /// Of its database (R11).
+    /// The ID of its database (R11).
     pub incarnation: Incarnation,
-    /// Of this process (R1).
+    /// The ID of this process (R1).
     pub session: Session,
 }
 
-/// The node at the other end of a connection, as its Hello or Welcome says and, with TLS, its
-/// certificate confirms.
+/// A connected peer, as its Hello or Welcome describes it. With TLS, its certificate confirms the node ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Remote {
-    /// Its name.
+    /// The peer's node ID.
     pub node_id: NodeId,
-    /// Of its database (R11).
+    /// The ID of its database (R11).
     pub incarnation: Incarnation,
-    /// Of its process (R1).
+    /// The ID of its process (R1).
     pub session: Session,
-    /// The protocol version spoken with it.
+    /// The negotiated protocol version.
     pub version: u32,
     /// Its release.
     pub software: String,
-    /// The other end's socket.
+    /// The remote address of the connection.
     pub addr: SocketAddr,
 }
 
-/// Who opened a connection.
+/// Which side opened a connection. That side forwards requests and opens replication streams over it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
-    /// This node: it asks and follows over it.
+    /// This node opened it.
     Outgoing,
-    /// The other node: it asks and follows over it.
+    /// The peer opened it.
     Incoming,
 }
 
-/// What happened to a connection. Two nodes have up to two, one opened by each.
+/// A change in a peer's connections. Two nodes have up to two, one opened by each.
 #[derive(Clone, Debug)]
 pub enum PeerEvent {
-    /// It can be used.
+    /// A connection was established.
     Up {
-        /// Who is there.
+        /// The peer.
         remote: Arc<Remote>,
-        /// Who opened it.
+        /// Which side opened it.
         direction: Direction,
     },
-    /// It is gone.
+    /// A connection ended.
     Down {
-        /// Who was there.
+        /// The peer.
         remote: Arc<Remote>,
-        /// Who had opened it.
+        /// Which side had opened it.
         direction: Direction,
-        /// Why. [`Lost::Broken`] is what a crash looks like; it comes within milliseconds of it.
+        /// The reason. A crash causes [`Lost::Broken`] within milliseconds.
         lost: Lost,
-        /// Neither with that process nor with the node's next one is another connection left.
+        /// No connection remains with that process, or with a later process of the same node.
         last: bool,
     },
-    /// An attempt to connect failed; the next one is made after a pause.
+    /// A connection attempt failed. It is retried after a backoff.
     Unreachable {
-        /// Who was called.
+        /// The node that was dialed.
         node_id: NodeId,
-        /// Why. [`DialError::ConnectionRefused`]: its machine answers and nothing listens there.
+        /// The reason. [`DialError::ConnectionRefused`] means that its machine is up, but nothing is listening.
         error: DialError,
-        /// It is there all the same: a connection that it opened itself is up.
+        /// The peer is alive nevertheless: a connection that it opened is up.
         connected: bool,
     },
-    /// It answered a ping, which it gets every [`keepalive_after`](crate::PeerConfig::keepalive_after) on the connection
-    /// that this node opened.
+    /// The peer responded to a ping, which is sent every [`keepalive_after`](crate::PeerConfig::keepalive_after) on the
+    /// outgoing connection.
     RoundTrip {
-        /// Who.
+        /// The peer.
         node_id: NodeId,
-        /// Time from the ping to its answer.
+        /// The round-trip time.
         took: Duration,
     },
 }
 
-/// A client's request that another node passed on.
+/// A client's request that one node forwards to another.
 #[derive(Clone, Debug)]
 pub struct ForwardRequest {
-    /// The method: `/package.Service/Method`.
+    /// The gRPC method, as `/package.Service/Method`.
     pub path: String,
-    /// The request's message.
+    /// The encoded request.
     pub body: Bytes,
-    /// When the client stops waiting.
+    /// The client's deadline.
     pub deadline: Instant,
     /// The [`Identity`](crate::Identity) in the client's certificate, as a URI; empty without TLS.
     pub client: String,
-    /// `hasleader`: rather fails than waits.
+    /// etcd's `hasleader` metadata: fail instead of waiting for a Primary.
     pub require_leader: bool,
-    /// The client's token; empty without.
+    /// The client's auth token, or empty.
     pub token: String,
-    /// Headers by which its trace goes on; empty where it is not traced.
+    /// The headers that propagate the trace context, or empty if the request is not traced.
     pub trace: HashMap<String, String>,
 }
 
-/// What became of a forwarded request.
+/// A handler's response to a forwarded request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ForwardReply {
-    /// The response's message.
+    /// The encoded response.
     Answer(Bytes),
-    /// A failure that is the client's to see.
+    /// An error status to return to the client.
     Status(CallStatus),
-    /// Nothing was done and nothing will be: the asking node may send it elsewhere.
+    /// The request had no effect and never will, so the sender may retry it elsewhere.
     NotRun(NotRun),
 }
 
-/// What a node does with what arrives. All calls are made in the task of a connection, whose other
-/// messages wait meanwhile: nothing here may block or compute for long, and the futures are polled
-/// in that task (which lets answers that became ready together leave in one system call). They are
-/// dropped when the other node gives the call up or the connection ends. A panic in one ends its
-/// connection only.
+/// Receives the messages and connection events of all peers.
+///
+/// Methods run in the connection's task and delay its other messages, so they must not block or compute for long. Their
+/// futures are polled in that task too, which lets responses that are ready together share a system call. A future is
+/// dropped when the peer cancels the call or the connection ends. A panic affects only that connection.
 pub trait Handler: Send + Sync + 'static {
     /// Decides whether a process that passed the handshake belongs to this cluster. Both ends call it, and nothing of
     /// the connection is delivered before it returns. The error is logged and sent to a caller.
@@ -150,16 +149,16 @@ pub trait Handler: Send + Sync + 'static {
         Bytes::new()
     }
 
-    /// A message of the engine, to be decoded with [`engine_wire`](crate::engine_wire). Messages of one connection
-    /// come in order.
+    /// Handles an engine message, which [`engine_wire`](crate::engine_wire) decodes. The messages of one connection
+    /// arrive in order.
     fn engine(&self, from: &Arc<Remote>, message: Bytes);
 
-    /// A client's request that `from` passed on.
+    /// Handles a client's request that `from` forwarded.
     fn forward(&self, from: &Arc<Remote>, request: ForwardRequest) -> BoxFuture<'static, ForwardReply>;
 
-    /// A replica wants to follow: the stream's first frame is its Follow. The stream ends where it is dropped.
+    /// Serves a replica's replication stream, whose first frame is a Follow. Dropping the stream ends it.
     fn replicate(&self, from: &Arc<Remote>, stream: FollowerStream) -> BoxFuture<'static, ()>;
 
-    /// Something happened to a connection.
+    /// Handles a connection event.
     fn event(&self, event: PeerEvent);
 }

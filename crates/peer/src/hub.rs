@@ -1,4 +1,4 @@
-//! Which connections there are, by node.
+//! The table of peers and their connections.
 
 use crate::config::PeerConfig;
 use crate::error::{DialError, Lost};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{Notify, watch};
 
-/// Nodes that may be known by name. Far more than a cluster has: against names that are made up.
+/// The bound on known node IDs. It is far above any cluster's size, and guards against invented IDs.
 const SLOTS_MAX: usize = 4096;
 
 /// What all connections of a node share.
@@ -23,27 +23,27 @@ pub(crate) struct Hub {
     pub(crate) config: PeerConfig,
     pub(crate) handler: Arc<dyn Handler>,
     pub(crate) tls: Option<PeerTls>,
-    /// Connections that failed at TLS or HTTP/2.
+    /// Rate-limits the logging of failed TLS and HTTP/2 handshakes.
     pub(crate) refusals: Seldom,
     slots: RwLock<BTreeMap<NodeId, Arc<Slot>>>,
     next_link: AtomicU64,
-    /// The reason to give to others, once this node stops.
+    /// The reason to give to peers, set once this node is shutting down.
     pub(crate) stopping: watch::Sender<Option<String>>,
 }
 
-/// Another node.
+/// The state of one peer.
 pub(crate) struct Slot {
     pub(crate) node_id: NodeId,
     links: Mutex<Links>,
-    /// Held while something is told of its connections: in the order in which it happened, or one that is gone could be told
-    /// after the next one is up.
+    /// Held while a connection event is delivered, to keep events in order. Otherwise one connection's `Down` could
+    /// follow the next one's `Up`.
     telling: Mutex<()>,
     pub(crate) traffic: Arc<Traffic>,
-    /// Where it is reached; None: it is not called, but may call.
+    /// The address to dial. With `None` the peer is not dialed, but may still connect.
     pub(crate) address: watch::Sender<Option<String>>,
-    /// A task keeps a connection to it.
+    /// Whether a task is maintaining the outgoing connection.
     pub(crate) kept: Mutex<bool>,
-    /// Ends a pause between attempts to connect.
+    /// Interrupts the backoff between connection attempts.
     pub(crate) nudge: Notify,
 }
 
@@ -79,13 +79,13 @@ impl Slot {
         })
     }
 
-    /// The connection this node asks over.
+    /// The connection over which this node sends requests.
     pub(crate) fn outgoing(&self) -> Option<Arc<Link>> {
         self.links.lock().outgoing.clone()
     }
 
-    /// The connection that was made last. That the other one leads nowhere, as its node was started anew after a loss of
-    /// power, is not noticed before keep-alive gives it up.
+    /// The newest connection. The older one may be dead, as after the peer lost power and restarted, and only the
+    /// keepalive would notice.
     pub(crate) fn any(&self) -> Option<Arc<Link>> {
         self.links.lock().all().max_by_key(|link| link.id).cloned()
     }
@@ -126,8 +126,8 @@ impl Hub {
         self.slots.read().values().cloned().collect()
     }
 
-    /// The node's slot, made if there is none. It stays for good, so that who holds it need not look again.
-    /// None: there are too many.
+    /// Returns the node's slot, creating it if needed, or `None` if there are too many. Slots are never removed, so
+    /// callers may keep them.
     pub(crate) fn slot_or_new(&self, node_id: &NodeId) -> Option<Arc<Slot>> {
         if let Some(slot) = self.slot(node_id) {
             return Some(slot);
@@ -139,7 +139,7 @@ impl Hub {
         Some(slots.entry(node_id.clone()).or_insert_with(|| Slot::new(node_id.clone())).clone())
     }
 
-    /// A connection can be used.
+    /// Registers an established connection.
     pub(crate) fn up(&self, slot: &Slot, link: &Arc<Link>) {
         link.tasks.greeted();
         link.counted.belongs_to(&slot.traffic);
@@ -149,20 +149,20 @@ impl Hub {
             older.tasks.end(Lost::Superseded);
         }
         if link.direction == Direction::Incoming {
-            // It is there: it can be called back.
+            // The peer is alive, so dial it now.
             slot.nudge.notify_one();
         }
         self.handler.event(PeerEvent::Up { remote: link.remote.clone(), direction: link.direction });
-        // One that came up while all others were being closed.
+        // The connection may have come up while `stop` was closing all others.
         if let Some(reason) = self.stopping.borrow().clone() {
             link.tasks.end(Lost::Closed(reason.into()));
         }
     }
 
-    /// It is gone.
+    /// Unregisters a connection that has ended.
     pub(crate) fn down(&self, link: &Arc<Link>, lost: Lost) {
         link.close(&lost);
-        // It has one since it was up.
+        // The slot has existed since the connection came up.
         let Some(slot) = self.slot(&link.remote.node_id) else { return };
         if matches!(lost, Lost::Malformed(_)) {
             slot.traffic.undecodable.fetch_add(1, Ordering::Relaxed);
@@ -174,20 +174,20 @@ impl Hub {
             if place.as_ref().is_some_and(|current| current.id == link.id) {
                 *place = None;
             }
-            // A later one of another process is that of the next.
+            // A newer connection with another session belongs to the node's next process.
             !links.all().any(|other| other.remote.session == link.remote.session || other.id > link.id)
         };
         self.handler.event(PeerEvent::Down { remote: link.remote.clone(), direction: link.direction, lost, last });
     }
 
-    /// An attempt to connect to it failed.
+    /// Reports a failed connection attempt.
     pub(crate) fn unreachable(&self, slot: &Slot, error: DialError) {
         let _in_order = slot.telling.lock();
         let connected = slot.any().is_some();
         self.handler.event(PeerEvent::Unreachable { node_id: slot.node_id.clone(), error, connected });
     }
 
-    /// Says goodbye on all connections.
+    /// Closes all connections with a Goodbye.
     pub(crate) fn stop(&self, reason: &str) {
         self.stopping.send_replace(Some(reason.to_owned()));
         for link in self.slots().iter().flat_map(|slot| slot.all()) {
@@ -211,7 +211,7 @@ mod tests {
     use std::sync::mpsc;
     use std::time::Duration;
 
-    /// Notes what it is told; of a node that is gone it says so first, and takes its time.
+    /// Records events. On a peer's last `Down` it first signals `begun`, then blocks for a while.
     struct Notes {
         told: Mutex<Vec<&'static str>>,
         begun: mpsc::Sender<()>,
@@ -313,7 +313,7 @@ mod tests {
     fn a_node_is_sent_messages_over_the_connection_that_was_made_last() {
         for directions in [[Direction::Outgoing, Direction::Incoming], [Direction::Incoming, Direction::Outgoing]] {
             let (hub, slot, _notes, _begins) = hub();
-            // Nobody has noticed yet that the process before is gone.
+            // The previous process's connection has not been detected as dead yet.
             let [before, now] = [(1, directions[0]), (2, directions[1])].map(|(session, direction)| {
                 let link = link(&hub, session, direction);
                 hub.up(&slot, &link);
@@ -328,7 +328,7 @@ mod tests {
 
     #[test]
     fn a_node_whose_next_process_is_connected_is_not_gone_with_the_one_before() {
-        // The next process goes before what is left of the one before is noticed to be lost, or after it.
+        // The new process's connection ends either before or after the old process's is detected as dead.
         for (next_ends_first, told) in [(false, ["one less", "gone"]), (true, ["gone", "gone"])] {
             let (hub, slot, notes, _begins) = hub();
             let mut links = [link(&hub, 1, Direction::Outgoing), link(&hub, 2, Direction::Incoming)];

@@ -1,28 +1,28 @@
-//! Who a certificate speaks for: `netsy://{cluster_id}/{role}/{name}` (config.md, Identities).
+//! The identity in a certificate, a URI of the form `netsy://{cluster_id}/{role}/{name}`.
 
 use netsy_api::ids::{NODE_ID_CHARS_MAX, NodeId, check_name};
 use std::fmt;
 use std::str::FromStr;
 use thiserror::Error;
 
-/// With what every identity begins.
+/// The prefix of every identity.
 pub const SCHEME: &str = "netsy://";
-/// The most bytes a client's name may have.
+/// The maximum length of a client's name, in bytes.
 pub const CLIENT_NAME_BYTES_MAX: usize = 128;
 
 /// What the holder of a certificate may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Role {
-    /// A node: speaks to other nodes, and to the client port as a client does.
+    /// A node. It may connect to other nodes' peer ports, and to the client port as a client.
     Peer,
     /// A client.
     Client,
-    /// Who runs the cluster: a client that may also change it.
+    /// A client that may also reconfigure the cluster.
     Operator,
 }
 
 impl Role {
-    /// As it stands in a certificate.
+    /// The role as it appears in a certificate.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Peer => "peer",
@@ -38,42 +38,42 @@ impl fmt::Display for Role {
     }
 }
 
-/// The one URI a certificate carries.
+/// The single URI in a certificate's subject alternative names.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Identity {
     /// The cluster it is valid in.
     pub cluster_id: String,
     /// What its holder may do.
     pub role: Role,
-    /// The node id of a peer; any name of a client or an operator.
+    /// A peer's node ID, or a name chosen for a client or an operator.
     pub name: String,
 }
 
-/// Why a text is no identity.
+/// Why a string is not a valid identity.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error(
     "{uri:?} is not a netsy identity: {why}; it has the form netsy://CLUSTER/peer/NODE, netsy://CLUSTER/client/NAME \
      or netsy://CLUSTER/operator/NAME"
 )]
 pub struct InvalidIdentity {
-    /// The text.
+    /// The rejected string.
     pub uri: String,
     /// What is wrong with it.
     pub why: String,
 }
 
 impl Identity {
-    /// A node's.
+    /// The identity of a node.
     pub fn peer(cluster_id: &str, node_id: &NodeId) -> Self {
         Self { cluster_id: cluster_id.to_owned(), role: Role::Peer, name: node_id.as_str().to_owned() }
     }
 
-    /// A client's; checks the name.
+    /// The identity of a client. Fails if the name is invalid.
     pub fn client(cluster_id: &str, name: &str) -> Result<Self, InvalidIdentity> {
         format!("{SCHEME}{cluster_id}/client/{name}").parse()
     }
 
-    /// An operator's; checks the name.
+    /// The identity of an operator. Fails if the name is invalid.
     pub fn operator(cluster_id: &str, name: &str) -> Result<Self, InvalidIdentity> {
         format!("{SCHEME}{cluster_id}/operator/{name}").parse()
     }
@@ -111,8 +111,8 @@ impl FromStr for Identity {
     }
 }
 
-/// Names of clients and operators are for logs and permissions: letters, digits and a few signs that need no
-/// escapes in a URI.
+/// Client and operator names appear in logs and permissions, so they are limited to letters, digits and a few
+/// characters that need no escaping in a URI.
 fn check_client_name(name: &str) -> Result<(), String> {
     let allowed = |b: u8| b.is_ascii_alphanumeric() || b"-._~@:+".contains(&b);
     if name.is_empty() || name.len() > CLIENT_NAME_BYTES_MAX || !name.bytes().all(allowed) {

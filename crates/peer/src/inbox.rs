@@ -1,4 +1,4 @@
-//! Cuts the messages of one stream out of the DATA frames that carry them.
+//! Reads the messages of one stream from its HTTP/2 DATA frames.
 
 use crate::error::Lost;
 use crate::framing::{BadPrefix, Framing};
@@ -8,8 +8,8 @@ use h2::RecvStream;
 use prost::Message;
 use std::task::{Context, Poll, ready};
 
-/// The receiving half of a stream. The window opens as messages are asked for: who does not ask
-/// holds the other end up.
+/// The receiving half of a stream. The flow-control window opens only as messages are read, so a slow reader applies
+/// backpressure.
 pub(crate) struct Inbox {
     body: RecvStream,
     framing: Framing,
@@ -20,13 +20,13 @@ impl Inbox {
         Self { body, framing: Framing::new(message_bytes_max) }
     }
 
-    /// The next message, decoded; None once the other end has said all it wants to. Cancel-safe.
+    /// Decodes the next message, or returns `None` at the end of the stream. Cancel-safe.
     pub(crate) async fn next<M: Message + Default>(&mut self) -> Result<Option<M>, Lost> {
         let Some(bytes) = poll_fn(|cx| self.poll_next(cx)).await? else { return Ok(None) };
         M::decode(bytes).map(Some).map_err(|e| Lost::Malformed(e.to_string()))
     }
 
-    /// Bytes of a message that has not come whole yet.
+    /// The number of buffered bytes of a partial message.
     pub(crate) fn partial_bytes(&self) -> usize {
         self.framing.partial_bytes()
     }
@@ -43,7 +43,7 @@ impl Inbox {
                     }
                     self.framing.put(data);
                 }
-                // How HTTP/2 servers say that they are done before the client is.
+                // An HTTP/2 server resets with NO_ERROR when it finishes before the client.
                 Some(Err(error))
                     if error.reason() == Some(h2::Reason::NO_ERROR) && self.framing.is_between_messages() =>
                 {

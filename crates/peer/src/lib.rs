@@ -1,11 +1,12 @@
-//! How the nodes of a cluster talk to each other, and who everybody is: connections between nodes with
-//! their greeting and protocol version, the log's streams, clients' requests that are passed on, messages of the
-//! rules; and mutual TLS with netsy's identities, for clients as well.
+//! The transport between nodes, and mutual TLS with netsy's identities for both peers and clients.
 //!
-//! Not here: what the messages mean (`netsy_protocol`), what is done with them (`netsy_node`, `netsy_server`),
-//! anything about SQLite, object storage or etcd's messages.
+//! A peer connection has a handshake that negotiates the protocol version, and carries engine messages, replication
+//! streams and forwarded requests. `netsy/peer.proto` describes the wire format.
 //!
-//! Start reading at [`Peers`], then [`Handler`]; what is on the wire is told by `netsy/peer.proto`.
+//! `netsy_protocol` defines what the messages mean, and `netsy_node` and `netsy_server` act on them. This crate knows
+//! nothing of SQLite, object storage or etcd's messages.
+//!
+//! Start reading at [`Peers`], then [`Handler`].
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 

@@ -14,18 +14,18 @@ use netsy_api::ids::ClusterUid;
 use netsy_api::peer::{SessionFrame, session_frame};
 use std::sync::Arc;
 
-/// Path of the session.
+/// The path of the session stream: the handshake and engine messages.
 pub(crate) const SESSION_PATH: &str = "/netsy.peer.Peer/Session";
-/// Path of the calls.
+/// The path of the stream of forwarded requests.
 pub(crate) const CALLS_PATH: &str = "/netsy.peer.Peer/Calls";
-/// Path of the log.
+/// The path of a replication stream.
 pub(crate) const REPLICATE_PATH: &str = "/netsy.peer.Peer/Replicate";
 /// Path of the only request that needs no Hello.
 pub(crate) const DESCRIBE_PATH: &str = "/netsy.peer.Peer/Describe";
 /// Carries the caller's cluster identity on the session's request. Older releases ignore it.
 pub(crate) const CLUSTER_UID_HEADER: &str = "netsy-cluster-uid";
 
-/// One connection after Hello and Welcome.
+/// A connection that has completed its handshake.
 pub(crate) struct Link {
     pub(crate) id: u64,
     pub(crate) remote: Arc<Remote>,
@@ -33,11 +33,11 @@ pub(crate) struct Link {
     pub(crate) tasks: Arc<Tasks>,
     pub(crate) session: Arc<Outbox>,
     pub(crate) counted: Counted,
-    /// Of outgoing ones.
+    /// Set only on outgoing connections.
     pub(crate) asking: Option<Asking>,
 }
 
-/// What only the end that opened the connection does.
+/// The state for sending requests, which only the dialing side does.
 pub(crate) struct Asking {
     pub(crate) caller: Arc<Caller>,
     pub(crate) requests: SendRequest<Bytes>,
@@ -46,13 +46,13 @@ pub(crate) struct Asking {
 }
 
 impl Link {
-    /// Sends a message of the engine.
+    /// Queues an engine message.
     pub(crate) fn send_engine(&self, message: Bytes) -> Result<(), SendError> {
         let frame = SessionFrame { kind: Some(session_frame::Kind::Engine(message)) };
         self.session.push(&frame).map(|_| ())
     }
 
-    /// Opens a stream to the Primary.
+    /// Opens a replication stream to the Primary.
     pub(crate) async fn follow(&self) -> Result<PrimaryStream, SendError> {
         let asking = self.asking.as_ref().ok_or(SendError::Closed)?;
         let (response, send) =
@@ -60,20 +60,20 @@ impl Link {
         let outbox = Outbox::new(asking.backlog_bytes_max, asking.message_bytes_max);
         let pumped = outbox.clone();
         self.tasks.spawn(Box::pin(async move {
-            // Whoever reads the stream learns why it ended.
+            // The stream's reader gets the error.
             let _ = pump(pumped, send, false).await;
         }));
         Ok(PrimaryStream::new(outbox, Body::Expected { response, message_bytes_max: asking.message_bytes_max }))
     }
 
-    /// It is about to end: nothing more is asked over it.
+    /// Stops sending requests, because the connection is about to close.
     pub(crate) fn leave(&self, lost: &Lost) {
         if let Some(asking) = &self.asking {
             asking.caller.freeze(lost);
         }
     }
 
-    /// Everybody who waits for something is told that it is gone.
+    /// Closes the session and fails all pending calls.
     pub(crate) fn close(&self, lost: &Lost) {
         self.session.close();
         if let Some(asking) = &self.asking {
@@ -82,7 +82,7 @@ impl Link {
     }
 }
 
-/// Opens one of the streams.
+/// Opens a gRPC stream to `path`.
 pub(crate) async fn open_call(
     requests: &SendRequest<Bytes>,
     path: &'static str,

@@ -41,10 +41,10 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-/// Pause after an accept that failed for want of descriptors or memory.
+/// Delay after a failed accept, which usually means a lack of file descriptors or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Accepts until the node stops, then lets the connections say goodbye.
+/// Accepts connections until this node stops, then waits for them to close.
 pub(crate) async fn run(hub: Arc<Hub>, listeners: Listeners) {
     let mut stopping = hub.stopping.subscribe();
     let mut connections = JoinSet::new();
@@ -86,7 +86,7 @@ pub(crate) async fn run(hub: Arc<Hub>, listeners: Listeners) {
         }
     }
     drop(listeners);
-    // Who has not said who it is would be waited for as long as it may take to say so.
+    // Evict unfinished handshakes, or shutdown would wait for their timeout.
     while newcomers.dismiss_first() {}
     while let Some(ended) = connections.join_next().await {
         note_end(ended);
@@ -95,7 +95,7 @@ pub(crate) async fn run(hub: Arc<Hub>, listeners: Listeners) {
 
 fn note_end(ended: Result<(), tokio::task::JoinError>) {
     if ended.is_err_and(|error| error.is_panic()) {
-        // What it said is in the line of the panic itself.
+        // The panic's own log line has its message.
         tracing::error!(
             event = "peer_task_panicked",
             "a peer connection's task panicked; other connections are unaffected: please report this"
@@ -142,7 +142,7 @@ fn is_not_http2(error: &io::Error) -> bool {
 
 type Greeted = (Wire<Socket>, h2::server::Connection<Wire<Socket>, Bytes>, Option<Identity>);
 
-/// TLS and the greeting of HTTP/2.
+/// Runs the TLS and HTTP/2 handshakes.
 async fn greet(hub: &Hub, connection: Connection) -> io::Result<Greeted> {
     prepare(&connection.stream, hub.config.keepalive_after + hub.config.keepalive_timeout)?;
     let (socket, identity) = match &hub.tls {
@@ -203,7 +203,7 @@ async fn drive(hub: Arc<Hub>, (wire, h2, identity): Greeted, addr: SocketAddr, d
     let ended = tokio::select! {
         biased;
         ended = AssertUnwindSafe(driver.run(|_| ())).catch_unwind() => ended,
-        // Without a farewell, which takes time.
+        // Skip the graceful close, which takes time.
         () = accepting.newcomer.dismissed() => Ok(evicted()),
     };
     let lost = match ended {
@@ -246,7 +246,7 @@ struct Accepting {
     identity: Option<Identity>,
     addr: SocketAddr,
     deadline: Instant,
-    /// Until a Hello is accepted.
+    /// Keeps the connection evictable until its Hello is accepted.
     newcomer: Newcomer,
     state: Mutex<State>,
 }
@@ -259,7 +259,7 @@ struct State {
 }
 
 impl Accepting {
-    /// Begins a call of the other end.
+    /// Starts serving a stream that the peer opened.
     fn accept(self: &Arc<Self>, request: Request<RecvStream>, mut respond: SendResponse<Bytes>) {
         let (head, body) = request.into_parts();
         let inbox = Inbox::new(body, self.hub.config.message_bytes_max);
@@ -281,7 +281,7 @@ impl Accepting {
                 respond.send_response(Response::new(()), false).and_then(|mut send| send.send_data(description, true));
             return;
         }
-        // Nothing is done for who has not said who it is.
+        // No other stream is served before the handshake is complete.
         let Some(remote) = self.state.lock().link.as_ref().map(|link| link.remote.clone()) else {
             return respond.send_reset(Reason::REFUSED_STREAM);
         };
@@ -313,12 +313,12 @@ impl Accepting {
         }
     }
 
-    /// Sends the headers of the answer and lets `outbox` flow. `vital`: the connection ends with it.
+    /// Sends the response headers and starts the pump of `outbox`. The failure of a `vital` stream ends the connection.
     fn open(&self, respond: &mut SendResponse<Bytes>, outbox: Arc<Outbox>, vital: bool) -> Option<()> {
         let mut response = Response::new(());
         let content_type = http::HeaderValue::from_static("application/grpc");
         response.headers_mut().insert(http::header::CONTENT_TYPE, content_type);
-        // An error means that the other end gave the call up.
+        // An error means that the peer cancelled the stream.
         let send = respond.send_response(response, false).ok()?;
         let tasks = self.tasks.clone();
         self.tasks.spawn(Box::pin(async move {
@@ -387,7 +387,7 @@ impl Accepting {
             return self.tasks.end(evicted());
         }
         let remote = Arc::new(remote);
-        // An error means that the connection is over, which its driver notices.
+        // An error means that the connection has ended, which its driver notices.
         if self.session.push(&SessionFrame { kind: Some(session_frame::Kind::Welcome(welcome)) }).is_err() {
             return;
         }
@@ -424,7 +424,7 @@ impl Accepting {
                 "a connection of another node was refused"
             ),
         }
-        // An error means that nobody is there to be told.
+        // An error means that the connection has already ended.
         let _ = self.session.push(&SessionFrame { kind: Some(session_frame::Kind::Refusal(refusal)) });
         self.tasks.end(Lost::Closed("it was refused".into()));
     }

@@ -1,14 +1,14 @@
-//! Connections of whom nobody knows yet who they are.
+//! Tracks connections that have not completed their handshake, so that they can be evicted.
 //!
-//! Whoever reaches a port can connect and say nothing. Where that takes all places, the one that came first makes room
-//! for the next: so who greets at once gets in, and who has greeted stays.
+//! Anyone who reaches a port can connect and stay silent. At the connection limit, the oldest such connection is
+//! evicted for the new one. So a prompt handshake succeeds, and an established connection is never evicted.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// Those of one port. Clones are the same.
+/// One port's connections with a pending handshake. Clones share the set.
 #[derive(Clone, Debug, Default)]
 pub struct Newcomers(Arc<Mutex<Inner>>);
 
@@ -19,7 +19,7 @@ struct Inner {
 }
 
 impl Newcomers {
-    /// One more, until it is dropped or known.
+    /// Registers a connection until it is dropped or completes its handshake.
     pub fn add(&self) -> Newcomer {
         let mut inner = self.0.lock();
         let (number, dismissed) = (inner.next, Arc::new(Notify::new()));
@@ -28,14 +28,14 @@ impl Newcomers {
         Newcomer { all: self.clone(), number, dismissed }
     }
 
-    /// Tells the one that came first to leave. False: there is none.
+    /// Evicts the oldest connection. Returns false if there is none.
     pub fn dismiss_first(&self) -> bool {
         let first = self.0.lock().waiting.pop_first();
         first.inspect(|(_, dismissed)| dismissed.notify_one()).is_some()
     }
 }
 
-/// One of them.
+/// A connection with a pending handshake.
 #[derive(Debug)]
 pub struct Newcomer {
     all: Newcomers,
@@ -44,12 +44,13 @@ pub struct Newcomer {
 }
 
 impl Newcomer {
-    /// Completes when the connection is to end, at once.
+    /// Completes when the connection is evicted. It must then close immediately.
     pub async fn dismissed(&self) {
         self.dismissed.notified().await;
     }
 
-    /// It is known who this is, who is not told to leave any more. False: that was said already.
+    /// Marks the handshake as complete, which protects the connection from eviction. Returns false if it was already
+    /// evicted.
     #[must_use]
     pub fn stays(&self) -> bool {
         self.all.0.lock().waiting.remove(&self.number).is_some()

@@ -1,8 +1,7 @@
-//! What waits to be sent on one stream.
+//! The bounded send queue of one stream.
 //!
-//! Anyone may push from any thread; the stream's pump, in the task of the connection, takes what is
-//! there and hands it to HTTP/2 as flow control allows. Byte offsets tell what has left: a message
-//! whose first byte was not taken was never sent.
+//! Any thread may push. The stream's pump runs in the connection's task and passes the bytes to HTTP/2 as flow control
+//! allows. Byte offsets track its progress: a message whose first byte was not taken was never sent.
 
 use crate::error::{Lost, SendError};
 use crate::framing::PREFIX_BYTES;
@@ -17,12 +16,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use tokio::sync::Notify;
 
-/// A body of at least this size is queued as it is; a smaller one is copied behind its head, as a frame
-/// of its own would cost more.
+/// A body of at least this size is queued without copying. A smaller one is copied after its head, which is cheaper
+/// than a separate frame.
 const APART_BYTES: usize = 4 << 10;
-/// The most that is handed to HTTP/2 in one piece, so that other streams get their turn.
+/// The most that is passed to HTTP/2 at once, so that other streams are not starved.
 const PIECE_BYTES_MAX: usize = 64 << 10;
-/// Room made at a time for small messages.
+/// The minimum growth of the buffer for small messages.
 const ROOM_BYTES: usize = 8 << 10;
 
 /// The queue of one stream's sending half.
@@ -34,14 +33,14 @@ pub(crate) struct Outbox {
 }
 
 struct Inner {
-    /// Before `tail`.
+    /// Queued bytes that precede `tail`.
     segments: VecDeque<Bytes>,
     tail: BytesMut,
-    /// Bytes in both.
+    /// The total size of `segments` and `tail`.
     queued: usize,
-    /// Bytes ever pushed.
+    /// The total number of bytes ever pushed.
     pushed: u64,
-    /// Someone waits for room.
+    /// A task is waiting for free space.
     awaited: bool,
     state: State,
     pump: Option<Waker>,
@@ -50,11 +49,11 @@ struct Inner {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum State {
     Open,
-    /// Nothing more comes: the stream ends behind what is queued.
+    /// Accepts no more messages. The stream ends after the queued ones.
     Ending,
-    /// Nothing more comes, nor is anything taken: the connection is about to end, and the stream with it.
+    /// Accepts and sends nothing more, but keeps the stream open until the connection closes.
     Frozen,
-    /// Nothing leaves any more.
+    /// Sends nothing more, and resets the stream.
     Closed,
 }
 
@@ -76,18 +75,18 @@ impl Outbox {
         })
     }
 
-    /// Queues one message. Returns its offset in all that was ever pushed.
+    /// Queues a message and returns its byte offset in the stream.
     pub(crate) fn push<M: Message>(&self, message: &M) -> Result<u64, SendError> {
         let length = message.encoded_len();
         self.push_with(length, |inner| {
             inner.make_room(PREFIX_BYTES + length);
             put_prefix(&mut inner.tail, length);
-            // Only fails for want of room, of which a growing buffer always has enough.
+            // Encoding cannot fail, because the buffer grows.
             message.encode_raw(&mut inner.tail);
         })
     }
 
-    /// Queues one message that is already encoded, as a head and a body that others may share.
+    /// Queues an already encoded message, given as a head and a body that may be shared with other streams.
     pub(crate) fn push_parts(&self, head: &[u8], body: &Bytes) -> Result<u64, SendError> {
         let length = head.len() + body.len();
         self.push_with(length, |inner| {
@@ -115,8 +114,8 @@ impl Outbox {
             if inner.state != State::Open {
                 return Err(SendError::Closed);
             }
-            // Where `room` says that there is some, a message is taken whatever its size: else a large one waits for ever,
-            // and who waits for room would ask again without end.
+            // Whenever `room` reports free space, accept a message of any size. Otherwise a large one would never fit,
+            // and its sender would spin.
             if inner.queued > self.backlog_bytes_max / 2 && inner.queued + total > self.backlog_bytes_max {
                 return Err(SendError::Full);
             }
@@ -132,12 +131,12 @@ impl Outbox {
         Ok(offset)
     }
 
-    /// Completes when there is room again, or nothing can be sent any more.
+    /// Completes when the queue is at most half full, or no longer accepts messages.
     pub(crate) async fn room(&self) {
         loop {
             let notified = self.room.notified();
             let mut notified = std::pin::pin!(notified);
-            // Registers before the look, so that no news between the two is missed.
+            // Register before checking, so that no notification in between is missed.
             notified.as_mut().enable();
             {
                 let mut inner = self.inner.lock();
@@ -150,7 +149,7 @@ impl Outbox {
         }
     }
 
-    /// Queues a message, waiting for room.
+    /// Queues a message, waiting for free space.
     pub(crate) async fn push_wait<M: Message>(&self, message: &M) -> Result<u64, SendError> {
         loop {
             match self.push(message) {
@@ -160,34 +159,33 @@ impl Outbox {
         }
     }
 
-    /// Whether what was pushed at `offset` has been handed over, a part of it included.
+    /// Whether any part of the message at `offset` has been passed to HTTP/2.
     pub(crate) fn is_taken(&self, offset: u64) -> bool {
         let inner = self.inner.lock();
         inner.pushed - inner.queued as u64 > offset
     }
 
-    /// Bytes that wait.
+    /// The number of queued bytes.
     pub(crate) fn queued(&self) -> usize {
         self.inner.lock().queued
     }
 
-    /// The stream ends behind what is queued.
+    /// Ends the stream after the queued messages.
     pub(crate) fn end(&self) {
         self.change(State::Ending);
     }
 
-    /// Nothing is taken any more, but the other end does not hear of an end of the stream: it may still have something to say
-    /// on the same one.
+    /// Stops sending without ending the stream, so that the peer can still send on it.
     pub(crate) fn freeze(&self) {
         self.change(State::Frozen);
     }
 
-    /// Nothing leaves any more. What is queued is kept for [`Self::is_taken`] to tell about.
+    /// Discards the queued bytes. Their count is kept, so that [`Self::is_taken`] stays correct.
     pub(crate) fn close(&self) {
         self.change(State::Closed);
     }
 
-    /// Nothing leaves any more, unless it is only what was queued before the end.
+    /// Closes the outbox, unless [`Self::end`] was called: then the queued messages are still sent.
     pub(crate) fn close_unless_ending(&self) {
         if self.inner.lock().state != State::Ending {
             self.close();
@@ -214,7 +212,7 @@ impl Outbox {
         }
     }
 
-    /// How much waits, once something does.
+    /// Waits until there are bytes to send or the stream is to end.
     fn poll_queued(&self, cx: &mut Context<'_>) -> Poll<Queued> {
         let mut inner = self.inner.lock();
         match inner.state {
@@ -242,7 +240,7 @@ impl Outbox {
             let rest = first.split_off(most);
             inner.segments.push_front(rest);
         }
-        // A closed outbox keeps its count though its bytes are gone.
+        // A closed outbox keeps its count although its bytes are discarded.
         inner.queued -= first.len().min(inner.queued);
         if inner.awaited && inner.queued <= self.backlog_bytes_max / 2 {
             inner.awaited = false;
@@ -268,13 +266,14 @@ impl Inner {
 
 fn put_prefix(out: &mut BytesMut, length: usize) {
     out.put_u8(0);
-    // Bounded by `message_bytes_max`, which is far below.
+    // The length is bounded by `message_bytes_max`, which fits in 32 bits.
     out.put_u32(length as u32);
 }
 
-/// Hands what is pushed to HTTP/2 until the outbox or the stream ends. Returns why the stream did,
-/// if the other end or the connection ended it. `answers`: it is the answering end's half, which ends with
-/// gRPC's trailers.
+/// Passes the outbox's bytes to HTTP/2 until the outbox or the stream ends.
+///
+/// Returns the reason if the peer or the connection ended the stream. `answers` marks the response half, which ends
+/// with gRPC trailers.
 pub(crate) async fn pump(outbox: Arc<Outbox>, mut stream: SendStream<Bytes>, answers: bool) -> Option<Lost> {
     let lost = poll_fn(|cx| {
         loop {
@@ -289,7 +288,7 @@ pub(crate) async fn pump(outbox: Arc<Outbox>, mut stream: SendStream<Bytes>, ans
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Queued::Bytes(queued)) => queued,
                 Poll::Ready(Queued::End) => {
-                    // An error means that the stream is over already.
+                    // An error means that the stream has already ended.
                     let _ = match answers {
                         true => stream.send_trailers(ok_trailers()),
                         false => stream.send_data(Bytes::new(), true),

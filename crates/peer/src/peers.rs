@@ -1,4 +1,4 @@
-//! The other nodes of the cluster: start reading here.
+//! The public handles to this node's peers. Start reading here.
 
 use crate::config::PeerConfig;
 use crate::dial;
@@ -22,7 +22,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
-/// Connections to and from the other nodes. Clones are the same.
+/// The connections to and from all peers. Clones share them.
 #[derive(Clone)]
 pub struct Peers(Arc<Inner>);
 
@@ -34,8 +34,9 @@ struct Inner {
 }
 
 impl Peers {
-    /// Listens for other nodes on `bind` and hands what they send to `handler`. Calls nobody until
-    /// [`Self::set_addresses`]. `tls`: None only on loopback. Must be called in a Tokio runtime.
+    /// Listens on `bind` and delivers the peers' messages to `handler`. Dials no peer until [`Self::set_addresses`].
+    ///
+    /// `tls` should be `None` only on loopback. Must be called in a Tokio runtime.
     pub async fn start(
         config: PeerConfig,
         local: LocalNode,
@@ -48,7 +49,7 @@ impl Peers {
         Self::start_on(config, local, listener, tls, handler)
     }
 
-    /// The same on a port that is already listened on.
+    /// Like [`start`](Self::start), with an existing listener.
     pub fn start_on(
         config: PeerConfig,
         local: LocalNode,
@@ -76,20 +77,22 @@ impl Peers {
         Ok(Self(Arc::new(Inner { hub, addr, runtime: Handle::current(), tasks: Mutex::new(tasks) })))
     }
 
-    /// Where other nodes connect.
+    /// The address on which this node listens for peers.
     pub fn addr(&self) -> SocketAddr {
         self.0.addr
     }
 
-    /// Who is to be called, and where (`HOST:PORT`, with or without a scheme). A connection is kept to each;
-    /// those to nodes that are not named any more are closed. This node's own name is passed over. Any thread may call.
+    /// Sets the peers to dial and their addresses (`HOST:PORT`, with an optional scheme).
+    ///
+    /// A connection is maintained to each, and outgoing connections to all other nodes are closed. This node's own ID
+    /// is ignored. May be called from any thread.
     pub fn set_addresses(&self, nodes: impl IntoIterator<Item = (NodeId, String)>) {
         let hub = &self.0.hub;
         let mut named: BTreeMap<NodeId, String> = nodes.into_iter().collect();
         named.remove(&hub.local.node_id);
         for slot in hub.slots() {
             if !named.contains_key(&slot.node_id) && slot.address.send_replace(None).is_some() {
-                // Its connection is closed by the task that keeps it.
+                // The dialing task closes the connection.
                 tracing::debug!(peer = %slot.node_id, "no longer dialing the peer");
             }
         }
@@ -107,24 +110,24 @@ impl Peers {
             if !std::mem::replace(&mut *kept, true) {
                 drop(kept);
                 let mut tasks = self.0.tasks.lock();
-                // Those that ended leave their place.
+                // Reap finished tasks.
                 while tasks.try_join_next().is_some() {}
                 tasks.spawn_on(schedulable(dial::keep(hub.clone(), slot)), &self.0.runtime);
             }
         }
     }
 
-    /// One of the other nodes; None: it is neither to be called nor connected.
+    /// A handle to a peer, or `None` if it was never dialed or connected.
     pub fn peer(&self, node_id: &NodeId) -> Option<Peer> {
         self.0.hub.slot(node_id).map(Peer)
     }
 
-    /// Nodes that a connection exists with, in either direction.
+    /// The peers with a connection in either direction.
     pub fn connected(&self) -> Vec<Arc<Remote>> {
         self.0.hub.slots().iter().filter_map(|slot| slot.any()).map(|link| link.remote.clone()).collect()
     }
 
-    /// What went to and came from each node that is to be called or is connected.
+    /// The traffic counters of each peer that is dialed or connected.
     pub fn traffic(&self) -> Vec<(NodeId, Arc<Traffic>)> {
         let slots = self.0.hub.slots();
         let known = slots.iter().filter(|slot| slot.address.borrow().is_some() || slot.any().is_some());
@@ -137,18 +140,17 @@ impl Peers {
         self.0.hub.tls.as_ref()
     }
 
-    /// When the certificates in use end; None: there is no TLS.
+    /// When the certificates in use expire, or `None` without TLS.
     pub fn certificates_end(&self) -> Option<Expiry> {
         self.0.hub.tls.as_ref().and_then(PeerTls::expiry)
     }
 
-    /// Sends a message of the engine to `to` over any connection with it. It may be lost: with the
-    /// connection, or because too much waits already.
+    /// Sends an engine message to `to` over any connection. It is lost if the connection ends or the queue is full.
     pub fn send_engine(&self, to: &NodeId, message: Bytes) -> Result<(), SendError> {
         self.peer(to).ok_or(SendError::Closed)?.send_engine(message)
     }
 
-    /// Stops: says goodbye to all and closes. Calls under way fail.
+    /// Closes all connections with a Goodbye and stops listening. Calls in flight fail.
     pub async fn stop(&self, reason: &str) {
         self.0.hub.stop(reason);
         let mut tasks = std::mem::take(&mut *self.0.tasks.lock());
@@ -156,22 +158,22 @@ impl Peers {
     }
 }
 
-/// Another node. Clones are the same.
+/// A handle to one peer. Clones share its state.
 #[derive(Clone)]
 pub struct Peer(Arc<Slot>);
 
 impl Peer {
-    /// Its name.
+    /// The peer's node ID.
     pub fn node_id(&self) -> &NodeId {
         &self.0.node_id
     }
 
-    /// Who is there now; None: not connected.
+    /// The connected process, or `None` if there is no connection.
     pub fn remote(&self) -> Option<Arc<Remote>> {
         self.0.any().map(|link| link.remote.clone())
     }
 
-    /// Whether it can be asked: this node's own connection to it is up.
+    /// Whether requests can be sent, which needs the outgoing connection to be up.
     pub fn can_ask(&self) -> bool {
         self.0.outgoing().is_some()
     }
@@ -182,7 +184,7 @@ impl Peer {
         self.0.traffic.undecodable.load(std::sync::atomic::Ordering::Relaxed)
     }
 
-    /// Tries to connect now, if it is not connected and a pause is under way.
+    /// Interrupts the backoff, if any, to connect now.
     pub fn connect_now(&self) {
         self.0.nudge.notify_one();
     }
@@ -192,8 +194,9 @@ impl Peer {
         self.0.any().ok_or(SendError::Closed)?.send_engine(message)
     }
 
-    /// Passes a client's request on. It is sent at most once; the error tells whether it was. Dropping the
-    /// future, or the deadline, has the other node give it up.
+    /// Forwards a client's request at most once. The error shows whether it was sent.
+    ///
+    /// Dropping the future, or reaching the deadline, cancels the request on the peer.
     pub async fn forward(&self, mut request: Box<ForwardRequest>) -> Result<Outcome, CallError> {
         let link = self.0.outgoing().ok_or(NotSent::NotConnected)?;
         if link.remote.version < VERSION_OF_TRACES {
@@ -203,7 +206,7 @@ impl Peer {
         asking.caller.forward(request).await
     }
 
-    /// Opens a stream on which this node follows the other one's log. The first frame to send is a
+    /// Opens a replication stream on which this node follows the peer. The first frame sent must be a
     /// [`Follow`](netsy_api::peer::Follow).
     pub async fn follow(&self) -> Result<PrimaryStream, SendError> {
         self.0.outgoing().ok_or(SendError::Closed)?.follow().await

@@ -1,8 +1,8 @@
-//! The stream on which the log goes to a replica and receipts come back.
+//! The replication stream, which carries entries to a replica and receipts back.
 //!
-//! Its two halves are independent: dropping the sender ends the stream for the other end once everything
-//! queued has left; dropping the receiver cuts it, unless the sender was dropped before (as it is where both go with
-//! their [`FrameStream`]). Mind that an `async move` block which names only one half drops the other at once.
+//! Its halves are independent. Dropping the sender ends the stream once all queued frames are sent. Dropping the
+//! receiver resets it, unless the sender was dropped first, as happens when a whole [`FrameStream`] is dropped. Note
+//! that an `async move` block that captures only one half does not keep the other alive.
 
 use crate::error::{Lost, SendError};
 use crate::inbox::Inbox;
@@ -21,21 +21,21 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-/// A replica's stream, as the Primary sees it.
+/// The Primary's end of a replication stream.
 pub type FollowerStream = FrameStream<PrimaryFrame, ReplicaFrame>;
-/// The stream to the Primary, as the replica that opened it sees it.
+/// The replica's end of a replication stream. The replica opens it.
 pub type PrimaryStream = FrameStream<ReplicaFrame, PrimaryFrame>;
 
-/// Number of `entries` in [`Append`].
+/// The field number of `entries` in [`Append`].
 const ENTRIES_FIELD: u32 = 15;
-/// Number of `append` in [`PrimaryFrame`].
+/// The field number of `append` in [`PrimaryFrame`].
 const APPEND_FIELD: u32 = 4;
 
-/// Two halves of one stream.
+/// The two halves of one stream.
 pub struct FrameStream<Out, In> {
-    /// What this end says.
+    /// Sends frames to the peer.
     pub sender: FrameSender<Out>,
-    /// What the other end says.
+    /// Receives the peer's frames.
     pub receiver: FrameReceiver<In>,
 }
 
@@ -48,8 +48,9 @@ impl<Out, In> FrameStream<Out, In> {
     }
 }
 
-/// The sending half. Frames are queued, at most `backlog_bytes_max` of them; whoever sends from a
-/// thread that must not wait uses the `try_` methods and goes on from its log once there is room.
+/// The sending half, whose queue is bounded by `backlog_bytes_max`.
+///
+/// A thread that must not block uses the `try_` methods, and resumes from its log once there is free space.
 pub struct FrameSender<Out> {
     outbox: Arc<Outbox>,
     frame: PhantomData<fn(Out)>,
@@ -61,30 +62,30 @@ impl<Out: Message> FrameSender<Out> {
         self.outbox.push(frame).map(|_| ())
     }
 
-    /// Queues a frame once there is room.
+    /// Queues a frame, waiting for free space.
     pub async fn send(&self, frame: &Out) -> Result<(), SendError> {
         self.outbox.push_wait(frame).await.map(|_| ())
     }
 
-    /// Completes when at least half of the backlog is free, or the stream is over.
+    /// Completes when at least half of the queue is free, or the stream has ended.
     pub async fn room(&self) {
         self.outbox.room().await;
     }
 
-    /// Bytes that wait to be sent.
+    /// The number of queued bytes.
     pub fn queued_bytes(&self) -> usize {
         self.outbox.queued()
     }
 }
 
 impl FrameSender<PrimaryFrame> {
-    /// Queues an append: `head` without entries, and entries that other replicas may be sent as
-    /// well. Never waits; from 4 KiB on the entries are not copied here.
+    /// Queues an append without waiting. `head` must have no entries, and `entries` may be shared between replicas.
+    /// Entries that total 4 KiB or more are not copied.
     pub fn try_append(&self, head: &Append, entries: &EncodedEntries) -> Result<(), SendError> {
         self.outbox.push_parts(&append_head(head, entries.0.len()), &entries.0).map(|_| ())
     }
 
-    /// The same, once there is room.
+    /// Like [`try_append`](Self::try_append), but waits for free space.
     pub async fn append(&self, head: &Append, entries: &EncodedEntries) -> Result<(), SendError> {
         loop {
             match self.try_append(head, entries) {
@@ -101,7 +102,7 @@ impl<Out> Drop for FrameSender<Out> {
     }
 }
 
-/// The beginning of a [`PrimaryFrame`] with an append, up to its `entries_bytes` bytes of entries.
+/// Encodes the part of an append's [`PrimaryFrame`] that precedes its `entries_bytes` bytes of entries.
 fn append_head(head: &Append, entries_bytes: usize) -> BytesMut {
     debug_assert!(head.entries.is_empty(), "entries stand behind the head");
     let head_bytes = head.encoded_len();
@@ -113,7 +114,7 @@ fn append_head(head: &Append, entries_bytes: usize) -> BytesMut {
     out
 }
 
-/// Entries as an append carries them: encoded once, sent to every replica. Clones share the bytes.
+/// The entries of an append, encoded once for all replicas. Clones share the bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EncodedEntries(Bytes);
 
@@ -132,7 +133,7 @@ impl EncodedEntries {
         Self(out.freeze())
     }
 
-    /// From entries that are encoded as [`file::Entry`] each.
+    /// Combines entries that are each already encoded as a [`file::Entry`].
     pub fn from_encoded<'a>(entries: impl IntoIterator<Item = &'a [u8]>) -> Self {
         let mut out = BytesMut::new();
         for entry in entries {
@@ -143,19 +144,20 @@ impl EncodedEntries {
         Self(out.freeze())
     }
 
-    /// Size on the wire, bytes.
+    /// The encoded size in bytes.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// No entries.
+    /// Whether there are no entries.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }
 
-/// Decodes the entries of an append. Keys and values are slices of the received frame, which they keep in
-/// memory as a whole: copy what is to be kept for long. Error: one of them is no entry.
+/// Decodes the entries of an append. Fails if any is invalid.
+///
+/// Keys and values are slices of the received frame and keep all of it in memory, so copy any that are long-lived.
 pub fn decode_entries(append: &Append) -> Result<Vec<Entry>, Lost> {
     append
         .entries
@@ -167,23 +169,22 @@ pub fn decode_entries(append: &Append) -> Result<Vec<Entry>, Lost> {
         .collect()
 }
 
-/// Makes a frame of an append.
+/// Wraps an append in a frame.
 pub fn append_frame(append: Append) -> PrimaryFrame {
     PrimaryFrame { kind: Some(peer::primary_frame::Kind::Append(append)) }
 }
 
-/// Where frames come from.
+/// The source of a receiver's frames.
 pub(crate) enum Body {
-    /// The other end has not answered yet.
+    /// The response headers have not arrived yet.
     Expected { response: ResponseFuture, message_bytes_max: usize },
-    /// It has.
+    /// The stream is open.
     Open(Inbox),
-    /// Over.
+    /// The stream has failed.
     Ended(Lost),
 }
 
-/// The receiving half. Who does not ask for the next frame holds the sender up, once the stream's window of
-/// a few MiB is full.
+/// The receiving half. A reader that stops blocks the sender once the flow-control window, a few MiB, is full.
 pub struct FrameReceiver<In> {
     outbox: Arc<Outbox>,
     body: Body,
@@ -191,12 +192,12 @@ pub struct FrameReceiver<In> {
 }
 
 impl<In: Message + Default> FrameReceiver<In> {
-    /// The next frame; None: the other end has ended the stream. Cancel-safe.
+    /// The next frame, or `None` once the peer has ended the stream. Cancel-safe.
     pub async fn next(&mut self) -> Result<Option<In>, Lost> {
         poll_fn(|cx| self.poll_next(cx)).await
     }
 
-    /// Bytes of a frame that has not come whole yet: they grow while it comes.
+    /// The number of bytes received of a partial frame. It grows as the frame arrives.
     pub fn partial_bytes(&self) -> usize {
         match &self.body {
             Body::Open(inbox) => inbox.partial_bytes(),

@@ -14,7 +14,7 @@ pub struct PeerTls(Mode);
 enum Mode {
     /// Mutual TLS everywhere, with the role `peer` on both ends. A certificate binds its holder to one node id.
     Identities(Arc<TlsStore>),
-    /// TLS where the URL asks for it. A node id comes from the Hello alone.
+    /// TLS if the URL requires it. A node id comes from the Hello alone.
     Urls(Arc<Urls>),
 }
 
@@ -30,7 +30,7 @@ impl PeerTls {
     }
 
     /// Peer connections as etcd makes them: on any number of listeners, each paired with whether it serves TLS, and
-    /// to each peer as the scheme of its URL says.
+    /// to each peer according to the scheme of its URL.
     ///
     /// # Errors
     ///

@@ -1,13 +1,13 @@
-//! Lines of the log that anyone who reaches a port can cause.
+//! Rate limiting for log lines that anyone who reaches a port can trigger.
 
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The least time between two lines.
+/// The minimum interval between two lines.
 const EVERY: Duration = Duration::from_secs(1);
 
-/// Lets one line a second into the log, and counts the others.
+/// A log rate limiter that allows one line per second and counts the suppressed ones.
 #[derive(Debug, Default)]
 pub struct Seldom(Mutex<State>);
 
@@ -18,7 +18,7 @@ struct State {
 }
 
 impl Seldom {
-    /// Whether a line may be logged now, and then how many were not since the last one.
+    /// Returns `None` if this line must be suppressed, or else the number suppressed since the last one.
     pub fn not_logged(&self) -> Option<u64> {
         self.not_logged_at(Instant::now())
     }

@@ -1,4 +1,4 @@
-//! The greeting, and the messages of the engine after it.
+//! The session stream: the Hello and Welcome handshake, followed by engine messages.
 
 use crate::error::{DialError, Lost};
 use crate::handler::{Handler, LocalNode, Remote};
@@ -10,12 +10,12 @@ use netsy_api::peer::{Hello, Refusal, SessionFrame, Welcome, refusal, session_fr
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// 16 bytes, big-endian, as sessions and incarnations are sent.
+/// Decodes a session or an incarnation: 16 bytes, big-endian.
 pub(crate) fn token(bytes: &[u8]) -> Option<u128> {
     bytes.try_into().ok().map(u128::from_be_bytes)
 }
 
-/// What the one that opens a connection says first.
+/// The first frame that the dialing side sends.
 pub(crate) fn hello(local: &LocalNode, to: &NodeId, software: &str) -> SessionFrame {
     let Versions { min, max } = Versions::OWN;
     let hello = Hello {
@@ -36,7 +36,7 @@ pub(crate) fn refuse(kind: refusal::Kind, text: String, software: &str) -> Refus
     Refusal { kind: kind.into(), text, version_min: min, version_max: max, software: software.to_owned() }
 }
 
-/// Judges a Hello. `certified`: who the certificate speaks for, with TLS.
+/// Validates a Hello. With TLS, `certified` is the identity in the peer's certificate.
 pub(crate) fn judge_hello(
     local: &LocalNode,
     software: &str,
@@ -45,7 +45,7 @@ pub(crate) fn judge_hello(
     hello: Hello,
 ) -> Result<(Remote, Welcome), Refusal> {
     let theirs = Versions { min: hello.version_min, max: hello.version_max };
-    // Before anything else: what else it says may mean something else in its versions.
+    // Check the version first, because the other fields may mean something else in another version.
     let Some(version) = Versions::OWN.agree(theirs) else {
         let text = format!(
             "{} runs {software} and speaks peer protocol {}; {} runs {} and speaks {theirs}: \
@@ -95,7 +95,7 @@ pub(crate) fn judge_hello(
     Ok((Remote { node_id, incarnation, session, version, software, addr }, welcome))
 }
 
-/// A peer may only speak for its own node id.
+/// Checks that a peer's certificate is for the node ID that it claims.
 pub(crate) fn check_identity(certified: &Identity, cluster_id: &str, node_id: &NodeId) -> Result<(), String> {
     if certified.role != Role::Peer || certified.cluster_id != cluster_id || certified.name != node_id.as_str() {
         return Err(format!(
@@ -106,7 +106,7 @@ pub(crate) fn check_identity(certified: &Identity, cluster_id: &str, node_id: &N
     Ok(())
 }
 
-/// Judges the answer to a Hello.
+/// Validates the response to a Hello.
 pub(crate) fn judge_answer(
     expected: &NodeId,
     address: &str,
@@ -160,17 +160,17 @@ pub(crate) fn judge_answer(
     }
 }
 
-/// The refusal of a node that stops.
+/// The refusal that a node sends while it is shutting down.
 pub(crate) fn stopping(local: &LocalNode, software: &str) -> Refusal {
     refuse(refusal::Kind::Stopping, format!("{} is stopping", local.node_id), software)
 }
 
-/// The refusal of one that does not greet.
+/// The refusal of a session whose first frame is not a Hello.
 pub(crate) fn no_hello(software: &str) -> Refusal {
     refuse(refusal::Kind::Malformed, "the first message was not a Hello".to_owned(), software)
 }
 
-/// Passes on the messages of the engine until the session ends.
+/// Delivers engine messages to the handler until the session ends.
 pub(crate) async fn receive(mut inbox: Inbox, remote: &Arc<Remote>, handler: &Arc<dyn Handler>) -> Lost {
     loop {
         match inbox.next::<SessionFrame>().await {
@@ -187,14 +187,14 @@ pub(crate) async fn receive(mut inbox: Inbox, remote: &Arc<Remote>, handler: &Ar
     }
 }
 
-/// The most of a text of the other end that is logged.
+/// The maximum logged length of a string from a peer.
 const TEXT_CHARS_MAX: usize = 500;
 
 fn bounded(text: String) -> String {
     if text.chars().nth(TEXT_CHARS_MAX).is_none() { text } else { text.chars().take(TEXT_CHARS_MAX).collect() }
 }
 
-/// As it may stand in a log: whatever it holds, it is one short line.
+/// Escapes and truncates a peer's string, so that it is one short line in a log.
 fn shown(text: &str) -> String {
     format!("{:?}", text.chars().take(100).collect::<String>())
 }

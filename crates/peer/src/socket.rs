@@ -5,7 +5,7 @@ use socket2::{SockRef, TcpKeepalive};
 use std::io;
 use std::time::Duration;
 
-/// Sets what peer connections need: no delays, and an end when sent bytes stay unacknowledged.
+/// Disables Nagle's algorithm, enables TCP keepalive, and limits how long sent bytes may stay unacknowledged.
 pub(crate) fn prepare(stream: &Stream, unacknowledged_max: Duration) -> io::Result<()> {
     let Stream::Tcp(socket) = stream else { return Ok(()) };
     socket.set_nodelay(true)?;

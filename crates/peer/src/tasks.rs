@@ -1,4 +1,4 @@
-//! What runs in the task of one connection, and how that task is told to end.
+//! The futures that run in one connection's task, and the signal that ends that task.
 
 use crate::error::Lost;
 use futures::future::BoxFuture;
@@ -27,14 +27,14 @@ impl Tasks {
         })
     }
 
-    /// Runs `task` in the connection's task. Dropped if that has ended.
+    /// Runs `task` in the connection's task. It never runs if that has ended.
     pub(crate) fn spawn(&self, task: BoxFuture<'static, ()>) {
         self.inner.lock().new.push(task);
         self.driver.wake();
     }
 
-    /// Has the connection end. The first reason given is the one that counts, but for a goodbye: it may be read
-    /// after others have noticed that the connection is gone.
+    /// Ends the connection. The first reason wins, except that a Goodbye replaces `Broken`, because it may be read
+    /// after another stream has noticed the close.
     pub(crate) fn end(&self, lost: Lost) {
         {
             let mut inner = self.inner.lock();
@@ -46,7 +46,7 @@ impl Tasks {
         self.driver.wake();
     }
 
-    /// Both ends know each other: the connection does not end without a goodbye any more.
+    /// Marks the handshake as complete. From then on, a deliberate close sends a Goodbye.
     pub(crate) fn greeted(&self) {
         self.inner.lock().greeted = true;
     }
@@ -55,7 +55,7 @@ impl Tasks {
         self.inner.lock().greeted
     }
 
-    /// Why it is to end.
+    /// The reason to end the connection, once there is one.
     pub(crate) fn ended(&self) -> Option<Lost> {
         self.inner.lock().end.clone()
     }

@@ -1,10 +1,10 @@
-//! How much goes over the connections with another node.
+//! Byte counters for the connections with each peer.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// Bytes since this process began, over all connections with one node from when both ends knew each other; without
-/// what TLS adds.
+/// The bytes exchanged with one peer over all its connections since this process started. Handshakes and TLS overhead
+/// are not counted.
 #[derive(Debug, Default)]
 pub struct Traffic {
     sent: AtomicU64,
@@ -24,13 +24,13 @@ impl Traffic {
     }
 }
 
-/// Where one connection counts, once it is known whose it is. Clones are the same.
+/// One connection's reference to its peer's counters, which is set after the handshake. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Counted(Arc<OnceLock<Arc<Traffic>>>);
 
 impl Counted {
     pub(crate) fn belongs_to(&self, traffic: &Arc<Traffic>) {
-        // A connection is greeted once.
+        // A connection has only one handshake, so this cannot fail.
         let _ = self.0.set(traffic.clone());
     }
 

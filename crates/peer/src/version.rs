@@ -1,14 +1,14 @@
-//! Versions of what nodes say to each other (`netsy/peer.proto`).
+//! Versions of the peer protocol (`netsy/peer.proto`).
 
 use std::fmt;
 
-/// The oldest this program speaks.
+/// The oldest version that this binary supports.
 pub const VERSION_MIN: u32 = 1;
-/// The newest this program speaks.
+/// The newest version that this binary supports.
 pub const VERSION_MAX: u32 = 2;
-/// From this version on long answers come in parts.
+/// The first version that sends large responses in parts.
 pub(crate) const VERSION_OF_PARTS: u32 = 2;
-/// From this version on a request that is passed on carries its trace.
+/// The first version in which a forwarded request carries its trace context.
 pub(crate) const VERSION_OF_TRACES: u32 = 2;
 
 /// A range of protocol versions.
@@ -21,10 +21,10 @@ pub struct Versions {
 }
 
 impl Versions {
-    /// What this program speaks.
+    /// The versions that this binary supports.
     pub const OWN: Self = Self { min: VERSION_MIN, max: VERSION_MAX };
 
-    /// The greatest version that both know.
+    /// The greatest version in both ranges, if any.
     pub fn agree(self, other: Self) -> Option<u32> {
         let version = self.max.min(other.max);
         (version >= self.min && version >= other.min && version > 0).then_some(version)

@@ -1,9 +1,8 @@
 //! A connection's socket, wrapped so that writes coalesce.
 //!
-//! HTTP/2 frames go into a buffer, which the connection writes out at the end of its turn: what many
-//! callers had to say leaves in one system call (system calls and wake-ups are most of what a small
-//! message costs). The HTTP/2 library fills the buffer and the connection's driver empties
-//! it, in the same task, so the lock is never waited for.
+//! HTTP/2 frames go into a buffer that the driver writes at the end of each poll, so many messages share one system
+//! call. System calls and wake-ups are most of a small message's cost. The HTTP/2 library fills the buffer and the
+//! driver drains it in the same task, so the lock is never contended.
 
 use crate::gathered::{Gathered, Gathering};
 use crate::traffic::Counted;
@@ -27,7 +26,6 @@ impl<S> Clone for Wire<S> {
 
 struct Inner<S> {
     socket: Gathered<S>,
-    /// How often something was read.
     reads: u64,
     counted: Counted,
 }
@@ -38,12 +36,12 @@ impl<S> Wire<S> {
         Self(Arc::new(Mutex::new(Inner { socket: Gathered::new(stream, SIZES), reads: 0, counted })))
     }
 
-    /// Where its bytes are counted.
+    /// The connection's traffic counters.
     pub(crate) fn counted(&self) -> Counted {
         self.0.lock().counted.clone()
     }
 
-    /// How often something was read.
+    /// The number of completed reads, by which the keepalive detects silence.
     pub(crate) fn reads(&self) -> u64 {
         self.0.lock().reads
     }
@@ -74,7 +72,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Wire<S> {
         socket.poll_take(cx, bytes, |sent| counted.sent(sent))
     }
 
-    /// What is framed counts as flushed; the driver writes it out.
+    /// Does nothing, so that writes coalesce. The driver drains the buffer.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }

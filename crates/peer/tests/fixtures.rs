@@ -1,8 +1,6 @@
-//! Messages as bytes, by the protocol version that they came with: what was written by one release is read by all later
-//! ones.
+//! Encoded messages, by the protocol version that introduced them. Every later release must decode them.
 //!
-//! `NETSY_WRITE_FIXTURES=1 cargo test -p netsy-peer --test fixtures` writes those that are missing, never one that is
-//! there.
+//! `NETSY_WRITE_FIXTURES=1 cargo test -p netsy-peer --test fixtures` writes missing fixtures, and never overwrites one.
 
 use netsy_api::peer::*;
 use prost::Message;
@@ -14,7 +12,7 @@ fn check<M: Message + Default + PartialEq + Debug>(name: &str, message: M) {
     check_of(1, name, message);
 }
 
-/// The same for a message that is new in `version`.
+/// Like `check`, for a message that was introduced in `version`.
 fn check_of<M: Message + Default + PartialEq + Debug>(version: u32, name: &str, message: M) {
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/v{version}"));
     let path = folder.join(format!("{name}.bin"));

@@ -1,4 +1,4 @@
-//! Who is let in and who is not, and what both ends are told.
+//! The peer handshake: which connections are accepted, and the errors that both sides get.
 
 mod support;
 
@@ -28,7 +28,7 @@ async fn a_sound_hello_is_welcomed() {
     let node = Setup::new("b").start().await;
     let client = RawClient::connect(node.peers.addr()).await;
     let mut later = hello("a", "b");
-    // A newer program that still speaks what this one does.
+    // A newer release that still supports this version.
     later.version_max = 99;
     let (frame, _send, _body) = client.session(framed(&hello_frame(later))).await.expect("an answer");
     let Some(session_frame::Kind::Welcome(welcome)) = frame.kind else { panic!("{frame:?}") };
@@ -44,7 +44,7 @@ async fn a_version_that_is_not_spoken_is_refused_naming_both() {
     for (min, max) in [(VERSION_MAX + 1, 9), (0, 0), (7, 2)] {
         let mut other = hello("a", "b");
         (other.version_min, other.version_max) = (min, max);
-        // What else it says may mean anything in its version.
+        // The other fields may mean anything in another version.
         other.cluster_id = "\u{1f980}".into();
         let refusal = refused(&node, other).await;
         assert_eq!(refusal.kind(), refusal::Kind::Version);
@@ -89,7 +89,7 @@ async fn nothing_is_done_for_who_has_not_said_who_it_is() {
         let (response, _send) = client.open(path).await;
         assert!(response.await.is_err(), "{path}");
     }
-    // Something else than a Hello first.
+    // The first frame is not a Hello.
     let welcome = SessionFrame { kind: Some(session_frame::Kind::Welcome(Welcome::default())) };
     let (frame, ..) = client.session(framed(&welcome)).await.expect("an answer");
     assert!(matches!(frame.kind, Some(session_frame::Kind::Refusal(r)) if r.kind() == refusal::Kind::Malformed));
@@ -124,7 +124,7 @@ async fn who_says_nothing_keeps_no_node_from_connecting() {
     for _ in 0..3 {
         silent.push(tokio::net::TcpStream::connect(node.peers.addr()).await.expect("it listens"));
     }
-    // One that speaks HTTP/2 and says no Hello is as silent.
+    // A connection that completes the HTTP/2 handshake but sends no Hello is evictable too.
     let _nameless = RawClient::connect(node.peers.addr()).await;
     let other = Setup::new("a").start().await;
     other.calls(&[&node]);
@@ -132,7 +132,7 @@ async fn who_says_nothing_keeps_no_node_from_connecting() {
     for _ in 0..3 {
         silent.push(tokio::net::TcpStream::connect(node.peers.addr()).await.expect("it listens"));
     }
-    // Closed for one of the others, while who has said Hello stays.
+    // This one is evicted by a later one, while the established connection stays.
     let mut greeting = vec![];
     let closed = tokio::time::timeout(PATIENCE, silent[3].read_to_end(&mut greeting)).await;
     assert!(closed.is_ok(), "it keeps its place");
@@ -146,12 +146,12 @@ async fn who_says_nothing_keeps_no_node_from_stopping() {
     let config = PeerConfig { greeting_timeout: PATIENCE * 4, ..support::quiet() };
     let node = Setup { config, ..Setup::new("b") }.start().await;
     let mut silent = tokio::net::TcpStream::connect(node.peers.addr()).await.expect("it listens");
-    // Of the node's own greeting: by that it was accepted.
+    // The server's HTTP/2 preface shows that the connection was accepted.
     silent.read_u8().await.expect("a byte");
     tokio::time::timeout(PATIENCE, node.peers.stop("over")).await.expect("it stops");
 }
 
-/// What it sent, and its end, are there when the connection is first looked at.
+/// The client's data and its close have both arrived before the connection is first polled.
 #[tokio::test]
 async fn who_greets_and_is_gone_leaves_nothing_behind() {
     use std::io::Write;
@@ -159,14 +159,14 @@ async fn who_greets_and_is_gone_leaves_nothing_behind() {
     let mut gone = std::net::TcpStream::connect(node.peers.addr()).expect("it listens");
     gone.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").expect("sent");
     drop(gone);
-    // Accepted after it, and greeted in several turns.
+    // This connection is accepted later and needs several round trips, so the first has been handled by then.
     let other = Setup::new("a").start().await;
     other.calls(&[&node]);
     node.up(Direction::Incoming).await;
     let TestNode { peers, events, .. } = node;
     peers.stop("over").await;
     drop(peers);
-    // Events end once nothing is left that could tell of one.
+    // The event channel closes once nothing references the handler.
     let mut events = events.into_inner();
     let ended = tokio::time::timeout(PATIENCE, async { while events.recv().await.is_some() {} }).await;
     assert!(ended.is_ok(), "something of a connection is left");
@@ -195,7 +195,7 @@ async fn bytes_that_are_no_protocol_end_their_connection_and_nothing_else() {
     }
     for bytes in spoilt {
         let mut tcp = tokio::net::TcpStream::connect(node.peers.addr()).await.expect("it listens");
-        // An error means that it was thrown out before it had said everything.
+        // An error means that the node closed the connection before everything was written.
         let _ = tcp.write_all(&bytes).await;
         let _ = tcp.shutdown().await;
         let mut answer = vec![];
@@ -251,7 +251,7 @@ async fn unreachable(node: &TestNode) -> DialError {
     .await
 }
 
-/// Answers every session with `answer`.
+/// Starts a fake peer that responds to every session with `answer`.
 async fn impostor(answer: SessionFrame) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("an address").to_string();
@@ -319,7 +319,7 @@ async fn whoever_answers_with_another_version_or_name_is_not_talked_to() {
     assert!(node.peers.connected().is_empty());
 }
 
-/// What a node passes on to one that answers its greeting with `version`.
+/// The request that a node forwards to a peer whose Welcome selects `version`.
 async fn passed_on_in(version: u32) -> Forward {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let node = Setup::new("a").start().await;
@@ -385,7 +385,7 @@ async fn an_address_that_was_anothers_and_a_name_that_is_taken_are_told() {
     .await;
 }
 
-/// As where its address leads to nothing yet, or not any more, while it calls others itself.
+/// This happens when a node's address is not valid yet, or is stale, while it dials others itself.
 #[tokio::test]
 async fn a_node_that_refuses_connections_is_there_if_it_has_opened_one() {
     let a = Setup::new("a").start().await;
@@ -405,7 +405,7 @@ async fn a_node_that_refuses_connections_is_there_if_it_has_opened_one() {
     assert!(connected_when_refused().await);
 }
 
-/// The node's log thread is the first to hear of some nodes.
+/// The node's log thread is the first to learn of some peers.
 #[tokio::test]
 async fn addresses_may_come_from_any_thread() {
     let a = Setup::new("a").start().await;
@@ -432,7 +432,7 @@ async fn a_stopping_node_refuses_kindly() {
     assert!(outcome.is_err());
 }
 
-/// A node whose certificates may be anything.
+/// Issues node certificates from one CA.
 struct Certified {
     ca: Ca,
     dir: TempDir,
@@ -448,7 +448,7 @@ impl Certified {
     }
 }
 
-/// TLS settings of someone who shows `leaf`, takes any server, and does not check itself.
+/// A TLS client that presents any certificate and accepts any server.
 mod any {
     use super::*;
     use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -514,7 +514,7 @@ mod any {
         config
     }
 
-    /// Whether a node answers a sound Hello in the name of `node` from someone who shows this.
+    /// The node's response to a valid Hello from `name`, sent by a client that presents `shown`.
     pub async fn answer(node: &TestNode, name: &str, shown: Option<(String, String)>) -> Result<SessionFrame, String> {
         let tcp = tokio::net::TcpStream::connect(node.peers.addr()).await.expect("it listens");
         let connector = tokio_rustls::TlsConnector::from(Arc::new(config(shown)));
@@ -535,7 +535,7 @@ async fn with_tls_only_nodes_of_this_cluster_get_in_and_only_under_their_own_nam
     let sound = Leaf::of("netsy://test/peer/a");
     let frame = any::answer(&node, "a", Some(certified.ca.issue(&sound))).await.expect("an answer");
     assert!(matches!(frame.kind, Some(session_frame::Kind::Welcome(_))), "{frame:?}");
-    // Another's name.
+    // The Hello claims another node's ID.
     let frame = any::answer(&node, "c", Some(certified.ca.issue(&sound))).await.expect("an answer");
     match frame.kind {
         Some(session_frame::Kind::Refusal(refusal)) => {
@@ -587,19 +587,19 @@ async fn with_tls_only_the_node_that_was_looked_for_is_talked_to() {
     let certified = Certified::new();
     let a = certified.setup("a").start().await;
     let c = certified.setup("c").start().await;
-    // Another node at the address.
+    // A different node is at the address.
     a.peers.set_addresses([(node_id("b"), c.peers.addr().to_string())]);
     let error = unreachable(&a).await;
     assert!(matches!(&error, DialError::Tls { error, .. } if error.contains("netsy://test/peer/c")), "{error}");
     a.peers.set_addresses([]);
-    // A node of the same name with certificates of another CA.
+    // The node has the expected ID, but a certificate from another CA.
     let stranger = Certified::new();
     let b = stranger.setup("b").start().await;
     a.calls(&[&b]);
     let error = unreachable(&a).await;
     assert!(matches!(&error, DialError::Tls { error, .. } if error.contains("UnknownIssuer")), "{error}");
     a.peers.set_addresses([]);
-    // One without TLS.
+    // The node does not use TLS.
     let b = Setup::new("b").start().await;
     a.calls(&[&b]);
     let error = unreachable(&a).await;

@@ -1,4 +1,4 @@
-//! Answers that are longer than a message between nodes may be.
+//! Forwarded responses that exceed the peer message size limit.
 
 mod support;
 
@@ -25,7 +25,7 @@ fn long(bytes: usize) -> Bytes {
     out.into()
 }
 
-/// Answers with as many bytes as the request says.
+/// A handler whose response has the length given in the request.
 fn of_wanted_length() -> ForwardFn {
     let length = |text: &[u8]| std::str::from_utf8(text).expect("a text").parse().expect("a number");
     Box::new(move |request| async move { ForwardReply::Answer(long(length(&request.body))) }.boxed())
@@ -47,7 +47,7 @@ async fn come_whole_and_hold_up_no_others() {
         let peer = a.peer(&b);
         tokio::spawn(async move {
             let outcome = peer.forward(request("/s/m", length.to_string().as_bytes())).await;
-            // Not compared by a macro, which would print it.
+            // Not `assert_eq!`, which would print the whole response.
             assert!(whole(outcome) == long(length), "{length} bytes");
         })
     });
@@ -56,7 +56,7 @@ async fn come_whole_and_hold_up_no_others() {
     }
 }
 
-/// A node of an earlier release, by hand.
+/// A raw client plays a node of an earlier release.
 #[tokio::test]
 async fn are_refused_to_a_node_that_knows_no_parts() {
     let b = answering().await;
@@ -87,7 +87,7 @@ async fn are_refused_to_a_node_that_knows_no_parts() {
     }
 }
 
-/// A node that answers with one part at once, and with the rest after `pause`.
+/// Starts a fake peer that sends the first part of a response at once, and the rest after `pause`.
 async fn slow(pause: Duration) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("an address").to_string();

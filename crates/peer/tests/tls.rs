@@ -1,4 +1,4 @@
-//! What a node's own certificates must be, and their change while it runs.
+//! Validation of a node's own certificates, and their reloading while it runs.
 
 mod support;
 
@@ -74,7 +74,7 @@ fn host_names_are_known() {
     }
 }
 
-/// As etcd's clients do.
+/// etcd's clients verify servers the same way.
 #[tokio::test]
 async fn a_server_that_is_no_node_is_taken_by_the_name_of_its_host() {
     let dir = TempDir::new().expect("a folder");
@@ -142,7 +142,7 @@ fn a_certificate_that_was_sound_when_it_was_read_is_warned_about_before_it_expir
     }
 }
 
-/// Puts the files of another issue in place, one after the other, as an operator's tool would.
+/// Overwrites the files with new ones, one at a time, as an operator's tool would.
 fn replace(ca: &Ca, into: &Path, leaf: &Leaf) {
     ca.write(into, leaf);
 }
@@ -160,7 +160,7 @@ async fn certificates_change_without_a_restart_and_without_losing_a_connection()
     b.up(Direction::Incoming).await;
     assert_eq!((store_a.reload(), store_b.reload()), (Reload::Unchanged, Reload::Unchanged));
 
-    // Something unusable: the old ones stay.
+    // An invalid key is rejected, and the old files stay in use.
     let key = dir.path().join("b/node.key");
     let sound_key = std::fs::read(&key).expect("there");
     std::fs::write(&key, "half a ke").expect("written");
@@ -172,7 +172,7 @@ async fn certificates_change_without_a_restart_and_without_losing_a_connection()
     std::fs::write(&key, sound_key).expect("written");
     assert_eq!(store_b.reload(), Reload::Unchanged);
 
-    // b moves to another CA: its open connections stay, new ones are judged anew.
+    // b moves to another CA. Its open connections stay up, and new ones are verified against the new CA.
     replace(&new, &dir.path().join("b"), &Leaf::of("netsy://test/peer/b"));
     assert_eq!(store_b.reload(), Reload::Replaced);
     assert_eq!(store_b.reload(), Reload::Unchanged);
@@ -183,7 +183,7 @@ async fn certificates_change_without_a_restart_and_without_losing_a_connection()
     let d = Setup { tls: Some(old.node(dir.path(), CLUSTER, "d")), ..Setup::new("d") }.start().await;
     d.calls(&[&b]);
     d.event(|event| matches!(event, PeerEvent::Unreachable { .. }).then_some(())).await;
-    // d follows, while it keeps trying.
+    // d moves to the new CA too, and can then connect.
     replace(&new, &dir.path().join("d"), &Leaf::of("netsy://test/peer/d"));
     let store_d =
         TlsStore::load(new.write(&dir.path().join("d"), &Leaf::of("netsy://test/peer/d")), CLUSTER, &node_id("d"));

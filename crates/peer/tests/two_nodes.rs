@@ -39,7 +39,7 @@ impl Tls {
         Setup { tls, ..Setup::new(id) }
     }
 
-    /// Two nodes, the first of which calls the second, whose handlers are these.
+    /// Starts two nodes. The first dials the second, which uses the given handlers.
     async fn pair(&self, config: PeerConfig, forward: ForwardFn, replicate: ReplicateFn) -> (TestNode, TestNode) {
         let a = Setup { config: config.clone(), ..self.setup("a") }.start().await;
         let b = Setup { config, forward, replicate, ..self.setup("b") }.start().await;
@@ -99,7 +99,7 @@ async fn what_goes_to_and_comes_from_each_node_is_counted_over_all_connections()
             assert_eq!(counted(&a), [(b.id.clone(), times, 0)]);
             assert_eq!(counted(&b), [(a.id.clone(), 0, times)]);
             if times == 1 {
-                // What was counted stays when another connection takes the place of this one.
+                // The counters survive when another connection replaces this one.
                 b.calls(&[&a]);
                 b.up(Direction::Outgoing).await;
                 a.up(Direction::Incoming).await;
@@ -153,7 +153,7 @@ async fn the_log_goes_one_way_and_receipts_the_other() {
                 let first = stream.receiver.next().await.expect("sound").expect("a Follow");
                 assert_eq!(first, follow());
                 for index in 1..=ENTRIES {
-                    // Small ones, and now and then one that spans frames.
+                    // Mostly small entries, with an occasional one that spans frames.
                     let size = if index % 50 == 0 { 600_000 } else { 100 };
                     let head = Append { term: 1, commit: index - 1, ..Append::default() };
                     stream.sender.append(&head, &EncodedEntries::encode([&entry(index, size)])).await.expect("sent");
@@ -203,7 +203,7 @@ async fn a_replica_that_does_not_read_holds_up_its_stream_and_nothing_else() {
                     let batch = EncodedEntries::encode([&entry(1, 256 << 10)]);
                     let head = Append::default();
                     let mut count = 0usize;
-                    // Full, and still so after a while: nothing moves any more.
+                    // Send until the queue stays full.
                     loop {
                         match stream.sender.try_append(&head, &batch) {
                             Ok(()) => count += 1,
@@ -234,7 +234,7 @@ async fn a_replica_that_does_not_read_holds_up_its_stream_and_nothing_else() {
         let count = tokio::time::timeout(PATIENCE, sent.recv()).await.expect("it is held up").expect("a count");
         let bytes = count * (256 << 10);
         assert!((8 << 20..80 << 20).contains(&bytes), "{bytes} bytes were taken");
-        // Calls and messages of the same connection go on.
+        // Calls and engine messages on the same connection are not blocked.
         let outcome = a.peer(&b).forward(request("/s/m", b"hello")).await;
         assert_eq!(whole(outcome), b"hello");
         a.peers.send_engine(&b.id, Bytes::from_static(b"beat")).expect("room");
@@ -263,7 +263,7 @@ async fn dropping_either_half_of_a_stream_is_noticed_at_the_other_end() {
                 }
             };
             let _ = ended.send(outcome);
-            // A frame to who has dropped everything is refused sooner or later.
+            // Sending eventually fails once the peer has dropped both halves.
             while stream.sender.try_send(&append_frame(Append::default())) != Err(SendError::Closed) {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
@@ -281,7 +281,7 @@ async fn dropping_either_half_of_a_stream_is_noticed_at_the_other_end() {
     assert_eq!(ended.recv().await, Some("closed"));
     let mut stream = a.peer(&b).follow().await.expect("connected");
     stream.sender.try_send(&follow()).expect("room");
-    // It is open at the other end: what is cut before that was never there.
+    // Wait until the stream is open on the peer, which would not see one that is reset earlier.
     assert!(matches!(stream.receiver.next().await, Ok(Some(_))));
     drop(stream.receiver);
     assert_eq!(ended.recv().await, Some("cut"));
@@ -351,7 +351,7 @@ async fn forwarded_requests_come_back_with_answer_or_status_or_undone() {
     .await;
 }
 
-/// Counts futures that were begun and dropped.
+/// Counts the handler futures that were started and dropped.
 #[derive(Clone, Default)]
 struct Watched(Arc<(AtomicUsize, AtomicUsize)>);
 
@@ -425,7 +425,7 @@ async fn no_more_calls_run_than_may() {
     watched.until(3, 0).await;
     tokio::time::sleep(Duration::from_millis(50)).await;
     watched.until(3, 0).await;
-    // Those that wait get their turn; calls given up before they were begun are begun and ended at once.
+    // Waiting calls then start, and those that were already cancelled end immediately.
     calls[0].abort();
     for call in &calls {
         call.abort();
@@ -483,7 +483,7 @@ async fn no_more_bytes_of_calls_are_taken_than_may_and_the_others_get_their_turn
     }
 }
 
-/// A node in a runtime of its own, which can be ended as a crash would end it.
+/// A node in its own runtime, which a test can shut down to simulate a crash.
 struct Doomed {
     runtime: Option<tokio::runtime::Runtime>,
     node: TestNode,
@@ -516,7 +516,7 @@ async fn a_crash_is_noticed_at_once_and_what_was_sent_has_no_known_outcome() {
         });
         watched.until(1, 0).await;
         b.crash();
-        // Keep-alive would take hours.
+        // The keepalive would take hours to notice.
         let lost = a
             .event(|event| match event {
                 PeerEvent::Down { remote, lost, last, direction } => {
@@ -533,7 +533,7 @@ async fn a_crash_is_noticed_at_once_and_what_was_sent_has_no_known_outcome() {
         let outcome = peer.forward(request("/s/m", b"")).await;
         assert_eq!(outcome, Err(CallError::NotSent(NotSent::NotConnected)));
         assert!(peer.follow().await.is_err());
-        // Its process is gone and its machine is not.
+        // The process is gone but its machine is up, so connections are refused.
         a.event(|event| match event {
             PeerEvent::Unreachable { node_id, error: netsy_peer::DialError::ConnectionRefused { .. }, connected } => {
                 assert_eq!((node_id.as_str(), *connected), ("b", false));
@@ -542,7 +542,7 @@ async fn a_crash_is_noticed_at_once_and_what_was_sent_has_no_known_outcome() {
             _ => None,
         })
         .await;
-        // Another process takes its place, at another address.
+        // A new process replaces it, at another address.
         let b = tls.setup("b").start().await;
         a.calls(&[&b]);
         let second = a.up(Direction::Outgoing).await;
@@ -626,7 +626,7 @@ async fn what_is_asked_while_a_connection_says_goodbye_counts_as_not_sent() {
     a.up(Direction::Outgoing).await;
     b.up(Direction::Incoming).await;
     let peer = a.peer(&b);
-    // It does not hear that the other end has closed, and waits for that a while.
+    // `a` never sees the peer close, so it stays in its graceful close for a while.
     swallow.store(true, Ordering::SeqCst);
     a.peers.set_addresses([]);
     b.event(|event| matches!(event, PeerEvent::Down { lost: Lost::Goodbye(_), .. }).then_some(())).await;
@@ -634,7 +634,7 @@ async fn what_is_asked_while_a_connection_says_goodbye_counts_as_not_sent() {
     assert!(matches!(outcome, Err(CallError::NotSent(_))), "{outcome:?}");
 }
 
-/// Something between a node and the one at `target` that swallows everything, on the way there or back, once it is told to.
+/// Starts a proxy to `target` that blackholes each direction once its flag is set.
 async fn between(target: SocketAddr, there: Arc<AtomicBool>, back: Arc<AtomicBool>) -> SocketAddr {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let through = listener.local_addr().expect("an address");
@@ -660,7 +660,7 @@ async fn relay(
     loop {
         let n = from.read(&mut buffer).await.unwrap_or(0);
         if swallow.load(Ordering::SeqCst) {
-            // Both sockets stay open, and nothing passes.
+            // Both sockets stay open, but nothing is relayed.
             std::future::pending::<()>().await;
         }
         if n == 0 || to.write_all(&buffer[..n]).await.is_err() {
@@ -669,7 +669,7 @@ async fn relay(
     }
 }
 
-/// As of two processes under one name, which take the connection from each other.
+/// Two processes with the same node ID keep replacing each other's connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connections_that_are_always_lost_at_once_are_made_less_and_less_often() {
     let a = Setup::new("a").start().await;
@@ -682,7 +682,7 @@ async fn connections_that_are_always_lost_at_once_are_made_less_and_less_often()
     for _ in 0..12 {
         a.up(Direction::Incoming).await;
     }
-    // One of them connected six times, with growing pauses; shorter ones where it was not greeted in time.
+    // One of them connected six times, with a growing backoff. It is shorter after a handshake that timed out.
     assert!(began.elapsed() >= Duration::from_millis(100), "{:?}", began.elapsed());
 }
 
@@ -700,7 +700,7 @@ async fn nodes_that_are_not_named_any_more_are_not_called_any_more() {
     assert!(matches!(lost, Lost::Goodbye(_)), "no crash: {lost:?}");
     a.event(|event| matches!(event, PeerEvent::Down { last: true, .. }).then_some(())).await;
     assert!(!peer.can_ask());
-    // And again, through the handle from before; itself is passed over.
+    // Dialing resumes, and the earlier handle still works. The node's own address is ignored.
     a.peers.set_addresses([
         (b.id.clone(), format!("http://{}/", b.peers.addr())),
         (a.id.clone(), a.peers.addr().to_string()),
@@ -714,7 +714,7 @@ async fn nodes_that_are_not_named_any_more_are_not_called_any_more() {
 async fn a_frame_that_is_none_ends_the_stream_and_not_the_node() {
     let replicate: ReplicateFn = Box::new(|_, mut stream| {
         async move {
-            // A Primary that sends what only replicas may: it is decoded as an unknown frame.
+            // The Primary sends a frame without a kind, which is how an unknown frame decodes.
             let _ = stream.receiver.next().await;
             let _ = stream.sender.try_send(&PrimaryFrame { kind: None });
             std::future::pending().await

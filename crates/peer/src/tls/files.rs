@@ -1,4 +1,4 @@
-//! The files that certificates and keys are read from.
+//! Reads certificate and key files.
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -7,19 +7,19 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
-/// Certificates and keys are a few KiB; whatever is larger is not one of them.
+/// Certificates and keys are a few KiB, so a larger file is the wrong file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Where certificates and keys are, each in PEM.
+/// The paths of a node's certificates and keys, all in PEM format.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// `NETSY_TLS_CA_CERT`: one CA, or more while they change.
+    /// `NETSY_TLS_CA_CERT`: one CA certificate, or several during a rotation.
     pub ca_cert: PathBuf,
-    /// `NETSY_TLS_SERVER_CERT`: shown to clients and to nodes that connect here.
+    /// `NETSY_TLS_SERVER_CERT`: presented to clients and to peers that connect to this node.
     pub server_cert: PathBuf,
     /// `NETSY_TLS_SERVER_KEY`
     pub server_key: PathBuf,
-    /// `NETSY_TLS_CLIENT_CERT`: shown to nodes that this one connects to.
+    /// `NETSY_TLS_CLIENT_CERT`: presented to the peers that this node dials.
     pub client_cert: PathBuf,
     /// `NETSY_TLS_CLIENT_KEY`
     pub client_key: PathBuf,
@@ -29,7 +29,7 @@ pub struct TlsFiles {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{}: {why}", path.display())]
 pub struct TlsError {
-    /// The file it is about.
+    /// The offending file.
     pub path: PathBuf,
     /// What is wrong with it.
     pub why: String,
@@ -41,7 +41,7 @@ impl TlsError {
     }
 }
 
-/// The content of the files: what is compared to find out whether they changed.
+/// The contents of the files, which a reload compares to detect changes.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Contents {
     pub(super) ca_cert: Vec<u8>,
@@ -88,7 +88,7 @@ pub fn normalize_pem(file: &[u8]) -> String {
     file.iter().copied().filter(|byte| byte.is_ascii() && *byte != 0).map(char::from).collect()
 }
 
-/// All certificates in a file, in order; at least one.
+/// Parses all certificates in a file, in order. Fails if there is none.
 pub(super) fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let found: Vec<_> =
         CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(|e| TlsError::new(path, e))?;
@@ -98,7 +98,7 @@ pub(super) fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer
     Ok(found)
 }
 
-/// The key in a file.
+/// Parses the private key in a file.
 pub(super) fn key(path: &Path, pem: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
     PrivateKeyDer::from_pem_slice(pem)
         .map_err(|e| TlsError::new(path, format!("holds no usable private key in PEM: {e}")))

@@ -1,4 +1,4 @@
-//! TLS settings made from the files, and the checks they must pass first.
+//! Builds and validates the TLS configurations from the certificate files.
 
 use super::etcd::{Trust, Verifier};
 use super::files::{Contents, TlsError, TlsFiles, certificates, key};
@@ -16,10 +16,10 @@ use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig}
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A certificate with less time left than this is warned about.
+/// A certificate that expires within this many days causes a warning.
 const EXPIRY_WARNING_DAYS: i64 = 7;
 
-/// Who the files are for.
+/// The node that the certificates must identify.
 #[derive(Clone, Debug)]
 pub(super) struct Owner {
     pub(super) cluster_id: String,
@@ -28,14 +28,14 @@ pub(super) struct Owner {
     pub(super) plain_ca: Option<PathBuf>,
 }
 
-/// When certificates end, in seconds of Unix time. Of several in one file the first to end counts.
+/// When the certificates expire, in seconds of Unix time. For a file with several, it is the earliest expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Expiry {
-    /// Shown to clients and to nodes that connect here.
+    /// The certificate presented to clients and to peers that connect to this node.
     pub server: i64,
-    /// Shown to nodes that this one connects to.
+    /// The certificate presented to the peers that this node dials.
     pub client: i64,
-    /// The CA's.
+    /// The CA certificate.
     pub ca: i64,
 }
 
@@ -53,21 +53,21 @@ impl Expiry {
     }
 }
 
-/// Settings made from one state of the files.
+/// The TLS configurations built from one version of the files.
 pub(super) struct Material {
     pub(super) contents: Contents,
-    /// For nodes that connect here.
+    /// For incoming peer connections.
     pub(super) from_peers: Arc<ServerConfig>,
-    /// For nodes that this one connects to.
+    /// For outgoing peer connections.
     pub(super) to_peers: Arc<ClientConfig>,
-    /// For clients.
+    /// For client connections.
     pub(super) from_clients: Arc<ServerConfig>,
     pub(super) expiry: Expiry,
     server_cert: CertificateDer<'static>,
 }
 
 impl Material {
-    /// Reads and checks everything; the error names the file.
+    /// Parses and validates all files. An error names the offending one.
     pub(super) fn load(files: &TlsFiles, contents: Contents, owner: &Owner) -> Result<Self, TlsError> {
         let provider = provider();
         let mut roots = RootCertStore::empty();
@@ -103,7 +103,7 @@ impl Material {
                 .with_single_cert(server_chain.clone(), key(&files.server_key, &contents.server_key)?)
                 .map_err(|e| pair_error(&files.server_key, &files.server_cert, e))?;
             config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
-            // Every connection shows its certificate: a resumed one would not.
+            // Disable resumption, so that every connection presents its certificate.
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;
             Ok::<_, TlsError>(Arc::new(config))
@@ -148,7 +148,7 @@ fn first<'a>(path: &Path, chain: &'a [CertificateDer<'static>]) -> Result<&'a Ce
     chain.first().ok_or_else(|| TlsError::new(path, "holds no certificate"))
 }
 
-/// When the first of these certificates ends.
+/// The earliest expiry of `certificates`, in seconds of Unix time.
 pub(super) fn end(path: &Path, certificates: &[CertificateDer<'static>]) -> Result<i64, TlsError> {
     let mut first = i64::MAX;
     for certificate in certificates {
@@ -181,7 +181,7 @@ pub(super) enum Use {
     Client,
 }
 
-/// A node looks at its own certificates as others will: what they would refuse is found at the start.
+/// Verifies a node's own certificates as its peers will, so that a bad one is reported when it is loaded.
 struct OwnCheck<'a> {
     roots: &'a Arc<RootCertStore>,
     provider: &'a Arc<CryptoProvider>,
@@ -219,7 +219,7 @@ impl OwnCheck<'_> {
             Use::Server => {
                 let admission = Admission { cluster_id: self.owner.cluster_id.clone(), roles: &[Role::Peer] };
                 let verifier = OutgoingVerifier::new(self.roots.clone(), self.provider, admission);
-                // Any name: the identity counts.
+                // The verifier checks the identity and ignores this name.
                 let name = ServerName::IpAddress(std::net::Ipv4Addr::LOCALHOST.into());
                 verifier.verify_server_cert(certificate, intermediates, &name, &[], now).map(|_| ())
             }

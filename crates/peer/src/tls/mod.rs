@@ -1,9 +1,7 @@
-//! Mutual TLS with netsy's identities: who may speak to whom, and certificates that change while
-//! connections go on.
+//! Mutual TLS with netsy's identities, and certificate reloading that keeps connections open.
 //!
-//! Both ends of every connection are checked for CA, cluster and role. Between nodes the identity in the
-//! certificate takes the place of a host name, as addresses of nodes change and names do not; clients
-//! check host names as they do everywhere.
+//! Both ends of every connection are checked for CA, cluster and role. Between nodes, the identity in the certificate
+//! replaces host name verification, because addresses change and node IDs do not. Clients verify host names as usual.
 //!
 //! Start reading at [`TlsStore`]. [`EtcdTls`] is the alternative for etcd's command line, without identities.
 

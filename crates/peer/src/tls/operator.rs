@@ -1,4 +1,4 @@
-//! TLS of who connects to a node's client port: an operator's command.
+//! Client-side TLS for operator commands, which connect to a node's client port.
 
 use super::etcd::{KeyPairFiles, Trust, Verifier, client_config};
 use super::files::{TlsError, certificates, key, read};
@@ -16,15 +16,16 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// Shows one certificate, and takes nodes of the same cluster only, whatever their addresses are called.
+/// A TLS connector for operator commands. By default it presents one certificate and accepts only nodes of the same
+/// cluster, at any address.
 pub struct OperatorTls {
     config: Arc<ClientConfig>,
-    /// It takes no nodes, but whom the CA signed for the name of its host.
+    /// The server is verified by host name instead of by netsy identity.
     by_host: bool,
 }
 
 impl OperatorTls {
-    /// Reads the files; the certificate may be anybody's of the cluster. The error names the file. Blocks.
+    /// Reads the files. The certificate may have any identity of the cluster. An error names the file. Blocks.
     pub fn load(ca_cert: &Path, cert: &Path, cert_key: &Path) -> Result<Self, TlsError> {
         let provider = provider();
         let roots = roots(ca_cert)?;
@@ -45,8 +46,8 @@ impl OperatorTls {
         Ok(Self { config: Arc::new(config), by_host: false })
     }
 
-    /// The same for a server that may be an etcd: with a certificate that is of no cluster of netsy's it takes whom the CA signed for
-    /// the name of its host, as etcd's clients do.
+    /// Like [`load`](Self::load), for a server that may be etcd. If `cert` has no netsy identity, the server is
+    /// verified by host name, as etcd's clients do.
     pub fn load_for_any(ca_cert: &Path, cert: &Path, cert_key: &Path) -> Result<Self, TlsError> {
         let chain = certificates(cert, &read(cert)?)?;
         if chain.first().is_some_and(|own| identity_of(own).is_ok()) {
@@ -63,14 +64,14 @@ impl OperatorTls {
         Ok(Self { config: Arc::new(config), by_host: true })
     }
 
-    /// Greets a node.
+    /// Runs the TLS handshake with a node.
     pub async fn connect(&self, tcp: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-        // Not sent, and not compared: the identity counts.
+        // The name is neither sent nor checked: the verifier checks the identity.
         let name = ServerName::IpAddress(Ipv4Addr::LOCALHOST.into());
         TlsConnector::from(self.config.clone()).connect(name, tcp).await
     }
 
-    /// Greets who listens at `address`, which is `HOST:PORT`.
+    /// Runs the TLS handshake with the server at `address`, which is `HOST:PORT`.
     pub async fn connect_to(&self, address: &str, tcp: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         if !self.by_host {
             return self.connect(tcp).await;

@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, server};
 
-/// The certificates of one node. New connections use what was valid last; open ones stay as they are.
+/// The certificates of one node. New connections use the latest valid files, and open ones are unaffected.
 pub struct TlsStore {
     files: TlsFiles,
     owner: Owner,
@@ -28,8 +28,8 @@ pub struct TlsStore {
 }
 
 impl TlsStore {
-    /// Reads the files and checks that they are this node's and would be accepted by others. Blocks, for up to 30 s if a
-    /// certificate is about to become valid.
+    /// Reads the files and checks that they are this node's and would be accepted by others. Blocks, for up to 30 s if
+    /// a certificate is about to become valid.
     pub fn load(files: TlsFiles, cluster_id: &str, node_id: &NodeId) -> Result<Arc<Self>, TlsError> {
         Self::load_with_plain_ca(files, cluster_id, node_id, None)
     }
@@ -79,12 +79,12 @@ impl TlsStore {
         reload::watch(self, interval).await;
     }
 
-    /// For connections between nodes.
+    /// The TLS settings for peer connections.
     pub fn peers(self: &Arc<Self>) -> PeerTls {
         PeerTls::identities(self.clone())
     }
 
-    /// For connections of clients.
+    /// The TLS settings for client connections.
     pub fn clients(self: &Arc<Self>) -> ClientTls {
         ClientTls(self.clone())
     }
@@ -94,12 +94,12 @@ impl TlsStore {
         self.material.get().covers(host)
     }
 
-    /// When the certificates in use end.
+    /// When the certificates in use expire.
     pub fn expiry(&self) -> Expiry {
         self.material.get().expiry
     }
 
-    /// Which of the node's own certificates expire soon, or have, at `now` in seconds of Unix time.
+    /// Warnings about the node's own certificates that have expired or soon will. `now` is in seconds of Unix time.
     pub fn warnings(&self, now: i64) -> Vec<String> {
         self.expiry().warnings(&self.files.server_cert, &self.files.client_cert, now)
     }
@@ -111,7 +111,7 @@ impl TlsStore {
     }
 
     pub(crate) async fn connect_peer(&self, stream: Stream) -> io::Result<(Socket, Identity)> {
-        // Not sent, and not compared: the identity counts.
+        // The name is neither sent nor checked: the verifier checks the identity.
         let name = ServerName::IpAddress(Ipv4Addr::LOCALHOST.into());
         let stream = TlsConnector::from(self.material.get().to_peers.clone()).connect(name, stream).await?;
         let identity = identity(stream.get_ref().1)?;
@@ -169,7 +169,7 @@ fn leaf(state: &CommonState) -> io::Result<&CertificateDer<'static>> {
     leaf.ok_or_else(|| io::Error::other("the other side presented no certificate"))
 }
 
-/// The verifiers have judged it already; here it is only read again.
+/// Reads the identity from a certificate that the verifier has already accepted.
 fn identity(state: &CommonState) -> io::Result<Identity> {
     identity_of(leaf(state)?).map_err(io::Error::other)
 }

@@ -1,4 +1,4 @@
-//! Checks of certificates beyond the chain: cluster and role.
+//! Certificate verifiers that check the cluster and role in addition to the chain.
 
 use super::etcd::Verifier;
 use super::files::normalize_pem;
@@ -18,7 +18,7 @@ use rustls::{
 use std::fmt;
 use std::sync::Arc;
 
-/// The identity in a certificate; the text says why there is none.
+/// Extracts the identity from a certificate. The error explains why it has none.
 pub fn identity_of(certificate: &CertificateDer<'_>) -> Result<Identity, String> {
     let parsed = webpki::EndEntityCert::try_from(certificate).map_err(|e| format!("no valid certificate: {e}"))?;
     let mut uris = parsed.valid_uri_names();
@@ -31,7 +31,7 @@ pub fn identity_of(certificate: &CertificateDer<'_>) -> Result<Identity, String>
     }
 }
 
-/// Whose certificates are taken.
+/// The identities that a verifier accepts.
 #[derive(Clone, Debug)]
 pub(super) struct Admission {
     pub(super) cluster_id: String,
@@ -39,7 +39,7 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    /// Whether the holder of a certificate that the CA signed may speak.
+    /// Checks the cluster and role of a certificate whose chain is already verified.
     pub(super) fn judge(&self, certificate: &CertificateDer<'_>) -> Result<Identity, Error> {
         let identity = identity_of(certificate).map_err(refused)?;
         if identity.cluster_id != self.cluster_id {
@@ -68,7 +68,7 @@ pub(super) fn refused(why: String) -> Error {
     Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(Refused(why)))))
 }
 
-/// Checks who connects here.
+/// Verifies the client certificate of an incoming connection.
 #[derive(Debug)]
 pub(super) struct IncomingVerifier {
     chain: Arc<dyn ClientCertVerifier>,
@@ -133,7 +133,7 @@ impl ClientCertVerifier for IncomingVerifier {
     }
 }
 
-/// Checks whom this node connects to: by identity, whatever its address is called.
+/// Verifies the server certificate of an outgoing connection by its identity, ignoring the host name.
 #[derive(Debug)]
 pub(super) struct OutgoingVerifier {
     pub(super) roots: Arc<RootCertStore>,
@@ -185,10 +185,11 @@ impl ServerCertVerifier for OutgoingVerifier {
     }
 }
 
-/// What `netsy certs ca` writes into a CA's certificate: the cluster it is for. No identity: nobody can speak as it.
+/// The cluster URI that `netsy certs ca` writes into a CA certificate. It is not an identity, and cannot authenticate a
+/// connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CaIdentity {
-    /// The cluster.
+    /// The cluster that the CA is for.
     pub cluster_id: String,
 }
 
@@ -198,7 +199,7 @@ impl fmt::Display for CaIdentity {
     }
 }
 
-/// Reads a CA's certificate in PEM; the text says why it is none of netsy's.
+/// Extracts the cluster from a CA certificate in PEM format. The error explains why it is not a netsy CA.
 pub fn ca_identity(pem: &str) -> Result<CaIdentity, String> {
     let certificate = CertificateDer::from_pem_slice(normalize_pem(pem.as_bytes()).as_bytes())
         .map_err(|e| format!("no certificate in PEM: {e}"))?;

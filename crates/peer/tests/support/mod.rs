@@ -1,4 +1,4 @@
-//! Two nodes in one process, certificates made on the spot, and a handler that notes what it is given.
+//! Test support: in-process nodes, generated certificates, and a handler that records what it receives.
 #![allow(dead_code)]
 
 pub mod pki;
@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::sync::{Mutex, mpsc};
 
 pub const CLUSTER: &str = "test";
-/// Long enough for any machine; nothing waits this long unless it is broken.
+/// A deadline that is generous on any machine. Only a failing test reaches it.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
 pub type ForwardFn = Box<dyn Fn(ForwardRequest) -> BoxFuture<'static, ForwardReply> + Send + Sync>;
@@ -71,7 +71,7 @@ pub fn node_id(name: &str) -> NodeId {
     NodeId::new(name).expect("valid")
 }
 
-/// Times that never decide anything by themselves.
+/// A configuration whose keepalive never fires, with a short backoff.
 pub fn quiet() -> PeerConfig {
     PeerConfig {
         keepalive_after: Duration::from_secs(3600),
@@ -120,7 +120,7 @@ impl TestNode {
         self.peers.peer(&other.id).expect("it is called")
     }
 
-    /// The next event for which `pick` has something.
+    /// Waits for the next event for which `pick` returns a value.
     pub async fn event<T>(&self, mut pick: impl FnMut(&PeerEvent) -> Option<T>) -> T {
         let mut events = self.events.lock().await;
         tokio::time::timeout(PATIENCE, async {
@@ -149,7 +149,7 @@ impl TestNode {
     }
 }
 
-/// A request that may take its time.
+/// A request with a generous deadline.
 pub fn request(path: &str, body: &[u8]) -> Box<ForwardRequest> {
     Box::new(ForwardRequest {
         path: path.to_owned(),
@@ -162,7 +162,7 @@ pub fn request(path: &str, body: &[u8]) -> Box<ForwardRequest> {
     })
 }
 
-/// An answer in one piece.
+/// Concatenates the parts of a response.
 pub fn whole(outcome: Result<Outcome, CallError>) -> Vec<u8> {
     match outcome {
         Ok(Outcome::Answer { begin, rest }) => [vec![begin], rest].concat().concat(),

@@ -15,11 +15,11 @@ pub struct Ca {
     pub pem: String,
 }
 
-/// What a certificate is to say.
+/// The contents of a certificate to issue.
 pub struct Leaf {
     pub uris: Vec<String>,
     pub hosts: Vec<String>,
-    /// It ends with the year before.
+    /// It expires on 1 January of this year.
     pub until: i32,
     /// Delay until it becomes valid; `None`: it has long been valid.
     pub valid_in: Option<Duration>,
@@ -49,7 +49,7 @@ impl Ca {
         Self { issuer: Issuer::new(params, key), pem }
     }
 
-    /// Certificate and key in PEM.
+    /// Returns a new certificate and its key in PEM format.
     pub fn issue(&self, leaf: &Leaf) -> (String, String) {
         let mut params = CertificateParams::new(leaf.hosts.clone()).expect("valid");
         for uri in &leaf.uris {
@@ -65,7 +65,7 @@ impl Ca {
         (cert.pem(), key.serialize_pem())
     }
 
-    /// Writes the files of a node into `dir`, one certificate for both uses.
+    /// Writes a node's files into `dir`, with one certificate for both server and client use.
     pub fn write(&self, dir: &Path, leaf: &Leaf) -> TlsFiles {
         let (cert, key) = self.issue(leaf);
         std::fs::create_dir_all(dir).expect("a folder");
@@ -80,7 +80,7 @@ impl Ca {
         TlsFiles { ca_cert, client_cert: server_cert.clone(), client_key: server_key.clone(), server_cert, server_key }
     }
 
-    /// A node's certificates, ready for use.
+    /// Issues and loads a node's certificates.
     pub fn node(&self, dir: &Path, cluster: &str, name: &str) -> Arc<TlsStore> {
         let id = super::node_id(name);
         let files = self.write(&dir.join(name), &Leaf::of(&Identity::peer(cluster, &id).to_string()));

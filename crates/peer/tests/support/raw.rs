@@ -1,4 +1,4 @@
-//! The protocol spoken by hand, for what no node would say.
+//! A raw client of the peer protocol, for sending what a real node never would.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use h2::RecvStream;
@@ -19,7 +19,7 @@ pub fn framed_bytes(bytes: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// A Hello as a sound node says it.
+/// A valid Hello.
 pub fn hello(from: &str, to: &str) -> Hello {
     Hello {
         version_min: 1,
@@ -37,7 +37,7 @@ pub fn hello_frame(hello: Hello) -> SessionFrame {
     SessionFrame { kind: Some(session_frame::Kind::Hello(hello)) }
 }
 
-/// A connection on which calls can be opened by hand.
+/// A raw HTTP/2 connection, on which a test can open any stream.
 pub struct RawClient {
     pub requests: h2::client::SendRequest<Bytes>,
 }
@@ -59,7 +59,7 @@ impl RawClient {
         requests.send_request(request, false).expect("open")
     }
 
-    /// Opens the session with `first` and returns the first answer, and what else there is of the session.
+    /// Opens the session with `first`. Returns the first response frame and both halves of the stream.
     pub async fn session(&self, first: Bytes) -> Result<(SessionFrame, h2::SendStream<Bytes>, RecvStream), h2::Error> {
         let (response, mut send) = self.open("Session").await;
         send.send_data(first, false)?;

@@ -114,7 +114,7 @@ impl Loaded {
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
 
-        // No ALPN, so that an etcd member that is probed for its version answers in HTTP/1.
+        // No ALPN, so that an etcd member that is probed for its version responds in HTTP/1.
         let client = (config.side == Side::Peers).then(|| {
             let verifier = verifier.unwrap_or_else(|| {
                 Arc::new(if config.self_signed { Verifier::accept_any() } else { Verifier::new(Trust::system()) })
