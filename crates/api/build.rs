@@ -4,7 +4,7 @@ use prost::Message;
 use prost_build::{Service, ServiceGenerator};
 use std::path::PathBuf;
 
-/// Gives default bodies to the methods of the traits that have gained some, so that older implementations keep compiling.
+/// Gives default bodies to the methods of traits that have gained some, so that older implementations keep compiling.
 struct Services {
     with_defaults: Box<dyn ServiceGenerator>,
     others: Box<dyn ServiceGenerator>,

@@ -1,4 +1,4 @@
-//! Identifiers shared by all floors (protocol.md sections 1 and 2).
+//! Identifiers that all crates share (sections 1 and 2 of `docs/protocol.md`).
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -11,7 +11,7 @@ macro_rules! number {
         pub struct $name(pub $inner);
 
         impl $name {
-            /// The one after this.
+            /// The next value.
             pub fn next(self) -> Self {
                 Self(self.0 + 1)
             }
@@ -26,32 +26,32 @@ macro_rules! number {
 }
 
 number!(
-    /// A term of one Primary (R1). 0: none yet.
+    /// A term, which has exactly one Primary (R1). 0 means none yet.
     Term(u64)
 );
 number!(
-    /// Number of a log entry, dense from 1; 0: before the first.
+    /// The index of a log entry, dense from 1. 0 is the position before the first entry.
     LogIndex(u64)
 );
 number!(
-    /// etcd's main revision: moves with key changes only; 1 in an empty store.
+    /// etcd's main revision. Only key changes advance it, and an empty store is at 1.
     Revision(i64)
 );
 number!(
-    /// Number of a chunk in the object log, dense from 1; 0: before the first.
+    /// The sequence number of a chunk in the object log, dense from 1. 0 is the position before the first chunk.
     ChunkSeq(u64)
 );
 number!(
-    /// The number of mutations in the log up to and with this one: where a mutation's record is
-    /// found. The same on every node, as it follows from the log alone. 0: before the first.
+    /// The ordinal of a mutation in the whole log, from 1, which locates its row. It is the same on every node, because
+    /// it follows from the log alone. 0 is the position before the first mutation.
     Position(u64)
 );
 number!(
-    /// A lease; never 0 once granted.
+    /// A lease ID. A granted lease never has ID 0.
     LeaseId(i64)
 );
 number!(
-    /// Wall-clock milliseconds since 1970, of the Primary that made an entry.
+    /// Milliseconds since the Unix epoch, on the wall clock of the Primary that created an entry.
     UnixMillis(i64)
 );
 
@@ -105,23 +105,24 @@ macro_rules! token {
 }
 
 token!(
-    /// Random, made with a node's database: a node without its old database is a new incarnation (R11).
+    /// The random ID of a node's database. A node that has lost its database is a new incarnation (R11).
     Incarnation
 );
 token!(
-    /// Random per process start, never stored locally: a restarted process needs a new term (R1).
+    /// The random ID of one start of a process. It is never restored, so a restarted process needs a new term (R1).
     Session
 );
 token!(
-    /// Random per write of a compare-and-swapped object, so that contents never repeat (R1).
+    /// A random value in each write of a compare-and-swapped object, so that contents never repeat (R1).
     Nonce
 );
 token!(
-    /// A cluster's identity: random, and independent of its name. Copies of a bucket share it; a restore gets a new one.
+    /// A cluster's identity: random, and independent of its name. Copies of a bucket share it; a restore gets a new
+    /// one.
     ClusterUid
 );
 
-/// Why a text is no valid identifier.
+/// Why a string is not a valid identifier.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InvalidId(pub String);
 
@@ -137,11 +138,10 @@ impl std::error::Error for InvalidId {}
 pub const NAME_CHARS_MAX: usize = 32;
 /// The most characters a node id may have. It must fit in one segment of an object key.
 pub const NODE_ID_CHARS_MAX: usize = 128;
-/// The most characters of what is no such id that are repeated when it is refused: it may be another node's, and be logged.
+/// How many characters of an invalid ID an error quotes. The ID may come from a peer, and the error may be logged.
 const REFUSED_CHARS_MAX: usize = 100;
 
-/// Checks the rule for cluster ids: lower-case letters, digits and single hyphens inside,
-/// at most [`NAME_CHARS_MAX`].
+/// Validates a cluster ID: at most [`NAME_CHARS_MAX`] lower-case letters, digits and single inner hyphens.
 pub fn check_name(what: &str, name: &str) -> Result<(), InvalidId> {
     let inner = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
     let bytes = name.as_bytes();
@@ -165,7 +165,7 @@ pub fn check_name(what: &str, name: &str) -> Result<(), InvalidId> {
 pub struct NodeId(String);
 
 impl NodeId {
-    /// Checks `name` and makes it a node id.
+    /// Validates `name` as a node ID.
     pub fn new(name: impl Into<String>) -> Result<Self, InvalidId> {
         let name = name.into();
         let alphanumeric = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();

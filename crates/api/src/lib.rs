@@ -1,7 +1,6 @@
-//! What travels and what is stored: the etcd v3 messages and services, netsy's file and peer messages, the
-//! types of a log entry, and the identifiers that all floors share.
+//! Wire and storage types: the etcd v3 API, netsy's file and peer messages, log entries and shared identifiers.
 //!
-//! Not here: any behaviour. Conversions in this crate are pure renaming.
+//! The crate has no behaviour beyond validation and conversion between these types.
 //!
 //! Start reading at [`log::Entry`].
 
@@ -10,7 +9,7 @@ pub mod log;
 pub mod log_wire;
 pub mod revision_bump;
 
-/// Generated from `proto/`; the names are the wire contract, not ours.
+/// Generated from `proto/`. The wire contract fixes the names.
 #[allow(clippy::all, missing_docs)]
 mod generated {
     pub mod mvccpb {
@@ -67,13 +66,13 @@ pub use generated::{authpb, v3electionpb, v3lockpb};
 pub use generated::etcdserverpb;
 pub use generated::grpc::health::v1 as health;
 pub use generated::mvccpb;
-/// Messages of the rules between the nodes of a cluster.
+/// The protocol engine's messages between nodes.
 pub use generated::netsy::engine;
-/// Messages of netsy's own files (schema 2), see docs/file-format.md.
+/// The messages in netsy's own files (schema 2). See `docs/file-format.md`.
 pub use generated::netsy::file;
-/// Messages of Netsy 1.0's files (schema 0), read only.
+/// The messages in Netsy 1.0's files (schema 0), which are only read.
 pub use generated::netsy::legacy;
-/// What operators ask of a node.
+/// The operator API.
 pub use generated::netsy::operator;
-/// What carries them, and the log, and clients' requests that are passed on.
+/// The peer transport, which carries engine messages, the replicated log and forwarded requests.
 pub use generated::netsy::peer;

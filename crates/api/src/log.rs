@@ -1,28 +1,30 @@
-//! The replicated log: what the Primary decided, as effects (protocol.md section 1).
+//! The replicated log. Entries hold the effects of requests, as the Primary evaluated them (`docs/protocol.md`).
 
 use crate::ids::{LeaseId, LogIndex, Position, Revision, Term, UnixMillis};
 use bytes::Bytes;
 
-/// The most that an entry may have as a message, in bytes: requests that come to more are refused. It travels whole, in a
-/// message between nodes, whose length has 32 bits, and in one object, of which S3 takes 5 GB.
+/// The maximum encoded size of an entry, in bytes. A request with larger effects is rejected.
+///
+/// An entry is never split, so it must fit in one peer message, whose length has 32 bits, and in one object, which S3
+/// limits to 5 GB.
 pub const ENTRY_BYTES_MAX: usize = 15 << 28;
 
-/// One step of the state machine: everything in it happens at once. Identified by (index, term).
+/// An atomic step of the state machine, identified by (index, term).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// Dense from 1.
     pub index: LogIndex,
-    /// The term in which it was made.
+    /// The term in which it was created.
     pub term: Term,
-    /// The Primary's wall clock when it was made.
+    /// The Primary's wall-clock time when it was created.
     pub time: UnixMillis,
-    /// The store's revision once it is applied; all its key changes have it as their main revision.
+    /// The store's revision after this entry, which is the main revision of all its key changes.
     pub revision: Revision,
-    /// Never empty. Key changes are numbered from 0 in this order: their sub revision.
+    /// Never empty. The key changes get sub revisions in this order, from 0.
     pub mutations: Vec<Mutation>,
 }
 
-/// One effect.
+/// One effect of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mutation {
     /// A key has a new value. With version 0 it is a [`Record`] instead, and no key changes.
@@ -31,65 +33,65 @@ pub enum Mutation {
         key: Bytes,
         /// May be empty.
         value: Bytes,
-        /// Revision of the put that began this life of the key.
+        /// The revision at which the key was last created.
         create_revision: Revision,
-        /// Puts in this life of the key, this one included.
+        /// The number of puts since the key was last created, including this one.
         version: i64,
-        /// The lease the key hangs on from now on; 0: none.
+        /// The lease that the key is attached to, or 0 for none.
         lease: LeaseId,
     },
-    /// A key that existed is gone.
+    /// Deletes an existing key.
     Delete {
         /// Not empty.
         key: Bytes,
     },
-    /// A lease exists.
+    /// Grants a lease.
     LeaseGrant {
         /// Not 0.
         id: LeaseId,
-        /// Granted time to live, seconds.
+        /// The granted TTL, in seconds.
         ttl_seconds: i64,
     },
-    /// A lease is gone; the deletes of its keys stand before this in the same entry.
+    /// Revokes a lease. The deletes of its keys precede this in the same entry.
     LeaseRevoke {
         /// Not 0.
         id: LeaseId,
     },
-    /// How much of a lease's time is left, so that a restart does not give it all back.
+    /// Records a lease's remaining TTL, so that a restart does not reset it to the full TTL.
     LeaseCheckpoint {
         /// Not 0.
         id: LeaseId,
-        /// Seconds; 0: the whole granted time counts again.
+        /// The remaining TTL in seconds. 0 resets it to the granted TTL.
         remaining_seconds: i64,
     },
-    /// History below this revision may be forgotten.
+    /// Compacts the history below a revision.
     Compact {
         /// The lowest revision that stays readable.
         revision: Revision,
     },
-    /// An alarm is raised or cleared.
+    /// Raises or clears an alarm.
     Alarm {
-        /// The member it is about.
+        /// The affected member.
         member_id: u64,
-        /// Which.
+        /// The kind of alarm.
         alarm: AlarmKind,
-        /// Raised or cleared.
+        /// True to raise the alarm, false to clear it.
         active: bool,
     },
 }
 
-/// etcd's alarms; the numbers are those of the wire.
+/// etcd's alarm types, with their wire values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(i32)]
 pub enum AlarmKind {
-    /// The database reached its limit: writes that add data are refused.
+    /// The database has reached its quota, so writes that add data are rejected.
     NoSpace = 1,
-    /// Data was found damaged: writes are refused.
+    /// Corruption was detected, so writes are rejected.
     Corrupt = 2,
 }
 
 impl AlarmKind {
-    /// From the number on the wire.
+    /// Converts a wire value, or returns `None` if it is unknown.
     pub fn from_wire(number: i32) -> Option<Self> {
         match number {
             1 => Some(Self::NoSpace),
@@ -136,12 +138,12 @@ impl Mutation {
         }
     }
 
-    /// Whether it changes a key, and so counts in the entry's sub revisions.
+    /// Whether it changes a key, and therefore has a sub revision.
     pub fn is_key_change(&self) -> bool {
         matches!(self, Mutation::Put { .. } | Mutation::Delete { .. }) && self.as_record().is_none()
     }
 
-    /// Bytes of key and value, what size thresholds count.
+    /// The bytes of its key and value, which size thresholds count.
     pub fn payload_bytes(&self) -> usize {
         match self {
             Mutation::Put { key, value, .. } => key.len() + value.len(),
@@ -151,10 +153,10 @@ impl Mutation {
     }
 }
 
-/// One mutation of the log with its place: how the local database and snapshots keep it. Immutable.
+/// One mutation with its place in the log, as the local database and snapshots store it. Rows are immutable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
-    /// Where it is; ascending with (index, place in the entry).
+    /// Its position, which increases with (index, order within the entry).
     pub position: Position,
     /// The entry it belongs to.
     pub index: LogIndex,
@@ -164,13 +166,13 @@ pub struct Row {
     pub time: UnixMillis,
     /// That entry's revision.
     pub revision: Revision,
-    /// Place among the entry's key changes, from 0; 0 for what is no key change.
+    /// The sub revision of a key change, or 0 for other mutations.
     pub sub: u32,
     /// The effect.
     pub mutation: Mutation,
 }
 
-/// A [`Row`] while it is read, with its effect as the reader wants it: borrowed, or without its value.
+/// A [`Row`] whose mutation has the form that a reader needs, such as borrowed or without its value.
 #[derive(Clone, Copy, Debug)]
 pub struct RowMeta<W> {
     /// As in [`Row`].
@@ -198,7 +200,7 @@ impl<W> RowMeta<W> {
 }
 
 impl Entry {
-    /// The rows of this entry, the first at `first`.
+    /// The rows of this entry, with positions from `first`.
     pub fn rows(&self, first: Position) -> impl Iterator<Item = Row> + '_ {
         let mut sub = 0;
         self.mutations.iter().enumerate().map(move |(i, mutation)| {
@@ -220,7 +222,7 @@ impl Entry {
         })
     }
 
-    /// Bytes of keys and values, what size thresholds count.
+    /// The bytes of its keys and values, which size thresholds count.
     pub fn payload_bytes(&self) -> usize {
         self.mutations.iter().map(Mutation::payload_bytes).sum()
     }

@@ -1,11 +1,11 @@
-//! [`log`](crate::log) types to and from their wire messages.
+//! Converts [`log`](crate::log) types to and from their protobuf messages.
 
 use crate::file;
 use crate::ids::{LeaseId, LogIndex, Position, Revision, Term, UnixMillis};
 use crate::log::{AlarmKind, Entry, Mutation, Row};
 use std::fmt;
 
-/// Why a stored message is no valid entry or row.
+/// Why a stored message is not a valid entry or row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InvalidRecord(pub String);
 
