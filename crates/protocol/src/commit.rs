@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lone_voter_commits_from_its_own_disk_only_if_told_so() {
+    fn a_single_voter_commits_from_its_own_disk_only_with_copies_min_1() {
         let me = voter("a", 1);
         let mut own = CommitTracker::new(Term(1), QuorumRule::new(1, -1, 1), vec![me.clone()], LogIndex(5));
         assert_eq!(own.held(&me, LogIndex(7)), Some(LogIndex(7)));
@@ -216,7 +216,7 @@ mod tests {
         assert_eq!(t.held(&voter("b", 9), LogIndex(13)), None, "another incarnation has no vote");
         assert_eq!(t.held(&b, LogIndex(12)), Some(LogIndex(12)));
         assert_eq!(t.held(&c, LogIndex(13)), Some(LogIndex(13)));
-        assert_eq!(t.held(&c, LogIndex(3)), None, "a late receipt takes nothing back");
+        assert_eq!(t.held(&c, LogIndex(3)), None, "a delayed receipt does not lower the index");
         assert_eq!(t.committed(), LogIndex(13));
     }
 
@@ -228,10 +228,10 @@ mod tests {
         let new = Electorate { rule: QuorumRule::new(2, -1, 2), voters: vec![a.clone(), d.clone()] };
         assert_eq!(t.held(&a, LogIndex(12)), None);
         t.begin_joint(new.clone());
-        assert_eq!(t.held(&b, LogIndex(12)), None, "the old rule alone");
+        assert_eq!(t.held(&b, LogIndex(12)), None, "the old quorum alone does not commit");
         assert_eq!(t.held(&d, LogIndex(11)), Some(LogIndex(11)));
         assert_eq!(t.settle(new), None);
-        assert_eq!(t.held(&c, LogIndex(12)), None, "no voter any more");
+        assert_eq!(t.held(&c, LogIndex(12)), None, "no longer a voter");
         assert_eq!(t.held(&d, LogIndex(12)), Some(LogIndex(12)));
         t.begin_joint(Electorate { rule: QuorumRule::new(2, 0, 2), voters: vec![a.clone(), d.clone()] });
         assert_eq!(t.held(&a, LogIndex(14)), None);
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn the_middle_of_three_is_what_sorting_gives() {
+    fn the_three_voter_fast_path_matches_sorting() {
         let names = ["a", "b", "c"].map(|n| voter(n, 1));
         let three = Electorate { rule: QuorumRule::new(3, -1, 2), voters: names.to_vec() };
         for (x, y, z) in [(1, 2, 3), (3, 2, 1), (2, 3, 1), (1, 1, 2), (2, 1, 1), (5, 5, 5), (0, 9, 4), (9, 0, 4)] {
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn counting_commits_nothing_of_earlier_terms_alone() {
+    fn counting_copies_does_not_commit_entries_of_earlier_terms() {
         let (a, b) = (voter("a", 1), voter("b", 1));
         let mut t = CommitTracker::new(Term(2), QuorumRule::new(2, -1, 2), vec![a.clone(), b.clone()], LogIndex(10));
         assert_eq!(t.held(&a, LogIndex(9)), None);

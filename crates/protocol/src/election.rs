@@ -743,11 +743,19 @@ mod tests {
     }
 
     #[test]
-    fn of_equal_logs_one_whose_state_is_built_is_elected() {
+    fn ties_go_to_a_node_whose_state_is_built() {
         assert_eq!(elected([("n0", 10, false), ("n1", 10, false), ("n2", 10, false)]), "n0");
         assert_eq!(elected([("n0", 10, true), ("n1", 10, false), ("n2", 10, false)]), "n2");
-        assert_eq!(elected([("n0", 10, true), ("n1", 10, false), ("n2", 10, true)]), "n1", "rather the Elector itself");
-        assert_eq!(elected([("n0", 10, true), ("n1", 10, true), ("n2", 10, true)]), "n0", "nobody waits for it");
+        assert_eq!(
+            elected([("n0", 10, true), ("n1", 10, false), ("n2", 10, true)]),
+            "n1",
+            "the Elector, if only its state is built"
+        );
+        assert_eq!(
+            elected([("n0", 10, true), ("n1", 10, true), ("n2", 10, true)]),
+            "n0",
+            "the election does not wait for a build"
+        );
         assert_eq!(elected([("n0", 11, true), ("n1", 10, false), ("n2", 10, false)]), "n0", "R6: the log comes first");
     }
 }

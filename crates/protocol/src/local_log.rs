@@ -228,14 +228,14 @@ mod tests {
     }
 
     #[test]
-    fn what_a_later_operation_deletes_is_not_durable() {
+    fn entries_with_a_pending_truncation_are_not_durable() {
         let mut log = log(&[(1, 5)]);
         let (first, _) = log.store(LogIndex(6), &[run(1, 8)]).expect("follows");
         assert_eq!(log.durable(), LogIndex(5));
         log.truncate(LogIndex(6));
         let (again, _) = log.store(LogIndex(7), &[run(1, 8)]).expect("follows");
         log.done(first);
-        assert_eq!(log.durable(), LogIndex(6), "7 and 8 go and come again");
+        assert_eq!(log.durable(), LogIndex(6), "7 and 8 are truncated and stored again");
         log.done(again);
         assert_eq!(log.durable(), LogIndex(8));
     }
@@ -253,7 +253,7 @@ mod tests {
         assert_eq!(merge(run(2, 7), &[run(3, 8)]), Some(cut));
         let cut = Merge { truncate_after: Some(LogIndex(3)), store_from: Some(LogIndex(4)) };
         assert_eq!(merge(run(1, 3), &[run(2, 5)]), Some(cut));
-        assert_eq!(merge(run(1, 6), &[run(2, 8)]), None, "what stands before is another entry");
+        assert_eq!(merge(run(1, 6), &[run(2, 8)]), None, "the predecessor has another term");
         assert_eq!(merge(run(2, 12), &[run(2, 13)]), None, "a gap");
         assert_eq!(merge(run(1, 3), &[]), Some(none));
     }
@@ -285,12 +285,12 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_hides_what_is_below_it() {
+    fn no_index_below_an_installed_snapshot_is_applied() {
         let mut log = log(&[(1, 5)]);
         assert!(log.show(LogIndex(3)));
         let runs = Runs::new([run(1, 9)]).expect("rising");
         let (seq, _) = log.install(runs, LogIndex(5));
-        assert!(!log.show(LogIndex(7)), "there is no state but that at 9");
+        assert!(!log.show(LogIndex(7)), "the snapshot has only the state at 9");
         log.done(seq);
         assert_eq!(log.durable(), LogIndex(9));
         assert!(log.show(LogIndex(9)));

@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commit_and_election_quorums_always_meet() {
+    fn commit_and_election_quorums_always_intersect() {
         for voters in 0..=9 {
             for quorum in -1..=9 {
                 for copies_min in 1..=4 {
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_of_the_protocol() {
+    fn quorum_sizes_match_the_documented_table() {
         let rule = |n, q, c| QuorumRule::new(n, q, c);
         assert_eq!(rule(3, -1, 2), QuorumRule { commit: Some(2), election: 2 });
         assert_eq!(rule(5, -1, 2), QuorumRule { commit: Some(3), election: 3 });

@@ -115,7 +115,7 @@ mod tests {
         assert!(lease.holds(2999));
         assert!(!lease.holds(3000));
         lease.renewed(500, 60_000);
-        assert!(lease.holds(2999), "an older answer that comes later takes nothing back");
+        assert!(lease.holds(2999), "a delayed response does not shorten the lease");
         lease.ended();
         assert!(!lease.holds(1000));
         let mut off = ReadLease::new(0);
@@ -124,11 +124,11 @@ mod tests {
         assert!(!off.wants_renewal(5));
         let mut longer = ReadLease::new(10_000);
         longer.renewed(0, 2_000);
-        assert!(longer.holds(1_999) && !longer.holds(2_000), "no longer than what others wait for");
+        assert!(longer.holds(1_999) && !longer.holds(2_000), "the manifest's read_lease is the limit");
     }
 
     #[test]
-    fn only_a_lone_voter_with_one_copy_proves_its_reads_itself() {
+    fn only_a_single_voter_with_copies_min_1_confirms_its_own_reads() {
         let me = Voter { node_id: NodeId::new("a").expect("valid"), incarnation: Incarnation(1) };
         let old = Voter { incarnation: Incarnation(2), ..me.clone() };
         let one = QuorumRule::new(1, -1, 1);

@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_diverged_tail_goes_from_the_first_difference() {
+    fn a_diverged_tail_is_truncated_from_the_first_conflict() {
         let r = with_object_log(&runs(&[(1, 8)]), &runs(&[(1, 5), (3, 7)]));
         assert_eq!(
             r,
