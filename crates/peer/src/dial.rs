@@ -414,7 +414,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_address_that_never_answers_leaves_time_for_the_next() {
+    async fn an_unresponsive_address_leaves_time_for_the_next() {
         let [silent, refuses, answers] = [1, 2, 3].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let connect = async |found: Vec<SocketAddr>| {
             let one = |addr: SocketAddr| async move {
@@ -428,6 +428,10 @@ mod tests {
         };
         assert_eq!(connect(vec![silent, refuses, answers]).await, Ok(answers));
         assert_eq!(connect(vec![refuses]).await, Err(io::ErrorKind::ConnectionRefused));
-        assert_eq!(connect(vec![silent, refuses]).await, Err(io::ErrorKind::TimedOut), "it may be the silent one");
+        assert_eq!(
+            connect(vec![silent, refuses]).await,
+            Err(io::ErrorKind::TimedOut),
+            "the node may be at the silent address"
+        );
     }
 }

@@ -417,19 +417,19 @@ mod tests {
     }
 
     #[test]
-    fn every_message_comes_back_as_it_was() {
+    fn every_message_round_trips() {
         let messages = messages();
         for message in &messages {
             assert_eq!(decode(encode(message)).as_ref(), Ok(message));
         }
         let kinds: std::collections::HashSet<_> = messages.iter().map(std::mem::discriminant).collect();
-        assert_eq!(kinds.len(), 20, "one of each kind is tried");
+        assert_eq!(kinds.len(), 20, "every kind is covered");
     }
 
     /// The fixture has the first release's encodings, in hex, one per line. Every later release must decode them.
     /// `NETSY_WRITE_FIXTURES=1 cargo test -p netsy-peer --lib fixtures` adds missing ones.
     #[test]
-    fn messages_kept_as_fixtures_are_understood() {
+    fn messages_match_their_fixtures() {
         let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/v1/engine-messages.txt");
         let mut text = std::fs::read_to_string(&path).unwrap_or_default();
         let hex = |message: &Message| encode(message).iter().map(|b| format!("{b:02x}")).collect::<String>();
@@ -441,7 +441,7 @@ mod tests {
             missing(&text).iter().for_each(|line| text += &format!("{line}\n"));
             std::fs::write(&path, &text).expect("written");
         }
-        assert_eq!(missing(&text), Vec::<String>::new(), "every message is written as it was");
+        assert_eq!(missing(&text), Vec::<String>::new(), "every encoding is unchanged");
         for line in text.lines() {
             let byte = |at: usize| u8::from_str_radix(&line[at..at + 2], 16).expect("hex");
             let bytes: Bytes = (0..line.len()).step_by(2).map(byte).collect::<Vec<u8>>().into();
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_after_which_there_is_none_is_refused() {
+    fn a_term_or_index_near_overflow_is_rejected() {
         let (election, process) = (3, process("a"));
         for number in [u64::MAX, i64::MAX as u64] {
             let (term, end) = (Term(number), Run { term: Term(1), last_index: LogIndex(number) });
@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_or_spoilt_is_refused_and_never_a_panic() {
+    fn truncated_or_corrupt_messages_never_panic() {
         for message in messages() {
             let bytes = encode(&message);
             for cut in 0..bytes.len() {

@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn all_bytes_come_in_order_and_no_more_are_held_than_told() {
+    fn bytes_are_written_in_order_and_the_buffer_is_bounded() {
         let sizes = Gathering { write: 10, held_max: 25, kept_max: 8 };
         let mut socket = Gathered::new(Narrow { room: 0, got: vec![] }, sizes);
         let cx = &mut Context::from_waker(Waker::noop());

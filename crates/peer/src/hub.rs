@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_back_is_not_told_to_be_gone_afterwards() {
+    fn a_down_event_is_delivered_before_the_next_up() {
         let (hub, slot, notes, begins) = hub();
         let first = link(&hub, 1, Direction::Incoming);
         hub.up(&slot, &first);
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_sent_messages_over_the_connection_that_was_made_last() {
+    fn messages_use_the_newest_connection() {
         for directions in [[Direction::Outgoing, Direction::Incoming], [Direction::Incoming, Direction::Outgoing]] {
             let (hub, slot, _notes, _begins) = hub();
             // The previous process's connection has not been detected as dead yet.
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_whose_next_process_is_connected_is_not_gone_with_the_one_before() {
+    fn a_restarted_peer_is_not_down_when_its_old_connection_ends() {
         // The new process's connection ends either before or after the old process's is detected as dead.
         for (next_ends_first, told) in [(false, ["one less", "gone"]), (true, ["gone", "gone"])] {
             let (hub, slot, notes, _begins) = hub();

@@ -69,7 +69,7 @@ mod tests {
     use futures::FutureExt;
 
     #[test]
-    fn the_first_leaves_and_who_is_known_stays() {
+    fn the_oldest_pending_handshake_is_evicted_and_a_completed_one_is_not() {
         let newcomers = Newcomers::default();
         let [known, first, second, gone] = [(); 4].map(|()| newcomers.add());
         assert!(known.stays());

@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_told_that_there_is_room_has_it() {
+    fn a_push_succeeds_whenever_free_space_is_reported() {
         let outbox = Outbox::new(100, 1000);
         let large = Bytes::from(vec![1u8; 500]);
         outbox.push_parts(b"", &Bytes::from_static(b"small")).expect("room");
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_taken_in_part_counts_as_sent() {
+    fn a_partly_taken_message_counts_as_sent() {
         let outbox = Outbox::new(1000, 1000);
         let first = outbox.push_parts(b"", &Bytes::from_static(b"first")).expect("room");
         let second = outbox.push_parts(b"", &Bytes::from_static(b"second")).expect("room");
@@ -396,12 +396,12 @@ mod tests {
         assert!(!outbox.is_taken(second));
         outbox.close();
         assert!(outbox.is_taken(first));
-        assert!(!outbox.is_taken(second), "closing does not turn what waits into what was sent");
+        assert!(!outbox.is_taken(second), "closing does not mark queued messages as sent");
         assert_eq!(outbox.push_parts(b"", &Bytes::new()), Err(SendError::Closed));
     }
 
     #[test]
-    fn nothing_is_taken_of_one_that_is_frozen() {
+    fn a_frozen_outbox_accepts_and_sends_nothing() {
         let outbox = Outbox::new(1000, 1000);
         let waits = outbox.push_parts(b"", &Bytes::from_static(b"waits")).expect("room");
         let cx = &mut Context::from_waker(Waker::noop());
@@ -409,14 +409,14 @@ mod tests {
         outbox.freeze();
         assert!(outbox.poll_queued(cx).is_pending());
         assert_eq!(outbox.push_parts(b"", &Bytes::new()), Err(SendError::Closed));
-        assert!(outbox.room().now_or_never().is_some(), "who waits for room is told");
+        assert!(outbox.room().now_or_never().is_some(), "freezing wakes tasks that wait for space");
         outbox.close();
         assert!(matches!(outbox.poll_queued(cx), Poll::Ready(Queued::Closed)));
         assert!(!outbox.is_taken(waits));
     }
 
     #[tokio::test]
-    async fn waiting_for_room_ends_with_room_or_with_the_outbox() {
+    async fn waiting_for_space_ends_when_the_outbox_drains_or_closes() {
         let outbox = Outbox::new(100, 1000);
         outbox.push_parts(b"", &Bytes::from(vec![1u8; 500])).expect("room");
         let waiting = tokio::spawn({

@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn an_append_in_two_parts_is_the_frame_in_one() {
+    fn an_append_encoded_in_two_parts_equals_the_whole_frame() {
         let entries: Vec<Entry> = (5..9).map(entry).collect();
         let head = Append {
             term: 3,
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_entry_is_refused() {
+    fn invalid_entries_are_rejected() {
         for bytes in [&b"\xff\xff"[..], b"", &file::Entry::default().encode_to_vec()] {
             let append = Append { entries: vec![Bytes::copy_from_slice(bytes)], ..Append::default() };
             assert!(matches!(decode_entries(&append), Err(Lost::Malformed(_))), "{bytes:?}");

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_line_a_second_tells_of_all() {
+    fn one_line_per_second_is_logged_with_the_suppressed_count() {
         let (seldom, begin) = (Seldom::default(), Instant::now());
         let at = |ms| seldom.not_logged_at(begin + Duration::from_millis(ms));
         let told = [0, 1, 999, 1000, 1001, 5000].map(at);

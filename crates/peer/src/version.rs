@@ -42,14 +42,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_greatest_common_version_is_spoken() {
+    fn the_greatest_common_version_is_negotiated() {
         let range = |min, max| Versions { min, max };
         assert_eq!(range(1, 1).agree(range(1, 1)), Some(1));
         assert_eq!(range(1, 3).agree(range(2, 5)), Some(3));
         assert_eq!(range(2, 5).agree(range(1, 3)), Some(3));
         assert_eq!(range(1, 1).agree(range(2, 3)), None);
         assert_eq!(range(2, 3).agree(range(1, 1)), None);
-        assert_eq!(range(0, 0).agree(range(0, 0)), None, "0 is what an empty message says");
+        assert_eq!(range(0, 0).agree(range(0, 0)), None, "0 is the default of an empty message");
         assert_eq!(range(3, 1).agree(range(1, 3)), None, "no range at all");
     }
 }

@@ -22,7 +22,7 @@ fn check_of<M: Message + Default + PartialEq + Debug>(version: u32, name: &str, 
     }
     let bytes = std::fs::read(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
     assert_eq!(M::decode(&bytes[..]), Ok(message.clone_by_bytes()), "{name}");
-    assert_eq!(message.encode_to_vec(), bytes, "{name} is written as it was");
+    assert_eq!(message.encode_to_vec(), bytes, "the encoding of {name} is unchanged");
 }
 
 trait CloneByBytes: Sized {
@@ -40,7 +40,7 @@ fn session(kind: session_frame::Kind) -> SessionFrame {
 }
 
 #[test]
-fn the_session() {
+fn session_frames_match_their_fixtures() {
     let hello = Hello {
         version_min: 1,
         version_max: 1,
@@ -73,7 +73,7 @@ fn the_session() {
 }
 
 #[test]
-fn the_calls() {
+fn call_messages_match_their_fixtures() {
     let forward = Forward {
         path: "/etcdserverpb.KV/Put".into(),
         body: "body".into(),
@@ -101,7 +101,7 @@ fn the_calls() {
 }
 
 #[test]
-fn the_log() {
+fn replication_frames_match_their_fixtures() {
     let run = |term, last_index| Run { term, last_index };
     let log_end = Some(LogPoint { seq: 5, term: 3, last_index: 90, last_term: 2, next_position: 101, revision: 88 });
     let up = |kind| ReplicaFrame { kind: Some(kind) };

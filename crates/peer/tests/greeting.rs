@@ -24,7 +24,7 @@ async fn refused(node: &TestNode, hello: Hello) -> Refusal {
 }
 
 #[tokio::test]
-async fn a_sound_hello_is_welcomed() {
+async fn a_valid_hello_is_welcomed() {
     let node = Setup::new("b").start().await;
     let client = RawClient::connect(node.peers.addr()).await;
     let mut later = hello("a", "b");
@@ -39,7 +39,7 @@ async fn a_sound_hello_is_welcomed() {
 }
 
 #[tokio::test]
-async fn a_version_that_is_not_spoken_is_refused_naming_both() {
+async fn an_unsupported_version_is_refused_with_both_version_ranges() {
     let node = Setup::new("b").start().await;
     for (min, max) in [(VERSION_MAX + 1, 9), (0, 0), (7, 2)] {
         let mut other = hello("a", "b");
@@ -57,7 +57,7 @@ async fn a_version_that_is_not_spoken_is_refused_naming_both() {
 }
 
 #[tokio::test]
-async fn who_is_not_of_this_cluster_or_not_whom_it_says_is_refused() {
+async fn a_hello_with_a_wrong_cluster_or_identity_is_refused() {
     let node = Setup::new("b").start().await;
     let mut other = hello("a", "b");
     other.cluster_id = "other".into();
@@ -82,7 +82,7 @@ async fn who_is_not_of_this_cluster_or_not_whom_it_says_is_refused() {
 }
 
 #[tokio::test]
-async fn nothing_is_done_for_who_has_not_said_who_it_is() {
+async fn no_stream_is_served_before_the_handshake() {
     let node = Setup::new("b").start().await;
     let client = RawClient::connect(node.peers.addr()).await;
     for path in ["Calls", "Replicate", "Nothing"] {
@@ -96,7 +96,7 @@ async fn nothing_is_done_for_who_has_not_said_who_it_is() {
 }
 
 #[tokio::test]
-async fn after_the_greeting_calls_are_answered_and_a_second_session_is_not() {
+async fn after_the_handshake_calls_are_served_and_a_second_session_is_refused() {
     let forward: support::ForwardFn =
         Box::new(|request| Box::pin(async move { netsy_peer::ForwardReply::Answer(request.body) }));
     let node = Setup { forward, ..Setup::new("b") }.start().await;
@@ -116,7 +116,7 @@ async fn after_the_greeting_calls_are_answered_and_a_second_session_is_not() {
 }
 
 #[tokio::test]
-async fn who_says_nothing_keeps_no_node_from_connecting() {
+async fn silent_connections_do_not_lock_out_peers() {
     use tokio::io::AsyncReadExt;
     let config = PeerConfig { connections_max: 2, greeting_timeout: PATIENCE * 4, ..support::quiet() };
     let node = Setup { config, ..Setup::new("b") }.start().await;
@@ -135,13 +135,13 @@ async fn who_says_nothing_keeps_no_node_from_connecting() {
     // This one is evicted by a later one, while the established connection stays.
     let mut greeting = vec![];
     let closed = tokio::time::timeout(PATIENCE, silent[3].read_to_end(&mut greeting)).await;
-    assert!(closed.is_ok(), "it keeps its place");
+    assert!(closed.is_ok(), "the silent connection was not evicted");
     other.peers.send_engine(&node.id, Bytes::from_static(b"still here")).expect("connected");
     assert_eq!(node.message().await.1, "still here");
 }
 
 #[tokio::test]
-async fn who_says_nothing_keeps_no_node_from_stopping() {
+async fn a_silent_connection_does_not_delay_shutdown() {
     use tokio::io::AsyncReadExt;
     let config = PeerConfig { greeting_timeout: PATIENCE * 4, ..support::quiet() };
     let node = Setup { config, ..Setup::new("b") }.start().await;
@@ -153,7 +153,7 @@ async fn who_says_nothing_keeps_no_node_from_stopping() {
 
 /// The client's data and its close have both arrived before the connection is first polled.
 #[tokio::test]
-async fn who_greets_and_is_gone_leaves_nothing_behind() {
+async fn a_connection_that_closes_after_its_preface_leaks_nothing() {
     use std::io::Write;
     let node = Setup::new("b").start().await;
     let mut gone = std::net::TcpStream::connect(node.peers.addr()).expect("it listens");
@@ -169,11 +169,11 @@ async fn who_greets_and_is_gone_leaves_nothing_behind() {
     // The event channel closes once nothing references the handler.
     let mut events = events.into_inner();
     let ended = tokio::time::timeout(PATIENCE, async { while events.recv().await.is_some() {} }).await;
-    assert!(ended.is_ok(), "something of a connection is left");
+    assert!(ended.is_ok(), "a connection leaked its state");
 }
 
 #[tokio::test]
-async fn bytes_that_are_no_protocol_end_their_connection_and_nothing_else() {
+async fn garbage_bytes_end_only_their_own_connection() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let node = Setup::new("b").start().await;
     let other = Setup::new("a").start().await;
@@ -206,7 +206,7 @@ async fn bytes_that_are_no_protocol_end_their_connection_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn messages_that_are_none_end_their_connection_and_nothing_else() {
+async fn malformed_messages_end_only_their_own_connection() {
     let node = Setup::new("b").start().await;
     let spoilt = [
         framed_bytes(&[0xff; 40]),
@@ -273,7 +273,7 @@ async fn impostor(answer: SessionFrame) -> String {
 }
 
 #[tokio::test]
-async fn whoever_answers_with_another_version_or_name_is_not_talked_to() {
+async fn a_handshake_response_with_a_wrong_version_or_node_id_fails_the_dial() {
     let sound = Welcome {
         version: 1,
         node_id: "b".into(),
@@ -367,7 +367,7 @@ async fn a_node_of_version_1_is_sent_no_trace() {
 }
 
 #[tokio::test]
-async fn an_address_that_was_anothers_and_a_name_that_is_taken_are_told() {
+async fn a_wrong_node_cluster_or_host_name_is_reported() {
     let a = Setup::new("a").start().await;
     let b = Setup::new("b").start().await;
     a.peers.set_addresses([(node_id("c"), b.peers.addr().to_string())]);
@@ -387,7 +387,7 @@ async fn an_address_that_was_anothers_and_a_name_that_is_taken_are_told() {
 
 /// This happens when a node's address is not valid yet, or is stale, while it dials others itself.
 #[tokio::test]
-async fn a_node_that_refuses_connections_is_there_if_it_has_opened_one() {
+async fn a_peer_that_refuses_connections_counts_as_connected_if_it_dialed_in() {
     let a = Setup::new("a").start().await;
     let b = Setup::new("b").start().await;
     let closed = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port").local_addr().expect("an address");
@@ -421,7 +421,7 @@ async fn addresses_may_come_from_any_thread() {
 }
 
 #[tokio::test]
-async fn a_stopping_node_refuses_kindly() {
+async fn stop_is_idempotent_and_later_calls_fail() {
     let a = Setup::new("a").start().await;
     let b = Setup::new("b").start().await;
     a.calls(&[&b]);
@@ -529,7 +529,7 @@ mod any {
 }
 
 #[tokio::test]
-async fn with_tls_only_nodes_of_this_cluster_get_in_and_only_under_their_own_name() {
+async fn tls_admits_only_nodes_of_this_cluster_under_their_own_id() {
     let certified = Certified::new();
     let node = certified.setup("b").start().await;
     let sound = Leaf::of("netsy://test/peer/a");
@@ -579,11 +579,11 @@ async fn with_tls_only_nodes_of_this_cluster_get_in_and_only_under_their_own_nam
     tokio::spawn(connection);
     let first = framed(&hello_frame(hello("a", "b")));
     assert!(RawClient { requests }.session(first).await.is_err());
-    assert_eq!(node.peers.connected().len(), 0, "the sound one has closed its connection by now");
+    assert_eq!(node.peers.connected().len(), 0, "the valid client has closed its connection by now");
 }
 
 #[tokio::test]
-async fn with_tls_only_the_node_that_was_looked_for_is_talked_to() {
+async fn a_tls_dial_accepts_only_the_expected_node() {
     let certified = Certified::new();
     let a = certified.setup("a").start().await;
     let c = certified.setup("c").start().await;

@@ -37,7 +37,7 @@ async fn answering() -> TestNode {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn come_whole_and_hold_up_no_others() {
+async fn large_responses_arrive_complete_and_do_not_block_others() {
     let config = PeerConfig { message_bytes_max: MESSAGE_BYTES_MAX, ..quiet() };
     let (a, b) = (Setup { config, ..Setup::new("a") }.start().await, answering().await);
     a.calls(&[&b]);
@@ -58,7 +58,7 @@ async fn come_whole_and_hold_up_no_others() {
 
 /// A raw client plays a node of an earlier release.
 #[tokio::test]
-async fn are_refused_to_a_node_that_knows_no_parts() {
+async fn an_oversized_response_fails_for_a_peer_that_does_not_support_parts() {
     let b = answering().await;
     let client = RawClient::connect(b.peers.addr()).await;
     let (frame, _send, _body) = client.session(framed(&hello_frame(hello("a", "b")))).await.expect("an answer");
@@ -127,7 +127,7 @@ async fn slow(pause: Duration) -> String {
 }
 
 #[tokio::test]
-async fn that_begin_in_time_are_waited_for() {
+async fn a_response_that_starts_before_the_deadline_is_awaited() {
     let a = Setup::new("a").start().await;
     a.peers.set_addresses([(node_id("b"), slow(Duration::from_secs(3)).await)]);
     a.up(Direction::Outgoing).await;

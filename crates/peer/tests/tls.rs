@@ -20,7 +20,7 @@ fn load(files: TlsFiles) -> Result<(), String> {
 }
 
 #[test]
-fn certificates_that_others_would_refuse_are_found_at_the_start() {
+fn certificates_that_peers_would_reject_fail_to_load() {
     let dir = TempDir::new().expect("a folder");
     let ca = Ca::new();
     let sound = || Leaf::of("netsy://test/peer/a");
@@ -63,7 +63,7 @@ fn certificates_that_others_would_refuse_are_found_at_the_start() {
 }
 
 #[test]
-fn host_names_are_known() {
+fn covers_matches_the_host_names_in_the_certificate() {
     let dir = TempDir::new().expect("a folder");
     let files = Ca::new().write(dir.path(), &Leaf::of("netsy://test/peer/a"));
     let store = TlsStore::load(files, CLUSTER, &node_id("a")).expect("valid");
@@ -76,7 +76,7 @@ fn host_names_are_known() {
 
 /// etcd's clients verify servers the same way.
 #[tokio::test]
-async fn a_server_that_is_no_node_is_taken_by_the_name_of_its_host() {
+async fn a_server_without_an_identity_is_verified_by_host_name() {
     let dir = TempDir::new().expect("a folder");
     let ca = Ca::new();
     let plain = || Leaf { uris: vec![], ..Leaf::of("") };
@@ -111,7 +111,7 @@ async fn a_server_that_is_no_node_is_taken_by_the_name_of_its_host() {
 }
 
 #[test]
-fn the_first_certificate_of_a_file_to_end_is_told_and_told_anew() {
+fn the_earliest_expiry_in_a_file_is_reported_and_updated_on_reload() {
     const YEAR_2090: i64 = 3_786_912_000;
     const YEAR_2100: i64 = 4_102_444_800;
     let dir = TempDir::new().expect("a folder");
@@ -129,7 +129,7 @@ fn the_first_certificate_of_a_file_to_end_is_told_and_told_anew() {
 }
 
 #[test]
-fn a_certificate_that_was_sound_when_it_was_read_is_warned_about_before_it_expires() {
+fn a_loaded_certificate_causes_a_warning_before_it_expires() {
     const YEAR_2100: i64 = 4_102_444_800;
     const DAY: i64 = 86_400;
     let dir = TempDir::new().expect("a folder");
@@ -194,7 +194,7 @@ async fn certificates_change_without_a_restart_and_without_losing_a_connection()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn changed_files_are_found_by_themselves() {
+async fn changed_files_are_reloaded_automatically() {
     let dir = TempDir::new().expect("a folder");
     let (old, new) = (Ca::new(), Ca::new());
     let store_a = old.node(dir.path(), CLUSTER, "a");

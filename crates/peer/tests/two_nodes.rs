@@ -83,7 +83,7 @@ async fn engine_messages_go_both_ways_over_one_connection_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_goes_to_and_comes_from_each_node_is_counted_over_all_connections() {
+async fn traffic_is_counted_per_peer_across_connections() {
     both(async |tls| {
         const BYTES: u64 = 100_000;
         let counted = |node: &TestNode| -> Vec<_> {
@@ -111,7 +111,7 @@ async fn what_goes_to_and_comes_from_each_node_is_counted_over_all_connections()
         }
         b.peers.stop("the test is over").await;
         a.event(|event| matches!(event, PeerEvent::Down { last: true, .. }).then_some(())).await;
-        assert!(counted(&a).is_empty(), "a node that is neither called nor connected");
+        assert!(counted(&a).is_empty(), "a node that is neither dialed nor connected has no counters");
     })
     .await;
 }
@@ -190,7 +190,7 @@ async fn the_log_goes_one_way_and_receipts_the_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_does_not_read_holds_up_its_stream_and_nothing_else() {
+async fn a_replica_that_does_not_read_blocks_only_its_own_stream() {
     both(async |tls| {
         let (sent_send, mut sent) = mpsc::unbounded_channel();
         let go_on = Arc::new(Notify::new());
@@ -290,7 +290,7 @@ async fn dropping_either_half_of_a_stream_is_noticed_at_the_other_end() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn forwarded_requests_come_back_with_answer_or_status_or_undone() {
+async fn forwarded_requests_return_a_response_a_status_or_not_run() {
     both(async |tls| {
         let forward: ForwardFn = Box::new(|request| {
             async move {
@@ -388,7 +388,7 @@ impl Watched {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn calls_end_with_their_deadline_and_with_who_made_them() {
+async fn calls_are_cancelled_at_their_deadline_or_when_dropped() {
     both(async |tls| {
         let watched = Watched::default();
         let (a, b) = tls.pair(quiet(), watched.forward(), no_log()).await;
@@ -412,7 +412,7 @@ async fn calls_end_with_their_deadline_and_with_who_made_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_more_calls_run_than_may() {
+async fn calls_max_bounds_concurrent_calls() {
     let watched = Watched::default();
     let config = PeerConfig { calls_max: 3, ..quiet() };
     let (a, b) = Tls(None).pair(config, watched.forward(), no_log()).await;
@@ -441,7 +441,7 @@ async fn no_more_calls_run_than_may() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_more_bytes_of_calls_are_taken_than_may_and_the_others_get_their_turn() {
+async fn calls_bytes_max_bounds_running_calls_and_the_rest_run_later() {
     let (begun, done) = (Arc::new(AtomicUsize::new(0)), Arc::new(Semaphore::new(0)));
     let forward: ForwardFn = Box::new({
         let (begun, done) = (begun.clone(), done.clone());
@@ -502,7 +502,7 @@ impl Doomed {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crash_is_noticed_at_once_and_what_was_sent_has_no_known_outcome() {
+async fn a_crash_is_noticed_at_once_and_sent_calls_have_an_unknown_outcome() {
     both(async |tls| {
         let a = tls.setup("a").start().await;
         let watched = Watched::default();
@@ -554,7 +554,7 @@ async fn a_crash_is_noticed_at_once_and_what_was_sent_has_no_known_outcome() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_graceful_stop_says_goodbye_and_is_no_crash() {
+async fn a_graceful_stop_sends_a_goodbye() {
     both(async |tls| {
         let (a, b) = tls.pair(quiet(), never(), no_log()).await;
         b.calls(&[&a]);
@@ -580,7 +580,7 @@ async fn a_graceful_stop_says_goodbye_and_is_no_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_falls_silent_is_given_up() {
+async fn the_keepalive_closes_a_silent_connection() {
     let config = PeerConfig {
         keepalive_after: Duration::from_millis(100),
         keepalive_timeout: Duration::from_millis(200),
@@ -617,7 +617,7 @@ async fn a_node_that_falls_silent_is_given_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_asked_while_a_connection_says_goodbye_counts_as_not_sent() {
+async fn a_request_on_a_closing_connection_counts_as_not_sent() {
     let a = Setup::new("a").start().await;
     let b = Setup::new("b").start().await;
     let swallow = Arc::new(AtomicBool::new(false));
@@ -671,7 +671,7 @@ async fn relay(
 
 /// Two processes with the same node ID keep replacing each other's connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connections_that_are_always_lost_at_once_are_made_less_and_less_often() {
+async fn short_lived_connections_are_redialed_with_backoff() {
     let a = Setup::new("a").start().await;
     let patient = || PeerConfig { backoff_max: Duration::from_secs(1), ..quiet() };
     let first = Setup { config: patient(), ..Setup::new("b") }.start().await;
@@ -687,7 +687,7 @@ async fn connections_that_are_always_lost_at_once_are_made_less_and_less_often()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_that_are_not_named_any_more_are_not_called_any_more() {
+async fn a_node_removed_from_the_addresses_is_no_longer_dialed() {
     let (a, b) = Tls(None).pair(quiet(), never(), no_log()).await;
     let peer = a.peer(&b);
     a.peers.set_addresses([]);
@@ -711,7 +711,7 @@ async fn nodes_that_are_not_named_any_more_are_not_called_any_more() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_frame_that_is_none_ends_the_stream_and_not_the_node() {
+async fn a_frame_of_unknown_kind_is_delivered_and_keeps_the_connection() {
     let replicate: ReplicateFn = Box::new(|_, mut stream| {
         async move {
             // The Primary sends a frame without a kind, which is how an unknown frame decodes.
