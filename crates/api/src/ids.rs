@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_is_short_whatever_is_refused() {
+    fn the_error_for_an_invalid_id_has_a_bounded_length() {
         let refused = check_name("node id", "no id").expect_err("a space");
         assert!(refused.0.contains("\"no id\""), "{refused}");
         let refused = NodeId::new("x".repeat(1 << 20)).expect_err("too long");
