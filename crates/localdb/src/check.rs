@@ -1,12 +1,12 @@
-//! Whether the database is whole.
+//! An integrity check of the whole database.
 
 use crate::Error;
 use crate::readers::Readers;
 
-/// Problems reported at most.
+/// The maximum number of problems reported.
 const PROBLEMS_MAX: usize = 100;
 
-/// Rules that hold between a row and the one before it.
+/// Invariants between consecutive rows.
 const ORDER: &str = "
 WITH pairs AS (
   SELECT position, idx, term, revision,
@@ -21,7 +21,7 @@ WHERE idx < i OR term < t OR revision < r
   OR idx - i > position - p
 LIMIT ?1";
 
-/// Rules of a single row.
+/// Invariants of a single row.
 const SHAPE: &str = "
 SELECT format('row %d (kind %d) has columns that do not belong together', position, kind) FROM rows
 WHERE position < 1 OR idx < 1 OR kind NOT BETWEEN 1 AND 7
@@ -32,8 +32,10 @@ WHERE position < 1 OR idx < 1 OR kind NOT BETWEEN 1 AND 7
 LIMIT ?1";
 
 impl Readers {
-    /// SQLite's own check and the rules of the log, while the node goes on working. Returns what is wrong, at
-    /// most 100 problems; empty: nothing. Takes seconds per gigabyte; the write-ahead log grows meanwhile.
+    /// Runs SQLite's integrity check and checks the log's invariants, without blocking the node.
+    ///
+    /// Returns at most 100 problems, or none if the database is intact. It takes seconds per gigabyte, during which the
+    /// WAL cannot be reset and grows.
     pub fn integrity_check(&self) -> Result<Vec<String>, Error> {
         let lent = self.lend()?;
         self.as_of_one_moment(&lent, |conn| {

@@ -1,16 +1,17 @@
-//! Moves pages from the write-ahead log into the database, off the commit path.
+//! WAL checkpoints, off the commit path.
 //!
-//! A thread with its own connection checkpoints, and syncs the database, each time the log has [`STEP_FRAMES`]
-//! more. What the writer adds meanwhile keeps the log from ever being empty, and only an empty log is begun anew
-//! from its start; so when the log has [`TURN_FRAMES`], the thread repeats this until little is left, and holds
-//! the writer's gate for that. The file stays as long as it is, up to [`KEPT_BYTES`]: overwriting blocks that exist is
-//! cheap to sync.
+//! A thread with its own connection runs a passive checkpoint and syncs the database every [`STEP_FRAMES`] frames.
+//! SQLite resets the WAL (writes it from the start again) only once every frame is checkpointed, which never happens
+//! while the writer keeps appending. So when the WAL has [`TURN_FRAMES`], the thread repeats the checkpoint until few
+//! frames remain, then blocks the writer for one last pass. A reset keeps the file's size, up to [`KEPT_BYTES`],
+//! because overwriting allocated blocks syncs faster than appending.
 //!
-//! Whoever reads keeps the log from beginning anew, too, and readers that take turns would do so for ever: from
-//! [`LONG_FRAMES`] on the thread waits for them, with the writer, who has to wait for that moment only.
+//! An open read transaction also prevents a reset, and overlapping readers could do so forever. From [`LONG_FRAMES`]
+//! on, the last pass therefore waits for readers, and the writer stays blocked during that wait.
 //!
-//! A sync of the database that failed ends all this, and the writer's work: the system may have dropped those pages,
-//! and tells so once. The log still has them until it begins anew, and the next start moves them again.
+//! A failed sync of the database stops both checkpoints and writes: the kernel may have dropped the dirty pages, and
+//! reports the error only once. The WAL keeps those pages as long as it is not reset, and they are checkpointed again
+//! after a restart.
 
 use crate::connection::{
     PAGE_BYTES, Role, checkpoint_passive, checkpoint_patiently, make_index_room, open, sync_database,
@@ -25,40 +26,40 @@ use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Tests that lose power are to meet checkpoints and new beginnings of the log often.
+/// Lowers the thresholds, so that power-loss tests often interrupt checkpoints and WAL resets.
 const OFTEN: bool = cfg!(feature = "crashfs");
 
-/// Frames added to the log that call for a checkpoint beside the writer.
+/// The number of new frames that triggers a background checkpoint.
 pub(crate) const STEP_FRAMES: u32 = if OFTEN { 60 } else { 3_000 };
-/// Frames from which on the log is to begin anew.
+/// The WAL length from which the checkpointer tries to get it reset.
 pub(crate) const TURN_FRAMES: u32 = if OFTEN { 150 } else { 6_000 };
-/// Frames that may be left for the moment in which the writer has to wait ...
+/// The target number of frames left for the last pass, which blocks the writer.
 const LEFT_FRAMES_MAX: u32 = if OFTEN { 10 } else { 200 };
-/// ... unless it adds them faster than that many checkpoints take them away.
+/// Bounds the passes before the last one, in case the writer appends faster than they checkpoint.
 const PASSES_MAX: u32 = 4;
-/// Frames the file has room for from the beginning.
+/// Frames preallocated in the WAL file.
 const ROOM_FRAMES: u64 = if OFTEN { 200 } else { 7_500 };
-/// Frames from which on readers are waited for, too: as many as the file keeps.
+/// The WAL length from which the last pass waits for readers. It matches [`KEPT_BYTES`].
 const LONG_FRAMES: u32 = 4 * ROOM_FRAMES as u32;
-/// So long at most. Netsy's own reads are far shorter; who reads for longer, as an operator's tool may, is waited for again
-/// each time the log has doubled.
+/// The longest wait for readers. netsy's own reads are far shorter. After a timeout, which an operator's tool can
+/// cause, the checkpointer waits again only when the WAL has doubled.
 const READERS_WAIT_MAX: Duration = Duration::from_millis(500);
-/// Header of a frame and of the file.
+/// The sizes of a frame's header and of the WAL's header.
 const FRAME_HEADER_BYTES: u64 = 24;
 const WAL_HEADER_BYTES: u64 = 32;
-/// What the file keeps when the log begins anew. A large entry makes it grow beyond that, or somebody who reads for long.
+/// The size to which a reset truncates a larger WAL. A large entry or a long read can grow it beyond this.
 pub(crate) const KEPT_BYTES: u64 = WAL_HEADER_BYTES + 4 * ROOM_FRAMES * (PAGE_BYTES + FRAME_HEADER_BYTES);
-/// SQLite's index of the log grows by pieces of so many bytes, each for so many frames at least.
+/// SQLite's WAL index grows in regions of this size, each of which covers at least `INDEX_FRAMES` frames.
 const INDEX_BYTES: u32 = 32 << 10;
 const INDEX_FRAMES: u64 = 4_062;
 
-/// What writer and checkpointer share.
+/// State shared by the writer and the checkpointer.
 pub(crate) struct WalState {
-    /// Frames in the log after the last commit.
+    /// Frames in the WAL after the last commit.
     pub frames: AtomicU32,
-    /// Held by the writer from the beginning of a transaction to its end.
+    /// Held by the writer for each transaction, and by the checkpointer for its last pass.
     pub gate: Mutex<()>,
-    /// Why what was moved into the database may not be there.
+    /// The error of a failed database sync. Once it is set, checkpointed pages may be lost and writes are refused.
     pub unsynced: OnceLock<String>,
     connection: Mutex<Option<Connection>>,
     wish: Mutex<Wish>,
@@ -71,11 +72,11 @@ struct Wish {
     stop: bool,
 }
 
-/// The thread, and what it shares with the writer.
+/// The writer's handle to the checkpoint thread.
 pub(crate) struct Checkpointer {
     state: Arc<WalState>,
     thread: Option<JoinHandle<()>>,
-    /// Frames at which the thread is woken next.
+    /// The WAL length, in frames, that triggers the next checkpoint.
     next: u32,
 }
 
@@ -101,11 +102,11 @@ impl Checkpointer {
         &self.state
     }
 
-    /// To be called after each commit.
+    /// Triggers a checkpoint if one is due. Call it after each commit.
     pub(crate) fn committed(&mut self) {
         let frames = self.state.frames.load(Ordering::Acquire);
         if frames + STEP_FRAMES <= self.next {
-            // The log has begun anew.
+            // The WAL was reset.
             self.next = STEP_FRAMES;
         }
         if frames >= self.next {
@@ -114,8 +115,8 @@ impl Checkpointer {
         }
     }
 
-    /// To be called after a commit for which the disk had no room. The log may only be long as somebody read when it was
-    /// to begin anew, and nothing is committed any more that would call for the next checkpoint.
+    /// Triggers a checkpoint after a commit failed on a full disk. The WAL may be long only because a reader prevented
+    /// its last reset, and with commits failing, nothing else would trigger one.
     pub(crate) fn disk_full(&self) {
         self.wake();
     }
@@ -125,12 +126,12 @@ impl Checkpointer {
         self.state.wished.notify_one();
     }
 
-    /// Closes the connection, waiting for a checkpoint under way.
+    /// Closes the connection, after waiting for a running checkpoint.
     pub(crate) fn close_connection(&self) {
         *self.state.connection.lock() = None;
     }
 
-    /// Opens it again.
+    /// Reopens the connection after a restore.
     pub(crate) fn open_connection(&mut self, database: &Path, vfs: Option<&str>) -> Result<(), Error> {
         *self.state.connection.lock() = Some(open(database, vfs, Role::Checkpointer)?);
         self.next = STEP_FRAMES;
@@ -192,8 +193,8 @@ fn run(state: &WalState, database: &Path) {
             state.unsynced.get_or_init(|| format!("syncing a checkpoint: {e}"));
             return;
         }
-        // The log only grows meanwhile; a disk that is full or broken shows in commits, too. Said once: while the disk
-        // is full, each try of a commit calls for a checkpoint.
+        // A failed checkpoint only lets the WAL grow, and a full or broken disk fails commits too. Log it once: on a
+        // full disk, every retry of a commit triggers a checkpoint.
         if !std::mem::replace(&mut failing, true) {
             tracing::warn!(
                 event = "checkpoint_failed",
@@ -205,8 +206,8 @@ fn run(state: &WalState, database: &Path) {
     }
 }
 
-/// Moves what there is. Gives the log's frames where it is long, and readers that were waited for keep it from beginning
-/// anew; `wait_from` is the length from which on they are.
+/// Runs one round of checkpoints. Returns the WAL's length in frames if the wait for readers timed out. `wait_from` is
+/// the length from which it waits for them.
 fn step(state: &WalState, connection: &Connection, wait_from: &mut u32) -> rusqlite::Result<Option<u32>> {
     for _ in 0..PASSES_MAX {
         let moved = checkpoint_passive(connection)?;
@@ -221,7 +222,7 @@ fn step(state: &WalState, connection: &Connection, wait_from: &mut u32) -> rusql
     let _writer_waits = state.gate.lock();
     let frames = state.frames.load(Ordering::Acquire);
     if frames < LONG_FRAMES {
-        *wait_from = LONG_FRAMES; // It has begun anew since.
+        *wait_from = LONG_FRAMES; // The WAL was reset since the last timeout.
     }
     if frames < *wait_from {
         checkpoint_passive(connection)?;
@@ -232,10 +233,10 @@ fn step(state: &WalState, connection: &Connection, wait_from: &mut u32) -> rusql
     Ok(None)
 }
 
-/// Gives the write-ahead log's file its full size, so that commits overwrite blocks instead of adding some; and its index
-/// in shared memory room for all of that file, so that a disk that becomes full is met by the log, where SQLite says
-/// so and can go on later, and never by the index, where it is an error of the disk. To be called while nobody writes, with
-/// a connection that has read.
+/// Preallocates the WAL, so that commits overwrite blocks instead of appending, and a WAL index that covers it.
+///
+/// A full disk then fails a WAL write, which SQLite reports as such and can retry, rather than the growth of the index,
+/// which it reports as an I/O error. Call it while nothing writes, on a connection that has already read.
 pub(crate) fn make_room(conn: &Connection, database: &Path) -> Result<(), Error> {
     const DOING: &str = "freeing space in";
     let wal = Folder::beside(database, "-wal");
@@ -243,12 +244,12 @@ pub(crate) fn make_room(conn: &Connection, database: &Path) -> Result<(), Error>
     files::extend_with_zeros(&wal, WAL_HEADER_BYTES + ROOM_FRAMES * frame_bytes)
         .map_err(|e| Error::io(&wal, DOING, e))?;
     if OFTEN {
-        return Ok(()); // A file layer that forgets knows nothing of shared memory.
+        return Ok(()); // The power-loss VFS does not track shared memory.
     }
     let wal_bytes = std::fs::metadata(&wal).map_err(|e| Error::io(&wal, "inspecting", e))?.len();
     let pieces = wal_bytes / frame_bytes / INDEX_FRAMES + 1;
     make_index_room(conn, pieces as u32, INDEX_BYTES).map_err(|e| {
-        // How SQLite says that the index cannot grow.
+        // SQLite's error code for a WAL index that cannot grow.
         if e.sqlite_error().is_some_and(|e| e.extended_code == ffi::SQLITE_IOERR_SHMSIZE) {
             return Error::DiskFull { path: Folder::beside(database, "-shm"), doing: DOING };
         }
@@ -265,7 +266,7 @@ mod tests {
     use std::sync::atomic::AtomicBool;
     use std::time::Instant;
 
-    /// Has all syncs of the database through this connection fail.
+    /// Makes every sync of the database on this connection fail.
     fn fail_syncs(connection: &Connection) {
         unsafe extern "C" fn fail(_: *mut ffi::sqlite3_file, _: std::ffi::c_int) -> std::ffi::c_int {
             ffi::SQLITE_IOERR_FSYNC
@@ -331,7 +332,7 @@ mod tests {
                 reads.send(()).expect("somebody waits");
                 while !over.load(Ordering::Acquire) && began.elapsed() < Duration::from_secs(60) {
                     std::thread::sleep(Duration::from_millis(5));
-                    // Each begins before the one before it ends.
+                    // Each read transaction begins before the previous one ends.
                     let next = read();
                     before.execute_batch("COMMIT").expect("an end");
                     before = next;
@@ -341,7 +342,7 @@ mod tests {
             let (mut longest, mut last) = (0, 0);
             while last >= longest && last < 10 * LONG_FRAMES && writer.set_note("large", &value).is_ok() {
                 (longest, last) = (last, writer.wal_frames());
-                // SQLite writes no page again that stays as it is.
+                // SQLite does not rewrite an unchanged page.
                 value.iter_mut().for_each(|byte| *byte = !*byte);
             }
             over.store(true, Ordering::Release);
@@ -354,7 +355,7 @@ mod tests {
     fn a_full_disk_calls_for_a_checkpoint() {
         let folder = tempfile::tempdir().expect("folder");
         let (mut writer, _readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("open");
-        // Fewer frames than call for a checkpoint; then the database gets no further page.
+        // Write too few frames to trigger a checkpoint, then forbid further pages.
         writer.set_note("large", &vec![1; STEP_FRAMES as usize / 2 * PAGE_BYTES as usize]).expect("a note");
         writer.conn.pragma_update(None, "max_page_count", 1).expect("limit");
         let before = writer.wal_frames();

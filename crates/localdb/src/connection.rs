@@ -1,4 +1,4 @@
-//! Opening SQLite connections with the settings that durability and speed hang on.
+//! Opens SQLite connections with the settings that durability and performance depend on.
 
 use crate::Error;
 use crate::checkpoint::KEPT_BYTES;
@@ -7,30 +7,30 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-/// SQLite's page size here.
+/// The database's page size.
 pub(crate) const PAGE_BYTES: u64 = 4096;
 
 /// What a connection is for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// The one that writes.
+    /// The only connection that writes.
     Writer,
-    /// The one that moves pages from the write-ahead log into the database.
+    /// Checkpoints the WAL.
     Checkpointer,
-    /// One of those that read.
+    /// A connection of the read pool.
     Reader,
-    /// Builds a new database that nobody reads yet and that is synced as a whole.
+    /// Builds a new database for a restore. It has no readers and no journal, and the caller syncs the file.
     Builder,
 }
 
-/// Opens the database, makes the settings and reads them back.
+/// Opens the database, then applies and verifies the role's settings.
 pub(crate) fn open(path: &Path, vfs: Option<&str>, role: Role) -> Result<Connection, Error> {
     let conn = open_untouched(path, vfs, role)?;
     settle(&conn, path, role)?;
     Ok(conn)
 }
 
-/// Opens the database without changing anything in it, to see what it is.
+/// Opens the database without changing it, so that it can be inspected first.
 pub(crate) fn open_untouched(path: &Path, vfs: Option<&str>, role: Role) -> Result<Connection, Error> {
     let mut flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     if matches!(role, Role::Writer | Role::Builder) {
@@ -42,13 +42,13 @@ pub(crate) fn open_untouched(path: &Path, vfs: Option<&str>, role: Role) -> Resu
         None => Connection::open_with_flags(path, flags),
     }
     .map_err(failed)?;
-    // Only an operator's tool can stand in the way, for the moment of a checkpoint or a vacuum.
+    // Only an external tool can hold a conflicting lock, briefly, for a checkpoint or a vacuum.
     conn.busy_timeout(Duration::from_secs(5)).map_err(failed)?;
     conn.set_prepared_statement_cache_capacity(32);
     Ok(conn)
 }
 
-/// Makes the settings of a role and reads them back.
+/// Applies the role's settings, and reads back those that matter for correctness.
 pub(crate) fn settle(conn: &Connection, path: &Path, role: Role) -> Result<(), Error> {
     // On macOS only F_FULLFSYNC flushes the drive's cache. Other systems ignore the setting.
     set(conn, path, "fullfsync", "ON", Some("1"))?;
@@ -59,18 +59,20 @@ pub(crate) fn settle(conn: &Connection, path: &Path, role: Role) -> Result<(), E
             set(conn, path, "locking_mode", "EXCLUSIVE", None)?;
             set(conn, path, "journal_mode", "OFF", Some("off"))?;
             set(conn, path, "synchronous", "OFF", Some("0"))?;
-            // Rows come in their order: what is full is not needed again, and leaves for the file to be synced by and by.
+            // Rows arrive in order, so a full page is not needed again. A small cache spills it to the file early,
+            // where it is synced incrementally.
             set(conn, path, "cache_size", "-1024", None)?;
         }
         Role::Writer => {
             set(conn, path, "page_size", &PAGE_BYTES.to_string(), None)?;
             set(conn, path, "auto_vacuum", "INCREMENTAL", Some("2"))?;
             set(conn, path, "journal_mode", "WAL", Some("wal"))?;
-            // One sync of the write-ahead log for each commit.
+            // One WAL sync per commit.
             set(conn, path, "synchronous", "FULL", Some("2"))?;
-            // Checkpoints are the checkpointer's.
+            // Only the checkpointer runs checkpoints.
             set(conn, path, "wal_autocheckpoint", "0", Some("0"))?;
-            // Set for the last connection that closes, it would cut the log to nothing: that is never this one.
+            // On the last connection to close, this setting would truncate the WAL to zero. The writer's connection is
+            // never the last.
             set(conn, path, "journal_size_limit", &KEPT_BYTES.to_string(), None)?;
             set(conn, path, "cache_size", "-16384", None)?;
             keep_wal(conn, path)?;
@@ -111,7 +113,7 @@ fn set(
     }
 }
 
-/// Keeps the write-ahead log's file when the last connection closes: its blocks are already written once.
+/// Keeps the WAL file, and so its preallocated blocks, when the last connection closes.
 fn keep_wal(conn: &Connection, path: &Path) -> Result<(), Error> {
     let mut on: std::ffi::c_int = 1;
     match file_control(conn, ffi::SQLITE_FCNTL_PERSIST_WAL, Some(&mut on)) {
@@ -124,8 +126,7 @@ fn keep_wal(conn: &Connection, path: &Path) -> Result<(), Error> {
     }
 }
 
-/// Asks the layer below the database's files for something. `arg` is what the operation reads or stores, of the type that it is
-/// documented to take.
+/// Calls `sqlite3_file_control` on the main database. `arg` must have the type that SQLite documents for `operation`.
 pub(crate) fn file_control<T>(conn: &Connection, operation: std::ffi::c_int, arg: Option<&mut T>) -> std::ffi::c_int {
     let arg = arg.map_or(std::ptr::null_mut(), std::ptr::from_mut);
     // SAFETY: the handle is open for as long as `conn` is borrowed; "main" is a C string; `arg` outlives the call, and has the
@@ -133,9 +134,9 @@ pub(crate) fn file_control<T>(conn: &Connection, operation: std::ffi::c_int, arg
     unsafe { ffi::sqlite3_file_control(conn.handle(), c"main".as_ptr(), operation, arg.cast()) }
 }
 
-/// Has SQLite store the number of frames in the write-ahead log into `frames` after each commit.
+/// Installs a hook that stores the WAL's length in `frames` after each commit.
 ///
-/// `frames` must live as long as the connection: pass what an `Arc` beside it points to.
+/// `frames` must outlive the connection, for example in an `Arc` that is dropped after it.
 pub(crate) fn report_wal_frames(conn: &Connection, frames: &AtomicU32) {
     unsafe extern "C" fn hook(
         frames: *mut std::ffi::c_void,
@@ -154,25 +155,25 @@ pub(crate) fn report_wal_frames(conn: &Connection, frames: &AtomicU32) {
     }
 }
 
-/// The frames that a checkpoint found in the write-ahead log, and how many of them are in the database now.
+/// The number of frames that a checkpoint found in the WAL, and how many of them are now in the database.
 pub(crate) struct Checkpointed {
     pub frames: u32,
     pub done: u32,
 }
 
-/// Moves what can be moved without waiting for anyone.
+/// Checkpoints as many frames as possible without waiting for readers or the writer.
 pub(crate) fn checkpoint_passive(conn: &Connection) -> rusqlite::Result<Checkpointed> {
     checkpoint(conn, ffi::SQLITE_CHECKPOINT_PASSIVE).map(|(moved, _)| moved)
 }
 
-/// Moves everything and waits until nobody reads the write-ahead log any more, so that the next commit begins it anew.
-/// To be called while nobody writes. False: somebody read for longer than `patience`.
+/// Checkpoints every frame and waits until no reader uses the WAL, so that the next commit resets it. Call it while
+/// nothing writes. Returns false if a reader outlasts `patience`.
 pub(crate) fn checkpoint_patiently(conn: &Connection, patience: Duration) -> rusqlite::Result<bool> {
     conn.busy_timeout(patience)?;
     checkpoint(conn, ffi::SQLITE_CHECKPOINT_RESTART).map(|(_, busy)| !busy)
 }
 
-/// One checkpoint, and whether it was kept from what its mode asks for.
+/// Runs one checkpoint. The flag is true if it could not complete (`SQLITE_BUSY`).
 fn checkpoint(conn: &Connection, mode: std::ffi::c_int) -> rusqlite::Result<(Checkpointed, bool)> {
     let (mut frames, mut done) = (0, 0);
     // SAFETY: the handle is open; "main" is a C string; both ints outlive the call.
@@ -184,14 +185,14 @@ fn checkpoint(conn: &Connection, mode: std::ffi::c_int) -> rusqlite::Result<(Che
     Ok((moved, code == ffi::SQLITE_BUSY))
 }
 
-/// The operating system's error number behind the connection's last failure.
+/// The `errno` of the connection's last failure.
 pub(crate) fn system_errno(conn: &Connection) -> i32 {
     // SAFETY: the handle is open for as long as `conn` is borrowed.
     unsafe { ffi::sqlite3_system_errno(conn.handle()) }
 }
 
-/// Makes what checkpoints have moved into the database durable. SQLite does so itself only at the end of one that
-/// moved everything, which is when the writer has to wait.
+/// Makes checkpointed pages durable. SQLite itself syncs only after a checkpoint of every frame, which would put the
+/// whole cost on the pass that blocks the writer.
 pub(crate) fn sync_database(conn: &Connection) -> rusqlite::Result<()> {
     call_file(conn, |file, methods| {
         let sync = methods.xSync?;
@@ -200,9 +201,11 @@ pub(crate) fn sync_database(conn: &Connection) -> rusqlite::Result<()> {
     })
 }
 
-/// Gives SQLite's index of the write-ahead log so many pieces, through SQLite. Its file must not be opened in another way:
-/// closing it would let go of the lock by which other processes see that it is in use, as such locks are the process's and
-/// not the handle's. The next one to open the database, an operator's `sqlite3`, would then cut the index in use.
+/// Grows the WAL index to `pieces` regions, through SQLite's own file handle.
+///
+/// Never open the index file separately. POSIX locks belong to the process, so closing a second descriptor would
+/// release the lock that marks the index as in use. The next process to open the database, such as an operator's
+/// `sqlite3`, would then truncate the live index.
 pub(crate) fn make_index_room(conn: &Connection, pieces: u32, piece_bytes: u32) -> rusqlite::Result<()> {
     let last = pieces.saturating_sub(1);
     call_file(conn, |file, methods| {
@@ -213,7 +216,7 @@ pub(crate) fn make_index_room(conn: &Connection, pieces: u32, piece_bytes: u32) 
     })
 }
 
-/// Calls a method of the database's file, which is open as long as the connection. `None`: it has no such method.
+/// Calls an I/O method of the database file. `call` returns `None` if the file lacks that method.
 fn call_file(
     conn: &Connection,
     call: impl FnOnce(*mut ffi::sqlite3_file, &ffi::sqlite3_io_methods) -> Option<std::ffi::c_int>,
@@ -233,12 +236,12 @@ fn call_file(
 pub(crate) mod tests {
     use super::*;
 
-    /// Has the database's file behave otherwise, for this connection alone.
+    /// Overrides I/O methods of the database file, for this connection only.
     pub(crate) fn change_methods(conn: &Connection, change: impl FnOnce(&mut ffi::sqlite3_io_methods)) {
         let mut file: *mut ffi::sqlite3_file = std::ptr::null_mut();
-        // SAFETY: the handle is open; for this operation SQLite stores one pointer, to a file that stays open as long as
-        // the connection, which nobody else uses during the call. Its new methods are the old ones but for what is changed,
-        // and stay for ever.
+        // SAFETY: the handle is open, and this operation stores one pointer, to a file that stays open as long as the
+        // connection. Nothing else uses the connection during the call. The new method table is a modified copy of the
+        // old one, and is leaked.
         unsafe {
             assert_eq!(file_control(conn, ffi::SQLITE_FCNTL_FILE_POINTER, Some(&mut file)), ffi::SQLITE_OK);
             let mut methods = *(*file).pMethods;

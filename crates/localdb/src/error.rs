@@ -1,4 +1,4 @@
-//! What can go wrong, with the thing, the value and the remedy.
+//! Errors. Each message names the thing, the value and the remedy.
 
 use netsy_api::ids::LogIndex;
 use std::path::{Path, PathBuf};
@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 /// An error of the local database.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Another process works on the folder.
+    /// Another process has locked the data directory.
     #[error("data directory {} is in use by another process: stop it, or give this node its own directory", folder.display())]
     InUse {
-        /// The data folder.
+        /// The data directory.
         folder: PathBuf,
     },
     /// The database belongs to another cluster (R11).
@@ -17,12 +17,12 @@ pub enum Error {
     OtherCluster {
         /// The database.
         path: PathBuf,
-        /// The cluster it was made for.
+        /// The cluster that it was created for.
         found: String,
         /// The cluster it was opened for.
         wanted: String,
     },
-    /// A file of that name which netsy did not make.
+    /// The file at the database's path was not created by netsy.
     #[error("{} is not a netsy database ({found}): move it away, or choose another data directory", path.display())]
     Foreign {
         /// The file.
@@ -30,25 +30,25 @@ pub enum Error {
         /// What it seems to be.
         found: String,
     },
-    /// Made by a later version.
+    /// The database was written by a later version.
     #[error("{} has schema version {found}, this binary supports up to {known}: start the newer netsy that wrote it, or move its directory away to load everything from object storage", path.display())]
     NewerSchema {
         /// The database.
         path: PathBuf,
         /// Its `user_version`.
         found: i64,
-        /// Ours.
+        /// The newest schema version that this binary supports.
         known: i64,
     },
-    /// No space is left; nothing of the call was kept and the call may be repeated once there is space.
+    /// The disk is full. The call had no effect, and can be retried once there is free space.
     #[error("no space left for {} while {doing}: free space on its file system", path.display())]
     DiskFull {
         /// The database.
         path: PathBuf,
-        /// What was going on.
+        /// The operation that failed.
         doing: &'static str,
     },
-    /// The content cannot be right.
+    /// The database is corrupt.
     #[error("{} is damaged: {detail}", path.display())]
     Damaged {
         /// The database.
@@ -56,118 +56,119 @@ pub enum Error {
         /// What was found.
         detail: String,
     },
-    /// Entries that were asked for have lost rows to compaction.
+    /// Compaction has deleted rows of the requested entries.
     #[error(
         "entry {asked} is no longer complete in the local database, whose complete entries start at {first_whole}: \
          read rows, or load a snapshot"
     )]
     Compacted {
-        /// The entry asked for.
+        /// The requested entry.
         asked: LogIndex,
-        /// The first entry that can be had.
+        /// The first entry from which the log is complete.
         first_whole: LogIndex,
     },
-    /// What was given does not continue what is stored.
+    /// The input does not continue the stored log.
     #[error("{what} {given} does not continue the local log, expected {expected}: this is a bug, please report it")]
     NotContiguous {
-        /// Which number.
+        /// The field that does not match.
         what: &'static str,
         /// The value given.
         given: u64,
-        /// The value that would have fitted.
+        /// The value expected.
         expected: u64,
     },
-    /// Entries that may have been shown would be deleted (R7, R8).
+    /// A truncation would delete entries that may have been applied (R7, R8).
     #[error(
         "cannot delete entries after {index}, because entries up to {visible} may have been applied: the node must \
          halt; `netsy recover` explains what to do"
     )]
     TruncatesVisible {
-        /// The last entry that was to stay.
+        /// The last entry to keep.
         index: LogIndex,
         /// The stored visible index.
         visible: LogIndex,
     },
-    /// An argument beyond its bound.
+    /// An argument exceeds its limit.
     #[error("{what} is {given}, at most {max} are allowed in one call: split it")]
     TooMany {
-        /// What there is too much of.
+        /// The quantity that is limited.
         what: &'static str,
-        /// How much was given.
+        /// The value given.
         given: usize,
-        /// The bound.
+        /// The limit.
         max: usize,
     },
-    /// SQLite would not promise durability.
+    /// A SQLite setting that durability depends on did not take effect.
     #[error("{}: PRAGMA {pragma} is {found:?}, expected {wanted:?}: the file system may not support it, use a local one", path.display())]
     Setting {
         /// The database.
         path: PathBuf,
-        /// Which setting.
+        /// The pragma's name.
         pragma: &'static str,
-        /// What it reads back as.
+        /// The value read back.
         found: String,
-        /// What was set.
+        /// The value expected.
         wanted: &'static str,
     },
-    /// A write failed earlier in a way after which the disk cannot be believed; nothing is written any more.
+    /// An earlier failure left the disk's state unknown, so all writes are refused.
     #[error("{} accepts no more writes since one failed ({cause}): check the disk, then restart the node", path.display())]
     Stopped {
         /// The database.
         path: PathBuf,
-        /// The failure.
+        /// The earlier failure.
         cause: String,
     },
-    /// It is not read any more, as its node has ended.
+    /// The database was closed because its node has stopped.
     #[error("{} was closed", path.display())]
     Closed {
         /// The database.
         path: PathBuf,
     },
-    /// The file system said no.
+    /// A file system operation failed.
     #[error("{doing} {}: {source}: check the directory's permissions and the disk", path.display())]
     Io {
-        /// The file or folder.
+        /// The file or directory.
         path: PathBuf,
-        /// What was going on.
+        /// The operation that failed.
         doing: &'static str,
         /// The cause.
         source: std::io::Error,
     },
-    /// SQLite said no.
+    /// A SQLite call failed.
     #[error("{doing} {}: {source}: check the disk; PRAGMA integrity_check reports whether the file is intact", path.display())]
     Sqlite {
         /// The database.
         path: PathBuf,
-        /// What was going on.
+        /// The operation that failed.
         doing: &'static str,
         /// The cause.
         source: rusqlite::Error,
     },
-    /// The system gave no random bytes.
+    /// The operating system's random source failed.
     #[error("no random bytes for a new incarnation: {0}")]
     Random(getrandom::Error),
 }
 
 impl Error {
-    /// Whether the disk is full, so that the node can say so and go on once there is space.
+    /// Whether the disk is full. The node can report that, and continue once there is free space.
     pub fn is_disk_full(&self) -> bool {
         matches!(self, Error::DiskFull { .. })
     }
 
-    /// Whether another program, such as an operator's `sqlite3`, kept the database from being changed for seconds. Nothing of the
-    /// call was kept, and it may be repeated.
+    /// Whether another program, such as an operator's `sqlite3`, held a lock until the busy timeout.
+    ///
+    /// The call had no effect and can be retried.
     pub fn is_busy(&self) -> bool {
         matches!(self, Error::Sqlite { source, .. }
             if source.sqlite_error_code() == Some(rusqlite::ErrorCode::DatabaseBusy))
     }
 
-    /// Whether the call may be repeated until it succeeds: there is no room, or another program is in the way.
+    /// Whether the error is transient (a full disk or a busy database), so that the call can be retried.
     pub fn may_pass(&self) -> bool {
         self.is_disk_full() || self.is_busy()
     }
 
-    /// Whether the disk failed: what it has cannot be known then, and a later sync that succeeds does not tell.
+    /// Whether the disk failed. Its content is then unknown, even if a later sync succeeds.
     pub(crate) fn is_of_disk(&self) -> bool {
         use rusqlite::ErrorCode::SystemIoFailure;
         match self {

@@ -1,5 +1,5 @@
-//! The few changes of files and folders made beside SQLite. With feature `crashfs` they go through the file
-//! layer that can forget what was not synced.
+//! File and directory operations outside SQLite. With the `crashfs` feature they go through the layer that simulates
+//! power loss.
 
 use std::io;
 use std::path::Path;
@@ -44,9 +44,8 @@ mod plain {
     }
 }
 
-/// Makes the file at least `bytes_min` long by writing zeros at its end, and syncs it: blocks that were
-/// written once are cheaper to sync later than blocks the file has yet to get. Synced step by step: others that sync on
-/// the same disk wait for one step, not for all.
+/// Extends the file with zeros to at least `bytes_min` and syncs it, because overwriting allocated blocks syncs faster
+/// than appending. It syncs in steps, so that other syncs on the same disk wait for one step at most.
 pub(crate) fn extend_with_zeros(path: &Path, bytes_min: u64) -> io::Result<()> {
     const STEP: usize = 2 << 20;
     let file = File::open_rw(path)?;
@@ -64,7 +63,7 @@ pub(crate) fn extend_with_zeros(path: &Path, bytes_min: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes the file if it is there.
+/// Removes the file if it exists, and returns whether it did.
 pub(crate) fn remove_if_there(path: &Path) -> io::Result<bool> {
     match remove_file(path) {
         Ok(()) => Ok(true),

@@ -1,4 +1,4 @@
-//! The data folder: its files and its lock.
+//! The data directory: its files and its lock.
 
 use crate::{Error, files};
 use parking_lot::Mutex;
@@ -8,41 +8,43 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 pub(crate) const LOCK_FILE: &str = "LOCK";
-/// How the names of databases begin that are being built.
+/// The file name prefix of databases that are being built.
 const RESTORING: &str = "restore-";
-/// Such databases that this process has begun. Not counted by folder: a node that sets its database aside goes on in the same
-/// process, and what the one before was building may be given up, and its file removed, after the new one has begun.
+/// Numbers the restores of this process. It is global because a node that quarantines its database restarts in the same
+/// process, and the old instance may abandon a restore, and remove its file, after the new one has begun another.
 static RESTORES: AtomicU64 = AtomicU64::new(0);
 
-/// What the names of the database and of its files end with. The database first: without its log it may be an older one, which
-/// opens, too, and forgot what it promised. A log without its database is removed by SQLite when the next one is made.
+/// The suffixes of the database and its companion files, in the order in which they are moved or removed.
+///
+/// The database goes first. Left without its WAL, it would open in an older state and forget its promises. A WAL
+/// without a database is harmless: SQLite removes it when it creates the next one.
 const BESIDE: [&str; 6] = ["", "-wal", "-shm", "-journal", crate::watermark::SUFFIX, DAMAGE_SUFFIX];
 /// The file that marks a database as damaged and says why.
 pub(crate) const DAMAGE_SUFFIX: &str = "-damaged";
 
-/// Whether a file is a database that was being built, or what SQLite keeps beside one. Those of earlier builds had no number.
-/// Whatever else lies in the folder is not netsy's to remove.
+/// Whether `name` is the database of a restore, or one of its companion files. Earlier builds did not number them.
+/// netsy must leave unrelated files in the directory alone.
 fn is_restoring(name: &str) -> bool {
     let Some((stem, suffix)) = name.split_once(".sqlite3") else { return false };
     let numbered = || stem.strip_prefix(RESTORING).is_some_and(|number| number.parse::<u64>().is_ok());
     BESIDE.contains(&suffix) && (stem == "restore" || numbered())
 }
 
-/// The locked data folder.
+/// The locked data directory.
 pub(crate) struct Folder {
     path: PathBuf,
     database: PathBuf,
-    /// Held as long as anything of the database is in use; the lock goes with the process, however it ends.
+    /// Held while the database is in use. The kernel releases the lock when the process exits, even in a crash.
     lock: Mutex<Option<File>>,
 }
 
 impl Folder {
-    /// Where the database of a data folder is.
+    /// The path of the database in a data directory.
     pub(crate) fn database_in(path: &Path) -> PathBuf {
         path.join("db.sqlite3")
     }
 
-    /// Makes the folder if need be and locks it.
+    /// Creates the directory if needed, and locks it.
     pub(crate) fn lock(path: &Path) -> Result<Self, Error> {
         if !path.is_dir() {
             std::fs::create_dir_all(path).map_err(|e| Error::io(path, "creating the data directory", e))?;
@@ -62,7 +64,7 @@ impl Folder {
             Err(TryLockError::WouldBlock) => return Err(Error::InUse { folder: path.to_path_buf() }),
             Err(TryLockError::Error(e)) => return Err(Error::io(&lock_path, "locking", e)),
         }
-        // For the operator's eyes only; the lock itself is what counts.
+        // The process ID is only information for the operator; the lock does the excluding.
         let note = format!("{}\n", std::process::id());
         lock.set_len(0)
             .and_then(|()| lock.write_all(note.as_bytes()))
@@ -70,7 +72,7 @@ impl Folder {
         Ok(Self { path: path.to_path_buf(), database: Self::database_in(path), lock: Mutex::new(Some(lock)) })
     }
 
-    /// Nothing of the database is in use any more.
+    /// Releases the lock. The database must no longer be in use.
     pub(crate) fn unlock(&self) {
         *self.lock.lock() = None;
     }
@@ -80,14 +82,14 @@ impl Folder {
         &self.database
     }
 
-    /// The database that a restore builds before it takes the place of the other. Each has a file of its own: one that was
-    /// given up may still be written to.
+    /// A new path at which a restore builds its database. Each gets its own, as an abandoned restore may still be
+    /// writing.
     pub(crate) fn restoring(&self) -> PathBuf {
         let number = RESTORES.fetch_add(1, Ordering::Relaxed) + 1;
         self.path.join(format!("{RESTORING}{number}.sqlite3"))
     }
 
-    /// Removes what restores left that did not come to their end.
+    /// Removes the files of unfinished restores.
     pub(crate) fn remove_restoring(&self) -> Result<(), Error> {
         let failed = |e| Error::io(&self.path, "listing the data directory", e);
         let mut removed = false;
@@ -101,21 +103,21 @@ impl Folder {
         if removed { self.sync() } else { Ok(()) }
     }
 
-    /// A file that SQLite keeps beside `database`: `-wal`, `-shm`, `-journal`.
+    /// The path of a companion file of `database`, such as `-wal`, `-shm` or `-journal`.
     pub(crate) fn beside(database: &Path, suffix: &str) -> PathBuf {
         let mut name = database.as_os_str().to_os_string();
         name.push(suffix);
         PathBuf::from(name)
     }
 
-    /// Makes created, renamed and removed names durable.
+    /// Makes the directory's entries durable.
     pub(crate) fn sync(&self) -> Result<(), Error> {
         files::sync_dir(&self.path).map_err(|e| Error::io(&self.path, "syncing the directory", e))
     }
 
-    /// Removes the database and what SQLite keeps beside it.
+    /// Removes the database and its companion files.
     pub(crate) fn remove_database(&self) -> Result<(), Error> {
-        // In the order in which it is moved.
+        // The order matters; see `BESIDE`.
         for suffix in BESIDE {
             let path = Self::beside(&self.database, suffix);
             files::remove_if_there(&path).map_err(|e| Error::io(&path, "removing", e))?;
@@ -123,7 +125,7 @@ impl Folder {
         self.sync()
     }
 
-    /// Moves the database and what SQLite keeps beside it into another folder of the same file system.
+    /// Moves the database and its companion files to another directory on the same file system.
     pub(crate) fn move_database(&self, to: &Path) -> Result<(), Error> {
         for suffix in BESIDE {
             let from = Self::beside(&self.database, suffix);
@@ -149,7 +151,7 @@ mod tests {
             identity.incarnation
         };
         let first = open();
-        // As if the process ended before this file was moved.
+        // Simulates a crash just before this file is moved.
         let stop_before = |name: &str| {
             let in_the_way = aside.join(name);
             std::fs::create_dir_all(&in_the_way).expect("a folder");

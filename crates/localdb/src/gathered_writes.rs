@@ -1,8 +1,12 @@
-//! Has SQLite's writes of neighbouring pages reach the file as one.
+//! Coalesces SQLite's writes to adjacent offsets into one system call.
 //!
-//! SQLite writes page by page. Of a gigabyte that is built at a time these are a quarter of a million calls, and a third of all
-//! the processor time that it takes; the kernel also puts what comes together into larger pieces of its cache. A commit is two calls
-//! for each page in the write-ahead log.
+//! SQLite writes one page per call. Building a gigabyte takes a quarter of a million calls and a third of the CPU time,
+//! and a commit makes two calls for each WAL frame. Larger writes also let the kernel cache the file in larger units.
+//!
+//! This module replaces the I/O methods of one open file with versions that buffer a contiguous run of writes. The
+//! buffer is flushed before a write that does not continue it or does not fit, a read that overlaps it, a sync, a
+//! truncation, a size query and the close. A sync therefore still covers every earlier write, but a write's error may
+//! surface in a later call.
 
 use crate::connection;
 use rusqlite::{Connection, ffi};
@@ -10,33 +14,37 @@ use std::ffi::{c_int, c_void};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What is gathered at most. The layer below writes less than 128 KiB at a time, and takes 128 KiB for nothing.
+/// The buffer's capacity. SQLite's Unix VFS takes a write's length modulo 128 KiB, so it must stay below that.
 const GATHERED_MAX: usize = 124 << 10;
-/// What [`forget_log`] asks a file for. SQLite knows no such operation, and leaves numbers from 100 on to others.
+/// The file-control opcode with which [`forget_log`] discards the buffer. SQLite leaves large opcodes (above 100) to
+/// extensions.
 const FORGET: c_int = 0x6e74_7379;
 
-/// The methods of a file, with what is gathered for it. The file points to the first field.
+/// A file's replacement methods and its write buffer. The file's `pMethods` points to the first field.
 #[repr(C)]
 struct Gathered {
     methods: ffi::sqlite3_io_methods,
-    /// Those it had before.
+    /// The original methods.
     real: *const ffi::sqlite3_io_methods,
-    /// The place in the file of …
+    /// The file offset of `bytes`.
     at: i64,
-    /// … what was not written yet.
+    /// Buffered data that has not been written yet.
     bytes: Vec<u8>,
     /// Counts the bytes that reach the file.
     written: Arc<AtomicU64>,
 }
 
-/// From now on writes to the database's file are gathered, for this connection. Only for one that has the file for itself, and
-/// is told to [`flush`] before anybody else reads it.
+/// Coalesces this connection's writes to the database file. The connection must be the file's only user, and must call
+/// [`flush`] before anything else reads the file.
 pub(crate) fn gather(conn: &Connection) -> rusqlite::Result<()> {
     gather_for(conn, ffi::SQLITE_FCNTL_FILE_POINTER, Arc::default())
 }
 
-/// The same for its write-ahead log, which the connection has opened, as it has read, and alone writes. Others read there what a
-/// commit told of, and each syncs the log before. After each transaction that was rolled back [`forget_log`] is to be called.
+/// Coalesces this connection's writes to the WAL.
+///
+/// The connection must be the only writer, and must have read already, which opens the WAL. Other connections never
+/// miss buffered data: they read only committed frames, and each commit syncs the WAL before it publishes them. Call
+/// [`forget_log`] after every rollback.
 pub(crate) fn gather_log(conn: &Connection, written: &Arc<AtomicU64>) -> rusqlite::Result<()> {
     gather_for(conn, ffi::SQLITE_FCNTL_JOURNAL_POINTER, written.clone())
 }
@@ -44,15 +52,15 @@ pub(crate) fn gather_log(conn: &Connection, written: &Arc<AtomicU64>) -> rusqlit
 fn gather_for(conn: &Connection, which: c_int, written: Arc<AtomicU64>) -> rusqlite::Result<()> {
     let mut file: *mut ffi::sqlite3_file = std::ptr::null_mut();
     control(conn, which, Some(&mut file))?;
-    // SAFETY: SQLite has stored a file of this connection, which nobody else uses during the call. Its methods stay
-    // valid for as long as it is open, and ours as well: `close` frees them.
+    // SAFETY: SQLite has stored a pointer to a file of this connection, which nothing else uses during the call. The
+    // original methods stay valid while the file is open, and so do ours, which `close` frees.
     unsafe {
         if file.is_null() || (*file).pMethods.is_null() {
-            return Ok(()); // Not open: nothing is to be gathered.
+            return Ok(()); // The file is not open.
         }
         let real = (*file).pMethods;
         let methods = ffi::sqlite3_io_methods {
-            // Without mapping the file, which would show it as it is.
+            // Version 3 adds memory-mapped reads, which would bypass the buffer.
             iVersion: (*real).iVersion.min(2),
             xClose: Some(close),
             xRead: Some(read),
@@ -69,19 +77,21 @@ fn gather_for(conn: &Connection, which: c_int, written: Arc<AtomicU64>) -> rusql
     Ok(())
 }
 
-/// Writes what was gathered. After an error it is still there, and may be tried again.
+/// Writes the database file's buffer. After an error the data stays buffered, so the call can be retried.
 pub(crate) fn flush(conn: &Connection) -> rusqlite::Result<()> {
     control(conn, ffi::SQLITE_FCNTL_SYNC, None::<&mut c_void>)
 }
 
-/// Forgets what is gathered for the write-ahead log, all of which is of a transaction that was rolled back. Where the disk had no
-/// room for its end, that is there yet, with the mark of a commit: written later, the next start would take it for one. And a
-/// log that begins anew needs no room, but this would.
+/// Discards the WAL's buffer after a rollback, when it holds only frames of the aborted transaction.
+///
+/// If a full disk rejected the last write, the buffer still holds the commit frame. Were it flushed later, recovery
+/// would treat the transaction as committed. That flush would also need free space, and so block a WAL reset, which
+/// needs none.
 pub(crate) fn forget_log(conn: &Connection) -> rusqlite::Result<()> {
     let mut file: *mut ffi::sqlite3_file = std::ptr::null_mut();
     control(conn, ffi::SQLITE_FCNTL_JOURNAL_POINTER, Some(&mut file))?;
-    // SAFETY: SQLite has stored a file of this connection, which nobody else uses during the call; it has methods while it is
-    // open. Layers that do not know the operation do nothing, and none uses the argument.
+    // SAFETY: SQLite has stored a pointer to a file of this connection, which nothing else uses during the call and
+    // which has methods while it is open. A VFS ignores an unknown opcode, and none uses the argument.
     unsafe {
         let methods = file.as_ref().and_then(|open| open.pMethods.as_ref());
         if let Some(file_control) = methods.and_then(|methods| methods.xFileControl) {
@@ -93,13 +103,13 @@ pub(crate) fn forget_log(conn: &Connection) -> rusqlite::Result<()> {
 
 fn control<T>(conn: &Connection, operation: c_int, arg: Option<&mut T>) -> rusqlite::Result<()> {
     match connection::file_control(conn, operation, arg) {
-        // Not known to the layer below, which gathers nothing.
+        // `SQLITE_NOTFOUND` comes from the underlying VFS, which does not know the opcode and buffers nothing.
         ffi::SQLITE_OK | ffi::SQLITE_NOTFOUND => Ok(()),
         code => Err(rusqlite::Error::SqliteFailure(ffi::Error::new(code), None)),
     }
 }
 
-/// Calls a method that the file had before.
+/// Calls one of the file's original methods.
 macro_rules! real_call {
     ($file:expr, $method:ident $(, $arg:expr)*) => {
         match (*(*gathered($file)).real).$method {
@@ -110,16 +120,17 @@ macro_rules! real_call {
 }
 
 /// # Safety
-/// `file` must be one that [`gather`] gave its methods, and is open.
+/// `file` must be open, with methods installed by [`gather`] or [`gather_log`].
 unsafe fn gathered(file: *mut ffi::sqlite3_file) -> *mut Gathered {
-    // SAFETY: they are the first field.
+    // SAFETY: the methods are the first field of `Gathered`.
     unsafe { (*file).pMethods.cast_mut().cast() }
 }
 
 /// # Safety
 /// As [`gathered`].
 unsafe fn write_gathered(file: *mut ffi::sqlite3_file) -> c_int {
-    // SAFETY: SQLite uses a file from one thread at a time; what is written is not changed meanwhile, and below 2 GiB.
+    // SAFETY: SQLite uses a file from one thread at a time. The buffer does not change during the write, and is smaller
+    // than 2 GiB.
     unsafe {
         let gathered = gathered(file);
         if (*gathered).bytes.is_empty() {
@@ -135,7 +146,7 @@ unsafe fn write_gathered(file: *mut ffi::sqlite3_file) -> c_int {
     }
 }
 
-/// What was gathered first, then this.
+/// Flushes the buffer and, if that succeeds, evaluates the call.
 macro_rules! after_gathered {
     ($file:expr, $call:expr) => {
         match write_gathered($file) {
@@ -146,7 +157,7 @@ macro_rules! after_gathered {
 }
 
 unsafe extern "C" fn write(file: *mut ffi::sqlite3_file, from: *const c_void, count: c_int, at: i64) -> c_int {
-    // SAFETY: SQLite gives `count` bytes, at least one, and an open file; so in all that follow.
+    // SAFETY: SQLite passes an open file, as it does to every method below, and `count` bytes, at least one.
     unsafe {
         let (gathered, bytes) = (gathered(file), std::slice::from_raw_parts(from.cast::<u8>(), count as usize));
         let follows = (*gathered).at + (*gathered).bytes.len() as i64 == at;
@@ -169,7 +180,7 @@ unsafe extern "C" fn read(file: *mut ffi::sqlite3_file, to: *mut c_void, count: 
     unsafe {
         let gathered = gathered(file);
         let (from, end) = ((*gathered).at, (*gathered).at + (*gathered).bytes.len() as i64);
-        // SQLite also reads while it rolls back: what is gathered then is not to be written any more.
+        // Flush only for an overlapping read. SQLite also reads during a rollback, when the buffer must not be written.
         if at + i64::from(count) <= from || end <= at {
             return real_call!(file, xRead, to, count, at);
         }
@@ -199,7 +210,7 @@ unsafe extern "C" fn file_control(file: *mut ffi::sqlite3_file, operation: c_int
             (*gathered(file)).bytes.clear();
             return ffi::SQLITE_OK;
         }
-        // SQLite says so at the end of each transaction, also where it does not sync.
+        // SQLite sends this opcode at the end of each transaction, even with syncing turned off.
         if operation == ffi::SQLITE_FCNTL_SYNC {
             return after_gathered!(file, real_call!(file, xFileControl, operation, arg));
         }
@@ -208,7 +219,8 @@ unsafe extern "C" fn file_control(file: *mut ffi::sqlite3_file, operation: c_int
 }
 
 unsafe extern "C" fn close(file: *mut ffi::sqlite3_file) -> c_int {
-    // SAFETY: SQLite closes an open file once, and uses its methods no more; the layer below gets the file as it was.
+    // SAFETY: SQLite closes a file once and then no longer uses its methods. The underlying VFS gets the file with its
+    // original methods.
     unsafe {
         let written = write_gathered(file);
         let gathered = Box::from_raw(gathered(file));
@@ -229,7 +241,7 @@ pub(crate) mod tests {
     use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
     use std::time::{Duration, Instant};
 
-    /// Has the layer below behave otherwise, for this connection alone.
+    /// Overrides the methods underneath the buffer, for this connection only.
     pub(crate) fn change_real_methods(conn: &Connection, change: impl FnOnce(&mut ffi::sqlite3_io_methods)) {
         change_real_methods_of(conn, ffi::SQLITE_FCNTL_FILE_POINTER, change);
     }
@@ -237,7 +249,7 @@ pub(crate) mod tests {
     fn change_real_methods_of(conn: &Connection, which: c_int, change: impl FnOnce(&mut ffi::sqlite3_io_methods)) {
         let mut file: *mut ffi::sqlite3_file = std::ptr::null_mut();
         control(conn, which, Some(&mut file)).expect("the file");
-        // SAFETY: `conn` gathers, and nobody else uses it during the call. The new methods stay for ever.
+        // SAFETY: the file has our methods, and nothing else uses `conn` during the call. The new methods are leaked.
         unsafe {
             let gathered = gathered(file);
             let mut methods = *(*gathered).real;
@@ -255,14 +267,14 @@ pub(crate) mod tests {
             return ffi::SQLITE_FULL;
         }
         WRITES.fetch_add(1, Ordering::Relaxed);
-        // SAFETY: passed on as it came.
+        // SAFETY: the arguments are forwarded unchanged.
         unsafe { write_below(file, from, count, at) }
     }
 
-    /// The system's files are all written in the same way.
+    /// Calls the system VFS's write method, which is the same for all its files.
     unsafe fn write_below(file: *mut ffi::sqlite3_file, from: *const c_void, count: c_int, at: i64) -> c_int {
         let write = BELOW.get().and_then(|methods| methods.xWrite).expect("set before");
-        // SAFETY: passed on as it came.
+        // SAFETY: the arguments are forwarded unchanged.
         unsafe { write(file, from, count, at) }
     }
 
@@ -286,7 +298,7 @@ pub(crate) mod tests {
         .expect("filled");
         let (writes, pages) = (WRITES.load(Ordering::Relaxed), 1000);
         assert!(writes < pages / 10, "{writes} writes");
-        // Changed out of order, and read by this connection meanwhile.
+        // Update scattered pages, and read them on this connection before the commit.
         conn.execute_batch("BEGIN; UPDATE t SET x = 'changed' WHERE n % 100 = 7").expect("changed");
         conn.cache_flush().expect("flush");
         let text = |conn: &Connection| {
@@ -320,7 +332,7 @@ pub(crate) mod tests {
             if !REFUSED.swap(true, Ordering::Relaxed) {
                 return ffi::SQLITE_FULL;
             }
-            // SAFETY: passed on as it came.
+            // SAFETY: the arguments are forwarded unchanged.
             unsafe { write_below(file, from, count, at) }
         }
         let folder = tempfile::tempdir().expect("folder");
@@ -329,7 +341,7 @@ pub(crate) mod tests {
             BELOW.get_or_init(|| *methods);
             methods.xWrite = Some(refused_once);
         });
-        // With new pages, so that SQLite reads the first one again as it rolls back: there is room by then.
+        // The note adds pages, so SQLite rereads the first page during the rollback. By then writes succeed again.
         let refused = writer.set_note("refused", &[1; 20_000]);
         assert!(refused.as_ref().is_err_and(Error::is_disk_full), "{refused:?}");
         assert!(REFUSED.load(Ordering::Relaxed));
@@ -350,7 +362,7 @@ pub(crate) mod tests {
             if at + i64::from(count) > ROOM.load(Ordering::Relaxed) {
                 return ffi::SQLITE_FULL;
             }
-            // SAFETY: passed on as it came.
+            // SAFETY: the arguments are forwarded unchanged.
             unsafe { write_below(file, from, count, at) }
         }
         let folder = tempfile::tempdir().expect("folder");
@@ -360,11 +372,11 @@ pub(crate) mod tests {
             methods.xWrite = Some(within_room);
         });
         writer.set_note("first", &[1; 40_000]).expect("there is room");
-        // A header, and frames of a page and 24 bytes.
+        // The WAL's header, plus a page and a 24-byte header for each frame.
         ROOM.store(32 + i64::from(writer.wal_frames()) * (4096 + 24), Ordering::Relaxed);
         let refused = writer.set_note("second", b"2");
         assert!(refused.as_ref().is_err_and(Error::is_disk_full), "{refused:?}");
-        // That called for a checkpoint, after which the log's beginning is free.
+        // The failure triggered a checkpoint, after which the WAL can be reset.
         let began = Instant::now();
         while let Err(error) = writer.set_note("second", b"2") {
             assert!(error.is_disk_full() && began.elapsed() < Duration::from_secs(60), "{error}");

@@ -1,11 +1,14 @@
-//! A node's local SQLite database: the rows of its log, its identity and how far it has come.
+//! A node's local SQLite database: the rows of its log, its identity and its progress.
 //!
-//! For: making batches of entries durable with one sync each ([`Writer::commit`]), reading values, rows and
-//! entries back from any thread ([`Readers`]), rebuilding the index at start ([`Readers::scan`]), replacing
-//! everything from a snapshot ([`Writer::begin_restore`]). All calls block: use them from threads of their own.
+//! - [`Writer::commit`] makes a batch of entries durable with one sync.
+//! - [`Readers`] reads values, rows and entries from any thread.
+//! - [`Readers::scan`] supplies the rows from which the key index is rebuilt at startup.
+//! - [`Writer::begin_restore`] replaces the content from a snapshot.
 //!
-//! Not for: deciding anything. Which entries are committed, who is Primary and which rows compaction
-//! takes away is decided above; nothing here knows gRPC, object storage or the protocol.
+//! All calls block, so make them from dedicated threads.
+//!
+//! This crate makes no decisions. Its callers determine which entries are committed, which node is Primary and which
+//! rows compaction deletes. It knows nothing of gRPC, object storage or the protocol.
 //!
 //! Start reading at [`LocalDb::open`]. The schema is described in docs/local-database.md.
 

@@ -1,4 +1,4 @@
-//! Opening a data folder: lock, schema, identity.
+//! Opens a data directory: takes the lock, checks the schema and loads the identity.
 
 use crate::checkpoint::{Checkpointer, make_room};
 use crate::connection::{self, Role, report_wal_frames};
@@ -23,38 +23,38 @@ use std::sync::{Arc, OnceLock, Weak};
 /// A node's local database; see [`LocalDb::open`].
 pub struct LocalDb;
 
-/// How to open.
+/// Options for [`LocalDb::open`].
 #[derive(Clone, Debug)]
 pub struct OpenOptions {
-    /// The cluster this node belongs to: a database of another is refused (R11).
+    /// The node's cluster. A database of another cluster is refused (R11).
     pub cluster_id: String,
-    /// SQLite file layer by its registered name; none: the system's.
+    /// The name of a registered SQLite VFS, or `None` for the default.
     pub vfs: Option<String>,
 }
 
 impl OpenOptions {
-    /// The system's files, for this cluster.
+    /// Options for this cluster, with the default VFS.
     pub fn new(cluster_id: impl Into<String>) -> Self {
         Self { cluster_id: cluster_id.into(), vfs: None }
     }
 }
 
-/// Who this database says the node is (R11).
+/// The node's identity, as the database records it (R11).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster.
+    /// The cluster's ID.
     pub cluster_id: String,
-    /// Random, made with the database.
+    /// A random ID, generated when the database is created.
     pub incarnation: Incarnation,
-    /// Starts of this database that were counted before: this one is not among them until [`Writer::count_start`].
+    /// The number of earlier starts. [`Writer::count_start`] adds the current one.
     pub boot_counter: u64,
     /// The highest term promised (R2).
     pub promised_term: Term,
-    /// Whether this call made the database.
+    /// Whether this call created the database.
     pub created: bool,
 }
 
-/// What every part of an open database shares.
+/// State shared by the writer and the readers.
 pub(crate) struct Shared {
     pub folder: Folder,
     pub vfs: Option<String>,
@@ -88,17 +88,17 @@ impl Shared {
 }
 
 impl LocalDb {
-    /// Locks the folder (made if it is not there) and opens or makes the database in it. Its boot counter is as the
-    /// start before left it, so that it can be compared with what the node is registered with (R11). An existing
-    /// database is verified, except for its values, and migrated if it has an older schema. One that a crash left in the
-    /// middle of a restore is the one from before it.
+    /// Locks the data directory `folder` and opens its database, creating either if it is missing.
+    ///
+    /// The boot counter is not incremented, so the caller can compare it with the node's registration (R11). An
+    /// existing database is verified, except for its values, and migrated if it has an older schema. After a crash in
+    /// the middle of a restore, the database from before the restore is opened.
     ///
     /// # Errors
     /// [`Error::InUse`], [`Error::OtherCluster`], [`Error::Foreign`], [`Error::NewerSchema`],
-    /// [`Error::Damaged`], [`Error::DiskFull`], and what SQLite or the file system report.
+    /// [`Error::Damaged`], [`Error::DiskFull`], and errors of SQLite or the file system.
     pub fn open(folder: &Path, options: &OpenOptions) -> Result<(Writer, Readers, Identity), Error> {
         let folder = Folder::lock(folder)?;
-        // A restore that did not come to its end counts for nothing.
         folder.remove_restoring()?;
         let path = &folder.database().to_path_buf();
         check_damage_marker(path)?;
@@ -159,19 +159,20 @@ impl LocalDb {
         Folder::database_in(folder).exists()
     }
 
-    /// Moves the database in `folder`, which must not be open, to the folder `aside`, which is made: the next
-    /// [`open`](Self::open) makes a new one. For a database that may not be used any more (a restored backup, R11) but
-    /// that nobody should lose either. One that is in `aside` already is replaced.
+    /// Quarantines the database in `folder` by moving it to the directory `aside`, which is created.
+    ///
+    /// Use it for a database that must be neither used nor lost, such as a restored backup (R11). The database must not
+    /// be open. It replaces any database in `aside`, and the next [`open`](Self::open) creates a new one.
     ///
     /// # Errors
-    /// [`Error::InUse`] and what the file system reports; a crash in the middle leaves a database that opens, or none.
+    /// [`Error::InUse`] and file system errors. A crash during the move leaves either a database that opens, or none.
     pub fn set_aside(folder: &Path, aside: &Path) -> Result<(), Error> {
         let folder = Folder::lock(folder)?;
         std::fs::create_dir_all(aside).map_err(|e| Error::io(aside, "creating the directory", e))?;
         folder.move_database(aside)
     }
 
-    /// Removes the database in `folder`, which must not be open: for one that holds nothing.
+    /// Removes the database in `folder`, which must not be open. Meant for a database that holds no data.
     ///
     /// # Errors
     /// As [`set_aside`](Self::set_aside).
@@ -275,11 +276,13 @@ fn verify(
 }
 
 impl Writer {
-    /// Counts this start durably; gives the number of starts, this one included. To be called once, after the stored
-    /// counter was compared with the registration: a restored backup keeps being one until it is set aside (R11).
+    /// Durably increments the boot counter and returns its new value.
+    ///
+    /// Call it once, after comparing the stored counter with the registration. That order keeps a restored backup
+    /// detectable until it is quarantined (R11).
     ///
     /// # Errors
-    /// What SQLite reports; [`Error::Stopped`] after an earlier error of the disk.
+    /// SQLite's errors, or [`Error::Stopped`] after an earlier disk failure.
     pub fn count_start(&mut self) -> Result<u64, Error> {
         let counter = self.state.ledger.identity.boot_counter + 1;
         self.change("incrementing the boot counter in", |conn, state, _| {

@@ -1,15 +1,15 @@
-//! How far the stored log goes and what is known about it.
+//! The end of the stored log, its terms, and how much of it is applied, uploaded and compacted.
 
 use netsy_api::ids::{ChunkSeq, LogIndex, Position, Revision, Term};
 
 /// The last entry of the stored log, whether or not its rows survived compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogEnd {
-    /// The last entry's index; 0: none.
+    /// The entry's index; 0 for an empty log.
     pub index: LogIndex,
-    /// Its term; 0: none.
+    /// Its term; 0 for an empty log.
     pub term: Term,
-    /// Position of its last mutation; 0: none.
+    /// The position of its last mutation; 0 for an empty log.
     pub position: Position,
     /// Its revision; 1 in an empty store.
     pub revision: Revision,
@@ -21,10 +21,10 @@ impl LogEnd {
         LogEnd { index: LogIndex(0), term: Term(0), position: Position(0), revision: Revision(1) };
 }
 
-/// The last chunk of the object log this node knows to have landed.
+/// The last chunk of the object log that this node knows to be uploaded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Uploaded {
-    /// Its number; 0: none.
+    /// Its sequence number; 0 if there is none.
     pub seq: ChunkSeq,
     /// Its term.
     pub term: Term,
@@ -32,24 +32,23 @@ pub struct Uploaded {
     pub index: LogIndex,
 }
 
-/// What is stored beside the rows.
+/// Watermarks that are stored with the rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// Entries up to here may be shown (R8).
+    /// Entries up to this index may be applied (R8).
     pub visible_index: LogIndex,
-    /// What the object log has.
+    /// The known end of the object log.
     pub uploaded: Uploaded,
-    /// The greatest index that lost a row to compaction, or came in a snapshot: entries after it are whole.
+    /// The last entry that lost a row to compaction or came from a snapshot. Later entries are complete.
     pub partial_through: LogIndex,
 }
 
-/// A run of entries of one term (R7); it goes to the entry before the next run's first, the last one to the
-/// log's end.
+/// A run of consecutive entries with the same term (R7). It ends where the next run begins, or at the end of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TermRun {
     /// The term.
     pub term: Term,
-    /// Index of the first entry in it.
+    /// The index of the run's first entry.
     pub first_index: LogIndex,
 }
 

@@ -1,4 +1,4 @@
-//! Reading from any thread.
+//! Reads from any thread, through a pool of connections.
 
 use crate::Error;
 use crate::connection::{self, PAGE_BYTES, Role};
@@ -14,14 +14,14 @@ use std::ops::Deref;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The most connections at a time; who needs one more waits.
+/// The pool's size limit. Further readers wait for a connection.
 pub(crate) const CONNECTIONS_MAX: usize = 32;
-/// Room that is made for values at once.
+/// Caps the initial capacity of a result vector of values.
 const VALUES_EXPECTED: usize = 1 << 10;
-/// Connections kept open while nobody uses them.
+/// The maximum number of idle connections kept open.
 const IDLE_MAX: usize = 8;
 
-/// Reads committed content, beside the writer and each other. Cheap to clone.
+/// Reads committed data, concurrently with the writer and with other readers. Cheap to clone.
 #[derive(Clone)]
 pub struct Readers {
     pool: Arc<Pool>,
@@ -37,13 +37,13 @@ struct Pool {
 struct PoolState {
     idle: Vec<Connection>,
     in_use: usize,
-    /// A restore is changing the database under us: nobody gets a connection.
+    /// A restore is replacing the database, so readers must wait.
     paused: bool,
-    /// Nobody gets one any more.
+    /// The pool is closed for good, so reads fail.
     closed: bool,
 }
 
-/// A connection out of the pool, given back when dropped.
+/// A connection borrowed from the pool, and returned on drop.
 pub(crate) struct Lent {
     connection: Option<Connection>,
     pool: Arc<Pool>,
@@ -55,7 +55,7 @@ impl Readers {
         Self { pool: Arc::new(pool) }
     }
 
-    /// The value of the put at `at`; none if there is none, or no more.
+    /// The value of the put at `at`, or `None` if there is no such put or it was deleted.
     pub fn value(&self, at: Position) -> Result<Option<Bytes>, Error> {
         let lent = self.lend()?;
         self.confirming(|end| {
@@ -64,8 +64,10 @@ impl Readers {
         })
     }
 
-    /// The values of the puts at these positions, in the order given, as of one moment: of no further ones once they have
-    /// `bytes_max` bytes (so at least one, if any is asked for). Ascending positions are the fastest.
+    /// The values of the puts at these positions, in the order given, read in one transaction.
+    ///
+    /// Stops after the value that reaches `bytes_max`, so a non-empty request returns at least one. Ascending positions
+    /// are fastest.
     pub fn values(&self, at: &[Position], bytes_max: usize) -> Result<Vec<Option<Bytes>>, Error> {
         self.in_transaction(|conn, end| {
             let mut select = conn.prepare_cached(SELECT_VALUE).map_err(|e| self.failed("reading values from", e))?;
@@ -83,8 +85,9 @@ impl Readers {
         })
     }
 
-    /// The rows after a position, ascending: at most `rows_max`, and no more once `bytes_max` bytes of keys and
-    /// values are reached (so at least one, if there is one).
+    /// Up to `rows_max` rows after `after`, in order.
+    ///
+    /// Stops after the row whose key and value bring the total to `bytes_max`, so a large row is still returned.
     pub fn rows_after(&self, after: Position, rows_max: usize, bytes_max: usize) -> Result<Vec<Row>, Error> {
         if rows_max == 0 {
             return Ok(Vec::new());
@@ -102,8 +105,10 @@ impl Readers {
         })
     }
 
-    /// Whole entries from `from` on with the positions of their first mutations, until `bytes_max` bytes of keys
-    /// and values are reached (so at least one, if there is one). Empty after the log's end.
+    /// Complete entries starting at `from`, each with the position of its first mutation.
+    ///
+    /// Stops after the entry whose keys and values bring the total to `bytes_max`, so it returns at least one unless
+    /// `from` is past the end of the log.
     ///
     /// # Errors
     /// [`Error::Compacted`] if `from` may have lost rows.
@@ -153,8 +158,8 @@ impl Readers {
         })
     }
 
-    /// The first row whose revision is `revision` or later; none if there is none. (Rows that are no key
-    /// changes carry the revision the store had.)
+    /// The first row whose revision is at least `revision`, if any. Rows that change no key carry the store's revision
+    /// at that point.
     pub fn position_of_revision(&self, revision: Revision) -> Result<Option<Position>, Error> {
         self.in_transaction(|conn, end| self.search(conn, end, |row| row.revision >= revision))
     }
@@ -164,12 +169,12 @@ impl Readers {
         self.in_transaction(|conn, end| self.search(conn, end, |row| row.index >= index))
     }
 
-    /// Bytes of the database, unused pages included, the write-ahead log not.
+    /// The database's size in bytes, including free pages and excluding the WAL.
     pub fn size_bytes(&self) -> Result<u64, Error> {
         Ok(self.pragma_number("SELECT page_count FROM pragma_page_count")? * PAGE_BYTES)
     }
 
-    /// Bytes of the database in pages that hold something.
+    /// The database's size in bytes, excluding free pages.
     pub fn in_use_bytes(&self) -> Result<u64, Error> {
         let used = "SELECT page_count - freelist_count FROM pragma_page_count, pragma_freelist_count";
         Ok(self.pragma_number(used)? * PAGE_BYTES)
@@ -236,8 +241,8 @@ impl Readers {
         outcome
     }
 
-    /// Ends all reading, here and through clones: the database may be set aside or opened by somebody else then. To be called
-    /// once its writer is gone.
+    /// Closes the pool for all clones and unlocks the data directory, so that the database can be quarantined or
+    /// reopened. Call it after dropping the writer.
     pub fn close(&self) {
         self.pool.state.lock().closed = true;
         self.pool.changed.notify_all();
@@ -257,7 +262,8 @@ impl Readers {
         self.connected(Lent { connection: idle, pool: Arc::clone(&self.pool) })
     }
 
-    /// Several at once: who holds one and waits for another waits for ever where a restore waits for the one.
+    /// Borrows several connections atomically. Holding one while waiting for another would deadlock with a restore,
+    /// which waits for all to be returned.
     pub(crate) fn lend_all(&self, count: usize) -> Result<Vec<Lent>, Error> {
         let count = count.min(CONNECTIONS_MAX);
         let mut state = self.pool.state.lock();
@@ -285,7 +291,7 @@ impl Readers {
         Ok(lent)
     }
 
-    /// Waits until nobody reads, closes all connections and lends none until [`Readers::resume`].
+    /// Waits for running reads, closes all connections, and blocks new reads until [`Readers::resume`].
     pub(crate) fn pause(&self) {
         let mut state = self.pool.state.lock();
         state.paused = true;
@@ -327,7 +333,7 @@ impl Deref for Lent {
     type Target = Connection;
 
     fn deref(&self) -> &Connection {
-        // Filled by `lend` before anyone sees it, emptied by `drop` alone.
+        // Set before the caller receives it, and taken only by `drop`.
         self.connection.as_ref().unwrap_or_else(|| unreachable!("a lent connection is there until dropped"))
     }
 }
@@ -336,7 +342,7 @@ impl Drop for Lent {
     fn drop(&mut self) {
         let mut state = self.pool.state.lock();
         state.in_use -= 1;
-        // One that is still inside a transaction would hold up checkpoints and show old content.
+        // A connection that is still in a transaction would block checkpoints and return stale data.
         if let Some(connection) = self.connection.take()
             && state.idle.len() < IDLE_MAX
             && connection.is_autocommit()

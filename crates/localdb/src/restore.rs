@@ -1,5 +1,7 @@
-//! Replacing the whole content: a second database is built beside the first, made durable, and takes its
-//! place by one rename. Until then a crash leaves the old one; from then on the new one is whole.
+//! Replaces the database's whole content atomically.
+//!
+//! A restore builds a second database next to the first, syncs it, and renames it into place. A crash leaves the old
+//! database before the rename, and the complete new one after it.
 
 use crate::connection::{self, Role};
 use crate::gathered_writes::{flush, gather, gather_log};
@@ -17,17 +19,19 @@ use rusqlite::Connection;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// What the new content amounts to.
+/// The progress to record in a restored database.
 #[derive(Clone, Debug)]
 pub struct RestoreEnd {
-    /// Entries up to here may be shown.
+    /// Entries up to this index may be applied.
     pub visible_index: LogIndex,
-    /// What the object log has.
+    /// The known end of the object log.
     pub uploaded: Uploaded,
 }
 
-/// A database being built; independent of the writer until [`Writer::finish_restore`], so that it may be filled
-/// in another thread. Dropped, it takes its file with it; after a crash the next start does.
+/// A database that is being built.
+///
+/// It is independent of the writer until [`Writer::finish_restore`], so another thread can fill it. Dropping it removes
+/// its file; after a crash, the next start does.
 pub struct Restore {
     conn: Connection,
     path: PathBuf,
@@ -37,19 +41,20 @@ pub struct Restore {
     row_digest: u64,
     footprint: u64,
     runs: Vec<TermRun>,
-    /// So many of them are in the file.
+    /// How many of `runs` are already in the file.
     runs_written: usize,
     last: Position,
     snapshot_done: bool,
-    /// After the connection, and before the thread that syncs it: that has it open yet, and gives its room back.
+    /// Dropped after `conn` and before `syncs`. The sync thread then has the last descriptor of the unlinked file, so
+    /// it bears the cost of freeing the blocks.
     file: Unfinished,
     syncs: SteadySync,
 }
 
-/// A database that is whole and durable beside the other, to take its place. Dropped before that, it takes its file with it.
+/// A complete and durable database that is ready to be installed. Dropping it before then removes its file.
 pub struct Restored(Unfinished, Inventory);
 
-/// A file that is removed unless it took the database's place.
+/// Removes the file on drop, unless it was renamed into place.
 struct Unfinished(PathBuf);
 
 impl Drop for Unfinished {
@@ -66,7 +71,7 @@ impl Drop for Unfinished {
 }
 
 impl Writer {
-    /// Begins to build the new content.
+    /// Starts building a new database.
     pub fn begin_restore(&self) -> Result<Restore, Error> {
         let path = self.shared.folder.restoring();
         let file = Unfinished(path.clone());
@@ -75,7 +80,7 @@ impl Writer {
         gather(&conn).map_err(failed)?;
         conn.execute_batch("BEGIN").map_err(failed)?;
         schema::create(&conn, &path)?;
-        // SQLite writes the first page when it commits: here, so that the file has a place for it before it is filled.
+        // SQLite writes the first page only on commit. Commit now, to allocate that page before the disk can fill up.
         conn.execute_batch("COMMIT; BEGIN").map_err(failed)?;
         flush(&conn).map_err(failed)?;
         let syncs = SteadySync::start(&path)?;
@@ -96,20 +101,20 @@ impl Writer {
         })
     }
 
-    /// Puts the new content in the place of the old: [`complete_restore`](Self::complete_restore), then
-    /// [`install`](Self::install).
+    /// Replaces the database: [`complete_restore`](Self::complete_restore), then [`install`](Self::install).
     pub fn finish_restore(&mut self, restore: Restore, end: &RestoreEnd) -> Result<(), Error> {
         let restored = self.complete_restore(restore, end)?;
         self.install(&restored)
     }
 
-    /// Puts the new content in the place of the old, which is to be as it was when that was completed. Waits for readers
-    /// under way; readers that come meanwhile wait for it.
+    /// Replaces the database, which must not have changed since `restored` was completed.
+    ///
+    /// Waits for running reads, and blocks new ones until it returns.
     ///
     /// # Errors
-    /// On an error the old content is still there, or the new one is, whole. If it could not be opened, or the disk failed,
-    /// the writer answers [`Error::Stopped`] from then on. [`Error::DiskFull`], and where [`Error::is_busy`]: this may be tried
-    /// again, also where all else is answered so.
+    /// After an error, either the old or the new database is in place, complete. If the disk failed or the database
+    /// could not be reopened, the writer returns [`Error::Stopped`] from then on. After [`Error::DiskFull`] or an error
+    /// that [`Error::is_busy`], this call can be retried, even while other calls return [`Error::Stopped`].
     pub fn install(&mut self, restored: &Restored) -> Result<(), Error> {
         if std::mem::take(&mut self.opens_later) {
             self.stopped = None;
@@ -117,7 +122,7 @@ impl Writer {
         self.check_stopped()?;
         self.readers.pause();
         let new = &restored.0.0;
-        // An earlier try may have come that far.
+        // An earlier attempt may have done the rename already.
         let has_its_name = self.restored.as_ref() == Some(new);
         let switched = if has_its_name { self.shared.folder.sync() } else { self.switch(new) };
         if self.restored.as_ref() == Some(new) && !has_its_name {
@@ -138,8 +143,9 @@ impl Writer {
         switched.and(opened)
     }
 
-    /// Writes what is not rows, and makes the new database durable under its own name. Cluster, incarnation, boot counter,
-    /// promise and notes are those of the old one.
+    /// Writes the metadata and makes the new database durable under its temporary name.
+    ///
+    /// The cluster ID, incarnation, boot counter, promised term and notes are copied from the old database.
     pub fn complete_restore(&self, restore: Restore, end: &RestoreEnd) -> Result<Restored, Error> {
         self.check_stopped()?;
         let Restore { conn, path, partial_through, positions, runs, runs_written, syncs, file, .. } = restore;
@@ -156,24 +162,24 @@ impl Writer {
             insert_runs(&conn, &state.ledger.runs[runs_written..])?;
             state.save(&conn)?;
             conn.execute_batch("COMMIT")?;
-            // Closing it would tell of no error.
+            // Flush explicitly, because closing would not report a write error.
             flush(&conn)
         };
         write().map_err(|e| Error::sqlite(&path, "completing", e))?;
         conn.close().map_err(|(_, e)| Error::sqlite(&path, "closing", e))?;
-        // Every page, now that SQLite has handed all of them to the system.
+        // SQLite has now written every page, so this sync covers them all.
         syncs.finish()?;
         self.shared.folder.sync()?;
         Ok(Restored(file, Inventory::new(positions, state)))
     }
 
-    /// Closes the old database, with nothing left in its write-ahead log, and renames the new one onto it.
+    /// Checkpoints and closes the old database, then renames the new one over it.
     fn switch(&mut self, new: &std::path::Path) -> Result<(), Error> {
         let path = self.shared.folder.database().to_path_buf();
         let failed = |e| Error::sqlite(&path, "closing", e);
         self.checkpointer.close_connection();
-        // The old write-ahead log must not be there when the new database is opened under this name: empty it
-        // into the old database first, so that a crash before the rename loses nothing of that.
+        // The old WAL must be gone before the new database is opened under this name. Checkpoint it first, so that a
+        // crash before the rename loses none of its commits.
         let left: i64 = self.conn.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0)).map_err(failed)?;
         if left != 0 {
             return Err(Error::Sqlite {
@@ -215,7 +221,7 @@ impl Writer {
 }
 
 impl Restore {
-    /// Adds rows of a snapshot, ascending by position.
+    /// Adds rows of a snapshot, in ascending order of position.
     pub fn push_rows(&mut self, rows: &[Row]) -> Result<(), Error> {
         let mut insert = self.conn.prepare_cached(INSERT).map_err(|e| self.failed(e))?;
         for row in rows {
@@ -235,8 +241,7 @@ impl Restore {
         Ok(())
     }
 
-    /// Ends the snapshot's rows: where the log it stands for ends, and that log's runs of terms. Entries may
-    /// follow.
+    /// Ends the snapshot's rows, and records the end and the term runs of the log that it covers. Entries may follow.
     pub fn end_snapshot(&mut self, end: LogEnd, runs: Vec<TermRun>) -> Result<(), Error> {
         if end.position < self.last || self.snapshot_done {
             let (given, expected) = (end.position.0, self.last.0);
@@ -249,7 +254,7 @@ impl Restore {
         Ok(())
     }
 
-    /// Adds entries that continue the snapshot, or the beginning if there is none.
+    /// Adds entries that follow the snapshot, or that start the log if there is no snapshot.
     pub fn push_entries(&mut self, entries: &[(Position, Arc<Entry>)]) -> Result<(), Error> {
         if self.last > self.end.position {
             let (given, expected) = (self.last.0, self.end.position.0);
@@ -274,15 +279,17 @@ impl Restore {
         Ok(())
     }
 
-    /// Hands everything that was added to the file system, so that a disk without room for it says so now: what is left for
-    /// [`Writer::complete_restore`] goes to pages that the file has. After an error the restore is to be given up.
+    /// Writes everything added so far to the file system, so that a full disk is detected now.
+    ///
+    /// [`Writer::complete_restore`] then only writes to pages that the file already has. After an error, abandon the
+    /// restore.
     pub fn flush(&mut self) -> Result<(), Error> {
         insert_runs(&self.conn, &self.runs[self.runs_written..]).map_err(|e| self.failed(e))?;
         self.runs_written = self.runs.len();
         hand_over(&self.conn).map_err(|e| self.failed(e))
     }
 
-    /// The runs of terms of the whole log, ascending.
+    /// The term runs of the whole log, in order.
     pub fn term_runs(&self) -> &[TermRun] {
         &self.runs
     }
@@ -297,7 +304,7 @@ impl Restore {
     }
 }
 
-/// Writes every page that was filled, in their order.
+/// Writes all dirty pages to the file, in page order.
 fn hand_over(conn: &Connection) -> rusqlite::Result<()> {
     conn.cache_flush()?;
     flush(conn)
@@ -320,7 +327,7 @@ mod tests {
         [(Position(1), Arc::new(Entry { index, term, time, revision: Revision(revision), mutations }))]
     }
 
-    /// As if the disk had no room for what is written to the database through a connection.
+    /// Makes writes through these methods fail as on a full disk.
     fn fill_disk(methods: &mut ffi::sqlite3_io_methods) {
         unsafe extern "C" fn full(
             _: *mut ffi::sqlite3_file,
@@ -367,7 +374,7 @@ mod tests {
         let open = || LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("open");
         let (writer, readers, _) = open();
         let late = writer.begin_restore().expect("begin");
-        // In the same process, as where a database is set aside.
+        // Reopen in the same process, as after a quarantine.
         drop(writer);
         readers.close();
         let (writer, _readers, _) = open();
@@ -376,7 +383,7 @@ mod tests {
         assert!(restore.path.exists());
     }
 
-    /// A database with an entry, and one with another that is to take its place.
+    /// A database with one entry, and a completed restore with a different one.
     fn old_and_new(folder: &std::path::Path, options: &OpenOptions) -> (Writer, Restored) {
         let (mut writer, _readers, _) = LocalDb::open(folder, options).expect("open");
         writer.commit(&Batch { entries: &entry(2), ..Batch::default() }).expect("the old content");
@@ -407,7 +414,7 @@ mod tests {
     fn a_restore_that_a_full_disk_keeps_out_takes_its_place_later() {
         let folder = tempfile::tempdir().expect("folder");
         let (mut writer, restored) = old_and_new(folder.path(), &OpenOptions::new("test"));
-        // What the old database's log holds is moved into it first.
+        // The install first checkpoints the old database's WAL, which now fails.
         change_methods(&writer.conn, fill_disk);
         let refused = writer.install(&restored);
         assert!(refused.as_ref().is_err_and(Error::is_disk_full), "{refused:?}");
@@ -425,7 +432,7 @@ mod tests {
 
     #[test]
     fn a_restore_waits_for_another_program_that_writes() {
-        // Which also keeps the old database from being opened again.
+        // The write lock also prevents reopening the old database.
         waits_for_another("BEGIN IMMEDIATE");
     }
 
@@ -453,7 +460,7 @@ mod tests {
             flags: std::ffi::c_int,
             flags_out: *mut std::ffi::c_int,
         ) -> std::ffi::c_int {
-            // SAFETY: the system's layer is there for as long as the process runs, and gets everything as it came.
+            // SAFETY: the system's VFS is static, and gets the arguments unchanged.
             unsafe {
                 (*file).pMethods = std::ptr::null();
                 let system = ffi::sqlite3_vfs_find(std::ptr::null());
@@ -463,7 +470,7 @@ mod tests {
                 }
             }
         }
-        // SAFETY: a copy of the system's layer, with files of the same size, that stays for as long as the process runs.
+        // SAFETY: this is a leaked copy of the system's VFS, with the same file object size.
         let registered = unsafe {
             ffi::sqlite3_initialize();
             let mut layer = *ffi::sqlite3_vfs_find(std::ptr::null());

@@ -27,7 +27,7 @@ pub(crate) const LEASE_CHECKPOINT: i64 = 5;
 pub(crate) const COMPACT: i64 = 6;
 pub(crate) const ALARM: i64 = 7;
 
-/// The insert that [`insert_row`] binds to.
+/// The statement that [`insert_row`] expects.
 pub(crate) const INSERT: &str = "INSERT INTO rows (position, idx, term, time_ms, revision, sub, kind, key, \
      create_revision, version, lease, checksum, value_checksum, value) \
      VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)";
@@ -49,7 +49,7 @@ pub(crate) const SELECT_VALUES: &str =
     select!("value, checksum, value_checksum FROM rows WHERE position BETWEEN ? AND ?");
 pub(crate) const SELECT_SCHEMA_1: &str = select!("value FROM rows");
 
-/// What all rows of an entry share.
+/// The columns that every kind of row has.
 #[derive(Clone, Copy)]
 pub(crate) struct RowHead {
     pub position: Position,
@@ -274,7 +274,7 @@ fn number(row: &rusqlite::Row<'_>, column: usize) -> Result<i64, String> {
     }
 }
 
-/// Columns 0 to 5.
+/// Decodes columns 0 to 5.
 fn read_head(row: &rusqlite::Row<'_>) -> Result<RowHead, String> {
     Ok(RowHead {
         position: Position(number(row, 0)? as u64),

@@ -1,7 +1,7 @@
-//! Walking all rows fast, to rebuild the index at start.
+//! A parallel scan of all rows, to rebuild the key index at startup.
 //!
-//! The positions are cut into stretches; several threads, each with its own connection, read every n-th
-//! stretch and hand batches through bounded channels; the caller takes them in order.
+//! The positions are split into ranges ("stretches"). Each of n threads reads every n-th range on its own connection
+//! and sends batches through a bounded channel. The caller receives them in order.
 
 use crate::Error;
 use crate::readers::{CONNECTIONS_MAX, Lent, Readers};
@@ -10,27 +10,27 @@ use netsy_api::ids::{LeaseId, Position, Revision};
 use netsy_api::log::Mutation;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
-/// Positions a stretch has at least.
+/// The minimum length of a range, in positions.
 const STRETCH_POSITIONS_MIN: u64 = 8_192;
-/// Stretches there are at most, so that a log with large gaps does not become many empty ones.
+/// Limits the number of ranges, so that a log with large gaps does not produce many empty ones.
 const STRETCHES_MAX: u64 = 1_024;
-/// Rows in a batch at most.
+/// The maximum number of rows in a batch.
 const BATCH_ROWS_MAX: usize = 1_024;
-/// Bytes of keys and values from which on a batch is full.
+/// A batch is full once its keys and values reach this size.
 const BATCH_BYTES_MAX: usize = 256 << 10;
-/// Batches waiting in each channel at most.
+/// The capacity of each channel.
 const BATCHES_WAITING_MAX: usize = 16;
 
 /// What to scan.
 #[derive(Clone, Copy)]
 pub struct ScanOptions<'a> {
-    /// Rows after this position only.
+    /// Scan only the rows after this position.
     pub after: Position,
-    /// Reading threads, at least 1.
+    /// The number of reader threads, at least 1.
     pub threads: usize,
-    /// Values of rows after this position are handed over, too: to fill a cache with the newest. `None`: no values.
+    /// Also return the values of rows after this position, to warm a cache with the newest. `None` returns no values.
     pub values_after: Option<Position>,
-    /// Called after each row, in the thread that read it: to have others run now and then.
+    /// Called on the reader thread after each row, so that the scan can yield the CPU.
     pub after_row: Option<&'a (dyn Fn() + Sync)>,
 }
 
@@ -40,13 +40,13 @@ impl Default for ScanOptions<'_> {
     }
 }
 
-/// A row without, or with, its value.
+/// A scanned row, with or without its value.
 pub type RowMeta<'a> = netsy_api::log::RowMeta<RowWhat<'a>>;
 
 /// The effect of a row.
 #[derive(Clone, Copy, Debug)]
 pub enum RowWhat<'a> {
-    /// A key has a new value.
+    /// A put of a key.
     Put {
         /// The key.
         key: &'a [u8],
@@ -58,28 +58,28 @@ pub enum RowWhat<'a> {
         lease: LeaseId,
         /// The value's length.
         value_bytes: u32,
-        /// The value, if it was wanted.
+        /// The value, if it was requested.
         value: Option<&'a [u8]>,
     },
-    /// A key is gone.
+    /// A deletion of a key.
     Delete {
         /// The key.
         key: &'a [u8],
     },
-    /// Any other effect.
+    /// Any other mutation.
     Other(&'a Mutation),
 }
 
-/// What a scan walked over.
+/// The summary of a finished scan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScanEnd {
-    /// Rows handed over.
+    /// The number of rows returned.
     pub rows: u64,
-    /// The last row's position; 0: none.
+    /// The last row's position; 0 if there was none.
     pub last: Position,
 }
 
-/// A row in a batch; keys and values lie in the batch's bytes.
+/// A row in a batch. Its key and value are ranges of the batch's `bytes`.
 struct Stored {
     head: crate::row_codec::RowHead,
     what: StoredWhat,
@@ -103,7 +103,7 @@ enum StoredWhat {
 struct Batch {
     bytes: Vec<u8>,
     rows: Vec<Stored>,
-    /// The stretch ends with this batch.
+    /// Whether this is the last batch of its range.
     last: bool,
 }
 
@@ -118,10 +118,10 @@ struct Plan<'a> {
 }
 
 impl Readers {
-    /// Hands all rows to `each` in ascending order, those that are there when it begins.
+    /// Calls `each`, in ascending order, with the rows that exist when the scan begins.
     ///
     /// # Errors
-    /// The first error of reading or of `each` ends the scan.
+    /// The first error from a read or from `each` ends the scan.
     pub fn scan<E: From<Error>>(
         &self,
         options: ScanOptions<'_>,
@@ -140,7 +140,7 @@ impl Readers {
                     .map_err(|e| Error::io(self.path(), "starting a thread to scan", e))?;
                 channels.push(receive);
             }
-            // Dropping the channels on the way out ends the threads.
+            // The receivers are dropped on return, which stops the threads.
             self.take_in_order(plan, &channels, &mut each)
         })
     }
@@ -186,7 +186,7 @@ impl Readers {
         Ok(end)
     }
 
-    /// One thread's work; ends early, without a word, when nobody listens any more.
+    /// Reads one thread's share of the ranges. Returns early, without an error, if the receiver is dropped.
     fn scan_stretches(&self, lent: &Lent, plan: &Plan<'_>, thread: u64, send: &SyncSender<Result<Batch, Error>>) {
         let scan = || {
             let mut stretch = thread;
@@ -201,7 +201,7 @@ impl Readers {
             Ok(())
         };
         if let Err(e) = scan() {
-            // Nobody listens: the scan has failed already.
+            // If the receiver is gone, the scan has already failed.
             let _ = send.send(Err(e));
         }
     }
@@ -244,7 +244,7 @@ impl Batch {
     }
 
     fn keep(&mut self, bytes: &[u8]) -> (u32, u32) {
-        // A batch has at most BATCH_BYTES_MAX and one row of at most 1 GB (SQLite's own limit).
+        // The offsets fit: a batch holds at most BATCH_BYTES_MAX plus one row, which SQLite limits to 1 GB.
         let start = self.bytes.len() as u32;
         self.bytes.extend_from_slice(bytes);
         (start, start + bytes.len() as u32)

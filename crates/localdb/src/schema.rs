@@ -1,4 +1,4 @@
-//! The tables, see docs/local-database.md.
+//! The schema, which docs/local-database.md describes.
 
 use crate::Error;
 use rusqlite::Connection;
@@ -75,17 +75,17 @@ CREATE VIEW readable AS SELECT
 FROM rows;
 ";
 
-/// What a file holds.
+/// The schema found in a database file.
 pub(crate) enum Found {
-    /// Nothing yet.
+    /// No tables yet.
     Empty,
-    /// Our tables, of this version.
+    /// The current schema.
     Ours,
     /// Our tables, without checksums.
     Schema1,
 }
 
-/// Says what the database is; refuses what is not ours or too new.
+/// Identifies the schema. Refuses another program's database, or a newer schema.
 pub(crate) fn inspect(conn: &Connection, path: &Path) -> Result<Found, Error> {
     let failed = |e| Error::sqlite(path, "reading the schema of", e);
     let number = |sql: &str| conn.query_row(sql, [], |row| row.get::<_, i64>(0)).map_err(failed);
@@ -112,7 +112,7 @@ pub(crate) fn inspect(conn: &Connection, path: &Path) -> Result<Found, Error> {
     Ok(Found::Ours)
 }
 
-/// Makes the tables inside the caller's transaction.
+/// Creates the tables inside the caller's transaction.
 pub(crate) fn create(conn: &Connection, path: &Path) -> Result<(), Error> {
     let sql = format!("{TABLES} PRAGMA application_id = {APPLICATION_ID}; PRAGMA user_version = {VERSION};");
     conn.execute_batch(&sql).map_err(|e| Error::sqlite(path, "creating the tables of", e))

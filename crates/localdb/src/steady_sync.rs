@@ -1,7 +1,7 @@
-//! Syncs a file bit by bit while it is being filled.
+//! Syncs a file incrementally while it is being written.
 //!
-//! A gigabyte that is written first and synced at the end keeps the disk busy for seconds, and whoever syncs a few bytes on
-//! the same disk meanwhile, another node's log for one, waits for all of it. With this it waits for about one step.
+//! Syncing a gigabyte at the end keeps the disk busy for seconds and stalls every other sync on it, such as that of
+//! another node's log. With incremental syncs, they wait for about one step.
 
 use crate::{Error, files};
 use std::io;
@@ -9,18 +9,18 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::JoinHandle;
 
-/// What is added before a sync is due.
+/// The bytes added between syncs.
 const STEP_BYTES: usize = if cfg!(feature = "crashfs") { 16 << 10 } else { 64 << 10 };
-/// Steps that may be due while others are synced. The next sync is of all of them, so that a disk on which each takes long
-/// gets fewer and larger ones.
+/// The steps that may queue up behind a running sync. The next sync covers them all, so a slow disk gets fewer and
+/// larger syncs.
 const STEPS_DUE_MAX: usize = if cfg!(feature = "crashfs") { 1 } else { 32 };
-/// About what a row takes beside keys and values.
+/// The approximate size of a row, excluding its key and value.
 const ROW_BYTES: usize = 64;
 
-/// Whoever fills the file says how much it added; another thread syncs. Little of it is not durable at any time.
+/// Syncs on a background thread as the writer reports its progress, which bounds the amount of unsynced data.
 ///
-/// Dropped, it waits for nothing, and the thread ends by itself: a restore may be given up by a task that must not block, in
-/// the middle of an election.
+/// Dropping it does not wait for the thread, which exits by itself. A task that must not block may abandon a restore,
+/// for example during an election.
 pub(crate) struct SteadySync {
     path: PathBuf,
     since: usize,
@@ -37,7 +37,7 @@ impl SteadySync {
                 due.try_iter().take(STEPS_DUE_MAX).for_each(drop);
                 file.sync()?;
             }
-            // All of it, now that nobody adds any more. After an error no later sync would tell what was lost.
+            // The final sync. An earlier error has ended the thread, because a later sync would not report the loss.
             file.sync()
         };
         let thread = std::thread::Builder::new()
@@ -47,23 +47,23 @@ impl SteadySync {
         Ok(Self { path: path.to_path_buf(), since: 0, steps: Some(steps), thread: Some(thread) })
     }
 
-    /// A row with so many bytes of keys and values was added. Whether the next [`step`](Self::step) is due.
+    /// Counts a row with `bytes` bytes of key and value. Returns whether a [`step`](Self::step) is due.
     pub(crate) fn added(&mut self, bytes: usize) -> bool {
         self.since += bytes + ROW_BYTES;
         self.since >= STEP_BYTES
     }
 
-    /// Has what is in the file by now synced. Waits where syncing does not keep up.
+    /// Requests a sync of what has been written. Blocks if the sync thread is too far behind.
     pub(crate) fn step(&mut self) -> Result<(), Error> {
         self.since = 0;
         match self.steps.as_ref().map(|steps| steps.send(())) {
             Some(Ok(())) => Ok(()),
-            // The thread ended, with an error.
+            // The thread has exited with an error.
             _ => self.end(),
         }
     }
 
-    /// Everything that is in the file is durable.
+    /// Waits until everything written to the file is durable.
     pub(crate) fn finish(mut self) -> Result<(), Error> {
         self.end()
     }

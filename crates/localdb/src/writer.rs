@@ -1,4 +1,4 @@
-//! The one that writes.
+//! The database's single writer.
 
 use crate::checkpoint::Checkpointer;
 use crate::connection::system_errno;
@@ -16,51 +16,52 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The most rows one batch deletes, so that a commit with deletes in it stays short.
+/// The maximum number of rows that one batch deletes, which keeps its commit short.
 pub const DELETE_ROWS_MAX: usize = 1_000;
 
 const ENOSPC: i32 = 28;
 const EDQUOT: i32 = if cfg!(target_os = "linux") { 122 } else { 69 };
 
-/// What becomes durable together.
+/// Changes that become durable atomically.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Batch<'a> {
-    /// Entries with the position of their first mutation; each continues the one before it.
+    /// Consecutive entries that continue the log, each with the position of its first mutation.
     pub entries: &'a [(Position, Arc<Entry>)],
-    /// Entries up to here may be shown (R8). None, or lower than it is: as before.
+    /// Entries up to this index may be applied (R8). `None` or a lower index changes nothing.
     pub visible_index: Option<LogIndex>,
-    /// The object log is known to go this far. None: as before.
+    /// The known end of the object log. `None` changes nothing.
     pub uploaded: Option<Uploaded>,
-    /// Rows that compaction takes away, at most [`DELETE_ROWS_MAX`]; those already gone do not matter.
+    /// Compacted rows to delete, at most [`DELETE_ROWS_MAX`]. Missing rows are ignored.
     pub delete: &'a [Position],
-    /// Raises the promise (R2). None, or lower than it is: as before.
+    /// Raises the promised term (R2). `None` or a lower term changes nothing.
     pub promised_term: Option<Term>,
 }
 
 /// The outcome of one step of [`Writer::vacuum_step`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VacuumStep {
-    /// Pages given back in this step.
+    /// Pages returned to the file system in this step.
     pub freed_pages: u64,
-    /// Unused pages still in the file.
+    /// Free pages still in the file.
     pub left_pages: u64,
 }
 
-/// The only connection that changes the database. Each call is one transaction with one sync of the
-/// write-ahead log (a second one when the log begins anew).
+/// The only connection that changes the database.
+///
+/// Each call is one transaction with one WAL sync, or two when the WAL is reset.
 pub struct Writer {
-    // Before `checkpointer`, whose counter the connection reports to.
+    // Must be dropped before `checkpointer`, which owns the counter that this connection's WAL hook writes to.
     pub(crate) conn: Connection,
     pub(crate) checkpointer: Checkpointer,
     pub(crate) shared: Arc<Shared>,
     pub(crate) readers: Readers,
     pub(crate) state: State,
-    /// Why nothing is written any more.
+    /// The failure after which writes are refused.
     pub(crate) stopped: Option<String>,
-    /// That is as the database could not be opened after a restore, for want of room or as another program used it: that may be
-    /// tried again.
+    /// Whether `stopped` is transient: a full disk or another program's lock prevented reopening the database after a
+    /// restore, and the install can be retried.
     pub(crate) opens_later: bool,
-    /// The last restore that got the database's name: the one it had before.
+    /// The temporary path of the last restore that was renamed into place.
     pub(crate) restored: Option<PathBuf>,
     last_sync: Duration,
     watermark: Watermark,
@@ -94,17 +95,17 @@ impl Writer {
         self.state.end
     }
 
-    /// What is stored beside the rows.
+    /// The watermarks that are stored with the rows.
     pub fn progress(&self) -> Progress {
         self.state.progress
     }
 
-    /// The runs of terms of the whole log, ascending (R7).
+    /// The term runs of the whole log, in order (R7).
     pub fn term_runs(&self) -> &[TermRun] {
         &self.state.ledger.runs
     }
 
-    /// The term of the entry at `index`; none for 0 and after the end. Known also where rows are gone.
+    /// The term of the entry at `index`, even if it is compacted. `None` for index 0 and past the end of the log.
     pub fn term_at(&self, index: LogIndex) -> Option<Term> {
         if index == LogIndex(0) || index > self.state.end.index {
             return None;
@@ -117,12 +118,12 @@ impl Writer {
         self.state.ledger.identity.promised_term
     }
 
-    /// Makes the batch durable; when it returns `Ok`, all of it is, and readers see it.
+    /// Commits the batch atomically. On `Ok` it is durable and visible to readers.
     ///
     /// # Errors
-    /// Nothing of the batch is kept on any error. [`Error::DiskFull`]: may be tried again.
-    /// [`Error::NotContiguous`], [`Error::TooMany`]: the batch is wrong. After an error of the disk the writer
-    /// answers [`Error::Stopped`]: what a failed sync left behind cannot be known (restart to find out).
+    /// Any error rolls the batch back. After [`Error::DiskFull`] it can be retried. [`Error::NotContiguous`] and
+    /// [`Error::TooMany`] mean that it is invalid. After a disk failure the writer returns [`Error::Stopped`], because
+    /// the effect of a failed sync is unknown until a restart.
     pub fn commit(&mut self, batch: &Batch<'_>) -> Result<(), Error> {
         if batch.delete.len() > DELETE_ROWS_MAX {
             let (what, given) = ("the number of rows to delete", batch.delete.len());
@@ -157,7 +158,7 @@ impl Writer {
         })
     }
 
-    /// Makes the promise of a term durable (R2); a lower one than there is changes nothing.
+    /// Durably raises the promised term (R2). A lower term changes nothing.
     pub fn set_promised_term(&mut self, term: Term) -> Result<(), Error> {
         if term <= self.promised_term() {
             return Ok(());
@@ -168,8 +169,8 @@ impl Writer {
     /// Deletes the entries after `index` (R7).
     ///
     /// # Errors
-    /// [`Error::TruncatesVisible`] if entries after it may have been shown; [`Error::Compacted`] if it lies
-    /// where rows are missing.
+    /// [`Error::TruncatesVisible`] if a later entry may have been applied, or [`Error::Compacted`] if one may have lost
+    /// rows.
     pub fn truncate_after(&mut self, index: LogIndex) -> Result<(), Error> {
         if index >= self.state.end.index {
             return Ok(());
@@ -218,7 +219,7 @@ impl Writer {
         })
     }
 
-    /// Stores a value of the caller's under a name.
+    /// Durably stores a caller-defined value under `name`.
     pub fn set_note(&mut self, name: &str, value: &[u8]) -> Result<(), Error> {
         self.change("writing a note to", |conn, state, _| {
             state.amend(|ledger| _ = ledger.notes.insert(name.to_owned(), value.to_vec()));
@@ -235,8 +236,9 @@ impl Writer {
         Ok(self.state.ledger.notes.get(name).cloned())
     }
 
-    /// Gives at most `pages_max` unused pages back to the file system. To be repeated, with commits in
-    /// between, while `left_pages` is not 0: no step takes longer than a commit of as many pages.
+    /// Returns at most `pages_max` free pages to the file system.
+    ///
+    /// Repeat it, between commits, until `left_pages` is 0. A step takes no longer than a commit of as many pages.
     pub fn vacuum_step(&mut self, pages_max: u32) -> Result<VacuumStep, Error> {
         let count = |conn: &Connection| {
             conn.query_row("PRAGMA freelist_count", [], |row| row.get::<_, i64>(0)).map(|n| n as u64)
@@ -246,7 +248,7 @@ impl Writer {
             return Ok(VacuumStep { freed_pages: 0, left_pages: 0 });
         }
         let left = self.transaction("vacuuming", |conn| {
-            // Each step of the statement frees one page, so it must be run to its end.
+            // Each step of the statement frees one page, so it must run to completion.
             let mut vacuum = conn.prepare(&format!("PRAGMA incremental_vacuum({pages_max})"))?;
             let mut rows = vacuum.query([])?;
             while rows.next()?.is_some() {}
@@ -256,7 +258,7 @@ impl Writer {
         Ok(VacuumStep { freed_pages: before.saturating_sub(left), left_pages: left })
     }
 
-    /// How long the last transaction took to write and sync the write-ahead log, for metrics.
+    /// How long the last transaction took to write and sync the WAL, for metrics.
     pub fn last_sync(&self) -> Duration {
         self.last_sync
     }
@@ -285,7 +287,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Runs `change` as one transaction; nothing of it is kept if anything fails.
+    /// Runs `change` as one transaction, and rolls it back on any error.
     fn transaction<T>(
         &mut self,
         doing: &'static str,
@@ -325,8 +327,8 @@ impl Writer {
         let broken = matches!(e.sqlite_error_code(), Some(SystemIoFailure | DatabaseCorrupt | NotADatabase));
         let full = matches!(system_errno(&self.conn), ENOSPC | EDQUOT);
         let error = if broken && full {
-            // What the disk has of it cannot be known: unlike a write that was refused for want of space before anything
-            // of it counted, this may not be tried again.
+            // The disk is full, but the I/O error leaves it unknown how much was persisted. Unlike a write that was
+            // cleanly rejected for lack of space, this must not be retried.
             let cause = format!("{e}; no space left on its file system");
             self.stopped = Some(cause.clone());
             Error::Stopped { path: self.path().to_path_buf(), cause }
@@ -336,7 +338,7 @@ impl Writer {
             }
             self.failed(doing, e)
         };
-        // Some errors have rolled back already.
+        // After some errors, SQLite has already rolled back.
         let rolled_back = if self.conn.is_autocommit() { Ok(()) } else { self.conn.execute_batch("ROLLBACK") };
         if let Err(e) = rolled_back.and(forget_log(&self.conn)) {
             self.stopped = Some(format!("rolling back: {e}"));
@@ -363,7 +365,7 @@ impl Writer {
     }
 }
 
-/// Checks that the entries continue the log; returns its new end and the runs of terms that begin in them.
+/// Checks that the entries continue the log. Returns its new end, and the term runs that they start.
 pub(crate) fn continued(mut end: LogEnd, entries: &[(Position, Arc<Entry>)]) -> Result<(LogEnd, Vec<TermRun>), Error> {
     let mut runs = Vec::new();
     for (first, entry) in entries {
@@ -461,7 +463,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("folder");
         let (writer, readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("open");
         let length = |name: &str| std::fs::metadata(folder.path().join(name)).expect("a file").len();
-        // 4062 frames of a page and 24 bytes fit into the index's first 32 KiB, 4096 into each further.
+        // The first 32 KiB of the WAL index cover 4062 frames, and each further region covers 4096.
         let frames = length("db.sqlite3-wal") / (4096 + 24);
         assert!(length("db.sqlite3-shm") >> 15 > (frames + 34) / 4096, "room for {frames} frames");
         drop((writer, readers));

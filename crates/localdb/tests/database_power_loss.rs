@@ -1,7 +1,7 @@
-//! A process is killed while it writes; then the file layer takes away what was not synced, as a power failure
-//! would. Every acknowledged commit must be there. Controls that do not sync show that the layer does take away.
+//! Kills a process while it writes, then discards its unsynced writes, as a power failure would. Every acknowledged
+//! commit must survive. Controls that do not sync prove that the simulation loses data.
 //!
-//! Run with `--features crashfs`. NETSY_POWER_LOSS_ROUNDS: kills per test (default 12).
+//! Run with `--features crashfs`. NETSY_POWER_LOSS_ROUNDS sets the kills per test (default 12).
 
 use bytes::Bytes;
 use netsy_api::ids::{ChunkSeq, LeaseId, LogIndex, Position, Revision, Term, UnixMillis};
@@ -17,20 +17,20 @@ use std::time::{Duration, Instant};
 const CHILD: &str = "NETSY_POWER_LOSS_CHILD";
 const ABORT_AFTER: &str = "NETSY_POWER_LOSS_ABORT_AFTER";
 const RESTORED_ROWS: u64 = 40;
-/// In tests that stop the child at every operation in turn: which share of them, one in so many.
+/// Tests that abort the child at successive operations try one operation in this many.
 const STRIDE: usize = 3;
 
 fn rounds() -> u64 {
     std::env::var("NETSY_POWER_LOSS_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(12)
 }
 
-/// A number that looks random but is the same each time.
+/// A deterministic pseudo-random function of `n`.
 fn mix(n: u64) -> u64 {
     netsy_fuzz::Random::new(n).number()
 }
 
 fn value_of(n: u64, salt: u64) -> Bytes {
-    // Long enough to show its salt.
+    // Long enough to contain the salt.
     let length = 40 + mix(n ^ salt) % 9_000;
     Bytes::from(format!("{n}/{salt}/").into_bytes().into_iter().cycle().take(length as usize).collect::<Vec<_>>())
 }
@@ -56,7 +56,7 @@ fn entry(n: u64, salt: u64) -> (Position, Arc<Entry>) {
 
 fn acknowledge(n: u64) {
     let mut out = std::io::stdout().lock();
-    // The reader kills us; what happens to the pipe does not matter.
+    // Ignore pipe errors: the parent is going to kill this process.
     let _ = writeln!(out, "ack {n}");
     let _ = out.flush();
 }
@@ -82,7 +82,7 @@ fn open(folder: &Path, vfs: bool) -> (Writer, Readers) {
     }
 }
 
-/// Does nothing as a test; as a child process, works until it is killed.
+/// The child process's entry point, which works until it is killed. As an ordinary test it does nothing.
 #[test]
 fn child() {
     let Ok(what) = std::env::var(CHILD) else { return };
@@ -99,7 +99,7 @@ fn child() {
     }
 }
 
-/// Ends this process at one of its next operations, if asked to.
+/// Arranges to abort at a later operation, if the parent requested that.
 fn abort_where_asked() {
     if let Some(operations) = std::env::var(ABORT_AFTER).ok().and_then(|text| text.parse().ok()) {
         crash_vfs::abort_after(operations);
@@ -194,7 +194,7 @@ fn plain_count(conn: &rusqlite::Connection) -> i64 {
     conn.query_row("SELECT count(*) FROM t", [], |row| row.get(0)).expect("count")
 }
 
-/// Objects as a file store makes them: written under a temporary name, then renamed.
+/// Writes objects as the file store does: under a temporary name, followed by a rename.
 fn child_files(folder: &Path, synced: bool) {
     use crash_vfs::files::{File, create_dir, rename, sync_dir};
     crash_vfs::enable(folder).expect("enable");
@@ -225,7 +225,7 @@ fn objects_in(objects: &Path) -> u64 {
     std::fs::read_dir(objects).map_or(0, |items| items.count() as u64)
 }
 
-/// Runs a child on the folder, kills it after a while, and returns the last thing it acknowledged.
+/// Runs a child on the directory, kills it after a delay, and returns its last acknowledgement.
 fn run_and_kill(role: &str, folder: &Path, round: u64, acks_min: u64) -> u64 {
     let mut child = Command::new(std::env::current_exe().expect("own path"))
         .args(["--exact", "child", "--nocapture", "--test-threads", "1"])
@@ -234,7 +234,7 @@ fn run_and_kill(role: &str, folder: &Path, round: u64, acks_min: u64) -> u64 {
         .spawn()
         .expect("spawn");
     let out = child.stdout.take().expect("stdout");
-    // A kill by the clock, from another thread, hits any moment of the child's work.
+    // Read on another thread, so that the timed kill can hit any point of the child's work.
     let (first_ack, seen) = std::sync::mpsc::channel();
     let reader = std::thread::spawn(move || {
         let (mut last, mut count) = (0, 0);
@@ -243,7 +243,7 @@ fn run_and_kill(role: &str, folder: &Path, round: u64, acks_min: u64) -> u64 {
             if let Some(number) = line.strip_prefix("ack ").and_then(|text| text.parse().ok()) {
                 last = number;
                 count += 1;
-                // Only the first ones are listened to.
+                // The receiver only waits for the first few.
                 let _ = first_ack.send(count);
             }
         }
@@ -264,8 +264,8 @@ fn run_and_kill(role: &str, folder: &Path, round: u64, acks_min: u64) -> u64 {
     last
 }
 
-/// Runs a child that ends by itself, at the latest after `operations`; returns the last thing it acknowledged,
-/// and whether it came to its end.
+/// Runs a child that aborts after `operations`, unless it finishes first. Returns its last acknowledgement and whether
+/// it finished.
 fn run_until(role: &str, folder: &Path, operations: usize) -> (u64, bool) {
     let output = Command::new(std::env::current_exe().expect("own path"))
         .args(["--exact", "child", "--nocapture", "--test-threads", "1"])
@@ -308,7 +308,7 @@ fn no_acknowledged_commit_is_lost() {
 #[test]
 fn no_commit_is_lost_wherever_it_stops() {
     for operations in (0..).step_by(STRIDE) {
-        // From nothing each time: making the database is part of it.
+        // Start with an empty directory each time, to cover the creation of the database.
         let (_scratch, folder) = folder();
         let (acknowledged, ended) = run_until("few-commits", &folder, operations);
         drop_unsynced(&folder, loss(operations as u64)).expect("drop");
@@ -320,7 +320,7 @@ fn no_commit_is_lost_wherever_it_stops() {
     }
 }
 
-/// Everything that [`child_commits`] did up to `acknowledged` at least is there, and nothing is half there.
+/// Checks that every commit of [`child_commits`] through `acknowledged` survived, and that no commit is partial.
 fn check_commits(folder: &Path, acknowledged: u64, when: &str) {
     let (writer, readers) = open(folder, false);
     let end = writer.end().index.0;
@@ -386,7 +386,7 @@ fn a_restore_is_whole_or_not_there() {
     }
 }
 
-/// Rounds in which a plain SQLite program lost something that it had acknowledged.
+/// Counts the rounds in which a plain SQLite program lost an acknowledged write.
 fn plain_losses(synchronous: &str) -> u64 {
     let (_scratch, folder) = folder();
     let mut lossy = 0;
@@ -419,7 +419,7 @@ fn file_losses(role: &str) -> u64 {
         });
         lossy += u64::from(!whole);
         if !whole {
-            // The next round counts from what is there.
+            // Start the next round without these objects, as the child resumes from those that exist.
             let _ = std::fs::remove_dir_all(&objects);
         }
     }

@@ -1,7 +1,7 @@
-//! A database as this version leaves it, kept for later versions to open.
+//! Checks that a stored database of each schema version still opens.
 //!
-//! `NETSY_WRITE_FIXTURES=1 cargo test -p netsy-localdb --test fixtures` writes it where it is missing, which is right only
-//! when a new schema version is begun: under another name.
+//! `NETSY_WRITE_FIXTURES=1 cargo test -p netsy-localdb --test fixtures` writes a missing fixture. Do that only for a
+//! new schema version, under a new name.
 
 use bytes::Bytes;
 use netsy_api::ids::{ChunkSeq, LeaseId, LogIndex, Position, Revision, Term, UnixMillis};
@@ -59,7 +59,7 @@ fn entries() -> Vec<(Position, Arc<Entry>)> {
     placed
 }
 
-/// The row that a compaction took away: the first value of `a`.
+/// The row that compaction deleted: the first value of `a`.
 const COMPACTED: Position = Position(2);
 
 fn uploaded() -> Uploaded {
@@ -131,7 +131,7 @@ fn check_fixture(schema: u32) {
         .expect("scan");
     assert_eq!(scanned, rows.len());
 
-    // It is written on, and the next start finds that.
+    // The database accepts a further write, which survives a restart.
     let next = Entry { index: LogIndex(9), term: Term(9), revision: Revision(6), ..Entry::clone(&expected[5].1) };
     let count = next.mutations.len() as u64;
     writer.commit(&Batch { entries: &[(Position(11), Arc::new(next))], ..Batch::default() }).expect("commit");

@@ -1,4 +1,4 @@
-//! Databases that something else wrote to: opening and reading them gives an error or what is there, never a panic. See
+//! Fuzzes with externally modified databases. Opening and reading must return data or an error, and never panic. See
 //! `netsy_fuzz`.
 
 use bytes::Bytes;
@@ -54,7 +54,7 @@ fn entries() -> Vec<(Position, Arc<Entry>)> {
     all
 }
 
-/// A folder with such a database, closed.
+/// A directory with a closed database that holds these entries.
 fn filled() -> tempfile::TempDir {
     let folder = tempfile::tempdir().expect("folder");
     let (mut writer, _readers) = open(folder.path()).expect("open");
@@ -63,7 +63,7 @@ fn filled() -> tempfile::TempDir {
     folder
 }
 
-/// Reads everything in every way; whether all of it could be.
+/// Reads everything through every method, and returns whether all reads succeeded.
 fn read_all(readers: &Readers) -> bool {
     let all: Vec<Position> = (0..60).map(Position).collect();
     let scanned = readers.scan(ScanOptions::default(), |row| {
@@ -114,7 +114,7 @@ fn fuzz_database_files() {
     });
 }
 
-/// Rows that are sound for SQLite, and hold what no row of ours does.
+/// Rows that are valid for SQLite but hold values that netsy never writes.
 #[test]
 fn fuzz_rows() {
     const COLUMNS: [&str; 12] = [
@@ -155,7 +155,7 @@ fn fuzz_rows() {
         let _ = conn.execute(&update, rusqlite::params![value, row % 50]);
         let whole = read_all(&readers);
         if row % 2 == 0 {
-            // Not all of them are to be wrong at the same time.
+            // Restore the rows now and then, so that damage does not accumulate in all of them.
             conn.execute_batch("BEGIN; DELETE FROM rows; INSERT INTO rows SELECT * FROM sound; COMMIT")
                 .expect("repair");
         }
@@ -163,7 +163,7 @@ fn fuzz_rows() {
     });
 }
 
-/// Found by the above (NETSY_SEED=1784745889546963018): between such rows nothing can be counted.
+/// Arithmetic on these positions would overflow. `fuzz_rows` found this with NETSY_SEED=1784745889546963018.
 #[test]
 fn positions_that_no_row_has_are_damage() {
     for position in [i64::MIN, -1, i64::MAX] {

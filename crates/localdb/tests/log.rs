@@ -1,4 +1,4 @@
-//! What is written is read back, by the same process and by the next.
+//! Writes can be read back, both before and after a restart.
 
 use bytes::Bytes;
 use netsy_api::ids::{ChunkSeq, LeaseId, LogIndex, Position, Revision, Term, UnixMillis};
@@ -145,7 +145,7 @@ fn identity_survives_and_counts_starts() {
     writer.set_note("note", b"one").expect("note");
     writer.set_note("note", b"two").expect("note");
     drop((writer, readers));
-    // R11: opening alone counts nothing, so that a comparison that fails can fail again.
+    // R11: opening does not increment the boot counter, so a failed comparison fails again at the next start.
     let (writer, readers, second) = open(folder.path());
     assert!(!second.created);
     assert_eq!((second.boot_counter, second.promised_term), (1, Term(7)));
@@ -186,7 +186,7 @@ fn what_is_not_ours_is_refused_untouched() {
     assert!(matches!(LocalDb::open(folder.path(), &OpenOptions::new("test")), Err(Error::Foreign { .. })));
 }
 
-/// Runs itself again, as only another process finds the files free.
+/// Re-executes the test binary, because file locks only take effect between processes.
 #[test]
 fn another_process_may_read_beside_it() {
     const DATABASE: &str = "NETSY_TEST_DATABASE";
@@ -329,7 +329,7 @@ fn a_scan_hands_everything_over_in_order() {
         assert_eq!(seen, expected);
         assert_eq!((end.rows, end.last), (29_000, Position(30_000)));
     }
-    // The caller's error ends it.
+    // An error from the callback ends the scan.
     let stopped = readers.scan::<Error>(ScanOptions::default(), |row| {
         let (path, detail) = (Default::default(), "enough".to_string());
         if row.position.0 < 10 { Ok(()) } else { Err(Error::Damaged { path, detail }) }
@@ -349,7 +349,7 @@ fn a_restore_replaces_everything_at_once() {
     snapshot.retain(|row| row.position != Position(2) && row.position != Position(7));
     let run = |term, first| TermRun { term: Term(term), first_index: LogIndex(first) };
 
-    // Given up: nothing happens.
+    // An abandoned restore changes nothing.
     let mut restore = writer.begin_restore().expect("begin");
     restore.push_rows(&snapshot).expect("rows");
     drop(restore);

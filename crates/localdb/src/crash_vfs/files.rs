@@ -1,6 +1,6 @@
-//! Ordinary files through the layer: what a module that keeps its own files calls instead of `std::fs`.
+//! Replacements for `std::fs` calls that record undo information, for files outside SQLite.
 //!
-//! Outside the folders that are tracked these are the plain calls.
+//! Outside the tracked directories they behave like the plain calls.
 
 use super::undo::{FileUndo, NameChange, root_of};
 use std::fs;
@@ -9,19 +9,19 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 
-/// An open file; cheap to share by reference, all calls give their place.
+/// An open file. Reads and writes are positional, so it can be shared by reference.
 pub struct File {
     file: fs::File,
     undo: Option<Arc<FileUndo>>,
 }
 
 impl File {
-    /// Makes a file that must not be there yet.
+    /// Creates a file; fails if it exists.
     pub fn create_new(path: &Path) -> io::Result<Self> {
         Self::open_with(path, fs::OpenOptions::new().read(true).write(true).create_new(true))
     }
 
-    /// Opens a file for reading and writing, made empty if it is not there.
+    /// Opens a file for reading and writing, and creates it if it is missing.
     pub fn open_rw(path: &Path) -> io::Result<Self> {
         match Self::open_with(path, fs::OpenOptions::new().read(true).write(true)) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => match Self::create_new(path) {
@@ -50,12 +50,12 @@ impl File {
         Ok(self.file.metadata()?.len())
     }
 
-    /// Whether there is nothing in it.
+    /// Whether the file is empty.
     pub fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
 
-    /// Writes all bytes at a place.
+    /// Writes all of `bytes` at offset `at`.
     pub fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()> {
         let write = || self.file.write_all_at(bytes, at);
         match &self.undo {
@@ -64,17 +64,17 @@ impl File {
         }
     }
 
-    /// Writes all bytes at the end.
+    /// Appends all of `bytes`.
     pub fn append(&self, bytes: &[u8]) -> io::Result<()> {
         self.write_at(bytes, self.len()?)
     }
 
-    /// Fills `bytes` from a place.
+    /// Fills `bytes` from offset `at`.
     pub fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
         self.file.read_exact_at(bytes, at)
     }
 
-    /// Cuts or extends the file.
+    /// Truncates or extends the file.
     pub fn set_len(&self, length: u64) -> io::Result<()> {
         let change = || self.file.set_len(length);
         match &self.undo {
@@ -83,7 +83,7 @@ impl File {
         }
     }
 
-    /// Makes content and length durable. (The name becomes durable with [`sync_dir`].)
+    /// Makes the content and length durable. The directory entry needs [`sync_dir`].
     pub fn sync(&self) -> io::Result<()> {
         match &self.undo {
             Some(undo) => undo.sync(|| self.file.sync_all(), io::Result::is_ok)?,
@@ -91,7 +91,7 @@ impl File {
         }
     }
 
-    /// The file itself, for locks and the like; writing through it is not tracked.
+    /// The underlying file, for example for locking. Writes through it are not tracked.
     pub fn plain(&self) -> &fs::File {
         &self.file
     }
@@ -104,10 +104,10 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     root.change_name(parent(&to)?, &NameChange::Renamed { from: &from, to: &to, kept }, || fs::rename(&from, &to))
 }
 
-/// Moves a file to a name that is free, as `how` does it: that is to fail if the name is taken.
+/// Renames a file with `how`, which must fail if `to` exists.
 pub fn rename_to_free(from: &Path, to: &Path, how: impl FnOnce(&Path, &Path) -> io::Result<()>) -> io::Result<()> {
     let (Some((root, from)), Some((_, to))) = (root_of(from)?, root_of(to)?) else { return how(from, to) };
-    // If it is not made, then `from` is still there, and recovery leaves both as they are.
+    // If the rename does not happen, `from` still exists and recovery leaves both files alone.
     root.change_name(parent(&to)?, &NameChange::Renamed { from: &from, to: &to, kept: None }, || how(&from, &to))
 }
 
@@ -128,13 +128,13 @@ pub fn remove_file(path: &Path) -> io::Result<()> {
 pub fn create_dir(path: &Path) -> io::Result<()> {
     let Some((root, path)) = root_of(path)? else { return fs::create_dir(path) };
     if path.symlink_metadata().is_ok() {
-        // Nothing is recorded: a kill before the record is taken back would have recovery remove the folder.
+        // Record nothing: after a kill before the record is withdrawn, recovery would remove the existing directory.
         return Err(io::ErrorKind::AlreadyExists.into());
     }
     root.change_name(parent(&path)?, &NameChange::MadeFolder(&path), || fs::create_dir(&path))
 }
 
-/// As [`std::fs::remove_dir`]. The folder does not come back: it was empty, and empty folders mean nothing here.
+/// As [`std::fs::remove_dir`]. Recovery does not undo it, as empty directories carry no meaning here.
 pub fn remove_dir(path: &Path) -> io::Result<()> {
     match root_of(path)? {
         Some((root, path)) => root.remove_folder(&path),
@@ -142,7 +142,7 @@ pub fn remove_dir(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Makes the names in a folder durable.
+/// Makes a directory's entries durable.
 pub fn sync_dir(path: &Path) -> io::Result<()> {
     fs::File::open(path)?.sync_all()?;
     match root_of(path)? {

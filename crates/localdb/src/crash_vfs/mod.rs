@@ -1,19 +1,18 @@
-//! A file layer for tests that makes the effect of losing power visible.
+//! A file layer for tests that simulates power loss.
 //!
-//! A killed process keeps everything it wrote, as the system's page cache outlives it; a machine that loses
-//! power keeps only what was synced. Below a folder that was [`enable`]d, this layer keeps an undo record of
-//! every change since the last sync: of contents until the file is synced, of names until the folder is.
-//! After a SIGKILL, [`drop_unsynced`] takes back what a power failure would have taken. [`abort_after`] ends the
-//! process at a chosen operation instead.
+//! A killed process keeps everything it wrote, because the page cache outlives it; a machine that loses power keeps
+//! only what was synced. Under a directory passed to [`enable`], this layer keeps an undo record of every unsynced
+//! change: to a file's content until the file is synced, and to a directory's entries until the directory is. After a
+//! SIGKILL, [`drop_unsynced`] undoes what a power failure would have lost. [`abort_after`] aborts the process at a
+//! chosen operation instead.
 //!
-//! - SQLite: open with the file layer named by [`VFS_NAME`] after [`register`].
-//! - Ordinary files: [`files`].
+//! - For SQLite, call [`register`] and open the database with the VFS [`VFS_NAME`].
+//! - For other files, use [`files`].
 //!
-//! The undo records lie in a folder beside the one that is tracked (its name with `.undo` appended), so that
-//! hard links into it are possible and listings do not show it. They are themselves never synced: the
-//! machine does not really fail.
+//! The undo records are in a sibling of the tracked directory, with `.undo` appended to its name, so that hard links
+//! into it work and listings do not include it. They are never synced, as the machine does not really fail.
 //!
-//! Not for production: every write is preceded by reading what it overwrites.
+//! Not for production: every write first reads the bytes that it overwrites.
 
 pub mod files;
 mod recover;

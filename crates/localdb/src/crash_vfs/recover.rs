@@ -1,4 +1,4 @@
-//! Taking back what was not synced.
+//! Undoes unsynced changes.
 
 use super::undo::{OldBytes, read_record, undo_folder, unhex};
 use rand_xoshiro::SplitMix64;
@@ -9,25 +9,27 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// Bytes a disk writes as a whole.
+/// The unit that a disk writes atomically.
 const SECTOR_BYTES: u64 = 512;
 
-/// How much of what was not synced is lost.
+/// How much of the unsynced data is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
     /// All of it.
     All,
-    /// Each sector of content is lost or kept by chance, as a disk may write in any order; lengths are lost; of
-    /// the changes of names in a folder a first part, by chance, is kept, as file systems with a journal do.
-    /// The same seed gives the same outcome.
+    /// A random part, which the seed determines.
+    ///
+    /// Each sector is lost or kept independently, as a disk may reorder writes. Length changes are lost. A random
+    /// prefix of each directory's changes is kept, as on a journaling file system.
     Some {
-        /// Seed of the chance.
+        /// The random seed.
         seed: u64,
     },
 }
 
-/// Gives everything below `root` the content it had when it was last synced, and forgets the undo records.
-/// To be called when no process uses the folder any more. A folder that was never tracked is left as it is.
+/// Undoes the unsynced changes under `root`, as `loss` selects, and deletes the undo records.
+///
+/// No process may be using the directory. An untracked directory is left unchanged.
 pub fn drop_unsynced(root: &Path, loss: Loss) -> io::Result<()> {
     let root = root.canonicalize()?;
     let undo = undo_folder(&root);
@@ -42,7 +44,7 @@ pub fn drop_unsynced(root: &Path, loss: Loss) -> io::Result<()> {
         let path = item?.path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         if let Some(inode) = name.strip_prefix("file-").and_then(|inode| inode.parse::<u64>().ok()) {
-            // A record without a file: that was removed for good.
+            // A record without a file belongs to a file that was durably removed.
             if let Some(file) = by_inode.get(&inode) {
                 take_back(file, &read_record(&path)?, loss, inode)?;
             }
@@ -52,7 +54,7 @@ pub fn drop_unsynced(root: &Path, loss: Loss) -> io::Result<()> {
     }
     for record in folders {
         let lines = fs::read_to_string(&record)?;
-        // A line without an end is of a change that was never made.
+        // An unterminated line describes a change that never happened.
         let whole = lines.rsplit_once('\n').map_or("", |(whole, _)| whole);
         let lines: Vec<&str> = whole.lines().collect();
         let kept = match loss {
@@ -109,7 +111,7 @@ fn take_back(path: &Path, records: &[OldBytes], loss: Loss, inode: u64) -> io::R
     Ok(())
 }
 
-/// The sectors changed since the last sync that reach the disk all the same, as they are now.
+/// Picks the unsynced sectors that survive, and returns their current content.
 fn sectors_kept(file: &File, records: &[OldBytes], seed: u64) -> io::Result<Vec<(u64, Vec<u8>)>> {
     let changed: BTreeSet<u64> = records
         .iter()
@@ -135,7 +137,7 @@ fn take_back_name(line: &str) -> io::Result<()> {
     let path = |at: usize| {
         words.get(at).and_then(|word| unhex(word)).ok_or_else(|| io::Error::other(format!("undo record {line:?}")))
     };
-    // The change of the last line may not have been made: what is not there need not be taken back.
+    // The last line's change may not have happened, in which case there is nothing to undo.
     let gone_is_fine = |outcome: io::Result<()>| match outcome {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
         outcome => outcome,
@@ -155,7 +157,7 @@ fn take_back_name(line: &str) -> io::Result<()> {
     }
 }
 
-/// SQLite's shared memory files are no content: they are rebuilt.
+/// Removes SQLite's shared-memory files, which it rebuilds.
 fn remove_shared_memory(root: &Path) -> io::Result<()> {
     let mut files = HashMap::new();
     find_files(root, &mut files)?;

@@ -1,12 +1,12 @@
 //! The undo records on disk.
 //!
 //! In `<root>.undo`:
-//! - `file-<inode>`: changes of a file's content since its last sync, oldest first. A record is
-//!   `offset u64, old length of the file u64, length of the old bytes u64, old bytes, crc64 of all that`.
-//! - `folder-<inode>`: changes of the names in a folder since its last sync, one JSON-free text line each
-//!   (paths are hexadecimal, so that any byte may occur in them).
-//! - `kept-<n>`: hard links to files that were removed or replaced.
-//! - `lock`: held while a folder's record and the change itself are made, and while a folder is synced.
+//! - `file-<inode>`: changes to a file's content since its last sync, oldest first. A record is
+//!   `offset u64, old length of the file u64, length of the old bytes u64, old bytes, checksum u64`.
+//! - `folder-<inode>`: changes to a directory's entries since its last sync, one line of text each. Paths are
+//!   hexadecimal, so they may contain any byte.
+//! - `kept-<pid>-<n>`: hard links to files that were removed or replaced.
+//! - `lock`: held while a directory change is recorded and made, and while a directory's sync is recorded.
 
 use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
@@ -18,21 +18,22 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 
-/// A tracked folder.
+/// A tracked directory.
 pub(super) struct Root {
     pub undo: PathBuf,
     lock: File,
-    /// By inode; one per file however often it is open in this process.
+    /// By inode, so that all handles to a file in this process share one record.
     files: Mutex<HashMap<u64, Arc<FileUndo>>>,
 }
 
 static ROOTS: LazyLock<RwLock<HashMap<PathBuf, Arc<Root>>>> = LazyLock::new(RwLock::default);
 static KEPT: AtomicU64 = AtomicU64::new(0);
-/// Operations until the process ends itself; below 0: it does not.
+/// Operations left until the process aborts; negative for never.
 static OPERATIONS_LEFT: AtomicI64 = AtomicI64::new(-1);
 
-/// Lets this process do `operations` more writes, syncs and changes of names below tracked folders and end
-/// abruptly before the one after them: so that a test can stop it at each of them in turn.
+/// Aborts this process after `operations` more writes, syncs and directory changes under tracked directories.
+///
+/// The abort comes just before the next operation, so a test can crash at each one in turn.
 pub fn abort_after(operations: u32) {
     OPERATIONS_LEFT.store(i64::from(operations), Ordering::SeqCst);
 }
@@ -44,8 +45,9 @@ fn count_operation() {
     }
 }
 
-/// Tracks all changes made through this layer below `root` from now on, in this process. The folder is made
-/// if it is not there. Several processes may track the same folder.
+/// Starts tracking the changes that this process makes under `root` through this layer.
+///
+/// Creates the directory if it is missing. Several processes may track the same directory.
 pub fn enable(root: &Path) -> io::Result<()> {
     fs::create_dir_all(root)?;
     let root = root.canonicalize()?;
@@ -56,14 +58,14 @@ pub fn enable(root: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Where the undo records of a tracked folder are.
+/// The location of a tracked directory's undo records.
 pub(super) fn undo_folder(root: &Path) -> PathBuf {
     let mut name = root.as_os_str().to_os_string();
     name.push(".undo");
     PathBuf::from(name)
 }
 
-/// The tracked folder that `path` lies in, and the path in its canonical form.
+/// The tracked directory that contains `path`, and the canonical form of `path`.
 pub(super) fn root_of(path: &Path) -> io::Result<Option<(Arc<Root>, PathBuf)>> {
     let roots = ROOTS.read();
     if roots.is_empty() {
@@ -78,15 +80,15 @@ pub(super) fn root_of(path: &Path) -> io::Result<Option<(Arc<Root>, PathBuf)>> {
     Ok(path.ancestors().find_map(|folder| roots.get(folder)).map(|root| (Arc::clone(root), path.clone())))
 }
 
-/// A change of a name.
+/// A change to a directory entry.
 pub(super) enum NameChange<'a> {
-    /// A file came to be.
+    /// A file was created.
     Created(&'a Path),
-    /// A folder came to be.
+    /// A directory was created.
     MadeFolder(&'a Path),
-    /// A name is gone; the file is kept under another.
+    /// A file was removed; `kept` is a hard link to it.
     Removed { path: &'a Path, kept: PathBuf },
-    /// A name became another; what that one named is kept.
+    /// A file was renamed; `kept` is a hard link to the file that it replaced.
     Renamed { from: &'a Path, to: &'a Path, kept: Option<PathBuf> },
 }
 
@@ -95,7 +97,7 @@ pub(super) fn hex(path: &Path) -> String {
 }
 
 impl Root {
-    /// Records a change of names in `folder`, then makes it.
+    /// Records a change to the entries of `folder`, then makes it.
     pub(super) fn change_name<T>(
         &self,
         folder: &Path,
@@ -131,14 +133,14 @@ impl Root {
         })
     }
 
-    /// A fresh name to keep a file under, if `path` names one.
+    /// A new name for a hard link that preserves `path`, if `path` exists.
     pub(super) fn kept_name(&self, path: &Path) -> Option<PathBuf> {
         path.symlink_metadata().ok()?;
         let number = KEPT.fetch_add(1, Ordering::Relaxed);
         Some(self.undo.join(format!("kept-{}-{number}", std::process::id())))
     }
 
-    /// The folder's names are durable from now on.
+    /// Records that the directory's entries are durable.
     pub(super) fn names_synced(&self, folder: &Path) -> io::Result<()> {
         self.locked(|| {
             count_operation();
@@ -146,7 +148,7 @@ impl Root {
         })
     }
 
-    /// Removes an empty folder, and its record with it: its number may be given to another.
+    /// Removes an empty directory and its record, as its inode may be reused.
     pub(super) fn remove_folder(&self, folder: &Path) -> io::Result<()> {
         self.locked(|| {
             count_operation();
@@ -160,12 +162,12 @@ impl Root {
         let Ok(lines) = fs::read_to_string(record) else { return Ok(()) };
         fs::remove_file(record)?;
         for kept in lines.lines().filter_map(|line| line.rsplit(' ').next()).filter_map(unhex) {
-            // The last word of a line is a kept file only where there is one.
+            // Only some lines end with the path of a kept file.
             if kept.starts_with(&self.undo) && kept.exists() {
                 let meta = kept.metadata()?;
                 fs::remove_file(&kept)?;
                 if meta.nlink() == 1 {
-                    // Nothing names the file any more; its number may be given to another.
+                    // That was the last link, so the inode may be reused.
                     self.files.lock().remove(&meta.ino());
                     super::files::remove_if_there(&self.undo.join(format!("file-{}", meta.ino())))?;
                 }
@@ -178,7 +180,7 @@ impl Root {
         Ok(self.undo.join(format!("folder-{}", folder.metadata()?.ino())))
     }
 
-    /// Between threads and processes.
+    /// Runs `work` under a lock that excludes other threads and processes.
     fn locked<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         let _threads = self.files_gate();
         self.lock.lock()?;
@@ -192,7 +194,7 @@ impl Root {
         GATE.lock()
     }
 
-    /// The undo record of the file with this inode; `fresh` if the file was made just now.
+    /// The undo record of the file with this inode; `fresh` if the file was just created.
     pub(super) fn file(&self, inode: u64, fresh: bool) -> io::Result<Arc<FileUndo>> {
         let path = self.undo.join(format!("file-{inode}"));
         let mut files = self.files.lock();
@@ -214,11 +216,11 @@ pub(super) fn unhex(text: &str) -> Option<PathBuf> {
     bytes.map(|bytes| PathBuf::from(std::ffi::OsString::from_vec(bytes)))
 }
 
-/// What a file holds now, read by whatever has it open.
+/// A file's current content, read through an existing handle.
 pub(super) trait Content {
-    /// Its length.
+    /// The file's length.
     fn length(&self) -> io::Result<u64>;
-    /// Fills `bytes`, all of which lie within the length.
+    /// Fills `bytes` from offset `at`. The range lies within the file.
     fn read(&self, bytes: &mut [u8], at: u64) -> io::Result<()>;
 }
 
@@ -235,12 +237,12 @@ impl Content for File {
 /// The undo record of one file.
 pub(super) struct FileUndo {
     path: PathBuf,
-    /// Open once something was recorded; locked from before a change is recorded until it is made.
+    /// Opened on first use. The lock is held from recording a change until the change is made.
     record: Mutex<Option<File>>,
 }
 
 impl FileUndo {
-    /// Records what `bytes` bytes at `at` hold (and the file's length), then runs the write.
+    /// Records the file's length and the `bytes` bytes at `at`, then runs the write.
     pub(super) fn write<T>(
         &self,
         content: &impl Content,
@@ -253,7 +255,7 @@ impl FileUndo {
         Ok(write())
     }
 
-    /// The same for a change of length.
+    /// Records the file's length and any bytes to be cut off, then runs the change of length.
     pub(super) fn set_len<T>(&self, content: &impl Content, length: u64, change: impl FnOnce() -> T) -> io::Result<T> {
         let mut record = self.record.lock();
         let cut = content.length()?.saturating_sub(length);
@@ -261,14 +263,14 @@ impl FileUndo {
         Ok(change())
     }
 
-    /// Runs the sync; if it succeeds there is nothing to undo any more.
+    /// Runs the sync, and clears the record if it succeeds.
     pub(super) fn sync<T>(&self, sync: impl FnOnce() -> T, succeeded: impl FnOnce(&T) -> bool) -> io::Result<T> {
         let mut record = self.record.lock();
         count_operation();
         let outcome = sync();
         if succeeded(&outcome) {
-            // Emptied, not removed: another process may be writing to it, too. Closed, as there may be as many
-            // of them as there are files.
+            // Truncate rather than remove it, as another process may have it open. Close it, to avoid holding a
+            // descriptor for every file.
             match record.take() {
                 Some(file) => file.set_len(0)?,
                 None if self.path.exists() => File::options().write(true).open(&self.path)?.set_len(0)?,
@@ -302,8 +304,7 @@ impl FileUndo {
     }
 }
 
-/// A record that was being written when the process was killed must not be taken for a whole one (FNV-1a,
-/// eight bytes at a time).
+/// Detects a record that was torn by a kill. FNV-1a, eight bytes at a time.
 fn checksum(bytes: &[u8]) -> u64 {
     let mut sum = 0xcbf2_9ce4_8422_2325_u64;
     for chunk in bytes.chunks(8) {
@@ -314,14 +315,14 @@ fn checksum(bytes: &[u8]) -> u64 {
     sum
 }
 
-/// What a file held before a change.
+/// A file's length and overwritten bytes before a change.
 pub(super) struct OldBytes {
     pub at: u64,
     pub length: u64,
     pub bytes: Vec<u8>,
 }
 
-/// Reads a file's undo record, oldest first; a torn record at the end is of a change that was never made.
+/// Reads a file's undo records, oldest first. A torn last record describes a change that never happened.
 pub(super) fn read_record(path: &Path) -> io::Result<Vec<OldBytes>> {
     let all = fs::read(path)?;
     let mut rest = all.as_slice();

@@ -1,6 +1,6 @@
-//! The SQLite file layer: the default one, with an undo record before each change.
+//! A SQLite VFS that wraps the default one and writes an undo record before each change.
 //!
-//! An open file is our header followed by the default layer's own file in one allocation made by SQLite.
+//! An open file is our header followed by the default VFS's file object, in one allocation made by SQLite.
 
 use super::files::parent;
 use super::undo::{Content, FileUndo, NameChange, Root, root_of};
@@ -14,12 +14,12 @@ use std::sync::Arc;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The layer's name for `OpenOptions::vfs`, once registered.
+/// The name to pass in `OpenOptions::vfs`, after [`register`].
 pub const VFS_NAME: &str = "netsy-crash";
 
-/// The default layer; set once by [`register`], never freed.
+/// The default VFS; set once by [`register`] and never freed.
 struct Default(*mut ffi::sqlite3_vfs);
-// SAFETY: SQLite's registered layers are immutable and live as long as the process.
+// SAFETY: a registered VFS is immutable and lives as long as the process.
 unsafe impl Send for Default {}
 // SAFETY: as above.
 unsafe impl Sync for Default {}
@@ -36,17 +36,17 @@ struct Tracked {
     undo: Arc<FileUndo>,
     root: Arc<Root>,
     path: PathBuf,
-    /// The default layer syncs the folder together with a log or journal that it just made.
+    /// Whether the next sync also syncs the directory, as the default VFS does for a new WAL or journal.
     syncs_folder: AtomicBool,
 }
 
-/// Registers the layer with SQLite (once; later calls change nothing) and returns its name.
+/// Registers the VFS with SQLite and returns its name. Idempotent.
 ///
 /// # Errors
-/// If SQLite has no default layer or refuses ours.
+/// SQLite has no default VFS, or rejects this one.
 pub fn register() -> io::Result<&'static str> {
     let default = DEFAULT.get_or_init(|| {
-        // SAFETY: initialises SQLite if need be; a null name asks for the default layer.
+        // SAFETY: initializes SQLite if needed; a null name selects the default VFS.
         let default = unsafe {
             ffi::sqlite3_initialize();
             ffi::sqlite3_vfs_find(std::ptr::null())
@@ -54,7 +54,7 @@ pub fn register() -> io::Result<&'static str> {
         if default.is_null() {
             return None;
         }
-        // SAFETY: a registered layer is valid for as long as the process runs; we copy it.
+        // SAFETY: a registered VFS is valid for as long as the process runs; we copy it.
         let mut ours = unsafe { *default };
         ours.zName = c"netsy-crash".as_ptr();
         ours.szOsFile += size_of::<OurFile>() as c_int;
@@ -75,10 +75,10 @@ fn default() -> *mut ffi::sqlite3_vfs {
     DEFAULT.get().and_then(Option::as_ref).map_or(std::ptr::null_mut(), |default| default.0)
 }
 
-/// The default layer's file behind ours.
+/// The default VFS's file object, which follows our header.
 ///
 /// # Safety
-/// `file` must be one that SQLite allocated for our layer.
+/// SQLite must have allocated `file` for our VFS.
 unsafe fn real(file: *mut ffi::sqlite3_file) -> *mut ffi::sqlite3_file {
     // SAFETY: SQLite allocates szOsFile bytes, our header first; its size is a multiple of 8.
     unsafe { file.byte_add(size_of::<OurFile>()) }
@@ -91,7 +91,7 @@ unsafe fn tracked<'a>(file: *mut ffi::sqlite3_file) -> Option<&'a Tracked> {
     unsafe { (*file.cast::<OurFile>()).tracked.as_ref() }
 }
 
-/// Calls a method of the default layer's file.
+/// Calls a method of the default VFS's file.
 macro_rules! real_call {
     ($file:expr, $method:ident $(, $arg:expr)*) => {{
         let real = real($file);
@@ -102,7 +102,7 @@ macro_rules! real_call {
     }};
 }
 
-/// The content as the default layer reads it. (A descriptor of our own would drop SQLite's locks when closed.)
+/// Reads through the default VFS, because closing a descriptor of our own would release SQLite's locks.
 struct RealContent(*mut ffi::sqlite3_file);
 
 impl Content for RealContent {
@@ -147,7 +147,7 @@ unsafe extern "C" fn open(
         | ffi::SQLITE_OPEN_MAIN_JOURNAL
         | ffi::SQLITE_OPEN_SUPER_JOURNAL
         | ffi::SQLITE_OPEN_WAL;
-    // SAFETY: `file` has room for our header and the default layer's file; all else is passed on as it came.
+    // SAFETY: `file` has space for our header and the default VFS's file; the other arguments are forwarded unchanged.
     unsafe {
         let ours = file.cast::<OurFile>();
         (*ours).base.pMethods = std::ptr::null();
@@ -197,7 +197,7 @@ fn open_tracked(path: &Path, flags: c_int, open_real: impl FnOnce() -> c_int) ->
 }
 
 unsafe extern "C" fn delete(_vfs: *mut ffi::sqlite3_vfs, name: *const c_char, sync_folder: c_int) -> c_int {
-    // SAFETY: arguments are passed on as they came.
+    // SAFETY: the arguments are forwarded unchanged.
     let delete_real = || unsafe {
         let default = default();
         match (*default).xDelete {
@@ -223,7 +223,7 @@ unsafe extern "C" fn delete(_vfs: *mut ffi::sqlite3_vfs, name: *const c_char, sy
     })
 }
 
-/// The code of an operation, or of the failure to record it.
+/// The operation's result code, or `failed` if its undo record could not be written.
 fn code_of(outcome: io::Result<c_int>, tracked: &Tracked, doing: &str, failed: c_int) -> c_int {
     outcome.unwrap_or_else(|e| {
         report(doing, &tracked.path, &e);
@@ -244,7 +244,7 @@ unsafe extern "C" fn close(file: *mut ffi::sqlite3_file) -> c_int {
 }
 
 unsafe extern "C" fn write(file: *mut ffi::sqlite3_file, bytes: *const c_void, count: c_int, at: i64) -> c_int {
-    // SAFETY: arguments are passed on as they came.
+    // SAFETY: the arguments are forwarded unchanged.
     unsafe {
         let write = || real_call!(file, xWrite, bytes, count, at);
         match tracked(file) {
@@ -258,7 +258,7 @@ unsafe extern "C" fn write(file: *mut ffi::sqlite3_file, bytes: *const c_void, c
 }
 
 unsafe extern "C" fn truncate(file: *mut ffi::sqlite3_file, size: i64) -> c_int {
-    // SAFETY: arguments are passed on as they came.
+    // SAFETY: the arguments are forwarded unchanged.
     unsafe {
         let truncate = || real_call!(file, xTruncate, size);
         match tracked(file) {
@@ -272,7 +272,7 @@ unsafe extern "C" fn truncate(file: *mut ffi::sqlite3_file, size: i64) -> c_int 
 }
 
 unsafe extern "C" fn sync(file: *mut ffi::sqlite3_file, flags: c_int) -> c_int {
-    // SAFETY: arguments are passed on as they came.
+    // SAFETY: the arguments are forwarded unchanged.
     unsafe {
         let sync = || real_call!(file, xSync, flags);
         let Some(tracked) = tracked(file) else { return sync() };
@@ -287,7 +287,7 @@ unsafe extern "C" fn sync(file: *mut ffi::sqlite3_file, flags: c_int) -> c_int {
 }
 
 unsafe extern "C" fn read(file: *mut ffi::sqlite3_file, bytes: *mut c_void, count: c_int, at: i64) -> c_int {
-    // SAFETY: arguments are passed on as they came; so in all that follow.
+    // SAFETY: the arguments are forwarded unchanged.
     unsafe { real_call!(file, xRead, bytes, count, at) }
 }
 
@@ -312,7 +312,7 @@ unsafe extern "C" fn check_reserved_lock(file: *mut ffi::sqlite3_file, outcome: 
 }
 
 unsafe extern "C" fn file_control(file: *mut ffi::sqlite3_file, op: c_int, arg: *mut c_void) -> c_int {
-    // These would let the default layer change lengths, or map the file, past our records.
+    // These would let the default VFS resize or map the file without an undo record.
     if matches!(op, ffi::SQLITE_FCNTL_CHUNK_SIZE | ffi::SQLITE_FCNTL_SIZE_HINT | ffi::SQLITE_FCNTL_MMAP_SIZE) {
         return ffi::SQLITE_NOTFOUND;
     }
@@ -361,7 +361,7 @@ unsafe extern "C" fn shm_unmap(file: *mut ffi::sqlite3_file, delete: c_int) -> c
     unsafe { real_call!(file, xShmUnmap, delete) }
 }
 
-/// Version 2: without memory mapping of content.
+/// Version 2, which has no memory-mapped I/O.
 static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
     iVersion: 2,
     xClose: Some(close),
