@@ -1,4 +1,6 @@
-//! Time and memory of the state machine with many keys: `cargo run --release -p netsy-mvcc --example speed [keys]`.
+//! Measures the state machine's time and memory with many keys.
+//!
+//! `cargo run --release -p netsy-mvcc --example speed [keys]`
 #![allow(clippy::disallowed_methods, reason = "a measurement needs a clock")]
 
 use bytes::Bytes;
@@ -9,7 +11,7 @@ use netsy_mvcc::{KeyRange, LoadEnd, RangeReader, RowMeta, RowWhat, Store, StoreC
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Counts what is allocated, with the 8 bytes and the rounding to 16 that glibc's allocator adds.
+/// Counts allocated bytes, including glibc's 8-byte header and its rounding to 16.
 struct Counting;
 
 static HELD: AtomicUsize = AtomicUsize::new(0);
@@ -18,7 +20,7 @@ fn real(size: usize) -> usize {
     (size + 8).next_multiple_of(16).max(32)
 }
 
-// SAFETY: everything is passed on to the system's allocator unchanged.
+// SAFETY: every call is forwarded unchanged to the system allocator.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         HELD.fetch_add(real(layout.size()), Ordering::Relaxed);
@@ -35,15 +37,14 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// Processor time of this thread, so that neighbours on the machine count little. Where the system does not tell it,
-/// the time that passed.
+/// Measures this thread's CPU time, which other load barely affects. Falls back to wall time where it is unavailable.
 struct Clock {
     wall: std::time::Instant,
     cpu_ns: Option<u64>,
 }
 
 fn cpu_ns() -> Option<u64> {
-    // The system brings the figure up to date when the thread gives up its processor.
+    // The kernel updates the counter when the thread yields.
     std::thread::yield_now();
     std::fs::read_to_string("/proc/thread-self/schedstat").ok()?.split(' ').next()?.parse().ok()
 }
@@ -75,7 +76,7 @@ fn key(n: u64) -> Bytes {
     Bytes::from(format!("/registry/pods/default/{n:09}"))
 }
 
-/// A walk over 0..n in no order that a cache could guess.
+/// Pseudo-random numbers in 0..n, in an order that defeats CPU caches.
 fn scattered(n: u64) -> impl Iterator<Item = u64> {
     let mut x = 0x9E37_79B9_7F4A_7C15_u64;
     std::iter::repeat_with(move || {
@@ -235,7 +236,7 @@ fn matcher() {
     println!("  {found} matches");
 }
 
-/// What this machine makes of the standard library's map with the same keys, now: to read the figures above by.
+/// Measures the standard library's `BTreeMap` with the same keys, as a baseline for this machine.
 fn yardstick(keys: u64) {
     let before = HELD.load(Ordering::Relaxed);
     // The smallest map that could be the index: each key has one version, which takes 48 bytes.

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 pub(crate) struct Alarms(BTreeMap<(u64, AlarmKind), Position>);
 
 impl Alarms {
-    /// Sets or clears one; returns the row that had raised it.
+    /// Raises or clears an alarm. Returns the row that had raised it, if it was active.
     pub(crate) fn set(&mut self, member_id: u64, alarm: AlarmKind, raised_by: Option<Position>) -> Option<Position> {
         match raised_by {
             Some(row) => self.0.insert((member_id, alarm), row),

@@ -1,4 +1,4 @@
-//! A replica, or a node that restores itself, takes over what the Primary decided.
+//! Applies entries that the Primary has already evaluated, on a replica or during a restore.
 
 use crate::effects::{Effects, MUTATIONS_MAX};
 use crate::error::{ApplyError, Error};
@@ -9,25 +9,26 @@ use netsy_api::ids::{LogIndex, Position, Revision};
 use netsy_api::log::{Entry, Mutation};
 use std::sync::Arc;
 
-/// What applying an entry came to.
+/// The result of applying an entry.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Applied {
-    /// Position of its first mutation.
+    /// The position of the entry's first mutation.
     pub first_position: Position,
     /// Key changes, in order.
     pub events: Vec<Event>,
 }
 
 impl Store {
-    /// Makes `entry` the newest, not yet visible. Everything it says is checked against the state; an error leaves the
-    /// state untouched.
+    /// Appends `entry` at the head, where it is not yet visible.
+    ///
+    /// Every mutation is validated against the state, and an error leaves the state unchanged.
     pub fn apply(&mut self, entry: Arc<Entry>) -> Result<Applied, ApplyError> {
         let before = self.head.revision;
         if entry.bumped_from() == Some(before) {
             self.head.revision = entry.revision;
         } else if self.head.index == LogIndex(0) && entry.revision > before {
-            // A cluster may begin with the keys of another one, and goes on from that one's revision: clients that knew it
-            // never see revisions go back.
+            // A cluster that imports another's keys continues from that cluster's revision, so that its clients never
+            // see the revision go backwards.
             self.head.revision = Revision(entry.revision.0 - 1);
         }
         let applied = self.apply_next(entry);
@@ -46,7 +47,7 @@ impl Store {
                 effects.compact(from);
             } else if let Err(what) = apply_one(&mut effects, mutation) {
                 effects.abort();
-                // By its number, not by its key: errors go to the log, and keys do not.
+                // Identify the mutation by number: errors are logged, and keys must not be.
                 let what = format!("mutation {}: {what}", at + 1);
                 return Err(ApplyError::Diverged { index: entry.index, what });
             }
@@ -93,7 +94,7 @@ fn apply_one(effects: &mut Effects<'_>, mutation: &Mutation) -> Result<(), Strin
             if lease.0 != 0 && !effects.store.lessor.contains(*lease) {
                 return Err(format!("a put names lease {lease}, which does not exist"));
             }
-            // A copy: what came in may be a slice of a large receive buffer.
+            // Copy the value, so that the cache does not keep a large receive buffer alive.
             let cached = Bytes::copy_from_slice(value);
             let numbers = effects.put(key.clone(), value.clone(), cached, *lease).map_err(full)?;
             if numbers != (*create_revision, *version) {

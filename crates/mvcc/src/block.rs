@@ -1,18 +1,19 @@
-//! A short sorted list of keys with an item each, packed: the keys' common beginning once, the rest end to end.
+//! A small sorted map with prefix compression: the keys' common prefix is stored once, and their suffixes ("rests") are
+//! concatenated.
 //!
 //! ```text
-//! prefix | heads: beginning and length of each rest, as a number | ends: where each rest ends in `rests` | rests | items
+//! prefix | heads: each suffix's first bytes and length, as a u64 | ends: each suffix's end in `rests` | rests | items
 //! ```
 //!
-//! A search compares numbers that lie side by side, and looks at a rest or two only where they are long.
+//! A search compares the contiguous `heads`, and reads suffixes only to break ties between long ones.
 
 use crate::key_index::Tally;
 use std::cmp::Ordering;
 
-/// Bytes of keys from which on a block is split, so that long keys are not moved often.
+/// A block is split when its suffixes exceed this size, so that an insert does not move many long keys.
 pub(crate) const BLOCK_BYTES_MAX: usize = 8 << 10;
 
-/// See above.
+/// A sorted, prefix-compressed map from keys to `T`.
 #[derive(Debug)]
 pub(crate) struct Block<T> {
     prefix: Box<[u8]>,
@@ -36,7 +37,7 @@ impl KeyParts<'_> {
         self.prefix.len() + self.rest.len()
     }
 
-    /// The two parts of the key.
+    /// The key's prefix and suffix.
     pub(crate) fn parts(&self) -> [&[u8]; 2] {
         [self.prefix, self.rest]
     }
@@ -46,8 +47,8 @@ impl KeyParts<'_> {
     }
 }
 
-/// The first 7 bytes and, in the lowest byte, the length, cut at 8: a number that sorts like the rest, and is all of it
-/// where the length says so.
+/// Packs a suffix's first 7 bytes and its length, capped at 8, into a number that preserves the sort order. It
+/// identifies a suffix of up to 7 bytes exactly.
 fn head(rest: &[u8]) -> u64 {
     let mut bytes = [0; 8];
     let len = rest.len().min(7);
@@ -60,7 +61,7 @@ fn shared_len(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
-/// Room for a few more only: most blocks are long-lived, and doubling would waste a quarter of the memory.
+/// Reserves capacity in small increments. Most blocks are long-lived, and doubling would waste a quarter of the memory.
 fn make_room<T>(list: &mut Vec<T>, more: usize) {
     if list.capacity() - list.len() < more {
         list.reserve_exact(more.max(4 + list.len() / 8));
@@ -95,7 +96,7 @@ impl<T> Block<T> {
         self.items.get_mut(at)
     }
 
-    /// Whether it should be split; a single key never is.
+    /// Whether the block should be split. A block with one key never is.
     pub(crate) fn is_over(&self, len_max: usize) -> bool {
         self.len() > len_max || (self.len() > 1 && self.rests.len() > BLOCK_BYTES_MAX)
     }
@@ -105,12 +106,12 @@ impl<T> Block<T> {
         &self.rests[start..self.ends[at] as usize]
     }
 
-    /// The key at a place that exists.
+    /// The key at index `at`, which must exist.
     pub(crate) fn key(&self, at: usize) -> KeyParts<'_> {
         KeyParts { prefix: &self.prefix, rest: self.rest(at) }
     }
 
-    /// Where `key` is, or where it would have to be.
+    /// The index of `key`, or its insertion point, as in `binary_search`.
     pub(crate) fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let shared = self.prefix.len().min(key.len());
         match self.prefix[..].cmp(&key[..shared]) {
@@ -139,7 +140,7 @@ impl<T> Block<T> {
         Err(low)
     }
 
-    /// Inserts a key at the place that `find` gave.
+    /// Inserts a key at the index that `find` returned.
     pub(crate) fn insert(&mut self, at: usize, key: &[u8], item: T) {
         if self.items.is_empty() {
             self.prefix = key.into();
@@ -167,7 +168,7 @@ impl<T> Block<T> {
         self.items.insert(at, item);
     }
 
-    /// Removes what is at a place that exists.
+    /// Removes the entry at index `at`, which must exist.
     pub(crate) fn remove(&mut self, at: usize) -> T {
         let start = if at == 0 { 0 } else { self.ends[at - 1] as usize };
         let end = self.ends[at] as usize;
@@ -180,7 +181,7 @@ impl<T> Block<T> {
         self.items.remove(at)
     }
 
-    /// Takes off everything from `at` on, as a block of its own.
+    /// Moves the entries from `at` on into a new block.
     pub(crate) fn split_off(&mut self, at: usize) -> Self {
         let mut other = Self::new();
         let cut = if at == 0 { 0 } else { self.ends[at - 1] as usize };
@@ -195,7 +196,7 @@ impl<T> Block<T> {
         other
     }
 
-    /// Appends all of `next`, whose keys are above all of this one's.
+    /// Appends `next`, whose keys must all be greater than this block's.
     pub(crate) fn append(&mut self, mut next: Self) {
         if self.items.is_empty() {
             *self = next;
@@ -230,7 +231,7 @@ impl<T> Block<T> {
         }
     }
 
-    /// Moves what all rests begin with to the prefix.
+    /// Moves the suffixes' common prefix into `prefix`.
     fn lengthen_prefix(&mut self) {
         if self.items.is_empty() {
             return;

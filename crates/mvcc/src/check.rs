@@ -1,4 +1,4 @@
-//! What is wrong with a request in itself, in etcd's order of checks (etcd.md 1.2, 2.2).
+//! Stateless request validation. The checks run in etcd's order, so a request with several faults gets the same error.
 
 use crate::error::Error;
 use crate::intervals::Intervals;
@@ -7,7 +7,7 @@ use netsy_api::etcdserverpb::request_op::Request;
 use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use std::collections::BTreeSet;
 
-/// A range, and the order it asks for.
+/// Validates a range request, and returns its sort order and target.
 pub fn check_range(request: &RangeRequest) -> Result<(SortOrder, SortTarget), Error> {
     if request.key.is_empty() {
         return Err(Error::EmptyKey);
@@ -17,7 +17,7 @@ pub fn check_range(request: &RangeRequest) -> Result<(SortOrder, SortTarget), Er
     Ok((order, target))
 }
 
-/// A put.
+/// Validates a put request.
 pub fn check_put(request: &PutRequest) -> Result<(), Error> {
     if request.key.is_empty() {
         Err(Error::EmptyKey)
@@ -30,12 +30,12 @@ pub fn check_put(request: &PutRequest) -> Result<(), Error> {
     }
 }
 
-/// A delete.
+/// Validates a delete request.
 pub fn check_delete(request: &DeleteRangeRequest) -> Result<(), Error> {
     if request.key.is_empty() { Err(Error::EmptyKey) } else { Ok(()) }
 }
 
-/// Everything about a transaction that does not depend on the state.
+/// Validates everything about a transaction that does not depend on the state.
 pub fn check_txn(request: &TxnRequest, ops_max: usize) -> Result<(), Error> {
     check_ops(request, ops_max)?;
     check_duplicates(&request.success)?;
@@ -43,7 +43,7 @@ pub fn check_txn(request: &TxnRequest, ops_max: usize) -> Result<(), Error> {
     Ok(())
 }
 
-/// A nested transaction has what its parent leaves of `ops_max`, so that nesting is bounded, too.
+/// A nested transaction gets the part of `ops_max` that its parent does not use, which also bounds the depth.
 fn check_ops(request: &TxnRequest, ops_max: usize) -> Result<(), Error> {
     let ops = request.compare.len().max(request.success.len()).max(request.failure.len());
     if ops > ops_max {
@@ -64,12 +64,13 @@ fn check_ops(request: &TxnRequest, ops_max: usize) -> Result<(), Error> {
     Ok(())
 }
 
-/// Keys put and keys deleted by a list of operations, nested ones included.
+/// The keys that a list of operations puts and deletes, including nested transactions.
 type Touched<'a> = (BTreeSet<&'a [u8]>, Intervals<'a>);
 
-/// No key may be put twice, or put and deleted. Both branches are checked whichever is taken. As in etcd, a nested
-/// transaction's deletes are not held against the puts of nested ones before it, and a `range_end` of a zero byte is
-/// taken as it stands: then the range is empty here.
+/// Rejects a key that is put twice, or both put and deleted. Both branches are checked, whichever would run.
+///
+/// It keeps two gaps of etcd's check. A nested transaction's deletes are not checked against the puts of earlier nested
+/// transactions, and a `range_end` of `\0` is taken literally, so the range counts as empty.
 fn check_duplicates(ops: &[RequestOp]) -> Result<Touched<'_>, Error> {
     let mut deletes = Intervals::default();
     for op in ops {
@@ -116,17 +117,18 @@ fn ranges(request: &TxnRequest) -> impl Iterator<Item = Option<&RangeRequest>> {
     })
 }
 
-/// Whether a transaction only reads, so that it needs no entry: ranges only, nothing nested (etcd.md 2.2).
+/// Whether a transaction is read-only and needs no log entry. As in etcd, both branches must contain only ranges; a
+/// nested transaction counts as a write.
 pub fn is_read_only(request: &TxnRequest) -> bool {
     ranges(request).all(|range| range.is_some())
 }
 
-/// Whether a transaction that only reads may be answered from this node alone.
+/// Whether every operation is a serializable range, so that the transaction can be served locally.
 pub fn all_serializable(request: &TxnRequest) -> bool {
     ranges(request).all(|range| range.is_some_and(|r| r.serializable))
 }
 
-/// Whether any operation of either branch, nested ones included, is accepted by `wanted`.
+/// Whether `wanted` matches any operation in either branch, including nested transactions.
 pub(crate) fn any_op(request: &TxnRequest, wanted: &impl Fn(&Request) -> bool) -> bool {
     request.success.iter().chain(&request.failure).filter_map(|op| op.request.as_ref()).any(|op| match op {
         Request::RequestTxn(txn) => any_op(txn, wanted),

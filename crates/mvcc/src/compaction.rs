@@ -1,36 +1,39 @@
-//! Physical compaction: forgetting history that nobody can read any more, in steps (etcd.md 2.4).
+//! Physical compaction: incrementally removes the history that a logical compaction has made unreadable.
 
 use crate::store::Store;
 use netsy_api::ids::{LogIndex, Position, Revision};
 
-/// How far it is.
+/// The progress of physical compaction.
 #[derive(Debug, Default)]
 pub(crate) struct Compaction {
-    /// Where the walk goes on: with this key, down to this revision.
+    /// The next key of the current pass over the index, and the revision that the pass compacts to.
     walk: Option<(Box<[u8]>, Revision)>,
-    /// History below this is gone from the index.
+    /// The revision of the last finished pass. History below it is gone from the index.
     finished: Revision,
     /// Key versions removed so far.
     versions: u64,
 }
 
-/// What one step came to.
+/// The result of one step of physical compaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CompactStep {
-    /// Rows to delete from the local database, once no reader holds one of these positions. In this order or at once:
-    /// what is left after any part of them still gives the same state. All belong to entries up to `logged` whose revision is not
-    /// above the compaction's.
+    /// Rows to delete from the local database, once no reader holds their positions.
+    ///
+    /// Delete them in this order or atomically: after any prefix, the remaining rows still load to the same state. All
+    /// belong to entries up to `logged` whose revision is at most the compaction revision.
     pub removed: Vec<Position>,
-    /// All that the visible compaction, up to `through`, allows to remove was returned by this step and those before it.
+    /// Whether this and earlier steps have returned every row that the visible compaction, capped at `through`, can
+    /// remove.
     pub done: bool,
-    /// Nothing more can be done now: a reader's pin is in the way. Call again later.
+    /// Whether a reader's pin blocks further progress. Call again later.
     pub waiting: bool,
 }
 
 impl Store {
-    /// Looks at the next `budget` keys (at least one), under the writer's lock; at fewer where they have thousands of
-    /// versions to let go. A compaction that became visible above `through` has to wait, and so do rows that lost their
-    /// meaning by an entry after `logged`: whoever deletes rows knows only of those before that they may go.
+    /// Compacts the next `budget` keys (at least one), or fewer if they have thousands of versions to remove.
+    ///
+    /// Call it under the write lock. It does not compact above `through`, and holds back rows that an entry after
+    /// `logged` superseded, because the caller only knows that the earlier ones are safe to delete.
     pub fn compact_index(&mut self, budget: usize, through: Revision, logged: LogIndex) -> CompactStep {
         let budget = budget.max(1);
         let mut removed = Vec::new();
@@ -61,7 +64,7 @@ impl Store {
         CompactStep { removed, done: false, waiting: false }
     }
 
-    /// History below this revision is gone from the index: all its rows were returned by [`Self::compact_index`].
+    /// The revision below which history is gone from the index. [`Self::compact_index`] has returned all its rows.
     pub fn compacted_physically(&self) -> Revision {
         self.compaction.finished
     }
@@ -72,7 +75,7 @@ impl Store {
         self.compaction.versions
     }
 
-    /// Rows of leases, alarms and compactions that say nothing any more, of entries that are compacted.
+    /// Takes the lease, alarm, compaction and system record rows that a compacted entry superseded.
     fn take_dead_rows(&mut self, budget: usize, logged: LogIndex, removed: &mut Vec<Position>) {
         while let Some(dead) = self.dead_rows.front()
             && dead.revision <= self.compaction.finished

@@ -1,4 +1,4 @@
-//! The conditions of transactions (etcd.md 2.2).
+//! Evaluates the compares of transactions.
 
 use crate::error::Error;
 use crate::key_index::Version;
@@ -12,10 +12,10 @@ use netsy_api::ids::Revision;
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
-/// Reading a value that is not in memory counts as looking at so many keys: it may have to come from the disk.
+/// The scan cost, in keys, of reading an uncached value, which may need disk I/O.
 const STORED_VALUE_KEYS: usize = 100;
 
-/// How many more keys a transaction may look at.
+/// The number of keys that a transaction may still scan.
 pub(crate) struct ScanBudget(pub(crate) usize);
 
 impl ScanBudget {
@@ -24,18 +24,18 @@ impl ScanBudget {
         Ok(())
     }
 
-    /// To be asked before each value that is read from the local database.
+    /// Call it before each read of a value from the local database.
     pub(crate) fn spend_value(&mut self) -> Result<(), Error> {
         self.0 = self.0.checked_sub(STORED_VALUE_KEYS).ok_or(Error::TooManyOps)?;
         Ok(())
     }
 }
 
-/// Which branch each transaction takes, nested ones after their parents, in order.
+/// The branch that each transaction takes (true for success), in pre-order.
 pub(crate) type Path = Vec<bool>;
 
-/// Conditions are all evaluated up front, against the state at `at`: those of nested transactions do not see what
-/// operations before them do.
+/// Evaluates all compares up front, at revision `at`. As in etcd, those of a nested transaction do not see the effects
+/// of earlier operations.
 pub(crate) struct Compares<'a> {
     pub(crate) store: &'a Store,
     pub(crate) at: Revision,
@@ -44,7 +44,7 @@ pub(crate) struct Compares<'a> {
 }
 
 impl Compares<'_> {
-    /// The path through `txn`.
+    /// The branches that `txn` and its nested transactions take.
     pub(crate) fn path(&mut self, txn: &TxnRequest) -> Result<Path, Error> {
         let mut path = Vec::with_capacity(1);
         self.walk(txn, &mut path)?;
@@ -68,8 +68,8 @@ impl Compares<'_> {
         Ok(())
     }
 
-    /// Must hold for every key of its range. No key counts as one whose numbers are all 0, and which no condition on a
-    /// value holds for.
+    /// A compare must hold for every key in its range. If there is none, a value compare fails, and other compares see
+    /// a key whose numeric fields are all 0.
     fn holds(&mut self, compare: &Compare) -> Result<bool, Error> {
         let range = KeyRange::new(&compare.key, &compare.range_end);
         let store = self.store;
@@ -137,7 +137,8 @@ fn is_known(target: i32) -> bool {
     CompareTarget::try_from(target).is_ok()
 }
 
-/// The number to compare with; one of another kind than the target, or none, is 0. `None`: it is no number.
+/// The compare's numeric operand, which is 0 if it is missing or does not match the target. `None` if the target is not
+/// numeric.
 fn number_target(compare: &Compare) -> Option<i64> {
     let union = compare.target_union.as_ref();
     let number = match (CompareTarget::try_from(compare.target).ok()?, union) {
@@ -151,7 +152,7 @@ fn number_target(compare: &Compare) -> Option<i64> {
     Some(number)
 }
 
-/// A result of no known number accepts everything.
+/// As in etcd, an unknown operator always holds.
 fn accepts(result: i32, ordering: Ordering) -> bool {
     match CompareResult::try_from(result) {
         Ok(CompareResult::Equal) => ordering.is_eq(),

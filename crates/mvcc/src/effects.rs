@@ -1,4 +1,4 @@
-//! One entry in the making: its effects are in the index at once, and come out again if it fails.
+//! Builds one entry. Its mutations take effect in the index immediately, and are undone if the entry fails.
 
 use crate::error::Error;
 use crate::key_index::Version;
@@ -10,29 +10,30 @@ use netsy_api::log::{AlarmKind, Entry, Mutation, Record};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Mutations an entry has at most, so that sub revisions cannot run over.
+/// The most mutations in an entry, so that sub-revisions cannot overflow.
 pub(crate) const MUTATIONS_MAX: usize = u32::MAX as usize - 1;
-/// What the message of a delete has at most beside the key, and that of a put beside key and value, in bytes.
+/// Upper bounds on the encoded size of a delete and of a put, excluding key and value.
 const DELETE_FRAME_BYTES: usize = 16;
 const PUT_FRAME_BYTES: usize = 64;
 
-/// See above. One that is neither [committed](Effects::commit) nor [aborted](Effects::abort) leaves the state broken.
+/// An entry under construction. Dropping it without a [commit](Effects::commit) or [abort](Effects::abort) corrupts the
+/// state.
 pub(crate) struct Effects<'a> {
     pub(crate) store: &'a mut Store,
     index: LogIndex,
     first: Position,
-    /// Revision of the key changes.
+    /// The revision of the entry's key changes.
     main: Revision,
     sub: u32,
     mutations: Vec<Mutation>,
     undo: Vec<Undo>,
     events: Vec<Event>,
     compact: Revision,
-    /// What the entry may take yet as a message, in bytes.
+    /// The remaining budget for the entry's encoded size, in bytes.
     room: usize,
 }
 
-/// What an entry came to.
+/// The result of [`Effects::commit`].
 pub(crate) struct Committed {
     pub(crate) entry: Option<Arc<Entry>>,
     pub(crate) first_position: Position,
@@ -41,7 +42,7 @@ pub(crate) struct Committed {
 }
 
 impl<'a> Effects<'a> {
-    /// The entry after the newest, with room for so many mutations, of at most `bytes_max` as a message.
+    /// Starts the entry after the head, with capacity for `mutations` and an encoded size limit of `bytes_max`.
     pub(crate) fn new(store: &'a mut Store, mutations: usize, bytes_max: usize) -> Self {
         let head = store.head;
         Self {
@@ -67,12 +68,12 @@ impl<'a> Effects<'a> {
         self.sub > 0
     }
 
-    /// The state's revision as it is now.
+    /// The store's revision, including this entry's changes so far.
     pub(crate) fn revision(&self) -> Revision {
         if self.has_changes() { self.main } else { self.store.head.revision }
     }
 
-    /// Whether all these keys can be deleted in this entry: to be asked before, as taking millions back takes long.
+    /// Checks that deleting these keys fits in the entry. Call it first, because undoing millions of deletes is slow.
     pub(crate) fn check_deletes(&self, keys: &[Bytes]) -> Result<(), Error> {
         let bytes: usize = keys.iter().map(|key| DELETE_FRAME_BYTES + key.len()).sum();
         if bytes > self.room { Err(Error::RequestTooLarge) } else { Ok(()) }
@@ -84,7 +85,7 @@ impl<'a> Effects<'a> {
         Ok(())
     }
 
-    /// A key gets a value; `cached` is the same value in an allocation of its own. Returns the mutation's numbers.
+    /// Puts a key, and returns its create revision and version. `cached` is the same value in its own allocation.
     pub(crate) fn put(
         &mut self,
         key: Bytes,
@@ -133,7 +134,7 @@ impl<'a> Effects<'a> {
         Ok((create, times))
     }
 
-    /// A key goes; `false`: it does not exist.
+    /// Deletes a key. Returns false if it does not exist.
     pub(crate) fn delete(&mut self, key: Bytes) -> Result<bool, Error> {
         let Some(before) = self.store.head_version(&key).copied() else { return Ok(false) };
         self.take_room(DELETE_FRAME_BYTES + key.len())?;
@@ -163,19 +164,19 @@ impl<'a> Effects<'a> {
         Ok(true)
     }
 
-    /// What the last key change replaced.
+    /// The version that the last key change replaced.
     pub(crate) fn last_prev(&self) -> Option<&KvRef> {
         self.events.last().and_then(|e| e.prev.as_ref())
     }
 
-    /// A lease that does not exist begins.
+    /// Grants a lease, which must not exist.
     pub(crate) fn grant(&mut self, id: LeaseId, ttl_seconds: i64) {
         self.store.lessor.grant(id, ttl_seconds, (self.index, self.position()));
         self.undo.push(Undo::Grant(id));
         self.mutations.push(Mutation::LeaseGrant { id, ttl_seconds });
     }
 
-    /// A lease that exists ends; its keys are deleted before.
+    /// Revokes a lease, whose keys must already be deleted.
     pub(crate) fn revoke(&mut self, id: LeaseId) -> Result<(), Error> {
         self.take_room(DELETE_FRAME_BYTES)?;
         let position = self.position();
@@ -190,7 +191,7 @@ impl<'a> Effects<'a> {
         Ok(())
     }
 
-    /// Remaining time of a lease that exists.
+    /// Records the remaining TTL of an existing lease.
     pub(crate) fn checkpoint(&mut self, id: LeaseId, remaining_seconds: i64) {
         let row = self.position();
         let Some((seconds, before)) = self.store.lessor.checkpoint(id, remaining_seconds, Some(row)) else { return };
@@ -201,7 +202,7 @@ impl<'a> Effects<'a> {
         self.mutations.push(Mutation::LeaseCheckpoint { id, remaining_seconds });
     }
 
-    /// A compaction, checked before.
+    /// Records a compaction, which the caller has validated.
     pub(crate) fn compact(&mut self, revision: Revision) {
         let row = self.position();
         let before = self.store.compact_row.replace(row);
@@ -213,7 +214,7 @@ impl<'a> Effects<'a> {
         self.mutations.push(Mutation::Compact { revision });
     }
 
-    /// An alarm is raised or cleared.
+    /// Raises or clears an alarm.
     pub(crate) fn alarm(&mut self, member_id: u64, alarm: AlarmKind, active: bool) {
         let row = self.position();
         let before = self.store.alarms.set(member_id, alarm, active.then_some(row));
@@ -242,16 +243,16 @@ impl<'a> Effects<'a> {
     }
 
     fn dead_row(&mut self, position: Position) {
-        // `commit` corrects the revision: whether the entry moves it is known at its end.
+        // `commit` corrects the revision, once it is known whether the entry advances it.
         self.store.dead_rows.push_back(DeadRow { by: self.index, revision: self.main, position });
     }
 
-    /// Takes everything back.
+    /// Undoes all mutations.
     pub(crate) fn abort(self) {
         self.store.undo(self.index, self.first, &self.mutations, self.undo);
     }
 
-    /// Makes it the newest entry; `given` is the entry itself where it came from elsewhere.
+    /// Makes this entry the head. `given` is the existing entry, if this one is being applied rather than evaluated.
     pub(crate) fn commit(self, term: Term, time: UnixMillis, given: Option<Arc<Entry>>) -> Committed {
         let revision = self.revision();
         let Self { store, index, first, main, mutations, undo, mut events, compact, .. } = self;
@@ -275,9 +276,10 @@ fn changes_auth(undo: &[Undo]) -> bool {
     undo.iter().any(|step| matches!(step, Undo::Record(_)))
 }
 
-/// A transaction may put a key and then delete it (see `check_duplicates`). Its answer tells what the delete found; a
-/// watcher is told what there was before the revision, as it is when the event is read from the database later
-/// (etcd.md 2.5).
+/// Makes each event's `prev` the key's version before this revision.
+///
+/// A transaction can put a key and then delete it (see `check_duplicates`). Its response reports what the delete found,
+/// but watchers get the version before the revision, as in etcd and as when the event is later read from the database.
 fn forget_own_versions(events: &mut [Event], main: Revision) {
     let is_own = |prev: &Option<KvRef>| prev.as_ref().is_some_and(|prev| prev.mod_revision == main);
     if !events.iter().any(|event| is_own(&event.prev)) {

@@ -1,33 +1,33 @@
-//! Errors, with the texts that etcd clients match (etcd.md 1.1).
+//! Errors. Their texts must equal etcd's exactly, because clients match them as strings.
 
 use netsy_api::ids::{LogIndex, Position, Revision, Term};
 
-/// The gRPC code an error travels with.
+/// The gRPC status code of an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ErrorKind {
-    /// The request is wrong in itself.
+    /// The request is invalid regardless of the state.
     InvalidArgument,
-    /// A number in the request is outside of what exists.
+    /// A revision or TTL is outside the valid range.
     OutOfRange,
-    /// No space.
+    /// The space quota is exceeded.
     ResourceExhausted,
-    /// Something named does not exist.
+    /// The lease does not exist.
     NotFound,
-    /// Something named exists already.
+    /// The lease already exists.
     FailedPrecondition,
     /// The data is damaged.
     DataLoss,
-    /// This node could not do it; nothing was changed.
+    /// This node could not execute the request; nothing was changed.
     Unavailable,
 }
 
-/// Why a request is refused; the state is untouched. `Display` is the text for the client.
+/// Why a request was rejected. The state is unchanged, and `Display` gives the text for the client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// An empty key.
     #[error("etcdserver: key is not provided")]
     EmptyKey,
-    /// `ignore_value` or `ignore_lease` on a key that does not exist; an operation of no kind in a transaction.
+    /// `ignore_value` or `ignore_lease` on a key that does not exist, or an empty operation in a transaction.
     #[error("etcdserver: key not found")]
     KeyNotFound,
     /// `ignore_value` together with a value.
@@ -36,25 +36,25 @@ pub enum Error {
     /// `ignore_lease` together with a lease.
     #[error("etcdserver: lease is provided")]
     LeaseProvided,
-    /// A transaction of more operations than allowed, or one that would have to look at too many keys.
+    /// A transaction has too many operations, or would scan too many keys.
     #[error("etcdserver: too many operations in txn request")]
     TooManyOps,
     /// A transaction that changes a key twice.
     #[error("etcdserver: duplicate key given in txn request")]
     DuplicateKey,
-    /// A sort order or target of no known number.
+    /// An unknown sort order or target.
     #[error("etcdserver: invalid sort option")]
     InvalidSortOption,
-    /// A request whose one entry could not be numbered or stored.
+    /// The request's entry would exceed the limit on its size or on its number of mutations.
     #[error("etcdserver: request is too large")]
     RequestTooLarge,
-    /// A revision below the compaction's.
+    /// The revision is below the compaction revision.
     #[error("etcdserver: mvcc: required revision has been compacted")]
     Compacted,
     /// A revision that does not exist yet.
     #[error("etcdserver: mvcc: required revision is a future revision")]
     FutureRevision,
-    /// More than [`LEASE_TTL_SECONDS_MAX`](crate::LEASE_TTL_SECONDS_MAX).
+    /// The TTL exceeds [`LEASE_TTL_SECONDS_MAX`](crate::LEASE_TTL_SECONDS_MAX).
     #[error("etcdserver: too large lease TTL")]
     LeaseTtlTooLarge,
     /// The NOSPACE alarm is active.
@@ -63,24 +63,24 @@ pub enum Error {
     /// No such lease.
     #[error("etcdserver: requested lease not found")]
     LeaseNotFound,
-    /// The lease id is taken.
+    /// The lease ID is in use.
     #[error("etcdserver: lease already exists")]
     LeaseExists,
     /// The CORRUPT alarm is active.
     #[error("etcdserver: corrupt cluster")]
     Corrupt,
-    /// The local database did not give a value the request depends on.
+    /// The local database failed to read a value that the request depends on.
     #[error("the value at row {at} could not be read: {reason}; the node's local database needs attention")]
     ValueUnreadable {
-        /// Which row.
+        /// The value's row.
         at: Position,
-        /// What the database said.
+        /// The database's error.
         reason: String,
     },
 }
 
 impl Error {
-    /// The gRPC code to answer with.
+    /// The gRPC status code for the response.
     pub fn kind(&self) -> ErrorKind {
         match self {
             Error::EmptyKey
@@ -101,46 +101,47 @@ impl Error {
     }
 }
 
-/// Why an entry or row does not fit the state; the state is as before. The node must not go on: its log and
-/// its state differ from what the Primary had.
+/// Why an entry or row is inconsistent with the state, which is left unchanged.
+///
+/// The node must halt, because its log and state have diverged from the Primary's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
-    /// Not the next index.
+    /// The entry does not have the next index.
     #[error("entry {got} does not follow entry {last}: load the entries between them first")]
     IndexGap {
-        /// The newest here.
+        /// The last index in the store.
         last: LogIndex,
-        /// The one given.
+        /// The entry's index.
         got: LogIndex,
     },
-    /// Terms never fall along the log.
+    /// The term decreased along the log.
     #[error("entry {index} has term {got}, below term {last} of the entry before it: the log is damaged")]
     TermFell {
         /// The entry.
         index: LogIndex,
-        /// The term of the entry before.
+        /// The previous entry's term.
         last: Term,
-        /// Its term.
+        /// This entry's term.
         got: Term,
     },
-    /// Not the revision that its mutations lead to.
+    /// The entry's revision differs from the one that its mutations produce.
     #[error(
         "entry {index} claims revision {got} where the state reaches {expected}: restore this node from the bucket"
     )]
     RevisionMismatch {
         /// The entry.
         index: LogIndex,
-        /// What the state reaches.
+        /// The revision that the state reaches.
         expected: Revision,
-        /// What it claims.
+        /// The entry's revision.
         got: Revision,
     },
-    /// An entry without mutations, or with more than can be numbered.
+    /// The entry has no mutations, or too many to number.
     #[error("entry {index} has {mutations} mutations: an entry has between 1 and {max}", max = u32::MAX - 1)]
     MutationCount {
         /// The entry.
         index: LogIndex,
-        /// How many.
+        /// Its number of mutations.
         mutations: usize,
     },
     /// A mutation that contradicts the state.
@@ -151,26 +152,26 @@ pub enum ApplyError {
         /// The contradiction, with the values.
         what: String,
     },
-    /// Rows must come in order.
+    /// Rows were loaded out of order.
     #[error("row {got} was given after row {last}: rows are loaded in ascending order, each once")]
     RowOrder {
-        /// The newest here.
+        /// The last position loaded.
         last: Position,
-        /// The one given.
+        /// The row's position.
         got: Position,
     },
-    /// The rows and what is said about them do not fit.
+    /// The loaded rows contradict the recorded end of the log.
     #[error("the stored rows end at {what}: the local database is damaged, restore this node from the bucket")]
     LoadEnd {
         /// The contradiction, with the values.
         what: String,
     },
-    /// Only what nobody was shown may be dropped (R7).
+    /// A rollback would drop entries that readers have seen (R7).
     #[error("entries after {last} cannot be dropped: {visible} is committed and was visible to readers")]
     RollbackBelowVisible {
-        /// The entry to go back to.
+        /// The last entry to keep.
         last: LogIndex,
-        /// The newest that readers saw.
+        /// The visible index.
         visible: LogIndex,
     },
 }

@@ -1,4 +1,4 @@
-//! The Primary decides what a request does to the newest state.
+//! Evaluates a write request against the head state, on the Primary.
 
 use crate::compare::ScanBudget;
 use crate::effects::Effects;
@@ -15,8 +15,9 @@ use netsy_api::log::AlarmKind;
 use std::ops::ControlFlow;
 
 impl Store {
-    /// Evaluates `request` in `term` and, if it changes anything, makes that the newest entry, not yet visible. `now` is
-    /// recorded in it. An error leaves the state untouched.
+    /// Evaluates `request` and, if it changes anything, appends an entry that is not yet visible.
+    ///
+    /// The entry records `term` and `now`. An error leaves the state unchanged.
     pub fn evaluate(
         &mut self,
         term: Term,
@@ -51,7 +52,8 @@ impl Store {
         }
     }
 
-    /// What is refused while an alarm is active (etcd.md 2.8). Expiry waits, quietly.
+    /// Enforces alarms. As in etcd, NOSPACE rejects puts and lease grants, and CORRUPT rejects all client writes. Under
+    /// CORRUPT, lease expiry is deferred without an error.
     fn check_alarms(&self, request: &WriteRequest) -> Result<(), Error> {
         let (adds, changes) = match request {
             WriteRequest::Put(_) | WriteRequest::LeaseGrant { .. } => (true, true),
@@ -129,7 +131,7 @@ fn run(effects: &mut Effects<'_>, request: &WriteRequest, values: &dyn ValueSour
     })
 }
 
-/// A put, its lease checked before.
+/// Executes a put whose lease the caller has validated.
 pub(crate) fn put(effects: &mut Effects<'_>, put: &PutRequest, values: &dyn ValueSource) -> Result<(), Error> {
     let store = &*effects.store;
     let (mut lease, mut kept) = (LeaseId(put.lease), None);
@@ -142,14 +144,15 @@ pub(crate) fn put(effects: &mut Effects<'_>, put: &PutRequest, values: &dyn Valu
             kept = Some(store.value(before, values)?);
         }
     }
-    // Copies: what came in is a slice of a large receive buffer.
+    // Copy the key and value, which are slices of a large receive buffer.
     let value = kept.unwrap_or_else(|| Bytes::copy_from_slice(&put.value));
     effects.put(Bytes::copy_from_slice(&put.key), value.clone(), value, lease)?;
     Ok(())
 }
 
-/// Deletes the keys of a range, in order; returns how many, and what they were if that is asked for. Those that are gone
-/// already count in `budget`: the deletes of one transaction may all be of the same range.
+/// Deletes the keys of a range in order. Returns their number and, with `prev_kv`, their previous versions.
+///
+/// Skipped tombstones count against `budget`, because every delete in a transaction could rescan the same range.
 pub(crate) fn delete_range(
     effects: &mut Effects<'_>,
     delete: &DeleteRangeRequest,
@@ -203,7 +206,7 @@ fn grant(effects: &mut Effects<'_>, id: LeaseId, ttl_seconds: i64, candidates: &
     Ok(Outcome::LeaseGrant { id, ttl_seconds })
 }
 
-/// Ends a lease that exists: its keys go in order, in one revision.
+/// Revokes an existing lease and deletes its keys, in key order and in one revision.
 fn revoke(effects: &mut Effects<'_>, id: LeaseId) -> Result<(), Error> {
     let keys = effects.store.lessor.get(id).map(|lease| lease.keys.iter().map(|k| Bytes::copy_from_slice(k)));
     let keys: Vec<Bytes> = keys.into_iter().flatten().collect();
@@ -213,11 +216,11 @@ fn revoke(effects: &mut Effects<'_>, id: LeaseId) -> Result<(), Error> {
     effects.revoke(id)
 }
 
-/// Ends a lease whose time is over. False: it has more keys than an entry takes, of which some are left for the next one.
+/// Revokes an expired lease. Returns false if its keys do not fit in one entry, which leaves the rest for the next.
 fn expire(effects: &mut Effects<'_>, id: LeaseId) -> Result<bool, Error> {
     match revoke(effects, id) {
         Ok(()) => Ok(true),
-        // Refused before it did anything: the entry holds the deletes of the keys before.
+        // The failed step changed nothing, so the entry keeps the deletes before it.
         Err(Error::RequestTooLarge) if effects.has_changes() => Ok(false),
         Err(error) => Err(error),
     }

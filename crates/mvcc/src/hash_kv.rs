@@ -1,14 +1,15 @@
-//! One number for all key changes that count up to a revision: equal on nodes that hold the same (etcd.md 2.10).
+//! The hash of the key history up to a revision, for the HashKV RPC. Nodes with the same data compute the same hash,
+//! which is not comparable with etcd's.
 //!
-//! CRC-32C over `key`, then for each row that counts, in order:
+//! It is a CRC-32C over the bytes `key`, followed by each included row in order:
 //!
 //! ```text
 //! | 8 main, BE | 4 sub, BE | 1 kind: 0 put, 1 delete | 8 key length, BE | key |
-//! and of a put | 8 create, BE | 8 version, BE | 8 lease, BE | 8 value length, BE | value |
+//! and for a put | 8 create, BE | 8 version, BE | 8 lease, BE | 8 value length, BE | value |
 //! ```
 //!
-//! A row counts if its revision is above the compaction's, or if it is the newest up to that of its key and no delete.
-//! So it does not matter how far physical compaction got.
+//! A row is included if it is above the compaction revision, or is its key's live version at that revision. The hash is
+//! therefore independent of the progress of physical compaction.
 
 use crate::error::Error;
 use crate::pins::Pin;
@@ -17,7 +18,7 @@ use crc_fast::{CrcAlgorithm, Digest};
 use netsy_api::ids::Revision;
 use netsy_api::log::{Mutation, Row};
 
-/// See above. Feed it all rows of the local database up to [`revision`](Self::revision), ascending.
+/// A hash in progress. Feed it all rows of the local database up to [`revision`](Self::revision), in order.
 pub struct HashKv {
     revision: Revision,
     compact: Revision,
@@ -26,7 +27,7 @@ pub struct HashKv {
 }
 
 impl HashKv {
-    /// Begins a hash at `revision`; 0 or below: the visible one.
+    /// Starts a hash at `revision`, or at the visible revision if that is 0 or negative.
     pub fn new(store: &Store, revision: Revision) -> Result<Self, Error> {
         let revision = if revision.0 <= 0 { store.visible.revision } else { revision };
         store.check_revision(revision)?;
@@ -41,12 +42,12 @@ impl HashKv {
         self.revision
     }
 
-    /// The compaction as of the beginning.
+    /// The compaction revision when the hash was started.
     pub fn compact_revision(&self) -> Revision {
         self.compact
     }
 
-    /// Adds rows, ascending, under a read lock of the caller's; those that do not count are skipped.
+    /// Adds rows in ascending order, skipping those that are not included. The caller holds the read lock.
     pub fn rows(&mut self, store: &Store, rows: &[Row]) {
         for row in rows.iter().filter(|row| row.mutation.is_key_change()) {
             match &row.mutation {

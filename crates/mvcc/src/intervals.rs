@@ -1,10 +1,11 @@
-//! A set of keys made of ranges, asked only whether it holds a key.
+//! A set of key ranges that supports only membership tests.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// Ranges that do not touch, by start; `None` ends nowhere. Adding costs a logarithm and what it swallows.
+/// Disjoint, non-adjacent ranges by start key; an end of `None` is unbounded. An insert costs O(log n) plus the ranges
+/// that it absorbs.
 #[derive(Debug, Default)]
 pub(crate) struct Intervals<'a>(BTreeMap<Cow<'a, [u8]>, Option<Cow<'a, [u8]>>>);
 
@@ -16,7 +17,7 @@ impl<'a> Intervals<'a> {
         self.add(Cow::Borrowed(key), Some(Cow::Owned(end)));
     }
 
-    /// Adds `start..end`; nothing, if it is empty.
+    /// Adds `start..end`, unless it is empty.
     pub(crate) fn add_range(&mut self, start: &'a [u8], end: &'a [u8]) {
         if start < end {
             self.add(Cow::Borrowed(start), Some(Cow::Borrowed(end)));
@@ -48,13 +49,13 @@ impl<'a> Intervals<'a> {
         self.0.insert(start, end);
     }
 
-    /// Whether `key` is in one of them.
+    /// Whether any range contains `key`.
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
         let before = self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back();
         before.is_some_and(|(_, end)| end.as_ref().is_none_or(|end| key < &**end))
     }
 
-    /// Both together; the smaller is added to the larger.
+    /// The union of both sets. The smaller is merged into the larger.
     pub(crate) fn union(self, other: Self) -> Self {
         let (mut large, small) = if self.0.len() >= other.0.len() { (self, other) } else { (other, self) };
         for (start, end) in small.0 {

@@ -1,7 +1,38 @@
-//! Every key with its versions, in key order.
+//! The in-memory index of every key and its versions, in key order. It corresponds to etcd's `treeIndex`.
 //!
-//! A tree of three levels: a list of branches, each a block of leaves, each a block of keys. Keys are packed, so that
-//! a key costs little more than its versions, and neighbours lie side by side.
+//! # Terms
+//!
+//! - A *version* is one put or delete of a key. It holds the metadata, and the *position* of the row that has the
+//!   value.
+//! - A *tombstone* is the version that a delete creates. Its version number is 0.
+//! - A key is *live* at a revision if its last version up to that revision is not a tombstone.
+//! - A key's *history* is all its versions but the newest.
+//! - The *floor* is the revision that a compaction keeps readable.
+//!
+//! # Example
+//!
+//! A key is put at revisions 2 and 4, deleted at 5, and put again at 7:
+//!
+//! ```text
+//! main (mod revision)   2   4   5   7
+//! create                2   2   0   7
+//! version               1   2   0   1
+//! ```
+//!
+//! A read returns the last version up to its revision. A read at 3 gets the put of revision 2, and reads at 5 and 6
+//! find nothing. Compaction keeps what reads and watches at the floor or above can see:
+//!
+//! ```text
+//! floor 4   keeps 4, 5, 7   a read at 4 needs the put
+//! floor 5   keeps 5, 7      a watch from 5 needs the delete event
+//! floor 6   keeps 7         without the last put, the key would leave the index
+//! ```
+//!
+//! # Layout
+//!
+//! The index is a tree of three levels: a list of branches, each a block of leaves, each a block of keys. Blocks are
+//! prefix-compressed, so a key costs little more than its versions, and adjacent keys are adjacent in memory. A leaf
+//! holds each key's newest version; histories are stored separately.
 
 mod count;
 
@@ -13,32 +44,32 @@ use netsy_api::ids::{LeaseId, Position, Revision};
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
-/// Says in [`Version::slot`] that the value is not in the cache.
+/// The [`Version::slot`] of a value that is not cached.
 pub(crate) const SLOT_NONE: u32 = u32::MAX;
-/// Says in [`Version::slot`] that the value is empty.
+/// The [`Version::slot`] of an empty value.
 pub(crate) const SLOT_EMPTY: u32 = u32::MAX - 1;
-/// Keys in a leaf at most.
+/// The most keys in a leaf.
 const LEAF_KEYS_MAX: usize = if cfg!(test) { 6 } else { 32 };
-/// Leaves with fewer keys are joined with a neighbour where both fit into three quarters of one.
+/// A leaf with fewer keys is merged with the next, if together they fill at most three quarters of a leaf.
 const LEAF_KEYS_MIN: usize = LEAF_KEYS_MAX / 4;
-/// Leaves in a branch at most.
+/// The most leaves in a branch.
 const BRANCH_LEAVES_MAX: usize = if cfg!(test) { 4 } else { 256 };
-/// Versions let go in one step of a compaction, or one more: a key may have millions.
+/// The most versions that one compaction step removes (plus at most one), as a single key may have millions.
 const STEP_VERSIONS_MAX: usize = if cfg!(test) { 5 } else { 4096 };
 const NO_HISTORY: u32 = u32::MAX;
 
-/// One version of a key; a delete is one, too.
+/// One version of a key: a put or a tombstone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Version {
     pub(crate) position: Position,
     pub(crate) main: Revision,
     pub(crate) create: Revision,
-    /// 0: the key is gone with this.
+    /// The number of puts since the key was created; 0 marks a tombstone.
     pub(crate) version: i64,
     pub(crate) lease: LeaseId,
-    /// Where the cache may have the value.
+    /// The cache slot that held the value, which may since have been evicted.
     pub(crate) slot: u32,
-    /// Of a key's newest version: where the older ones are. Kept here as it fills a gap of the layout.
+    /// In a key's newest version, the index of its history in [`Histories`]. It is here because it fits in the padding.
     history: u32,
 }
 
@@ -56,30 +87,30 @@ impl Version {
     }
 }
 
-/// The versions before the newest of the keys that have any: ascending.
+/// The history of each key that has one, oldest version first.
 #[derive(Debug, Default)]
 struct Histories {
     lists: Vec<VecDeque<Version>>,
     free: Vec<u32>,
 }
 
-/// What a step of a compaction leaves of a key.
+/// What remains of a key after a compaction step.
 enum Left {
     Nothing,
-    /// What readers may see.
+    /// Only versions that are still readable.
     Rest,
-    /// Some that is to go, too.
+    /// Also versions that a further step must remove.
     More,
 }
 
 impl Histories {
-    /// Of the versions before `newest` the last one that `counts`; those before it do as well.
+    /// The last version before `newest` that satisfies `counts`, which must also hold for all earlier versions.
     fn last(&self, newest: &Version, counts: impl Fn(&Version) -> bool) -> Option<&Version> {
         let list = self.lists.get(newest.history as usize)?;
         list.get(list.partition_point(counts).checked_sub(1)?)
     }
 
-    /// `next` comes after `newest`, and takes its place.
+    /// Replaces `newest` with `next`, and appends the old version to the history.
     fn push(&mut self, newest: &mut Version, next: Version) {
         let mut before = std::mem::replace(newest, next);
         newest.history = std::mem::replace(&mut before.history, NO_HISTORY);
@@ -101,7 +132,7 @@ impl Histories {
         }
     }
 
-    /// The version before the newest takes its place; `false`: there is none.
+    /// Replaces `newest` with the version before it. Returns false if there is none.
     fn pop(&mut self, newest: &mut Version) -> bool {
         let at = newest.history;
         let Some(mut before) = self.lists.get_mut(at as usize).and_then(VecDeque::pop_back) else { return false };
@@ -111,7 +142,7 @@ impl Histories {
         true
     }
 
-    /// Gives an empty list back, and memory that is not needed.
+    /// Frees an empty history, or shrinks one with excess capacity.
     fn tidy(&mut self, newest: &mut Version) {
         let Some(list) = self.lists.get_mut(newest.history as usize) else { return };
         if list.is_empty() {
@@ -123,8 +154,11 @@ impl Histories {
         }
     }
 
-    /// Drops what no reader at `floor` or above can see, oldest first (etcd.md 2.4): all but the last version up to
-    /// `floor`, and that one, too, if it is a delete below `floor`. Of the older ones at most `older_max` go at once.
+    /// Removes the versions that nothing at `floor` or above can see, oldest first, and at most `older_max` from the
+    /// history.
+    ///
+    /// As in etcd, it keeps all versions above `floor` and the last one up to it, unless that is a tombstone below
+    /// `floor`. A tombstone exactly at `floor` stays, because a watch from that revision must get the delete event.
     fn compact(
         &mut self,
         newest: &mut Version,
@@ -138,7 +172,7 @@ impl Histories {
             let keep_from = if newest.main <= floor {
                 older.len()
             } else {
-                // The last of them is what readers at the floor see.
+                // Keep the last version up to the floor, unless it is a removable tombstone.
                 up_to.saturating_sub(1) + usize::from(up_to > 0 && gone(&older[up_to - 1]))
             };
             older.drain(..keep_from.min(older_max)).for_each(|version| dropped(&version));
@@ -172,7 +206,7 @@ impl<'a> Versions<'a> {
         1 + self.histories.lists.get(self.newest.history as usize).map_or(0, VecDeque::len)
     }
 
-    /// The version that is current at `revision`, if the key exists then.
+    /// The version that a read at `revision` returns, if the key is live then.
     pub(crate) fn at(&self, revision: Revision) -> Option<&'a Version> {
         let version = if self.newest.main <= revision {
             self.newest
@@ -182,7 +216,7 @@ impl<'a> Versions<'a> {
         Some(version).filter(|v| v.is_live())
     }
 
-    /// The version before the one with this position, if the key existed then.
+    /// The last version before `position`, unless it is a tombstone.
     pub(crate) fn before(&self, position: Position) -> Option<&'a Version> {
         let version = if self.newest.position < position {
             self.newest
@@ -195,16 +229,16 @@ impl<'a> Versions<'a> {
 
 type Leaf = Block<Version>;
 
-/// A leaf is filed under a key that is not above its own keys, and above those of the leaf before; the first one takes
-/// what is below, too.
+/// Leaves by separator key. A separator is at most its leaf's first key, and greater than all keys of the previous
+/// leaf. The first leaf also takes keys below its separator.
 #[derive(Debug)]
 struct Branch {
-    /// Not above its keys, and above those of the branch before; empty in the first.
+    /// The branch's separator key; empty for the first branch.
     start: Box<[u8]>,
     leaves: Block<Leaf>,
 }
 
-/// All keys. No leaf and no branch is empty.
+/// The index of all keys. No leaf or branch is ever empty.
 #[derive(Debug, Default)]
 pub(crate) struct KeyIndex {
     branches: Vec<Branch>,
@@ -212,7 +246,7 @@ pub(crate) struct KeyIndex {
     keys: usize,
 }
 
-/// Where the leaf is that a key belongs to.
+/// The location of a leaf.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Place {
     branch: usize,
@@ -258,7 +292,7 @@ impl KeyIndex {
         leaf.item_mut(at)
     }
 
-    /// Keys with any version, deleted ones that are not compacted away included.
+    /// The number of keys, including deleted ones that compaction has not removed.
     pub(crate) fn len(&self) -> usize {
         self.keys
     }
@@ -268,7 +302,7 @@ impl KeyIndex {
         self.branches.iter().map(|branch| branch.leaves.tally.live()).sum()
     }
 
-    /// Adds the newest version of a key, which `finish` may complete from the one before; returns that one.
+    /// Appends a version to a key and returns the previous one. `finish` can first update the new version from it.
     pub(crate) fn push(
         &mut self,
         key: &[u8],
@@ -313,11 +347,11 @@ impl KeyIndex {
         if !leaf.is_over(LEAF_KEYS_MAX) {
             return;
         }
-        // Keys that come in order fill their leaves: only the newest goes over.
+        // Split only the last key off the last leaf, so that sequential inserts leave full leaves.
         let mut tail = leaf.split_off(if last { leaf.len() - 1 } else { leaf.len() / 2 });
         tail.tally = leaf.tally.split_off(tail.items().iter().filter(|version| version.is_live()).count());
         if place.leaf == 0 {
-            // It may have taken keys below what it was filed under.
+            // The first leaf may hold keys below its separator, so update that.
             let first = leaf.key(0).to_vec();
             let leaf = branch.leaves.remove(0);
             branch.leaves.insert(0, &first, leaf);
@@ -335,7 +369,7 @@ impl KeyIndex {
         }
     }
 
-    /// Takes back the newest version of a key; returns it and the one that is newest now.
+    /// Removes a key's newest version. Returns it, and the version that is now the newest.
     pub(crate) fn pop(&mut self, key: &[u8]) -> Option<(Version, Option<Version>)> {
         let place = self.place(key)?;
         let leaf = self.branches.get_mut(place.branch)?.leaves.item_mut(place.leaf)?;
@@ -354,7 +388,7 @@ impl KeyIndex {
         Some((popped, None))
     }
 
-    /// Removes an empty leaf, joins a small one with the next.
+    /// Removes an empty leaf, or merges a small one with the next.
     fn tidy_leaf(&mut self, place: Place) {
         let Some(branch) = self.branches.get_mut(place.branch) else { return };
         let leaf_len = |at: usize| branch.leaves.item(at).map_or(usize::MAX, |leaf| leaf.len());
@@ -390,7 +424,7 @@ impl KeyIndex {
         self.locate(after.unwrap_or(range.start()), after.is_some())
     }
 
-    /// Calls `each` with the keys of `range` after `after`, in order, until it breaks.
+    /// Calls `each` with the keys of `range` that are greater than `after`, in order, until it breaks.
     pub(crate) fn for_each<'a, B>(
         &'a self,
         range: &KeyRange,
@@ -417,8 +451,9 @@ impl KeyIndex {
         }
     }
 
-    /// Compacts leaves of the next `budget` keys, or a few more, from `from` on to `floor`, unless [`STEP_VERSIONS_MAX`]
-    /// versions go before. Returns the key to go on with, or `None` if the end was reached.
+    /// Compacts about `budget` keys to `floor`, starting at `from`. It finishes the current leaf, but stops early once
+    /// it has removed [`STEP_VERSIONS_MAX`] versions. Returns the key to resume from, or `None` at the end of the
+    /// index.
     pub(crate) fn compact(
         &mut self,
         from: &[u8],
@@ -437,7 +472,7 @@ impl KeyIndex {
                 at = 0;
             }
             let leaf = self.branches.get_mut(place.branch)?.leaves.item_mut(place.leaf)?;
-            // The lowest key after all of the leaf.
+            // The smallest key after this leaf's keys.
             next = leaf.key(leaf.len() - 1).to_vec();
             next.push(0);
             while versions < STEP_VERSIONS_MAX
@@ -508,7 +543,7 @@ mod tests {
             ControlFlow::<()>::Continue(())
         });
         let wanted = map.iter().filter(|(key, _)| {
-            // A start after the range's has no meaning before it.
+            // An `after` below the range's start has no effect.
             range.contains(key) && after.as_ref().is_none_or(|after| after < &start || *key > after)
         });
         assert!(found.iter().cloned().eq(wanted.map(|(k, v)| (k.clone(), v[v.len() - 1].position))));
@@ -535,7 +570,7 @@ mod tests {
         }
     }
 
-    /// The same with lists, key by key.
+    /// The model's compaction, on a plain list of versions for each key.
     fn compact(map: &mut Map, floor: Revision) -> Vec<Position> {
         let mut dropped = Vec::new();
         map.retain(|_, versions| {
@@ -553,7 +588,7 @@ mod tests {
     fn does_what_a_map_of_lists_does() {
         for seed in 0..8 {
             let (mut index, mut map, mut random) = (KeyIndex::default(), Map::new(), Random(seed));
-            // Few keys make long histories, many make a deep tree; they go and come back.
+            // Few keys give long histories, and many give a deep tree. Keys are deleted and recreated.
             let keys = [20, 200, 2_000, 8_000][seed as usize % 4];
             let mut compacted = Revision(0);
             for n in 1..8_000u64 {

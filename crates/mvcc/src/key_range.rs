@@ -1,18 +1,20 @@
-//! The keys a request is about.
+//! The key or key range of a request.
 
 /// Where a range ends.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum End {
-    /// It is the start key alone.
+    /// The range is only the start key.
     Single,
-    /// Before this key.
+    /// An exclusive end key.
     Before(Box<[u8]>),
-    /// Nowhere.
+    /// Unbounded.
     Open,
 }
 
-/// A key or a range of keys, as etcd writes them (etcd.md 2.3): `range_end` empty: one key; a zero byte: all keys
-/// from `key` on; not above `key`: nothing.
+/// A key or a half-open range of keys, with etcd's conventions.
+///
+/// An empty `range_end` selects one key, and `\0` selects all keys from `key` on. Any other `range_end` that is not
+/// greater than `key` selects nothing.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyRange {
     start: Box<[u8]>,
@@ -20,7 +22,7 @@ pub struct KeyRange {
 }
 
 impl KeyRange {
-    /// From the two fields of a request.
+    /// Builds the range from a request's `key` and `range_end`.
     pub fn new(key: &[u8], range_end: &[u8]) -> Self {
         let end = match range_end {
             [] => End::Single,
@@ -30,7 +32,7 @@ impl KeyRange {
         Self { start: key.into(), end }
     }
 
-    /// The key, if it is about one only.
+    /// The key, if the range is a single key.
     pub fn single(&self) -> Option<&[u8]> {
         match self.end {
             End::Single => Some(&self.start),
@@ -38,12 +40,12 @@ impl KeyRange {
         }
     }
 
-    /// Where it starts.
+    /// The inclusive start key.
     pub fn start(&self) -> &[u8] {
         &self.start
     }
 
-    /// The key before which it ends; `None`: nowhere, or it is one key only.
+    /// The exclusive end key; `None` for a single key or an unbounded range.
     pub(crate) fn end(&self) -> Option<&[u8]> {
         match &self.end {
             End::Before(end) => Some(end),
@@ -51,7 +53,7 @@ impl KeyRange {
         }
     }
 
-    /// Whether no key can be in it.
+    /// Whether the range can contain no key.
     pub fn is_empty(&self) -> bool {
         match &self.end {
             End::Before(end) => **end <= *self.start,
@@ -59,12 +61,12 @@ impl KeyRange {
         }
     }
 
-    /// Whether `key` is in it.
+    /// Whether the range contains `key`.
     pub fn contains(&self, key: &[u8]) -> bool {
         *self.start <= *key && self.ends_after(key)
     }
 
-    /// Whether `key`, which is not before the start, is before the end.
+    /// Whether the range contains `key`, given that it is not below the start.
     pub(crate) fn ends_after(&self, key: &[u8]) -> bool {
         match &self.end {
             End::Single => *key == *self.start,
@@ -73,7 +75,7 @@ impl KeyRange {
         }
     }
 
-    /// Before which key it stops, or, if it is a single one, at which; `None`: nowhere.
+    /// The key at which a scan stops: the exclusive end, or a single key itself. `None` for an unbounded range.
     pub(crate) fn stop(&self) -> Option<&[u8]> {
         match &self.end {
             End::Single => Some(&self.start),

@@ -1,4 +1,4 @@
-//! Leases as clients see them, and their time on the Primary.
+//! Lease queries for clients, and the Primary's lease timers.
 
 use crate::store::Store;
 use bytes::Bytes;
@@ -6,24 +6,24 @@ use netsy_api::ids::LeaseId;
 use netsy_api::log::Mutation;
 use std::collections::BTreeSet;
 
-/// What a keep-alive came to.
+/// The result of a keep-alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Renewal {
     /// No such lease.
     NotFound,
-    /// Its time is over and its end is under way: wait for it, then answer as if it was not found.
+    /// The lease has expired and is being revoked. Wait for that, then respond as for `NotFound`.
     Expiring,
-    /// It has all its time again.
+    /// The lease has its full TTL again.
     Renewed {
-        /// Seconds.
+        /// The TTL in seconds.
         ttl_seconds: i64,
-        /// A shorter remaining time is on record: commit a
-        /// [`LeaseCheckpoint`](crate::WriteRequest::LeaseCheckpoint) for it before answering.
+        /// Whether a checkpoint records a shorter remaining TTL. If so, commit a
+        /// [`LeaseCheckpoint`](crate::WriteRequest::LeaseCheckpoint) for the lease before responding.
         reset_checkpoint: bool,
     },
 }
 
-/// A lease, as LeaseTimeToLive shows it.
+/// A lease's times, as LeaseTimeToLive returns them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseInfo {
     /// Seconds left, rounded down.
@@ -33,7 +33,7 @@ pub struct LeaseInfo {
 }
 
 impl Store {
-    /// Gives a lease all its time again (Primary only).
+    /// Renews a lease to its full TTL. For the Primary only.
     pub fn lease_renew(&mut self, id: LeaseId, now_ms: u64) -> Renewal {
         let Some(lease) = self.lessor.get(id) else { return Renewal::NotFound };
         if lease.deadline_ms.is_some_and(|deadline| deadline <= now_ms) && !self.lessor.is_new(id) {
@@ -44,29 +44,30 @@ impl Store {
         Renewal::Renewed { ttl_seconds, reset_checkpoint }
     }
 
-    /// Up to `max` leases whose time is over: to be ended with [`LeaseExpire`](crate::WriteRequest::LeaseExpire). One whose
-    /// grant was not committed at the call before is not among them.
+    /// Up to `max` expired leases, to revoke with [`LeaseExpire`](crate::WriteRequest::LeaseExpire).
+    ///
+    /// It excludes leases whose grant was still uncommitted at the previous call.
     pub fn lease_expired(&mut self, now_ms: u64, max: usize) -> Vec<LeaseId> {
         self.lessor.expired(now_ms, max, self.visible.index)
     }
 
-    /// Up to `max` leases whose remaining time is to be recorded, for a
-    /// [`LeaseCheckpoint`](crate::WriteRequest::LeaseCheckpoint).
+    /// Up to `max` leases that are due for a [`LeaseCheckpoint`](crate::WriteRequest::LeaseCheckpoint).
     pub fn lease_due_checkpoints(&mut self, now_ms: u64, max: usize) -> Vec<LeaseId> {
         self.lessor.due_checkpoints(now_ms, max)
     }
 
-    /// A Primary begins: every lease has its recorded remaining time, or all of it, from now on.
+    /// Starts every lease's timer with its checkpointed remaining TTL, or else its full TTL. Call it on becoming
+    /// Primary.
     pub fn lease_extend_all(&mut self, now_ms: u64) {
         self.lessor.extend_all(now_ms);
     }
 
-    /// A Primary ends: its deadlines mean nothing any more.
+    /// Clears all lease deadlines. Call it on stepping down as Primary.
     pub fn lease_forget_deadlines(&mut self) {
         self.lessor.forget_deadlines();
     }
 
-    /// A lease that readers see; on a node without deadlines with the time that a new Primary would give it.
+    /// The times of a visible lease. A node without deadlines reports the TTL that a new Primary would give it.
     pub fn lease(&self, id: LeaseId, now_ms: u64) -> Option<LeaseInfo> {
         let lease = self.lessor.visible(id, self.visible.index)?;
         let remaining_seconds = match lease.deadline_ms {
@@ -77,7 +78,7 @@ impl Store {
         Some(LeaseInfo { remaining_seconds, granted_seconds: lease.ttl_seconds })
     }
 
-    /// Leases that readers see, those that end first first.
+    /// The visible leases, earliest deadline first.
     pub fn leases(&self) -> Vec<LeaseId> {
         let visible = self.lessor.visible_all(self.visible.index);
         let mut all: Vec<(u64, LeaseId)> = visible.map(|(id, l)| (l.deadline_ms.unwrap_or(u64::MAX), id)).collect();
@@ -85,7 +86,7 @@ impl Store {
         all.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Keys that readers see hanging on a lease, in order.
+    /// The keys attached to a lease at the visible revision, in order.
     pub fn lease_keys(&self, id: LeaseId) -> Vec<Bytes> {
         let at_head = self.lessor.get(id).into_iter().flat_map(|l| l.keys.iter().map(|k| &**k));
         let in_flight = self.pending.iter().flat_map(|p| p.entry.mutations.iter()).filter_map(|m| match m {
@@ -100,7 +101,7 @@ impl Store {
         candidates.into_iter().filter(|key| hangs(key)).map(Bytes::copy_from_slice).collect()
     }
 
-    /// Number of leases at the newest state.
+    /// The number of leases at the head.
     pub fn lease_count(&self) -> usize {
         self.lessor.len()
     }

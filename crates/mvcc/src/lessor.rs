@@ -1,35 +1,35 @@
-//! Leases: what was granted (replicated), and when it ends (the Primary's own bookkeeping).
+//! Leases: their replicated state, and their deadlines, which only the Primary tracks.
 //!
-//! Deadlines are monotonic milliseconds that the caller passes in. A node that is no Primary has none.
+//! Deadlines are monotonic milliseconds that the caller passes in.
 
 use netsy_api::ids::{LeaseId, LogIndex, Position};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// After this a lease that was reported as expired and is still there is reported again.
+/// An expired lease that still exists after this long is reported again.
 const EXPIRE_RETRY_MS: u64 = 3_000;
-/// Leases granted for longer than this have their remaining time recorded, as often as this.
+/// The checkpoint interval. Only leases with a longer TTL are checkpointed.
 pub(crate) const CHECKPOINT_INTERVAL_MS: u64 = 300_000;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Lease {
     pub(crate) ttl_seconds: i64,
-    /// Recorded remaining time; 0: all of it.
+    /// The checkpointed remaining TTL; 0 means the full TTL.
     pub(crate) remaining_seconds: i64,
-    /// Entry and row that granted it.
+    /// The entry and row of the grant.
     pub(crate) granted: (LogIndex, Position),
-    /// Row of the last checkpoint.
+    /// The row of the last checkpoint.
     pub(crate) checkpoint: Option<Position>,
-    /// Keys whose newest version hangs on it.
+    /// The keys attached to the lease at the head.
     pub(crate) keys: BTreeSet<Box<[u8]>>,
-    /// When it ends.
+    /// When the lease expires.
     pub(crate) deadline_ms: Option<u64>,
-    /// Where it stands in `due`: the deadline, or when it is reported again.
+    /// The lease's key in `due`: its deadline, or when to report its expiry again.
     due_ms: Option<u64>,
     checkpoint_due_ms: Option<u64>,
 }
 
 impl Lease {
-    /// Seconds left, as they are recorded (0: all of it). `None`: it is over.
+    /// The remaining seconds as a checkpoint records them, with 0 for the full TTL. `None` if the lease has expired.
     pub(crate) fn remaining_at(&self, now_ms: u64) -> Option<i64> {
         let left_ms = self.deadline_ms.unwrap_or(0).saturating_sub(now_ms);
         let seconds = i64::try_from(left_ms.div_ceil(1_000)).unwrap_or(i64::MAX);
@@ -41,15 +41,15 @@ fn millis(seconds: i64) -> u64 {
     u64::try_from(seconds).unwrap_or(0).saturating_mul(1_000)
 }
 
-/// See above.
+/// All leases, with queues for their expiry and checkpoints.
 #[derive(Debug, Default)]
 pub(crate) struct Lessor {
     leases: BTreeMap<LeaseId, Lease>,
     due: BTreeSet<(u64, LeaseId)>,
     checkpoint_due: BTreeSet<(u64, LeaseId)>,
-    /// Revoked by entries that readers do not see yet.
+    /// Leases revoked by entries that are not yet visible.
     revoked: BTreeMap<(LeaseId, LogIndex), Lease>,
-    /// Up to where readers saw when this Primary last looked which leases are [over](Self::expired).
+    /// The visible index at this Primary's last complete [expiry check](Self::expired).
     looked: Option<LogIndex>,
     /// The time of the latest check, and what readers saw when it began.
     check: Option<(u64, LogIndex)>,
@@ -88,7 +88,7 @@ impl Lessor {
         );
     }
 
-    /// Takes a lease out; it keeps its times, should it come back.
+    /// Removes a lease. It keeps its deadlines, in case a rollback restores it.
     pub(crate) fn remove(&mut self, id: LeaseId) -> Option<Lease> {
         let lease = self.leases.remove(&id)?;
         if let Some(due) = lease.due_ms {
@@ -100,17 +100,17 @@ impl Lessor {
         Some(lease)
     }
 
-    /// Keeps a lease that the entry `by` revoked for readers and for a rollback.
+    /// Keeps a lease that entry `by` revoked, for readers and for a rollback.
     pub(crate) fn keep_revoked(&mut self, id: LeaseId, by: LogIndex, lease: Lease) {
         self.revoked.insert((id, by), lease);
     }
 
-    /// Readers see the entry `by` now.
+    /// Drops the revoked lease once entry `by` is visible.
     pub(crate) fn forget_revoked(&mut self, id: LeaseId, by: LogIndex) {
         self.revoked.remove(&(id, by));
     }
 
-    /// The entry `by` is undone.
+    /// Restores the revoked lease when entry `by` is rolled back.
     pub(crate) fn restore_revoked(&mut self, id: LeaseId, by: LogIndex) {
         if let Some(mut lease) = self.revoked.remove(&(id, by)) {
             let (deadline, checkpoint) = (lease.deadline_ms.take(), lease.checkpoint_due_ms.take());
@@ -120,20 +120,20 @@ impl Lessor {
         }
     }
 
-    /// The lease as readers who see entries up to `visible` know it.
+    /// The lease as of index `visible`.
     pub(crate) fn visible(&self, id: LeaseId, visible: LogIndex) -> Option<&Lease> {
         let revoked = self.revoked.range((id, visible.next())..=(id, LogIndex(u64::MAX))).map(|(_, lease)| lease);
         revoked.chain(self.leases.get(&id)).find(|lease| lease.granted.0 <= visible)
     }
 
-    /// All leases as readers who see entries up to `visible` know them.
+    /// All leases as of index `visible`.
     pub(crate) fn visible_all(&self, visible: LogIndex) -> impl Iterator<Item = (LeaseId, &Lease)> {
         let live = self.leases.iter().map(|(id, lease)| (*id, lease));
         let revoked = self.revoked.iter().filter(move |((_, by), _)| *by > visible).map(|((id, _), l)| (*id, l));
         live.chain(revoked).filter(move |(_, lease)| lease.granted.0 <= visible)
     }
 
-    /// Records remaining time; returns what was recorded before, and by which row.
+    /// Records a lease's remaining TTL. Returns the previous checkpoint and its row.
     pub(crate) fn checkpoint(
         &mut self,
         id: LeaseId,
@@ -176,7 +176,7 @@ impl Lessor {
         self.checkpoint_due.extend(checkpoint_due_ms.map(|at| (at, id)));
     }
 
-    /// Gives the lease `seconds` from now on.
+    /// Sets the lease's deadline to `seconds` from now.
     pub(crate) fn extend(&mut self, id: LeaseId, seconds: i64, now_ms: u64) {
         let Some(lease) = self.leases.get(&id) else { return };
         let long = millis(lease.ttl_seconds) > CHECKPOINT_INTERVAL_MS;
@@ -187,7 +187,7 @@ impl Lessor {
         );
     }
 
-    /// Gives every lease its recorded remaining time, or all of it, from now on.
+    /// Restarts every lease's timer with its checkpointed remaining TTL, or else its full TTL.
     pub(crate) fn extend_all(&mut self, now_ms: u64) {
         let all: Vec<(LeaseId, i64)> = self
             .iter()
@@ -198,14 +198,14 @@ impl Lessor {
         }
     }
 
-    /// Whether a lease's grant was not committed when leases were last looked at: whoever asked for it was told of it a
-    /// moment ago, or is not yet, and counts its time from then on.
+    /// Whether the lease's grant was uncommitted at the last expiry check. Such a lease must not expire yet: its client
+    /// has only just received the response, if at all, and counts the TTL from then.
     pub(crate) fn is_new(&self, id: LeaseId) -> bool {
         let granted = self.leases.get(&id).map(|lease| lease.granted.0);
         self.looked.is_some_and(|looked| granted > Some(looked))
     }
 
-    /// Forgets all deadlines: this node is no Primary any more.
+    /// Clears all deadlines, because this node is no longer Primary.
     pub(crate) fn forget_deadlines(&mut self) {
         (self.looked, self.check) = (None, None);
         self.due.clear();
@@ -215,10 +215,11 @@ impl Lessor {
         }
     }
 
-    /// Up to `max` leases whose time is over, those that ended first first. Each is reported once, and again
-    /// every three seconds while it is still there. Those that are [new](Self::is_new) have all their time again instead.
-    /// Readers see entries up to `visible`. Calls with the same `now_ms` form one check, which ends with a result
-    /// shorter than `max`.
+    /// Up to `max` expired leases, earliest first. Each is reported once, and again every three seconds while it
+    /// exists. [New](Self::is_new) leases are renewed instead.
+    ///
+    /// `visible` is the visible index. Calls with the same `now_ms` form one check, which ends with a result shorter
+    /// than `max`.
     pub(crate) fn expired(&mut self, now_ms: u64, max: usize, visible: LogIndex) -> Vec<LeaseId> {
         // A grant that becomes visible later in this check is still new at the next one.
         let (_, visible) = *self.check.insert(self.check.filter(|(at, _)| *at == now_ms).unwrap_or((now_ms, visible)));
@@ -245,7 +246,7 @@ impl Lessor {
         over
     }
 
-    /// Up to `max` leases whose remaining time should be recorded.
+    /// Up to `max` leases that are due for a checkpoint.
     pub(crate) fn due_checkpoints(&mut self, now_ms: u64, max: usize) -> Vec<LeaseId> {
         let ids: Vec<(u64, LeaseId)> =
             self.checkpoint_due.iter().take_while(|(due, _)| *due <= now_ms).take(max).copied().collect();

@@ -1,12 +1,11 @@
-//! The state machine: keys with all their versions, transactions, compaction, leases, alarms, and which
-//! watcher wants which key change. The same entries give the same state on every node.
+//! The state machine: multi-version keys, transactions, compaction, leases, alarms and watch matching.
 //!
-//! Not here: files, sockets, clocks, threads, async. Time comes in as an argument; values that left memory
-//! come in through [`ValueSource`]. Durability and what "committed" means are for the floors above: they say
-//! with [`Store::set_visible`] how far readers may see (R8).
+//! It is deterministic: the same entries give the same state on every node. It uses no files, sockets, clocks, threads
+//! or async. Time is an argument, and evicted values come from a [`ValueSource`]. Higher layers handle durability and
+//! commit, and call [`Store::set_visible`] to set how far readers can see (R8).
 //!
-//! Start reading at [`Store`]: the writer calls [`Store::evaluate`] against the newest state, replicas call
-//! [`Store::apply`], readers read at the visible revision through [`RangeReader`].
+//! Start reading at [`Store`]. The Primary calls [`Store::evaluate`] against the newest state, replicas call
+//! [`Store::apply`], and readers use a [`RangeReader`] at the visible revision.
 
 #![deny(clippy::disallowed_methods, clippy::iter_over_hash_type)]
 #![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::unreachable))]
@@ -59,7 +58,7 @@ pub use store::{Store, StoreConfig};
 pub use txn_reader::TxnReader;
 pub use types::{Event, EventKind, KvRef, ValueRef, ValueSource};
 
-/// Shortest time to live of a lease, seconds; shorter wishes are raised to it (etcd.md 1.4).
+/// The minimum lease TTL in seconds. As in etcd, a shorter TTL is raised to it.
 pub const LEASE_TTL_SECONDS_MIN: i64 = 2;
-/// Longest time to live of a lease, seconds; longer wishes are refused (etcd.md 1.4).
+/// The maximum lease TTL in seconds. As in etcd, a longer TTL is rejected.
 pub const LEASE_TTL_SECONDS_MAX: i64 = 9_000_000_000;

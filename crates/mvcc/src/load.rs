@@ -1,4 +1,4 @@
-//! Rebuilding the state at start from the rows that the local database, or a snapshot, still has.
+//! Rebuilds the state at startup from the rows of the local database or of a snapshot.
 
 use crate::error::ApplyError;
 use crate::key_index::Version;
@@ -8,13 +8,13 @@ use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term};
 use netsy_api::log::Mutation;
 use std::sync::Arc;
 
-/// A stored row, with its value left out.
+/// A stored row without its value.
 pub type RowMeta<'a> = netsy_api::log::RowMeta<RowWhat<'a>>;
 
 /// The effect of a row.
 #[derive(Clone, Copy, Debug)]
 pub enum RowWhat<'a> {
-    /// A key has a new value.
+    /// A put of a key.
     Put {
         /// The key.
         key: &'a [u8],
@@ -25,7 +25,7 @@ pub enum RowWhat<'a> {
         /// As in [`Mutation::Put`].
         lease: LeaseId,
     },
-    /// A key is gone.
+    /// A deletion of a key.
     Delete {
         /// The key.
         key: &'a [u8],
@@ -34,27 +34,26 @@ pub enum RowWhat<'a> {
     Other(&'a Mutation),
 }
 
-/// Where the log ends whose rows were loaded: rows alone do not tell, as compaction may have removed the last ones.
+/// The end of the loaded log. The rows do not determine it, because compaction may have removed the last ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LoadEnd {
     /// Index of the last entry.
     pub last_index: LogIndex,
     /// Its term.
     pub last_term: Term,
-    /// Position that the next mutation gets.
+    /// The position of the next mutation.
     pub next_position: Position,
     /// The store's revision.
     pub revision: Revision,
-    /// The lowest readable revision; -1: nothing was compacted yet.
+    /// The compaction revision; -1 before the first compaction.
     pub compact_revision: Revision,
 }
 
 impl Store {
-    /// Takes in a row that is stored, in ascending order of positions; between them rows that compaction removed may be
-    /// missing. `value`: kept in memory while there is room; `None` leaves it in the database.
+    /// Loads a stored row. Positions must ascend, and may have gaps where compaction removed rows.
     ///
-    /// Only rows of committed entries belong here. Entries after them follow through [`apply`](Self::apply), once
-    /// [`finish_load`](Self::finish_load) was called.
+    /// `value` is cached if there is space; with `None` it stays only in the database. Load only rows of committed
+    /// entries. Pass later entries to [`apply`](Self::apply), after [`finish_load`](Self::finish_load).
     pub fn load_row(&mut self, row: RowMeta<'_>, value: Option<Bytes>) -> Result<(), ApplyError> {
         if row.position <= self.loaded || row.index < self.head.index {
             return Err(ApplyError::RowOrder { last: self.loaded, got: row.position });
@@ -85,7 +84,7 @@ impl Store {
         Ok(())
     }
 
-    /// Ends the loading: all that was loaded is visible and stored.
+    /// Finishes loading, and marks everything loaded as visible and stored.
     pub fn finish_load(&mut self, end: LoadEnd) -> Result<(), ApplyError> {
         let wrong = |what: String| Err(ApplyError::LoadEnd { what });
         let loaded = self.head;
@@ -145,7 +144,7 @@ impl Store {
             new.slot = self.cache.insert(row.position, value);
         }
         if let Some(before) = self.index.push(key, new, |_, _| {}) {
-            // Compaction removes a key's oldest rows only, so that what is left has no gap.
+            // Compaction removes only a key's oldest rows, so the remaining versions must be consecutive.
             let (follows, is_live) = (before.version + 1, before.is_live());
             if version != follows || (is_live && create != before.create) {
                 self.index.pop(key);

@@ -1,4 +1,4 @@
-//! Revisions that long readers still need.
+//! Revisions that long-running readers still need.
 
 use netsy_api::ids::Revision;
 use std::collections::BTreeMap;
@@ -9,12 +9,12 @@ struct Shared(Mutex<BTreeMap<Revision, usize>>);
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Revision, usize>> {
-        // Nothing in here can panic half-way, so a poisoned lock still guards a whole map.
+        // Nothing can panic in the middle of an update, so the map is consistent even if the lock is poisoned.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// See [`Pin`].
+/// The number of [`Pin`]s on each revision.
 #[derive(Debug, Default)]
 pub(crate) struct Pins(Arc<Shared>);
 
@@ -24,13 +24,13 @@ impl Pins {
         Pin { revision, shared: self.0.clone() }
     }
 
-    /// The lowest revision pinned.
+    /// The lowest pinned revision.
     pub(crate) fn lowest(&self) -> Option<Revision> {
         self.0.lock().keys().next().copied()
     }
 }
 
-/// While it lives, physical compaction leaves alone all that is visible at its revision and later.
+/// While it exists, physical compaction keeps everything that is readable at its revision or later.
 #[derive(Debug)]
 pub struct Pin {
     revision: Revision,
@@ -38,7 +38,7 @@ pub struct Pin {
 }
 
 impl Pin {
-    /// Which revision.
+    /// The pinned revision.
     pub fn revision(&self) -> Revision {
         self.revision
     }

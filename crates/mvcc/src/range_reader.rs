@@ -1,4 +1,4 @@
-//! Reading a range at one revision, in steps that each hold the state's lock for a short time (etcd.md 2.3).
+//! Reads a range at one revision, in steps that each hold the store's lock only briefly.
 
 use crate::block::KeyParts;
 use crate::check::check_range;
@@ -14,29 +14,29 @@ use netsy_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use netsy_api::ids::{Position, Revision};
 use std::ops::ControlFlow;
 
-/// Bytes that keys of a result are gathered in, so that a long one costs few allocations.
+/// A result's keys are copied into shared buffers of this size, so that a large result needs few allocations.
 const KEY_CHUNK_BYTES: usize = 16 << 10;
 
 /// Results shorter than this are not worth reallocating to release spare capacity.
 const SPARE_MIN: usize = 64;
 
-/// The most results that room is made for at once, unless there are several times as many already.
+/// Caps the eightfold growth of a result vector, in elements. See `growth`.
 const GROWTH_MAX: usize = 32 << 10;
 
 /// Copying this many bytes of keys counts as scanning one key, so a transaction's scan limit also bounds its memory.
 /// At the default limit that is more than fits into a gRPC message.
 const KEY_BYTES_PER_SCAN: usize = 256;
 
-/// What a range came to.
+/// The result of a range request.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RangeResult {
-    /// In the order asked for.
+    /// The key-values, in the requested order.
     pub kvs: Vec<KvRef>,
-    /// Whether the limit left some out.
+    /// Whether the limit excluded further keys.
     pub more: bool,
-    /// Keys in the range at that revision, whatever limit and filters say.
+    /// The number of keys in the range at the read revision, ignoring the limit and filters.
     pub count: i64,
-    /// The store's revision when the read began, not the one that was asked for.
+    /// The store's revision when the read began, which is not necessarily the requested one.
     pub header_revision: Revision,
 }
 
@@ -67,27 +67,29 @@ impl Filters {
 struct Started {
     at: Revision,
     header: Revision,
-    /// From the first step that did not finish on.
+    /// Taken by the first step that does not finish the read.
     pin: Option<Pin>,
 }
 
-/// See above. [`step`](Self::step) until it says so, then [`finish`](Self::finish). In between a compaction does not
-/// disturb it.
+/// An incremental range read.
+///
+/// Call [`step`](Self::step) until it returns true, then [`finish`](Self::finish). A compaction between steps does not
+/// affect the result.
 #[derive(Debug)]
 pub struct RangeReader {
     range: KeyRange,
     requested: Option<Revision>,
     order: SortOrder,
     target: SortTarget,
-    /// How many the client wants.
+    /// The client's limit.
     limit: usize,
-    /// How many are collected.
+    /// The number of keys to collect before sorting and applying the limit.
     fetch: usize,
     keys_only: bool,
     count_only: bool,
     filters: Option<Filters>,
     started: Option<Started>,
-    /// Something collected has its value elsewhere.
+    /// Whether any collected value is only in the local database.
     has_stored: bool,
     after: Option<Box<[u8]>>,
     looked_at: usize,
@@ -99,7 +101,7 @@ pub struct RangeReader {
 }
 
 impl RangeReader {
-    /// Checks the request. Its revision is fixed by the first step, which may be under a later lock.
+    /// Validates the request. The first step fixes the read revision, and may run under a later lock.
     pub fn new(request: &RangeRequest, store: &Store) -> Result<Self, Error> {
         let reader = Self::prepare(request)?;
         if let Some(revision) = reader.requested {
@@ -108,7 +110,7 @@ impl RangeReader {
         Ok(reader)
     }
 
-    /// A read at `at`, whatever readers see.
+    /// A read at `at`, which need not be visible yet, unless the request names a revision.
     pub(crate) fn fixed(request: &RangeRequest, at: Revision, header: Revision) -> Result<Self, Error> {
         let mut reader = Self::prepare(request)?;
         let at = reader.requested.unwrap_or(at);
@@ -126,7 +128,7 @@ impl RangeReader {
         } else if in_key_order {
             limit
         } else {
-            // As etcd has it, the limit comes before a sort that was asked for by target only.
+            // As in etcd, a sort target without a sort order sorts only the first `limit + 1` keys.
             limit.saturating_add(1)
         };
         Ok(Self {
@@ -151,7 +153,8 @@ impl RangeReader {
         })
     }
 
-    /// Reads on over at most `keys_budget` keys (at least one), under a read lock of the caller's; `true`: that was all.
+    /// Scans up to `keys_budget` more keys (at least one), and returns whether the read is complete. The caller holds
+    /// the read lock.
     pub fn step(&mut self, store: &Store, keys_budget: usize) -> Result<bool, Error> {
         if self.done {
             return Ok(true);
@@ -223,7 +226,8 @@ impl RangeReader {
         Ok(self.done)
     }
 
-    /// Further steps are in `store`, which took the place of the state before. Error: what is read is compacted in it.
+    /// Continues the read in `store`, which has replaced the previous store. Fails if the read revision is not readable
+    /// there, for example because it is compacted.
     pub fn go_on_in(&mut self, store: &Store) -> Result<(), Error> {
         if let Some(started) = &mut self.started {
             store.check_revision(started.at)?;
@@ -238,7 +242,7 @@ impl RangeReader {
         if done { Ok(self.scan_cost()) } else { Err(Error::TooManyOps) }
     }
 
-    /// For what a further step may find. Were the result doubled each time, a long one would be copied several times.
+    /// Reserves capacity for the next step. Plain doubling would copy a large result several times.
     fn make_room(&mut self, keys_budget: usize) {
         let wanted = keys_budget.min(self.fetch.saturating_sub(self.collected));
         if self.looked_at > 0 && self.kvs.capacity() - self.kvs.len() < wanted {
@@ -264,29 +268,31 @@ impl RangeReader {
         self.kvs.push(kv);
     }
 
-    /// Whether what is collected is in its final order already, so that it may be sent on in pages
-    /// ([`take_page`](Self::take_page)): no sorting but by ascending key, no revision filter.
+    /// Whether keys are collected in their final order, so that [`take_page`](Self::take_page) can stream them.
+    ///
+    /// That requires ascending key order and no revision filter.
     pub fn can_page(&self) -> bool {
         self.filters.is_none() && self.target == SortTarget::Key && self.order != SortOrder::Descend
     }
 
-    /// Takes what was collected since the last call: at most the budget of the steps in between. Only where
-    /// [`can_page`](Self::can_page). `finish` then returns the rest.
+    /// Takes the keys collected since the last call, which the budgets of the steps in between bound.
+    ///
+    /// Requires [`can_page`](Self::can_page). `finish` returns the remaining keys.
     pub fn take_page(&mut self) -> Vec<KvRef> {
         std::mem::take(&mut self.kvs)
     }
 
-    /// Bytes of memory that the result takes so far beside values, where no page was taken.
+    /// The memory that the result uses so far, in bytes and excluding values. Valid only if no page was taken.
     pub fn own_bytes(&self) -> usize {
         self.kvs.len() * size_of::<KvRef>() + self.key_bytes
     }
 
-    /// The revision that is read, once there was a step.
+    /// The read revision, which is known after the first step.
     pub fn revision(&self) -> Option<Revision> {
         self.started.as_ref().map(|s| s.at)
     }
 
-    /// Whether something that was collected so far has its value in the local database only.
+    /// Whether any value collected so far is only in the local database.
     pub fn has_stored(&self) -> bool {
         self.has_stored
     }
@@ -296,8 +302,8 @@ impl RangeReader {
         self.looked_at.max(self.key_bytes / KEY_BYTES_PER_SCAN)
     }
 
-    /// Rows whose values must be given to [`fill`](Self::fill) before `finish`: of a sort by value those that are
-    /// not in memory, else none.
+    /// The rows whose values must be passed to [`fill`](Self::fill) before `finish`: the uncached ones, if the request
+    /// sorts by value.
     pub fn wanted(&self) -> Vec<Position> {
         if self.target != SortTarget::Value {
             return Vec::new();
@@ -309,7 +315,7 @@ impl RangeReader {
         stored.collect()
     }
 
-    /// Values for [`wanted`](Self::wanted), in that order.
+    /// Supplies the values for [`wanted`](Self::wanted), in the same order.
     pub fn fill(&mut self, values: impl IntoIterator<Item = Bytes>) {
         let stored = self.kvs.iter_mut().filter(|kv| matches!(kv.value, ValueRef::Stored(_)));
         for (kv, value) in stored.zip(values) {
@@ -317,7 +323,7 @@ impl RangeReader {
         }
     }
 
-    /// The result, once `step` said that it was all and wanted values were filled in.
+    /// Returns the result. `step` must have returned true, and the wanted values must be filled in.
     pub fn finish(mut self) -> RangeResult {
         let count = i64::try_from(self.count).unwrap_or(i64::MAX);
         let more = if self.count_only {
@@ -352,12 +358,12 @@ impl RangeReader {
         }
         let descend = self.order == SortOrder::Descend;
         if descend && self.target != SortTarget::Key {
-            // Of equal ones the lower key comes first whichever the order, as with etcd: which of them a limit leaves
-            // depends on it. The list is turned round once more below.
+            // As in etcd, ties are in ascending key order for both sort orders, which determines the keys that a limit
+            // keeps. The second reversal below undoes this one.
             self.kvs.reverse();
         }
         match self.target {
-            SortTarget::Key => {} // The index is in that order.
+            SortTarget::Key => {} // The index is already in key order.
             SortTarget::Version => self.kvs.sort_by_key(|kv| kv.version),
             SortTarget::Create => self.kvs.sort_by_key(|kv| kv.create_revision),
             SortTarget::Mod => self.kvs.sort_by_key(|kv| kv.mod_revision),
@@ -369,8 +375,8 @@ impl RangeReader {
     }
 }
 
-/// Room for how many more is made where `len` are there and `wanted` may come. In proportion from some length on: a list
-/// of millions would be copied hundreds of times else.
+/// The capacity to add to a vector of `len` results when `wanted` more may come. Large vectors grow by a quarter, as a
+/// fixed increment would copy millions of results hundreds of times.
 fn growth(len: usize, wanted: usize) -> usize {
     wanted.max(len.saturating_mul(7).min(GROWTH_MAX)).max(len / 4)
 }

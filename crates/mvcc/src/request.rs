@@ -1,4 +1,4 @@
-//! Requests that may change the state, and what they come to.
+//! Write requests and their results.
 
 use crate::range_reader::RangeResult;
 use crate::types::{Event, KvRef};
@@ -7,117 +7,119 @@ use netsy_api::ids::{LeaseId, Position, Revision};
 use netsy_api::log::{AlarmKind, Entry};
 use std::sync::Arc;
 
-/// A request for the writer.
+/// A request that may change the state.
 #[derive(Clone, Debug, PartialEq)]
 pub enum WriteRequest {
     /// etcd's Put.
     Put(PutRequest),
     /// etcd's DeleteRange.
     DeleteRange(DeleteRangeRequest),
-    /// etcd's Txn. One that only reads is answered, too, but belongs to [`TxnReader`](crate::TxnReader).
+    /// etcd's Txn. A read-only one works too, but should use [`TxnReader`](crate::TxnReader).
     Txn(TxnRequest),
-    /// A new lease.
+    /// Grants a lease.
     LeaseGrant {
-        /// The wished id; 0: the first free one of `candidates`.
+        /// The requested ID; 0 selects the first unused one of `candidates`.
         id: LeaseId,
-        /// Wished time to live, seconds.
+        /// The requested TTL in seconds.
         ttl_seconds: i64,
-        /// Random ids to choose from; only positive ones count.
+        /// Random IDs to choose from. Only positive ones are used.
         candidates: Vec<LeaseId>,
-        /// Monotonic milliseconds: when the lease's time begins.
+        /// The start of the TTL, in monotonic milliseconds.
         now_ms: u64,
     },
-    /// Ends a lease and deletes its keys.
+    /// Revokes a lease and deletes its keys.
     LeaseRevoke {
-        /// Which.
+        /// The lease.
         id: LeaseId,
     },
-    /// The same for a lease whose time is over; changes nothing if it is gone or was renewed.
+    /// Revokes an expired lease. Does nothing if it no longer exists or was renewed.
     LeaseExpire {
-        /// Which.
+        /// The lease.
         id: LeaseId,
-        /// Monotonic milliseconds.
+        /// The current time, in monotonic milliseconds.
         now_ms: u64,
     },
-    /// Records how much time leases have left. Those that are gone or over are skipped.
+    /// Records the remaining TTLs of leases. Skips those that are missing or expired.
     LeaseCheckpoint {
-        /// Which.
+        /// The leases.
         ids: Vec<LeaseId>,
-        /// Monotonic milliseconds: as of when. One that was renewed since has all its time.
+        /// The checkpoint's time, in monotonic milliseconds. A lease renewed since then keeps its full TTL.
         now_ms: u64,
     },
-    /// Lets go of history below a revision.
+    /// Compacts the history below a revision.
     Compact {
         /// The lowest revision that stays readable.
         revision: Revision,
     },
     /// Raises or clears an alarm.
     Alarm {
-        /// The member it is about.
+        /// The affected member.
         member_id: u64,
-        /// Which.
+        /// The alarm's type.
         alarm: AlarmKind,
-        /// Raise or clear.
+        /// True to raise the alarm, false to clear it.
         active: bool,
     },
 }
 
-/// What evaluating a request came to. An answer may leave once [`Store::last_index`](crate::Store::last_index) as of the
-/// evaluation is committed, also if it changed nothing: it may depend on entries before it (R8).
+/// The result of evaluating a request.
+///
+/// Respond only once [`Store::last_index`](crate::Store::last_index), as of the evaluation, is committed. That applies
+/// even if nothing changed, because the result may depend on earlier entries (R8).
 #[derive(Clone, Debug, PartialEq)]
 pub struct Evaluated {
-    /// What to replicate; `None`: nothing changed.
+    /// The entry to replicate; `None` if nothing changed.
     pub entry: Option<Arc<Entry>>,
-    /// Position of its first mutation, or of the next entry's if there is none.
+    /// The position of the entry's first mutation, or the next free position if there is no entry.
     pub first_position: Position,
     /// The result for the client.
     pub outcome: Outcome,
     /// Key changes, in order.
     pub events: Vec<Event>,
-    /// For the response header.
+    /// The revision for the response header.
     pub revision: Revision,
 }
 
 /// The result of a request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
-    /// Of a put.
+    /// The result of a put.
     Put {
-        /// What was there before, if asked for.
+        /// The previous version, with `prev_kv`.
         prev: Option<KvRef>,
     },
-    /// Of a delete.
+    /// The result of a delete.
     DeleteRange {
-        /// Keys deleted.
+        /// The number of keys deleted.
         deleted: i64,
-        /// What was there before, in key order, if asked for.
+        /// The previous versions in key order, with `prev_kv`.
         prevs: Vec<KvRef>,
     },
-    /// Of a transaction.
+    /// The result of a transaction.
     Txn(TxnResult),
-    /// Of a grant.
+    /// The result of a lease grant.
     LeaseGrant {
         /// The lease.
         id: LeaseId,
-        /// Granted time to live, seconds.
+        /// The granted TTL in seconds.
         ttl_seconds: i64,
     },
-    /// Of a revoke.
+    /// The result of a lease revoke.
     LeaseRevoke,
-    /// Of an expiry.
+    /// The result of a lease expiry.
     LeaseExpire {
-        /// Whether the lease was ended by it. If not, and there is an entry, that took only some of its keys: try again.
+        /// Whether the lease was revoked. False together with an entry means that only some keys were deleted: retry.
         revoked: bool,
     },
-    /// Of a checkpoint.
+    /// The result of a lease checkpoint.
     LeaseCheckpoint,
-    /// Of a compaction.
+    /// The result of a compaction.
     Compact,
-    /// Of an alarm: the alarms that the answer lists (empty: one was to be cleared that is not active).
+    /// The alarms to list in the response. Empty if the request cleared an alarm that was not active.
     Alarm(Vec<(u64, AlarmKind)>),
 }
 
-/// The result of a transaction. A nested one's header is empty in etcd.
+/// The result of a transaction. It has no revision, as etcd leaves a nested transaction's header empty.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct TxnResult {
     /// Whether all compares held.
@@ -126,27 +128,27 @@ pub struct TxnResult {
     pub responses: Vec<OpResult>,
 }
 
-/// The result of one operation in a transaction; `revision` is for its header.
+/// The result of one operation in a transaction.
 #[derive(Clone, Debug, PartialEq)]
 pub enum OpResult {
-    /// Of a range; its `header_revision` is for its header.
+    /// The result of a range. Its `header_revision` goes in the operation's header.
     Range(RangeResult),
-    /// Of a put.
+    /// The result of a put.
     Put {
-        /// What was there before, if asked for.
+        /// The previous version, with `prev_kv`.
         prev: Option<KvRef>,
-        /// For the header.
+        /// The revision for the operation's header.
         revision: Revision,
     },
-    /// Of a delete.
+    /// The result of a delete.
     DeleteRange {
-        /// Keys deleted.
+        /// The number of keys deleted.
         deleted: i64,
-        /// What was there before, in key order, if asked for.
+        /// The previous versions in key order, with `prev_kv`.
         prevs: Vec<KvRef>,
-        /// For the header.
+        /// The revision for the operation's header.
         revision: Revision,
     },
-    /// Of a nested transaction.
+    /// The result of a nested transaction.
     Txn(TxnResult),
 }

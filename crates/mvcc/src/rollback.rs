@@ -1,4 +1,4 @@
-//! Dropping entries that were never shown (R7).
+//! Rolls back entries that never became visible (R7).
 
 use crate::error::ApplyError;
 use crate::store::{Store, Undo};
@@ -6,8 +6,10 @@ use netsy_api::ids::{LogIndex, Position};
 use netsy_api::log::Mutation;
 
 impl Store {
-    /// Drops every entry after `last`: a deposed Primary's own that the log did not keep. Refused where readers saw
-    /// one of them. The local database drops its rows itself; their positions are used again.
+    /// Drops every entry after `last`, such as a deposed Primary's entries that did not survive in the log.
+    ///
+    /// Fails if any of them is visible. The local database truncates its rows separately, and their positions are
+    /// reused.
     pub fn rollback(&mut self, last: LogIndex) -> Result<(), ApplyError> {
         if last < self.visible.index {
             return Err(ApplyError::RollbackBelowVisible { last, visible: self.visible.index });
@@ -21,7 +23,7 @@ impl Store {
         Ok(())
     }
 
-    /// Takes back the mutations of the entry `index`, whose first position is `first`.
+    /// Undoes the mutations of entry `index`, whose first position is `first`.
     pub(crate) fn undo(&mut self, index: LogIndex, first: Position, mutations: &[Mutation], mut undo: Vec<Undo>) {
         for mutation in mutations.iter().rev() {
             match mutation {
@@ -57,7 +59,7 @@ impl Store {
             Undo::Checkpoint(id, seconds, row) => {
                 self.lessor.checkpoint(id, seconds, row);
             }
-            // The revision itself is part of the mark that the head goes back to.
+            // The compaction revision itself is restored with the head's `Mark`.
             Undo::Compact(row) => self.compact_row = row,
             Undo::Record(Some(before)) => self.head_auth = before,
             Undo::Record(None) => {}

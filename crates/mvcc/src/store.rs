@@ -1,4 +1,4 @@
-//! The state machine's state.
+//! The store, which holds all of the state machine's state.
 
 use crate::Error;
 use crate::alarms::Alarms;
@@ -19,16 +19,16 @@ use std::sync::Arc;
 /// Limits of a [`Store`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreConfig {
-    /// Bytes of values kept in memory. What is not yet in the local database is kept beyond it.
+    /// The value cache's size in bytes. Values that are not yet in the local database can exceed it.
     pub value_cache_bytes_max: usize,
-    /// Compares, or operations of a branch, in a transaction (etcd's `--max-txn-ops`).
+    /// The most compares, or operations in a branch, of a transaction (etcd's `--max-txn-ops`).
     pub txn_ops_max: usize,
-    /// Keys that the compares and ranges of one transaction look at together, and its deletes beside those that they
-    /// delete, so that none can hold the writer up for long; more is refused as too many operations. A value that has to
-    /// be read from the local database for that, to compare or to sort by it, counts as a hundred keys. etcd has no
-    /// such limit.
+    /// The most keys that one transaction may scan, so that it cannot block writes for long. etcd has no such limit.
+    ///
+    /// It counts the keys that compares and ranges visit, and the tombstones that deletes skip. Reading a value from
+    /// the local database, to compare or sort by it, counts as 100 keys. The error is "too many operations".
     pub txn_scan_keys_max: usize,
-    /// What the entry of one request may have as a message, in bytes; one that comes to more is refused.
+    /// The limit on the encoded size of a request's entry, in bytes. A request that exceeds it is rejected.
     pub entry_bytes_max: usize,
 }
 
@@ -43,7 +43,7 @@ impl Default for StoreConfig {
     }
 }
 
-/// A point in the log and what the state is there.
+/// A point in the log, with the store's counters at that point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Mark {
     pub(crate) index: LogIndex,
@@ -53,7 +53,7 @@ pub(crate) struct Mark {
     pub(crate) compact: Revision,
 }
 
-/// How to take back what is not found in the key index.
+/// How to undo a mutation that is not a key change.
 #[derive(Debug)]
 pub(crate) enum Undo {
     Grant(LeaseId),
@@ -65,7 +65,7 @@ pub(crate) enum Undo {
     Record(Option<Arc<AuthState>>),
 }
 
-/// An entry that readers do not see yet.
+/// An entry that is not yet visible to readers.
 #[derive(Debug)]
 pub(crate) struct Pending {
     pub(crate) entry: Arc<Entry>,
@@ -73,11 +73,11 @@ pub(crate) struct Pending {
     pub(crate) after: Mark,
     /// The auth state after it, if it changes that.
     pub(crate) auth: Option<Arc<AuthState>>,
-    /// One for each mutation that is no key change, in order.
+    /// One for each mutation that is not a key change, in order.
     pub(crate) undo: Vec<Undo>,
 }
 
-/// A row that says nothing about the state any more since the entry `by`.
+/// A row that entry `by` superseded, so that it no longer contributes to the state.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DeadRow {
     pub(crate) by: LogIndex,
@@ -86,8 +86,10 @@ pub(crate) struct DeadRow {
     pub(crate) position: Position,
 }
 
-/// The state: every key with its versions, leases, alarms. Two points of the log matter: the *head*, against which
-/// the writer evaluates, and the *visible* point, up to which readers see.
+/// The state machine's state: every key with its versions, leases and alarms.
+///
+/// It tracks two points in the log. The *head* is the newest entry, against which writes are evaluated. The *visible*
+/// point is the last committed entry that readers can see, which etcd calls the applied index.
 #[derive(Debug)]
 pub struct Store {
     pub(crate) config: StoreConfig,
@@ -99,16 +101,16 @@ pub struct Store {
     pub(crate) visible_auth: Arc<AuthState>,
     pub(crate) head: Mark,
     pub(crate) visible: Mark,
-    /// Entries after the visible point, ascending. Bounded by what the node lets wait for a commit.
+    /// The entries after the visible point, in order. The node's limit on uncommitted entries bounds it.
     pub(crate) pending: VecDeque<Pending>,
-    /// Ascending by `by`; each prefix may be deleted without the rest.
+    /// In ascending order of `by`. Any prefix can be deleted on its own.
     pub(crate) dead_rows: VecDeque<DeadRow>,
     pub(crate) superseded: Superseded,
     /// The row of the newest compaction.
     pub(crate) compact_row: Option<Position>,
     pub(crate) pins: Pins,
     pub(crate) compaction: Compaction,
-    /// The newest row loaded.
+    /// The position of the last row loaded.
     pub(crate) loaded: Position,
 }
 
@@ -152,37 +154,37 @@ impl Store {
         self.head.term
     }
 
-    /// Position that the next mutation gets.
+    /// The position of the next mutation.
     pub fn next_position(&self) -> Position {
         self.head.next_position
     }
 
-    /// Revision of the newest state.
+    /// The revision at the head.
     pub fn head_revision(&self) -> Revision {
         self.head.revision
     }
 
-    /// Index up to which readers see.
+    /// The last index that readers see: the applied index.
     pub fn visible_index(&self) -> LogIndex {
         self.visible.index
     }
 
-    /// Revision that readers see.
+    /// The revision that readers see.
     pub fn visible_revision(&self) -> Revision {
         self.visible.revision
     }
 
-    /// Lowest revision that stays readable, as readers see it; -1: nothing was compacted yet.
+    /// The compaction revision at the visible point; -1 before the first compaction.
     pub fn compact_revision(&self) -> Revision {
         self.visible.compact
     }
 
-    /// Active alarms at the newest state, by member.
+    /// The active alarms at the head, ordered by member.
     pub fn head_alarms(&self) -> Vec<(u64, AlarmKind)> {
         self.alarms.list()
     }
 
-    /// Active alarms, by member, as readers see them.
+    /// The active alarms at the visible point, ordered by member.
     pub fn alarms(&self) -> Vec<(u64, AlarmKind)> {
         let mut alarms = self.alarms.clone();
         for undo in self.pending.iter().rev().flat_map(|p| p.undo.iter().rev()) {
@@ -193,7 +195,7 @@ impl Store {
         alarms.list()
     }
 
-    /// Keys in the index, deleted ones that are not yet compacted away included.
+    /// The number of keys in the index, including deleted ones that compaction has not removed.
     pub fn key_count(&self) -> usize {
         self.index.len()
     }
@@ -203,12 +205,14 @@ impl Store {
         self.index.live_len()
     }
 
-    /// Bytes of values in memory.
+    /// The bytes that the value cache holds.
     pub fn value_cache_bytes(&self) -> usize {
         self.cache.bytes()
     }
 
-    /// Lets readers see entries up to `index`, which is committed (R8). Never goes back, nor past the newest entry.
+    /// Makes the entries up to `index`, which must be committed, visible to readers (R8).
+    ///
+    /// The visible point never moves backwards or past the head.
     pub fn set_visible(&mut self, index: LogIndex) {
         while let Some(next) = self.pending.front()
             && next.after.index <= index
@@ -226,18 +230,18 @@ impl Store {
         }
     }
 
-    /// Rows up to `position` can be read through the local database: their values may leave memory.
+    /// Reports that the local database has the rows up to `position`, so that their values can be evicted.
     pub fn written_through(&mut self, position: Position) {
         self.cache.set_written_through(position);
     }
 
-    /// Keeps all that is visible at `revision` and later from physical compaction while the pin lives.
+    /// Protects everything readable at `revision` or later from physical compaction, until the pin is dropped.
     pub fn pin(&self, revision: Revision) -> Result<Pin, Error> {
         self.check_revision(revision)?;
         Ok(self.pins.pin(revision))
     }
 
-    /// Whether readers may read at `revision`.
+    /// Checks that `revision` is neither compacted nor in the future.
     pub(crate) fn check_revision(&self, revision: Revision) -> Result<(), Error> {
         if revision > self.visible.revision {
             Err(Error::FutureRevision)
@@ -248,7 +252,7 @@ impl Store {
         }
     }
 
-    /// The key as it was at `revision`; `None`: it did not exist.
+    /// The key's version at `revision`, or `None` if it did not exist.
     pub fn get(&self, key: &[u8], revision: Revision) -> Result<Option<KvRef>, Error> {
         self.check_revision(revision)?;
         let version = self.index.get(key).and_then(|versions| versions.at(revision));
@@ -263,7 +267,7 @@ impl Store {
             .is_some_and(|version| version.position == position)
     }
 
-    /// What a key was before the row at `position` changed it; `None`: it did not exist, or that is compacted away.
+    /// The key's version before the row at `position`, or `None` if it did not exist or is compacted.
     pub fn before(&self, key: &[u8], position: Position) -> Option<KvRef> {
         let version = self.index.get(key).and_then(|versions| versions.before(position));
         version.map(|v| self.kv(Bytes::copy_from_slice(key), v))
@@ -274,8 +278,8 @@ impl Store {
         self.cache.has_room(value_bytes)
     }
 
-    /// Offers a value that was read from the local database for the cache; `position` is its row. Not taken in if
-    /// the version is gone or the cache is full.
+    /// Caches a value that was read from the row at `position`, if that is the key's newest version and the cache has
+    /// space.
     pub fn offer_value(&mut self, key: &[u8], position: Position, value: &[u8]) {
         if !self.cache.has_room(value.len()) {
             return;
@@ -313,7 +317,7 @@ impl Store {
         }
     }
 
-    /// The keys' current version at the newest state.
+    /// The key's version at the head, unless it is deleted.
     pub(crate) fn head_version(&self, key: &[u8]) -> Option<&Version> {
         self.index.get(key).map(|versions| versions.newest()).filter(|v| v.is_live())
     }

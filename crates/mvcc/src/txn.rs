@@ -1,4 +1,4 @@
-//! Transactions: conditions, then all checks, then the operations (etcd.md 2.2).
+//! Executes transactions in etcd's order: evaluate all compares, validate the chosen operations, then run them.
 
 use crate::check;
 use crate::compare::{Compares, Path, ScanBudget};
@@ -12,7 +12,8 @@ use netsy_api::etcdserverpb::request_op::Request;
 use netsy_api::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use netsy_api::ids::{LeaseId, Revision};
 
-/// Checks and runs a transaction at the newest state. An error leaves the effects half-made: the caller aborts.
+/// Validates and runs a transaction at the head. After an error the effects are partial, and the caller must abort
+/// them.
 pub(crate) fn run(effects: &mut Effects<'_>, txn: &TxnRequest, values: &dyn ValueSource) -> Result<TxnResult, Error> {
     let store = &*effects.store;
     let before = store.head;
@@ -23,14 +24,14 @@ pub(crate) fn run(effects: &mut Effects<'_>, txn: &TxnRequest, values: &dyn Valu
     Run { effects, values, path: &path, budget }.txn(txn, &mut 0)
 }
 
-/// The operations of the branch that the `at`th transaction of the path takes.
+/// The operations of the branch that element `at` of the path selects. Advances `at`.
 pub(crate) fn branch<'t>(txn: &'t TxnRequest, path: &Path, at: &mut usize) -> &'t [RequestOp] {
     let taken = path.get(*at).copied().unwrap_or(false);
     *at += 1;
     if taken { &txn.success } else { &txn.failure }
 }
 
-/// A put's lease, then its key where that must exist.
+/// Checks that a put's lease exists, and then its key if the put needs one. The order is etcd's.
 fn check_put(store: &Store, put: &PutRequest) -> Result<(), Error> {
     if put.lease != 0 && !store.lessor.contains(LeaseId(put.lease)) {
         return Err(Error::LeaseNotFound);
@@ -41,8 +42,8 @@ fn check_put(store: &Store, put: &PutRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// Everything on the path, in order, against the state before the transaction: so it is told which of several things is
-/// wrong. Negative revisions are checked like any other.
+/// Validates the chosen operations in order, against the state before the transaction. Of several errors, the client
+/// gets the first, as in etcd. Negative revisions get no special treatment.
 pub(crate) fn check_ops(
     ops: &[RequestOp],
     path: &Path,
@@ -129,12 +130,12 @@ impl Run<'_, '_> {
     }
 }
 
-/// Whether a put in either branch, nested ones included, would add data.
+/// Whether either branch has a put, including in nested transactions.
 pub(crate) fn has_put(txn: &TxnRequest) -> bool {
     check::any_op(txn, &|op| matches!(op, Request::RequestPut(PutRequest { .. })))
 }
 
-/// Whether either branch, nested ones included, has anything but ranges.
+/// Whether either branch has anything but ranges, including in nested transactions.
 pub(crate) fn has_write(txn: &TxnRequest) -> bool {
     check::any_op(txn, &|op| !matches!(op, Request::RequestRange(_)))
 }

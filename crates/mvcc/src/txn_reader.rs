@@ -1,4 +1,4 @@
-//! Transactions that only read, in steps that each hold the state's lock for a short time (etcd.md 2.2).
+//! Executes read-only transactions, in steps that each hold the store's lock only briefly.
 
 use crate::compare::{Compares, ScanBudget};
 use crate::error::Error;
@@ -14,29 +14,31 @@ use netsy_api::etcdserverpb::TxnRequest;
 use netsy_api::etcdserverpb::request_op::Request;
 use netsy_api::ids::{Position, Revision};
 
-/// Answers a transaction that only reads ([`is_read_only`]) at the revision that was visible when it began.
-/// [`step`](Self::step) until it says so, then [`finish`](Self::finish). In between a compaction does not disturb it.
+/// Executes a read-only transaction ([`is_read_only`]) at the revision that was visible when it began.
+///
+/// Call [`step`](Self::step) until it returns true, then [`finish`](Self::finish). A compaction between steps does not
+/// affect the result.
 #[derive(Debug)]
 pub struct TxnReader {
     at: Revision,
     succeeded: bool,
     ranges: Vec<RangeReader>,
-    /// The first that is not done.
+    /// The index of the first unfinished range.
     next: usize,
-    /// Keys that may still be looked at.
+    /// The remaining scan budget, in keys.
     budget: usize,
-    /// Until all are done: what the later ranges read must stay.
+    /// Protects the revisions that the ranges read until all have finished.
     pin: Option<Pin>,
 }
 
 impl TxnReader {
-    /// Checks the transaction and evaluates its conditions, all under one lock.
+    /// Validates the transaction and evaluates its compares, all under one lock.
     pub fn new(txn: &TxnRequest, store: &Store, values: &dyn ValueSource) -> Result<Self, Error> {
         check::check_txn(txn, store.config.txn_ops_max)?;
         let at = store.visible.revision;
         let mut budget = ScanBudget(store.config.txn_scan_keys_max);
         if !is_read_only(txn) {
-            // Writes belong to `evaluate`; nothing is found under that name here.
+            // A transaction with writes must go to `evaluate`. Treat it like an operation of unknown type.
             return Err(Error::KeyNotFound);
         }
         let path = Compares { store, at, values, budget: &mut budget }.path(txn)?;
@@ -55,12 +57,13 @@ impl TxnReader {
         Ok(Self { at, succeeded: path.first().copied().unwrap_or(false), ranges, next: 0, budget: budget.0, pin })
     }
 
-    /// Reads on over at most `keys_budget` keys (at least one), under a read lock of the caller's; `true`: that was all.
+    /// Scans up to `keys_budget` more keys (at least one), and returns whether all ranges are complete. The caller
+    /// holds the read lock.
     pub fn step(&mut self, store: &Store, keys_budget: usize) -> Result<bool, Error> {
         let mut left = keys_budget.max(1);
         while let Some(range) = self.ranges.get_mut(self.next) {
             let before = range.scan_cost();
-            // One more than what is left shows that there is more.
+            // Allow one key more than the budget, to detect that it is exceeded.
             let done = range.step(store, left.min(self.budget.saturating_add(1)))?;
             let looked_at = range.scan_cost() - before;
             self.budget = self.budget.checked_sub(looked_at).ok_or(Error::TooManyOps)?;
@@ -82,12 +85,12 @@ impl TxnReader {
         self.ranges.iter().map(RangeReader::own_bytes).sum()
     }
 
-    /// Rows whose values must be given to [`fill`](Self::fill) before `finish`.
+    /// The rows whose values must be passed to [`fill`](Self::fill) before `finish`.
     pub fn wanted(&self) -> Vec<Position> {
         self.ranges.iter().flat_map(RangeReader::wanted).collect()
     }
 
-    /// Values for [`wanted`](Self::wanted), in that order.
+    /// Supplies the values for [`wanted`](Self::wanted), in the same order.
     pub fn fill(&mut self, values: impl IntoIterator<Item = Bytes>) {
         let mut values = values.into_iter();
         for range in &mut self.ranges {
@@ -96,8 +99,8 @@ impl TxnReader {
         }
     }
 
-    /// The result and the revision it was read at, for the header; once `step` said that it was all and wanted values
-    /// were filled in.
+    /// Returns the result, and its revision for the header. `step` must have returned true, and the wanted values must
+    /// be filled in.
     pub fn finish(self) -> (TxnResult, Revision) {
         let responses = self.ranges.into_iter().map(|range| OpResult::Range(range.finish())).collect();
         (TxnResult { succeeded: self.succeeded, responses }, self.at)

@@ -1,4 +1,4 @@
-//! What reads and events carry.
+//! The key-values and events that reads and watches return.
 
 use bytes::Bytes;
 use netsy_api::ids::{LeaseId, Position, Revision};
@@ -8,24 +8,24 @@ use netsy_api::ids::{LeaseId, Position, Revision};
 pub enum ValueRef {
     /// In memory.
     Here(Bytes),
-    /// Only in the local database, in the row at this position: the caller fetches it once no lock is held.
+    /// Only in the local database, in the row at this position. The caller fetches it after releasing the lock.
     Stored(Position),
-    /// Not wanted (`keys_only`), or there is none (a delete).
+    /// Not requested (`keys_only`), or absent (a delete).
     Omitted,
 }
 
 /// One version of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KvRef {
-    /// Not empty.
+    /// The key, which is never empty.
     pub key: Bytes,
-    /// Revision of the put that began this life of the key; 0 in a delete event.
+    /// The revision at which the key was last created; 0 in a delete event.
     pub create_revision: Revision,
     /// Revision of this change.
     pub mod_revision: Revision,
-    /// Puts in this life of the key; 0 in a delete event.
+    /// The number of puts since the key was last created; 0 in a delete event.
     pub version: i64,
-    /// The lease it hangs on; 0: none.
+    /// The attached lease, or 0.
     pub lease: LeaseId,
     /// Its value.
     pub value: ValueRef,
@@ -34,25 +34,25 @@ pub struct KvRef {
 /// Kind of a key change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventKind {
-    /// The key has a new value.
+    /// The key was created or updated.
     Put,
-    /// The key is gone.
+    /// The key was deleted.
     Delete,
 }
 
 /// A key change, for watchers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// What happened.
+    /// The type of change.
     pub kind: EventKind,
-    /// The new version. Of a delete: key and `mod_revision` only, the rest 0 and [`ValueRef::Omitted`].
+    /// The new version. A delete has only the key and `mod_revision`; the rest is 0 and [`ValueRef::Omitted`].
     pub kv: KvRef,
-    /// What was there before the revision; `None` for the first put of a key's life.
+    /// The key's version before this revision; `None` if it did not exist.
     pub prev: Option<KvRef>,
 }
 
 /// Reads a value that is no longer in memory from the local database.
 pub trait ValueSource {
-    /// The value in the row at `at`; the error is a text for the operator.
+    /// The value in the row at `at`. The error is a message for the operator.
     fn value(&self, at: Position) -> Result<Bytes, String>;
 }

@@ -1,7 +1,7 @@
-//! Values in memory, within a budget of bytes.
+//! An in-memory cache of values with a byte budget.
 //!
-//! What the local database does not hold yet is never evicted. Other values go by the clock rule: a hand
-//! walks over the slots and takes what was not read since it last came by.
+//! A value that the local database does not have yet is never evicted. Others are evicted by the CLOCK algorithm: a
+//! hand sweeps the slots and evicts the values that were not read since its last visit.
 
 use crate::key_index::{SLOT_EMPTY, SLOT_NONE};
 use bytes::Bytes;
@@ -9,31 +9,31 @@ use netsy_api::ids::Position;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// What a value costs beside its bytes: the slot and the allocator's and the reference count's share.
+/// The memory overhead of a value: its slot, its allocation header and its reference count.
 const SLOT_OVERHEAD_BYTES: usize = 96;
-/// Slots the hand looks at each time, at most, beside those of [`HAND_STEP_BYTES`].
+/// The most slots that one eviction pass visits, plus those that [`HAND_STEP_BYTES`] allows.
 const HAND_STEPS_MAX: usize = 64;
-/// For so many bytes of a value that comes in, the hand may look at one slot more: a large value takes the place of many
-/// small ones, whose slots stay. It comes round at least once for each quarter of the budget that comes in.
+/// An insert may visit one more slot for each this many bytes of its value, because a large value displaces many small
+/// ones, whose empty slots remain. The hand then completes a sweep for each quarter of the budget that is inserted.
 const HAND_STEP_BYTES: usize = SLOT_OVERHEAD_BYTES / 4;
 
-/// See above.
+/// The cache. The key index refers to a value by its slot and the position of its row.
 #[derive(Debug)]
 pub(crate) struct ValueCache {
-    /// Whose value each slot has; 0: the slot is free. An index entry whose slot has another position has no value here.
-    /// Apart from the values, so that asking for one that is not here costs little.
+    /// The row position of each slot's value; 0 for a free slot. A different position means that the value was evicted.
+    /// Kept apart from the values, so that a miss is cheap.
     positions: Vec<Position>,
     values: Vec<Bytes>,
-    /// Read since the hand came by.
+    /// The reference bits: whether each value was read since the hand's last visit.
     read: Vec<AtomicBool>,
     free: Vec<u32>,
     hand: usize,
     bytes: usize,
     bytes_max: usize,
-    /// Rows up to this are in the local database.
+    /// The local database has the rows up to this position.
     written_through: Position,
-    /// Values that are no longer current: (position of what came after, slot, position). Ascending; held until that
-    /// is written, as readers at the committed state still want them.
+    /// Superseded values, as (position of the superseding row, slot, position), in ascending order. Each is kept until
+    /// the superseding row is stored, because readers at the committed state still need it.
     superseded: VecDeque<(Position, u32, Position)>,
 }
 
@@ -61,7 +61,7 @@ impl ValueCache {
         self.bytes + value_bytes + SLOT_OVERHEAD_BYTES <= self.bytes_max
     }
 
-    /// The value of the row at `position`, if `slot` still is its.
+    /// The value of the row at `position`, if `slot` still holds it.
     pub(crate) fn get(&self, slot: u32, position: Position) -> Option<Bytes> {
         if slot == SLOT_EMPTY {
             return Some(Bytes::new());
@@ -77,13 +77,13 @@ impl ValueCache {
         self.values.get(at).cloned()
     }
 
-    /// Takes a value in and returns its slot. The value must be an allocation of its own.
+    /// Inserts a value and returns its slot. The value must not be a slice of a larger allocation.
     pub(crate) fn insert(&mut self, position: Position, bytes: Bytes) -> u32 {
         if bytes.is_empty() {
             return SLOT_EMPTY;
         }
         if self.free.is_empty() && self.positions.len() >= SLOT_EMPTY as usize {
-            // Four thousand million values in memory: there is no number for one more.
+            // All four billion slot numbers are in use.
             return SLOT_NONE;
         }
         let steps_max = HAND_STEPS_MAX + bytes.len() / HAND_STEP_BYTES;
@@ -101,14 +101,14 @@ impl ValueCache {
         at
     }
 
-    /// The value at `slot` is no longer current since the row at `by`.
+    /// Records that the row at `by` superseded the value in `slot`.
     pub(crate) fn supersede(&mut self, slot: u32, position: Position, by: Position) {
         if position.0 != 0 && self.positions.get(slot as usize) == Some(&position) {
             self.superseded.push_back((by, slot, position));
         }
     }
 
-    /// Forgets a value: its row is gone.
+    /// Removes the value of the row at `position`, if `slot` still holds it.
     pub(crate) fn remove(&mut self, slot: u32, position: Position) {
         if position.0 == 0 || self.positions.get(slot as usize) != Some(&position) {
             return;
@@ -119,7 +119,7 @@ impl ValueCache {
         self.free.push(slot);
     }
 
-    /// Rows up to `position` can be read from the local database from now on.
+    /// Records that the local database has the rows up to `position`.
     pub(crate) fn set_written_through(&mut self, position: Position) {
         self.written_through = self.written_through.max(position);
         while let Some(&(by, slot, of)) = self.superseded.front()
@@ -131,7 +131,7 @@ impl ValueCache {
         self.evict(HAND_STEPS_MAX);
     }
 
-    /// Rows after `last` are gone from the log: their numbers will be used again.
+    /// Records that the rows after `last` were rolled back. Their positions will be reused.
     pub(crate) fn roll_back(&mut self, last: Position) {
         self.written_through = self.written_through.min(last);
         while self.superseded.back().is_some_and(|&(by, _, _)| by > last) {

@@ -1,20 +1,20 @@
-//! Which watchers want a key's change.
+//! Finds the watchers whose range contains a key.
 //!
-//! Watchers of the same key or range share one entry. Exact keys are in a hash map; ranges in a treap ordered by
-//! start, each node knowing how far to the right its subtree reaches, so that a key visits little more than the
-//! ranges it is in.
+//! Watchers of the same key or range form one group. Single keys are in a hash map. Ranges are in an interval tree: a
+//! treap ordered by start key, in which each node stores the greatest end key of its subtree. A lookup therefore visits
+//! few ranges beyond those that match.
 
 use crate::key_range::KeyRange;
 use std::cmp::Ordering;
 use std::collections::HashMap;
 
-/// Names a watcher in a [`Matcher`] until it is removed.
+/// Identifies a watcher in a [`Matcher`] until it is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MatchId(u32);
 
 const NONE: u32 = u32::MAX;
 
-/// A watcher: its tag, and where it is in its group.
+/// A watcher's tag, its group, and its index in that group.
 #[derive(Clone, Copy, Debug)]
 struct Watcher {
     tag: u32,
@@ -27,15 +27,15 @@ struct Watcher {
 struct Group {
     range: KeyRange,
     members: Vec<u32>,
-    // The treap's; unused for exact keys.
+    // Treap fields, unused for single keys.
     left: u32,
     right: u32,
     priority: u32,
-    /// Where the ranges of the subtree end at most; `None`: nowhere.
+    /// The greatest end key in the subtree; `None` if it is unbounded.
     reach: Option<Box<[u8]>>,
 }
 
-/// See above.
+/// An index of watchers by key or range.
 #[derive(Debug, Default)]
 pub struct Matcher {
     watchers: Vec<Option<Watcher>>,
@@ -48,7 +48,7 @@ pub struct Matcher {
 }
 
 impl Matcher {
-    /// Adds a watcher; `tag` is given back for each match.
+    /// Adds a watcher. Each match returns its `tag`.
     pub fn add(&mut self, range: KeyRange, tag: u32) -> MatchId {
         let id = self.free_watchers.pop().unwrap_or_else(|| {
             self.watchers.push(None);
@@ -64,7 +64,7 @@ impl Matcher {
         MatchId(id)
     }
 
-    /// Removes a watcher; one that is gone is ignored.
+    /// Removes a watcher, unless it is already removed.
     pub fn remove(&mut self, id: MatchId) {
         let Some(watcher) = self.watchers.get_mut(id.0 as usize).and_then(Option::take) else { return };
         self.free_watchers.push(id.0);
@@ -81,7 +81,7 @@ impl Matcher {
         }
     }
 
-    /// Calls `each` with the tag of every watcher that wants `key`.
+    /// Calls `each` with the tag of every watcher whose range contains `key`.
     pub fn for_each_match(&self, key: &[u8], mut each: impl FnMut(u32)) {
         if let Some(&group) = self.exact.get(key) {
             self.each_member(group, &mut each);
@@ -102,12 +102,12 @@ impl Matcher {
         }
     }
 
-    /// Watchers.
+    /// The number of watchers.
     pub fn len(&self) -> usize {
         self.watchers.len() - self.free_watchers.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no watchers.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -151,7 +151,7 @@ impl Matcher {
     }
 
     fn new_group(&mut self, range: KeyRange) -> u32 {
-        // Only the treap's balance hangs on this; xorshift.
+        // xorshift is enough, as only the treap's balance depends on it.
         self.random = self.random.max(0x9E37);
         self.random ^= self.random << 13;
         self.random ^= self.random >> 17;
@@ -202,7 +202,7 @@ impl Matcher {
         }
     }
 
-    /// Parts a subtree into what is below the range of `pivot`, and the rest, `pivot` included if it is there.
+    /// Splits a subtree into the ranges that sort before `pivot`'s, and the rest, which includes `pivot` if present.
     fn split(&mut self, at: u32, pivot: u32) -> (u32, u32) {
         if at == NONE {
             return (NONE, NONE);
@@ -223,7 +223,7 @@ impl Matcher {
         }
     }
 
-    /// Joins two subtrees; all of `a` is below `b`.
+    /// Merges two subtrees. Every range in `a` must sort before those in `b`.
     fn merge(&mut self, a: u32, b: u32) -> u32 {
         if a == NONE {
             return b;
@@ -245,7 +245,7 @@ impl Matcher {
         }
     }
 
-    /// A subtree without its first.
+    /// Removes a subtree's first node, and returns the new root.
     fn without_first(&mut self, at: u32) -> u32 {
         if at == NONE {
             return NONE;

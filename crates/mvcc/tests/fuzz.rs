@@ -1,5 +1,5 @@
-//! Entries and rows that no Primary wrote, though their files are whole: each is refused or makes a state that can be
-//! read, compacted and rolled back; none makes the state machine panic. See `netsy_fuzz`.
+//! Fuzzes with entries and rows that decode correctly but that no Primary would write. Each must be rejected, or give a
+//! state that can be read, compacted and rolled back without a panic. See `netsy_fuzz`.
 
 mod common;
 
@@ -13,7 +13,7 @@ use netsy_mvcc::{HashKv, Store, StoreConfig, WriteRequest};
 use prost::Message;
 use std::sync::Arc;
 
-/// A log with everything in it.
+/// A log with every kind of mutation.
 fn log() -> Harness {
     let mut h = Harness::default();
     h.grant(7, 60).unwrap();
@@ -32,7 +32,7 @@ fn log() -> Harness {
     h
 }
 
-/// Messages, each after its length in two bytes.
+/// Concatenates messages, each with a two-byte length prefix.
 fn join(messages: impl IntoIterator<Item = Vec<u8>>) -> Vec<u8> {
     let mut input = Vec::new();
     for message in messages {
@@ -52,7 +52,7 @@ fn split(mut input: &[u8]) -> Vec<&[u8]> {
     messages
 }
 
-/// Whatever readers and background work do with a state.
+/// Exercises the store as readers and background tasks would.
 fn use_all(store: &mut Store) {
     store.set_visible(store.last_index());
     let visible = store.visible_revision();

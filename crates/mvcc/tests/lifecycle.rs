@@ -1,4 +1,4 @@
-//! Visibility, rollback, replicas that refuse, leases over time, what compaction hands back, hostile requests.
+//! Visibility, rollback, entry validation, lease timing, physical compaction and pathological requests.
 
 mod common;
 
@@ -69,7 +69,7 @@ fn a_rollback_takes_everything_back_but_what_was_shown() {
     assert_eq!(h.store.lease_keys(LeaseId(1)), ["a"]);
     assert_eq!(h.store.lease_expired(60_000, 9), [LeaseId(1)], "its deadline is back, too");
     assert_eq!(h.compact(1).map(|done| done.revision), Ok(Revision(2)));
-    // A new value at a position that was used before is not taken for written.
+    // A new value at a reused position must not count as stored.
     h.write(alarm(AlarmKind::NoSpace, false)).unwrap();
     h.evaluate(&WriteRequest::Put(put("a", "3"))).unwrap();
     h.store.set_visible(h.store.last_index());
@@ -171,7 +171,7 @@ fn compaction_hands_back_rows_that_say_nothing_any_more() {
     assert_eq!((store.compact_revision(), store.visible_revision()), (Revision(3), Revision(3)));
 }
 
-/// Whatever part of the rows compaction handed back is gone when a crash comes, the same state is loaded.
+/// After a crash, the same state loads however many of the compacted rows had been deleted.
 #[test]
 fn any_part_of_the_removed_rows_may_be_gone() {
     let mut h = Harness::default();
@@ -251,7 +251,7 @@ fn pins_hold_compaction_back() {
     assert_eq!(h.db.rows.values().filter(|row| row.mutation.is_key_change()).count(), 1);
 }
 
-/// The lock is held while a step is made.
+/// Each step holds the lock, so it must be bounded.
 #[test]
 fn a_key_of_many_versions_is_compacted_in_several_steps() {
     let mut h = Harness::default();
@@ -272,7 +272,7 @@ fn a_key_of_many_versions_is_compacted_in_several_steps() {
             break;
         }
     }
-    // Versions 1 to 10,000 are of revisions 2 to 10,001, of which the last one stays.
+    // Versions 1 to 10,000 have revisions 2 to 10,001, and the last of them stays.
     assert_eq!(removed, 9_999);
     assert!(most < 5_000, "{most} in one step");
 }
@@ -311,7 +311,7 @@ fn a_lease_that_is_committed_after_its_time_does_not_end_behind_its_grant() {
     assert_eq!(h.store.lease_expired(14_999, 9), []);
     assert_eq!(h.store.lease_expired(15_000, 9), [LeaseId(1)]);
     h.write(grant(2, 5, 15_000)).unwrap();
-    // By its grant's answer, before leases are looked at.
+    // The client renews on receiving the grant's response, before the next expiry check.
     let renewed = h.store.lease_renew(LeaseId(2), 30_000);
     assert_eq!(renewed, Renewal::Renewed { ttl_seconds: 5, reset_checkpoint: false });
     assert_eq!(h.store.lease_expired(34_999, 9), [LeaseId(1)]);
@@ -405,7 +405,7 @@ fn pages_of_a_range_are_the_range() {
     assert_eq!((pages, rest.count, rest.more), (whole.kvs, 100, true));
 }
 
-/// What happens between its steps does not show in a transaction that reads.
+/// A read-only transaction does not see changes made between its steps.
 #[test]
 fn a_reading_transaction_is_of_one_moment() {
     let mut h = Harness::default();
@@ -427,7 +427,7 @@ fn a_reading_transaction_is_of_one_moment() {
             h.put("k05", "new");
             h.compact(23).unwrap();
         }
-        // Not gone while it reads.
+        // The reader's pin blocks compaction.
         assert!(steps < 2 || h.compact_physically(1000).waiting);
     }
     assert!(steps > 10, "{steps}");
@@ -436,7 +436,7 @@ fn a_reading_transaction_is_of_one_moment() {
     assert!(h.compact_physically(1000).done);
 }
 
-/// Deep and wide nesting, as much as a message can hold: an answer, and soon.
+/// Transactions nested as deeply and widely as a message allows still finish quickly.
 #[test]
 fn hostile_transactions_are_answered() {
     let mut h = Harness::default();
@@ -477,12 +477,12 @@ fn hostile_transactions_are_answered() {
     let everything_goes = txn(vec![], vec![op_delete("\0", "\0")], vec![]);
     assert!(h.txn(everything_goes.clone()).is_ok());
     assert_eq!(h.range(&range("\0", "\0")).unwrap().count, 0);
-    // Each further delete of that range would look at all of them again.
+    // Each further delete of the range would scan all its tombstones again.
     assert_eq!(h.txn(everything_goes).unwrap_err(), Error::TooManyOps);
     assert!(h.write(WriteRequest::DeleteRange(delete("\0", "\0"))).is_ok());
 }
 
-/// They are read while the lock is held.
+/// Values are read while the lock is held, so their number must be bounded.
 #[test]
 fn a_transaction_reads_few_values_from_the_database() {
     let request = |key: &str, end: &str| {
@@ -526,7 +526,7 @@ fn a_request_whose_entry_would_be_too_long_to_store_is_refused() {
     assert_eq!(h.txn(txn(vec![], halves().into(), vec![])).unwrap_err(), Error::RequestTooLarge);
     assert_eq!(h.write(WriteRequest::Put(put("k", &"v".repeat(2_000)))).unwrap_err(), Error::RequestTooLarge);
     assert_eq!((h.range(&range("\0", "\0")).unwrap().count, h.store.head_revision()), (20, revision));
-    // In two requests it is done, and what was done is taken over whatever the limit is there.
+    // Two requests succeed, and a replica applies their entries regardless of its own limit.
     for half in halves() {
         h.txn(txn(vec![], vec![half], vec![])).unwrap();
     }

@@ -1,4 +1,4 @@
-//! What clones of etcd get wrong most often (etcd.md section 8), as far as the state machine decides it.
+//! The state machine semantics that reimplementations of etcd most often get wrong. Each test pins etcd's behaviour.
 
 mod common;
 
@@ -73,7 +73,7 @@ fn mismatch_02_value_compare_on_missing_key_is_false() {
     ] {
         assert!(succeeded(&mut h, compare("missing", target, CompareResult::Equal, union)), "{target:?}");
     }
-    // A range without keys is like a missing key, and every key of one with some has to agree.
+    // An empty range behaves like a missing key. Otherwise the compare must hold for every key.
     h.put("k1", "a");
     h.put("k2", "b");
     let ranged = |from: &str, to: &str, value: &str| netsy_api::etcdserverpb::Compare {
@@ -84,7 +84,7 @@ fn mismatch_02_value_compare_on_missing_key_is_false() {
     assert!(!succeeded(&mut h, ranged("k2", "k1", "zz")));
     assert!(succeeded(&mut h, ranged("k", "l", "c")));
     assert!(!succeeded(&mut h, ranged("k", "l", "b")));
-    // No target union is 0 or empty; a result of no known number holds.
+    // A missing operand is 0 or empty, and an unknown operator always holds.
     let bare = |target: CompareTarget, result: i32| netsy_api::etcdserverpb::Compare {
         result,
         target: target as i32,
@@ -134,7 +134,7 @@ fn mismatch_04_duplicate_keys_are_refused_in_both_branches() {
         vec![op_delete("a", "c"), op_delete("b", "d")],
         vec![put(), op_range("a", "z")],
         vec![op_txn(vec![], vec![put()], vec![put()])],
-        // Two gaps that etcd has: deletes of a later nested transaction, and an end that is a zero byte.
+        // Two gaps in etcd's check: the deletes of a later nested transaction, and a range end of `\0`.
         vec![op_txn(vec![], vec![put()], none()), op_txn(vec![], vec![op_delete("a", "")], none())],
         vec![put(), op_delete("0", "\0")],
     ];
@@ -143,7 +143,7 @@ fn mismatch_04_duplicate_keys_are_refused_in_both_branches() {
         assert!(result.is_ok(), "{ops:?}: {result:?}");
     }
     assert_eq!(h.range(&range("a", "")).unwrap().count, 0, "put, then deleted in the same revision");
-    // Counting comes first, then each operation, then duplicates.
+    // The order of checks: the number of operations, then each operation, then duplicates.
     let many = |n: usize| (0..n).map(|_| op_put("", "")).collect::<Vec<_>>();
     assert_eq!(h.txn(txn(vec![], many(129), vec![])), Err(Error::TooManyOps));
     assert_eq!(h.txn(txn(vec![], many(128), vec![])), Err(Error::EmptyKey));
@@ -165,7 +165,7 @@ fn mismatch_05_limit_comes_before_a_sort_without_order() {
         limit,
         ..range("a", "z")
     };
-    // The first two keys and the one that tells whether there are more, then sorted, then cut.
+    // The read fetches the first `limit + 1` keys, sorts them, and then applies the limit.
     assert_eq!(keys(&h.range(&by_mod(SortOrder::None, 2)).unwrap()), ["c", "b"]);
     assert_eq!(keys(&h.range(&by_mod(SortOrder::Ascend, 2)).unwrap()), ["d", "c"]);
     assert_eq!(keys(&h.range(&by_mod(SortOrder::Descend, 2)).unwrap()), ["a", "b"]);
@@ -313,7 +313,7 @@ fn mismatch_16_what_a_key_was_before_is_gone_once_compacted() {
 fn mismatch_16_what_a_key_was_before_is_as_of_the_revision_before() {
     let mut h = Harness::default();
     h.put("a", "1");
-    // Not refused as a duplicate, since the delete's end is a zero byte.
+    // Not rejected as a duplicate, because the delete's range end is `\0`.
     let ops = vec![op_put("a", "2"), op_put("b", "2"), op_delete("0", "\0")];
     let done = h.write(WriteRequest::Txn(txn(vec![], ops, vec![]))).unwrap();
     let prev = |event: &Event| event.prev.as_ref().map(|prev| (h.kv(prev).value, prev.mod_revision));
@@ -422,7 +422,7 @@ fn mismatch_20_error_texts() {
         let inside = txn(vec![], vec![op(Request::RequestPut(request))], vec![]);
         assert_eq!(h.txn(inside).unwrap_err(), error);
     }
-    // Of several things that are wrong in a transaction, the first is told; of one put, its lease.
+    // A transaction returns its first error, and a put checks its lease before its key.
     let future = op(Request::RequestRange(RangeRequest { revision: 99, ..range("a", "") }));
     let lost = op(Request::RequestPut(PutRequest { lease: 5, ignore_value: true, ..put("a", "") }));
     let told = |h: &mut Harness, ops| h.txn(txn(vec![], ops, vec![])).unwrap_err();

@@ -1,4 +1,4 @@
-//! Random operations on a store, a replica of it, and the obvious model: all must say the same.
+//! Runs random operations on a store, a replica and a naive model, which must all agree.
 
 mod common;
 
@@ -14,11 +14,11 @@ use proptest::prelude::*;
 #[derive(Clone, Debug)]
 enum Step {
     Write(WriteRequest),
-    /// Write rows through: this part (of 4) of what is not written.
+    /// Stores this many quarters of the unstored rows.
     Written(u64),
-    /// Make visible: this part (of 4) of what is not visible.
+    /// Makes this many quarters of the pending entries visible.
     Visible(u64),
-    /// Drop this part (of 4) of what is not visible.
+    /// Rolls back this many quarters of the pending entries.
     Rollback(u64),
     Compact {
         budget: usize,
@@ -28,7 +28,7 @@ enum Step {
         request: RangeRequest,
         budget: usize,
     },
-    /// Begin a long read, or go on with it.
+    /// Starts or continues an incremental read.
     LongRead(Option<RangeRequest>),
     Hash,
     Restart,
@@ -169,7 +169,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What the store comes to, in the model's words.
+/// Converts the store's result to the model's type.
 fn out(h: &Harness, done: &Evaluated) -> OpOut {
     match &done.outcome {
         Outcome::Put { prev } => OpOut::Put(prev.as_ref().map(|kv| h.kv(kv)), done.revision.0),
@@ -313,7 +313,7 @@ impl World {
         assert_eq!(&keys, after.keys());
     }
 
-    /// A read that other steps come between: it must show its revision's state, or not have begun.
+    /// A read interleaved with other steps. It must return the state at its revision, or fail to start.
     fn long_read(&mut self, request: Option<RangeRequest>) {
         if let Some((mut reader, request, at_start)) = self.long.take() {
             let fixed = at_start.unwrap_or_else(|| self.shown().clone());
@@ -343,7 +343,7 @@ impl World {
         assert_eq!(ours.finish(), theirs.finish());
     }
 
-    /// Everything is written and shown, then rebuilt from rows alone.
+    /// Stores and publishes everything, then rebuilds the store from its rows.
     fn restart(&mut self) {
         self.long = None;
         self.h.settle();
@@ -373,7 +373,7 @@ impl World {
         }
     }
 
-    /// Every revision that is readable, on both.
+    /// Checks every readable revision on the store and the replica.
     fn check_all(&self) {
         let shown = self.shown();
         for revision in shown.compact.max(1)..=shown.revision() {
@@ -427,12 +427,12 @@ proptest! {
         world.check_all();
     }
 
-    /// Compacted to its last revision, nothing is kept but one version of what exists, and deletes of that revision.
+    /// Compacting to the last revision keeps only one version of each live key, and that revision's tombstones.
     #[test]
     fn compaction_leaves_nothing_behind(requests in prop::collection::vec(write(), 1..60)) {
         let mut h = Harness::default();
         for request in requests {
-            // Refused requests are as good as others here.
+            // Rejected requests are fine here.
             let _ = h.write(request);
         }
         let revision = h.store.visible_revision();
@@ -454,7 +454,7 @@ proptest! {
         }
     }
 
-    /// A transaction that only reads gives the same through the writer and through readers.
+    /// A read-only transaction gives the same result through `evaluate` and through `TxnReader`.
     #[test]
     fn reading_transactions_agree(
         requests in prop::collection::vec(write(), 1..30),

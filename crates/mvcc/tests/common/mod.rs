@@ -1,4 +1,4 @@
-//! What the tests share: a store with a local database beside it that holds rows as netsy-localdb would.
+//! Shared test code: a store with an in-memory stand-in for netsy-localdb.
 #![allow(dead_code)]
 
 pub mod model;
@@ -14,7 +14,7 @@ use netsy_mvcc::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Rows as the local database holds them; those after `written` are not there yet.
+/// The local database's rows. Those after `written` cannot be read yet.
 #[derive(Default)]
 pub struct Rows {
     pub rows: BTreeMap<Position, Row>,
@@ -56,7 +56,7 @@ impl Harness {
         Self { store: Store::new(config(cache)), db: Rows::default(), term: Term(1), entries: Vec::new() }
     }
 
-    /// Evaluates; nothing is visible or written yet.
+    /// Evaluates a request without making it visible or storing it.
     pub fn evaluate(&mut self, request: &WriteRequest) -> Result<Evaluated, Error> {
         let done = self.store.evaluate(self.term, UnixMillis(7), request, &self.db)?;
         if let Some(entry) = &done.entry {
@@ -68,7 +68,7 @@ impl Harness {
         Ok(done)
     }
 
-    /// Evaluates, and everything is written and visible.
+    /// Evaluates a request, then stores everything and makes it visible.
     pub fn write(&mut self, request: impl Into<WriteRequest>) -> Result<Evaluated, Error> {
         let done = self.evaluate(&request.into());
         self.settle();
@@ -190,7 +190,7 @@ impl Harness {
         }
     }
 
-    /// Where the log is, to load from.
+    /// The end of the log, for `finish_load`.
     pub fn end(&self) -> LoadEnd {
         LoadEnd {
             last_index: self.store.last_index(),
@@ -201,7 +201,7 @@ impl Harness {
         }
     }
 
-    /// A second store, loaded from the rows that are left.
+    /// A second store, loaded from the remaining rows.
     pub fn reload(&self, values: bool) -> Store {
         let mut store = Store::new(config(1 << 20));
         for row in self.db.rows.values() {

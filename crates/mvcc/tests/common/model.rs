@@ -1,4 +1,4 @@
-//! The store as one would write it down on paper: for every revision a whole map of keys.
+//! A naive reference model of the store, with a complete map of keys for every revision.
 
 use netsy_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use netsy_api::etcdserverpb::request_op::Request;
@@ -38,7 +38,7 @@ pub enum OpOut {
 
 pub type Keys = BTreeMap<Vec<u8>, Kv>;
 
-/// All that there is after an entry.
+/// The complete state after an entry.
 #[derive(Clone, Debug)]
 pub struct State {
     /// The keys at revision 1, 2, ...
@@ -182,7 +182,7 @@ fn range(keys: &Keys, r: &RangeRequest, header: i64) -> RangeOut {
         3 => a.modified.cmp(&b.modified),
         _ => a.value.cmp(&b.value),
     };
-    // Equal ones stay in the order of keys.
+    // Ties stay in key order.
     kvs.sort_by(|a, b| if r.sort_order == 2 { compare(b, a) } else { compare(a, b) });
     let more = kvs.len() > limit;
     kvs.truncate(limit);
@@ -238,7 +238,8 @@ fn check_ops(txn: &TxnRequest, budget: usize) -> Result<(), Error> {
 
 type Touched = (Vec<Vec<u8>>, Vec<(Vec<u8>, Vec<u8>)>);
 
-/// The rule of etcd.md 2.2, with lists. A `range_end` of a zero byte is not translated.
+/// etcd's duplicate key check, on lists: no key may be put twice, or both put and deleted. A `range_end` of `\0` is
+/// taken literally.
 fn duplicates(ops: &[RequestOp]) -> Result<Touched, Error> {
     let hit = |dels: &[(Vec<u8>, Vec<u8>)], key: &[u8]| {
         dels.iter().any(|(s, e)| if e.is_empty() { key == s } else { key >= &s[..] && key < &e[..] })
@@ -275,7 +276,7 @@ fn duplicates(ops: &[RequestOp]) -> Result<Touched, Error> {
     Ok((puts, dels))
 }
 
-/// A transaction whose branches are all chosen.
+/// A transaction with all its compares evaluated.
 struct Chosen<'a> {
     succeeded: bool,
     ops: Vec<ChosenOp<'a>>,
