@@ -17,12 +17,11 @@ use tokio::sync::watch;
 
 /// Connections to the health port; probes and scrapers need few.
 const HEALTH_CONNECTIONS_MAX: usize = 256;
-/// Requests under way on each of them. An answer that is not read stays in memory, and nobody there has shown a
-/// certificate.
+/// Concurrent requests per connection. An unread response stays in memory, and these clients are not authenticated.
 const HEALTH_CALLS_MAX: u32 = 8;
-/// Requests there that were given up before they were looked at.
+/// Requests per connection that may be reset before they are accepted.
 const HEALTH_RESETS_MAX: usize = 200;
-/// What a client of it may send beside headers: nobody reads it.
+/// The flow-control window for request bodies, which are never read.
 const HEALTH_WINDOW_BYTES: u32 = 64 << 10;
 
 /// `closes`: see [`Listening::closes`].

@@ -1,9 +1,9 @@
 //! The transports: gRPC, the JSON gateway, and health, metrics and status over HTTP.
 //!
-//! Not here: what a request does and who may make it (`netsy_service`).
+//! Request handling and authorization are in `netsy_service`.
 //!
-//! Start reading at [`Server`], then `transport::connection`, which drives one client's
-//! connection, and `grpc::call`, the frame around every call.
+//! Start reading at [`Server`], then `transport::connection`, which drives one client's connection, and `grpc::call`,
+//! which wraps every call.
 
 mod endpoint;
 mod gateway;

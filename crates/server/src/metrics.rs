@@ -67,7 +67,8 @@ impl Metrics {
         self.connections.clone()
     }
 
-    /// Of the health port: counted apart and told to nobody, as its scrapes would be seen as load.
+    /// The health port's traffic. It is counted separately and not exported, so that scrapes do not look like client
+    /// load.
     pub(crate) fn health_traffic(&self) -> Traffic {
         self.health_traffic.clone()
     }
@@ -104,7 +105,7 @@ pub(crate) struct ConnectionGauge {
 }
 
 impl ConnectionGauge {
-    /// Counts one as open until the guard is dropped.
+    /// Counts a connection as open until the guard is dropped.
     pub(crate) fn open(&self) -> OpenConnection {
         self.open.inc();
         self.accepted.inc();

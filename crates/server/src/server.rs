@@ -1,4 +1,4 @@
-//! The server as the program starts it: ports, limits, a graceful end.
+//! The server's entry point: listeners, limits and graceful shutdown.
 
 use crate::gateway::GatewayOptions;
 use crate::grpc::call::CallLimits;
@@ -23,22 +23,23 @@ use thiserror::Error;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// Room for what surrounds a request of the largest size: etcd's figure.
+/// How far a gRPC message may exceed the request size limit. The value is etcd's.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
 /// Separate HTTP listeners get this fraction of the connections, so that the total stays within the limit.
 const HTTP_SHARE_DIVISOR: usize = 4;
 
-/// What the server is told; parsing and defaults of the file are the program's.
+/// The server's settings. The binary parses the configuration file and applies its defaults.
 #[derive(Clone, Debug)]
 pub struct ServerConfig {
-    /// `limits.request_bytes_max`: larger writes are refused.
+    /// `limits.request_bytes_max`: larger writes are rejected.
     pub request_bytes_max: usize,
     /// How long a request may take.
     pub request_timeout: Duration,
-    /// Open client connections. Further ones take the places of those that have not greeted yet, or are closed at once.
-    /// A low open-file limit reduces it.
+    /// The limit on open client connections, which a low open-file limit reduces.
+    ///
+    /// At the limit, a new connection evicts one that has not finished its handshake, or else is closed immediately.
     pub connections_max: usize,
-    /// A graceful stop's limit: then connections are cut.
+    /// How long a graceful stop waits before it closes the remaining connections.
     pub drain_timeout: Duration,
 }
 
@@ -46,7 +47,7 @@ impl Default for ServerConfig {
     fn default() -> Self {
         Self {
             request_bytes_max: 3 << 19,
-            // etcd's: 5 s and two election time-outs.
+            // etcd's default: 5 s plus two election timeouts.
             request_timeout: Duration::from_secs(7),
             connections_max: 20_000,
             drain_timeout: Duration::from_secs(30),
@@ -54,18 +55,18 @@ impl Default for ServerConfig {
     }
 }
 
-/// Why the server does not start.
+/// Why the server failed to start.
 #[derive(Debug, Error)]
 pub enum ServerError {
-    /// A port cannot be had.
+    /// An address could not be bound.
     #[error("cannot listen on {addr}; choose another address or stop what uses it")]
     Bind {
-        /// Which.
+        /// The address.
         addr: SocketAddr,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
-    /// Two metrics of one name: a bug.
+    /// Two metrics have the same name, which is a bug.
     #[error("metrics: {0}")]
     Metrics(#[from] prometheus::Error),
 }
@@ -91,7 +92,7 @@ impl Server {
         Self::start_with(config, node, client, health, Plain).await
     }
 
-    /// The same with an acceptor of the caller's for client connections.
+    /// Like [`Self::start`], with a custom acceptor for client connections.
     pub async fn start_with<A: Acceptor>(
         config: ServerConfig,
         node: Node,
@@ -103,7 +104,7 @@ impl Server {
         Self::start_on(config, node, ports, acceptor)
     }
 
-    /// The same on ports that are listened on already.
+    /// Like [`Self::start_with`], on ports that are already bound.
     pub fn start_on<A: Acceptor>(
         config: ServerConfig,
         node: Node,
@@ -174,8 +175,8 @@ impl Server {
         self.health_addr
     }
 
-    /// Stops gracefully: no new connections, streams that stay open end, calls under way finish, or
-    /// are cut after `drain_timeout`. The node is the caller's to stop afterwards.
+    /// Stops gracefully: accepts no new connections, ends long-lived streams, and lets running calls finish within
+    /// `drain_timeout`. The caller stops the node afterwards.
     pub async fn stop(self) {
         self.drain.send_replace(true);
         for task in self.tasks {

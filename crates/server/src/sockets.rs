@@ -22,9 +22,9 @@ const STARTING_DRAIN: Duration = Duration::from_millis(500);
 #[error("cannot listen on {address}; choose another address or stop what uses it")]
 #[non_exhaustive]
 pub struct ListenError {
-    /// Which one.
+    /// The address.
     pub address: Address,
-    /// Why.
+    /// The cause.
     pub source: io::Error,
 }
 
@@ -116,7 +116,7 @@ impl Sockets {
     }
 }
 
-/// [`Sockets`] that answer probes and refuse clients.
+/// [`Sockets`] that respond to probes and refuse clients.
 pub struct Starting {
     clients: Vec<Endpoint>,
     http: Vec<Endpoint>,
@@ -128,7 +128,7 @@ pub struct Starting {
 }
 
 impl Starting {
-    /// Listens for clients again, and stops answering probes.
+    /// Listens for clients again, and stops responding to probes.
     pub async fn resume(self) -> Result<Sockets, ListenError> {
         let (clients, http) = (Group::listen(&self.clients)?, Group::listen(&self.http)?);
         self.drain.send_replace(true);
@@ -158,7 +158,7 @@ impl Ports {
     }
 }
 
-/// [`Ports`] that answer probes and refuse clients.
+/// [`Ports`] that respond to probes and refuse clients.
 pub struct Waiting(Starting);
 
 impl Waiting {

@@ -16,7 +16,7 @@ use tokio_rustls::server::TlsStream;
 /// The first byte of a TLS connection. No HTTP request starts with it.
 const TLS_HANDSHAKE_RECORD: u8 = 0x16;
 
-/// Greets clients with mutual TLS.
+/// Accepts clients with mutual TLS.
 #[derive(Clone)]
 pub struct Mutual {
     tls: ClientTls,
@@ -24,7 +24,7 @@ pub struct Mutual {
 }
 
 impl Mutual {
-    /// With the certificates that `tls` keeps.
+    /// Uses the certificates in `tls`.
     pub fn new(tls: ClientTls) -> Self {
         Self { tls, refusals: Arc::default() }
     }

@@ -1,4 +1,4 @@
-//! What every call answers: headers, codes, texts, limits.
+//! The responses of every RPC: headers, status codes, error texts and limits.
 
 mod common;
 
@@ -155,7 +155,7 @@ async fn sizes_are_limited_in_two_steps() {
     let huge = status_of(kv.put(put("a", vec![0; 2 << 20])).await);
     assert_eq!(huge.0, Code::ResourceExhausted);
     assert!(huge.1.contains("received message larger than max"), "{huge:?}");
-    // Reads may be as long as they like, up to what a message may hold.
+    // Reads are limited only by the message size.
     assert_eq!(kv.range(key("a")).await.unwrap().into_inner().kvs[0].version, 1);
 }
 
@@ -266,7 +266,7 @@ async fn a_physical_compaction_waits_for_what_an_earlier_one_let_go() {
     for i in 0..100 {
         kv.put(put(&format!("k{i:04}"), vec![1; 100_000])).await.unwrap();
     }
-    // Rows that it has not read yet stay for some seconds.
+    // The unread stream keeps its remaining rows from being deleted for some seconds.
     let mut unread = server.kv().await.range_stream(all()).await.unwrap().into_inner();
     assert!(unread.message().await.unwrap().is_some());
     let revision = kv.put(put("k0000", "new")).await.unwrap().into_inner().header.unwrap().revision;
@@ -286,10 +286,10 @@ async fn a_graceful_stop_waits_for_a_range_stream() {
     for i in 0..100 {
         kv.put(put(&format!("k{i:04}"), vec![1; 100_000])).await.unwrap();
     }
-    // More than the client takes unread.
+    // More than the client buffers without reading.
     let mut slices = kv.range_stream(all()).await.unwrap().into_inner();
     let stop = tokio::spawn(server.server.stop());
-    // Until every call has heard of it.
+    // Wait until every call has seen the drain.
     tokio::time::sleep(Duration::from_millis(300)).await;
     let mut keys = 0;
     while let Some(slice) = slices.message().await.unwrap() {
@@ -429,14 +429,14 @@ async fn metadata_decides_first() {
     let mut request = Request::new(key("a"));
     request.metadata_mut().insert("hasleader", "true".parse().unwrap());
     request.metadata_mut().insert("client-api-version", "3.6.0".parse().unwrap());
-    // A token, say, that is long.
+    // A large header, such as a long token.
     request.metadata_mut().insert("authorization", "t".repeat(60_000).parse().unwrap());
     kv.range(request).await.unwrap();
     let metrics = server.get("/metrics").await.1;
     assert!(metrics.contains(r#"etcd_server_client_requests_total{client_api_version="3.6",type="unary"} 1"#));
 }
 
-/// grpc-go's clients ping with the first call after a silence.
+/// grpc-go clients send a ping with the first call after an idle period.
 #[tokio::test]
 async fn whose_calls_are_refused_may_ping() {
     let server = start().await;
@@ -470,11 +470,11 @@ async fn deadlines_of_client_and_server() {
     let mut kv = server.kv().await;
     let late = (Code::Unavailable, "etcdserver: request timed out".to_owned());
     assert_eq!(status_of(kv.put(put("a", "1")).await), late);
-    // The client's own deadline counts where it is shorter, and is not waited for where it is longer.
+    // The client's deadline applies only if it is shorter than the server's timeout.
     let mut request = Request::new(put("a", "2"));
     request.metadata_mut().insert("grpc-timeout", "20S".parse().unwrap());
     assert_eq!(status_of(kv.put(request).await), late);
-    // What timed out may happen all the same, and did.
+    // A write that timed out may still commit, and this one did.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let read = kv.range(RangeRequest { serializable: true, ..key("a") }).await.unwrap().into_inner();
     assert_eq!(&read.kvs[0].value[..], b"2");
@@ -493,7 +493,8 @@ async fn the_servers_time_limit_is_not_for_reading() {
     assert_eq!(kv.range(all()).await.unwrap().into_inner().kvs.len(), 4000);
     let txn = TxnRequest { success: vec![op(Op::RequestRange(all()))], ..TxnRequest::default() };
     assert!(kv.txn(txn).await.unwrap().into_inner().succeeded);
-    // What is waited for has it. A small write may be done before a timer can tell, and now and then a large one.
+    // The timeout does apply to waits. A small write may finish before the timer fires, and occasionally so may a large
+    // one.
     for _ in 0..100 {
         if let Err(late) = kv.put(put("a", vec![b'x'; 1 << 20])).await {
             return assert_eq!((late.code(), late.message()), (Code::Unavailable, "etcdserver: request timed out"));
@@ -504,7 +505,7 @@ async fn the_servers_time_limit_is_not_for_reading() {
 
 #[tokio::test]
 async fn renewals_of_one_stream_share_their_proofs() {
-    // Each proof is a read of the bucket.
+    // Each leadership confirmation is a read of the bucket.
     let slow = |node: &mut NodeConfig, storage: &mut StorageConfig| {
         (node.quorum, node.copies_min) = (0, 2);
         storage.extra_latency = Duration::from_millis(100);
@@ -512,7 +513,7 @@ async fn renewals_of_one_stream_share_their_proofs() {
     let server = start_with(slow, ServerConfig::default()).await;
     let mut lease = server.lease().await;
     lease.lease_grant(LeaseGrantRequest { id: 42, ttl: 100 }).await.unwrap();
-    // Every other one is of a lease that is not there: answers come in the order of the requests.
+    // Every other lease does not exist. Responses must come in request order.
     let ids: Vec<i64> = (1000..1300).map(|id| if id % 2 == 0 { 42 } else { id }).collect();
     let requests = tokio_stream::iter(ids.clone().into_iter().map(|id| LeaseKeepAliveRequest { id }));
     let began = Instant::now();
@@ -522,7 +523,7 @@ async fn renewals_of_one_stream_share_their_proofs() {
         assert_eq!((answer.id, answer.ttl), (id, if id == 42 { 100 } else { 0 }));
     }
     assert!(answers.message().await.unwrap().is_none());
-    // One after another they would take 30 s.
+    // Sequential confirmations would take 30 s.
     assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
 }
 

@@ -1,5 +1,5 @@
-//! Changed requests and changed connections: the server answers or refuses, nothing in it panics, and it goes on
-//! serving. See `netsy_fuzz`; `hostile.rs` makes requests up from their types.
+//! Fuzzes with mutated requests and connections. The server must respond or reject, never panic, and keep serving. See
+//! `netsy_fuzz`; `hostile.rs` generates requests from their types instead.
 
 mod common;
 
@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// A connection that has not ended by itself is left after this.
+/// The test abandons a connection that is still open after this long.
 const ANSWER_WITHIN: Duration = Duration::from_millis(60);
 
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
@@ -44,7 +44,7 @@ fn call_frames(stream: u32, path: &str, message: &[u8]) -> Vec<u8> {
     frames_of(stream, path, message, false)
 }
 
-/// The same with `message` said to be compressed.
+/// Like `call_frames`, with `message` flagged as compressed.
 fn gzip_frames(stream: u32, path: &str, message: &[u8]) -> Vec<u8> {
     frames_of(stream, path, message, true)
 }
@@ -111,8 +111,8 @@ fn calls() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// Sends bytes and takes what comes until a call is answered, the connection is closed, or for a while; whether a call
-/// was answered.
+/// Sends bytes, then reads until a call completes, the connection closes or a timeout expires. Returns whether a call
+/// completed.
 async fn send(running: &Running, bytes: &[u8]) -> bool {
     let mut socket = TcpStream::connect(running.addr).await.expect("the server accepts connections");
     // It may have closed before everything was sent.
@@ -130,7 +130,7 @@ async fn send(running: &Running, bytes: &[u8]) -> bool {
     tokio::time::timeout(ANSWER_WITHIN, answered).await.unwrap_or(false)
 }
 
-/// Whether headers that end a stream are among these frames.
+/// Whether these frames include a HEADERS frame that ends a stream.
 fn has_answer(mut frames: &[u8]) -> bool {
     while let [a, b, c, kind, flags, _, _, _, _, rest @ ..] = frames {
         if *kind == 1 && flags & 1 != 0 {
@@ -144,7 +144,7 @@ fn has_answer(mut frames: &[u8]) -> bool {
 
 async fn goes_on(running: &Running) {
     let mut kv = running.kv().await;
-    // A changed alarm request may have raised one.
+    // A mutated alarm request may have raised an alarm.
     for alarm in [1, 2] {
         let member_id = running.node.identity().member_id();
         let request = AlarmRequest { action: 2, member_id, alarm };
@@ -161,7 +161,7 @@ async fn goes_on(running: &Running) {
 fn fuzz(name: &str, corpus: &[Vec<u8>], usual: u64, bytes: impl Fn(&[u8]) -> Vec<u8>) {
     let runtime = Runtime::new().expect("a runtime");
     let running = runtime.block_on(start());
-    // A panic of a connection's task would end nothing but that connection.
+    // Count panics, as one in a connection's task would otherwise only close that connection.
     let panics = Arc::new(AtomicUsize::new(0));
     let counted = panics.clone();
     let usual_hook = std::panic::take_hook();
@@ -184,7 +184,7 @@ fn fuzz(name: &str, corpus: &[Vec<u8>], usual: u64, bytes: impl Fn(&[u8]) -> Vec
     runtime.block_on(goes_on(&running));
 }
 
-/// The first byte says which call; the rest is its message, in a sound frame.
+/// The first byte selects the RPC. The rest is its message, which is framed correctly.
 #[test]
 fn fuzz_messages_of_requests() {
     let calls = calls();
@@ -198,7 +198,7 @@ fn fuzz_messages_of_requests() {
     });
 }
 
-/// The same with the message compressed, and then changed.
+/// The same, but the message is compressed before it is mutated.
 #[test]
 fn fuzz_compressed_messages() {
     let calls = calls();
@@ -218,7 +218,7 @@ fn zip(message: &[u8]) -> Vec<u8> {
     encoder.finish().expect("writing to memory")
 }
 
-/// Everything a client sends, HTTP/2 and HTTP/1.
+/// Mutates the whole byte stream, for HTTP/2 and HTTP/1.
 #[test]
 fn fuzz_connections() {
     let begin = [PREFACE.to_vec(), frame(4, 0, 0, &[0, 4, 0, 1, 0, 0]), frame(8, 0, 0, &[0, 1, 0, 0])].concat();

@@ -1,5 +1,5 @@
-//! Requests compressed with gzip, and headers that ask for what there is not: as grpc-go's server takes and refuses them,
-//! which etcd is. (`malformed_timeouts` belongs here: it is the other header that is judged before the call.)
+//! gzip requests and unsupported encodings are accepted or rejected as by grpc-go's server, which etcd uses.
+//! `malformed_timeouts` is here because `grpc-timeout` is the other header that is checked before the call.
 
 mod common;
 
@@ -34,7 +34,7 @@ fn frame(flag: u8, bytes: &[u8]) -> Bytes {
     framed.freeze()
 }
 
-/// What came back of one call.
+/// The response to one call.
 #[derive(Debug)]
 struct Answer {
     http: u16,
@@ -66,7 +66,7 @@ impl Raw {
         Self(send)
     }
 
-    /// A connection on which heads of answers come, and nothing else.
+    /// A connection with a zero window, which receives only response headers.
     async fn without_room(running: &Running) -> Self {
         let socket = tokio::net::TcpStream::connect(running.addr).await.unwrap();
         let (send, connection) = h2::client::Builder::new().initial_window_size(0).handshake(socket).await.unwrap();
@@ -88,7 +88,7 @@ impl Raw {
         for mut frame in frames {
             while !frame.is_empty() {
                 stream.reserve_capacity(frame.len());
-                // None, or an error: the server has answered before it had all.
+                // `None` or an error means that the server responded before the request was complete.
                 let Some(Ok(room)) = std::future::poll_fn(|cx| stream.poll_capacity(cx)).await else { break };
                 if stream.send_data(frame.split_to(room.min(frame.len())), false).is_err() {
                     break;
@@ -117,7 +117,7 @@ impl Raw {
 async fn unary_and_streaming_requests_may_be_compressed() {
     let running = start().await;
     let raw = Raw::connect(&running).await;
-    // Compressible and not, longer than a step and than a frame.
+    // Compressible and incompressible values, larger than a step and than a frame.
     let text = vec![b'v'; 1_000_000];
     let noise: Vec<u8> = (0..300_000u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
     for (name, value) in [("text", text), ("noise", noise), ("empty", vec![])] {
@@ -127,7 +127,7 @@ async fn unary_and_streaming_requests_may_be_compressed() {
         let request = key(name).encode_to_vec();
         let got: RangeResponse = raw.call("KV/Range", GZIP, vec![frame(1, &zip(&request))]).await.message();
         assert_eq!(got.kvs[0].value, value);
-        // A client that says gzip need not compress each message.
+        // A client that declares gzip need not compress every message.
         let got: RangeResponse = raw.call("KV/Range", GZIP, vec![frame(0, &request)]).await.message();
         assert_eq!(got.kvs[0].value, value);
     }
@@ -172,7 +172,7 @@ async fn what_cannot_be_decompressed_is_refused_with_grpcs_words() {
 async fn the_limits_are_those_of_the_message() {
     let running = start().await;
     let raw = Raw::connect(&running).await;
-    // Past the limit of a request, and past that of a message.
+    // One exceeds the request limit, and the other the message limit.
     let large = put("a", vec![b'v'; 1_600_000]).encode_to_vec();
     let refused = raw.call("KV/Put", GZIP, vec![frame(1, &zip(&large))]).await;
     assert_eq!((refused.code, &refused.text[..]), (3, "etcdserver: request is too large"));
@@ -182,7 +182,7 @@ async fn the_limits_are_those_of_the_message() {
     assert_eq!(refused.text, format!("grpc: received message after decompression larger than max {max}"));
 }
 
-/// Few bytes that come to too many, and bytes that are nothing but the beginnings of blocks and take long.
+/// Two kinds of bomb: small input with huge output, and empty blocks that only cost CPU time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bombs_do_not_hold_others_up() {
     let running = start().await;
@@ -207,7 +207,7 @@ async fn bombs_do_not_hold_others_up() {
         }
     }
     let mut kv = running.kv().await;
-    // Counted in bombs and not in seconds: a put and a get wait for no more than a few of the 64 that are always there.
+    // Measure in bombs rather than seconds: a put and a get wait for only a few of the 64 that are always in flight.
     let mut waited_for = vec![];
     for _ in 0..50 {
         let before = answered.load(Relaxed);
@@ -224,20 +224,20 @@ async fn bombs_do_not_hold_others_up() {
     }
 }
 
-/// A request that is short, and long once it is decompressed.
+/// A small request that decompresses to a large one.
 fn long_renewal() -> Bytes {
     let mut alive = LeaseKeepAliveRequest { id: 7 }.encode_to_vec();
-    // A field that nobody knows is passed over.
+    // An unknown field is skipped.
     prost::encoding::bytes::encode(15, &vec![0u8; 2_000_000], &mut alive);
     frame(1, &zip(&alive))
 }
 
-/// Renewals take 10 ms and requests that are long once they are decompressed come without a pause, so that one of them
-/// is half read when the first answer finds no room.
+/// Renewals take 10 ms and large compressed requests arrive continuously, so one is partly decompressed when the first
+/// response blocks on flow control.
 #[tokio::test]
 async fn a_client_that_takes_no_answers_does_not_hold_up_its_other_calls() {
     let change = |node: &mut NodeConfig, storage: &mut StorageConfig| {
-        // Object storage is asked for each proof that this node is Primary.
+        // Each leadership confirmation then needs object storage.
         node.copies_min = 2;
         storage.extra_latency = Duration::from_millis(10);
     };
@@ -246,7 +246,7 @@ async fn a_client_that_takes_no_answers_does_not_hold_up_its_other_calls() {
     let renewals = vec![long_renewal(); 100];
     let unread = raw.clone();
     tokio::spawn(async move { unread.call("Lease/LeaseKeepAlive", GZIP, renewals).await });
-    // Refused in headers, which need no room.
+    // The rejection is a trailers-only response, which flow control does not block.
     let nameless = frame(1, &zip(&put("", "1").encode_to_vec()));
     for _ in 0..50 {
         let refused = raw.call("KV/Put", GZIP, vec![nameless.clone()]);
@@ -256,7 +256,8 @@ async fn a_client_that_takes_no_answers_does_not_hold_up_its_other_calls() {
     }
 }
 
-/// The stop comes while a renewal is half read. The stream cannot end, as its answers find no room.
+/// The server stops while a renewal is partly decompressed. The stream cannot end, as flow control blocks its
+/// responses.
 #[tokio::test]
 async fn a_graceful_stop_leaves_no_request_half_read() {
     let running = start().await;
@@ -267,13 +268,13 @@ async fn a_graceful_stop_leaves_no_request_half_read() {
         .body(())
         .unwrap();
     let (answer, mut stream) = raw.0.clone().ready().await.unwrap().send_request(request, false).unwrap();
-    // They take longer to read than it takes the stop to reach their stream.
+    // Decompressing them takes longer than the stop needs to reach their stream.
     let renewals = vec![long_renewal(); 200];
     tokio::spawn(async move { raw.call("Lease/LeaseKeepAlive", GZIP, renewals).await });
     tokio::time::sleep(Duration::from_millis(20)).await;
     let _stopping = tokio::spawn(running.server.stop());
     tokio::time::sleep(Duration::from_millis(500)).await;
-    // Refused in headers, which need no room.
+    // The rejection is a trailers-only response, which flow control does not block.
     stream.send_data(frame(1, &zip(&put("", "1").encode_to_vec())), true).unwrap();
     let refused = tokio::time::timeout(Duration::from_secs(10), answer).await.expect("an answer").unwrap();
     assert_eq!(refused.headers()["grpc-status"], "3");
@@ -284,7 +285,7 @@ async fn malformed_timeouts() {
     let running = start().await;
     let raw = Raw::connect(&running).await;
     let request = key("a").encode_to_vec();
-    // Whatever is called: the header is judged first.
+    // The header is checked first, whatever the method.
     for path in ["KV/Range", "Lease/LeaseKeepAlive", "KV/NoSuchThing"] {
         let refused = raw.call(path, &[("grpc-timeout", "tomorrow")], vec![frame(0, &request)]).await;
         assert_eq!((refused.http, refused.code), (400, 13));

@@ -1,4 +1,4 @@
-//! Requests of any content: an answer or a refusal comes back, and the server goes on.
+//! Requests with arbitrary content get a response or an error, and the server keeps serving.
 
 mod common;
 
@@ -10,7 +10,7 @@ use prost::Message;
 use std::sync::OnceLock;
 use tokio::runtime::Runtime;
 
-/// One server for all cases: what one case leaves behind must not harm the next.
+/// All cases share one server, so that state left by one must not break the next.
 fn shared() -> &'static (Runtime, Running) {
     static SHARED: OnceLock<(Runtime, Running)> = OnceLock::new();
     SHARED.get_or_init(|| {
@@ -41,7 +41,7 @@ const UNARY: [&str; 18] = [
     "grpc.health.v1.Health/Check",
 ];
 
-/// Sends one message and returns the status it ends with.
+/// Sends one message and returns the call's status code.
 async fn call(running: &Running, path: &str, message: &[u8], headers: &[(String, Vec<u8>)]) -> i32 {
     let socket = tokio::net::TcpStream::connect(running.addr).await.unwrap();
     let (send, connection) = h2::client::handshake(socket).await.unwrap();
@@ -59,13 +59,13 @@ async fn call(running: &Running, path: &str, message: &[u8], headers: &[(String,
     framed.put_u8(0);
     framed.put_u32(message.len() as u32);
     framed.put_slice(message);
-    // Fails where the headers alone were answered already.
+    // This fails if the server has already responded to the headers.
     let _ = stream.send_data(framed.freeze(), true);
     let (head, mut body) = answer.await.unwrap().into_parts();
     let status = |headers: &http::HeaderMap| headers.get("grpc-status")?.to_str().ok()?.parse().ok();
     let code = match status(&head.headers) {
         Some(code) => code,
-        // A watch stays open after the half-close: what it says first is enough.
+        // A watch stays open after the half-close, so its response headers are enough.
         None if path.ends_with("Watch/Watch") => 0,
         None => {
             while let Some(data) = body.data().await {
@@ -169,7 +169,7 @@ proptest! {
         method in prop::sample::select(UNARY.to_vec()),
         message in prop::collection::vec(any::<u8>(), 0..80),
         header in prop::collection::vec(0x80u8..=0xff, 0..10),
-        // Else nothing but the header is looked at.
+        // Mostly valid, or the server would reject the call at this header.
         timeout in prop_oneof![4 => Just(b"5S".to_vec()), 1 => prop::collection::vec(0x80u8..=0xff, 0..10)],
     ) {
         let (runtime, running) = shared();
@@ -177,7 +177,7 @@ proptest! {
             let headers = [("client-api-version".to_owned(), header), ("grpc-timeout".to_owned(), timeout)];
             let code = call(running, method, &message, &headers).await;
             assert!((0..=16).contains(&code));
-            // Nothing of this may look like a bug of the server's.
+            // No input may cause DATA_LOSS.
             assert_ne!(code, 15);
             still_serves(running).await;
         });
@@ -211,12 +211,12 @@ proptest! {
     }
 }
 
-/// Nesting deeper than the decoder goes is refused, not a stack that overflows.
+/// Nesting beyond the decoder's recursion limit is rejected, without a stack overflow.
 #[test]
 fn deep_nesting_is_refused() {
     let (runtime, running) = shared();
     let nested = |levels: usize| {
-        // Encoding recurses as well: give it room.
+        // Encoding recurses too, so it needs a large stack.
         let encode = move || {
             let put = PutRequest { key: format!("deep/{levels}").into(), ..PutRequest::default() };
             let mut operation = request_op::Request::RequestPut(put);

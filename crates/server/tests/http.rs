@@ -99,7 +99,7 @@ async fn metrics_have_the_names_that_dashboards_read() {
     ] {
         assert!(page.lines().any(|line| line.starts_with(&format!("{name} "))), "no metric {name}");
     }
-    // Each name is described once, and everything that is counted is described.
+    // Each metric name is declared once.
     let described: Vec<&str> = page.lines().filter_map(|l| l.strip_prefix("# TYPE ")).collect();
     let mut names: Vec<&str> = described.iter().map(|l| l.split(' ').next().unwrap()).collect();
     names.sort_unstable();
@@ -108,10 +108,10 @@ async fn metrics_have_the_names_that_dashboards_read() {
     assert_eq!(names.len(), count);
 }
 
-/// Not answered, and soon tried again.
+/// A request that hangs, and is soon retried.
 const HANGS: BucketFault = BucketFault::Hang(Duration::from_secs(1));
 
-/// What a node begins with, over a bucket with faults.
+/// Opens a node's storage, on a bucket with fault injection.
 async fn opened(change: impl FnOnce(&mut NodeConfig)) -> (Opened, Arc<FaultBucket>, tempfile::TempDir) {
     let data = tempfile::tempdir().unwrap();
     let mut config = node_config(data.path());
@@ -122,7 +122,7 @@ async fn opened(change: impl FnOnce(&mut NodeConfig)) -> (Opened, Arc<FaultBucke
     (Opened::open(config, buckets).await.unwrap(), bucket, data)
 }
 
-/// Asks until the answer has this code.
+/// Polls `path` until the response has this status code.
 async fn told(server: &Running, path: &str, code: u16) -> String {
     loop {
         let (found, body) = server.get(path).await;
@@ -149,7 +149,7 @@ async fn storage_that_hangs_is_named_by_who_needs_it() {
     while hanging.load(Ordering::SeqCst) == 0 {
         tokio::task::yield_now().await;
     }
-    // From here on the other hangs for longer than this one.
+    // The bucket of `own_disk` started to hang first, so it has been unresponsive for longer than this one.
     bucket.inject(None, "", 0, u64::MAX, HANGS);
     let mut kv = waits.kv().await;
     let write = tokio::spawn(async move { kv.put(put("a", "1")).await });
@@ -159,7 +159,7 @@ async fn storage_that_hangs_is_named_by_who_needs_it() {
     own_disk.kv().await.put(put("a", "2")).await.unwrap();
     bucket.clear();
     told(&waits, "/readyz", 200).await;
-    // It may have been told that it takes too long.
+    // The write may have timed out.
     let _ = write.await.unwrap();
 }
 
@@ -173,7 +173,7 @@ async fn storage_that_hangs_before_there_is_a_primary_is_named() {
     let (code, body) = server.get("/health").await;
     assert_eq!(code, 503);
     assert!(body.contains("RAFT NO LEADER: object storage: no response for "), "{body}");
-    // So is who runs the cluster.
+    // Operator requests get the same explanation.
     let question = RemoveNodeRequest { node_id: "gone".into() };
     let refused = OperatorClient::new(server.channel().await).remove_node(question).await.unwrap_err();
     let why = "netsy: this node knows of no Primary to handle the request: object storage: no response for ";
@@ -280,7 +280,7 @@ async fn the_status_is_told_while_object_storage_hangs() {
     let waits = tokio::spawn(async move { kv.put(put("a", "2")).await });
     let asked = Instant::now();
     let mut status = Value::Null;
-    // It tells that the write is not in the bucket, and then that the bucket is silent.
+    // The status first reports that the write is not uploaded, and then that the bucket does not respond.
     for _ in 0..3_000 {
         let one = Instant::now();
         status = serde_json::from_str(&server.get("/status").await.1).unwrap();
@@ -302,7 +302,7 @@ async fn the_status_is_told_while_object_storage_hangs() {
     waits.abort();
 }
 
-/// Asks for the metrics until they have this line.
+/// Polls the metrics until they contain this line.
 async fn counted(server: &Running, line: &str) {
     let mut page = String::new();
     for _ in 0..3_000 {
@@ -324,7 +324,7 @@ async fn writes_that_wait_and_writes_that_fail_are_counted() {
     let server = serve(node, patient, data).await;
     let mut kv = server.kv().await;
     kv.put(put("a", "1")).await.unwrap();
-    // Refused: no failure of the log.
+    // Rejected requests are not failed proposals.
     kv.put(put("", "1")).await.unwrap_err();
     kv.put(netsy_api::etcdserverpb::PutRequest { lease: 99, ..put("a", "1") }).await.unwrap_err();
     counted(&server, "etcd_server_proposals_pending 0").await;
@@ -357,7 +357,7 @@ async fn requests_are_timed_by_type_as_in_etcd() {
     kv.range(RangeRequest { revision: 99, ..key("a") }).await.unwrap_err();
     kv.txn(TxnRequest { success: vec![range(key("a"))], ..TxnRequest::default() }).await.unwrap();
     kv.txn(TxnRequest { success: vec![write], ..TxnRequest::default() }).await.unwrap();
-    // What the log took is no failure, whatever came of it.
+    // A request that the log thread evaluated counts as a success, whatever its result.
     kv.compact(CompactionRequest { revision: 99, physical: false }).await.unwrap_err();
     let (_, page) = server.get("/metrics").await;
     let name = "etcd_server_request_duration_seconds_count";
@@ -383,7 +383,7 @@ async fn events_that_are_not_sent_yet_are_counted() {
     let mut kv = server.kv().await;
     kv.put(put("a", "1")).await.unwrap();
     let stream = server.node.watch_hub().open(false);
-    // One of what comes, one of all there was.
+    // One watch of new events, and one from the first revision.
     stream.create(NewWatch { key: "a".into(), ..NewWatch::default() });
     stream.create(NewWatch { key: "a".into(), start_revision: 1, ..NewWatch::default() });
     counted(&server, "etcd_debugging_mvcc_pending_events_total 1").await;
@@ -397,7 +397,7 @@ async fn events_that_are_not_sent_yet_are_counted() {
     counted(&server, "etcd_debugging_mvcc_pending_events_total 0").await;
 }
 
-/// As `curl -I` does where TLS settles on HTTP/2.
+/// `curl -I` does this when TLS negotiates HTTP/2.
 #[tokio::test]
 async fn who_asks_for_the_head_of_an_answer_gets_no_more() {
     let server = start().await;
@@ -421,7 +421,7 @@ async fn answers_that_nobody_reads_are_few() {
     let server = start().await;
     for (addr, most) in [(server.server.health_addr().unwrap(), 8), (server.addr, 64)] {
         let socket = tokio::net::TcpStream::connect(addr).await.unwrap();
-        // Heads of answers come, and nothing else.
+        // A zero window lets only response headers through.
         let (mut send, connection) =
             h2::client::Builder::new().initial_window_size(0).handshake::<_, Bytes>(socket).await.unwrap();
         tokio::spawn(async move {

@@ -1,5 +1,5 @@
-//! Lists that their clients never read: what was read from disk for them, and what they have of their own, is bounded, and
-//! others are served.
+//! List responses that clients never read use bounded memory, both for values read from disk and for their keys, and
+//! other clients are still served.
 
 mod common;
 
@@ -11,7 +11,7 @@ use netsy_server::ServerConfig;
 use prost::Message;
 use std::time::{Duration, Instant};
 
-/// Each measures the memory of all.
+/// Serializes the tests, as each measures the whole process's memory.
 static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 const VALUE_BYTES: usize = 1 << 20;
@@ -30,7 +30,7 @@ fn list() -> Asked {
     ("Range", all().encode_to_vec())
 }
 
-/// Asks and takes nothing; the status, if one came in the headers.
+/// Sends a request without reading the response body. Returns the status, if the headers had one.
 async fn ask_unread(addr: std::net::SocketAddr, (method, message): Asked) -> (Option<String>, h2::RecvStream) {
     let socket = tokio::net::TcpStream::connect(addr).await.unwrap();
     let (send, connection) = h2::client::handshake(socket).await.unwrap();
@@ -51,8 +51,8 @@ async fn ask_unread(addr: std::net::SocketAddr, (method, message): Asked) -> (Op
     (head.headers.get("grpc-message").map(|text| text.to_str().unwrap().to_owned()), body)
 }
 
-/// So many unread answers at once, while others write and read: the answers, how many were refused, and the most memory that
-/// came to it.
+/// Sends `clients` such requests at once, while another client writes and reads. Returns the unread responses, the
+/// number rejected, and the peak growth in memory.
 async fn answers_unread(running: &Running, clients: usize, asked: Asked) -> (Vec<h2::RecvStream>, usize, usize) {
     let mut kv = running.kv().await;
     let before = resident_bytes();
@@ -70,7 +70,7 @@ async fn answers_unread(running: &Running, clients: usize, asked: Asked) -> (Vec
             match text {
                 None => held.push(body),
                 Some(text) => {
-                    // On a busy machine its time may be over first.
+                    // On a busy machine, the request may time out first.
                     let refusals = ["etcdserver: too many requests", "etcdserver: request timed out"];
                     assert!(refusals.contains(&text.as_str()), "{text}");
                     refused += 1;
@@ -79,7 +79,7 @@ async fn answers_unread(running: &Running, clients: usize, asked: Asked) -> (Vec
         }
         most = most.max(resident_bytes().saturating_sub(before));
         if last_get.elapsed() > Duration::from_millis(300) {
-            // Writes, and reads of what is in memory.
+            // Writes and cached reads still succeed.
             kv.put(put("hot", "1")).await.unwrap();
             assert_eq!(kv.range(key("hot")).await.unwrap().into_inner().count, 1);
             last_get = Instant::now();
@@ -88,7 +88,7 @@ async fn answers_unread(running: &Running, clients: usize, asked: Asked) -> (Vec
     (held, refused, most)
 }
 
-/// A node with values that are on disk only.
+/// A node whose values are only on disk.
 async fn with_values() -> Running {
     let running = start_with(|node, _| node.value_cache_bytes_max = 1 << 20, ServerConfig::default()).await;
     let mut kv = running.kv().await;
@@ -107,7 +107,7 @@ async fn lists_that_nobody_reads_take_bounded_memory() {
     println!("{} lists unread, {refused} refused, {} MiB more at most", held.len(), most >> 20);
     assert!(!held.is_empty() && refused > 0);
     assert!(most < 460 << 20, "{} MiB for lists of {CLIENTS} x {VALUES} MiB", most >> 20);
-    // What is on disk only is still read for others, and once the lists are given up for many.
+    // Other clients can still read uncached values, and can list them all once the unread lists are cancelled.
     let got = kv.range(key("k00")).await.unwrap().into_inner();
     assert_eq!(got.kvs[0].value.len(), VALUE_BYTES);
     drop(held);
@@ -124,7 +124,7 @@ async fn transactions_that_nobody_reads_take_bounded_memory() {
     let (held, refused, most) = answers_unread(&running, clients, ("Txn", txn.encode_to_vec())).await;
     println!("{} answers unread, {refused} refused, {} MiB more at most", held.len(), most >> 20);
     assert!(!held.is_empty() && refused > 0);
-    // Values that wait to be copied, and copies.
+    // The limit covers values waiting to be copied, and their copies.
     assert!(most < 800 << 20, "{} MiB for {clients} x {VALUES} MiB", most >> 20);
     drop(held);
     assert_eq!(running.kv().await.txn(txn).await.unwrap().into_inner().responses.len(), 1);
@@ -151,7 +151,7 @@ async fn long_lists_of_keys_that_nobody_reads_take_bounded_memory() {
     assert!(!held.is_empty() && refused > 0);
     // Resident memory varies with load, so the limit lies well between the pool, 256 MiB, and what was requested.
     assert!(most < 480 << 20, "{} MiB for {clients} lists of {} MiB", most >> 20, list_bytes >> 20);
-    // A short list is not counted.
+    // A short list is not charged to the budget.
     let mut few = all();
     few.limit = 2;
     assert_eq!(kv.range(few).await.unwrap().into_inner().kvs.len(), 2);

@@ -1,4 +1,4 @@
-//! What the metadata of a call decides before its handler runs.
+//! Checks a call's metadata before its handler runs.
 
 use crate::grpc::call::{CallLimits, CallSite};
 use crate::metrics::Metrics;
@@ -8,7 +8,7 @@ use netsy_service::errors::invalid_client_api_version;
 use netsy_service::rpc::Flow;
 use netsy_service::status::Status;
 
-/// The most bytes of a client's version that become a label of a metric.
+/// The longest client version that can become a metric label.
 const VERSION_BYTES_MAX: usize = 16;
 
 impl CallSite for Site {
@@ -28,12 +28,12 @@ impl CallSite for Site {
     }
 }
 
-/// Versions as clients write them; whatever else a client sends is one label.
+/// The metric label for a client's API version. Anything that is not a version becomes "other", to bound cardinality.
 fn version_label(version: &str) -> &str {
     let is_version = version.len() <= VERSION_BYTES_MAX
         && version.starts_with(['3', 'v'])
         && version.bytes().all(|b| b.is_ascii_digit() || b == b'.' || b == b'v');
-    // Minor releases only: patch numbers would make many lines.
+    // Drop the patch number, which would create many series.
     let minor = version.match_indices('.').nth(1).map_or(version, |(at, _)| &version[..at]);
     if is_version && minor.len() <= 5 { minor } else { "other" }
 }

@@ -1,4 +1,5 @@
-//! The frame around every handler: one request in, deadline, metrics, panics, one answer out.
+//! The wrapper around every handler: it reads the request, handles deadlines, metrics and panics, and sends the
+//! response.
 
 use super::message::MessageReader;
 use super::reply::Responder;
@@ -27,46 +28,46 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What one request may be and take.
+/// Limits on one request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CallLimits {
-    /// A longer message is refused before it is read.
+    /// A longer message is rejected before it is read.
     pub(crate) message_bytes_max: usize,
 }
 
-/// A call whose headers are understood.
+/// A call with its headers parsed.
 pub(crate) struct Call {
     pub(crate) incoming: Incoming,
-    /// How long the caller is willing to wait.
+    /// The client's `grpc-timeout`.
     pub(crate) timeout: Option<Duration>,
-    /// Its messages may be compressed.
+    /// Whether its messages may be compressed.
     pub(crate) gzip: bool,
 }
 
 impl Call {
-    /// One whose headers ask for nothing.
+    /// A call without a timeout or compression.
     #[cfg(test)]
     pub(crate) fn plain(incoming: Incoming) -> Self {
         Self { incoming, timeout: None, gzip: false }
     }
 }
 
-/// What the calls of one server have in common.
+/// State shared by all calls of a server.
 pub(crate) trait CallSite: Send + Sync + 'static {
-    /// Where they are counted.
+    /// The server's metrics.
     fn metrics(&self) -> &Metrics;
 
-    /// What they may be and take.
+    /// The limits on each call.
     fn limits(&self) -> CallLimits;
 
-    /// Looks at the headers of a call once its request is known to be well-formed.
+    /// Checks a call's headers, once its request is known to be well-formed.
     fn admit(&self, flow: Flow, headers: &HeaderMap) -> Result<(), Status>;
 }
 
-/// Runs one unary call to its end.
+/// Runs a unary call to completion.
 ///
-/// What the future keeps across its waits is made here, outside of it: a future keeps what is moved
-/// within it twice, and each call's is copied to the heap.
+/// State that lives across awaits is created outside the future. A future stores a value twice if it is moved inside
+/// it, and every call's future is copied to the heap.
 pub(crate) fn unary<S: CallSite>(
     site: Arc<S>,
     call: Call,
@@ -114,8 +115,8 @@ pub(crate) fn unary<S: CallSite>(
     }
 }
 
-/// Runs one streaming call to its end. It is admitted by its headers alone; the response headers
-/// leave at once, as some clients wait for them before they ask anything.
+/// Runs a streaming call to completion. Admission depends only on its headers. A bidirectional stream sends its
+/// response headers immediately, as some clients wait for them before they send a request.
 pub(crate) fn streaming<S: CallSite, Req: Message + Default>(
     site: Arc<S>,
     call: Call,
@@ -127,7 +128,7 @@ pub(crate) fn streaming<S: CallSite, Req: Message + Default>(
     let span = span::begin(rpc, &head.headers);
     let counted = Counted::stream(&shared);
     let reader = MessageReader::new(body, gzip, shared.clone(), site.limits().message_bytes_max);
-    // The headers are not kept: a stream may live for long.
+    // Drop the headers now, as a stream can be long-lived.
     let admitted = site.admit(rpc.flow(), &head.headers);
     let metadata = metadata(&head.headers, started, None, &shared);
     let peer = shared.peer;
@@ -175,7 +176,7 @@ pub(crate) fn metadata(
 }
 
 pin_project! {
-    /// Ends `work` once `caller`, if there is one to look at, has given the call up.
+    /// Cancels `work` when the client resets the stream, if `caller` is set.
     struct WhileWanted<'a, F> {
         #[pin]
         work: F,

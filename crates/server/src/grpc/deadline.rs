@@ -1,11 +1,11 @@
-//! How long a caller is willing to wait: the `grpc-timeout` header.
+//! The `grpc-timeout` header.
 
 use super::status::Status;
 use http::{HeaderMap, HeaderValue};
 use std::time::Duration;
 
-/// Parses `grpc-timeout`: at most eight digits and a unit. None: no deadline.
-/// Error: an unreadable one, in grpc-go's words.
+/// Parses `grpc-timeout`: up to eight digits and a unit. `None` means no deadline. A malformed value gets grpc-go's
+/// error message.
 pub(crate) fn timeout_of(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     let mut timeout = None;
     for value in headers.get_all("grpc-timeout") {
@@ -33,7 +33,7 @@ fn parse(value: &HeaderValue) -> Result<Duration, String> {
         }
         number = number * 10 + u64::from(digit - b'0');
     }
-    // Eight digits of hours are more than fit, and longer than anybody waits.
+    // Eight digits of hours overflow. Saturating still gives a practically infinite timeout.
     Ok(Duration::from_nanos(number.saturating_mul(nanoseconds)))
 }
 

@@ -1,31 +1,31 @@
-//! Requests compressed with gzip (RFC 1952), in short steps.
+//! Decompresses gzip requests (RFC 1952) in short, bounded steps.
 //!
-//! Written over the bare inflater as a client chooses every byte: two megabytes of empty blocks, or of empty members, take
-//! long and come to nothing, and a reader over them returns to its caller only when it has something.
+//! It uses the raw inflater because the input is untrusted. Two megabytes of empty blocks or empty members take a long
+//! time and produce no output, and a `Read` wrapper would not return until it had some.
 
 use super::status::{Code, Status};
 use bytes::{Buf, Bytes};
 use flate2::{Crc, Decompress, FlushDecompress, Status as Inflated};
 use http::HeaderMap;
 
-/// What a client may send, for `grpc-accept-encoding`.
+/// The value of `grpc-accept-encoding`.
 pub(crate) const ENCODINGS: &str = "identity,gzip";
 
-/// The most compressed bytes looked at in one step: they may be a hundred blocks, with a table each.
+/// The most input that one step consumes. Even this can hold a hundred blocks, each of which needs a Huffman table.
 const STEP_IN_BYTES: usize = 128;
-/// The most bytes a step adds to a message.
+/// The output space that a step reserves.
 const STEP_OUT_BYTES: usize = 64 << 10;
 
-/// No compressor makes its input longer by more than an eighth and this. Whoever sends what comes to nothing wants the
-/// work of reading it done: each empty block takes a table.
+/// No real compressor expands its input by more than an eighth plus this. Anything larger only serves to waste CPU, as
+/// each empty block costs a Huffman table.
 const EXCESS_BYTES: usize = 4 << 10;
 
-/// A member's head before its optional fields.
+/// A member's header, without its optional fields.
 const HEAD_BYTES: usize = 10;
-/// Checksum and length after a member.
+/// A member's trailer: checksum and length.
 const TAIL_BYTES: usize = 8;
 
-/// Whether `grpc-encoding` says that messages may be compressed. Error: with what this server does not know.
+/// Whether `grpc-encoding` allows compressed messages. Fails for an unsupported encoding.
 pub(crate) fn is_gzip(headers: &HeaderMap) -> Result<bool, Status> {
     match headers.get("grpc-encoding").map(|value| value.as_bytes()) {
         None | Some(b"" | b"identity") => Ok(false),
@@ -37,12 +37,12 @@ pub(crate) fn is_gzip(headers: &HeaderMap) -> Result<bool, Status> {
     }
 }
 
-/// One message on its way out of its compression.
+/// The decompression state of one message.
 pub(crate) struct Gunzip {
     input: Bytes,
     input_bytes: usize,
     inflate: Decompress,
-    /// Of the member that is being read.
+    /// The checksum of the current member.
     crc: Crc,
     in_member: bool,
     any_member: bool,
@@ -51,7 +51,7 @@ pub(crate) struct Gunzip {
 }
 
 impl Gunzip {
-    /// Of a message that may have so many bytes once it is decompressed.
+    /// `message_bytes_max` limits the decompressed size.
     pub(crate) fn new(input: Bytes, message_bytes_max: usize) -> Self {
         Self {
             input_bytes: input.len(),
@@ -65,12 +65,12 @@ impl Gunzip {
         }
     }
 
-    /// Bytes of the message so far.
+    /// The bytes decompressed so far.
     pub(crate) fn out_bytes(&self) -> usize {
         self.out.len()
     }
 
-    /// Goes on a little; the message once it is whole.
+    /// Does a bounded amount of work, and returns the message once it is complete.
     pub(crate) fn step(&mut self) -> Result<Option<Bytes>, Status> {
         if !self.in_member {
             if self.input.is_empty() && self.any_member {
@@ -197,7 +197,7 @@ mod tests {
             if was_in_member {
                 let read = left - gunzip.input.len();
                 assert!(read <= STEP_IN_BYTES + TAIL_BYTES, "one step read {read} bytes");
-                // Deflate makes no more of a byte than 1,032.
+                // Deflate's maximum compression ratio is 1,032:1.
                 let came = gunzip.out.len() - out;
                 assert!(came <= 1_032 * (STEP_IN_BYTES + 8), "one step came to {came} bytes");
             }
@@ -218,7 +218,7 @@ mod tests {
         for bytes in [&b""[..], b"a", b"hello, hello, hello", &long] {
             assert_eq!(unzip(zip(bytes)).unwrap(), bytes);
         }
-        // Members one after the other are one message.
+        // Concatenated members form one message.
         assert_eq!(unzip([zip(b"one "), zip(b""), zip(b"two")].concat()).unwrap(), &b"one two"[..]);
     }
 
@@ -247,7 +247,7 @@ mod tests {
             let wanted = format!("ResourceExhausted: grpc: received message after decompression larger than max {max}");
             assert_eq!(refused, wanted);
         }
-        // A gibibyte in one megabyte.
+        // A decompression bomb: 256 MiB of zeros.
         let mut bomb = GzEncoder::new(Vec::new(), Compression::best());
         for _ in 0..256 {
             bomb.write_all(&vec![0; 1 << 20]).unwrap();
@@ -261,11 +261,12 @@ mod tests {
             "Internal: grpc: failed to decompress the message: the compressed data is much larger than its content";
         assert_eq!(unzip(zip(b"").repeat(100)).unwrap(), &b""[..]);
         assert_eq!(text(unzip(zip(b"").repeat(10_000))), refused);
-        // Empty blocks of the kind that takes a table each. Bits 0, 01, 0000000: 10 for a block, 5 bytes for four of them.
+        // Empty fixed-Huffman blocks, each of which needs a table. A block is the 10 bits 0, 01, 0000000, so four take
+        // 5 bytes.
         let mut blocks = vec![0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 3];
         blocks.extend([0b0000_0010, 0b0000_1000, 0b0010_0000, 0b1000_0000, 0b0000_0000].repeat(400_000));
         assert_eq!(text(unzip(blocks)), refused);
-        // Noise gets longer by being compressed, yet not by as much.
+        // Compression expands random data, but by less than the limit.
         let mut state = 1u64;
         let noise = std::iter::repeat_with(|| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -322,7 +323,7 @@ mod tests {
                 bytes[at] = *byte;
             }
             match unzip(bytes) {
-                // The time, the system and the level say nothing about the message.
+                // The header's time, OS and level fields do not affect the message.
                 Ok(message) => prop_assert_eq!(message, plain),
                 Err(_) => prop_assert!(!changes.is_empty()),
             }

@@ -1,4 +1,4 @@
-//! Cuts the messages of one call out of the DATA frames that carry them.
+//! Extracts a call's messages from its DATA frames.
 
 use super::gunzip::Gunzip;
 use super::status::Status;
@@ -13,24 +13,24 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 use tokio::sync::OwnedSemaphorePermit;
 
-/// How long one compressed message keeps a thread from other work. The runtime looks at sockets once in 61 such turns
-/// while its threads are busy: with half a millisecond each, others wait for seconds.
+/// How long decompression runs before it yields. A busy Tokio runtime polls sockets only every 61 task polls, so with
+/// slices of half a millisecond other clients waited for seconds.
 const INFLATING_MAX: Duration = Duration::from_micros(50);
 
 /// The receiving half of a call.
 pub(crate) struct MessageReader {
     body: RecvStream,
     framing: Framing,
-    /// Accounts for the part of a message that waits for the rest, in the connection's budget.
+    /// Charges a partially received message to the connection's budget.
     held: HeldBytes,
-    /// `grpc-encoding` says gzip.
+    /// Whether `grpc-encoding` is gzip.
     gzip: bool,
-    /// A compressed message that is being read.
+    /// The message that is being decompressed.
     inflating: Option<Box<Inflating>>,
     message_bytes_max: usize,
 }
 
-/// A compressed message, once it is its turn among those of its connection.
+/// A compressed message. It needs the connection's only decompression permit before it can proceed.
 struct Inflating {
     turn: Turn,
     gunzip: Gunzip,
@@ -38,7 +38,7 @@ struct Inflating {
 
 enum Turn {
     Waits(BoxFuture<'static, Option<OwnedSemaphorePermit>>),
-    /// None where the connection is gone.
+    /// The permit is `None` if the connection is gone.
     Here {
         _permit: Option<OwnedSemaphorePermit>,
     },
@@ -56,12 +56,12 @@ impl MessageReader {
         }
     }
 
-    /// The next message, or None when the client has said all it wants to.
+    /// The next message, or `None` after the client's half-close.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         poll_fn(|cx| self.poll_next(cx)).await
     }
 
-    /// Nothing more is read. A message that is half decompressed is given up, as others of the connection wait for that.
+    /// Stops reading. Abandons a partly decompressed message, as the connection's other calls wait for its permit.
     pub(crate) fn give_up(&mut self) {
         if self.inflating.take().is_some() {
             self.held.release();
@@ -121,7 +121,7 @@ impl MessageReader {
 }
 
 impl Inflating {
-    /// Works for a while, then lets others have the thread.
+    /// Decompresses for up to [`INFLATING_MAX`], then yields.
     fn poll(&mut self, cx: &mut Context<'_>, held: &mut HeldBytes) -> Poll<Result<Bytes, Status>> {
         if let Turn::Waits(turn) = &mut self.turn {
             let permit = ready!(turn.as_mut().poll(cx));

@@ -1,4 +1,4 @@
-//! gRPC over HTTP/2 streams: messages in, messages out, and how a call ends.
+//! gRPC over HTTP/2 streams: request and response framing, and call status.
 
 mod admit;
 pub(crate) mod call;

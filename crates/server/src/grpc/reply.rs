@@ -28,14 +28,14 @@ pub(crate) async fn send_body(body: Body, stream: &mut SendStream<Bytes>, shared
     }
 }
 
-/// Answers one request.
+/// Sends the response to one request.
 pub(crate) struct Responder {
     pub(crate) send: SendResponse<Bytes>,
     pub(crate) shared: Arc<ConnShared>,
 }
 
 impl Responder {
-    /// Sends the answer whole. A client that has gone away is no error: there is nobody to tell.
+    /// Sends the complete response. A disconnected client is not an error.
     pub(crate) async fn finish(&mut self, outcome: Result<Body, Status>) {
         self.shared.has_sent.store(true, Ordering::Relaxed);
         let body = match outcome {
@@ -49,12 +49,12 @@ impl Responder {
         }
     }
 
-    /// Sends the end of the call in the only header frame.
+    /// Ends the call with a trailers-only response.
     pub(crate) fn refuse(&mut self, status: &Status) {
         self.refuse_under(response_head(), status);
     }
 
-    /// The same with other headers.
+    /// Like [`Self::refuse`], with the given HTTP status and headers.
     pub(crate) fn refuse_under(&mut self, mut response: Response<()>, status: &Status) {
         self.shared.has_sent.store(true, Ordering::Relaxed);
         write_status(status, response.headers_mut());
@@ -62,11 +62,11 @@ impl Responder {
         let _ = self.send.send_response(response, true);
     }
 
-    /// Sends a plain HTTP answer to a request of this method.
+    /// Sends a plain HTTP response to a request with `method`.
     pub(crate) async fn finish_http(mut self, method: Method, response: Response<Bytes>) {
         self.shared.has_sent.store(true, Ordering::Relaxed);
         let (parts, bytes) = response.into_parts();
-        // To a HEAD, content is an error of the protocol, by which clients lose the answer.
+        // A body in a response to HEAD is a protocol error, and clients would discard the response.
         let empty = bytes.is_empty() || method == Method::HEAD;
         let Ok(mut stream) = self.send.send_response(Response::from_parts(parts, ()), empty) else { return };
         if !empty && send_all(&mut stream, &self.shared, bytes).await.is_ok() {
@@ -116,7 +116,7 @@ pub(crate) async fn send_all(
         }
         let part = bytes.split_to(room.min(bytes.len()));
         if !part.is_empty() {
-            // Each time: grpc-go's clients ping once in every round trip for as long as data comes.
+            // Set it for every frame: grpc-go clients ping once per round trip while data arrives.
             shared.has_sent.store(true, Ordering::Relaxed);
             stream.send_data(part, false).map_err(|_| cancelled())?;
         }
@@ -131,7 +131,7 @@ pub(crate) fn response_head() -> Response<()> {
     response
 }
 
-/// The trailers of a call that went well.
+/// The trailers of a successful call.
 pub(crate) fn ok_trailers() -> HeaderMap {
     let mut trailers = HeaderMap::with_capacity(1);
     trailers.insert("grpc-status", code_value(Code::Ok));

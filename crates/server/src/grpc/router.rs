@@ -51,7 +51,7 @@ pub(crate) fn is_grpc(incoming: &Incoming) -> bool {
     incoming.head.method == Method::POST && rest.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
 }
 
-/// A procedure that is not served: the code by which clients know to do without.
+/// Rejects an unknown procedure with the code that tells clients to fall back.
 fn refuse(incoming: Incoming) -> Work {
     let path = incoming.head.uri.path();
     let known = path
@@ -71,7 +71,7 @@ fn refuse_as(incoming: Incoming, http: StatusCode, status: &Status) -> Work {
     refuse_under(incoming, head, status)
 }
 
-/// A compression that is not known here: the answer names those that are.
+/// Rejects an unsupported compression, and lists the supported ones in the response.
 fn refuse_encoding(incoming: Incoming, status: &Status) -> Work {
     let mut head = response_head();
     head.headers_mut().insert("grpc-accept-encoding", HeaderValue::from_static(ENCODINGS));

@@ -20,8 +20,7 @@ pub(crate) fn code_value(code: Code) -> HeaderValue {
     HeaderValue::from_static(TEXTS.get(code as usize).copied().unwrap_or("2"))
 }
 
-/// gRPC's encoding of a message for a header: everything but printable ASCII, and the percent sign
-/// itself, as %XX.
+/// Encodes `grpc-message`: `%` and every byte outside printable ASCII become `%XX`.
 fn percent_encoded(text: &str) -> HeaderValue {
     let plain = |b: u8| (b' '..=b'~').contains(&b) && b != b'%';
     let mut out = String::with_capacity(text.len());

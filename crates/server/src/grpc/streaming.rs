@@ -1,8 +1,7 @@
-//! A streaming call's two halves: requests as they come, responses as the client takes them.
+//! The two halves of a streaming call: incoming requests, and flow-controlled responses.
 //!
-//! A service gets a [`RequestStream`] and a [`ResponseSink`], usually uses them from one task, and
-//! returns when the call is over. Responses may be given already encoded ([`frame`]), so that one
-//! encoding serves many streams.
+//! A service gets a [`RequestStream`] and a [`ResponseSink`], usually drives both from one task, and returns when the
+//! call ends. Responses can be encoded in advance ([`frame`]), so that many streams share one encoding.
 
 use super::message::MessageReader;
 use super::reply::{ok_trailers, response_head, send_all, send_body};
@@ -24,7 +23,7 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use tokio::sync::watch;
 
-/// What else is known about a call.
+/// The context of a streaming call.
 pub struct CallContext {
     /// The client's address.
     pub peer: SocketAddr,
@@ -37,7 +36,7 @@ impl CallContext {
     /// Completes once the server drains; the call should then end with [`server_stopped`].
     pub async fn draining(&self) {
         let mut drain = self.drain.clone();
-        // An error means that the server is gone altogether, which is draining too.
+        // An error means that the server is gone, which counts as draining.
         let _ = drain.wait_for(|&draining| draining).await;
     }
 }
@@ -55,8 +54,9 @@ impl<M: Message + Default> RequestStream<M> {
         Self { reader, message: PhantomData }
     }
 
-    /// The next request; None after the client's half-close. Cancel-safe: nothing is lost when the
-    /// future is dropped. Errors: the client gave the call up, or sent what is no such message.
+    /// The next request, or `None` after the client's half-close. Cancel-safe.
+    ///
+    /// Fails if the client cancelled the call or sent a malformed message.
     pub async fn next(&mut self) -> Result<Option<M>, Status> {
         poll_fn(|cx| self.poll_next(cx)).await
     }
@@ -70,7 +70,7 @@ impl<M: Message + Default> RequestStream<M> {
     }
 }
 
-/// One response, encoded with its length prefix, to be sent any number of times.
+/// Encodes a response with its length prefix, so that it can be sent any number of times.
 pub fn frame<M: Message>(message: &M) -> Bytes {
     framed(message)
 }
@@ -87,8 +87,7 @@ impl ResponseSink {
         Self { send, stream: None, shared }
     }
 
-    /// Sends the response headers now; else they go with the first response.
-    /// Error: the client is gone.
+    /// Sends the response headers now, rather than with the first response. Fails if the client is gone.
     pub fn open(&mut self) -> Result<&mut SendStream<Bytes>, Status> {
         let stream = match self.stream.take() {
             Some(stream) => stream,
@@ -97,21 +96,21 @@ impl ResponseSink {
         Ok(self.stream.insert(stream))
     }
 
-    /// Sends one response once the client has room for it. Error: the client is gone.
+    /// Sends one response as flow control allows. Fails if the client is gone.
     pub async fn send<M: Message>(&mut self, message: &M) -> Result<(), Status> {
         self.send_framed(framed(message)).await
     }
 
-    /// Sends one or more responses encoded by [`frame`], once the client has room for them. Not
-    /// cancel-safe: a dropped future may have sent a part. Error: the client is gone.
+    /// Sends one or more responses encoded by [`frame`], as flow control allows. Fails if the client is gone.
+    ///
+    /// Not cancel-safe: a dropped future may have sent part of the bytes.
     pub async fn send_framed(&mut self, bytes: Bytes) -> Result<(), Status> {
         self.shared.has_sent.store(true, Ordering::Relaxed);
         let shared = self.shared.clone();
         send_all(self.open()?, &shared, bytes).await
     }
 
-    /// Sends as much of `bytes` as the client has room for, at least something. Ready with an error: the
-    /// client is gone.
+    /// Sends as much of `bytes` as flow control allows, waiting until it allows some. Fails if the client is gone.
     pub fn poll_send(&mut self, cx: &mut Context<'_>, bytes: &mut Bytes) -> Poll<Result<(), Status>> {
         self.shared.has_sent.store(true, Ordering::Relaxed);
         let stream = self.open()?;
@@ -127,7 +126,7 @@ impl ResponseSink {
         Poll::Ready(stream.send_data(part, false).map_err(|_| cancelled()))
     }
 
-    /// Ready once the client has given the call up.
+    /// Ready once the client has cancelled the call.
     pub fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         match &mut self.stream {
             Some(stream) => stream.poll_reset(cx).map(|_| ()),
@@ -135,7 +134,7 @@ impl ResponseSink {
         }
     }
 
-    /// Completes once the client has given the call up.
+    /// Completes once the client has cancelled the call.
     pub async fn gone(&mut self) {
         poll_fn(|cx| self.poll_gone(cx)).await;
     }

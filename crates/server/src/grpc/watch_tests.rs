@@ -1,4 +1,4 @@
-//! The Watch service over real connections, with a hub whose history is a list.
+//! Tests the Watch service over real connections, with a hub whose history is an in-memory list.
 
 use crate::grpc::call::{Call, CallLimits, CallSite, streaming};
 use crate::grpc::status::Status;
@@ -36,7 +36,7 @@ const REQUEST_BYTES_MAX: usize = 3 << 19;
 
 #[derive(Default)]
 struct Past {
-    /// Revision 2 and up.
+    /// The events of each revision, starting at 2.
     revisions: Vec<Vec<Event>>,
     compacted: i64,
 }
@@ -171,7 +171,7 @@ impl World {
         Self { store, hub, term, client: client.max_decoding_message_size(64 << 20), drain }
     }
 
-    /// Commits a transaction: (key, value), no value: a delete. Returns its revision.
+    /// Commits a transaction of (key, value) pairs, where `None` deletes the key. Returns its revision.
     fn write(&self, writes: &[(&str, Option<&str>)]) -> i64 {
         let mut past = self.store.0.lock();
         let revision = past.revisions.len() as i64 + 2;
@@ -291,7 +291,7 @@ async fn headers_tell_the_term_of_their_time() {
     assert_eq!(of(watching.create(create("k", "")).await), (1, 33));
     let at = world.put("k", "v");
     assert_eq!(of(watching.next().await), (at, 33));
-    // Another Primary, and no revision since.
+    // A new Primary, with no write since its election.
     world.term.store(34, Ordering::Relaxed);
     assert_eq!(of(watching.create(WatchCreateRequest { start_revision: at, ..create("k", "") }).await), (at, 34));
     assert_eq!(of(watching.next().await), (at, 34));
@@ -314,7 +314,7 @@ async fn failed_creates_are_created_and_canceled_with_etcds_reasons() {
         assert_eq!((answer.created, answer.canceled, answer.watch_id), (true, true, -1), "{reason}");
         assert_eq!((answer.cancel_reason.as_str(), answer.compact_revision), (reason, 0));
     }
-    // None of them took an id.
+    // None of them consumed an ID.
     assert_eq!(watching.create(create("k", "")).await.watch_id, 0);
 }
 
@@ -329,7 +329,7 @@ async fn cancel_answers_for_known_ids_only() {
     assert_eq!((canceled.watch_id, canceled.canceled, canceled.created), (0, true, false));
     assert_eq!((canceled.cancel_reason.as_str(), canceled.compact_revision), ("", 0));
     world.put("k", "v");
-    // The id counts on, and no event of the canceled one comes.
+    // The ID is not reused, and the canceled watch gets no event.
     assert_eq!(watching.create(create("k", "")).await.watch_id, 1);
 }
 
@@ -345,7 +345,7 @@ async fn history_with_previous_values_and_filters() {
     let mut events = Vec::new();
     while events.len() < 3 {
         let answer = watching.next().await;
-        // The store's revision, not below that of the events.
+        // The header has the store's revision, which is at least that of the events.
         assert_eq!(revision(&answer), 4);
         events.extend(answer.events);
     }
@@ -377,7 +377,7 @@ async fn compacted_start_is_created_then_canceled() {
     let canceled = watching.next().await;
     assert_eq!((canceled.watch_id, canceled.canceled, canceled.compact_revision), (0, true, 3));
     assert_eq!((revision(&canceled), canceled.cancel_reason.as_str()), (0, ""));
-    // Its id stays taken until the client cancels it.
+    // Its ID stays in use until the client cancels the watch.
     let again = watching.create(WatchCreateRequest { watch_id: 0, start_revision: 3, ..create("k", "") }).await;
     assert_eq!(again.watch_id, 1);
     assert_eq!(watching.next().await.events.len(), 2);
@@ -473,7 +473,7 @@ async fn a_client_that_does_not_read_loses_nothing_and_costs_little() {
     let value = "v".repeat(2000);
     let last = (0..10_000).map(|_| world.put("k", &value)).last().unwrap();
     world.put("end", "v");
-    // Somebody else is not held up.
+    // Other watchers are not blocked.
     assert_eq!(other.next().await.events.len(), 1);
     assert_eq!(world.hub.stats().unsynced, 1);
     let mut expected = 2;

@@ -1,9 +1,9 @@
-//! What waits at a listening socket that is about to close.
+//! Drains the accept queue of a listening socket before it closes.
 //!
-//! The kernel greets connections by itself and queues them. Those that nobody has accepted when the socket closes are
-//! reset, though their clients, for whom they are connected, may have sent requests already, and cannot know that
-//! nobody has looked at them. So first no connection is begun any more, then those that are being greeted get the time
-//! to come, and then all that wait are accepted (docs/decisions/0011).
+//! The kernel completes TCP handshakes by itself and queues the connections. Closing the socket resets those that were
+//! not accepted, although their clients may have sent requests already and cannot tell that none was processed. So the
+//! server first blocks new SYNs, then lets pending handshakes finish, and finally accepts everything in the queue
+//! (docs/decisions/0011).
 
 use netsy_peer::net::{Connection, Listeners, Stream};
 use socket2::SockRef;
@@ -12,21 +12,20 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::TcpListener;
 
-/// Time for connections that the kernel is greeting: a round trip. Who begins one in this time has to try again, which
-/// clients' kernels do after a second: so it is short.
+/// The time for pending TCP handshakes to finish: about one round trip. It is short, because a client whose SYN is
+/// dropped meanwhile retransmits only after a second.
 pub(super) const HALF_OPEN: Duration = Duration::from_millis(20);
 
-/// The most connections that are taken from a queue: as many as the kernel's usual limit (net.core.somaxconn).
+/// The most connections taken from a queue: the kernel's usual limit (net.core.somaxconn).
 const QUEUE_MAX: usize = 4096;
 
-/// From now on no connection is begun; those that the kernel has begun to greet still come. Where the system cannot do
-/// that, some may begin, and be reset, between the last look into the queue and the end.
+/// Drops new SYNs, while pending handshakes still complete. On systems without socket filters, a connection can still
+/// arrive between the last accept and the close, and is reset.
 pub(super) fn begin_no_more(listener: &TcpListener) -> io::Result<()> {
     #[cfg(any(target_os = "linux", target_os = "android"))]
     {
         use socket2::SockFilter;
-        // Of a packet that asks to begin one, SYN is set and ACK is not, in the byte of the flags. It is dropped
-        // without a word; all others pass.
+        // A BPF filter that silently drops packets with SYN set and ACK clear, and passes all others.
         const FLAGS_AT: u32 = 13;
         const SYN: u32 = 0x02;
         const ACK: u32 = 0x10;
@@ -46,7 +45,7 @@ pub(super) fn begin_no_more(listener: &TcpListener) -> io::Result<()> {
     Ok(())
 }
 
-/// Closes the sockets, and returns the connections that waited.
+/// Closes the sockets, and returns the connections that were queued.
 pub(super) fn close(listeners: Listeners) -> Vec<Connection> {
     let queues = listeners.as_slice().iter().enumerate().flat_map(|(listener, socket)| {
         let waited = take_queued(|| socket.accept_queued());
@@ -55,7 +54,7 @@ pub(super) fn close(listeners: Listeners) -> Vec<Connection> {
     queues.collect()
 }
 
-/// A connection that cannot be registered with the runtime is cut, and no other.
+/// A connection that cannot be registered with the runtime is closed, without affecting the others.
 fn take_queued(mut accept: impl FnMut() -> io::Result<io::Result<(Stream, SocketAddr)>>) -> Vec<(Stream, SocketAddr)> {
     let mut waited = Vec::new();
     let cut = |error: io::Error| {

@@ -1,5 +1,5 @@
-//! Drives one HTTP/2 connection: accepts its calls, runs most of them in its own task, and writes
-//! their answers out together.
+//! Drives one HTTP/2 connection: accepts its calls, runs most of them in its own task, and batches their responses into
+//! few writes.
 
 use super::ping_policy::{PingPolicy, WITH_CALLS};
 use super::shared::{Client, ConnShared};
@@ -22,44 +22,47 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio::time::{Sleep, sleep};
 
-/// After the last GOAWAY the client has so long to close its side. What it sent before it read that is read, and thrown
-/// away: unread, the kernel would answer it with a reset, which may take the GOAWAY with it, or fail the client's next
-/// write before it reads. Then it would not know that it may send its request elsewhere.
+/// How long the client has to close its side after the final GOAWAY.
+///
+/// Meanwhile its data is read and discarded. Unread data would make the kernel send a TCP reset, which can discard the
+/// GOAWAY or fail the client's next write before it reads. The client would then not know that it can retry elsewhere.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// HTTP/2 settings and bounds of one connection.
+/// The HTTP/2 settings and limits of one connection.
 #[derive(Clone, Debug)]
 pub(crate) struct ConnectionLimits {
     /// Streams a client may have open; etcd allows any number.
     pub(crate) streams_max: u32,
-    /// Calls under way before further ones wait to be accepted.
+    /// Concurrent unary calls, beyond which new calls wait to be accepted.
     pub(crate) calls_max: usize,
     /// Flow-control window of one stream, bytes.
     pub(crate) stream_window_bytes: u32,
     /// Flow-control window of the connection, bytes.
     pub(crate) connection_window_bytes: u32,
-    /// What short DATA frames that nobody has read yet may take in memory beside their content. HTTP/2's windows do not
-    /// count that, and who sends more is cut off: a window full of short messages has to have room.
+    /// The memory that small unread DATA frames may use in addition to their payload. Flow control does not count this
+    /// overhead, and a client that exceeds it is disconnected, so it must cover a full window of small messages.
     pub(crate) frame_overhead_bytes_max: usize,
-    /// Response bytes that HTTP/2 holds for one stream.
+    /// Response bytes that `h2` buffers for one stream.
     pub(crate) stream_send_bytes_max: usize,
-    /// Calls given up before they were even looked at; more of them are an attack, and end the connection. Clients give
-    /// many up while this process is held up, or has `calls_max` under way: all that came is read before any is looked at.
-    /// As many calls that were answered before their request had ended are remembered, for a second.
+    /// Streams that may be reset before they are accepted. More count as a rapid-reset attack and close the connection.
+    ///
+    /// Legitimate clients cancel many calls while this process is stalled or at `calls_max`, and `h2` reads all
+    /// received frames before any call is accepted. This also limits the streams that `h2` remembers, for a second,
+    /// after responding before the request ended.
     pub(crate) resets_max: usize,
     /// Size of a request's headers, as HTTP/2 counts it. `authority::BLOCK_FRAMES_MAX` must grow with it.
     pub(crate) header_bytes_max: u32,
     /// A client with open calls may ping this often.
     pub(crate) client_ping_interval_min: Duration,
-    /// A silent connection is pinged after this long.
+    /// An idle connection is pinged after this long.
     pub(crate) ping_after: Duration,
-    /// And closed when it stays silent this much longer.
+    /// The connection is closed if nothing arrives within this time after the ping.
     pub(crate) ping_timeout: Duration,
-    /// Time to say which protocol is spoken, and to finish its greeting.
+    /// The time limit for protocol detection, and for the protocol's handshake.
     pub(crate) greeting_timeout: Duration,
-    /// The same once the server drains, from then on: who has something to ask greets at once.
+    /// Once the server drains, the time left for a handshake. A client with a request to send handshakes immediately.
     pub(crate) greeting_timeout_draining: Duration,
-    /// Time from an answer over HTTP/1 to the end of the next request's head.
+    /// The time limit from an HTTP/1 response to the end of the next request's headers.
     pub(crate) idle_timeout: Duration,
 }
 
@@ -70,7 +73,7 @@ impl Default for ConnectionLimits {
             calls_max: 10_000,
             stream_window_bytes: 1 << 20,
             connection_window_bytes: 8 << 20,
-            // A stream's window has room for 70,000 renewals of leases, of 15 bytes each; the library counts 256.
+            // A stream's window holds 70,000 lease renewals of 15 bytes, and `h2` charges 256 bytes for each.
             frame_overhead_bytes_max: 32 << 20,
             stream_send_bytes_max: 256 << 10,
             resets_max: 10_000,
@@ -80,13 +83,13 @@ impl Default for ConnectionLimits {
             ping_timeout: Duration::from_secs(20),
             greeting_timeout: Duration::from_secs(10),
             greeting_timeout_draining: Duration::from_secs(1),
-            // Prometheus asks once a minute where it is not told otherwise.
+            // Longer than Prometheus's default scrape interval of one minute.
             idle_timeout: Duration::from_secs(90),
         }
     }
 }
 
-/// Serves HTTP/2 on `wire` until the client leaves, misbehaves, or a drain is over.
+/// Serves HTTP/2 on `wire` until the client disconnects or violates the protocol, or a drain completes.
 pub(crate) async fn serve<S, R>(
     wire: Wire<S>,
     routes: Arc<R>,
@@ -107,9 +110,9 @@ where
         .max_concurrent_streams(limits.streams_max)
         .max_send_buffer_size(limits.stream_send_bytes_max)
         .max_pending_accept_reset_streams(limits.resets_max)
-        // Calls are answered once their message is there. Where its client ends the request in a frame of its own, that may
-        // come later: the library lets it pass while it remembers the call, for a second, and by 1,024 others it ends the
-        // connection, however old that is.
+        // A call gets its response as soon as its message has arrived, so a separate END_STREAM frame can come later.
+        // `h2` ignores that frame only while it remembers the stream, for a second. After 1,024 frames for forgotten
+        // streams over the connection's whole lifetime, it closes the connection.
         .max_concurrent_reset_streams(limits.resets_max)
         .max_header_list_size(limits.header_bytes_max);
     let greeting_wire = wire.clone();
@@ -129,7 +132,7 @@ where
     let shared = ConnShared::new(client, drain.clone(), routes.response_budget());
     let mut drain = drain;
     let mut drained = Box::pin(async move {
-        // An error means that the server is gone, which is draining too.
+        // An error means that the server is gone, which counts as draining.
         let _ = drain.wait_for(|&draining| draining).await;
     });
     let mut driver = Driver {
@@ -163,7 +166,7 @@ where
     if ended.is_ok() && driver.draining {
         let wire = driver.wire.clone();
         drop(driver);
-        // Said was everything; a client that does not leave is left.
+        // Everything has been sent. Close after LINGER even if the client has not.
         let _ = tokio::time::timeout(LINGER, poll_fn(|cx| wire.poll_ignore(cx))).await;
     }
     ended
@@ -184,7 +187,7 @@ struct Driver<S, R> {
     /// Calls that run in this task.
     calls: FuturesUnordered<BoxFuture<'static, ()>>,
     calls_max: usize,
-    /// The ready tasks were let run since something was buffered.
+    /// Whether this task has already yielded since output was buffered.
     yielded: bool,
     draining: bool,
     /// Set while the socket is congested, during which `calls` are not polled.
@@ -196,7 +199,7 @@ struct Driver<S, R> {
 impl<S: AsyncRead + AsyncWrite + Unpin, R: Routes> Driver<S, R> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.wire.begin_turn();
-        // Who does not take answers does not get to ask more.
+        // Backpressure: read no more requests from a client that does not read its responses.
         if self.wire.is_congested() {
             if let Poll::Ready(result) = self.wire.poll_drain(cx) {
                 result?;
@@ -267,8 +270,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin, R: Routes> Driver<S, R> {
         }
     }
 
-    /// Writes out at once when nothing else is under way; else lets the ready tasks run first, as
-    /// they may have answers for the same write.
+    /// Writes the buffer immediately if no unary call is running. Otherwise it yields once first, as the ready tasks
+    /// may add responses to the same write.
     fn poll_write(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if !self.wire.has_pending() {
             self.yielded = false;
@@ -276,7 +279,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, R: Routes> Driver<S, R> {
         }
         if !self.yielded && self.shared.unary_calls.load(Ordering::Relaxed) > 0 {
             self.yielded = true;
-            // Polled once, it has us woken after the tasks that are ready now.
+            // Polling it once schedules this task behind those that are ready now.
             let turn = pin!(tokio::task::yield_now());
             if turn.poll(cx).is_pending() {
                 return Ok(());
@@ -296,7 +299,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, R: Routes> Driver<S, R> {
         }
         let has_sent = self.shared.has_sent.swap(false, Ordering::Relaxed);
         if self.pings.observe(pings, Instant::now(), self.h2.has_streams(), has_sent) {
-            // The library's own farewell has no text, by which clients know to ping less.
+            // The GOAWAY from `h2` lacks the debug text that tells gRPC clients to ping less often.
             self.wire.inject(TOO_MANY_PINGS);
             self.h2.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
             cx.waker().wake_by_ref();
@@ -314,7 +317,7 @@ enum Progress {
 /// GOAWAY, last stream 2^31-1, ENHANCE_YOUR_CALM, `too_many_pings`.
 const TOO_MANY_PINGS: &[u8] = b"\x00\x00\x16\x07\x00\x00\x00\x00\x00\x7f\xff\xff\xff\x00\x00\x00\x0btoo_many_pings";
 
-/// Pings a silent client and closes the connection when that is not answered.
+/// Pings an idle client, and closes the connection if it does not respond.
 struct Keepalive {
     ping_pong: Option<PingPong>,
     after: Duration,
@@ -335,7 +338,7 @@ impl Keepalive {
                 (true, false) => {
                     self.waiting = true;
                     if let Some(ping_pong) = &mut self.ping_pong {
-                        // Refused only while an earlier ping is unanswered, which serves as well.
+                        // This fails only while an earlier ping is outstanding, which serves the same purpose.
                         let _ = ping_pong.send_ping(Ping::opaque());
                     }
                     self.timeout
@@ -350,7 +353,7 @@ impl Keepalive {
         if self.waiting
             && let Some(ping_pong) = &mut self.ping_pong
         {
-            // The answer itself counts as something read.
+            // The result is not needed: the ping's ACK counts as a read.
             let _ = ping_pong.poll_pong(cx);
         }
         Poll::Pending

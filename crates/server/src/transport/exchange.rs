@@ -16,7 +16,7 @@ use std::task::Poll;
 /// A request whose head has arrived.
 pub(crate) struct Exchange {
     pub(crate) head: http::request::Parts,
-    /// `Err`: the client has broken it off.
+    /// `Err` means that the client aborted the request.
     pub(crate) body: BoxStream<'static, Result<Bytes, ()>>,
     /// Resolves when an HTTP/1 client disconnects. Poll it only after the end of the body.
     pub(crate) disconnected: BoxFuture<'static, ()>,

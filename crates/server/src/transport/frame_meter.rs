@@ -94,7 +94,7 @@ impl FrameMeter {
         });
     }
 
-    /// Pings since the last call.
+    /// The number of pings since the last call.
     pub(crate) fn take_pings(&mut self) -> u32 {
         std::mem::take(&mut self.pings)
     }

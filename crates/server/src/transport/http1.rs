@@ -24,10 +24,10 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 
-/// The most bytes of a request's line and headers.
+/// The limit on a request's line and headers.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
-/// Serves HTTP/1 on `wire` until the client leaves or a drain is over.
+/// Serves HTTP/1 on `wire` until the client disconnects or a drain completes.
 pub(super) async fn serve<S, R>(
     wire: Wire<S>,
     routes: Arc<R>,
@@ -69,15 +69,15 @@ where
             .timer(TokioTimer::new())
             .header_read_timeout(limits.idle_timeout)
             .max_buf_size(HEAD_BYTES_MAX)
-            // Who says that it has no more to ask, as busybox's `nc` does at the end of its input, still waits for the answer.
+            // A client that half-closes, as busybox's `nc` does at the end of its input, still waits for the response.
             .half_close(true)
             .serve_connection(TokioIo::new(wire), service)
     );
     let mut drained = pin!(async move {
-        // An error means that the server is gone, which is draining too.
+        // An error means that the server is gone, which counts as draining.
         let _ = drain.wait_for(|&draining| draining).await;
     });
-    // The library has one limit for all requests, and counts the pause before them.
+    // The first request needs its own timer: hyper has one header timeout for all requests, which includes idle time.
     let mut greeting = pin!(tokio::time::sleep(limits.greeting_timeout));
     let mut draining = false;
     let mut eviction: Option<BoxFuture<'static, ()>> = None;

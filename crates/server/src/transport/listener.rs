@@ -1,4 +1,4 @@
-//! Accepts connections, tells their protocol, serves each in a task of its own, and drains.
+//! Accepts connections, detects their protocol, serves each in its own task, and drains them on shutdown.
 
 use super::connection::{self, ConnectionLimits};
 use super::handshake::Handshake;
@@ -21,37 +21,38 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::{debug, warn};
 
-/// With what an HTTP/2 connection begins.
+/// The HTTP/2 client connection preface.
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// After this much silence TCP itself asks the other end for a sign of life, and again after as much: one that is dead is
-/// found within minutes.
+/// The idle time before the first TCP keepalive probe, and the interval between probes. It detects a dead peer within
+/// minutes.
 ///
-/// Not while bytes are on their way to it: the kernel sends those again for some 15 minutes. `TCP_USER_TIMEOUT`, which bounds
-/// that between nodes, is not for clients: by it Linux ends a connection, too, whose window stays full for so long, though the
-/// other end answers each probe of it, and a client may pause before it reads on.
+/// Keepalive does not apply while data is unacknowledged, which the kernel retransmits for about 15 minutes.
+/// `TCP_USER_TIMEOUT` bounds that between nodes, but does not suit clients: with it, Linux also closes a connection
+/// whose receive window stays full for that long, even if the peer acknowledges every probe, and a client may pause its
+/// reads.
 const TCP_KEEPALIVE_AFTER: Duration = Duration::from_secs(15);
 
-/// Pause after an accept that failed for want of descriptors or memory.
+/// The pause after an accept fails for lack of file descriptors or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Turns an accepted socket into the stream that is spoken over: as it is, or with TLS around it.
+/// Turns an accepted socket into the stream that carries requests, with or without TLS.
 pub trait Acceptor: Clone + Send + Sync + 'static {
-    /// What is spoken over.
+    /// The stream that carries requests.
     type Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static;
 
-    /// Whether every client that is greeted has an identity.
+    /// Whether every client that completes the handshake has an identity.
     const IDENTIFIES: bool;
 
-    /// Greets the client, and says who it is if that is known. Bounded in time by the caller.
+    /// Performs the handshake and returns the client's identity, if known. The caller applies a timeout.
     fn accept(&self, socket: TcpStream) -> impl Future<Output = io::Result<Accepted<Self::Stream>>> + Send;
 }
 
-/// A client that was greeted.
+/// A client that has completed its handshake.
 pub struct Accepted<S> {
-    /// What is spoken over.
+    /// The stream that carries requests.
     pub stream: S,
-    /// Who it is, by its certificate; None without TLS.
+    /// The identity in the client's certificate; `None` without TLS.
     pub identity: Option<Arc<Identity>>,
 }
 
@@ -68,30 +69,29 @@ impl Acceptor for Plain {
     }
 }
 
-/// What all connections of one listener have in common.
+/// State shared by all connections of a listener.
 pub(crate) struct Listening<R, A> {
     pub(crate) routes: Arc<R>,
     pub(crate) acceptor: A,
     pub(crate) limits: ConnectionLimits,
-    /// Further connections take the places of those that [`Newcomers`] has, or are closed as they come.
+    /// At this limit, a new connection evicts one of the [`Newcomers`], or else is closed immediately.
     pub(crate) connections_max: usize,
-    /// Connections may have to make room for as long as they live, not only until they are greeted: where nobody shows
-    /// who they are, and requests are short.
+    /// Whether connections stay evictable after their handshake. For ports with unauthenticated clients and short
+    /// requests.
     pub(crate) always_new: bool,
-    /// The socket closes when this has drained. If not, somebody else listens on it, too, whose the connections are
-    /// that wait to be accepted.
+    /// Whether the socket closes after the drain. If not, another listener shares it and inherits its accept queue.
     pub(crate) closes: bool,
     pub(crate) traffic: Traffic,
     pub(crate) connections: ConnectionGauge,
 }
 
 impl<R: Routes, A: Handshake> Listening<R, A> {
-    /// Accepts until `drain` turns true, then lets the connections finish; those that have not
-    /// after `drain_timeout` are cut.
+    /// Accepts connections until `drain` turns true, then lets them finish, and closes those that remain after
+    /// `drain_timeout`.
     ///
-    /// A client that was connected before is served like those that had made requests: greeted, told by a GOAWAY to go
-    /// elsewhere, answered what it had asked. A connection that closes without that word fails its requests, as nobody
-    /// can know whether they were done.
+    /// A client that had only connected is treated like one with requests in flight: it completes its handshake, gets a
+    /// GOAWAY, and gets responses to what it has sent. Closing without a GOAWAY would fail its requests, as it could
+    /// not know whether they were executed.
     pub(crate) async fn run(
         self,
         listeners: impl Into<Listeners>,
@@ -99,8 +99,8 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
         drain_timeout: Duration,
     ) {
         let (this, listeners): (_, Listeners) = (Arc::new(self), listeners.into());
-        // The listening socket goes first, then the connections hear of it: who is sent away, and comes back at once,
-        // is to be refused at once.
+        // Close the listening socket before notifying the connections, so that a client that reconnects immediately
+        // after a GOAWAY is refused immediately.
         let (leave, leaving) = watch::channel(false);
         let mut tasks = JoinSet::new();
         let (newcomers, full) = (Newcomers::default(), Seldom::default());
@@ -160,9 +160,9 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
         }
     }
 
-    /// Completes when nothing more is to be accepted but what waits then.
+    /// Completes when it is time to stop accepting, except for the connections already queued.
     async fn over(&self, listeners: &Listeners, drain: &mut watch::Receiver<bool>) {
-        // An error means that the server is gone, which is draining too.
+        // An error means that the server is gone, which counts as draining.
         let _ = drain.wait_for(|&draining| draining).await;
         if self.closes {
             let mut filtered = false;
@@ -248,7 +248,7 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
     }
 }
 
-/// What an accepted connection is judged by.
+/// The state for admitting new connections.
 struct Admission {
     newcomers: Newcomers,
     full: Seldom,
@@ -260,11 +260,11 @@ fn gave_way() -> io::Error {
 }
 
 async fn draining(mut drain: watch::Receiver<bool>) {
-    // An error means that the server is gone, which is draining too.
+    // An error means that the server is gone, which counts as draining.
     let _ = drain.wait_for(|&draining| draining).await;
 }
 
-/// Enough was read to know whether it is HTTP/2.
+/// Whether `head` is long enough to tell HTTP/2 from HTTP/1.
 fn tells_protocol(head: &[u8]) -> bool {
     head.len() >= PREFACE.len() || !PREFACE.starts_with(head)
 }
@@ -278,7 +278,7 @@ pub(super) fn is_per_connection(error: &io::Error) -> bool {
 
 fn note_end(ended: Result<(), tokio::task::JoinError>) {
     if ended.is_err_and(|error| error.is_panic()) {
-        // What it said is in the line of the panic itself.
+        // The panic's own log line has its message.
         tracing::error!(event = "connection_panicked", "a connection task panicked; other connections are unaffected");
     }
 }

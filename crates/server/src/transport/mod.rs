@@ -1,4 +1,4 @@
-//! Sockets to calls: accepting, telling HTTP/1 from HTTP/2, driving connections, draining.
+//! From sockets to calls: accepting connections, detecting HTTP/1 or HTTP/2, driving and draining them.
 
 mod accept_queue;
 mod authority;
@@ -34,18 +34,18 @@ pub(crate) struct Incoming {
     pub(crate) shared: Arc<ConnShared>,
 }
 
-/// Where a call is to run. Its future answers the client by itself and never panics.
+/// How to schedule a call. Its future sends the response itself, and never panics.
 pub(crate) enum Work {
-    /// Likely to finish at once: polled in the connection's task right away, kept there if not.
+    /// Likely to finish immediately: the connection's task polls it at once, and queues it only if it is pending.
     Here(BoxFuture<'static, ()>),
-    /// Certain to wait first (for a commit, for the client): kept in the connection's task, which
-    /// then answers all that became ready with one write.
+    /// Certain to wait, for a commit or for the client. It is queued in the connection's task, which sends all
+    /// responses that become ready together in one write.
     Queued(BoxFuture<'static, ()>),
 }
 
-/// What the requests of a connection are answered by.
+/// The handlers for a connection's requests.
 pub(crate) trait Routes: Send + Sync + Sized + 'static {
-    /// Begins a call. Must return at once.
+    /// Starts a call. Must not block.
     fn start(self: &Arc<Self>, incoming: Incoming) -> Work;
 
     /// The budget that responses on these routes count against, if any.
@@ -53,7 +53,7 @@ pub(crate) trait Routes: Send + Sync + Sized + 'static {
         None
     }
 
-    /// Answers a plain HTTP/1 request; bodies of requests are ignored.
+    /// Responds to a plain HTTP request, ignoring its body.
     fn http(self: Arc<Self>, request: Request<()>) -> BoxFuture<'static, Response<Bytes>>;
 
     /// Responds to an HTTP request that may have a body, or a streamed response.

@@ -4,12 +4,12 @@ use std::time::{Duration, Instant};
 
 /// By default, pings may come this often while calls are open.
 pub(super) const WITH_CALLS: Duration = Duration::from_secs(5);
-/// Without calls, pings are expected to come no more often than a server would send them.
+/// The minimum interval between pings on a connection without calls: the default interval of the server's own pings.
 const WITHOUT_CALLS: Duration = Duration::from_secs(2 * 3600);
-/// More violations than this and the connection is closed.
+/// The connection is closed after more violations than this.
 const STRIKES_MAX: u32 = 2;
 
-/// Judges the pings of one connection.
+/// Enforces the policy on one connection.
 pub(crate) struct PingPolicy {
     with_calls: Duration,
     last: Option<Instant>,
@@ -21,8 +21,8 @@ impl PingPolicy {
         Self { with_calls, last: None, strikes: 0 }
     }
 
-    /// Notes `pings` that arrived by `now`. `has_sent`: headers or data went out since the last
-    /// call, which makes a client's pings legitimate. True: the client is to be turned away.
+    /// Records `pings` that arrived by `now`, and returns whether to close the connection. `has_sent` means that
+    /// headers or data were sent since the last call, which makes the pings legitimate.
     pub(crate) fn observe(&mut self, pings: u32, now: Instant, has_calls: bool, has_sent: bool) -> bool {
         if has_sent {
             self.strikes = 0;

@@ -1,4 +1,4 @@
-//! What the calls of one connection share.
+//! State shared by the calls of one connection.
 
 use crate::grpc::status::{Code, Status};
 use netsy_node::ResponseBudget;
@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use tokio::sync::{Semaphore, watch};
 
-/// The most bytes of half-received requests that one connection may hold.
+/// The most bytes of partially received requests that one connection may hold.
 const PARTIAL_REQUEST_BYTES_MAX: usize = 64 << 20;
 
-/// Who is at the other end of a connection.
+/// The client of a connection.
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
     pub(crate) addr: SocketAddr,
@@ -21,21 +21,21 @@ pub(crate) struct Client {
 
 /// One connection, as its calls see it.
 pub(crate) struct ConnShared {
-    /// The other end's address.
+    /// The client's address.
     pub(crate) peer: SocketAddr,
     /// The request layer's part.
     pub(crate) connection: Arc<Connection>,
-    /// Bytes of half-received requests.
+    /// Bytes of partially received requests.
     partial_bytes: AtomicUsize,
-    /// Unary calls under way.
+    /// Unary calls in progress.
     pub(crate) unary_calls: AtomicUsize,
-    /// Streaming calls under way.
+    /// Streaming calls in progress.
     pub(crate) stream_calls: AtomicUsize,
-    /// A header or data frame went out since the last look: pings are then no nuisance.
+    /// Whether a HEADERS or DATA frame was sent since the last ping check, which makes pings legitimate.
     pub(crate) has_sent: AtomicBool,
     /// Turns true when the server drains.
     pub(crate) drain: watch::Receiver<bool>,
-    /// Compressed requests are read one at a time: of each that has begun, all that it says may be in memory.
+    /// Allows one decompression at a time, as each can hold a whole decompressed message in memory.
     pub(crate) inflating: Arc<Semaphore>,
     /// Stalled responses are dropped when this budget is exhausted.
     pub(crate) budget: Option<Arc<ResponseBudget>>,
@@ -63,7 +63,7 @@ impl ConnShared {
     }
 }
 
-/// Counts a call while it lives.
+/// Counts a call as in progress until it is dropped.
 pub(crate) struct Counted {
     shared: Arc<ConnShared>,
     stream: bool,
@@ -88,7 +88,7 @@ impl Drop for Counted {
     }
 }
 
-/// A call's share of the connection's budget for half-received requests; given back on drop.
+/// A call's share of the connection's budget for partially received requests, released on drop.
 pub(crate) struct HeldBytes {
     shared: Arc<ConnShared>,
     bytes: usize,
@@ -103,7 +103,7 @@ impl HeldBytes {
         &self.shared
     }
 
-    /// Takes `bytes` more, or says that the connection holds too much.
+    /// Charges `bytes` more, and fails if that exceeds the connection's budget.
     pub(crate) fn add(&mut self, bytes: usize) -> Result<(), Status> {
         let before = self.shared.partial_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.bytes += bytes;
@@ -121,7 +121,7 @@ impl HeldBytes {
     }
 
     pub(crate) fn release(&mut self) {
-        // Most messages come whole.
+        // Most messages arrive complete, so avoid the atomic operation.
         if self.bytes > 0 {
             self.shared.partial_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
             self.bytes = 0;

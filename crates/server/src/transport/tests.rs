@@ -1,5 +1,4 @@
-//! The transport with small calls behind it: what a client sees of framing, limits, pings, drains
-//! and faults.
+//! Tests the transport with trivial handlers: framing, limits, pings, drains and faults, as a client sees them.
 
 mod drain;
 mod early;
@@ -34,8 +33,8 @@ use tokio::task::JoinHandle;
 
 const LIMITS: CallLimits = CallLimits { message_bytes_max: 2 << 20 };
 
-/// Range answers with its key as often as `limit` says, and never on key "endless"; Put panics on key "panic" and sleeps
-/// on "slow".
+/// Range returns its key `limit` times, and never responds for the key "endless". Put panics on "panic" and sleeps on
+/// "slow".
 struct Echo(Metrics);
 
 impl CallSite for Echo {
@@ -155,7 +154,7 @@ impl Running {
     }
 }
 
-/// Bytes that came from clients.
+/// The bytes received from clients.
 fn received(server: &Running) -> u64 {
     let families = server.metrics.registry().gather();
     let family = families.iter().find(|family| family.name() == "etcd_network_client_grpc_received_bytes_total");
@@ -192,7 +191,7 @@ async fn answers_small_large_and_many() {
 async fn too_large_a_message_is_refused_before_it_is_read() {
     let server = start().await;
     let mut client = server.client().await;
-    // More than the connection's window in all: what is not read is given back.
+    // More than the connection's window in total, so the window of unread messages must be released.
     for _ in 0..10 {
         let big = PutRequest { value: Bytes::from(vec![0; 3 << 20]), ..key("a") };
         let status = client.put(big).await.unwrap_err();
@@ -271,7 +270,7 @@ async fn who_says_nothing_is_cut_off() {
     }
 }
 
-/// As Prometheus does between two scrapes.
+/// Prometheus keeps its connection idle between scrapes.
 #[tokio::test]
 async fn who_has_asked_over_http1_may_take_its_time_to_ask_again() {
     let limits = ConnectionLimits { greeting_timeout: Duration::from_millis(100), ..ConnectionLimits::default() };
@@ -299,7 +298,7 @@ async fn connections_are_bounded() {
     client.put(key("a")).await.unwrap();
 }
 
-/// Has a put answered on this connection.
+/// Sends a put on this connection and waits for the response.
 async fn put_over(h2: h2::client::SendRequest<Bytes>) -> h2::client::SendRequest<Bytes> {
     let mut h2 = h2.ready().await.unwrap();
     let (answer, mut send) = h2.send_request(grpc_request("/etcdserverpb.KV/Put"), false).unwrap();
@@ -320,7 +319,7 @@ async fn who_says_nothing_makes_room_and_who_has_greeted_stays() {
     for _ in 0..3 {
         silent.push(TcpStream::connect(server.addr).await.unwrap());
     }
-    // Closed for one of the others.
+    // It was evicted by one of the later connections.
     let mut rest = Vec::new();
     let closed = tokio::time::timeout(Duration::from_secs(5), silent[3].read_to_end(&mut rest)).await;
     assert!(closed.is_ok(), "it keeps its place");
@@ -345,9 +344,9 @@ async fn silent_connections_are_pinged_and_dead_ones_closed() {
         ..ConnectionLimits::default()
     };
     let server = start_with(limits, 100).await;
-    // A live client answers the pings and stays.
+    // A live client acknowledges the pings and stays connected.
     let mut live = server.client().await;
-    // A dead one does not: it greets and then never reads or writes.
+    // A dead one sends the preface and nothing more.
     let mut dead = TcpStream::connect(server.addr).await.unwrap();
     dead.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
     let mut rest = Vec::new();
@@ -372,7 +371,7 @@ fn grpc_request(path: &str) -> Request<()> {
     Request::post(format!("http://localhost{path}")).header("content-type", "application/grpc").body(()).unwrap()
 }
 
-/// grpc-go's clients measure the connection by a ping in every round trip in which data comes.
+/// grpc-go clients estimate bandwidth with a ping in every round trip in which data arrives.
 #[tokio::test]
 async fn who_is_sent_a_long_answer_may_ping() {
     let server = start().await;
@@ -392,7 +391,7 @@ async fn who_is_sent_a_long_answer_may_ping() {
         let length = data.unwrap().len();
         body.flow_control().release_capacity(length).unwrap();
         since_ping += length;
-        // Twice the window: some of it was sent after the last ping had come.
+        // Twice the window, so some of it was sent after the last ping arrived.
         if since_ping >= 128 << 10 {
             pings.ping(h2::Ping::opaque()).await.unwrap();
             since_ping = 0;
@@ -408,10 +407,10 @@ async fn a_range_ends_when_its_client_gives_it_up() {
     let (_answer, mut request) = h2.send_request(grpc_request("/etcdserverpb.KV/Range"), false).unwrap();
     let endless = RangeRequest { key: Bytes::from_static(b"endless"), ..RangeRequest::default() };
     request.send_data(framed(&endless), true).unwrap();
-    // It is under way by then.
+    // Let the call start.
     tokio::time::sleep(Duration::from_millis(100)).await;
     request.send_reset(h2::Reason::CANCEL);
-    // There is room for one call.
+    // The limit is one call, so this succeeds only if the range has ended.
     put_over(h2).await;
 }
 
@@ -444,14 +443,14 @@ async fn a_message_may_come_byte_by_byte() {
         send.send_data(Bytes::copy_from_slice(&[byte]), false).unwrap();
         tokio::task::yield_now().await;
     }
-    // Answered though the client has not said that it is done.
+    // The response comes although the client has not half-closed.
     let mut body = answer.await.unwrap().into_body();
     while body.data().await.is_some() {}
     assert_eq!(body.trailers().await.unwrap().unwrap().get("grpc-status").unwrap(), "0");
 }
 
-/// As renewals of leases do while there is no Primary: a Go client sends all that are due again twice a second, each
-/// in a frame of its own.
+/// Lease renewals queue up like this while there is no Primary: a Go client resends all that are due twice a second,
+/// each in its own frame.
 #[tokio::test]
 async fn short_messages_may_wait_to_be_read() {
     const MESSAGES: u64 = 60_000;
@@ -461,7 +460,7 @@ async fn short_messages_may_wait_to_be_read() {
     let (_answer, mut request) = h2.send_request(grpc_request("/etcdserverpb.KV/Range"), false).unwrap();
     let endless = RangeRequest { key: Bytes::from_static(b"endless"), ..RangeRequest::default() };
     request.send_data(framed(&endless), false).unwrap();
-    // Nearly all that the stream's window has room for.
+    // Almost fills the stream's window.
     let renewal = framed(&LeaseKeepAliveRequest { id: i64::MAX });
     for _ in 0..MESSAGES {
         request.send_data(renewal.clone(), false).unwrap();
@@ -472,7 +471,7 @@ async fn short_messages_may_wait_to_be_read() {
     put_over(h2).await;
 }
 
-/// A client that opens calls and never reads: it stops being served, others do not notice.
+/// A client that opens calls and never reads is no longer served, and does not affect others.
 #[tokio::test]
 async fn who_does_not_read_blocks_only_itself() {
     let server = start().await;
@@ -510,7 +509,7 @@ async fn who_does_not_read_blocks_only_itself() {
     assert!(server.metrics.registry().gather().len() > 5);
 }
 
-/// The frames of calls that are given up as soon as they are made.
+/// The frames of calls that are reset immediately after they are opened.
 fn given_up(calls: u32) -> Vec<u8> {
     let mut frames = Vec::new();
     for i in 0..calls {
@@ -525,7 +524,7 @@ fn given_up(calls: u32) -> Vec<u8> {
     frames
 }
 
-/// As where the server's process, or its machine, was stopped for longer than its clients wait.
+/// This happens when the server's process or machine is paused for longer than its clients' timeouts.
 #[tokio::test]
 async fn a_thousand_calls_may_be_given_up_before_they_are_looked_at() {
     let server = start().await;
@@ -541,7 +540,7 @@ async fn a_thousand_calls_may_be_given_up_before_they_are_looked_at() {
     }
 }
 
-/// Opening and resetting streams as fast as possible ends with the connection.
+/// A rapid-reset attack closes the connection.
 #[tokio::test]
 async fn rapid_resets_end_the_connection() {
     let server = start_with(ConnectionLimits { resets_max: 200, ..ConnectionLimits::default() }, 100).await;
@@ -567,7 +566,7 @@ async fn rapid_resets_end_the_connection() {
 proptest::proptest! {
     #![proptest_config(proptest::prelude::ProptestConfig { cases: 24, fork: false, ..Default::default() })]
 
-    /// Whatever comes in, the server goes on serving others.
+    /// The server keeps serving other clients, whatever bytes it receives.
     #[test]
     fn arbitrary_bytes_do_no_harm(
         greet in proptest::bool::ANY,
@@ -589,7 +588,7 @@ proptest::proptest! {
         });
     }
 
-    /// Any path, any body as a gRPC request: a status comes back.
+    /// A gRPC request with any path and body gets a status.
     #[test]
     fn arbitrary_calls_get_a_status(
         path in "/[!-~&&[^\\\\#?{}|^`\"<>]]{0,40}",

@@ -1,9 +1,8 @@
 //! A connection's socket, wrapped so that writes coalesce.
 //!
-//! HTTP/2 frames go into a buffer; the connection writes it out once the tasks that are ready
-//! have run, so that many responses leave in one system call (reference/engine.md). The socket is
-//! shared by the HTTP/2 library, which reads and fills the buffer, and the connection's driver,
-//! which empties it; both run in the same task, so the lock is never waited for.
+//! HTTP/2 frames go into a buffer, which the connection writes out after the ready tasks have run, so that many
+//! responses share one system call. `h2` reads from the socket and fills the buffer, and the connection's driver
+//! empties it. Both run in the same task, so the lock is never contended.
 
 use super::authority::AuthorityFilter;
 use super::frame_meter::FrameMeter;
@@ -18,20 +17,20 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Each write of a long answer may wake the client's thread, which costs more than copying what is written: hence few
-/// large ones.
+/// Prefers few large writes: each write of a long response may wake the client's thread, which costs more than the
+/// copy.
 const SIZES: Gathering = Gathering { write: 256 << 10, held_max: 512 << 10, kept_max: 16 << 10 };
-/// After a write of this size other threads get the processor: what answers and commits small writes waits behind
-/// long answers else, for as long as the kernel lets a thread run.
+/// The thread yields the CPU after a write of this size. Otherwise the threads that commit and respond to small writes
+/// would wait behind long responses for a whole scheduler time slice.
 const YIELDING_BYTES: usize = 32 << 10;
-/// What one connection writes before the other tasks of its thread get a turn.
+/// The bytes that one connection writes before it yields to other tasks.
 const TURN_BYTES: usize = 1 << 20;
-/// A write of this size is likely one of many: room for all of them is made at once.
+/// A write of this size is probably one of many, so it reserves the whole buffer at once.
 const LARGE_BYTES: usize = 4 << 10;
-/// That room: the buffer is written out when it has reached what [`SIZES`] says, and one more frame fits.
+/// The buffer's full capacity: the write threshold in [`SIZES`], plus one more frame.
 const ROOM_BYTES: usize = SIZES.write + (16 << 10) + LARGE_BYTES;
 
-/// Handle to the wrapped socket; clones are the same socket.
+/// A handle to the wrapped socket. Clones share it.
 pub(crate) struct Wire<S>(Arc<Mutex<Inner<S>>>);
 
 impl<S> Clone for Wire<S> {
@@ -42,14 +41,14 @@ impl<S> Clone for Wire<S> {
 
 struct Inner<S> {
     socket: Gathered<S>,
-    /// Bytes read while finding out which protocol is spoken, to be read again.
+    /// Bytes peeked during protocol detection, which the next reads return again.
     head: Vec<u8>,
     head_read: usize,
-    /// Bytes that may be framed before this connection has to let others run.
+    /// Bytes that may still be written before this connection must yield.
     turn: usize,
-    /// Everything the HTTP/2 library has framed is taken: frames may be put between.
+    /// Whether the buffer ends at a frame boundary, so that a frame can be injected.
     at_boundary: bool,
-    /// Every flush goes to the socket, as HTTP/1 wants it.
+    /// Whether every flush goes to the socket, as HTTP/1 needs.
     through: bool,
     meter: FrameMeter,
     authority: AuthorityFilter,
@@ -86,7 +85,7 @@ impl<S> Wire<S> {
         self.0.lock().refusals = Some((addr, RefusalDetector::new()));
     }
 
-    /// A new turn of the connection's task begins.
+    /// Resets the write allowance, at the start of each poll of the connection's task.
     pub(crate) fn begin_turn(&self) {
         self.0.lock().turn = TURN_BYTES;
     }
@@ -96,12 +95,12 @@ impl<S> Wire<S> {
         self.0.lock().socket.has_pending()
     }
 
-    /// Whether the peer does not take what it asked for.
+    /// Whether the buffer is full because the client is not reading.
     pub(crate) fn is_congested(&self) -> bool {
         self.0.lock().socket.is_full()
     }
 
-    /// How often something was read.
+    /// The number of reads so far.
     pub(crate) fn reads(&self) -> u64 {
         self.0.lock().reads
     }
@@ -111,7 +110,7 @@ impl<S> Wire<S> {
         self.0.lock().meter.take_pings()
     }
 
-    /// Puts a whole frame between those of the HTTP/2 library. False: it is in the middle of one.
+    /// Inserts a complete frame between those of `h2`. Returns false if `h2` is in the middle of a frame.
     pub(crate) fn inject(&self, frame: &[u8]) -> bool {
         let mut inner = self.0.lock();
         if inner.at_boundary {
@@ -128,7 +127,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
         self.0.lock().poll_empty(cx)
     }
 
-    /// Reads until the peer has closed, for nobody. Lets others run after each read.
+    /// Reads and discards data until the peer closes. Yields after each read.
     pub(crate) fn poll_ignore(&self, cx: &mut Context<'_>) -> Poll<()> {
         let mut space = [0u8; 4 << 10];
         let mut buf = ReadBuf::new(&mut space);
@@ -141,8 +140,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
         }
     }
 
-    /// Reads until `enough` says so of all that was read; it will be read again.
-    /// Error: the peer closed before that.
+    /// Peeks until `enough` accepts the bytes so far, which later reads return again. Fails if the peer closes first.
     pub(crate) fn poll_peek(&self, cx: &mut Context<'_>, enough: impl Fn(&[u8]) -> bool) -> Poll<io::Result<Vec<u8>>> {
         let mut inner = self.0.lock();
         while !enough(&inner.head) {
@@ -188,7 +186,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Inner<S> {
         Poll::Ready(Ok(()))
     }
 
-    /// Writes out what is buffered and gives a large buffer back.
+    /// Writes out the buffer, and frees it if it is large.
     fn poll_empty(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.socket.poll_empty(cx, |n| wrote(&self.traffic, n))
     }
@@ -243,7 +241,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Wire<S> {
         Poll::Ready(Ok(taken))
     }
 
-    /// What is framed counts as flushed; the driver writes it out.
+    /// For HTTP/2, a flush only marks a frame boundary; the driver writes the buffer out.
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let inner = &mut *self.0.lock();
         inner.at_boundary = true;

@@ -40,7 +40,7 @@ impl Check {
                 if corrupt { Err("alarm CORRUPT is active".to_owned()) } else { Ok(()) }
             }
             Self::SerializableRead => {
-                // Readers share one lock with the writer: taking it shows that the node is not stuck.
+                // This takes the store's lock, which shows that the node is not deadlocked.
                 service.node().revision();
                 Ok(())
             }
@@ -74,7 +74,7 @@ const READY: &[Check] = &[
     Check::Storage,
 ];
 
-/// Answers `/livez`, `/readyz` and what is below them.
+/// Handles `/livez`, `/readyz` and their subpaths.
 pub(super) async fn probe(service: &Service, path: &str, query: Query<'_>) -> Response<Bytes> {
     let mut parts = path.trim_start_matches('/').splitn(2, '/');
     let all = if parts.next() == Some("livez") { LIVE } else { READY };

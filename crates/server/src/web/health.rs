@@ -1,4 +1,4 @@
-//! `/health`: one verdict with a reason, as etcd's older clients read it.
+//! `/health`: one result with a reason, in the format that etcd's older clients expect.
 
 use super::{JSON, Query, answer};
 use bytes::Bytes;
@@ -19,7 +19,7 @@ pub(super) async fn health(service: &Service, query: Query<'_>) -> Response<Byte
     answer(StatusCode::SERVICE_UNAVAILABLE, JSON, body.to_string())
 }
 
-/// What is wrong, if anything.
+/// The reason why the node is unhealthy, if it is.
 async fn trouble(service: &Service, query: Query<'_>) -> Option<String> {
     let status = service.node().status();
     for (_, kind) in &status.alarms {
@@ -36,12 +36,12 @@ async fn trouble(service: &Service, query: Query<'_>) -> Option<String> {
         return Some(format!("RAFT NO LEADER{why}"));
     }
     let reason = linearizable_read(service).await.err()?;
-    // Asked anew: waiting may have told.
+    // Read the status again: the wait may have revealed an object storage failure.
     let why = service.node().status().storage_missed.map(|why| format!(" ({why})")).unwrap_or_default();
     Some(format!("RANGE ERROR:{reason}{why}"))
 }
 
-/// Whether a read that must see the newest state can be answered.
+/// Checks that the node can serve a linearizable read.
 pub(super) async fn linearizable_read(service: &Service) -> Result<(), String> {
     let deadline = Instant::now() + service.request_timeout();
     match until(deadline, timed_out, service.node().read_index()).await {

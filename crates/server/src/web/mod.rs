@@ -1,4 +1,4 @@
-//! Plain HTTP: on the client port beside gRPC, and on a port of its own for probes and scrapes.
+//! Plain HTTP, on the client port alongside gRPC and on a separate port for probes and scrapes.
 
 mod checks;
 mod etcd_metrics;
@@ -24,22 +24,22 @@ use std::sync::Arc;
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
 
-/// Answers a request that came over HTTP/2, where a client may have any number under way, and read none of the answers.
-/// It counts among the connection's calls, and few answers are made before others are read.
+/// Handles a request over HTTP/2, where a client could open many and read none of the responses. The request counts as
+/// one of the connection's calls, and a semaphore limits the unread responses.
 pub(crate) async fn over_http2<F>(incoming: Incoming, answer: impl FnOnce(Request<()>) -> F)
 where
     F: Future<Output = Response<Bytes>>,
 {
     let Incoming { head, send, shared, .. } = incoming;
     let _counted = Counted::unary(&shared);
-    // The semaphore is never closed; were it, an answer beats none.
+    // The semaphore is never closed. If it were, responding without a permit would be the better failure.
     let _slot = shared.connection.long_reads.clone().acquire_owned().await.ok();
     let method = head.method.clone();
     let response = answer(Request::from_parts(head, ())).await;
     Responder { send, shared }.finish_http(method, response).await;
 }
 
-/// Answers a request on the client port.
+/// Handles a request on the client port.
 pub(crate) async fn client_port(service: Arc<Service>, request: Request<()>) -> Response<Bytes> {
     match request.uri().path() {
         // As in etcd, whatever the node's health. HAProxy's checks use this method by default.
@@ -49,7 +49,7 @@ pub(crate) async fn client_port(service: Arc<Service>, request: Request<()>) -> 
     }
 }
 
-/// Answers a request on the health port.
+/// Handles a request on the health port.
 pub(crate) async fn health_port(service: Arc<Service>, request: Request<()>) -> Response<Bytes> {
     let path = request.uri().path();
     let query = Query(request.uri().query().unwrap_or(""));
@@ -69,7 +69,7 @@ pub(crate) async fn health_port(service: Arc<Service>, request: Request<()>) -> 
     }
 }
 
-/// Answers on the health port while there is no node yet: the process lives and is not ready.
+/// Handles a request on the health port before the node has started: the process is live but not ready.
 pub(crate) fn before_a_node(head: &http::request::Parts, why: &str) -> Response<Bytes> {
     let path = head.uri.path();
     if head.method != Method::GET {
@@ -101,7 +101,7 @@ fn version(service: &Service) -> Response<Bytes> {
     answer(StatusCode::OK, JSON, text)
 }
 
-/// A refusal of whatever is not GET.
+/// The 405 response, if the method is not GET.
 fn get(request: &Request<()>) -> Option<Response<Bytes>> {
     if request.method() == Method::GET {
         return None;
@@ -122,12 +122,12 @@ fn answer(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>
     response
 }
 
-/// The part of a URL after the question mark.
+/// A URL's query string.
 #[derive(Clone, Copy)]
 struct Query<'a>(&'a str);
 
 impl<'a> Query<'a> {
-    /// All values of a parameter; empty for one without.
+    /// All values of a parameter. One without `=` has an empty value.
     fn all(self, name: &'a str) -> impl Iterator<Item = &'a str> {
         self.0
             .split('&')
@@ -158,7 +158,7 @@ mod tests {
         let status = get("/status");
         assert_eq!(status.status(), StatusCode::SERVICE_UNAVAILABLE);
         assert_eq!(status.body(), r#"{"starting":"object storage is not responding"}"#);
-        // The page itself is whole, and shows that.
+        // The page itself loads, and displays the startup state.
         let page = get("/");
         assert_eq!(page.status(), StatusCode::OK);
         assert!(page.headers().contains_key("content-security-policy"));

@@ -1,5 +1,5 @@
-//! `/`: a page that shows what `/status` says. All of it is in this program and in one answer: a browser that shows it asks
-//! nobody else, and could not.
+//! `/`: a page that displays `/status`. It is embedded in the binary and served as one response, and its content
+//! security policy forbids requests to any other host.
 
 use super::answer;
 use base64::Engine as _;
@@ -24,7 +24,7 @@ const PAGE: &str = concat!(
     "</script>\n</body>\n</html>\n"
 );
 
-/// Nothing runs and nothing styles but what is in the page, by its digest; nothing is asked but this node.
+/// Allows only the page's own script and style, by their hashes, and requests only to this node.
 static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
     let policy = format!(
         "default-src 'none'; script-src '{}'; style-src '{}'; connect-src 'self'; img-src data:; base-uri 'none'; \
@@ -32,7 +32,7 @@ static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
         digest(SCRIPT),
         digest(STYLE)
     );
-    // Letters, digits and signs only; were it otherwise, a page that does nothing is the safe one.
+    // The policy is printable ASCII, so this cannot fail. If it did, blocking everything would be the safe fallback.
     HeaderValue::from_str(&policy).unwrap_or(HeaderValue::from_static("default-src 'none'"))
 });
 
@@ -47,7 +47,7 @@ pub(super) fn page() -> Response<Bytes> {
         (CONTENT_SECURITY_POLICY, POLICY.clone()),
         (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
         (REFERRER_POLICY, HeaderValue::from_static("no-referrer")),
-        // Another release of netsy may be asked next.
+        // The next request may reach a different release of netsy.
         (CACHE_CONTROL, HeaderValue::from_static("no-cache")),
     ];
     response.headers_mut().extend(headers);
@@ -63,10 +63,10 @@ mod tests {
         let policy = POLICY.to_str().unwrap();
         assert!(policy.starts_with("default-src 'none'; script-src 'sha256-"), "{policy}");
         assert!(!policy.contains("unsafe") && !policy.contains("http"), "{policy}");
-        // As `printf '' | openssl dgst -sha256 -binary | base64` says.
+        // The output of `printf '' | openssl dgst -sha256 -binary | base64`.
         assert_eq!(digest(""), "sha256-47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU=");
         assert_eq!((PAGE.matches("<script").count(), PAGE.matches("<style").count()), (1, 1));
-        // An attribute would need a permission of its own, and does nothing without.
+        // The policy would silently block inline attributes.
         assert!(!PAGE.contains(" style=") && !PAGE.contains(" onclick="));
         for outside in ["https://", "src=\"//", "@import", "url("] {
             assert!(!PAGE.contains(outside), "{outside}");

@@ -1,23 +1,23 @@
-//! What the operating system says about this process, for `process_*` metrics.
+//! Reads this process's statistics from /proc, for the `process_*` metrics.
 
-/// Figures of this process.
+/// Statistics of this process.
 pub(super) struct Process {
     pub(super) cpu_seconds: f64,
     pub(super) resident_bytes: u64,
     pub(super) virtual_bytes: u64,
     pub(super) open_files: u64,
-    /// `None`: as many as it likes.
+    /// `None` if unlimited.
     pub(super) open_files_max: Option<u64>,
     pub(super) threads: u64,
-    /// Unix time, seconds.
+    /// The start time, in seconds since the Unix epoch.
     pub(super) started: f64,
 }
 
-/// Ticks of the CPU times in /proc: fixed at 100 a second on Linux, whatever the kernel's own rate.
+/// The unit of times in /proc (USER_HZ). It is 100 on Linux, regardless of the kernel's tick rate.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 impl Process {
-    /// Reads them; None where there is no /proc.
+    /// Returns `None` on systems without /proc.
     pub(super) fn read() -> Option<Self> {
         let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
         let mut process = Self::parse(&stat)?;
@@ -35,14 +35,14 @@ impl Process {
     }
 
     fn parse(stat: &str) -> Option<Self> {
-        // The second field, the name in parentheses, may hold blanks.
+        // The second field, the name in parentheses, may contain spaces.
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
         let number = |i: usize| fields.get(i)?.parse::<u64>().ok();
         Some(Self {
             cpu_seconds: (number(11)? + number(12)?) as f64 / TICKS_PER_SECOND,
             threads: number(17)?,
             virtual_bytes: number(20)?,
-            // Since the machine started: `read` adds when that was.
+            // Relative to boot; `read` adds the boot time.
             started: number(19)? as f64 / TICKS_PER_SECOND,
             resident_bytes: 0,
             open_files: 0,

@@ -1,6 +1,6 @@
-//! `/metrics`: what was counted, and what the node, its watches and the process say when asked.
+//! `/metrics`: the registered counters, and values read from the node, its watches and the process at scrape time.
 //!
-//! Names that dashboards and Kubernetes read are etcd's; the rest begins with `netsy_`.
+//! Metrics that dashboards and Kubernetes read have etcd's names; the others start with `netsy_`.
 
 use super::exposition::Page;
 use super::process::Process;
@@ -225,7 +225,7 @@ fn archive(service: &Service, page: &mut Page) {
     page.gauge("netsy_lost_commit_reports", help, status.lost_commit_reports.len());
 }
 
-/// By [`WritePath`]'s number, as the first netsy named them.
+/// The label of each [`WritePath`], by discriminant. The names are those of the original netsy.
 const PATHS: [&str; WritePath::ALL.len()] = ["quorum", "sync"];
 
 fn writes(metrics: &Metrics, figures: &Figures, page: &mut Page) {
@@ -324,14 +324,14 @@ fn certificates(figures: &Figures, page: &mut Page) {
     let name = "netsy_certificate_ttl_seconds";
     page.head(MetricType::GAUGE, name, "Time until a certificate expires.");
     let Some(Expiry { server, client, ca }) = figures.certificates else { return };
-    // Before 1970 only with a broken clock.
+    // Fails only if the clock is before 1970.
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() as i64;
     for (certificate, end) in [("server", server), ("client", client), ("ca", ca)] {
         page.sample(&[("certificate", certificate)], end - now);
     }
 }
 
-/// How elections end, as metrics name it.
+/// The metric label of each election outcome.
 const ELECTION_ENDS: [(ElectionEnd, &str); 4] = [
     (ElectionEnd::Won, "success"),
     (ElectionEnd::NoQuorum, "no_quorum"),
@@ -393,7 +393,7 @@ fn object_storage(store: &StoreMetrics, page: &mut Page) {
             }
         }
     }
-    // Of kinds that were asked for: buckets of all others would be most of the page.
+    // Only kinds that have been used: the empty histograms of the others would be most of the page.
     for (name, help, calls) in [
         ("netsy_object_storage_write_duration_seconds", "Write latency, including failures.", writes),
         ("netsy_object_storage_read_duration_seconds", "Read and list latency, including failures.", reads),

@@ -1,5 +1,7 @@
-//! `/status`: the cluster at a glance as JSON, for the page at `/` and `netsy status`. Described in docs/status.md: a field
-//! that is there stays and keeps its meaning. No key and no value of a client is in it.
+//! `/status`: an overview of the cluster as JSON, for the page at `/` and for `netsy status`.
+//!
+//! docs/status.md describes it. Fields are never removed and never change their meaning. It contains no client keys or
+//! values.
 
 use super::{JSON, answer};
 use bytes::Bytes;
@@ -26,7 +28,7 @@ pub(super) async fn status(service: &Service, with_history: bool) -> Response<By
     fresh(StatusCode::OK, &status)
 }
 
-/// There is no node yet.
+/// The response before the node has started.
 pub(super) fn not_yet(why: &str) -> Response<Bytes> {
     fresh(StatusCode::SERVICE_UNAVAILABLE, &json!({ "starting": why }))
 }
@@ -44,7 +46,7 @@ fn described(service: &Service, overview: &Overview) -> Value {
     let mut archive = service.node().archive_status();
     archive.damage.clone_from(&overview.bucket.damage);
     let nodes = cluster.nodes.iter().zip(&overview.progress);
-    // Before 1970 only with a broken clock.
+    // Fails only if the clock is before 1970.
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     json!({
         "time_ms": now.as_millis() as u64,
@@ -81,7 +83,7 @@ fn described(service: &Service, overview: &Overview) -> Value {
     })
 }
 
-/// What is wrong, in sentences for people.
+/// The current problems, as human-readable messages.
 fn trouble(status: &NodeStatus, overview: &Overview) -> Vec<String> {
     let cluster = &overview.cluster;
     let mut found: Vec<String> = status.ready.clone().err().into_iter().collect();
@@ -105,24 +107,24 @@ fn trouble(status: &NodeStatus, overview: &Overview) -> Vec<String> {
     found.extend(cluster.nodes.iter().filter(|node| node.answers && other_votes(node)).map(|node| {
         format!("voter {} has a new database: it cannot vote until it has caught up with the Primary", node.node_id)
     }));
-    // Once: where the node cannot do without the bucket, it has said so already.
+    // Avoid a duplicate: if the node depends on the bucket, its readiness error is the same message.
     let bucket = status.storage_missed.as_ref().or(overview.bucket.trouble.as_ref());
     found.extend(bucket.filter(|said| !found.contains(said)).cloned());
     found
 }
 
-/// R11: the vote is that of a database, which need not be the one that runs.
+/// Whether the node runs a different database from the one that holds its vote (R11).
 fn other_votes(node: &NodeView) -> bool {
     node.votes_with.zip(node.database).is_some_and(|(votes, runs)| votes != runs)
 }
 
-/// An empty text says that nothing is known.
+/// Maps an empty string, which means unknown, to `None`.
 fn text(text: &str) -> Option<&str> {
     (!text.is_empty()).then_some(text)
 }
 
 fn seconds(duration: Duration) -> f64 {
-    // To the millisecond: more is noise, and long to read.
+    // Truncate to milliseconds; more digits would only be noise.
     duration.as_millis() as f64 / 1000.0
 }
 

@@ -19,7 +19,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::transport::Channel;
 
-/// A server of a fresh, empty cluster of one. Its data goes when it is dropped.
+/// The server of a new, empty single-node cluster. Dropping it deletes its data.
 pub struct Running {
     pub server: Server,
     pub node: Node,
@@ -27,7 +27,7 @@ pub struct Running {
     _data: TempDir,
 }
 
-/// A cluster of one, as most tests have it.
+/// The single-node configuration that most tests use.
 pub fn node_config(dir: &Path) -> NodeConfig {
     NodeConfig {
         cluster_id: "test".into(),
@@ -77,7 +77,7 @@ pub async fn start_with(change: impl FnOnce(&mut NodeConfig, &mut StorageConfig)
     serve(node, server, data).await
 }
 
-/// A server before a node, whatever that is ready for.
+/// Starts a server for `node`, without waiting for the node to be ready.
 pub async fn serve(node: Node, server: ServerConfig, data: TempDir) -> Running {
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let server = Server::start(server, node.clone(), any, Some(any)).await.unwrap();
@@ -102,7 +102,7 @@ impl Running {
         MaintenanceClient::new(self.channel().await)
     }
 
-    /// Status line and body of a GET on the client port.
+    /// The status code and body of a GET on the client port.
     pub async fn get(&self, path: &str) -> (u16, String) {
         http_get(self.addr, path).await
     }
@@ -131,12 +131,12 @@ pub fn key(key: &str) -> RangeRequest {
     RangeRequest { key: Bytes::copy_from_slice(key.as_bytes()), ..RangeRequest::default() }
 }
 
-/// Everything.
+/// A request for all keys.
 pub fn all() -> RangeRequest {
     RangeRequest { key: Bytes::from_static(b"\0"), range_end: Bytes::from_static(b"\0"), ..RangeRequest::default() }
 }
 
-/// A header as it comes with most answers.
+/// Asserts that a response header has all its fields.
 pub fn assert_full(header: Option<ResponseHeader>, node: &Node, revision: i64) {
     let header = header.expect("a header");
     assert_eq!(header.cluster_id, node.identity().cluster_id);

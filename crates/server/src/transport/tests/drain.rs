@@ -1,5 +1,5 @@
-//! Connections that are not greeted yet, or not closed yet, when a drain begins: no request on them is lost. A client
-//! is answered, or told by a GOAWAY that its request was not looked at, which it sends elsewhere then.
+//! No request is lost on a connection that is still opening or closing when a drain begins. The client gets either a
+//! response, or a GOAWAY that shows that its request was not processed and can be retried elsewhere.
 
 use super::*;
 use crate::transport::listener::Accepted;
@@ -9,10 +9,10 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Semaphore;
 
-/// Greets nobody until it is let.
+/// An acceptor that blocks handshakes until the test releases them.
 #[derive(Clone)]
 struct Gate {
-    /// Connections that wait at it.
+    /// Counts the connections that have reached the gate.
     came: Arc<Semaphore>,
     opens: Arc<Semaphore>,
 }
@@ -59,14 +59,14 @@ impl AsyncWrite for Begun {
     }
 }
 
-/// Sends a put and waits for what becomes of it: answered, or left alone by a graceful GOAWAY. Anything else would be a
-/// failed request. The connection must end well, too.
+/// Sends a put, which must get a response or be refused by a graceful GOAWAY. Anything else would be a failed request.
+/// The connection must also close cleanly.
 async fn put_is_safe(socket: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
     let (mut h2, connection) = h2::client::handshake(socket).await.unwrap();
     let ended = tokio::spawn(connection);
     let (answer, mut send) = h2.send_request(grpc_request("/etcdserverpb.KV/Put"), false).unwrap();
     drop(h2);
-    // Refused where the answer is an error already.
+    // This fails if the stream was already refused.
     let _ = send.send_data(Bytes::from_static(b"\0\0\0\0\x03\x0a\x01k"), true);
     match answer.await {
         Ok(answer) => {
@@ -84,14 +84,14 @@ async fn put_is_safe(socket: impl AsyncRead + AsyncWrite + Unpin + Send + 'stati
     ended.await.unwrap().unwrap();
 }
 
-/// Begins the drain, and waits until a connection that does nothing has been told, as then all have.
+/// Starts the drain, and waits until an idle connection has been notified, by which time all have.
 async fn drain(server: &Running, witness: TcpStream) {
     let (_send, connection): (h2::client::SendRequest<Bytes>, _) = h2::client::handshake(witness).await.unwrap();
     server.drain.send_replace(true);
     connection.await.unwrap();
 }
 
-/// Greetings take as long as the test does.
+/// Limits under which handshakes do not time out during the drain.
 fn patient() -> ConnectionLimits {
     ConnectionLimits { greeting_timeout_draining: Duration::from_secs(60), ..ConnectionLimits::default() }
 }
@@ -104,7 +104,7 @@ async fn over(server: Running) {
 async fn who_waits_to_be_accepted_is_served() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
-    // The kernel has greeted them, nobody has accepted them, and the drain has begun.
+    // These connections are still in the accept queue when the drain begins.
     let mut sockets = Vec::new();
     for _ in 0..20 {
         sockets.push(TcpStream::connect(addr).await.unwrap());
@@ -145,7 +145,7 @@ async fn who_has_said_half_of_its_greeting_is_served() {
     over(server).await;
 }
 
-/// Reads a frame: its type and its last stream or its opaque bytes.
+/// Reads a frame, and returns its type and payload.
 pub(super) async fn frame(socket: &mut TcpStream) -> io::Result<(u8, Vec<u8>)> {
     let mut head = [0; 9];
     socket.read_exact(&mut head).await?;
@@ -162,7 +162,7 @@ async fn a_request_after_the_last_word_does_not_reset_the_connection() {
     while frame(&mut socket).await.unwrap().0 != 4 {}
     server.drain.send_replace(true);
     let mut goaways = Vec::new();
-    // As a client does that has queued a request before it read of the drain: the answer to the ping goes first.
+    // Act like a client that queued a request before it saw the drain, but acknowledges the ping first.
     loop {
         match frame(&mut socket).await {
             Ok((6, opaque)) => {
@@ -178,7 +178,7 @@ async fn a_request_after_the_last_word_does_not_reset_the_connection() {
         }
     }
     assert_eq!(goaways, [i32::MAX as u32, 0]);
-    // A reset may take with it what the client has not read, this very GOAWAY, or make its next write fail.
+    // A TCP reset could discard the unread GOAWAY, or fail the client's next write.
     for _ in 0..3 {
         socket.write_all(b"\0\0\x03\x01\x05\0\0\0\x01\x83\x86\x84").await.unwrap();
         tokio::task::yield_now().await;

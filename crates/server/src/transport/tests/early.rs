@@ -1,11 +1,11 @@
-//! Answers that go before their request has ended.
+//! Responses that are sent before their request has ended.
 
 use super::*;
 
 const RST_STREAM: u8 = 3;
 const GOAWAY: u8 = 7;
 
-/// As clients that are made with tonic send it: the end is a frame of its own, behind the message.
+/// tonic clients send END_STREAM in a separate frame after the message.
 #[tokio::test]
 async fn requests_may_end_after_they_were_answered() {
     const ROUNDS: u32 = 30;
@@ -13,7 +13,7 @@ async fn requests_may_end_after_they_were_answered() {
     let server = start().await;
     let mut socket = TcpStream::connect(server.addr).await.unwrap();
     socket.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
-    // Room for all answers.
+    // Open the window for all responses.
     socket.write_all(b"\0\0\x04\x08\0\0\0\0\0\0\x10\0\0").await.unwrap();
     for round in 0..ROUNDS {
         let (mut requests, mut ends): (Vec<u8>, Vec<u8>) = (Vec::new(), Vec::new());
@@ -29,7 +29,7 @@ async fn requests_may_end_after_they_were_answered() {
             ends.extend_from_slice(&stream);
         }
         socket.write_all(&requests).await.unwrap();
-        // The last frame of each answer says, with NO_ERROR, that the rest of the request is not needed.
+        // Each response ends with RST_STREAM(NO_ERROR), as the rest of the request is not needed.
         let mut answered = 0;
         while answered < CALLS {
             let (kind, payload) = drain::frame(&mut socket).await.unwrap();

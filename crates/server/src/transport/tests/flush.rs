@@ -1,4 +1,4 @@
-//! Answers over a socket that takes more than it can send on, as TLS does.
+//! Responses over a socket that buffers writes, as TLS does.
 
 use super::{put_over, start_on};
 use crate::transport::connection::ConnectionLimits;
@@ -21,7 +21,7 @@ impl Acceptor for LikeTls {
     }
 }
 
-/// Takes all that is written, and sends it once it is flushed for the second time.
+/// Buffers all writes, and sends them on the second flush.
 struct Holding {
     socket: TcpStream,
     held: Vec<u8>,
@@ -45,7 +45,7 @@ impl AsyncWrite for Holding {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if !this.held.is_empty() && !std::mem::replace(&mut this.asked, true) {
-            // The socket is full, and then is not.
+            // Simulates a socket that is briefly full.
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
