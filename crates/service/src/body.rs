@@ -12,9 +12,9 @@ pub const PREFIX_BYTES: usize = 5;
 
 /// One length-prefixed response message.
 pub enum Body {
-    /// All of it.
+    /// The whole message in one buffer.
     Whole(Bytes),
-    /// Made piece by piece as the client takes it, so that a long answer is never in memory twice.
+    /// Encoded piece by piece as the client reads, so that a long response is never in memory twice.
     Pieces(Box<LongBody>),
 }
 
@@ -80,8 +80,8 @@ pub fn framed<M: Message>(message: &M) -> Bytes {
     out.freeze()
 }
 
-/// The prefix of a message of `length` bytes. Lengths past 4 GiB cannot be sent and are cut off
-/// by the limits on what a response may hold.
+/// Writes the prefix of a message of `length` bytes. It cannot express more than 4 GiB, which the limits on responses
+/// rule out.
 pub fn put_prefix(out: &mut impl BufMut, length: usize) {
     out.put_u8(0);
     out.put_u32(length as u32);

@@ -6,14 +6,13 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::time::{Instant, Sleep};
 
-/// Waits for `work` until `deadline`, then `late` is the outcome. A timer is only set when there
-/// is something to wait for.
+/// Waits for `work` until `deadline`, and then fails with `late()`. It sets a timer only if `work` is pending.
 pub fn until<F: Future>(deadline: Instant, late: fn() -> Status, work: F) -> Until<F> {
     Until { work, deadline, late, timer: None }
 }
 
 pin_project! {
-    /// See [`until`]. Written by hand, as it is part of every call: it keeps nothing twice.
+    /// The future of [`until`]. Every call contains one, so it is implemented manually to avoid storing `work` twice.
     pub struct Until<F> {
         #[pin]
         work: F,

@@ -1,4 +1,4 @@
-//! What the node could not do, as codes and texts that etcd clients match.
+//! Converts errors to the status codes and texts that etcd clients match.
 
 use crate::metrics::Metrics;
 use crate::rpc::Rpc;
@@ -14,7 +14,7 @@ pub fn panicked(metrics: &Metrics, rpc: Rpc) -> Status {
     Status::internal("netsy: internal error: the handler panicked")
 }
 
-/// The status for an error of the node.
+/// The status for a node error.
 pub fn status(error: NodeError) -> Status {
     match error {
         NodeError::Mvcc(error) => {
@@ -29,7 +29,7 @@ pub fn status(error: NodeError) -> Status {
             };
             Status::new(code, error.to_string())
         }
-        // etcd sends this one with the code Unknown, and clients know it by its text.
+        // etcd sends this error with code Unknown, and clients recognize it by its text.
         NodeError::Unavailable(Unavailable::TooManyRequests) => {
             Status::new(Code::Unknown, "etcdserver: too many requests")
         }
@@ -68,27 +68,27 @@ pub fn no_message() -> Status {
     Status::internal("the request holds no message: send one length-prefixed message")
 }
 
-/// The server's own deadline has passed, or the client's.
+/// The server's or the client's deadline has passed.
 pub fn timed_out() -> Status {
     Status::new(Code::Unavailable, "etcdserver: request timed out")
 }
 
-/// Refused before anything was done.
+/// The request exceeds the size limit, and was not executed.
 pub fn request_too_large() -> Status {
     Status::new(Code::InvalidArgument, "etcdserver: request is too large")
 }
 
-/// There is nobody to decide.
+/// There is no Primary.
 pub fn no_leader() -> Status {
     Status::new(Code::Unavailable, "etcdserver: no leader")
 }
 
-/// The client names its version in bytes that are no text.
+/// The `client-api-version` header is not valid UTF-8.
 pub fn invalid_client_api_version() -> Status {
     Status::new(Code::InvalidArgument, "etcdserver: invalid client api version")
 }
 
-/// The node answered another question than was asked: a bug.
+/// The node's result does not match the type of the request, which is a bug.
 pub fn wrong_outcome(what: &'static str) -> Status {
     Status::internal(format!("netsy: internal error: the node's response does not match a {what}"))
 }

@@ -1,11 +1,11 @@
-//! Response headers, with the parts that etcd fills in for each kind of answer.
+//! Response headers, with the fields that etcd sets for each kind of response.
 
 use crate::Service;
 use netsy_api::etcdserverpb::ResponseHeader;
 use netsy_api::ids::{Revision, Term};
 
 impl Service {
-    /// The header of an answer at a revision and term.
+    /// A header with this revision and term.
     pub(crate) fn header_at(&self, revision: Revision, term: Term) -> ResponseHeader {
         let identity = self.node.identity();
         ResponseHeader {
@@ -16,12 +16,12 @@ impl Service {
         }
     }
 
-    /// The header of an answer at the store's revision.
+    /// A header with the store's current revision.
     pub(crate) fn header(&self) -> ResponseHeader {
         self.header_at(self.node.revision(), self.node.term())
     }
 
-    /// Member calls have a header without revision.
+    /// The header of membership responses, which has no revision.
     pub(crate) fn header_without_revision(&self) -> ResponseHeader {
         self.header_at(Revision(0), self.node.term())
     }

@@ -20,7 +20,7 @@ use netsy_api::ids::Revision;
 use netsy_api::log::AlarmKind;
 use netsy_mvcc::{Outcome, WriteRequest};
 
-/// Status. Answered by this node alone, whatever the others do.
+/// Status. It is served locally, regardless of the other nodes.
 pub(crate) async fn node_status(service: &Service, _: &RequestContext, _: StatusRequest) -> Result<Body, Status> {
     let status = service.node.status();
     let mut errors: Vec<String> = Vec::new();
@@ -34,7 +34,8 @@ pub(crate) async fn node_status(service: &Service, _: &RequestContext, _: Status
         version: versions::of(&service.node).server.to_owned(),
         db_size: status.db_size as i64,
         leader: status.leader_member_id,
-        // etcd counts an entry for each election, too: so does netsy, whose terms begin with a seal (R4).
+        // etcd's index includes one entry for each election. netsy's terms begin with a seal instead (R4), so add the
+        // term.
         raft_index: status.index.0 + status.term.0,
         raft_term: status.term.0,
         raft_applied_index: status.applied_index.0 + status.term.0,
@@ -43,7 +44,7 @@ pub(crate) async fn node_status(service: &Service, _: &RequestContext, _: Status
         is_learner: service.node.is_listed_as_learner(),
         storage_version: versions::of(&service.node).cluster.to_owned(),
         db_size_quota: status.db_quota as i64,
-        // Never absent in etcd.
+        // etcd always sets this field.
         downgrade_info: Some(DowngradeInfo::default()),
     }))
 }
@@ -64,7 +65,7 @@ pub(crate) async fn alarm(service: &Service, cx: &RequestContext, request: Alarm
             let Outcome::Alarm(changed) = written.outcome else { return Err(wrong_outcome("alarm")) };
             changed
         }
-        // No such action or alarm: nothing to change, as etcd sees it.
+        // As in etcd, an unknown action or alarm changes nothing.
         _ => Vec::new(),
     };
     Ok(Body::of(&AlarmResponse {
@@ -73,7 +74,7 @@ pub(crate) async fn alarm(service: &Service, cx: &RequestContext, request: Alarm
     }))
 }
 
-/// MoveLeader: a planned hand-over. Only the Primary does it, as in etcd; its answer has no header.
+/// MoveLeader: a leadership transfer. As in etcd, only the Primary accepts it, and the response has no header.
 pub(crate) async fn move_leader(
     service: &Service,
     cx: &RequestContext,
@@ -93,7 +94,7 @@ pub(crate) async fn move_leader(
         let moved = until(cx.deadline, late, node.move_primary(Some(name.clone()))).await?;
         let primary = moved
             .map_err(|why| Status::new(Code::Unavailable, format!("netsy: leadership was not transferred: {why}")))?;
-        // Another one was elected. etcd waits for its target until the time is over, and says the same.
+        // Another node was elected. etcd would wait for the target until the timeout, and then return this error.
         if primary != name {
             return Err(late());
         }
@@ -124,7 +125,7 @@ pub(crate) fn downgrade(service: &Service, request: &DowngradeRequest) -> Status
     }
 }
 
-/// Defragment. Has no header in etcd; never stops other calls here.
+/// Defragment. As in etcd, the response has no header. Unlike in etcd, it does not block other calls.
 pub(crate) async fn defragment(service: &Service, _: &RequestContext, _: DefragmentRequest) -> Result<Body, Status> {
     service.node.defragment().await.map_err(status)?;
     Ok(Body::of(&DefragmentResponse { header: None }))

@@ -17,7 +17,7 @@ const SECONDS: &[f64] =
 pub const REQUEST_SECONDS: [f64; 14] =
     [0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.024, 2.048, 4.096, 8.192];
 
-/// Requests that etcd times by what they ask of the log or the state.
+/// The request types in etcd's request duration metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum RequestType {
@@ -33,11 +33,11 @@ pub(crate) enum RequestType {
 }
 
 impl RequestType {
-    /// By number.
+    /// Indexed by discriminant.
     const LABELS: [&str; 9] =
         ["Range", "ReadonlyTxn", "Put", "DeleteRange", "Txn", "Compaction", "LeaseGrant", "LeaseRevoke", "Alarm"];
 
-    /// What a procedure writes, if it does.
+    /// The request type of `rpc`, if it is a write.
     pub(crate) fn of_write(rpc: Rpc) -> Option<Self> {
         Some(match rpc {
             Rpc::Put => Self::Put,
@@ -75,7 +75,7 @@ impl Latencies {
     }
 }
 
-/// Counters and where they are found by name.
+/// The request metrics and their registry.
 #[derive(Clone)]
 pub struct Metrics(Arc<Inner>);
 
@@ -84,7 +84,7 @@ struct Inner {
     calls: Vec<CallMetrics>,
     handled: IntCounterVec,
     requests: HistogramVec,
-    /// Each is made when there is something to tell, as in etcd: first those that failed.
+    /// Indexed by success (failures first) and request type. As in etcd, each series is created on first use.
     requests_of: [[OnceLock<Histogram>; RequestType::LABELS.len()]; 2],
     panics: IntCounter,
     client_api_versions: IntCounterVec,
@@ -139,7 +139,8 @@ impl Metrics {
             .map(|rpc| {
                 let values = [rpc.flow().label(), rpc.service(), rpc.method()];
                 let ended = |code| handled.with_label_values(&[values[0], values[1], values[2], code_name(code)]);
-                // Every outcome is there from 0 on, as in etcd: a rate leaves out what a series begins with.
+                // Create every code's series at 0, as etcd does: `rate()` misses the value with which a series first
+                // appears.
                 for code in 0..=16 {
                     ended(Code::from_i32(code));
                 }
@@ -222,7 +223,7 @@ impl Metrics {
         }
     }
 
-    /// Writes of keys that clients sent to this node and that were answered.
+    /// The latencies of the completed key writes that clients sent to this node.
     pub fn writes(&self) -> WriteTimes {
         let mut times = WriteTimes::default();
         for what in [RequestType::Put, RequestType::DeleteRange, RequestType::Txn] {
@@ -238,7 +239,7 @@ impl Metrics {
         times
     }
 
-    /// A request came at `started`.
+    /// Starts timing a request that arrived at `started`.
     pub(crate) fn request(&self, what: RequestType, started: Instant) -> Timing<'_> {
         Timing { metrics: self, what, started, success: Some(false), node: None }
     }
@@ -252,7 +253,7 @@ impl Metrics {
         self.0.panics.inc();
     }
 
-    /// `version` must come from a small set: every value is a line of metrics for ever.
+    /// `version` must come from a small set, as each value creates a permanent series.
     pub fn client_api_version(&self, flow: &str, version: &str) {
         self.0.client_api_versions.with_label_values(&[flow, version]).inc();
     }
@@ -301,17 +302,17 @@ impl Drop for OpenCall<'_> {
     }
 }
 
-/// How long writes took, from their arrival to their answer.
+/// Write latencies, from arrival to response.
 #[derive(Clone, Default)]
 pub struct WriteTimes {
     pub count: u64,
-    /// All together.
+    /// The sum of the latencies.
     pub seconds: f64,
     /// How many took at most each of [`REQUEST_SECONDS`].
     pub within: [u64; REQUEST_SECONDS.len()],
 }
 
-/// A request that is not answered yet. One that is dropped did not succeed.
+/// Times a request until its response. Dropping it counts the request as failed.
 pub(crate) struct Timing<'a> {
     metrics: &'a Metrics,
     what: RequestType,
@@ -326,7 +327,7 @@ impl Timing<'_> {
         self.success = Some(success);
     }
 
-    /// Somebody else counts it.
+    /// Discards the measurement, because the request is counted elsewhere.
     pub(crate) fn forget(mut self) {
         self.success = None;
     }

@@ -1,4 +1,4 @@
-//! netsy.operator.Operator: what operators ask for beside etcd's API.
+//! netsy.operator.Operator: the operator API, which complements etcd's.
 
 use crate::body::Body;
 use crate::context::RequestContext;
@@ -19,7 +19,7 @@ async fn view(service: &Service, cx: &RequestContext) -> Result<Body, Status> {
     Ok(Body::of(&encoded(seen)))
 }
 
-/// The Primary hands over.
+/// Transfers leadership.
 pub(crate) async fn move_primary(
     service: &Service,
     cx: &RequestContext,
@@ -35,7 +35,7 @@ pub(crate) async fn move_primary(
     view(service, cx).await
 }
 
-/// What the manifest holds is changed (R10).
+/// Changes the cluster settings in the manifest (R10).
 pub(crate) async fn set_cluster(
     service: &Service,
     cx: &RequestContext,
@@ -49,7 +49,7 @@ pub(crate) async fn set_cluster(
     view(service, cx).await
 }
 
-/// A node that is not running is taken out.
+/// Removes a node that is not running.
 pub(crate) async fn remove_node(
     service: &Service,
     cx: &RequestContext,
@@ -59,8 +59,8 @@ pub(crate) async fn remove_node(
     view(service, cx).await
 }
 
-/// R12: says what would be lost, or goes on without the voters that are named. Takes its time, whatever the server's
-/// own deadline: who asks can break it off.
+/// Recovery from quorum loss (R12). Reports what would be lost or, once confirmed, continues without the named voters.
+/// The server's deadline does not apply; the client can cancel the call.
 pub(crate) async fn recover(
     service: &Service,
     _: &RequestContext,

@@ -169,12 +169,14 @@ impl Request {
     }
 }
 
-/// Decodes a request. Errors: [`Code::Internal`], as gRPC servers answer to bytes that are no such message;
-/// [`Code::InvalidArgument`] for what is nested deeper than the decoder goes.
+/// Decodes a request.
+///
+/// A malformed message fails with [`Code::Internal`], as in other gRPC servers. One that is nested beyond the decoder's
+/// recursion limit fails with [`Code::InvalidArgument`].
 pub fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
     M::decode(bytes).map_err(|e| {
         let text = e.to_string();
-        // It names every level that it was in, and has no other way to tell this case from the rest.
+        // prost's error lists every enclosing field, and only its text identifies this case.
         if text.ends_with("recursion limit reached") {
             return Status::new(Code::InvalidArgument, "netsy: the request is nested too deeply");
         }

@@ -1,6 +1,6 @@
-//! Every remote procedure this server knows by name.
+//! The table of all RPCs that this server knows.
 
-/// How messages flow.
+/// An RPC's streaming type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flow {
     Unary,
@@ -30,10 +30,10 @@ macro_rules! rpcs {
         }
 
         impl Rpc {
-            /// All of them, in the order of their numbers.
+            /// All RPCs, in the order of their discriminants.
             pub const ALL: &'static [Rpc] = &[$(Rpc::$name,)*];
 
-            /// The one that an HTTP path names.
+            /// The RPC with this HTTP path.
             pub fn of_path(path: &str) -> Option<Rpc> {
                 match path {
                     $(concat!("/", $service, "/", $method) => Some(Rpc::$name),)*
@@ -41,22 +41,22 @@ macro_rules! rpcs {
                 }
             }
 
-            /// How an HTTP path names it.
+            /// The RPC's HTTP path.
             pub fn path(self) -> &'static str {
                 match self { $(Rpc::$name => concat!("/", $service, "/", $method),)* }
             }
 
-            /// Full name of its service.
+            /// The full name of the RPC's service.
             pub fn service(self) -> &'static str {
                 match self { $(Rpc::$name => $service,)* }
             }
 
-            /// Its name in the service.
+            /// The RPC's method name.
             pub fn method(self) -> &'static str {
                 match self { $(Rpc::$name => $method,)* }
             }
 
-            /// How its messages flow.
+            /// The RPC's streaming type.
             pub fn flow(self) -> Flow {
                 match self { $(Rpc::$name => Flow::$flow,)* }
             }

@@ -187,7 +187,7 @@ pub(crate) async fn apart<T: Send + 'static>(
     match tasks.join_next().await {
         Some(Ok(outcome)) => outcome,
         Some(Err(error)) => match error.try_into_panic() {
-            // Goes up to the frame around the handler, which counts and reports it.
+            // Propagate the panic to the transport's wrapper around the handler, which counts and logs it.
             Ok(panic) => std::panic::resume_unwind(panic),
             Err(error) => Err(Status::internal(format!("netsy: internal error: {error}"))),
         },

@@ -1,4 +1,4 @@
-//! The span of a call, by OpenTelemetry's conventions for gRPC.
+//! The tracing span of a call, following OpenTelemetry's conventions for gRPC.
 
 use crate::rpc::Rpc;
 use crate::status::Code;
@@ -19,13 +19,13 @@ impl Extractor for Headers<'_> {
     }
 }
 
-/// Begins the span of a client's call, if it is to be traced. Probes are not, nor streams that stay open.
+/// Starts the span of a client's call, if it is traced. Health checks and long-lived streams never are.
 pub fn begin(rpc: Rpc, headers: &HeaderMap) -> Option<Span> {
     let untraced = matches!(rpc, Rpc::Watch | Rpc::Observe | Rpc::LeaseKeepAlive | Rpc::HealthCheck | Rpc::HealthWatch);
     if !trace::is_on() || untraced { None } else { of_method(rpc, &Headers(headers)) }
 }
 
-/// Begins that of a request that `node` passed on, where it is traced there.
+/// Starts the span of a request that `node` forwarded, if that node is tracing it.
 pub fn begin_passed_on(rpc: Rpc, node: &NodeId, headers: &HashMap<String, String>) -> Option<Span> {
     if headers.is_empty() {
         return None;
@@ -43,12 +43,12 @@ fn of_method(rpc: Rpc, headers: &dyn Extractor) -> Option<Span> {
     Some(span)
 }
 
-/// Tells how the call went.
+/// Records the call's status code.
 pub fn answered(span: Option<&Span>, code: Code) {
     let Some(span) = span else { return };
     let name = name(code);
     span.set("rpc.response.status_code", name.clone());
-    // What the client did wrong is no failure of the server.
+    // Client errors do not mark the server's span as failed.
     if matches!(
         code,
         Code::Unknown
@@ -63,7 +63,7 @@ pub fn answered(span: Option<&Span>, code: Code) {
     }
 }
 
-/// `DEADLINE_EXCEEDED`, as gRPC's specification writes it.
+/// The code's name in gRPC's specification, such as `DEADLINE_EXCEEDED`.
 fn name(code: Code) -> String {
     let mut name = String::new();
     for letter in format!("{code:?}").chars() {

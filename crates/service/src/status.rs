@@ -3,13 +3,13 @@
 use netsy_peer::framing::BadPrefix;
 use std::borrow::Cow;
 
-/// gRPC's status codes, as they stand on the wire.
+/// gRPC's status codes, with their wire values.
 pub use tonic::Code;
 
-/// The end of a call that did not go well.
+/// The status of a failed call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// What kind of failure.
+    /// The gRPC status code.
     pub code: Code,
     /// What a client sees; etcd's exact texts where etcd has one.
     pub message: Cow<'static, str>,
@@ -21,12 +21,12 @@ impl Status {
         Self { code, message: message.into() }
     }
 
-    /// Something broke inside the server.
+    /// An internal server error.
     pub fn internal(message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(Code::Internal, message)
     }
 
-    /// The call exists nowhere in this server.
+    /// The server does not implement the call.
     pub fn unimplemented(message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(Code::Unimplemented, message)
     }

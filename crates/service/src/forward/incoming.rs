@@ -20,7 +20,7 @@ use netsy_peer::{ForwardReply, ForwardRequest, Remote};
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// Runs what other nodes pass on.
+/// Executes the requests that other nodes forward.
 pub(crate) struct FromPeers {
     pub(crate) service: Arc<Service>,
 }

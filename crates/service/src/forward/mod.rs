@@ -25,17 +25,17 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
-/// Pause before a Primary that could not be reached is tried again, unless another is known sooner.
+/// The pause before retrying an unreachable Primary. A change of Primary ends it early.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
-/// Pause before a node that is about to end looks again whether there is a Primary to ask.
+/// How often a draining node without a Primary checks again.
 const DRAIN_PAUSE: Duration = Duration::from_millis(50);
 
-/// Charges a write of keys to the bytes that may wait for another node. The Primary counts its own where they wait.
+/// Charges a key write to the budget for forwarded bytes. The Primary accounts for its own writes in its queue.
 fn charge<'a>(waiting: &'a Semaphore, rpc: Rpc, bytes: usize) -> Result<Option<SemaphorePermit<'a>>, Status> {
     if !matches!(rpc, Rpc::Put | Rpc::DeleteRange | Rpc::Txn) {
         return Ok(None);
     }
-    // The largest one fits if nothing else waits.
+    // Cap the charge, so that even the largest write fits when nothing else is waiting.
     let permit = waiting.try_acquire_many(bytes.min(WAITING_BYTES_MAX) as u32);
     permit.map(Some).map_err(|_| status(Unavailable::TooManyRequests.into()))
 }
@@ -59,12 +59,12 @@ pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope:
     loop {
         let mut before: Option<NodeId>;
         if service.node.is_primary() {
-            // Counts by itself.
+            // Local execution records its own metrics.
             asked.take().into_iter().for_each(Asked::forget);
             let request = decoded.take().map_or_else(|| Request::decode(rpc, body.clone()), Ok)?;
             match service.run(cx, request).await {
                 Err(status) if is_not_primary(&status) || passes(rpc, &status) => {
-                    // It may be known as Primary for a moment yet: not tried again without a pause.
+                    // This node may still appear to be Primary for a moment, so pause before the retry.
                     before = Some(service.node.identity().node_id.clone());
                 }
                 outcome => return outcome,
@@ -81,7 +81,7 @@ pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope:
                 Passed::Again => before = Some(primary),
             }
         } else {
-            // It may be known as Primary for a moment after its term has ended.
+            // This node may still appear to be Primary for a moment after its term has ended.
             before = Some(service.node.identity().node_id.clone());
         }
         asked = asked.or_else(|| Asked::begin(service, cx, rpc));
@@ -91,18 +91,19 @@ pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope:
         if Instant::now() >= cx.deadline {
             return Err(if is_operators(rpc) && !service.has_leader() { no_primary(service) } else { timed_out() });
         }
-        // Nobody to pass it on to any more, and this node is about to end: better told now than later.
+        // This node is stopping and has no Primary to forward to, so fail now rather than at the deadline.
         let draining = service.is_draining();
         if draining && service.node.other_primary().is_none() && service.node.is_over() {
             return Err(server_stopped());
         }
-        // Not as clients are told: a node that has ended knows of one yet, who would be asked again without a pause.
+        // Not `has_leader`, which is the clients' view: a stopped node still knows of a Primary, and would retry it
+        // without a pause.
         let has_leader = service.node.knows_primary();
         if !has_leader {
-            // Whoever leads next may be the same node again.
+            // The next Primary may be the same node again.
             before = None;
         }
-        // Another one may be known before it is tried again.
+        // A change of Primary ends the pause early.
         let pause = match (has_leader, draining) {
             (true, _) => RETRY_PAUSE,
             (false, true) => DRAIN_PAUSE,
@@ -117,12 +118,12 @@ pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope:
     }
 }
 
-/// What netsy's own commands ask for: no client of etcd's looks for a text of etcd's in the answer.
+/// Whether this is an operator RPC. No etcd client calls those, so their errors need not use etcd's texts.
 fn is_operators(rpc: Rpc) -> bool {
     matches!(rpc, Rpc::OperatorMovePrimary | Rpc::OperatorSetCluster | Rpc::OperatorRemoveNode)
 }
 
-/// Nobody decides: why, as far as this node knows, and what to do.
+/// The error when there is no Primary, with the cause if this node knows it, or else advice.
 fn no_primary(service: &Service) -> Status {
     let status = service.node.status();
     let why = status.storage_missed.or(status.quorum_lost);
@@ -130,21 +131,21 @@ fn no_primary(service: &Service) -> Status {
     Status::new(Code::Unavailable, format!("netsy: this node knows of no Primary to handle the request: {why}"))
 }
 
-/// A write that another node is to do, as it is counted. One that is dropped has failed.
+/// The metrics of a write that waits for another node. Dropping it counts the write as failed.
 struct Asked<'a> {
     proposal: Proposal<'a>,
     timing: Timing<'a>,
 }
 
 impl<'a> Asked<'a> {
-    /// `None`: it is no write.
+    /// Returns `None` if `rpc` is not a write.
     fn begin(service: &'a Service, cx: &RequestContext, rpc: Rpc) -> Option<Self> {
         let what = RequestType::of_write(rpc)?;
         let timing = service.metrics.request(what, cx.started);
         Some(Self { proposal: service.node.metrics().proposal(), timing })
     }
 
-    /// It is done here after all.
+    /// Discards the timing, because this node executes the write after all.
     fn forget(self) {
         self.proposal.answered();
         self.timing.forget();
@@ -161,10 +162,10 @@ impl<'a> Asked<'a> {
     }
 }
 
-/// What a handler says where this node is not the Primary and nothing was done.
+/// A handler's error when this node is not the Primary. The request was not executed.
 const NOT_PRIMARY: &str = "etcdserver: no leader (this node is not the Primary)";
 
-/// Nothing was done, as this node is not the Primary.
+/// The request was not executed, because this node is not the Primary.
 pub(crate) fn not_primary() -> Status {
     Status::new(Code::Unavailable, NOT_PRIMARY)
 }
@@ -185,7 +186,7 @@ mod tests {
 
     #[test]
     fn a_write_that_waits_keeps_little() {
-        // Each is copied to the heap, and a thousand of them should fit into a processor's cache.
+        // Each call's future is copied to the heap, and a thousand of them should fit in a CPU cache.
         assert!(bytes_of(Service::call) <= 4_096, "{}", bytes_of(Service::call));
     }
 

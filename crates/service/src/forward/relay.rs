@@ -27,26 +27,27 @@ use tokio::time::Instant;
 /// How long a response waits for this node to apply the write. A node that lags further, for example on a stalled disk,
 /// still reports the result.
 const CATCH_UP_MAX: Duration = Duration::from_secs(4);
-/// Tag of field 1 with a length: the header of every response.
+/// The tag of length-delimited field 1, which is the header in every response.
 const HEADER_TAG: u8 = 0x0a;
 
 pub(super) enum Passed {
     Answered(Result<Body, Status>),
-    /// It may be sent again: nothing was done, or what may be done twice.
+    /// Safe to retry: the request was not executed, or is idempotent.
     Again,
 }
 
-/// What may be done twice: it is sent again where its outcome is not known, as in etcd.
+/// Whether `rpc` is idempotent. As in etcd, it is then retried if its outcome is unknown.
 fn is_repeatable(rpc: Rpc) -> bool {
     matches!(rpc, Rpc::LeaseKeepAlive | Rpc::LeaseTimeToLive)
 }
 
-/// What changes more than keys: the revision in its answer does not tell whether this node shows that yet.
+/// Whether `rpc` changes state other than keys, so that its response's revision does not show whether this node has
+/// applied it.
 fn is_beside_revisions(rpc: Rpc) -> bool {
     matches!(rpc, Rpc::LeaseGrant | Rpc::LeaseRevoke | Rpc::Compact | Rpc::Alarm) || rpc.changes_auth()
 }
 
-/// A failure that the next Primary, or this one a moment later, has no part in.
+/// Whether `status` is a transient failure of an idempotent request, which the same or the next Primary may serve.
 pub(super) fn passes(rpc: Rpc, status: &Status) -> bool {
     is_repeatable(rpc) && status.code == Code::Unavailable
 }
@@ -101,7 +102,7 @@ async fn send_on(
         return Passed::Answered(Err(refused));
     }
     let span = trace::current().map(|span| span.call("forward", primary));
-    // Each future on the way would keep it by itself.
+    // Boxed, as each nested future would otherwise store its own copy.
     let request = Box::new(ForwardRequest {
         path: rpc.path().to_owned(),
         body,
@@ -115,7 +116,7 @@ async fn send_on(
     let outcome = tokio::select! {
         biased;
         outcome = service.node.forward(primary, request) => outcome,
-        // Who does not answer may be standing still.
+        // An unresponsive Primary may have stalled, so retry an idempotent request as soon as another is elected.
         () = service.node.leader_changed(&asked), if asked.is_some() => return Passed::Again,
     };
     drop(span);
@@ -136,15 +137,15 @@ async fn send_on(
             if is_repeatable(rpc) || is_mutant("ForwardAgain") {
                 return Passed::Again;
             }
-            // It may have happened: the text by which etcd says so.
+            // The write may have been executed. This is etcd's text for that case.
             let text = "etcdserver: request timed out, possibly due to connection lost";
             Passed::Answered(Err(Status::new(Code::Unavailable, text)))
         }
     }
 }
 
-/// Makes the Primary's answer this node's: its member id stands in the header, and what is read here afterwards is not
-/// older, unless this node is further behind than [`CATCH_UP_MAX`].
+/// Adopts the Primary's response: puts this node's member ID in the header, and waits until this node has applied the
+/// write, so that later local reads see it. The wait lasts at most [`CATCH_UP_MAX`].
 async fn own(
     service: &Service,
     cx: &RequestContext,
@@ -154,9 +155,9 @@ async fn own(
     mut reservation: Reservation,
 ) -> Result<Body, Status> {
     let (begin, revision) = match rpc {
-        // Have no header.
+        // Operator responses have no header.
         _ if is_operators(rpc) => (begin, None),
-        // A renewal counts from when it was made: its client is not kept waiting until this node has caught up.
+        // The TTL is already running, so do not delay the client until this node has caught up.
         Rpc::LeaseKeepAlive => {
             (with_own_header(begin, service.node.identity().member_id(), service.node.revision())?.0, None)
         }
@@ -167,7 +168,7 @@ async fn own(
     let adopted = service.node.response_budget().adopt(&mut reservation, length);
     until(cx.deadline, timed_out, adopted).await?.map_err(|_| timed_out())?;
     if let Some(revision) = revision {
-        // Too late, or the node ends: it is done all the same.
+        // Ignore a timeout or a shutdown: the write is committed regardless.
         let latest = cx.deadline.min(Instant::now() + CATCH_UP_MAX);
         let _ = if is_beside_revisions(rpc) {
             until(latest, timed_out, service.node.read_index().boxed()).await
@@ -184,8 +185,8 @@ async fn own(
     Ok(Body::long(std::iter::once(framed.freeze()).chain(rest), PREFIX_BYTES + length, reservation))
 }
 
-/// Puts `member_id` into the header of an encoded response, and `latest` where its revision is later; gives the header's
-/// revision. One without a header stays as it is.
+/// Sets `member_id` in an encoded response's header, and caps the header's revision at `latest`. Also returns that
+/// revision. A response without a header is unchanged.
 fn with_own_header(answer: Bytes, member_id: u64, latest: Revision) -> Result<(Bytes, Option<Revision>), Status> {
     if answer.first() != Some(&HEADER_TAG) {
         return Ok((answer, None));

@@ -1,7 +1,7 @@
-//! Transactions within each other, as deep as etcd takes them.
+//! Decodes transactions that are nested as deeply as etcd allows.
 //!
-//! The decoder goes through a hundred messages within each other, which are fifty transactions. Deeper ones are taken apart
-//! level by level here, and only they: each level is at least one operation, of which there is a limit.
+//! prost's recursion limit is 100 messages, which is 50 transactions. Only deeper requests take this path, which
+//! decodes one level at a time. Each level uses at least one operation, so the operation limit bounds the depth.
 
 use crate::request::decode;
 use crate::status::{Code, Status};
@@ -11,18 +11,18 @@ use netsy_api::etcdserverpb::{Compare, RequestOp, TxnRequest};
 use prost::DecodeError;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
-/// etcd's limit of operations in a transaction, which one level has one of at least.
+/// etcd's limit on the operations in a transaction. Each level uses at least one.
 const LEVELS_MAX: usize = 128;
 
 const COMPARE: u32 = 1;
 const SUCCESS: u32 = 2;
 const FAILURE: u32 = 3;
-/// Of an operation that is a transaction, and of those that are none.
+/// The field numbers in `RequestOp` of a nested transaction, and of the other operations.
 const NESTED: u32 = 4;
 const PLAIN: std::ops::Range<u32> = 1..NESTED;
 
-/// Decodes a transaction. Errors: [`Code::Internal`] for bytes that are none; [`Code::InvalidArgument`] and etcd's text for one
-/// that is too deep.
+/// Decodes a transaction. Fails with [`Code::Internal`] if it is malformed, or with [`Code::InvalidArgument`] and
+/// etcd's text if it is nested too deeply.
 pub(crate) fn decode_txn(bytes: Bytes) -> Result<TxnRequest, Status> {
     match decode(bytes.clone()) {
         Err(refused) if refused.code == Code::InvalidArgument => txn(bytes, 1),
@@ -47,7 +47,7 @@ fn txn(mut bytes: Bytes, level: usize) -> Result<TxnRequest, Status> {
 }
 
 fn operation(bytes: Bytes, level: usize) -> Result<RequestOp, Status> {
-    // The last one of several counts; a message that comes in parts is one.
+    // Protobuf's rules: the last field of a oneof wins, and repeated occurrences of a message field are merged.
     let (mut rest, mut parts) = (bytes.clone(), Vec::new());
     while rest.has_remaining() {
         match field(&mut rest)? {
@@ -58,14 +58,14 @@ fn operation(bytes: Bytes, level: usize) -> Result<RequestOp, Status> {
     }
     let nested = match &parts[..] {
         [] => return decode(bytes),
-        // As a rule: nothing is copied, at any of the levels.
+        // The usual case, which copies nothing at any level.
         [whole] => whole.clone(),
         _ => parts.concat().into(),
     };
     Ok(RequestOp { request: Some(Request::RequestTxn(txn(nested, level + 1)?)) })
 }
 
-/// The next field: its tag, and its bytes where it has a length, as all that these messages know have.
+/// The next field's number, and its bytes if it is length-delimited, as all known fields of these messages are.
 fn field(bytes: &mut Bytes) -> Result<(u32, Option<Bytes>), Status> {
     let damaged = |error: DecodeError| broken(&error.to_string());
     let (tag, wire) = decode_key(bytes).map_err(damaged)?;
@@ -129,7 +129,7 @@ mod tests {
             let whole: Bytes = nested(levels, put()).encode_to_vec().into();
             assert_eq!(txn(whole.clone(), 1).expect("decodes"), TxnRequest::decode(whole).expect("decodes"));
         }
-        // Of several the last counts, a message in parts is one, and fields that are not known are passed over.
+        // The last field of a oneof wins, a split message is merged, and unknown fields are skipped.
         let inner = |key: &'static str| {
             let put = Request::RequestPut(PutRequest { key: key.into(), ..PutRequest::default() });
             RequestOp { request: Some(Request::RequestTxn(nested(1, put))) }.encode_to_vec()
@@ -152,7 +152,7 @@ mod tests {
     fn bytes_that_are_none_are_refused() {
         let whole = nested(60, put()).encode_to_vec();
         for length in 0..whole.len() {
-            // Cut at the end of a field, it is another transaction.
+            // Truncation at a field boundary gives another valid transaction.
             if let Err(refused) = txn(whole[..length].to_vec().into(), 1) {
                 assert_eq!(refused.code, Code::Internal, "{length} bytes");
             }

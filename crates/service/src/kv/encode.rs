@@ -1,7 +1,7 @@
-//! Responses that contain keys, encoded straight from the node's result.
+//! Encodes responses that contain keys directly from the node's result.
 //!
-//! Long answers are made piece by piece as the client takes them: the result's keys and values are
-//! shared with the store, so a long list costs memory for a piece, not for a second copy of itself.
+//! A long response is encoded piece by piece as the client reads it. The result shares its keys and values with the
+//! store, so a long list needs memory for one piece rather than for a second copy.
 
 use super::pieces::PieceBuffer;
 use crate::body::PREFIX_BYTES;
@@ -15,11 +15,11 @@ use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use std::collections::VecDeque;
 
-/// Answers up to this size are made in one piece.
+/// Responses up to this size are encoded in one piece.
 pub(crate) const PIECE_BYTES: usize = PieceBuffer::BYTES;
-/// A value from this size on is sent as it lies in memory, without being copied into a piece.
+/// A value of at least this size is sent as its own piece, without a copy.
 const OWN_PIECE_BYTES: usize = 32 << 10;
-/// The most bytes of a message that gRPC peers take.
+/// The largest message that gRPC peers accept.
 const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
 
 /// Field number of `RangeResponse.kvs`.
@@ -111,7 +111,7 @@ impl LazyMessage {
     }
 }
 
-/// Refuses a message of more bytes than gRPC peers take.
+/// Rejects a message that is larger than gRPC peers accept.
 pub(crate) fn check_length(length: usize) -> Result<(), Status> {
     if length <= MESSAGE_BYTES_MAX {
         return Ok(());
@@ -123,7 +123,7 @@ pub(crate) fn check_length(length: usize) -> Result<(), Status> {
 struct Pieces {
     segments: VecDeque<Segment>,
     out: PieceBuffer,
-    /// A large value that comes next, and what follows it.
+    /// A large value to send next, and its key-value for the fields that follow it.
     own: Option<(Bytes, KvRef)>,
 }
 
@@ -175,7 +175,7 @@ impl Iterator for Pieces {
 fn value_of(kv: &KvRef) -> &[u8] {
     match &kv.value {
         ValueRef::Here(value) => value,
-        // Results are resolved before they come here; keys_only leaves values out.
+        // Stored values were fetched earlier, and keys_only omits values.
         ValueRef::Stored(_) | ValueRef::Omitted => &[],
     }
 }
@@ -203,7 +203,7 @@ pub(crate) fn kv_len(kv: &KvRef) -> usize {
         + int_len(kv.lease.0)
 }
 
-/// The key-value as field number `field`, up to where the value's bytes stand.
+/// Encodes the key-value as field number `field`, up to the start of the value's bytes.
 fn put_kv_head(field: u8, kv: &KvRef, out: &mut impl BufMut) {
     out.put_u8(field << 3 | 2);
     encode_varint(kv_len(kv) as u64, out);
@@ -222,7 +222,7 @@ fn put_kv_head(field: u8, kv: &KvRef, out: &mut impl BufMut) {
     }
 }
 
-/// What follows the value's bytes.
+/// Encodes the fields that follow the value.
 fn put_kv_tail(kv: &KvRef, out: &mut impl BufMut) {
     put_int(6, kv.lease.0, out);
 }

@@ -1,4 +1,4 @@
-//! The node's results as etcd's messages.
+//! Converts the node's results to etcd's messages.
 
 use crate::header::inner_header;
 use netsy_api::etcdserverpb::response_op::Response;
@@ -17,7 +17,7 @@ pub(crate) fn key_value(kv: &KvRef) -> KeyValue {
         version: kv.version,
         value: match &kv.value {
             ValueRef::Here(value) => value.clone(),
-            // Results, and what a watcher gets, are resolved before they come here; keys_only leaves values out.
+            // Stored values in results and watch events were fetched earlier, and keys_only omits values.
             ValueRef::Stored(_) | ValueRef::Omitted => Default::default(),
         },
         lease: kv.lease.0,
@@ -28,13 +28,13 @@ pub(crate) fn key_values(kvs: &[KvRef]) -> Vec<KeyValue> {
     kvs.iter().map(key_value).collect()
 }
 
-/// A range's result under a header.
+/// Builds a range response.
 pub(crate) fn range_message(header: Option<ResponseHeader>, result: &RangeResult) -> RangeResponse {
     RangeResponse { header, kvs: key_values(&result.kvs), more: result.more, count: result.count }
 }
 
-/// A transaction's result under a header. Operations in it have headers with a revision only, nested
-/// transactions empty ones.
+/// Builds a transaction response. As in etcd, its operations' headers have only a revision, and those of nested
+/// transactions are empty.
 pub(crate) fn txn_message(header: ResponseHeader, result: &TxnResult) -> TxnResponse {
     TxnResponse {
         header: Some(header),

@@ -28,7 +28,8 @@ use responses::{delete_response, put_response, txn_response};
 use std::future::Future;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// A range that may look at more keys than this runs apart, so that it holds nobody up.
+/// A range that may scan more keys than this runs in its own task, so that it does not block the connection's other
+/// calls.
 const KEYS_HERE_MAX: i64 = 64;
 
 /// Range.
@@ -74,7 +75,7 @@ pub(crate) async fn delete_range(
     delete_response(service.header_at(written.revision, written.term), deleted, prevs, reservation)
 }
 
-/// Txn. One that only reads is answered like a range, without a write.
+/// Txn. A read-only one is served like a range, without a log entry.
 pub(crate) async fn txn(service: &Service, cx: &RequestContext, request: TxnRequest) -> Result<Body, Status> {
     if netsy_mvcc::is_read_only(&request) {
         let timing = service.metrics.read(RequestType::ReadonlyTxn, cx.started, &service.node);
@@ -110,15 +111,15 @@ pub(crate) async fn compact(
     let revision = Revision(request.revision);
     let written = write(service, cx, RequestType::Compaction, WriteRequest::Compact { revision }).await;
     if request.physical && is_compacted(&written) {
-        // Takes as long as it takes: etcd sets no limit either.
+        // No deadline applies, as in etcd.
         service.node.compact_wait(revision).await.map_err(status)?;
     }
     let written = written?;
     Ok(Body::of(&CompactionResponse { header: Some(service.header_at(written.revision, written.term)) }))
 }
 
-/// Whether what a compaction was to let go is let go, by it or by one before: that one's rows may be there yet, and
-/// etcd waits for them, too, before it refuses a physical compaction.
+/// Whether the revision is now compacted, by this request or an earlier one. An earlier compaction's rows may still
+/// exist, and etcd also waits for them before it rejects a physical compaction.
 pub(crate) fn is_compacted<T>(outcome: &Result<T, Status>) -> bool {
     match outcome {
         Ok(_) => true,
@@ -126,7 +127,7 @@ pub(crate) fn is_compacted<T>(outcome: &Result<T, Status>) -> bool {
     }
 }
 
-/// Sends a write to the node and waits until it is committed.
+/// Proposes a write and waits for it to commit.
 pub(crate) async fn write(
     service: &Service,
     cx: &RequestContext,
@@ -151,21 +152,22 @@ async fn write_reserved(
     )
 }
 
-/// Of a write, unless the node that was asked times it.
+/// Starts timing a write, unless it was forwarded, in which case the forwarding node times it.
 pub(crate) fn timing<'a>(service: &'a Service, cx: &RequestContext, what: RequestType) -> Option<Timing<'a>> {
     (!cx.forwarded).then(|| service.metrics.request(what, cx.started))
 }
 
-/// What a write came to, which is counted. No future: it would keep the write's, which is large, twice.
+/// Records a write's metrics and converts its result. It is not async, because its future would store the write's large
+/// future twice.
 pub(crate) fn written(
     timing: Option<Timing<'_>>,
     result: Result<Result<Written, AuthError>, NodeError>,
 ) -> Result<Written, Status> {
     if let Some(timing) = timing {
         match &result {
-            // As etcd counts: what the log took is no failure, whatever came of it.
+            // As in etcd, a request that was evaluated counts as a success, whatever its result.
             Ok(_) | Err(NodeError::Mvcc(_)) => timing.ended(true),
-            // The Primary is asked instead.
+            // The request will be forwarded to the Primary.
             Err(NodeError::Unavailable(Unavailable::NotPrimary)) => timing.forget(),
             Err(_) => timing.ended(false),
         }
@@ -173,17 +175,17 @@ pub(crate) fn written(
     result.map_err(status)?.map_err(refused)
 }
 
-/// Reads what may take long, once the connection has a slot for it. The slot is to be held until the answer is sent: so the
-/// memory of one connection's long answers is bounded.
+/// Runs a potentially long read, once the connection has a slot for it. Hold the returned slot until the response is
+/// sent: that bounds the memory of a connection's long responses.
 ///
-/// As in etcd the server limits the waiting and not the reading: a list that takes long is no less of use.
+/// As in etcd, the server's timeout covers the waiting but not the scan, because a slow list is still useful.
 async fn long_read<T: Send + 'static>(
     service: &Service,
     cx: &RequestContext,
     serializable: bool,
     read: impl Future<Output = Result<T, NodeError>> + Send + 'static,
 ) -> Result<(T, Option<OwnedSemaphorePermit>), Status> {
-    // The semaphore is never closed; were it, running unbounded beats not running.
+    // The semaphore is never closed. If it were, running without a slot would be the better failure.
     let slot = until(cx.deadline, timed_out, cx.connection.long_reads.clone().acquire_owned()).await?.ok();
     if !serializable {
         until(cx.deadline, timed_out, service.node.read_index()).await?.map_err(status)?;
@@ -196,7 +198,7 @@ async fn long_read<T: Send + 'static>(
     Ok((result, slot))
 }
 
-/// Whether a range may look at many keys.
+/// Whether a range may scan many keys.
 fn may_take_long(request: &RangeRequest) -> bool {
     let small =
         request.limit > 0 && request.limit <= KEYS_HERE_MAX && request.sort_order == 0 && request.sort_target == 0;

@@ -1,36 +1,36 @@
-//! Buffers for the pieces of long answers.
+//! A pool of buffers for the pieces of long responses.
 //!
-//! A list is copied through them many times over: what makes that cheap is that the same few are used again
-//! while they are still in the processor's cache, which no general allocator sees to.
+//! A long list passes through many pieces. That is cheap because the same few buffers are reused while they are still
+//! in the CPU cache, which a general allocator does not ensure.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-/// Buffers kept for the next answer. More than one stream holds at a time.
+/// The pool's size, which exceeds what one stream holds at a time.
 const KEPT_MAX: usize = 16;
-/// Room for one key-value past the size at which a piece is full.
+/// Spare capacity for the key-value that takes a piece past its target size.
 const SPARE_BYTES: usize = 36 << 10;
-/// A buffer that had to grow past this is not kept.
+/// A buffer that has grown beyond this is not returned to the pool.
 const KEPT_BYTES_MAX: usize = 2 * PieceBuffer::BYTES;
 
-/// The one used last is taken first.
+/// The pool, used as a stack so that the most recently used buffer is taken first.
 static KEPT: Mutex<Vec<Vec<u8>>> = Mutex::new(Vec::new());
 
-/// One piece while it is filled; goes back when it was sent, or dropped.
+/// The buffer of one piece. It returns to the pool when the piece is sent or dropped.
 #[derive(Debug)]
 pub(crate) struct PieceBuffer(Vec<u8>);
 
 impl PieceBuffer {
-    /// A piece is full from here on.
+    /// The size at which a piece is full.
     pub(crate) const BYTES: usize = 64 << 10;
 
-    /// An empty one.
+    /// Takes an empty buffer.
     pub(crate) fn take() -> Self {
         let kept = KEPT.lock().pop();
         Self(kept.unwrap_or_default())
     }
 
-    /// To be filled. Room is made when it is first asked for: not every buffer that is taken gets used.
+    /// The buffer to fill. It is allocated on first use, as some buffers are taken and never used.
     pub(crate) fn bytes(&mut self) -> &mut Vec<u8> {
         if self.0.capacity() == 0 {
             self.0.reserve_exact(Self::BYTES + SPARE_BYTES);
@@ -38,7 +38,7 @@ impl PieceBuffer {
         &mut self.0
     }
 
-    /// As bytes to send.
+    /// Converts the piece to bytes for sending.
     pub(crate) fn freeze(self) -> Bytes {
         Bytes::from_owner(self)
     }
@@ -79,7 +79,7 @@ mod tests {
         assert_eq!(&head[..], b"he");
         assert!(!KEPT.lock().iter().any(|kept| kept.as_ptr() == at), "still in use");
         drop(head);
-        // Another test may have taken it since; if it is there, it is empty.
+        // Another test may have taken the buffer, so check only that all pooled ones are empty.
         assert!(KEPT.lock().iter().all(|kept| kept.is_empty() && kept.capacity() > 0));
         assert!(KEPT.lock().len() <= KEPT_MAX);
     }

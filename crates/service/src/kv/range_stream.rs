@@ -18,15 +18,15 @@ use tokio::time::Instant;
 
 /// Field number of `RangeStreamResponse.range_response`.
 const RANGE_RESPONSE: u8 = 1;
-/// Keys in the first slice: enough to learn how large they are.
+/// The keys in the first slice: enough to estimate their size.
 const FIRST_KEYS: usize = 10;
-/// How long a stream goes on once a compaction has passed its revision: until then the rows it reads stay where they
-/// are, and whoever waits for the physical compaction waits for the slowest client.
+/// How long a stream may continue after a compaction has passed its revision. Meanwhile its rows cannot be deleted, so
+/// a physical compaction waits for the slowest client.
 const COMPACTED_MAX: Duration = Duration::from_secs(10);
-/// How often it is looked whether one has, while a client does not take what it asked for.
+/// How often to check for such a compaction while the client is not reading.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
-/// The most keys in one slice: the node reads no more at a time. Were more asked for, it would take many slices of large
-/// values until fewer came.
+/// The most keys in one slice, which is what the node reads in one step. With a higher target, slices of large values
+/// would take many rounds to shrink.
 const KEYS_MAX: usize = netsy_node::KEYS_PER_STEP;
 
 /// RangeStream.
@@ -43,7 +43,7 @@ pub(crate) async fn range_stream(
     if service.checks_access() {
         service.authorize(cx, &access).await?;
     }
-    // Long answers of one connection are bounded; see `apart`.
+    // Bounds the connection's long responses; see `long_read`.
     let _slot = cx.connection.long_reads.clone().acquire_owned().await.ok();
     service.node.metrics().etcd.operations.range();
     let deadline = Instant::now() + service.request_timeout;
@@ -67,7 +67,7 @@ pub(crate) async fn range_stream(
         access.check(&service.node, &service.node.auth(), &cx.caller)?;
         keys = next_keys(keys, &slice, service.request_bytes_max);
         let header = if !pages.is_finished() {
-            // Only the last message has what is told once.
+            // Only the last message carries the header, `more` and `count`.
             (slice.more, slice.count) = (false, 0);
             None
         } else {
@@ -75,7 +75,7 @@ pub(crate) async fn range_stream(
         };
         let message = LazyMessage::default().nested(RANGE_RESPONSE, LazyMessage::range(header, slice));
         let body = message.into_body(std::mem::take(&mut reservation))?;
-        // It comes to an end by itself: a graceful stop waits for that, as for a Range.
+        // The stream is finite, so a graceful stop waits for it, as for a Range.
         let mut sending = sink.send_body(body);
         loop {
             tokio::select! {
@@ -91,7 +91,7 @@ pub(crate) async fn range_stream(
     Ok(())
 }
 
-/// `since`: when it was first seen that what is read is compacted.
+/// Fails once the read revision has been compacted for [`COMPACTED_MAX`]. `since` records when that was first seen.
 fn give_up_if_compacted(pages: &RangePages, since: &mut Option<Instant>) -> Result<(), Status> {
     if !pages.is_compacted() {
         return Ok(());
@@ -120,7 +120,7 @@ fn check(request: &RangeRequest) -> Result<(), Status> {
     Ok(())
 }
 
-/// How many keys the slice after `slice` gets, so that slices come to have about `bytes_target`.
+/// The number of keys for the slice after `slice`, adjusted so that slices approach `bytes_target`.
 fn next_keys(keys: usize, slice: &RangeResult, bytes_target: usize) -> usize {
     let bytes: usize = slice.kvs.iter().map(kv_len).sum();
     if bytes * 2 < bytes_target {

@@ -1,7 +1,7 @@
-//! etcdserverpb.Lease/LeaseKeepAlive: each request renews one lease and gets one answer, in the order of the requests.
+//! etcdserverpb.Lease/LeaseKeepAlive: each request renews one lease and gets one response, in request order.
 //!
-//! Renewals of a stream are under way together: one proof that this node is still Primary, or one turn of the connection to
-//! who is, serves many.
+//! A stream's renewals run concurrently, so that many share one leadership confirmation, or one write on the connection
+//! to the Primary.
 
 use crate::Service;
 use crate::body::Body;
@@ -20,7 +20,7 @@ use netsy_api::ids::LeaseId;
 use std::future::poll_fn;
 use std::pin::pin;
 
-/// Renewals of one stream under way at a time; further requests wait in the connection.
+/// The most concurrent renewals per stream. Further requests wait in the connection.
 const RENEWALS_MAX: usize = 256;
 
 /// LeaseKeepAlive.
@@ -33,10 +33,10 @@ pub(crate) async fn keep_alive(
     let mut draining = pin!(service.draining());
     let mut leaderless = pin!(service.node.leader_lost());
     let mut renewals = FuturesOrdered::new();
-    // The rest of an answer. Requests are read on while the client leaves it lying: one that is half decompressed holds
-    // up all compressed ones of the connection.
+    // The unsent part of a response. Keep reading requests while it is blocked: a partly decompressed request would
+    // stall all compressed requests on the connection.
     let mut sending = Bytes::new();
-    // How the stream ends, once what is under way is answered.
+    // How the stream ends, once the pending renewals have their responses.
     let mut end = None;
     loop {
         if let Some(end) = end.take_if(|_| renewals.is_empty() && sending.is_empty()) {
@@ -64,7 +64,7 @@ pub(crate) async fn keep_alive(
                 }
                 Ok(None) => end = Some(Ok(())),
                 Err(status) if sending.is_empty() => return Err(status),
-                // Not in the middle of an answer.
+                // Finish the partly sent response first.
                 Err(status) => end = Some(Err(status)),
             },
             () = &mut draining, if end.is_none() => end = Some(Err(server_stopped())),
@@ -73,7 +73,7 @@ pub(crate) async fn keep_alive(
     }
 }
 
-/// Has one lease renewed by the Primary.
+/// Routes one renewal to the Primary.
 async fn decide(service: &Service, context: &RequestContext, request: LeaseKeepAliveRequest) -> Result<Body, Status> {
     // Each renewal waits for a Primary; the stream itself ends if there is none for long.
     service.route(&context.nested(service.request_timeout), Request::LeaseKeepAlive(request).into()).await
@@ -85,7 +85,7 @@ pub(crate) async fn renew(
     cx: &RequestContext,
     request: LeaseKeepAliveRequest,
 ) -> Result<Body, Status> {
-    // etcd takes the header before it renews.
+    // As in etcd, the header is taken before the renewal.
     let header = service.header();
     let renewed = service.node.lease_keep_alive(LeaseId(request.id));
     let ttl = until(cx.deadline, timed_out, renewed).await?.map_err(status)?;

@@ -1,4 +1,4 @@
-//! etcdserverpb.Lease, its unary calls.
+//! The unary calls of etcdserverpb.Lease.
 
 pub(crate) mod keep_alive;
 
@@ -42,7 +42,7 @@ pub(crate) async fn revoke(
     Ok(Body::of(&LeaseRevokeResponse { header: Some(service.header_at(written.revision, written.term)) }))
 }
 
-/// LeaseTimeToLive. An unknown lease is an answer, not an error.
+/// LeaseTimeToLive. An unknown lease gets a TTL of -1, not an error.
 pub(crate) async fn time_to_live(
     service: &Service,
     cx: &RequestContext,

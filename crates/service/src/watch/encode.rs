@@ -1,4 +1,4 @@
-//! Watch answers as bytes: the events encoded once for all, the rest around them per watcher.
+//! Encodes watch responses. Events are encoded once for all watchers, and only the enclosing fields for each.
 
 use crate::body::PREFIX_BYTES;
 use crate::body::put_prefix;
@@ -19,13 +19,13 @@ const HEADER_TAG: u8 = 0x0a;
 const WATCH_ID_TAG: u8 = 0x10;
 const FRAGMENT_TAG: u8 = 0x38;
 const EVENTS_FIELD: u32 = 11;
-/// The most bytes of a message that gRPC peers take.
+/// The largest message that gRPC peers accept.
 const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
 
 /// Events of one revision for one watcher.
 pub(super) type Part<'a> = (&'a RevisionEvents, &'a Selection);
 
-/// Who gets an answer, and how.
+/// The watcher that a response is for, and its options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Recipient {
     pub(super) watch_id: i64,
@@ -33,23 +33,23 @@ pub(super) struct Recipient {
     pub(super) fragment: bool,
 }
 
-/// Encodes the answers of one stream.
+/// Encodes the responses of one stream.
 pub(super) struct Encoder {
     ids: ResponseHeader,
-    /// The header field of the last answer, whole: answers of one revision have the same.
+    /// The encoded header field of the last response, reused for responses at the same revision.
     header: Vec<u8>,
     header_revision: Option<Revision>,
     fragment_bytes: usize,
 }
 
 impl Encoder {
-    /// `fragment_bytes`: answers that are not smaller are split for watchers that take fragments.
+    /// Responses of at least `fragment_bytes` are split for watchers that accept fragments.
     pub(super) fn new(cluster_id: u64, member_id: u64, fragment_bytes: usize) -> Self {
         let ids = ResponseHeader { cluster_id, member_id, ..ResponseHeader::default() };
         Self { ids, header: Vec::new(), header_revision: None, fragment_bytes }
     }
 
-    /// Headers from here on tell this term.
+    /// Sets the term of subsequent headers.
     pub(super) fn in_term(&mut self, term: Term) {
         if self.ids.raft_term != term.0 {
             self.ids.raft_term = term.0;
@@ -57,7 +57,7 @@ impl Encoder {
         }
     }
 
-    /// An answer without events.
+    /// Encodes a response without events.
     pub(super) fn put_plain(&self, response: WatchResponse, revision: Revision, out: &mut BytesMut) {
         let header = ResponseHeader { revision: revision.0, ..self.ids };
         let response = WatchResponse { header: Some(header), ..response };
@@ -67,8 +67,8 @@ impl Encoder {
         response.encode_raw(out);
     }
 
-    /// One answer with all events of `parts`, or several fragments of it. Returns how many.
-    /// Error: it is too large to be sent at all.
+    /// Encodes all events of `parts` as one response, or as fragments. Returns the number of messages, or fails if one
+    /// is too large to send.
     pub(super) fn put_events<'a>(
         &mut self,
         to: Recipient,
@@ -88,7 +88,7 @@ impl Encoder {
         Ok(1)
     }
 
-    /// Splits between events: each fragment is below the limit, or one event.
+    /// Splits at event boundaries. Each fragment is below the limit, or holds a single event.
     fn put_fragments<'a>(
         &mut self,
         to: Recipient,
@@ -161,7 +161,7 @@ impl Encoder {
     }
 }
 
-/// A revision's events as they stand in an answer, each with its tag and length.
+/// Encodes a revision's events as they appear in a response, each with its tag and length.
 fn encode_events(events: &[Event], with_prev: bool) -> Encoded {
     let mut bytes = BytesMut::new();
     let mut ends = Vec::with_capacity(events.len());
@@ -181,7 +181,7 @@ fn encode_events(events: &[Event], with_prev: bool) -> Encoded {
     Encoded { bytes: bytes.freeze(), ends }
 }
 
-/// Cuts a run of encoded events into single ones.
+/// Splits a run of encoded events into individual events.
 fn each_event(run: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut rest = run;
     std::iter::from_fn(move || {

@@ -1,7 +1,7 @@
-//! Polls something only when it said that it has news.
+//! Polls a source only after it has signalled a wakeup.
 //!
-//! A stream's task is woken for events far more often than for requests; asking the connection for
-//! requests each time takes its lock.
+//! A watch stream's task wakes far more often for events than for requests, and polling the connection for requests
+//! each time would take its lock.
 
 use futures::task::AtomicWaker;
 use std::sync::Arc;
@@ -24,22 +24,22 @@ impl Wake for News {
     }
 }
 
-/// Remembers whether what is behind it has to be polled.
+/// Tracks whether a source needs polling.
 pub(super) struct Gate {
     news: Arc<News>,
     waker: Waker,
 }
 
 impl Gate {
-    /// What is behind it is polled the first time.
+    /// A gate whose first poll reaches the source.
     pub(super) fn new() -> Self {
         let news = Arc::new(News { there: AtomicBool::new(true), task: AtomicWaker::new() });
         Self { waker: Waker::from(news.clone()), news }
     }
 
-    /// Polls `behind` if it had itself woken since it was last pending.
+    /// Polls `behind` if it has signalled a wakeup since it was last pending.
     pub(super) fn poll<T>(&self, cx: &mut Context<'_>, behind: impl FnOnce(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
-        // Registered first: news after this wakes the task, news before it is seen.
+        // Register first: a later wakeup then wakes the task, and an earlier one is seen below.
         self.news.task.register(cx.waker());
         if !self.news.there.swap(false, Ordering::AcqRel) {
             return Poll::Pending;

@@ -27,10 +27,10 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::task::Poll;
 
-/// Beside the largest request, what an answer may hold before it is sent in fragments.
+/// A response is fragmented once it exceeds the request size limit by this much.
 const FRAGMENT_OVERHEAD_BYTES: usize = 512 << 10;
 
-/// What a stream's responses say about their server.
+/// The server properties that a stream's responses depend on.
 #[derive(Clone, Copy, Debug)]
 pub struct Origin {
     /// For the headers.

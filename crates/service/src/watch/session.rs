@@ -1,4 +1,4 @@
-//! One watch stream: the client's requests to the hub, the hub's items to the client.
+//! One watch stream: passes the client's requests to the hub, and the hub's items to the client.
 
 use super::encode::{Encoder, Recipient};
 use super::gate::Gate;
@@ -18,11 +18,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-/// Answers are made until they are this long, then sent.
+/// Responses are buffered up to this size, then sent.
 const OUT_BYTES: usize = 64 << 10;
-/// Items taken from the hub at a time, bytes.
+/// The bytes of items to take from the hub at a time.
 const ITEMS_BYTES: usize = 128 << 10;
-/// Events of several revisions for one watcher go into one answer up to this size and number of revisions.
+/// One watcher's events from several revisions share a response, up to this size and number of revisions.
 const ANSWER_BYTES: usize = 256 << 10;
 const ANSWER_REVISIONS_MAX: usize = 1000;
 
@@ -36,18 +36,18 @@ pub(super) struct Session<'a> {
     /// The numbers of the create requests that were refused, with the reasons. The hub's queue bounds them.
     refusals: VecDeque<(u64, Status)>,
     requests_gate: Gate,
-    /// Came while the client left answers lying.
+    /// A request that waits for authorization, or for the client to read its pending responses.
     held: Option<WatchRequest>,
-    /// The client has said all it wants to; the stream stays open for events.
+    /// Whether the client has half-closed. The stream stays open for events.
     half_closed: bool,
     items: VecDeque<WatchItem>,
-    /// Deliveries, or parts, of the first item that are done.
+    /// How many deliveries or parts of the first item are already encoded.
     done: usize,
     encoder: Encoder,
     out: BytesMut,
-    /// Being sent.
+    /// The bytes that are being sent.
     sending: Bytes,
-    /// Messages since the last look.
+    /// Message counts since the last `take_counts`.
     received: u64,
     sent: u64,
 }
@@ -78,17 +78,17 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Answers from here on are of this term.
+    /// Sets the term of subsequent responses.
     pub(super) fn in_term(&mut self, term: Term) {
         self.encoder.in_term(term);
     }
 
-    /// Messages received and made since the last call.
+    /// The numbers of messages received and encoded since the last call.
     pub(super) fn take_counts(&mut self) -> (u64, u64) {
         (std::mem::take(&mut self.received), std::mem::take(&mut self.sent))
     }
 
-    /// Does what can be done now. Ready: the call is over.
+    /// Makes all progress that is possible now. Ready when the call has ended.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>, sink: &mut dyn Responses) -> Poll<Result<(), Status>> {
         if self.half_closed && sink.poll_gone(cx).is_ready() {
             return Poll::Ready(Err(cancelled()));
@@ -101,7 +101,7 @@ impl<'a> Session<'a> {
             while !self.sending.is_empty() {
                 ready!(sink.poll_send(cx, &mut self.sending))?;
             }
-            // Both the client and the hub will wake us; the hub also where a request is held back until it has room.
+            // The client and the hub will both wake this task, the hub also when it can accept a held request.
             if nothing_more {
                 return Poll::Pending;
             }
@@ -113,7 +113,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Takes in requests, unless the client leaves answers lying.
+    /// Reads requests, unless the client is behind in reading responses.
     fn take_requests(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
         loop {
             if let Some(mut request) = self.held.take() {
@@ -132,7 +132,7 @@ impl<'a> Session<'a> {
                 Poll::Ready(Err(status)) => return Err(status),
                 Poll::Ready(Ok(None)) => {
                     self.half_closed = true;
-                    // Polled again at once: from now on the end of the call is noticed by itself.
+                    // Poll again at once, so that `poll_gone` registers for the end of the call.
                     cx.waker().wake_by_ref();
                 }
                 Poll::Ready(Ok(Some(request))) => self.held = Some(request),
@@ -160,12 +160,12 @@ impl<'a> Session<'a> {
             Some(RequestUnion::CreateRequest(create)) => self.stream.create(new_watch(create)),
             Some(RequestUnion::CancelRequest(cancel)) => self.stream.cancel(cancel.watch_id),
             Some(RequestUnion::ProgressRequest(_)) => self.stream.request_progress(),
-            // A request that says nothing is ignored, as etcd does.
+            // As in etcd, an empty request is ignored.
             None => {}
         }
     }
 
-    /// Makes answers of what the hub has, up to [`OUT_BYTES`]. True: it has nothing more.
+    /// Encodes the hub's items, up to [`OUT_BYTES`]. Returns true if the hub has no more.
     fn fill(&mut self, cx: &mut Context<'_>) -> Result<bool, Status> {
         loop {
             while self.out.len() < OUT_BYTES {
@@ -183,7 +183,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Makes the answers of an item; what is too much for now goes back to the front.
+    /// Encodes an item's responses. If the buffer fills up first, the item returns to the front of the queue.
     fn put(&mut self, item: WatchItem) -> Result<(), Status> {
         match item {
             WatchItem::Live { events, deliveries: Deliveries::One(delivery) } => self.put_one(events, delivery),
@@ -199,7 +199,7 @@ impl<'a> Session<'a> {
                     self.sent += self.encoder.put_events(recipient(delivery), revision, part, &mut self.out)?;
                     self.done += 1;
                     if before == 0 {
-                        // The others' answers are about as long.
+                        // The other watchers' responses will have about the same size.
                         let rest = self.out.len().saturating_mul(deliveries.len() - self.done);
                         self.out.reserve(rest.min(OUT_BYTES));
                     }
@@ -223,7 +223,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Events of one watcher, together with those of the following revisions if they are its alone too.
+    /// Encodes one watcher's events, together with those of the following revisions that go only to the same watcher.
     fn put_one(&mut self, events: Arc<RevisionEvents>, delivery: Delivery) -> Result<(), Status> {
         let to = recipient(&delivery);
         let mut more = Vec::new();
@@ -286,7 +286,7 @@ fn new_watch(create: WatchCreateRequest) -> NewWatch {
     }
 }
 
-/// An item without events as an answer, and the revision for its header.
+/// The response for an item without events, and the revision for its header.
 fn plain_response(item: WatchItem) -> (WatchResponse, Revision) {
     let response = WatchResponse::default();
     match item {
@@ -303,12 +303,12 @@ fn plain_response(item: WatchItem) -> (WatchResponse, Revision) {
         WatchItem::Canceled { watch_id, revision, compacted: None } => {
             (WatchResponse { watch_id, canceled: true, ..response }, revision)
         }
-        // Neither revision nor reason.
+        // This response has neither a header revision nor a cancel reason.
         WatchItem::Canceled { watch_id, compacted: Some(compacted), .. } => {
             (WatchResponse { watch_id, canceled: true, compact_revision: compacted.0, ..response }, Revision(0))
         }
         WatchItem::Progress { watch_id, revision } => (WatchResponse { watch_id, ..response }, revision),
-        // Those with events are encoded by the encoder.
+        // Items with events go through the encoder instead.
         WatchItem::Live { events, .. } => (response, events.revision()),
         WatchItem::Replayed(replayed) => (response, replayed.revision),
     }
