@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_written_after_a_checkpoint_that_was_not_synced() {
+    fn a_failed_checkpoint_sync_stops_writes() {
         let folder = tempfile::tempdir().expect("folder");
         let (mut writer, _readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("open");
         fail_syncs(writer.checkpointer.state().connection.lock().as_ref().expect("a connection"));
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_grew_gives_its_room_back() {
+    fn a_grown_wal_shrinks_on_reset() {
         let folder = tempfile::tempdir().expect("folder");
         let (mut writer, _readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("open");
         let wal = std::fs::File::options().write(true).open(folder.path().join("db.sqlite3-wal")).expect("the log");
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn readers_that_take_turns_do_not_keep_the_log_growing() {
+    fn overlapping_readers_do_not_prevent_a_wal_reset() {
         let folder = tempfile::tempdir().expect("folder");
         let (mut writer, readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("open");
         let (over, began) = (AtomicBool::new(false), Instant::now());
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_calls_for_a_checkpoint() {
+    fn a_full_disk_triggers_a_checkpoint() {
         let folder = tempfile::tempdir().expect("folder");
         let (mut writer, _readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("open");
         // Write too few frames to trigger a checkpoint, then forbid further pages.

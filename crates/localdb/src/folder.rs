@@ -143,7 +143,7 @@ mod tests {
     use crate::{LocalDb, OpenOptions};
 
     #[test]
-    fn a_database_is_never_left_without_its_log() {
+    fn a_database_is_never_left_without_its_wal() {
         let folder = tempfile::tempdir().expect("folder");
         let (data, aside) = (folder.path().join("data"), folder.path().join("aside"));
         let open = || {
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_a_restore_left_is_removed() {
+    fn only_leftover_restore_files_are_removed() {
         let folder = tempfile::tempdir().expect("folder");
         let left = ["restore.sqlite3", "restore-1.sqlite3", "restore-12.sqlite3-journal"];
         let others = ["restore.log", "restore-notes.sqlite3", "restore-1.sqlite3.bak", "db.sqlite3"];

@@ -279,7 +279,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn neighbouring_pages_are_one_write_and_nothing_is_lost() {
+    fn adjacent_pages_are_coalesced_without_loss() {
         let folder = tempfile::tempdir().expect("folder");
         let path = folder.path().join("db");
         let conn = Connection::open(&path).expect("open");
@@ -321,7 +321,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_commit_that_had_no_room_does_not_come_back() {
+    fn a_commit_that_failed_on_a_full_disk_is_not_recovered() {
         static REFUSED: AtomicBool = AtomicBool::new(false);
         unsafe extern "C" fn refused_once(
             file: *mut ffi::sqlite3_file,
@@ -351,7 +351,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_log_that_cannot_grow_begins_anew() {
+    fn a_wal_that_cannot_grow_is_reset() {
         static ROOM: AtomicI64 = AtomicI64::new(i64::MAX);
         unsafe extern "C" fn within_room(
             file: *mut ffi::sqlite3_file,

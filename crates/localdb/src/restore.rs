@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_is_met_before_a_restore_is_counted_on() {
+    fn a_restore_detects_a_full_disk_when_it_is_flushed() {
         let folder = tempfile::tempdir().expect("folder");
         let (writer, _readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("open");
         let mut restore = writer.begin_restore().expect("begin");
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restore_that_was_flushed_needs_no_more_room() {
+    fn a_flushed_restore_needs_no_more_disk_space() {
         let folder = tempfile::tempdir().expect("folder");
         let (writer, _readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("open");
         let mut restore = writer.begin_restore().expect("begin");
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restore_that_is_given_up_late_leaves_the_next_nodes_in_its_place() {
+    fn abandoning_an_old_restore_keeps_the_file_of_a_newer_one() {
         let folder = tempfile::tempdir().expect("folder");
         let open = || LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("open");
         let (writer, readers, _) = open();
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_written_after_a_restore_for_which_the_old_content_was_not_synced() {
+    fn a_failed_sync_of_the_old_database_during_a_restore_stops_writes() {
         unsafe extern "C" fn fail(_: *mut ffi::sqlite3_file, _: std::ffi::c_int) -> std::ffi::c_int {
             ffi::SQLITE_IOERR_FSYNC
         }
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restore_that_a_full_disk_keeps_out_takes_its_place_later() {
+    fn installing_a_restore_can_be_retried_after_a_full_disk() {
         let folder = tempfile::tempdir().expect("folder");
         let (mut writer, restored) = old_and_new(folder.path(), &OpenOptions::new("test"));
         // The install first checkpoints the old database's WAL, which now fails.
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restore_that_a_full_disk_keeps_from_being_opened_is_opened_later() {
+    fn reopening_after_a_restore_can_be_retried_after_a_full_disk() {
         static FULL: AtomicBool = AtomicBool::new(false);
         unsafe extern "C" fn open_if_there_is_room(
             _: *mut ffi::sqlite3_vfs,

@@ -86,7 +86,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn giving_up_waits_for_no_sync() {
+    fn dropping_does_not_wait_for_a_sync() {
         let (steps, due) = sync_channel(STEPS_DUE_MAX);
         let (disk, answer) = channel::<()>();
         // A sync that hangs.

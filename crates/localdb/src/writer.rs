@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_is_said_so_and_survived() {
+    fn a_full_disk_is_reported_and_recoverable() {
         let folder = tempfile::tempdir().expect("folder");
         let (mut writer, readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("open");
         let pages: i64 = writer.conn.query_row("PRAGMA page_count", [], |row| row.get(0)).expect("pages");
@@ -459,7 +459,7 @@ mod tests {
 
     #[test]
     #[cfg(not(feature = "crashfs"))]
-    fn a_full_disk_is_met_by_the_log_and_not_by_its_index() {
+    fn the_wal_index_is_preallocated_for_the_whole_wal() {
         let folder = tempfile::tempdir().expect("folder");
         let (writer, readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("open");
         let length = |name: &str| std::fs::metadata(folder.path().join(name)).expect("a file").len();
@@ -486,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_failure_of_the_disk_nothing_is_written() {
+    fn a_disk_failure_stops_writes() {
         let folder = tempfile::tempdir().expect("folder");
         let (mut writer, _readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("open");
         let failed = rusqlite::Error::SqliteFailure(

@@ -306,7 +306,7 @@ fn no_acknowledged_commit_is_lost() {
 }
 
 #[test]
-fn no_commit_is_lost_wherever_it_stops() {
+fn no_commit_is_lost_at_any_crash_point() {
     for operations in (0..).step_by(STRIDE) {
         // Start with an empty directory each time, to cover the creation of the database.
         let (_scratch, folder) = folder();
@@ -354,7 +354,7 @@ fn check_commits(folder: &Path, acknowledged: u64, when: &str) {
 }
 
 #[test]
-fn a_restore_is_whole_or_not_there_wherever_it_stops() {
+fn a_restore_is_atomic_at_any_crash_point() {
     let (_scratch, folder) = folder();
     run_until("one-restore", &folder, 1_000_000);
     let mut before = 1;
@@ -374,7 +374,7 @@ fn a_restore_is_whole_or_not_there_wherever_it_stops() {
 }
 
 #[test]
-fn a_restore_is_whole_or_not_there() {
+fn a_restore_is_atomic_under_random_kills() {
     let (_scratch, folder) = folder();
     for round in 0..rounds() {
         let acknowledged = run_and_kill("restores", &folder, round, u64::from(round == 0));
@@ -400,7 +400,7 @@ fn plain_losses(synchronous: &str) -> u64 {
 }
 
 #[test]
-fn the_layer_takes_away_what_was_not_synced() {
+fn the_crash_vfs_drops_unsynced_writes() {
     assert_eq!(plain_losses("full"), 0);
     assert!(plain_losses("off") > 0, "a program that never syncs lost nothing: the layer does nothing");
 }

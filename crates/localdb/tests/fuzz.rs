@@ -165,7 +165,7 @@ fn fuzz_rows() {
 
 /// Arithmetic on these positions would overflow. `fuzz_rows` found this with NETSY_SEED=1784745889546963018.
 #[test]
-fn positions_that_no_row_has_are_damage() {
+fn out_of_range_positions_are_damage() {
     for position in [i64::MIN, -1, i64::MAX] {
         let folder = filled();
         let (_writer, readers) = open(folder.path()).expect("open");

@@ -93,7 +93,7 @@ fn rows(entries: &[(Position, Arc<Entry>)]) -> Vec<Row> {
 }
 
 #[test]
-fn every_mutation_comes_back_after_a_restart() {
+fn every_mutation_survives_a_restart() {
     let folder = tempfile::tempdir().expect("folder");
     let (mut writer, readers, _) = open(folder.path());
     assert_eq!(writer.end(), LogEnd::EMPTY);
@@ -159,7 +159,7 @@ fn identity_survives_and_counts_starts() {
 }
 
 #[test]
-fn what_is_not_ours_is_refused_untouched() {
+fn a_locked_foreign_or_newer_database_is_refused() {
     let folder = tempfile::tempdir().expect("folder");
     let opened = open(folder.path());
     let again = LocalDb::open(folder.path(), &OpenOptions::new("test"));
@@ -209,7 +209,7 @@ fn another_process_may_read_beside_it() {
 }
 
 #[test]
-fn a_batch_that_does_not_fit_changes_nothing() {
+fn an_invalid_batch_changes_nothing() {
     let folder = tempfile::tempdir().expect("folder");
     let (mut writer, readers, _) = open(folder.path());
     commit(&mut writer, &every_kind());
@@ -238,7 +238,7 @@ fn a_batch_that_does_not_fit_changes_nothing() {
 }
 
 #[test]
-fn compaction_takes_rows_and_says_so() {
+fn compaction_deletes_rows_and_reports_incomplete_entries() {
     let folder = tempfile::tempdir().expect("folder");
     let (mut writer, readers, _) = open(folder.path());
     let entries = every_kind();
@@ -263,7 +263,7 @@ fn compaction_takes_rows_and_says_so() {
 }
 
 #[test]
-fn truncation_leaves_a_shorter_whole_log() {
+fn truncation_leaves_a_consistent_shorter_log() {
     let folder = tempfile::tempdir().expect("folder");
     let (mut writer, readers, _) = open(folder.path());
     let entries = every_kind();
@@ -299,7 +299,7 @@ fn truncation_to_nothing_is_an_empty_log() {
 }
 
 #[test]
-fn a_scan_hands_everything_over_in_order() {
+fn a_scan_returns_every_row_in_order() {
     let folder = tempfile::tempdir().expect("folder");
     let (mut writer, readers, _) = open(folder.path());
     let none = readers.scan::<Error>(ScanOptions::default(), |_| Ok(())).expect("scan");
@@ -338,7 +338,7 @@ fn a_scan_hands_everything_over_in_order() {
 }
 
 #[test]
-fn a_restore_replaces_everything_at_once() {
+fn a_restore_replaces_everything_atomically() {
     let folder = tempfile::tempdir().expect("folder");
     let (mut writer, readers, identity) = open(folder.path());
     commit(&mut writer, &puts(1, 100));
@@ -384,7 +384,7 @@ fn a_restore_replaces_everything_at_once() {
 }
 
 #[test]
-fn vacuum_gives_space_back_in_steps() {
+fn vacuum_frees_space_in_steps() {
     let folder = tempfile::tempdir().expect("folder");
     let (mut writer, readers, _) = open(folder.path());
     commit(&mut writer, &puts(1, 20_000));
@@ -411,7 +411,7 @@ fn vacuum_gives_space_back_in_steps() {
 }
 
 #[test]
-fn the_write_ahead_log_begins_anew_instead_of_growing() {
+fn the_wal_is_reset_instead_of_growing() {
     let folder = tempfile::tempdir().expect("folder");
     let (mut writer, readers, _) = open(folder.path());
     let wal = folder.path().join("db.sqlite3-wal");
