@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn does_what_a_map_does() {
+    fn matches_a_map_model() {
         let (mut block, mut map) = (Block::new(), BTreeMap::new());
         let mut random = 7u32;
         for round in 0..3_000u32 {

@@ -585,7 +585,7 @@ mod tests {
     }
 
     #[test]
-    fn does_what_a_map_of_lists_does() {
+    fn matches_a_model_of_version_lists() {
         for seed in 0..8 {
             let (mut index, mut map, mut random) = (KeyIndex::default(), Map::new(), Random(seed));
             // Few keys give long histories, and many give a deep tree. Keys are deleted and recreated.

@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn superseded_values_stay_until_what_came_after_is_written() {
+    fn superseded_values_stay_until_their_successor_is_written() {
         let mut cache = ValueCache::new(1 << 20);
         let slot = cache.insert(Position(1), Bytes::from_static(b"old"));
         cache.supersede(slot, Position(1), Position(2));

@@ -19,7 +19,7 @@ fn checkpoint(ids: &[i64], now_ms: u64) -> WriteRequest {
 }
 
 #[test]
-fn nothing_uncommitted_is_shown() {
+fn nothing_uncommitted_is_visible() {
     let mut h = Harness::default();
     h.put("a", "1");
     h.write(grant(1, 60, 0)).unwrap();
@@ -46,7 +46,7 @@ fn nothing_uncommitted_is_shown() {
 }
 
 #[test]
-fn a_rollback_takes_everything_back_but_what_was_shown() {
+fn a_rollback_undoes_everything_except_visible_entries() {
     let mut h = Harness::default();
     h.write(grant(1, 60, 0)).unwrap();
     h.write(WriteRequest::Put(PutRequest { lease: 1, ..put("a", "1") })).unwrap();
@@ -97,7 +97,7 @@ fn put_mutation(key: &str, create: i64, version: i64, lease: i64) -> Mutation {
 }
 
 #[test]
-fn a_replica_refuses_what_does_not_fit_and_stays_as_it_was() {
+fn a_replica_rejects_inconsistent_entries_without_changing() {
     let mut store = Store::new(StoreConfig::default());
     store.apply(entry(1, 2, vec![put_mutation("a", 2, 1, 0)])).unwrap();
     store.apply(entry(2, 2, vec![Mutation::LeaseGrant { id: LeaseId(1), ttl_seconds: 5 }])).unwrap();
@@ -135,7 +135,7 @@ fn a_replica_refuses_what_does_not_fit_and_stays_as_it_was() {
 }
 
 #[test]
-fn compaction_hands_back_rows_that_say_nothing_any_more() {
+fn compaction_returns_superseded_rows() {
     let mut h = Harness::default();
     h.write(grant(1, 600, 0)).unwrap();
     h.write(grant(2, 600, 0)).unwrap();
@@ -173,7 +173,7 @@ fn compaction_hands_back_rows_that_say_nothing_any_more() {
 
 /// After a crash, the same state loads however many of the compacted rows had been deleted.
 #[test]
-fn any_part_of_the_removed_rows_may_be_gone() {
+fn a_crash_while_deleting_compacted_rows_loads_the_same_state() {
     let mut h = Harness::default();
     h.write(grant(1, 600, 0)).unwrap();
     h.write(WriteRequest::Put(PutRequest { lease: 1, ..put("a", "1") })).unwrap();
@@ -278,7 +278,7 @@ fn a_key_of_many_versions_is_compacted_in_several_steps() {
 }
 
 #[test]
-fn a_new_primary_gives_leases_what_they_had_left() {
+fn a_new_primary_restores_remaining_ttls() {
     let mut h = Harness::default();
     h.write(grant(1, 1_000, 0)).unwrap();
     h.write(grant(2, 10, 0)).unwrap();
@@ -301,7 +301,7 @@ fn a_new_primary_gives_leases_what_they_had_left() {
 }
 
 #[test]
-fn a_lease_that_is_committed_after_its_time_does_not_end_behind_its_grant() {
+fn a_lease_that_commits_after_its_ttl_does_not_expire_immediately() {
     let mut h = Harness::default();
     assert_eq!(h.store.lease_expired(0, 9), []);
     h.evaluate(&grant(1, 5, 0)).unwrap();
@@ -332,7 +332,7 @@ fn a_long_expiry_check_neither_shortens_nor_prolongs_new_leases() {
 }
 
 #[test]
-fn a_lease_that_was_renewed_before_its_checkpoint_was_written_has_all_its_time() {
+fn a_lease_renewed_before_its_checkpoint_keeps_its_full_ttl() {
     let mut h = Harness::default();
     h.write(grant(1, 1_000, 0)).unwrap();
     let due = h.store.lease_due_checkpoints(300_000, 9);
@@ -384,7 +384,7 @@ fn an_evicted_value_that_cannot_be_read_changes_nothing() {
 }
 
 #[test]
-fn pages_of_a_range_are_the_range() {
+fn pages_add_up_to_the_range() {
     let mut h = Harness::default();
     for n in 0..100 {
         h.put(&format!("k{n:02}"), "v");
@@ -407,7 +407,7 @@ fn pages_of_a_range_are_the_range() {
 
 /// A read-only transaction does not see changes made between its steps.
 #[test]
-fn a_reading_transaction_is_of_one_moment() {
+fn a_read_only_transaction_reads_one_revision() {
     let mut h = Harness::default();
     for n in 0..20 {
         h.put(&format!("k{n:02}"), "old"); // revisions 2 to 21
@@ -438,7 +438,7 @@ fn a_reading_transaction_is_of_one_moment() {
 
 /// Transactions nested as deeply and widely as a message allows still finish quickly.
 #[test]
-fn hostile_transactions_are_answered() {
+fn pathological_transactions_terminate() {
     let mut h = Harness::default();
     let mut deep = txn(vec![], vec![op_put("a", "")], vec![]);
     for _ in 0..127 {
@@ -538,7 +538,7 @@ fn a_request_whose_entry_would_be_too_long_to_store_is_refused() {
 }
 
 #[test]
-fn a_lease_with_more_keys_than_an_entry_takes_ends_in_several() {
+fn a_lease_with_too_many_keys_for_one_entry_expires_in_several() {
     let store = Store::new(StoreConfig { entry_bytes_max: 2_000, ..StoreConfig::default() });
     let mut h = Harness { store, ..Harness::default() };
     h.grant(1, 5).unwrap();
@@ -555,7 +555,7 @@ fn a_lease_with_more_keys_than_an_entry_takes_ends_in_several() {
 }
 
 #[test]
-fn which_transactions_only_read() {
+fn read_only_transactions_are_recognized() {
     let mut local = range("a", "");
     local.serializable = true;
     let local = || op(netsy_api::etcdserverpb::request_op::Request::RequestRange(local.clone()));

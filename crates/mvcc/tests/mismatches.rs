@@ -267,7 +267,7 @@ fn mismatch_09_compacting_the_same_revision_again_is_an_error() {
 }
 
 #[test]
-fn mismatch_13_watchers_that_are_gone_get_nothing() {
+fn mismatch_13_removed_watchers_get_no_events() {
     use netsy_mvcc::watch_match::Matcher;
     let mut matcher = Matcher::default();
     let ids: Vec<_> = [("a", ""), ("a", ""), ("a", "c"), ("a", "\0"), ("b", "a")]
@@ -292,7 +292,7 @@ fn mismatch_13_watchers_that_are_gone_get_nothing() {
 }
 
 #[test]
-fn mismatch_16_what_a_key_was_before_is_gone_once_compacted() {
+fn mismatch_16_prev_kv_is_absent_once_compacted() {
     let mut h = Harness::default();
     h.put("a", "1");
     let second = h.write(WriteRequest::Put(put("a", "2"))).unwrap();
@@ -310,7 +310,7 @@ fn mismatch_16_what_a_key_was_before_is_gone_once_compacted() {
 }
 
 #[test]
-fn mismatch_16_what_a_key_was_before_is_as_of_the_revision_before() {
+fn mismatch_16_prev_kv_is_from_the_previous_revision() {
     let mut h = Harness::default();
     h.put("a", "1");
     // Not rejected as a duplicate, because the delete's range end is `\0`.
@@ -434,7 +434,7 @@ fn mismatch_20_error_texts() {
 }
 
 #[test]
-fn mismatch_25_nospace_leaves_deletes_and_compaction() {
+fn mismatch_25_nospace_allows_deletes_and_compaction() {
     let mut h = Harness::default();
     h.put("a", "1");
     h.grant(1, 60).unwrap();

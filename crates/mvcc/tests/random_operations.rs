@@ -456,7 +456,7 @@ proptest! {
 
     /// A read-only transaction gives the same result through `evaluate` and through `TxnReader`.
     #[test]
-    fn reading_transactions_agree(
+    fn read_only_transactions_agree_on_both_paths(
         requests in prop::collection::vec(write(), 1..30),
         compares in prop::collection::vec(compare(), 0..3),
         ranges in prop::collection::vec(range(), 0..4),
