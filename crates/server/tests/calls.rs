@@ -260,7 +260,7 @@ async fn a_client_that_does_not_read_a_range_stream_does_not_hold_up_compaction(
 }
 
 #[tokio::test]
-async fn a_physical_compaction_waits_for_what_an_earlier_one_let_go() {
+async fn a_physical_compaction_waits_for_the_rows_of_an_earlier_one() {
     let server = start().await;
     let mut kv = server.kv().await;
     for i in 0..100 {
@@ -423,7 +423,7 @@ async fn members_and_health() {
 }
 
 #[tokio::test]
-async fn metadata_decides_first() {
+async fn metadata_is_checked_first() {
     let server = start().await;
     let mut kv = server.kv().await;
     let mut request = Request::new(key("a"));
@@ -438,7 +438,7 @@ async fn metadata_decides_first() {
 
 /// grpc-go clients send a ping with the first call after an idle period.
 #[tokio::test]
-async fn whose_calls_are_refused_may_ping() {
+async fn a_client_whose_calls_are_rejected_may_ping() {
     let server = start().await;
     let socket = tokio::net::TcpStream::connect(server.addr).await.unwrap();
     let (mut send, mut connection) = h2::client::handshake(socket).await.unwrap();
@@ -481,7 +481,7 @@ async fn deadlines_of_client_and_server() {
 }
 
 #[tokio::test]
-async fn the_servers_time_limit_is_not_for_reading() {
+async fn the_servers_timeout_does_not_limit_a_scan() {
     let config = ServerConfig { request_timeout: Duration::ZERO, ..ServerConfig::default() };
     let server = start_with(|_, _| {}, config).await;
     for txn in 0..40 {
@@ -504,7 +504,7 @@ async fn the_servers_time_limit_is_not_for_reading() {
 }
 
 #[tokio::test]
-async fn renewals_of_one_stream_share_their_proofs() {
+async fn renewals_of_one_stream_share_leadership_confirmations() {
     // Each leadership confirmation is a read of the bucket.
     let slow = |node: &mut NodeConfig, storage: &mut StorageConfig| {
         (node.quorum, node.copies_min) = (0, 2);

@@ -143,7 +143,7 @@ async fn unary_and_streaming_requests_may_be_compressed() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_decompressed_is_refused_with_grpcs_words() {
+async fn decompression_errors_have_grpcs_texts() {
     let running = start().await;
     let raw = Raw::connect(&running).await;
     let request = key("a").encode_to_vec();
@@ -169,7 +169,7 @@ async fn what_cannot_be_decompressed_is_refused_with_grpcs_words() {
 }
 
 #[tokio::test]
-async fn the_limits_are_those_of_the_message() {
+async fn size_limits_apply_after_decompression() {
     let running = start().await;
     let raw = Raw::connect(&running).await;
     // One exceeds the request limit, and the other the message limit.
@@ -184,7 +184,7 @@ async fn the_limits_are_those_of_the_message() {
 
 /// Two kinds of bomb: small input with huge output, and empty blocks that only cost CPU time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bombs_do_not_hold_others_up() {
+async fn bombs_do_not_block_other_clients() {
     let running = start().await;
     let zeroes = zip(&vec![0; 64 << 20]);
     let mut blocks = vec![0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 3];
@@ -235,7 +235,7 @@ fn long_renewal() -> Bytes {
 /// Renewals take 10 ms and large compressed requests arrive continuously, so one is partly decompressed when the first
 /// response blocks on flow control.
 #[tokio::test]
-async fn a_client_that_takes_no_answers_does_not_hold_up_its_other_calls() {
+async fn an_unread_stream_does_not_block_other_compressed_calls() {
     let change = |node: &mut NodeConfig, storage: &mut StorageConfig| {
         // Each leadership confirmation then needs object storage.
         node.copies_min = 2;

@@ -134,7 +134,7 @@ async fn told(server: &Running, path: &str, code: u16) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn storage_that_hangs_is_named_by_who_needs_it() {
+async fn hanging_storage_is_reported_only_by_a_node_that_needs_it() {
     let started = async |quorum| {
         let (opened, bucket, data) = opened(|config| config.quorum = quorum).await;
         let node = Node::start_opened(opened, None).await.unwrap();
@@ -164,7 +164,7 @@ async fn storage_that_hangs_is_named_by_who_needs_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn storage_that_hangs_before_there_is_a_primary_is_named() {
+async fn hanging_storage_is_reported_before_there_is_a_primary() {
     let (opened, bucket, data) = opened(|_| {}).await;
     bucket.inject(None, "", 0, u64::MAX, HANGS);
     let hasty = ServerConfig { request_timeout: Duration::from_secs(1), ..ServerConfig::default() };
@@ -184,7 +184,7 @@ async fn storage_that_hangs_before_there_is_a_primary_is_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_wrong_with_a_request_is_told_before_there_is_a_primary() {
+async fn an_invalid_request_is_rejected_before_there_is_a_primary() {
     let (opened, bucket, data) = opened(|_| {}).await;
     bucket.inject(None, "", 0, u64::MAX, HANGS);
     let hasty = ServerConfig { request_timeout: Duration::from_secs(1), ..ServerConfig::default() };
@@ -223,7 +223,7 @@ fn fields(value: &Value, name: &str, found: &mut BTreeSet<String>) {
 }
 
 #[tokio::test]
-async fn the_status_has_the_fields_that_its_page_names_and_nothing_of_clients() {
+async fn the_status_has_its_documented_fields_and_no_client_data() {
     let server = start_with(|config, _| config.snapshot_records = 3, ServerConfig::default()).await;
     let mut kv = server.kv().await;
     for _ in 0..5 {
@@ -269,7 +269,7 @@ async fn the_status_has_the_fields_that_its_page_names_and_nothing_of_clients() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_status_is_told_while_object_storage_hangs() {
+async fn the_status_is_served_while_object_storage_hangs() {
     let (opened, bucket, data) = opened(|config| config.quorum = 0).await;
     let node = Node::start_opened(opened, None).await.unwrap();
     node.serving().await.unwrap();
@@ -399,7 +399,7 @@ async fn events_that_are_not_sent_yet_are_counted() {
 
 /// `curl -I` does this when TLS negotiates HTTP/2.
 #[tokio::test]
-async fn who_asks_for_the_head_of_an_answer_gets_no_more() {
+async fn a_head_request_gets_no_body() {
     let server = start().await;
     for addr in [server.server.health_addr().unwrap(), server.addr] {
         let socket = tokio::net::TcpStream::connect(addr).await.unwrap();
@@ -417,7 +417,7 @@ async fn who_asks_for_the_head_of_an_answer_gets_no_more() {
 }
 
 #[tokio::test]
-async fn answers_that_nobody_reads_are_few() {
+async fn unread_responses_are_bounded() {
     let server = start().await;
     for (addr, most) in [(server.server.health_addr().unwrap(), 8), (server.addr, 64)] {
         let socket = tokio::net::TcpStream::connect(addr).await.unwrap();

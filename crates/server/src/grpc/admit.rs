@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn version_labels_are_few() {
+    fn version_labels_have_bounded_cardinality() {
         assert_eq!(version_label("3.5.9"), "3.5");
         assert_eq!(version_label("3.6"), "3.6");
         assert_eq!(version_label("3.123456.1"), "other");

@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_timeout_is_refused_as_grpc_go_does() {
+    fn a_malformed_timeout_is_rejected_as_in_grpc_go() {
         for (text, why) in [
             ("", "transport: timeout string is too short: \"\""),
             ("S", "transport: timeout string is too short: \"S\""),
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn of_several_the_last_counts_and_all_are_read() {
+    fn all_timeout_headers_are_validated_and_the_last_wins() {
         let mut headers = HeaderMap::new();
         headers.append("grpc-timeout", HeaderValue::from_static("1S"));
         headers.append("grpc-timeout", HeaderValue::from_static("2S"));

@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_compressed_comes_out() {
+    fn compressed_messages_round_trip() {
         let long: Vec<u8> = (0..1_000_000u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 24) as u8 & 15).collect();
         for bytes in [&b""[..], b"a", b"hello, hello, hello", &long] {
             assert_eq!(unzip(zip(bytes)).unwrap(), bytes);
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_of_a_head_is_passed_over() {
+    fn optional_header_fields_are_skipped() {
         let bare = zip(b"hello");
         let mut whole = vec![0x1f, 0x8b, 8, 2 | 4 | 8 | 16, 0, 0, 0, 0, 0, 3];
         whole.extend(b"\x03\0abcname\0comment\0");
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_may_be_as_long_as_one_that_is_not_compressed() {
+    fn the_size_limit_applies_to_the_decompressed_message() {
         for max in [10, 70_000] {
             assert_eq!(unzip_to(zip(&vec![7; max]), max).unwrap().len(), max);
             let refused = text(unzip_to(zip(&vec![7; max + 1]), max));
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_to_nothing_is_given_up_early() {
+    fn input_without_output_is_rejected_early() {
         let refused =
             "Internal: grpc: failed to decompress the message: the compressed data is much larger than its content";
         assert_eq!(unzip(zip(b"").repeat(100)).unwrap(), &b""[..]);
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_told() {
+    fn corrupt_input_is_reported() {
         let sound = zip(b"hello, hello, hello");
         assert_eq!(text(unzip(&b""[..])), "Internal: grpc: failed to decompress the message: unexpected EOF");
         let not_gzip = text(unzip(&b"this is no gzip at all"[..]));
@@ -313,7 +313,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 300, fork: false, ..Default::default() })]
 
         #[test]
-        fn changed_bytes_end(
+        fn mutated_input_decodes_correctly_or_fails(
             plain in prop::collection::vec(prop_oneof![Just(b'a'), any::<u8>()], 0..5_000),
             changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
         ) {

@@ -284,7 +284,7 @@ async fn created_first_ids_from_zero_then_events_with_their_revision() {
 }
 
 #[tokio::test]
-async fn headers_tell_the_term_of_their_time() {
+async fn headers_carry_the_current_term() {
     let world = World::start().await;
     let mut watching = world.open().await;
     let of = |answer: WatchResponse| answer.header.map(|header| (header.revision, header.raft_term)).unwrap();
@@ -319,7 +319,7 @@ async fn failed_creates_are_created_and_canceled_with_etcds_reasons() {
 }
 
 #[tokio::test]
-async fn cancel_answers_for_known_ids_only() {
+async fn cancel_responds_for_known_ids_only() {
     let world = World::start().await;
     let mut watching = world.open().await;
     watching.create(create("k", "")).await;
@@ -417,7 +417,7 @@ async fn progress_is_silent_without_watchers_and_follows_events() {
 }
 
 #[tokio::test]
-async fn quiet_watchers_are_told_the_revision_now_and_then() {
+async fn idle_watchers_get_periodic_progress_notifications() {
     let options = WatchOptions { progress_notify_interval: Duration::from_millis(50), ..WatchOptions::default() };
     let world = World::start_with(options).await;
     let mut watching = world.open().await;
@@ -431,7 +431,7 @@ async fn quiet_watchers_are_told_the_revision_now_and_then() {
 }
 
 #[tokio::test]
-async fn a_revision_comes_whole_and_large_ones_in_fragments_if_wished() {
+async fn a_revision_is_one_response_unless_fragments_are_requested() {
     let world = World::start().await;
     let mut watching = world.open().await;
     let whole = create("k", "l");
@@ -489,7 +489,7 @@ async fn a_client_that_does_not_read_loses_nothing_and_costs_little() {
 }
 
 #[tokio::test]
-async fn a_half_closed_stream_stays_open_and_a_dropped_one_goes() {
+async fn a_half_closed_stream_stays_open_and_a_dropped_one_is_removed() {
     let world = World::start().await;
     let mut watching = world.open().await;
     watching.create(create("k", "")).await;

@@ -82,7 +82,7 @@ mod tests {
     use netsy_peer::net::Listener;
 
     #[tokio::test]
-    async fn one_that_fails_does_not_cost_the_others() {
+    async fn one_failed_accept_does_not_lose_the_others() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         let _clients = [(); 3].map(|()| std::net::TcpStream::connect(addr).unwrap());

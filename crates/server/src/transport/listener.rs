@@ -288,7 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn protocol_is_told_as_early_as_possible() {
+    fn the_protocol_is_detected_as_early_as_possible() {
         assert!(!tells_protocol(b""));
         assert!(!tells_protocol(b"PRI * HT"));
         assert!(tells_protocol(b"GET "));

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patient_clients_stay() {
+    fn infrequent_pings_are_allowed() {
         for interval in [WITH_CALLS, Duration::from_millis(500)] {
             let (mut policy, mut now) = (PingPolicy::new(interval), Instant::now());
             for _ in 0..100 {
@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn impatient_clients_go_unless_something_was_sent() {
+    fn frequent_pings_close_the_connection_unless_data_was_sent() {
         let mut policy = PingPolicy::new(WITH_CALLS);
         let mut now = Instant::now();
         let mut step = |has_calls, has_sent| {

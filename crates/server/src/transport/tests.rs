@@ -166,7 +166,7 @@ fn key(text: &str) -> PutRequest {
 }
 
 #[tokio::test]
-async fn answers_small_large_and_many() {
+async fn serves_small_large_and_concurrent_calls() {
     let server = start().await;
     let mut client = server.client().await.max_decoding_message_size(64 << 20);
     let answer = client.put(key("a")).await.unwrap();
@@ -236,7 +236,7 @@ async fn a_drain_lets_calls_finish() {
 }
 
 #[tokio::test]
-async fn http1_is_spoken_on_the_same_port() {
+async fn http1_is_served_on_the_same_port() {
     let server = start().await;
     let mut socket = TcpStream::connect(server.addr).await.unwrap();
     socket.write_all(b"GET /some/path HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await.unwrap();
@@ -247,7 +247,7 @@ async fn http1_is_spoken_on_the_same_port() {
 }
 
 #[tokio::test]
-async fn who_has_asked_over_http1_may_close_its_side() {
+async fn an_http1_client_may_half_close_after_its_request() {
     let server = start().await;
     let mut socket = TcpStream::connect(server.addr).await.unwrap();
     socket.write_all(b"GET /health HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
@@ -258,7 +258,7 @@ async fn who_has_asked_over_http1_may_close_its_side() {
 }
 
 #[tokio::test]
-async fn who_says_nothing_is_cut_off() {
+async fn a_silent_client_is_disconnected() {
     let limits = ConnectionLimits { greeting_timeout: Duration::from_millis(100), ..ConnectionLimits::default() };
     let server = start_with(limits, 100).await;
     for greeting in [&b""[..], b"PRI * HTTP", b"GET / HTTP/1.1\r\nhos"] {
@@ -272,7 +272,7 @@ async fn who_says_nothing_is_cut_off() {
 
 /// Prometheus keeps its connection idle between scrapes.
 #[tokio::test]
-async fn who_has_asked_over_http1_may_take_its_time_to_ask_again() {
+async fn an_http1_client_may_idle_between_requests() {
     let limits = ConnectionLimits { greeting_timeout: Duration::from_millis(100), ..ConnectionLimits::default() };
     let server = start_with(limits, 100).await;
     let mut socket = TcpStream::connect(server.addr).await.unwrap();
@@ -309,7 +309,7 @@ async fn put_over(h2: h2::client::SendRequest<Bytes>) -> h2::client::SendRequest
 }
 
 #[tokio::test]
-async fn who_says_nothing_makes_room_and_who_has_greeted_stays() {
+async fn only_connections_without_a_handshake_are_evicted() {
     let server = start_with(ConnectionLimits::default(), 2).await;
     let mut silent = Vec::new();
     for _ in 0..3 {
@@ -327,7 +327,7 @@ async fn who_says_nothing_makes_room_and_who_has_greeted_stays() {
 }
 
 #[tokio::test]
-async fn the_oldest_makes_room_where_nobody_shows_who_they_are() {
+async fn the_oldest_connection_is_evicted_on_an_unauthenticated_port() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let server = start_as(listener, Plain, ConnectionLimits::default(), 2, true);
     let mut idle = Vec::new();
@@ -373,7 +373,7 @@ fn grpc_request(path: &str) -> Request<()> {
 
 /// grpc-go clients estimate bandwidth with a ping in every round trip in which data arrives.
 #[tokio::test]
-async fn who_is_sent_a_long_answer_may_ping() {
+async fn a_client_may_ping_during_a_long_response() {
     let server = start().await;
     let socket = TcpStream::connect(server.addr).await.unwrap();
     let (send, mut connection) = h2::client::handshake(socket).await.unwrap();
@@ -401,7 +401,7 @@ async fn who_is_sent_a_long_answer_may_ping() {
 }
 
 #[tokio::test]
-async fn a_range_ends_when_its_client_gives_it_up() {
+async fn a_range_ends_when_its_client_cancels_it() {
     let server = start_with(ConnectionLimits { calls_max: 1, ..ConnectionLimits::default() }, 100).await;
     let mut h2 = server.h2().await;
     let (_answer, mut request) = h2.send_request(grpc_request("/etcdserverpb.KV/Range"), false).unwrap();
@@ -473,7 +473,7 @@ async fn short_messages_may_wait_to_be_read() {
 
 /// A client that opens calls and never reads is no longer served, and does not affect others.
 #[tokio::test]
-async fn who_does_not_read_blocks_only_itself() {
+async fn a_client_that_does_not_read_blocks_only_itself() {
     let server = start().await;
     let mut socket = TcpStream::connect(server.addr).await.unwrap();
     let mut greeting = BytesMut::new();
@@ -526,7 +526,7 @@ fn given_up(calls: u32) -> Vec<u8> {
 
 /// This happens when the server's process or machine is paused for longer than its clients' timeouts.
 #[tokio::test]
-async fn a_thousand_calls_may_be_given_up_before_they_are_looked_at() {
+async fn a_thousand_calls_may_be_reset_before_they_are_accepted() {
     let server = start().await;
     let mut socket = TcpStream::connect(server.addr).await.unwrap();
     let mut sent = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0".to_vec();

@@ -120,7 +120,7 @@ mod tests {
     use netsy_node::metrics::Bytes;
 
     #[test]
-    fn what_prometheus_reads() {
+    fn encodes_the_prometheus_text_format() {
         let mut page = Page(vec![]);
         page.state("s", "A state.", "state", &["on", "off"], Some("on"));
         page.state("t", "Unknown.", "state", &["on", "off"], None);

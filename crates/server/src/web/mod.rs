@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_starts_says_so() {
+    fn a_starting_node_reports_that_it_is_starting() {
         let get = |path| {
             let (head, ()) = Request::get(path).body(()).unwrap().into_parts();
             before_a_node(&head, "object storage is not responding")

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_policy_lets_in_what_the_page_holds_and_nothing_else() {
+    fn the_policy_allows_only_the_pages_own_script_and_style() {
         let policy = POLICY.to_str().unwrap();
         assert!(policy.starts_with("default-src 'none'; script-src 'sha256-"), "{policy}");
         assert!(!policy.contains("unsafe") && !policy.contains("http"), "{policy}");

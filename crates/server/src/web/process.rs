@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_process_has_figures() {
+    fn this_process_has_statistics() {
         let process = Process::read().unwrap();
         assert!(process.resident_bytes > 1 << 20 && process.virtual_bytes > process.resident_bytes);
         assert!(process.open_files >= 3 && process.threads >= 1);
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_with_blanks_and_parentheses() {
+    fn a_name_with_spaces_and_parentheses() {
         let stat = "7 (a ) b) S 1 2 3 4 5 6 7 8 9 10 250 50 0 0 20 0 9 0 100 4096 33 1";
         let process = Process::parse(stat).unwrap();
         assert_eq!((process.cpu_seconds, process.threads, process.virtual_bytes), (3.0, 9, 4096));

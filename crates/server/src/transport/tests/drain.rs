@@ -101,7 +101,7 @@ async fn over(server: Running) {
 }
 
 #[tokio::test]
-async fn who_waits_to_be_accepted_is_served() {
+async fn a_connection_in_the_accept_queue_is_served() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     // These connections are still in the accept queue when the drain begins.
@@ -116,7 +116,7 @@ async fn who_waits_to_be_accepted_is_served() {
 }
 
 #[tokio::test]
-async fn who_is_being_greeted_is_served() {
+async fn a_connection_in_its_handshake_is_served() {
     let gate = Gate { came: Arc::new(Semaphore::new(0)), opens: Arc::new(Semaphore::new(0)) };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let server = start_on(listener, gate.clone(), patient(), 100);
@@ -132,7 +132,7 @@ async fn who_is_being_greeted_is_served() {
 }
 
 #[tokio::test]
-async fn who_has_said_half_of_its_greeting_is_served() {
+async fn a_connection_with_a_partial_preface_is_served() {
     let server = start_with(patient(), 100).await;
     let mut socket = TcpStream::connect(server.addr).await.unwrap();
     socket.write_all(b"PRI * HT").await.unwrap();
@@ -155,7 +155,7 @@ pub(super) async fn frame(socket: &mut TcpStream) -> io::Result<(u8, Vec<u8>)> {
 }
 
 #[tokio::test]
-async fn a_request_after_the_last_word_does_not_reset_the_connection() {
+async fn a_request_after_the_final_goaway_does_not_reset_the_connection() {
     let server = start().await;
     let mut socket = TcpStream::connect(server.addr).await.unwrap();
     socket.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();

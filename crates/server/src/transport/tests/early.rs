@@ -7,7 +7,7 @@ const GOAWAY: u8 = 7;
 
 /// tonic clients send END_STREAM in a separate frame after the message.
 #[tokio::test]
-async fn requests_may_end_after_they_were_answered() {
+async fn requests_may_end_after_their_response() {
     const ROUNDS: u32 = 30;
     const CALLS: u32 = 100;
     let server = start().await;

@@ -62,7 +62,7 @@ impl AsyncWrite for Holding {
 }
 
 #[tokio::test]
-async fn the_end_of_an_answer_leaves_without_another_one() {
+async fn the_end_of_a_response_is_flushed_without_further_traffic() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let server = start_on(listener, LikeTls, ConnectionLimits::default(), 100);
     put_over(server.h2().await).await;
