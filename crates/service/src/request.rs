@@ -190,7 +190,7 @@ mod tests {
     use netsy_api::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op::Request};
 
     #[test]
-    fn transactions_within_each_other_have_a_limit_that_the_client_is_told_of() {
+    fn excessive_nesting_gets_a_clear_error() {
         let txn =
             |operation| TxnRequest { success: vec![RequestOp { request: Some(operation) }], ..TxnRequest::default() };
         let nested = |levels: usize| {

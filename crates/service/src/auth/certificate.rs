@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_changes_the_cluster_takes_an_operator_or_a_node() {
+    fn cluster_changes_need_an_operator_or_node_certificate() {
         let who = |text: &str| Some(text.parse::<Certificate>().expect("an identity"));
         let may = |rpc, who: &Option<Certificate>| permit(rpc, who.as_ref(), false).is_ok();
         let (client, others) =

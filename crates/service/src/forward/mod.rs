@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_waits_keeps_little() {
+    fn the_future_of_a_call_is_small() {
         // Each call's future is copied to the heap, and a thousand of them should fit in a CPU cache.
         assert!(bytes_of(Service::call) <= 4_096, "{}", bytes_of(Service::call));
     }

@@ -216,7 +216,7 @@ mod tests {
     use netsy_api::etcdserverpb::PutResponse;
 
     #[test]
-    fn a_physical_compaction_is_passed_on_as_a_logical_one() {
+    fn a_physical_compaction_is_forwarded_as_a_logical_one() {
         let request = |physical| Bytes::from(CompactionRequest { revision: 7, physical }.encode_to_vec());
         assert_eq!(only_logical(request(false)), Ok((request(false), None)));
         assert_eq!(only_logical(request(true)), Ok((request(false), Some(Revision(7)))));
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn the_header_of_a_passed_on_answer_is_this_nodes() {
+    fn a_forwarded_response_gets_this_nodes_header() {
         let header = ResponseHeader { cluster_id: 1, member_id: 2, revision: 300, raft_term: 4 };
         let prev_kv = Some(netsy_api::mvccpb::KeyValue { key: "k".into(), ..Default::default() });
         let answer = PutResponse { header: Some(header), prev_kv };

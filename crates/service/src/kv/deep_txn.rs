@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn as_deep_as_there_may_be_operations() {
+    fn nesting_is_limited_by_the_operation_limit() {
         for levels in [1, 2, 49, 50, 51, 52, 100, 127, 128] {
             let txn = nested(levels, put());
             assert_eq!(decode_txn(txn.encode_to_vec().into()).expect("decodes"), txn, "{levels}");
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn level_by_level_it_is_what_the_decoder_makes_of_it() {
+    fn decoding_level_by_level_matches_prost() {
         for levels in [1, 2, 7, 50] {
             let whole: Bytes = nested(levels, put()).encode_to_vec().into();
             assert_eq!(txn(whole.clone(), 1).expect("decodes"), TxnRequest::decode(whole).expect("decodes"));
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_none_are_refused() {
+    fn malformed_bytes_are_rejected() {
         let whole = nested(60, put()).encode_to_vec();
         for length in 0..whole.len() {
             // Truncation at a field boundary gives another valid transaction.

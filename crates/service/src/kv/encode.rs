@@ -276,7 +276,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 200, fork: false, ..Default::default() })]
 
         #[test]
-        fn decodes_to_what_went_in(
+        fn encoding_round_trips(
             kvs in prop::collection::vec(kv(), 0..60), more: bool, count: i64, revision: i64,
         ) {
             let header = ResponseHeader { cluster_id: u64::MAX, member_id: 3, revision, raft_term: 0 };

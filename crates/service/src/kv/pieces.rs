@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_buffer_comes_back_once_all_that_was_cut_from_it_is_gone() {
+    fn a_buffer_returns_to_the_pool_once_its_slices_are_dropped() {
         let mut buffer = PieceBuffer::take();
         buffer.bytes().extend_from_slice(b"hello");
         let at = buffer.bytes().as_ptr();
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_grew_is_let_go() {
+    fn a_grown_buffer_is_not_pooled() {
         let mut buffer = PieceBuffer::take();
         buffer.bytes().resize(KEPT_BYTES_MAX + 1, 0);
         drop(buffer);

@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn is_polled_again_after_news_only() {
+    fn is_polled_again_only_after_a_wakeup() {
         let count = Arc::new(Count(AtomicUsize::new(0)));
         let waker = Waker::from(count.clone());
         let mut cx = Context::from_waker(&waker);
