@@ -1,72 +1,72 @@
-//! What a node is told: plain values; parsing and defaults are the program's.
+//! A node's settings as plain values. The `netsy` crate parses them and supplies the defaults.
 
 use netsy_api::ids::NodeId;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// How long a request may wait for its answer: etcd's 5 s plus twice its election timeout.
+/// The request timeout. As in etcd, it is 5 s plus twice etcd's election timeout.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// Settings of one node and its cluster (config.md).
+/// Settings of one node and its cluster (docs/configuration.md).
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
     /// The cluster's name.
     pub cluster_id: String,
     /// This node's name.
     pub node_id: NodeId,
-    /// Folder of the local database.
+    /// The data directory, which holds the local database.
     pub data_dir: PathBuf,
-    /// URLs under which clients reach this node.
+    /// Advertised client URLs.
     pub advertise_client: Vec<String>,
-    /// URLs under which other nodes reach this node.
+    /// Advertised peer URLs.
     pub advertise_peer: Vec<String>,
-    /// `replication.quorum`; counts when the cluster is created.
+    /// `replication.quorum`; used when the cluster is created.
     pub quorum: i32,
-    /// `replication.copies_min`; counts when the cluster is created.
+    /// `replication.copies_min`; used when the cluster is created.
     pub copies_min: usize,
-    /// `replication.quorum_timeout`: then the write goes to the object log.
+    /// `replication.quorum_timeout`: how long a write waits for the quorum before it commits through the bucket.
     pub quorum_timeout: Duration,
     /// `replication.voters_max`.
     pub voters_max: usize,
     /// `heartbeat_interval`.
     pub heartbeat_interval: Duration,
-    /// `elector.degradation_count`: misses until a node counts as lost.
+    /// `elector.degradation_count`: missed heartbeats before a node is considered down.
     pub degradation_count: u32,
-    /// `elector.deregistration_timeout`; zero: no node is removed by itself.
+    /// `elector.deregistration_timeout`; zero disables the automatic removal of nodes.
     pub deregistration_timeout: Duration,
-    /// `elector.leader_timeout`: age at which the elector lock alone may be taken over.
+    /// `elector.leader_timeout`: the age at which the Elector's lock may be taken over without other evidence.
     pub leader_timeout: Duration,
-    /// `replication.read_lease`; zero: `cluster.json` is read for each batch of reads.
+    /// `replication.read_lease`; with zero, `cluster.json` is read for each batch of reads.
     pub read_lease: Duration,
-    /// Upload when this many bytes are committed and not uploaded …
+    /// Committed entries are uploaded when they reach this size in bytes.
     pub chunk_bytes: usize,
-    /// … or the oldest of them is this old.
+    /// Committed entries are uploaded when the oldest reaches this age.
     pub chunk_age: Duration,
-    /// A snapshot is made when this many mutations …
+    /// A snapshot is due after this many mutations.
     pub snapshot_records: u64,
-    /// … or bytes of keys and values changed since the last, …
+    /// A snapshot is due after this many bytes of keys and values have changed.
     pub snapshot_bytes: u64,
-    /// … or it is this old and anything changed.
+    /// A snapshot is due when the last one has this age and anything has changed.
     pub snapshot_age: Duration,
     /// How far back a point-in-time restore can reach.
     pub snapshot_retention: Duration,
-    /// How often history is compacted by itself; zero: never.
+    /// The interval of automatic compaction; zero disables it.
     pub compaction_interval: Duration,
     /// How much history automatic compaction keeps.
     pub compaction_retention: Duration,
-    /// How often a watcher that asked for it and had no event is told how far it is.
+    /// The interval of progress notifications for idle watchers that requested them.
     pub watch_progress_interval: Duration,
-    /// A graceful stop's limit.
+    /// The timeout of a graceful shutdown.
     pub drain_timeout: Duration,
-    /// `limits.request_bytes_max`: a larger write is refused.
+    /// `limits.request_bytes_max`: larger writes are rejected.
     pub request_bytes_max: usize,
     /// `limits.txn_ops_max`.
     pub txn_ops_max: usize,
-    /// `limits.db_bytes_max`: past it the NOSPACE alarm is raised.
+    /// `limits.db_bytes_max`: the quota, above which the NOSPACE alarm is raised.
     pub db_bytes_max: u64,
-    /// Most bytes of current values kept in memory.
+    /// The most bytes of current values kept in memory.
     pub value_cache_bytes_max: usize,
-    /// SQLite file layer to use instead of the system's; for crash tests.
+    /// The SQLite VFS to use instead of the default, for crash tests.
     pub sqlite_vfs: Option<String>,
 }
 
@@ -74,7 +74,7 @@ pub struct NodeConfig {
 pub(crate) mod tests {
     use super::*;
 
-    /// Settings of a node of a test's own.
+    /// Settings for a test node.
     pub(crate) fn config(data_dir: &std::path::Path) -> NodeConfig {
         NodeConfig {
             cluster_id: "c".into(),

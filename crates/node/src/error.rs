@@ -68,7 +68,7 @@ impl From<LogStopped> for NodeError {
     }
 }
 
-/// Why the manifest or a registration could not be used.
+/// Why the manifest or a registration could not be read or written.
 #[derive(Debug, Error)]
 pub enum ManifestStoreError {
     /// Object storage did not respond, or rejected the request.
@@ -91,7 +91,7 @@ pub enum StartError {
     /// Low-priority work was starved and should be retried at normal priority.
     #[error("starved of CPU time at low priority")]
     LeftOut,
-    /// The system has no more threads.
+    /// A restore thread could not be started.
     #[error("cannot start a restore thread: {0}")]
     Thread(std::io::Error),
     /// Object storage did not respond, or rejected the request.

@@ -1,4 +1,4 @@
-//! Nodes for tests, in the test's own process.
+//! In-process nodes for tests.
 
 use crate::api::Node;
 use crate::config::NodeConfig;
@@ -20,14 +20,14 @@ pub(crate) async fn buckets(folder: &Path) -> Buckets {
     netsy_objects::open(&storage).await.expect("a bucket")
 }
 
-/// A node without others, once it serves.
+/// Starts a node without peers, and waits until it serves.
 pub(crate) async fn alone(folder: &Path, adjust: impl FnOnce(&mut NodeConfig)) -> Node {
     let mut config = config(&folder.join("node"));
     adjust(&mut config);
     serving(Node::start(config, buckets(folder).await, None).await.expect("starts")).await
 }
 
-/// One of several, once it serves.
+/// Starts one member of a cluster, and waits until it serves.
 pub(crate) async fn member(folder: &Path, name: &str, buckets: Buckets, adjust: impl FnOnce(&mut NodeConfig)) -> Node {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let mut config = config(&folder.join(name));
@@ -38,21 +38,21 @@ pub(crate) async fn member(folder: &Path, name: &str, buckets: Buckets, adjust: 
     serving(Node::start(config, buckets, Some(peers)).await.expect("starts")).await
 }
 
-/// A node's disk that hangs: its log thread waits for it.
+/// Simulates a hung disk by blocking the node's log thread.
 pub(crate) struct HungDisk {
     resumed: mpsc::Sender<()>,
     hanging: JoinHandle<Result<(), LogStopped>>,
 }
 
 impl HungDisk {
-    /// Once it hangs.
+    /// Returns once the log thread is blocked.
     pub(crate) async fn of(node: &Node) -> Self {
         let (began, begins) = oneshot::channel();
         let (resumed, hangs) = mpsc::channel();
         let thread = node.0.log_thread.clone();
         let hang = move |_: &mut localdb::Writer| {
             let _ = began.send(());
-            // An error: the sender is dropped.
+            // Returns when the sender is dropped.
             let _ = hangs.recv();
         };
         let hanging = tokio::spawn(async move { thread.with(hang).await });
@@ -60,7 +60,7 @@ impl HungDisk {
         Self { resumed, hanging }
     }
 
-    /// Returns once the log thread is past it.
+    /// Returns once the log thread has resumed.
     pub(crate) async fn resume(self) {
         drop(self.resumed);
         self.hanging.await.expect("no panic").expect("the log thread goes on");

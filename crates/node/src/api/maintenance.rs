@@ -12,7 +12,7 @@ use std::time::Duration;
 const VACUUM_PAGES: u32 = 64;
 /// Pause between steps, so that writes can proceed.
 const VACUUM_PAUSE: Duration = Duration::from_millis(2);
-/// Rows and bytes read at a time for a hash.
+/// Rows and bytes per read when computing a hash.
 const HASH_ROWS: usize = 4096;
 const HASH_BYTES: usize = 4 << 20;
 

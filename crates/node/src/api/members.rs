@@ -22,7 +22,7 @@ pub struct MemberInfo {
     pub peer_urls: Vec<String>,
     /// URLs for clients.
     pub client_urls: Vec<String>,
-    /// Whether it has no vote.
+    /// Whether it is a learner, which has no vote.
     pub learner: bool,
 }
 
@@ -107,7 +107,7 @@ impl Node {
         members
     }
 
-    /// The member with this id.
+    /// Looks up a member by id.
     pub async fn member(&self, id: u64) -> Option<MemberInfo> {
         let wanted = |member: &MemberInfo| member.id == id;
         let known = self.members().await.into_iter().find(wanted);

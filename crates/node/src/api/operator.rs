@@ -1,4 +1,4 @@
-//! What operators ask for: the cluster as this node sees it, another Primary, other settings (R10), a node less.
+//! Operator requests: the cluster view, leadership transfer, quorum settings (R10) and node removal.
 
 use crate::api::{Components, Node};
 use crate::driver::requests::OperatorRequest;
@@ -11,29 +11,29 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Pause between two looks at whether a wish came true.
+/// Interval for polling whether a request has taken effect.
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
-/// What passes is waited for, so long, with this pause.
+/// How long a leadership transfer is retried after transient rejections, and the pause between attempts.
 const MOVE_TRIES: Duration = Duration::from_secs(5);
 const MOVE_PAUSE: Duration = Duration::from_millis(500);
-/// Registrations older than this are read anew.
+/// Cached registrations older than this are read again.
 const REGISTRATIONS_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// The end of a log, as far as it is known.
+/// The last entry of a log, as far as it is known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogEnd {
-    /// The last entry.
+    /// The entry's index.
     pub index: LogIndex,
-    /// The revision after it.
+    /// The revision after the entry.
     pub revision: Option<Revision>,
-    /// When it was made.
+    /// When the entry was created.
     pub time: Option<UnixMillis>,
 }
 
-/// A node as another one sees it.
+/// One node in a [`ClusterView`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeView {
-    /// Its name.
+    /// The node's name.
     pub node_id: NodeId,
     /// etcd's member id.
     pub member_id: u64,
@@ -41,59 +41,59 @@ pub struct NodeView {
     pub client_urls: Vec<String>,
     /// URLs for other nodes.
     pub peer_urls: Vec<String>,
-    /// Its release.
+    /// The netsy version that it runs.
     pub version: String,
-    /// The database it registered with.
+    /// The incarnation that it is connected with, or else the one that it registered with.
     pub database: Option<Incarnation>,
-    /// The database that votes for it.
+    /// The incarnation that holds its vote, if it is a voter.
     pub votes_with: Option<Incarnation>,
-    /// The database whose log a recovery kept, while no Primary has served with it (R12).
+    /// The incarnation whose log a recovery kept, until a Primary has served with that log (R12).
     pub kept: Option<Incarnation>,
-    /// It is connected, or is this node.
+    /// Whether it is reachable: it is connected, or is this node.
     pub answers: bool,
-    /// It stopped gracefully, or was taken out.
+    /// Whether it stopped gracefully or was removed.
     pub stopped: bool,
-    /// The last entry of its log, if known here.
+    /// The last index of its log, if this node knows it.
     pub log_end: Option<LogIndex>,
 }
 
-/// Voters were given up (R12).
+/// A recovery from quorum loss, in which voters were declared lost (R12).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecoveredView {
-    /// The term that began then.
+    /// The term that the recovery started.
     pub term: Term,
-    /// The log goes on after this.
+    /// The last entry that was kept. The log continues after it.
     pub kept: LogEnd,
 }
 
-/// The cluster as a node sees it.
+/// The cluster as one node sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterView {
-    /// Its name.
+    /// The cluster's name.
     pub cluster_id: String,
-    /// Who sees it so.
+    /// The node whose view this is.
     pub seen_by: NodeId,
-    /// The newest term.
+    /// The newest known term.
     pub term: Term,
-    /// Who leads and serves.
+    /// The Primary, if one is serving.
     pub primary: Option<NodeId>,
-    /// Who elects.
+    /// The Elector, if known.
     pub elector: Option<NodeId>,
-    /// -1 majority, 0 object storage, N replica receipts.
+    /// `replication.quorum`: -1 for a majority, 0 for object storage, N for N replica receipts.
     pub quorum: i32,
-    /// Fewest disks a write is on before it is acknowledged without the bucket.
+    /// The minimum number of disks that must store a write for it to be acknowledged before upload.
     pub copies_min: usize,
-    /// What an acknowledged write survives.
+    /// A description of the failures that an acknowledged write survives.
     pub survives: String,
-    /// Why there is no election.
+    /// Why no Primary can be elected, if the quorum is lost.
     pub quorum_lost: Option<String>,
-    /// By name.
+    /// The nodes, sorted by name.
     pub nodes: Vec<NodeView>,
-    /// The last time voters were given up.
+    /// The most recent recovery from quorum loss.
     pub recovered: Option<RecoveredView>,
-    /// Where the object storage is.
+    /// The location of the bucket.
     pub store: String,
-    /// The end of the own log.
+    /// The end of this node's log.
     pub own_log: LogEnd,
 }
 
@@ -105,7 +105,7 @@ impl Node {
         self.view_of(&registrations, &status).await
     }
 
-    /// The cluster by these registrations and what the engine says.
+    /// Builds the cluster view from `registrations` and the engine's `status`.
     pub(crate) async fn view_of(&self, registrations: &[Registration], status: &Status) -> ClusterView {
         let node = &self.0;
         let manifest = status.manifest.clone();
@@ -161,8 +161,10 @@ impl Node {
         }
     }
 
-    /// Has another node be Primary; `None`: whichever is best. Returns who it is once another is known to serve, which is
-    /// not `to` where that one went while it was elected; or says why this one stays.
+    /// Transfers leadership to `to`, or to the best candidate if `to` is `None`.
+    ///
+    /// Returns the new Primary once it is known to serve. That is not `to` if `to` went down during its election. The
+    /// error explains why this node remains Primary.
     pub async fn move_primary(&self, to: Option<NodeId>) -> Result<NodeId, String> {
         let me = &self.0.config.node_id;
         if self.is_primary() && to.as_ref() == Some(me) {
@@ -178,7 +180,7 @@ impl Node {
                 Ok(primary) => return Ok(primary),
                 Err(why) => why,
             };
-            // After an election, or when nodes were just started, this passes.
+            // These rejections are transient: they occur just after an election or after nodes have started.
             let passes = why.ends_with(NO_ELECTOR) || why.ends_with(NOT_CAUGHT_UP) && to.as_ref().is_none_or(is_voter);
             if !passes || began.elapsed() >= MOVE_TRIES {
                 return Err(why);
@@ -187,7 +189,7 @@ impl Node {
         }
     }
 
-    /// Changes what the manifest holds (R10); `None`: as it is. Returns once it does, or says why it does not.
+    /// Changes the quorum settings in the manifest (R10), and waits for the change. `None` leaves a setting as it is.
     pub async fn set_cluster(&self, quorum: Option<i32>, copies_min: Option<usize>) -> Result<(), String> {
         let voters_max = self.0.config.voters_max;
         if let Some(quorum) = quorum.filter(|q| !(-1..=100).contains(q)) {
@@ -213,8 +215,7 @@ impl Node {
             .await
     }
 
-    /// Takes a node that is not running out of the cluster: it votes no more and is no member. Returns once that is so,
-    /// or says why it is not.
+    /// Removes a node that is not running from the voters and the member list, and waits until both are done.
     pub async fn remove_node(&self, gone: NodeId) -> Result<(), String> {
         if !self.0.driver.refresh_registrations().await.iter().any(|r| r.node_id == gone)
             && !self.0.registry.manifest().is_some_and(|m| m.voters.iter().any(|v| v.node_id == gone))
@@ -231,7 +232,7 @@ impl Node {
                 self.0.registry.manifest().is_some_and(|m| m.voters.iter().all(|v| v.node_id != name)).then_some(())
             })
             .await?;
-        // Its registration is marked beside; until the caller's time is over.
+        // The registration is marked as stopped separately. The caller's timeout bounds this wait.
         while self.0.driver.refresh_registrations().await.iter().any(|r| r.node_id == name && !r.stopped) {
             tokio::time::sleep(LOOK_PAUSE).await;
         }
@@ -239,24 +240,24 @@ impl Node {
     }
 }
 
-/// Where the log goes on after voters were given up: by this node's log once that reaches into the new term.
+/// The last entry that the latest recovery kept. This node's log determines it once that log reaches the new term.
 async fn recovered(node: &Components, status: &Status) -> Option<RecoveredView> {
     let noted = status.manifest.as_ref()?.recovered?;
     let known = node.driver.log_before(noted.term);
     Some(RecoveredView { term: noted.term, kept: end_at(node, noted.index.max(known)).await })
 }
 
-/// What this node's log tells of an entry.
+/// Looks up an entry's revision and time in the local log.
 pub(crate) async fn end_at(node: &Components, index: LogIndex) -> LogEnd {
     let readers = node.local.readers.clone();
-    // Its first row tells all that is asked: there may be a million.
+    // Read only the first row: it has both, and an entry may have a million rows.
     let read = netsy_runtime::spawn_blocking(move || match readers.first_of_index(index)? {
         Some(first) => readers.rows_after(Position(first.0.saturating_sub(1)), 1, 1),
         None => Ok(vec![]),
     });
     let found = match read.await {
         Ok(Ok(rows)) => rows.into_iter().next(),
-        // Compacted, or not reached yet: its number is all that is known.
+        // The entry is compacted or has not arrived yet, so only its index is known.
         Ok(Err(error)) => {
             tracing::debug!(%error, index = index.0, "a requested entry is unavailable");
             None

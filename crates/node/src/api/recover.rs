@@ -1,4 +1,4 @@
-//! Going on after quorum loss, at an operator's word (R12).
+//! Recovery from quorum loss, at an operator's request (R12).
 
 use crate::api::operator::{ClusterView, LogEnd, end_at};
 use crate::api::{Components, Node};
@@ -15,39 +15,39 @@ use netsy_protocol::quorum::Voter;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// A recovery is waited for this long; it may go on afterwards.
+/// How long a request waits for a recovery, which may continue afterwards.
 const RECOVERY_MAX: Duration = Duration::from_secs(60);
-/// Chunks looked through, backwards, for the newest entry.
+/// The most chunks that are searched backwards for the newest entry.
 const CHUNKS_LOOKED_AT: u64 = 64;
 
-/// What giving voters up would do.
+/// What a recovery would keep if the given voters were declared lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveryPlan {
-    /// The cluster as it is.
+    /// The current state of the cluster.
     pub view: ClusterView,
-    /// How far the object log goes.
+    /// The end of the object log.
     pub object_log: LogEnd,
-    /// What the cluster goes on from at least, by the object log and this node's own.
+    /// The recovery keeps at least the entries up to here, judging by the object log and this node's log.
     pub kept: LogEnd,
-    /// To be given to [`Node::recover`].
+    /// The confirmation token for [`Node::recover`].
     pub confirm: String,
 }
 
-/// What an operator confirms: that this cluster, as it is in this term, gives these databases up. One word for one
-/// recovery: said again, to another cluster or with other nodes, it does not fit.
+/// The confirmation token. It names the cluster, the term and the lost databases, so that it cannot be replayed, or
+/// used for another cluster or other nodes.
 fn word(cluster_id: &str, term: Term, lost: &BTreeSet<&Voter>) -> String {
     let databases: Vec<String> = lost.iter().map(|v| format!("{}/{}", v.node_id, v.incarnation)).collect();
     let sum = fnv1a(databases.join(",").as_bytes()) & u64::from(u32::MAX);
     format!("{cluster_id}/{term}/{sum:08x}")
 }
 
-/// The databases that are given up with these nodes.
+/// The databases that are declared lost along with these nodes.
 fn given_up<'a>(manifest: &'a Manifest, lost: &[NodeId]) -> BTreeSet<&'a Voter> {
     manifest.waited_for().filter(|v| lost.contains(&v.node_id)).collect()
 }
 
 impl Node {
-    /// Says what giving the databases up that these nodes vote with would lose. Does nothing.
+    /// Reports what a recovery without the voting databases of the `lost` nodes would keep. Changes nothing.
     pub async fn plan_recovery(&self, lost: &[NodeId]) -> Result<RecoveryPlan, String> {
         let node = &self.0;
         let manifest = node.read_manifest().await?;
@@ -61,8 +61,8 @@ impl Node {
         Ok(RecoveryPlan { view, object_log, kept, confirm })
     }
 
-    /// Gives the databases up that these nodes vote with; `confirm` is what the plan said. Returns once the cluster
-    /// serves again, or says why it does not.
+    /// Declares the voting databases of the `lost` nodes lost, and waits until the cluster serves again. `confirm` is
+    /// the token from [`RecoveryPlan`].
     pub async fn recover(&self, lost: Vec<NodeId>, confirm: &str) -> Result<ClusterView, String> {
         let node = &self.0;
         let manifest = node.read_manifest().await?;
@@ -76,7 +76,7 @@ impl Node {
         check(node, &manifest, &lost)?;
         let databases = given_up(&manifest, &lost);
         if confirm != word(cluster, term, &databases) {
-            // As the plan shows them.
+            // The same format as in the printed plan.
             let shown = |v: &&Voter| format!("{} ({:08x})", v.node_id, v.incarnation.0 >> 96);
             return Err(format!(
                 "--confirm {confirm} does not match the lost databases {}: run the command without --confirm for a \
@@ -96,7 +96,7 @@ impl Node {
         };
         let recovery = async {
             node.driver.operate(OperatorRequest::Recover { lost: lost.clone() }, done).await?;
-            // What was kept is then told from this node's own log.
+            // Wait until this node serves, so that its own log determines what was kept.
             self.serving()
                 .await
                 .map_err(|e| format!("the voters were declared lost, but the new Primary does not respond: {e}"))
@@ -120,7 +120,8 @@ impl Node {
         })?;
         let mut view = self.cluster_view().await;
         if let Some(recovered) = &mut view.recovered {
-            // The manifest may yet name the end of the log that was elected, which the object log may have replaced (R4).
+            // The manifest may still name the end of the elected log, which the object log may have replaced since
+            // (R4).
             let index = node.driver.log_before(recovered.term);
             recovered.kept = end_at(node, index).await;
         }
@@ -146,7 +147,7 @@ impl Node {
 }
 
 impl Components {
-    /// The manifest as it is now.
+    /// Reads the manifest from the bucket, bypassing the cache.
     async fn read_manifest(&self) -> Result<Manifest, String> {
         let found = self.registry.store.read().await.map_err(|e| format!("cluster.json cannot be read: {e}"))?;
         let found = found.ok_or(
@@ -158,11 +159,11 @@ impl Components {
     }
 }
 
-/// Whether these nodes can be given up, as far as this node knows; the engine looks at the rest.
+/// Checks that these nodes can be declared lost, as far as this node knows. The engine checks the rest.
 fn check(node: &Components, manifest: &Manifest, lost: &[NodeId]) -> Result<(), String> {
     let names = || {
         let voters = manifest.voters.iter().map(|v| v.node_id.as_str()).collect::<Vec<_>>().join(", ");
-        // It is waited for all the same.
+        // The cluster also waits for a kept database that is not a voter.
         let kept = manifest.waited_for().find(|v| !manifest.names(v));
         let kept = kept.map(|v| format!(", and the last recovery kept the log of {}", v.node_id));
         format!("the voters are {voters}{}", kept.unwrap_or_default())
@@ -195,20 +196,22 @@ fn check(node: &Components, manifest: &Manifest, lost: &[NodeId]) -> Result<(), 
     }
 }
 
-/// The longer one of the object log and a node's own, which has an entry of `own_term` where the object log ends with one of
-/// `term`. An own log that differs there is cut to what the object log has, however long it is (R7).
+/// The end of the longer of the object log and this node's log.
+///
+/// `term` and `own_term` are their terms at the object log's last index. If those differ, the local log loses however
+/// long it is, because it will be truncated (R7).
 fn longer(object_log: LogEnd, term: Option<Term>, own: LogEnd, own_term: Option<Term>) -> LogEnd {
     let same = object_log.index == LogIndex(0) || own_term.is_some() && own_term == term;
     if same && own.index > object_log.index { own } else { object_log }
 }
 
-/// How far the object log goes, when its last entry was made, and in which term, if that is at hand.
+/// The end of the object log, with its last entry's revision, time and term if a recent chunk contains that entry.
 async fn end_of(log: &ObjectLog) -> Result<(LogEnd, Option<Term>), ReadError> {
     let newest = log.list(ChunkSeq(0)).await?.end();
     let mut end = LogEnd::default();
     let mut term = None;
     for seq in (1..=newest.0).rev().take(usize::try_from(CHUNKS_LOOKED_AT).unwrap_or(usize::MAX)) {
-        // A hole: what is before the newest chunk may be folded by now.
+        // Chunks before the newest may have been merged into a segment.
         let Some(chunk) = log.read_chunk(ChunkSeq(seq)).await? else { break };
         if seq == newest.0 {
             end.index = LogIndex(chunk.meta.last_index.0);

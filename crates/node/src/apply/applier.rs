@@ -27,7 +27,7 @@ use tokio::time::Instant;
 const PENDING_BYTES_MAX: usize = 64 << 20;
 /// Entries applied before the store's lock is released for readers.
 const LOCKED_ENTRIES_MAX: usize = 64;
-/// Bytes of entries read back at a time.
+/// Bytes of entries read back from the database at a time.
 const READ_BACK_BYTES: usize = 4 << 20;
 /// The most mutations that the caller applies inline; receipts wait meanwhile.
 const INLINE_MUTATIONS_MAX: usize = 8;
@@ -128,7 +128,7 @@ impl Applier {
         self.wake.raise();
     }
 
-    /// Ends the thread.
+    /// Stops the thread.
     pub(crate) fn stop(&self) {
         self.queue.lock().stopped = true;
         self.wake.raise();
@@ -256,7 +256,7 @@ impl Applier {
                     events.push(applied.events);
                 }
                 store.set_visible(index);
-                // All of it is in the local database already.
+                // These entries are already in the local database.
                 let end = Position(store.next_position().0 - 1);
                 store.written_through(end);
                 store.compact_revision()

@@ -1,27 +1,27 @@
-//! Which compaction counted at which entry: a snapshot names the one of the entry it covers.
+//! The compact revision in effect at each log index. A snapshot records the one at its last entry.
 
 use netsy_api::ids::{LogIndex, Revision};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 
-/// Older ones than this many are forgotten: snapshots are of recent entries.
+/// The most compactions remembered. Snapshots cover recent entries, so older ones are not needed.
 const KEPT_MAX: usize = 4096;
 
-/// Compactions by the entry that holds them, ascending.
+/// Compactions with the index of the entry that contains each, ascending.
 pub(crate) struct CompactionHistory(Mutex<VecDeque<(LogIndex, Revision)>>);
 
 impl CompactionHistory {
-    /// With the one that counts at `index`.
+    /// Starts with the compact revision in effect at `index`.
     pub(crate) fn new(index: LogIndex, revision: Revision) -> Self {
         Self(Mutex::new(VecDeque::from([(index, revision)])))
     }
 
-    /// Begins anew with the one that counts at `index`.
+    /// Resets the history to the compact revision in effect at `index`.
     pub(crate) fn begin(&self, index: LogIndex, revision: Revision) {
         *self.0.lock() = VecDeque::from([(index, revision)]);
     }
 
-    /// Those after `last` did not come to be.
+    /// Discards the compactions in entries after `last`, which were rolled back.
     pub(crate) fn roll_back(&self, last: LogIndex) {
         let mut all = self.0.lock();
         while all.len() > 1 && all.back().is_some_and(|(at, _)| *at > last) {
@@ -37,7 +37,7 @@ impl CompactionHistory {
         }
     }
 
-    /// The compaction that counts once the entry at `index` is applied; `None`: that is forgotten by now.
+    /// The compact revision once the entry at `index` is applied; `None` if it is no longer remembered.
     pub(crate) fn at(&self, index: LogIndex) -> Option<Revision> {
         let all = self.0.lock();
         let after = all.partition_point(|(at, _)| *at <= index);

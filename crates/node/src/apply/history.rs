@@ -1,4 +1,4 @@
-//! What watchers' replay reads: committed history from the local database, old versions from the index.
+//! The source of watch replay: committed events from the local database, and previous versions from the index.
 
 use crate::apply::store::SharedStore;
 use crate::watch::{CommittedEvents, History, HistoryBatch, HistoryError};
@@ -11,7 +11,7 @@ use netsy_mvcc::{Event, EventKind, KvRef, OpResult, Outcome, TxnResult, ValueRef
 /// Rows read at a time.
 const ROWS_MAX: usize = 4096;
 
-/// The node as the watch hub sees it.
+/// The watch hub's view of the node.
 pub(crate) struct StoreHistory {
     store: SharedStore,
     readers: Readers,
@@ -51,7 +51,7 @@ impl History for StoreHistory {
         let mut open: Option<CommittedEvents> = None;
         loop {
             let rows = self.readers.rows_after(at, ROWS_MAX, bytes_max.max(1)).map_err(failed)?;
-            // An entry's rows are stored at once: where rows end, the last revision is whole.
+            // An entry's rows are stored atomically, so the last revision in the database is complete.
             let end_of_log = rows.is_empty();
             for row in rows {
                 at = row.position;
@@ -81,7 +81,7 @@ impl History for StoreHistory {
     fn previous(&self, wanted: &[(Bytes, Revision)]) -> Result<Vec<Option<KvRef>>, HistoryError> {
         let (mut found, _epoch) = {
             let store = self.store.read();
-            // Compacted away is as good as never there.
+            // A compacted version is treated as one that never existed.
             let found: Vec<Option<KvRef>> =
                 wanted.iter().map(|(key, revision)| store.get(key, *revision).ok().flatten()).collect();
             (found, store.epoch())
@@ -147,7 +147,7 @@ fn event(row: &Row) -> Option<Event> {
     }
 }
 
-/// Values that left memory, for transactions that compare them.
+/// Reads evicted values from the local database, for transactions that compare them.
 pub(crate) struct StoredValues<'a>(pub(crate) &'a Readers);
 
 impl ValueSource for StoredValues<'_> {
@@ -160,7 +160,7 @@ impl ValueSource for StoredValues<'_> {
     }
 }
 
-/// Whether an outcome shows values that are not in memory.
+/// Whether an outcome refers to values that are not in memory.
 pub(crate) fn has_stored_values(outcome: &Outcome) -> bool {
     let stored = |kv: &KvRef| stored_at(kv).is_some();
     match outcome {
@@ -195,7 +195,7 @@ mod tests {
     use std::task::{Context, Waker};
     use std::time::Instant;
 
-    /// Entry `n` puts one key at revision `n + 1`: always the same, but for the fourth.
+    /// Entry `n` puts one key at revision `n + 1`. Entry 4 puts `j`, and all others put `k`.
     fn entry(n: u64) -> Arc<Entry> {
         let value = Bytes::from(format!("{n}"));
         let revision = Revision(n as i64 + 1);
@@ -222,7 +222,8 @@ mod tests {
         store
     }
 
-    /// What a stream with one watch tells: revisions of events, or the compaction that ended it.
+    /// Drains a stream with one watch. Returns the events' revisions, and the compact revision if that canceled the
+    /// watch.
     fn told(hub: &WatchHub, stream: &crate::watch::WatchStream) -> (Vec<i64>, Option<i64>) {
         let (mut revisions, mut compacted) = (vec![], None);
         for _ in 0..20 {
@@ -255,7 +256,7 @@ mod tests {
         let history = StoreHistory::new(store.clone(), readers);
         let hub = WatchHub::without_threads(Arc::new(history), Revision(6), WatchOptions::default());
 
-        // The snapshot of entries 1 to 9, compacted at revision 8: of the first six puts only the fourth is left.
+        // A snapshot of entries 1 to 9, compacted at revision 8. Of the first six puts, only the fourth remains.
         let new: Vec<_> = (1..=8).map(entry).chain([compaction(9, 8, 9)]).collect();
         let mut built = db.begin_restore().expect("begins");
         let rows: Vec<Row> = std::iter::once(&new[3])

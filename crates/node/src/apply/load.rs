@@ -59,7 +59,7 @@ fn applied_end(db: &localdb::Writer, readers: &localdb::Readers) -> Result<local
     end_at(db, readers, progress.visible_index.max(progress.partial_through))
 }
 
-/// What the log's end would be if `visible` were the last entry.
+/// The log's end as if `visible` were its last entry.
 fn end_at(db: &localdb::Writer, readers: &localdb::Readers, visible: LogIndex) -> Result<localdb::LogEnd, StartError> {
     let end = db.end();
     if visible >= end.index {

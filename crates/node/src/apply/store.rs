@@ -1,4 +1,4 @@
-//! The state machine as readers and the writer share it.
+//! The state machine, shared between readers and the writer.
 
 use crate::apply::auth::AppliedAuth;
 use netsy_api::ids::LogIndex;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The state machine under its lock. Nobody holds the lock across an await or a disk access of unknown length.
+/// The state machine behind its lock. The lock is never held across an await or an unbounded disk access.
 #[derive(Clone)]
 pub(crate) struct SharedStore {
     lock: Arc<RwLock<LockedStore>>,
@@ -133,7 +133,7 @@ impl SharedStore {
         self.lock.is_locked()
     }
 
-    /// Waits until no reader is left that may hold positions taken from the index before this call.
+    /// Waits for all readers that may hold positions taken from the index before this call.
     pub(crate) async fn readers_passed(&self) {
         let old = std::mem::replace(&mut self.lock.write().epoch.readers, Arc::new(()));
         while Arc::strong_count(&old) > 1 {

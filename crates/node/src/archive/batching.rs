@@ -1,25 +1,26 @@
-//! How long the next chunk waits for those who were just answered, where only the object log commits.
+//! Group commit through the bucket: how long to delay the next chunk when only the object log commits.
 //!
-//! A client that waits for each answer writes again right after it. Were the next chunk begun at the instant the one
-//! before has landed, it would take the few whose writes were quickest, and all others would wait for two calls, time
-//! after time. So it waits until as many have come as were just answered, as long as they keep coming faster than
-//! writes do anyway, and never longer than a part of what the call itself takes.
+//! A closed-loop client sends its next write as soon as it has a response. A chunk that started right after the
+//! previous upload would contain only the fastest clients' writes, and the others would wait for two uploads every
+//! time.
+//!
+//! The next chunk therefore waits until as many writes have arrived as were just acknowledged. It starts earlier if
+//! they arrive no faster than usual, and never waits longer than a fraction of the upload time.
 
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The whole wait is at most the time of a call divided by this.
+/// The total wait is at most the upload time divided by this.
 const WAIT_PART: u32 = 2;
-/// It ends when nothing has come for the time of a call divided by this.
+/// The wait ends when no write has arrived for the upload time divided by this.
 const IDLE_PART: u32 = 8;
-/// From this part of a call on, it ends where no more come than would anyway: three come now in the time in which two
-/// came on average.
+/// After the upload time divided by this, the wait ends unless writes arrive at least 1.5 times as fast as on average.
 const JUDGED_PART: u32 = 4;
 
-/// A call that took longer met a store that was away: its length says nothing of when clients come back.
+/// Caps the upload time. A longer upload met an outage, and does not predict when clients will write again.
 const CALL_MAX: Duration = Duration::from_secs(1);
 
-/// Of one uploader: its last chunk.
+/// One uploader's record of its last chunk.
 #[derive(Debug, Default)]
 pub(crate) struct ChunkBatching {
     landed: Option<Landed>,
@@ -28,22 +29,23 @@ pub(crate) struct ChunkBatching {
 #[derive(Debug)]
 struct Landed {
     at: Instant,
-    /// How long its creation took.
+    /// How long the upload took.
     call: Duration,
-    /// Its entries: about as many come in the time of a call.
+    /// The chunk's entry count, which is also about the number that arrive during one upload.
     carried: usize,
-    /// Entries that had come while it was on its way.
+    /// Entries that arrived during the upload.
     waiting: usize,
 }
 
 impl ChunkBatching {
-    /// A chunk of `carried` entries has landed after `call`, while `waiting` others had come.
+    /// Records that a chunk of `carried` entries was uploaded in `call`, while `waiting` more entries arrived.
     pub(crate) fn landed(&mut self, at: Instant, call: Duration, carried: usize, waiting: usize) {
         self.landed = Some(Landed { at, call: call.min(CALL_MAX), carried, waiting });
     }
 
-    /// How long to wait before asking again, where `waiting` entries are there, the last of them came at `arrived`, and
-    /// `queued` writes wait to become some. `None`: the chunk begins now.
+    /// How long to wait before checking again; `None` starts the chunk now.
+    ///
+    /// `waiting` entries are buffered, the last of them since `arrived`, and `queued` writes are not evaluated yet.
     pub(crate) fn wait(
         &self,
         now: Instant,
@@ -61,7 +63,7 @@ impl ChunkBatching {
         if passed >= last.call / JUDGED_PART && came < 1.5 * usual {
             return None;
         }
-        // What is queued waits for a local commit.
+        // Queued writes are only waiting for a local commit, so the clients are not idle.
         let quiet_since = if queued > 0 { now } else { arrived.map_or(last.at, |arrived| arrived.max(last.at)) };
         let end = (last.at + last.call / WAIT_PART).min(quiet_since + last.call / IDLE_PART);
         end.checked_duration_since(now).filter(|left| !left.is_zero())
@@ -114,7 +116,7 @@ mod tests {
     fn writes_that_come_by_themselves_are_not_waited_for() {
         let start = Instant::now();
         let mut gather = ChunkBatching::default();
-        // 320 in a call, ten each millisecond.
+        // 320 writes per upload, or ten per millisecond.
         gather.landed(start, CALL, 320, 320);
         assert_eq!(gather.wait(start + ms(7), 390, 0, Some(start + ms(7))), Some(ms(4)), "too early to tell");
         assert_eq!(gather.wait(start + ms(8), 400, 0, Some(start + ms(8))), None);

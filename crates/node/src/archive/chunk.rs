@@ -18,7 +18,7 @@ pub(crate) struct ChunkWriter {
 }
 
 impl ChunkWriter {
-    /// This process in `term`.
+    /// Writes chunks as this process, in `term`.
     pub(super) fn new(registry: &Registry, term: Term) -> Self {
         let cluster_id = registry.identity.cluster_name.clone();
         Self { cluster_id, node_id: registry.me.node_id.clone(), session: registry.me.session, term }

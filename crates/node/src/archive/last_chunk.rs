@@ -19,7 +19,8 @@ pub(crate) const PATH: &str = "/netsy.peer.Transfer/LastChunk";
 const TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Asks `primary` for the object log's end once it has uploaded `end`, or can upload no more in that term.
+/// Requests the object log's end from `primary`, which responds once it has uploaded `end`, or can upload no more in
+/// that term.
 pub(super) async fn request(peers: &PeerLinks, primary: &NodeId, end: Run) -> Option<LogPoint> {
     let response = peers.call(primary, PATH, run_to_wire(end).encode_to_vec().into(), TIMEOUT).await?;
     wire::from_point(peer::LogPoint::decode(response).ok()).ok()?

@@ -69,7 +69,7 @@ pub(crate) struct LoadProgress {
     pub(super) seal: Mutex<Option<(NewChunk, LogPoint)>>,
     /// The current backoff after refused loads.
     pause: Mutex<Duration>,
-    /// The last snapshot that was read did not fit on the disk.
+    /// Set if the last snapshot that was read did not fit on the disk.
     pub(super) no_room: AtomicBool,
     /// The last failed load was caused by the local database, not by the bucket.
     failed_locally: AtomicBool,
@@ -163,7 +163,7 @@ impl Loader {
         tokio::time::timeout(PREFETCH_WAIT_MAX, prefetch.listing).await.ok()?.ok()
     }
 
-    /// Reads what the local database lacks of the object log.
+    /// Loads the part of the object log that the local database lacks.
     pub(crate) async fn load_log(&self, driver: &dyn LoadEvents, call: CallId) -> StoreResult {
         let _awaited = driver.is_elected().then(Awaited::begin);
         let mut waiting = self.health.log.call();
@@ -235,7 +235,7 @@ impl Loader {
     ) -> Result<LogPoint, StartError> {
         // First, because it may advance the known point.
         let prefetched = self.take_prefetched().await;
-        // An empty database begins with the newest snapshot.
+        // An empty database starts from the newest snapshot.
         let from = self.newest_known_point().await?.filter(|from| from.seq.0 > 0);
         if let Some(from) = from {
             let mut sink = EngineSink::new(self, driver, call, waiting);

@@ -72,7 +72,7 @@ impl Building {
         Ok(covers)
     }
 
-    /// Adds entries that follow, up to `end` in the object log.
+    /// Appends the next entries, which end at `end` in the object log.
     fn push(&mut self, entries: &[Arc<Entry>], end: LogPoint) -> Result<(), localdb::Error> {
         self.end_rows()?;
         let mut next = self.built.end().position.next();
@@ -111,7 +111,7 @@ async fn in_background<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'sta
     blocking(|| at_low_priority(work)).await?.map_err(StartError::Thread)
 }
 
-/// Offers to the engine what is read, part by part.
+/// Passes the loaded object log to the engine, one part at a time.
 pub(super) struct EngineSink<'a, 'c> {
     loader: &'a Loader,
     driver: &'a dyn LoadEvents,

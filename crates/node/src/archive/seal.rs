@@ -83,7 +83,7 @@ impl Loader {
         }
     }
 
-    /// The second LIST of R4.
+    /// R4: lists again after the seal. The seal is void if a later chunk exists.
     pub(crate) async fn check_seal(&self, seq: ChunkSeq) -> StoreResult {
         let mut waiting = self.health.log.call();
         let found = self.object_log.anything_after(seq).await.map_err(StartError::from);

@@ -51,7 +51,7 @@ async fn what_a_primary_restores_is_awaited() {
     a.finish().await;
 }
 
-/// R4: it may be another seal that fell into a hole.
+/// R4: the chunk may be another seal that fell into a hole left by garbage collection.
 #[tokio::test]
 async fn what_has_the_seals_number_is_not_known_to_be_of_the_log() {
     let folder = tempfile::tempdir().expect("folder");
@@ -82,7 +82,7 @@ async fn a_long_log_without_a_snapshot_is_built_beside_the_database() {
         assert!(sink.building.is_none(), "it did not fit: each try would read all of it again");
     }
     let mut noise = 1_u64;
-    // Nothing that packs well.
+    // Incompressible data.
     let value: Vec<u8> = std::iter::repeat_with(|| {
         noise = noise.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
         (noise >> 56) as u8

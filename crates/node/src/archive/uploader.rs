@@ -60,7 +60,7 @@ pub(crate) struct Uploader {
     pub(crate) uploading: tokio::sync::Mutex<()>,
 }
 
-/// Why uploading ended.
+/// Why the uploader exited.
 #[derive(Debug)]
 pub(crate) enum UploadEnd {
     /// The buffer was stopped.
@@ -88,7 +88,7 @@ impl Uploader {
         }
     }
 
-    /// Waits until a chunk is due and takes its entries out of the buffer, or reads them back.
+    /// Waits until a chunk is due, and takes its entries from the buffer or reads them back from the local database.
     async fn next_entries(
         &self,
         primary: &Primary,

@@ -1,4 +1,4 @@
-//! What a node tells a process that is not, or not yet, in its cluster.
+//! A node's self-description for a process that is not, or not yet, in its cluster.
 
 use crate::cluster::Registry;
 use crate::cluster::founding::has_formed;

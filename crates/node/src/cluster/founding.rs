@@ -50,9 +50,9 @@ pub(crate) async fn may_form(registry: &Registry, peers: &PeerLinks, not_before:
     }
 }
 
-/// A stopped cluster has no voters, so any one node may resume it, in the bucket and in a copy alike. Returns false, after a
-/// pause, while another of its nodes runs on a copy, and an error if most of them do. Every node listens before it asks, so of
-/// two sides that can reach each other at least one sees the other.
+/// A stopped cluster has no voters, so any one node may resume it, in the bucket and in a copy alike. Returns false,
+/// after a pause, while another of its nodes runs on a copy, and an error if most of them do. Every node listens before
+/// it queries the others, so of two sides that can reach each other at least one sees the other.
 pub(crate) async fn may_resume(registry: &Registry, peers: &PeerLinks) -> Result<bool, String> {
     let (registrations, connected) = (registry.registrations(), peers.connected());
     let nodes: Vec<_> = registrations.iter().filter(|r| !r.is_removed() && r.incarnation != UNSTARTED).collect();

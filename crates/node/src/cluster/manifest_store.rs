@@ -1,4 +1,4 @@
-//! Reading and swapping `cluster.json` and registrations (R1, R11).
+//! Reads and compare-and-swaps of `cluster.json` and the registrations (R1, R11).
 
 use crate::error::{ManifestStoreError, StartError};
 use crate::host::random::nonce;
@@ -20,16 +20,16 @@ const LIST_MAX: usize = 1000;
 /// Registrations read at a time.
 const READS_MAX: usize = 32;
 
-/// How a swap ended.
+/// The outcome of a compare-and-swap.
 #[derive(Debug)]
 pub(crate) enum Swapped {
-    /// Ours is in place.
+    /// This write succeeded.
     Mine(Version),
-    /// Another write came first: read again.
+    /// Another write came first. The caller must read again.
     Lost,
 }
 
-/// The small objects that are written by compare-and-swap only.
+/// The small control objects, which are written only by compare-and-swap.
 pub(crate) struct ManifestStore {
     bucket: Arc<dyn Bucket>,
     /// The highest level that this node accepts.
@@ -131,7 +131,7 @@ impl ManifestStore {
         self.newest.lock().clone()
     }
 
-    /// The manifest; `None` where no cluster was ever made.
+    /// Reads the manifest; `None` if the bucket has none.
     pub(crate) async fn read(&self) -> Result<Option<ClusterManifest>, ManifestStoreError> {
         Ok(self.read_versioned().await?.map(|(manifest, _)| manifest))
     }
@@ -156,7 +156,7 @@ impl ManifestStore {
         Ok(self.get::<Registration>(&keys::node(node)).await?.inspect(|(found, _)| self.observe_reach(&found.extra)))
     }
 
-    /// Writes `manifest` where `expected` stands (`None`: where there is none).
+    /// Writes `manifest` if the stored version is `expected`. With `None`, the write is create-only.
     pub(crate) async fn swap(
         &self,
         expected: Option<&Version>,
@@ -188,7 +188,7 @@ impl ManifestStore {
         expected: Option<&Version>,
         registration: &Registration,
     ) -> Result<Swapped, ManifestStoreError> {
-        // One that is marked as stopped has the nonce of the one before.
+        // Marking a registration as stopped keeps its nonce, so the nonce alone does not identify this write.
         let (nonce, stopped) = (registration.nonce, registration.stopped);
         let key = keys::node(&registration.node_id);
         let registration =
@@ -210,7 +210,7 @@ impl ManifestStore {
         self.put(keys::ELECTOR, expected, &lock, move |l: &ElectorLock| l.nonce == nonce).await
     }
 
-    /// All registrations; one that is deleted meanwhile is left out.
+    /// Reads all registrations, skipping any that is deleted after the listing.
     pub(crate) async fn registrations(&self) -> Result<Vec<Registration>, ManifestStoreError> {
         let mut found = Vec::new();
         let mut after: Option<String> = None;
@@ -248,7 +248,7 @@ impl ManifestStore {
     }
 
     async fn get<T: JsonObject>(&self, key: &str) -> Result<Option<(T, Version)>, ManifestStoreError> {
-        // A second time where it cannot be read: it may have been damaged on its way.
+        // Read once more if decoding fails: the object may have been damaged in transit.
         let mut before: Option<ManifestError> = None;
         loop {
             let Some(object) = self.bucket.get(key).await? else { return Ok(None) };
@@ -288,7 +288,7 @@ impl ManifestStore {
     }
 }
 
-/// What is wrong with it, and which object it is.
+/// Adds the object's key to an error.
 fn of_object(key: &str, error: ManifestError) -> ManifestError {
     match error {
         ManifestError::Invalid(why) => ManifestError::Invalid(format!("object {key}: {why}")),

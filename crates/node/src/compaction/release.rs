@@ -127,7 +127,7 @@ impl RowDeleter {
                 self.enqueue(queue, state, logged, std::mem::take(&mut rows), Cause::Compacting).await?;
             }
             if step.waiting {
-                // A long read still needs them.
+                // A long-running read still needs these rows.
                 tokio::time::sleep(PIN_PAUSE).await;
             }
             tokio::task::yield_now().await;

@@ -69,7 +69,7 @@ impl Driver {
         }
     }
 
-    /// R8.
+    /// Applies committed entries through `index` (R8).
     fn apply_through(&self, index: LogIndex) {
         self.mark_committed(index);
         match self.role.acting().filter(|primary| primary.leads()) {

@@ -1,7 +1,7 @@
 //! Quarantines committed entries that the cluster's log no longer has, as after a voter was restored from a disk image.
 //!
 //! The engine refuses to truncate them (R7). The node then writes a report into its data directory, quarantines its
-//! database and rejoins as a new incarnation. Status and metrics show the loss until an operator deletes the report.
+//! database and rejoins as a new incarnation. Status and metrics report the loss until an operator deletes the report.
 
 use crate::driver::Driver;
 use crate::error::{Ended, Unavailable};

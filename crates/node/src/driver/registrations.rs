@@ -1,4 +1,4 @@
-//! Reads registrations outside the engine's schedule, and tells it which members must not get a vote.
+//! Reads registrations outside the engine's schedule, and reports to the engine which members must not get a vote.
 
 use crate::driver::Driver;
 use netsy_objects::manifest::Registration;

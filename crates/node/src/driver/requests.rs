@@ -16,7 +16,7 @@ use tokio::sync::watch;
 /// How often an operator request checks whether it has taken effect.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What an operator can ask of the cluster.
+/// An operator's request to the cluster.
 pub(crate) enum OperatorRequest {
     MovePrimary(Option<NodeId>),
     SetCluster { quorum: Option<i32>, copies_min: Option<usize> },
@@ -114,7 +114,7 @@ impl Driver {
         self.handle(Event::SnapshotsFailed);
     }
 
-    /// Asks every node whether its watches allow a compaction at `revision`.
+    /// Checks with every node whether its watches allow a compaction at `revision`.
     pub(crate) fn request_compaction(&self, revision: Revision) {
         observe(|| Observation::CompactionRequested(revision));
         self.handle(Event::CompactWanted(revision));

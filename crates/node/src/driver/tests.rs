@@ -50,7 +50,7 @@ fn put(key: &'static str) -> WriteRequest {
     WriteRequest::Put(PutRequest { key: key.into(), value: "v".into(), ..PutRequest::default() })
 }
 
-/// A write that the engine calls committed, which nobody gets to carry out yet.
+/// Starts a write and waits until the engine has committed it. The engine's commands are paused, so it is not applied.
 async fn committed_and_held(node: &Arc<Components>) -> (HeldCommands, JoinHandle<Result<Written, NodeError>>) {
     let before = node.state.applied_index();
     let held = node.driver.hold_commands().await;
@@ -74,7 +74,7 @@ async fn what_is_committed_when_a_term_ends_is_shown_though_that_was_not_carried
     written.await.expect("no panic").expect("acknowledged");
     let key = RangeRequest { key: "k".into(), serializable: true, ..RangeRequest::default() };
     assert_eq!(node.range(&key).await.expect("a read").count, 1, "and there");
-    // The next term goes on from there.
+    // The next term continues from that state.
     node.serving().await.expect("serves again");
     node.write(put("l")).await.expect("a write");
     node.finish().await;
@@ -99,7 +99,7 @@ async fn a_node_that_halts_does_not_call_a_write_refused_that_may_be_done() {
     let inner = node.0.clone();
     let (held, written) = committed_and_held(&inner).await;
     inner.driver.halt("a test".into());
-    // Of a write, etcd says "no leader" only where it did not begin it.
+    // For a write, etcd returns "no leader" only if it was never proposed.
     assert_eq!(written.await.expect("no panic"), Err(Unavailable::LeaderChanged.into()));
     drop(held);
     node.finish().await;
@@ -108,12 +108,12 @@ async fn a_node_that_halts_does_not_call_a_write_refused_that_may_be_done() {
 #[tokio::test]
 async fn a_read_that_waits_for_a_proof_ends_with_the_node() {
     let folder = tempfile::tempdir().expect("folder");
-    // The proof is a reading of the manifest, which is not begun while commands are held.
+    // Leadership is confirmed by reading the manifest, which does not start while commands are paused.
     let node = alone(folder.path(), |_| ()).await;
     let held = node.0.driver.hold_commands().await;
     let mut read = Box::pin(node.read_index());
     assert!(futures::poll!(&mut read).is_pending());
-    // Not by the engine's word.
+    // The halt does not come from the engine.
     node.0.driver.halt("a test".into());
     let read = tokio::time::timeout(Duration::from_secs(5), read).await.expect("it does not wait any more");
     assert_eq!(read, Err(Unavailable::Stopped.into()));
@@ -123,7 +123,7 @@ async fn a_read_that_waits_for_a_proof_ends_with_the_node() {
     node.finish().await;
 }
 
-/// R8.
+/// R8: after a late quorum, writes commit through the bucket only until the voters have caught up.
 #[tokio::test]
 async fn writes_wait_for_the_quorum_again_once_it_is_in_time() {
     let folder = tempfile::tempdir().expect("folder");

@@ -1,12 +1,12 @@
-//! Named places at which a test can end the process as `kill -9` would.
+//! Failpoints: named places at which a test can kill the process as `kill -9` would.
 //!
-//! `NETSY_FAILPOINT=name:n` ends it the n-th time `name` is reached (n counts from 1 and may be left out).
-//! Without the variable a place costs one relaxed load.
+//! `NETSY_FAILPOINT=name:n` kills it the n-th time that `name` is reached. `n` counts from 1 and defaults to 1. Without
+//! the variable, a failpoint costs one atomic load.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Every place, in the order a write meets them, then those of background work and of start-up.
+/// Every failpoint: those of the write path in order, then those of background work and startup.
 pub const NAMES: &[&str] = &[
     "write.accepted",
     "write.evaluated",
@@ -53,7 +53,7 @@ struct Armed {
 
 static ARMED: OnceLock<Option<Armed>> = OnceLock::new();
 
-/// Reads `NETSY_FAILPOINT`. An unknown name is an error, so that a test cannot wait for a place that is not there.
+/// Reads `NETSY_FAILPOINT`. An unknown name is an error, so that a test cannot wait for a nonexistent failpoint.
 pub fn arm_from_environment() -> Result<(), String> {
     let Ok(text) = std::env::var("NETSY_FAILPOINT") else {
         return Ok(());
@@ -73,7 +73,7 @@ pub fn arm_from_environment() -> Result<(), String> {
         .map_err(|_| "failpoints are armed already".to_string())
 }
 
-/// Ends the process here if this place is armed and its turn has come.
+/// Kills the process if this failpoint is armed and has been reached the requested number of times.
 #[inline]
 pub(crate) fn hit(name: &'static str) {
     debug_assert!(NAMES.contains(&name), "{name} is not in failpoint::NAMES");
@@ -85,7 +85,7 @@ pub(crate) fn hit(name: &'static str) {
 #[cold]
 fn hit_armed(armed: &Armed, name: &str) {
     if armed.name == name && armed.left.fetch_sub(1, Ordering::SeqCst) == 1 {
-        // As abrupt as it gets: no unwinding, no buffers written, no destructors.
+        // SIGKILL skips unwinding, destructors and buffer flushes.
         let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
         std::process::abort();
     }

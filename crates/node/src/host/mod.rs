@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::watch;
 
-/// Spawns a node's tasks, and tells them when it stops.
+/// Spawns a node's tasks, and signals them when it stops.
 pub(crate) struct Host {
     runtime: tokio::runtime::Handle,
     stopping: watch::Sender<bool>,
@@ -128,7 +128,7 @@ impl Host {
     }
 }
 
-/// Runs something that blocks where it holds up nothing else.
+/// Runs `f` on the blocking thread pool.
 pub(crate) async fn blocking<T: Send + 'static>(f: impl FnOnce() -> T + Send + 'static) -> Result<T, StartError> {
     netsy_runtime::spawn_blocking(f).await.map_err(|e| StartError::Local(format!("a task was aborted: {e}")))
 }

@@ -22,7 +22,7 @@ pub enum Observation {
     Sent { term: Term, commit: LogIndex },
     /// The database lacks rows of entries through this index.
     Trimmed(LogIndex),
-    /// The node asked the cluster to compact at this revision.
+    /// The node requested a cluster-wide compaction at this revision.
     CompactionRequested(Revision),
     /// The node refuses watches below this revision.
     WatchFloor(Revision),

@@ -2,7 +2,7 @@
 
 use netsy_api::ids::Nonce;
 
-/// A fresh token; an error where the system gives no randomness.
+/// A random token. Fails if the system's random source does.
 pub(crate) fn random_128() -> Result<u128, getrandom::Error> {
     let mut bytes = [0; 16];
     netsy_runtime::fill_random(&mut bytes)?;

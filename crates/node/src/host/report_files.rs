@@ -1,4 +1,4 @@
-//! Reports that a node leaves in its data directory. Status and metrics show each one until an operator deletes it.
+//! Reports that a node leaves in its data directory. Status and metrics report each one until an operator deletes it.
 
 use crate::host::{Host, blocking};
 use parking_lot::Mutex;

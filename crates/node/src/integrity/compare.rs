@@ -1,6 +1,7 @@
 //! Compares this node's state digest with other sources, and decides who is wrong when they differ.
 //!
-//! A routine comparison asks one node. A difference is put to all nodes and the bucket. Each node judges only itself.
+//! A routine comparison queries one node. After a mismatch, it queries all nodes and the bucket. Each node judges only
+//! itself.
 
 use super::bucket_digest::BucketDigest;
 use crate::integrity::Integrity;
@@ -160,7 +161,7 @@ fn verdict(own: u64, nodes: &[u64], bucket: Option<BucketDigest>) -> Verdict {
         Some(rival) if agreeing > rival.max(1) => Verdict::ConfirmedByMajority,
         // A rebuild would load the same state again.
         Some(_) if bucket.is_some_and(|bucket| bucket.digest == own) => Verdict::Undecided,
-        // With no other node to ask, a trusted bucket outweighs this disk.
+        // With no other node to query, a trusted bucket outweighs this disk.
         Some(rival) if rival > agreeing || (nodes.is_empty() && rival > 0) => Verdict::Damaged,
         Some(_) => Verdict::Undecided,
     }

@@ -80,7 +80,7 @@ pub(crate) struct Integrity {
 #[derive(Default)]
 pub(crate) struct Findings {
     status: Mutex<IntegrityStatus>,
-    /// Rotates the node that is asked for its digest first.
+    /// Rotates the node whose digest is requested first.
     next_witness: AtomicUsize,
 }
 

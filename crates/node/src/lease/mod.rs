@@ -30,9 +30,9 @@ const LATE_ANSWER_MS: u64 = 100;
 /// A lease, as LeaseTimeToLive reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseInfo {
-    /// Seconds left, rounded down.
+    /// The remaining TTL in seconds, rounded down.
     pub ttl: i64,
-    /// Seconds granted.
+    /// The granted TTL in seconds.
     pub granted_ttl: i64,
     /// The attached keys, if requested.
     pub keys: Vec<Bytes>,

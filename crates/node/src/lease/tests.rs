@@ -20,7 +20,7 @@ async fn the_first_renewal_of_a_term_leaves_an_entry() {
     let lease = LeaseId(7);
     node.lease_grant(lease, 60).await.expect("granted");
     let granted = log_end();
-    // In a term that has entries they are enough.
+    // A renewal needs no entry of its own if the term already has one.
     assert_eq!(node.lease_keep_alive(lease).await, Ok(Some(60)));
     assert_eq!(log_end(), granted);
     let term = node.term();
@@ -42,7 +42,7 @@ async fn a_lease_has_all_its_time_from_the_answer_on() {
     let node = alone(folder.path(), |_| ()).await;
     let (lease, late) = (LeaseId(7), Duration::from_millis(2 * LATE_ANSWER_MS));
     let left_at = |then| node.0.state.store.read().lease(lease, then).map(|info| info.remaining_seconds);
-    // While commands are held, nothing that is committed is shown, and no manifest read for a proof.
+    // While commands are paused, committed entries are not applied and leadership is not confirmed.
     let held = node.0.driver.hold_commands().await;
     let mut granted = Box::pin(node.lease_grant(lease, 60));
     assert!(futures::poll!(&mut granted).is_pending());
@@ -68,7 +68,7 @@ async fn a_renewal_that_waits_for_a_proof_goes_to_the_next_primary() {
     let node = alone(folder.path(), |_| ()).await;
     node.lease_grant(LeaseId(7), 60).await.expect("granted");
     let primary = node.0.driver.role().primary().expect("it leads");
-    // The proof is a reading of the manifest, which is not begun while commands are held.
+    // Leadership is confirmed by reading the manifest, which does not start while commands are paused.
     let held = node.0.driver.hold_commands().await;
     let mut renewed = Box::pin(node.lease_keep_alive(LeaseId(7)));
     assert!(futures::poll!(&mut renewed).is_pending());
@@ -83,7 +83,7 @@ async fn a_renewal_that_waits_for_a_proof_goes_to_the_next_primary() {
 async fn a_lease_that_others_may_have_been_shown_is_found() {
     let folder = tempfile::tempdir().expect("folder");
     let node = alone(folder.path(), |config| config.copies_min = 1).await;
-    // The grant is committed, of which replicas may be told, and not shown here yet.
+    // The grant is committed, so replicas may have applied it, but this node has not yet.
     let (granting, before) = (node.clone(), node.0.state.applied_index());
     let held = node.0.driver.hold_commands().await;
     let granted = tokio::spawn(async move { granting.lease_grant(LeaseId(7), 60).await });
@@ -100,11 +100,11 @@ async fn only_leases_that_ran_out_count_as_such() {
     let folder = tempfile::tempdir().expect("folder");
     let node = alone(folder.path(), |config| config.copies_min = 1).await;
     let expired = || node.0.metrics.leases_expired.load(Ordering::Relaxed);
-    // Its client has ended it meanwhile.
+    // The client has already revoked the lease.
     let expire = |now_ms| node.0.proposer.submit(WriteRequest::LeaseExpire { id: LeaseId(7), now_ms });
     expire(u64::MAX).await.expect("nothing to do");
     assert_eq!(expired(), 0);
-    // A late renewal ends it so, and nobody else does after that.
+    // A late renewal expires the lease with this request, and nothing expires it again later.
     node.lease_grant(LeaseId(7), 60).await.expect("granted");
     expire(u64::MAX).await.expect("ended");
     assert_eq!(expired(), 1);
@@ -117,7 +117,7 @@ async fn leases_that_a_term_leaves_to_the_next_are_no_failures() {
     let node = alone(folder.path(), |config| config.copies_min = 1).await;
     let primary = node.0.driver.role().primary().expect("it leads");
     let held = node.0.driver.hold_commands().await;
-    // What comes after a write that is not committed waits for it.
+    // Requests behind an uncommitted write wait for it.
     let put = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
     let mut written = Box::pin(node.write(WriteRequest::Put(put)));
     assert!(futures::poll!(&mut written).is_pending());

@@ -17,7 +17,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 pub(super) async fn run(registry: Arc<Registry>, state: Arc<AppliedState>, local: Arc<LocalLog>, driver: Arc<Driver>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
-        // Where only the bucket commits, the manifest tells as much, and a read index would cost a request.
+        // Where only the bucket commits, the manifest has the same information, and a read index would cost a request.
         let disks_commit = registry.manifest().is_some_and(|manifest| !manifest.rule().only_object_log());
         if !disks_commit || registry.store.feature_level() < CompleteUntil::LEVEL || !driver.status().is_elector {
             continue;

@@ -13,7 +13,7 @@ use std::path::Path;
 
 pub(super) const NOTE: &str = "cluster_uid";
 
-/// What a database says about its cluster.
+/// What a database records about its cluster.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Binding {
     /// `None` in a database that is new, or that an older release wrote.
@@ -124,7 +124,7 @@ pub(super) async fn check_known(
 /// behind does not count. Blocks.
 #[doc(hidden)]
 pub fn has_joined(data_dir: &Path, cluster_id: &str) -> bool {
-    // Opening a database takes long if it is large, so the cache is asked first.
+    // Opening a database takes long if it is large, so the cache is checked first.
     let is_unused = || {
         let (db, readers, _) = localdb::LocalDb::open(data_dir, &localdb::OpenOptions::new(cluster_id)).ok()?;
         let binding = Binding::of(&db);

@@ -29,7 +29,7 @@ use tokio::net::TcpListener;
 pub struct PeerListen {
     /// The bound listener.
     pub listener: TcpListener,
-    /// `None` only on loopback.
+    /// May be `None` only on loopback.
     pub tls: Option<PeerTls>,
 }
 
@@ -37,7 +37,7 @@ pub struct PeerListen {
 pub struct PeerEndpoint {
     /// The bound listeners.
     pub listeners: Listeners,
-    /// `None` only on loopback.
+    /// May be `None` only on loopback.
     pub tls: Option<PeerTls>,
 }
 

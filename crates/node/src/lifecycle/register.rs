@@ -1,4 +1,4 @@
-//! Registering: what a process does before it may act (R11).
+//! Registration, which a process must complete before it may act (R11).
 
 use super::identity::check_known;
 use super::options::OpenOptions;
@@ -13,20 +13,23 @@ use netsy_objects::manifest::{Registration, SCHEMA_VERSION};
 use netsy_objects::member::Membership;
 use netsy_runtime::simulation::is_mutant;
 
-/// How the registration and the database agree (R11).
+/// How the local database compares with the node's registration (R11).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Boot {
-    /// The database is the newest this node had, or the node is new.
+    /// The database is this node's newest, or the node is new.
     Current,
-    /// The database is behind its registration: a restored backup, which forgot promises and receipts.
+    /// The database is older than its registration: a restored backup, which has forgotten promises and receipts.
     Behind,
 }
 
-/// Compares the database as the start before left it with what is registered. A counter is raised in the database
-/// first: one that is ahead of its registration belongs to a start that did not get further. Where another database is
-/// registered, one that was started before came after it no more than before it: the registration's counter says nothing
-/// of it, and the manifest may still name it as a voter. Only one that this start made is new for certain: one that was
-/// never started may be a copy of one that was since.
+/// Compares the database, as the previous start left it, with the registration.
+///
+/// The boot counter is raised in the database first, so a database that is ahead of its registration only had an
+/// interrupted start.
+///
+/// If another incarnation is registered, the counters are not comparable, and the manifest may still name this database
+/// as a voter. Only a database that this start created is then certain to be new. Even one that has never been started
+/// may be a copy of one that was started later.
 pub(crate) fn boot_state(registered: Option<&Registration>, identity: &localdb::Identity) -> Boot {
     match registered {
         Some(r)
@@ -41,8 +44,9 @@ pub(crate) fn boot_state(registered: Option<&Registration>, identity: &localdb::
     }
 }
 
-/// Compares the boot counter with the registration, then raises it, in the database first (R11): compared after it was
-/// raised, a restored backup would catch up with its registration by failing to start. Returns the counter.
+/// Compares the boot counter with the registration, then raises it, in the database first (R11). Returns the counter.
+///
+/// The comparison must come first, or a restored backup would catch up with its registration through failed starts.
 pub(crate) async fn register(
     store: &ManifestStore,
     config: &NodeConfig,
@@ -87,10 +91,10 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
                 config.node_id
             )));
         }
-        // It was written, without an answer, and marked as stopped before it was looked for.
+        // An earlier attempt may have succeeded without a response, and been marked as stopped before it was read back.
         let is_own =
             found.as_ref().is_some_and(|(r, _)| tried == Some(r.nonce)) && !is_mutant("OwnRegistrationLooksNewer");
-        // After a lost swap, too: another process that was started on a copy may have registered meanwhile.
+        // Check again after a lost swap: a process started on a copy of the database may have registered meanwhile.
         if !is_own && boot_state(found.as_ref().map(|(r, _)| r), identity) == Boot::Behind {
             return Err(StartError::Behind);
         }
@@ -161,7 +165,8 @@ mod tests {
 
     #[test]
     fn a_database_behind_its_registration_is_a_restored_backup() {
-        // Flaw 21 of protocol-review.md.
+        // A restored VM snapshot or backup keeps its incarnation but has forgotten promises and receipts. Only the boot
+        // counter reveals it (R11).
         let identity = |incarnation, boot_counter| localdb::Identity {
             cluster_id: "c".into(),
             incarnation: Incarnation(incarnation),
@@ -176,9 +181,9 @@ mod tests {
         assert_eq!(boot_state(Some(&registration(1, 5)), &identity(1, 4)), Boot::Behind);
         assert_eq!(boot_state(Some(&registration(1, 9)), &identity(1, 5)), Boot::Behind);
         assert_eq!(boot_state(Some(&registration(2, 9)), &new), Boot::Current, "a wiped node");
-        // Seed 71067 of the simulator.
+        // Found by simulator seed 71067.
         assert_eq!(boot_state(Some(&registration(2, 1)), &identity(1, 3)), Boot::Behind, "of before the wipe");
-        // Seed 1795995519689: a copy made before the first start, which was a voter since, and forgot all of it.
+        // Found by seed 1795995519689: a copy from before the first start, of a database that has voted since.
         assert_eq!(boot_state(Some(&registration(2, 1)), &identity(1, 0)), Boot::Behind, "of before the first start");
     }
 
@@ -222,7 +227,7 @@ mod tests {
         let renamed = NodeConfig { node_id: NodeId::new("renamed").expect("valid"), ..config.clone() };
         assert_eq!(start(&own, &renamed).await.expect("it is known"), 2);
         assert_eq!(start(&own, &config).await.expect("as before"), 3);
-        // A bucket that lost the registration alone.
+        // A bucket that has lost only the registration.
         let incarnation = open(&config).2.incarnation;
         let manifest = ClusterManifest {
             schema_version: SCHEMA_VERSION,
@@ -246,7 +251,7 @@ mod tests {
         assert_eq!(start(&other, &config).await.expect("the cluster counts on it"), 4);
     }
 
-    /// The Elector had missed the node for long.
+    /// The Elector marks the registration because the node has been down for a long time.
     #[tokio::test]
     async fn a_start_that_is_marked_as_stopped_before_it_knows_that_it_registered_goes_on() {
         let folder = tempfile::tempdir().expect("folder");
@@ -261,7 +266,7 @@ mod tests {
             register(&store, &config, &OpenOptions::default(), &identity, &mut db).await
         };
         assert_eq!(start().await.expect("the first start"), 1);
-        // The answer is lost, and what is there is looked at a while later: two syncs on a busy disk fit in.
+        // The response is lost and the read-back is delayed, for long enough to fit two syncs on a busy disk.
         faulty.inject(BucketOp::Swap, "nodes/", 0, 1, BucketFault::UnclearDone);
         faulty.inject(BucketOp::Get, "nodes/", 1, 1, BucketFault::Delay(Duration::from_secs(5)));
         let registered = async || elector.registration(&config.node_id).await.expect("read").expect("registered").0;
@@ -278,7 +283,7 @@ mod tests {
         assert!(!registered().await.stopped);
     }
 
-    /// Seed 1114 of the simulator: a backup whose first start fails is a backup at the next start, too.
+    /// Found by simulator seed 1114: a restored backup whose first start fails must still be detected at the next.
     #[tokio::test]
     async fn a_restored_backup_whose_starts_fail_stays_one() {
         let folder = tempfile::tempdir().expect("folder");
@@ -301,7 +306,7 @@ mod tests {
         for _ in 0..3 {
             assert!(matches!(start().await, Err(StartError::Behind)));
         }
-        // Also once the node was wiped, and another database is registered.
+        // The same holds after the node was wiped and has registered another database.
         localdb::LocalDb::set_aside(&config.data_dir, &folder.path().join("again")).expect("set aside");
         start().await.expect("a wiped node");
         localdb::LocalDb::set_aside(&config.data_dir, &folder.path().join("wiped")).expect("set aside");

@@ -94,7 +94,7 @@ impl Node {
         left && (node.driver.role().is_primary() || empty()) || node.driver.has_stopped() || node.host.is_ended()
     }
 
-    /// Whether other nodes are connected.
+    /// Whether any peer is connected.
     pub fn has_company(&self) -> bool {
         self.0.peers.any_connected()
     }

@@ -143,8 +143,8 @@ impl Node {
         Exit::Stopped
     }
 
-    /// Ends the node, and releases its data directory once the log thread has closed the database. That needs no runtime, and
-    /// never happens while the disk is stalled. The returned future tells when it has.
+    /// Ends the node, and releases its data directory once the log thread has closed the database. That needs no
+    /// runtime, and never happens while the disk is stalled. The returned future completes when it has.
     pub fn abandon(&self) -> impl Future<Output = ()> + use<> {
         self.0.driver.end(Unavailable::Stopped, Ended::Stopped);
         let (node, (done, released)) = (self.clone(), tokio::sync::oneshot::channel::<()>());

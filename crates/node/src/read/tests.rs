@@ -24,7 +24,7 @@ fn put(key: &str, value: &'static str) -> PutRequest {
     PutRequest { key: key.to_owned().into(), value: value.into(), ..PutRequest::default() }
 }
 
-/// All, not linearizable, as a replica may be asked while it catches up.
+/// Reads all keys serializably, which a replica allows while it catches up.
 fn all() -> RangeRequest {
     let (key, range_end) = ("\0".into(), "\0".into());
     RangeRequest { key, range_end, serializable: true, ..RangeRequest::default() }
@@ -34,7 +34,7 @@ fn one(key: &'static str, revision: Revision) -> RangeRequest {
     RangeRequest { key: key.into(), revision: revision.0, serializable: true, ..RangeRequest::default() }
 }
 
-/// A node that holds no value in memory, with the keys `a`, so many between, and `z`.
+/// A node without a value cache. It has the keys `a` and `z`, and `between` keys between them.
 async fn started(between: usize) -> (Node, tempfile::TempDir) {
     let folder = tempfile::tempdir().expect("folder");
     let node = crate::test_nodes::alone(folder.path(), |config| config.value_cache_bytes_max = 0).await;
@@ -46,23 +46,24 @@ async fn started(between: usize) -> (Node, tempfile::TempDir) {
         node.write(WriteRequest::Txn(txn)).await.expect("a write");
     }
     node.write(WriteRequest::Put(put("z", "old"))).await.expect("a write");
-    // The object log commits here: until the local database has it, too, its value is in memory.
+    // The object log commits here, and a value stays in memory until it is also durable locally.
     node.0.local.wait_durable(node.0.state.applied_index()).await.expect("held");
     (node, folder)
 }
 
-/// Those of the local database.
+/// All rows of the local database.
 async fn rows(node: &Components) -> Vec<Row> {
     node.local.wait_durable(node.state.applied_index()).await.expect("held");
     node.local.readers.rows_after(Position(0), usize::MAX, usize::MAX).expect("rows")
 }
 
-/// As a replica: builds a snapshot in which `z` is another, and compacted there. Gives its last entry, too.
+/// Builds a snapshot as a replica would, with a new value for `z` and a compaction at that revision. Also returns its
+/// last index.
 async fn snapshot(node: &Components) -> (LogIndex, Restore) {
     snapshot_of(node, rows(node).await).await
 }
 
-/// The same of these rows, the last of which puts `z`.
+/// Like [`snapshot`], from `rows`. The last row must put `z`.
 async fn snapshot_of(node: &Components, mut rows: Vec<Row>) -> (LogIndex, Restore) {
     let last = rows.pop().expect("a row");
     let Mutation::Put { key, create_revision, lease, .. } = last.mutation.clone() else { panic!("no put") };
@@ -87,7 +88,7 @@ async fn snapshot_of(node: &Components, mut rows: Vec<Row>) -> (LogIndex, Restor
     (index, built.await.expect("the log thread").expect("built"))
 }
 
-/// As a replica: takes such a snapshot.
+/// Builds a [`snapshot`] and installs it, as a replica would.
 async fn install(node: &Node) {
     let built = snapshot(&node.0).await;
     install_built(&node.0, built).await;
@@ -103,7 +104,7 @@ async fn install_built(node: &Components, (_, built): (LogIndex, Restore)) {
     installed.await.expect("the log thread").expect("installs");
 }
 
-/// What the follower's thread does in its turn.
+/// Applies the installed snapshot, as the applier thread would.
 async fn show(node: &Node) {
     let end = node.0.log_thread.with(|db| db.end()).await.expect("the log thread");
     let store = crate::apply::load::load_snapshot(end, &node.0.local.readers, store_config(&node.0.config));
@@ -182,7 +183,7 @@ async fn the_engine_knows_of_a_state_that_is_still_being_built() {
     inner.log_thread.queue.push(LocalSeq(0), LocalOp::InstallSnapshot { index }, &mut payload);
     inner.log_thread.with(|_| ()).await.expect("the log thread");
     assert!(building(), "it is durable, and not shown");
-    // As a replica whose Primary says that all of it is committed.
+    // Act as a replica whose Primary reports all of it as committed.
     inner.driver.applier().resume();
     inner.driver.applier().apply_through(index, &*inner.driver);
     eventually("the index", || !building()).await;
@@ -218,7 +219,7 @@ async fn no_snapshot_is_written_across_another() {
     node.finish().await;
 }
 
-/// The node that wrote it had not deleted any row yet.
+/// The snapshot comes from a node that had not deleted any compacted rows yet.
 #[tokio::test]
 async fn a_compaction_that_a_snapshot_comes_into_brings_no_deleted_key_back() {
     let (node, _folder) = started(0).await;
@@ -227,7 +228,7 @@ async fn a_compaction_that_a_snapshot_comes_into_brings_no_deleted_key_back() {
     let deleted = node.write(WriteRequest::DeleteRange(delete)).await.expect("a write").revision;
     let mut all_rows: BTreeMap<Position, Row> = BTreeMap::new();
     all_rows.extend(rows(&node.0).await.into_iter().map(|row| (row.position, row)));
-    // The put of `a` goes; that it was deleted goes with the next one.
+    // This compaction deletes the put of `a`, and the next one deletes its tombstone.
     compact(deleted).await.expect("compacted");
     node.compact_wait(deleted).await.expect("deleted");
     let next = node.write(WriteRequest::Put(put("m", "old"))).await.expect("a write").revision;
@@ -239,7 +240,7 @@ async fn a_compaction_that_a_snapshot_comes_into_brings_no_deleted_key_back() {
     let built = snapshot_of(&node.0, all_rows.into_values().collect()).await;
     install_built(&node.0, built).await;
     drop(rows_stay);
-    // It has had its turn.
+    // Wait until the row deleter has had the lock.
     drop(node.0.local.deletions.lock().await);
     show(&node).await;
     let found = node.range(&all()).await.expect("read");

@@ -90,7 +90,7 @@ async fn a_replica_whose_disk_is_slow_does_not_take_its_primary_for_silent() {
     while has_room().await {
         a.write(put()).await.expect("a write");
     }
-    // These wait.
+    // These writes wait for space in the replica's queue.
     for _ in 0..2 {
         a.write(put()).await.expect("a write");
     }
@@ -105,7 +105,7 @@ async fn a_replica_whose_disk_is_slow_does_not_take_its_primary_for_silent() {
     }
 }
 
-/// A stream to `node` of a process that has no node around it.
+/// Opens a replication stream to `node` from a bare peer, which runs no node.
 async fn stranger(node: &Node, address: String) -> (Peers, ProcessId, PrimaryStream) {
     let me =
         ProcessId { node_id: NodeId::new("other").expect("a name"), incarnation: Incarnation(1), session: Session(1) };
@@ -132,7 +132,7 @@ async fn stranger(node: &Node, address: String) -> (Peers, ProcessId, PrimaryStr
     }
 }
 
-/// It has nothing yet.
+/// The handshake of a replica with an empty log.
 fn hello(process: ProcessId, term: Term, session: Session) -> Hello {
     Hello {
         process,
@@ -173,7 +173,7 @@ fn a_replica_hears_its_primary_while_entries_are_read_for_it() {
         let node = member(folder.path(), "a", buckets(folder.path()).await, |config| config.copies_min = 1).await;
         let put = WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
         node.write(put).await.expect("a write");
-        // What was written in an earlier term is not in memory.
+        // Entries of an earlier term are not in memory.
         let before = node.0.driver.role().acting().expect("it leads").term;
         node.0.driver.depose(before);
         let term = loop {
@@ -191,7 +191,7 @@ fn a_replica_hears_its_primary_while_entries_are_read_for_it() {
             let (began, hangs) = (began.clone(), hangs.clone());
             spawn_blocking(move || {
                 let _ = began.blocking_send(());
-                // An error: the sender is dropped.
+                // Returns when the sender is dropped.
                 let _ = hangs.lock().recv();
             });
         }
@@ -207,7 +207,7 @@ fn a_replica_hears_its_primary_while_entries_are_read_for_it() {
                 ToReplica::Append(_) => break,
                 _ => {}
             }
-            // The first comes with the welcome.
+            // The first heartbeat comes with the welcome.
             if beats == 3 {
                 release = None;
             }
@@ -230,7 +230,7 @@ async fn a_stream_ends_with_its_connection() {
     let address = listener.local_addr().expect("an address").to_string();
     let node = Node::start(config, buckets, Some(PeerListen { listener, tls: None })).await.expect("starts");
     let (peers, me, stream) = stranger(&node, address).await;
-    // The engine refuses it, and leaves it to the other end to close the stream.
+    // The engine rejects this handshake, and leaves it to the peer to close the stream.
     let hello = hello(me, Term(0), Session(0));
     stream.sender.send(&wire::follow(&hello)).await.expect("sent");
     let followers = || node.0.streams.open.followers.lock().len();

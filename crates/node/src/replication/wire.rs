@@ -1,4 +1,4 @@
-//! Frames of the log's streams as they travel, to and from the engine's.
+//! Converts replication frames between the wire format and the engine's types.
 
 use netsy_api::ids::{ChunkSeq, Position, Revision, Term};
 use netsy_api::log::Entry;
@@ -14,7 +14,7 @@ use netsy_protocol::reconcile::{Run, Runs};
 use std::sync::Arc;
 use thiserror::Error;
 
-/// Why a frame cannot be used.
+/// Why a frame is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{0}")]
 pub(crate) struct Malformed(String);
@@ -52,7 +52,7 @@ pub(crate) fn from_point(p: Option<peer::LogPoint>) -> Result<Option<LogPoint>, 
     }))
 }
 
-/// A replica presents itself.
+/// Encodes a replica's handshake.
 pub(crate) fn follow(hello: &Hello) -> peer::ReplicaFrame {
     let follow = peer::Follow {
         process: Some(process_to_wire(&hello.process)),
@@ -67,7 +67,7 @@ pub(crate) fn follow(hello: &Hello) -> peer::ReplicaFrame {
     peer::ReplicaFrame { kind: Some(peer::replica_frame::Kind::Follow(follow)) }
 }
 
-/// The first frame of a replica.
+/// Decodes a replica's handshake, which must be its first frame.
 pub(crate) fn hello(frame: peer::ReplicaFrame) -> Result<Hello, Malformed> {
     let Some(peer::replica_frame::Kind::Follow(follow)) = frame.kind else {
         return bad("a replication stream that does not begin with a handshake");
@@ -85,7 +85,7 @@ pub(crate) fn hello(frame: peer::ReplicaFrame) -> Result<Hello, Malformed> {
     })
 }
 
-/// From a replica, after it presented itself.
+/// Encodes a replica's frame after the handshake.
 pub(crate) fn to_primary(frame: &ToPrimary) -> peer::ReplicaFrame {
     use peer::replica_frame::Kind;
     let kind = match frame {
@@ -105,7 +105,7 @@ pub(crate) fn to_primary(frame: &ToPrimary) -> peer::ReplicaFrame {
     peer::ReplicaFrame { kind: Some(kind) }
 }
 
-/// The same, as the Primary takes it.
+/// Decodes a replica's frame after the handshake.
 pub(crate) fn from_replica(frame: peer::ReplicaFrame) -> Result<ToPrimary, Malformed> {
     use peer::replica_frame::Kind;
     let revision = |r: i64| (r > 0).then_some(Revision(r));
@@ -127,7 +127,7 @@ pub(crate) fn from_replica(frame: peer::ReplicaFrame) -> Result<ToPrimary, Malfo
     })
 }
 
-/// What the Primary says, but for appends' entries.
+/// Encodes a Primary's frame, without the entries of an append.
 pub(crate) fn from_primary(frame: &ToReplica, log_end: Option<LogPoint>) -> peer::PrimaryFrame {
     use peer::primary_frame::Kind;
     let log_end = log_end.as_ref().map(point);
@@ -158,7 +158,7 @@ pub(crate) fn from_primary(frame: &ToReplica, log_end: Option<LogPoint>) -> peer
     peer::PrimaryFrame { kind: Some(kind) }
 }
 
-/// An append without its entries.
+/// Encodes an append without its entries.
 pub(crate) fn append_head(append: &Append, log_end: Option<LogPoint>) -> peer::Append {
     peer::Append {
         term: append.term.0,
@@ -172,7 +172,7 @@ pub(crate) fn append_head(append: &Append, log_end: Option<LogPoint>) -> peer::A
 
 type FromPrimary = (ToReplica, Vec<Arc<Entry>>, Option<LogPoint>);
 
-/// What the Primary said, with the entries and the object log's end that came with it.
+/// Decodes a Primary's frame, with the entries and the object log's end that it carries.
 pub(crate) fn to_replica(frame: peer::PrimaryFrame) -> Result<FromPrimary, Malformed> {
     use peer::primary_frame::Kind;
     Ok(match frame.kind {
@@ -219,7 +219,8 @@ pub(crate) fn to_replica(frame: peer::PrimaryFrame) -> Result<FromPrimary, Malfo
     })
 }
 
-/// The terms of entries from the Primary of `term`, by the entries themselves: what is stored is what was checked.
+/// Validates entries from the Primary of `term` and returns their term runs. The runs are derived from the entries
+/// themselves, so that the engine checks exactly what is stored.
 fn runs_of(term: Term, prev: Run, entries: &[Arc<Entry>]) -> Result<Vec<Run>, Malformed> {
     let mut runs: Vec<Run> = Vec::with_capacity(1);
     let mut before = prev;
@@ -236,7 +237,8 @@ fn runs_of(term: Term, prev: Run, entries: &[Arc<Entry>]) -> Result<Vec<Run>, Ma
             _ => runs.push(before),
         }
     }
-    // Its log has none of a later term, and no Primary before that one could have it taken out here again (R7).
+    // A Primary has no entry of a later term. If one were stored here, no Primary before that term could truncate it
+    // (R7).
     if before.term > term {
         return bad(format!("entry {} of term {} from the Primary of term {term}", before.last_index, before.term));
     }

@@ -35,7 +35,7 @@ pub(crate) struct Snapshotter {
     pub(crate) history_bytes_max: Option<u64>,
 }
 
-/// What the last snapshot covered.
+/// The state at the last snapshot.
 struct Last {
     covers: LogPoint,
     /// Its row count, and the rows' size in bytes.

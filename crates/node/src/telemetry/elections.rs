@@ -7,29 +7,29 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Elections that are remembered.
+/// The most elections remembered.
 const ELECTIONS_MAX: usize = 10;
 
-/// A Primary that began to serve, as this node noticed.
+/// An election that this node observed: a new Primary began to serve.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ElectionSeen {
-    /// Its term.
+    /// The new term.
     pub term: Term,
-    /// Who.
+    /// The new Primary.
     pub primary: NodeId,
-    /// When this node knew that it serves.
+    /// When this node learned that the Primary was serving.
     pub at: UnixMillis,
-    /// Why there was an election; only the Elector that held it knows.
+    /// The election's cause. Only the Elector that ran it knows this.
     pub why: Option<String>,
-    /// How long this node knew of no Primary before; zero: it did not miss one. `None`: it had just started.
+    /// How long this node had been without a Primary; zero if it noticed no gap, and `None` if it had just started.
     pub without_primary: Option<Duration>,
 }
 
 #[derive(Default)]
 pub(crate) struct Elections {
-    /// The newest last.
+    /// Oldest first.
     seen: VecDeque<ElectionSeen>,
-    /// The last election that this node began as Elector.
+    /// The last election that this node started as Elector.
     began: Option<(Term, &'static str)>,
     missed_since: Option<Instant>,
 }
@@ -98,16 +98,16 @@ mod tests {
         look(&mut elections, None, 0);
         look(&mut elections, Some((Term(3), &a)), 500);
         look(&mut elections, Some((Term(3), &a)), 600);
-        // Missed for a moment: it is the same Primary.
+        // A brief loss of the same Primary is not an election.
         look(&mut elections, None, 700);
         look(&mut elections, Some((Term(3), &a)), 800);
         elections.began = Some((Term(4), "the Primary has stopped"));
         look(&mut elections, None, 1_000);
         look(&mut elections, None, 1_100);
         look(&mut elections, Some((Term(4), &b)), 1_250);
-        // Another Elector's.
+        // Another Elector ran this election.
         look(&mut elections, Some((Term(5), &a)), 2_000);
-        // Late word of an old one.
+        // A delayed report of an earlier term.
         look(&mut elections, Some((Term(4), &b)), 2_100);
         let seen = |term, primary: &NodeId, at, why: Option<&str>, without| ElectionSeen {
             term: Term(term),

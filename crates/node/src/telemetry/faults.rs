@@ -1,8 +1,8 @@
-//! Calls to object storage that were refused, or found what cannot be used, for the log and for readiness; and loads of the
-//! object log that this node's own database did not take.
+//! Tracks persistent faults for logging and readiness: object storage calls that were rejected or returned unusable
+//! data, and loads of the object log that the local database could not store.
 //!
-//! They are tried again, as somebody may mend what is wrong. The log says so once, again when it is something else, and
-//! after that once a minute.
+//! The calls are retried, because an operator may fix the cause. A fault is logged when it first occurs, when its cause
+//! changes, and then once a minute.
 
 use netsy_objects::keys;
 use netsy_protocol::command::StoreCall;
@@ -12,17 +12,18 @@ use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often the log says that it is still so.
+/// How often a persistent fault is logged again.
 const SAID_EVERY: Duration = Duration::from_secs(60);
-/// A fault says nothing any more once nobody has asked for so long; the pauses between tries are shorter.
+/// A fault expires if the call is not retried for this long. Pauses between retries are shorter.
 const KEPT: Duration = Duration::from_secs(15);
 
-/// What is called, as operators know it. Reads and writes apart, as one may go where the other does not.
+/// The object or prefix that a call accesses, by the name that operators know. Reads and writes are tracked separately,
+/// because one may fail without the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Subject {
     name: &'static str,
     writes: bool,
-    /// What every node needs: the rest is for elections and for the Primary's proofs.
+    /// Whether it is the object log, which every node needs. The others serve elections and leadership confirmation.
     of_log: bool,
 }
 
@@ -42,7 +43,7 @@ impl Subject {
     }
 }
 
-/// What lasts, by subject.
+/// The current faults, by subject.
 #[derive(Default)]
 pub(crate) struct Faults(Mutex<HashMap<Subject, Fault>>);
 
@@ -51,35 +52,35 @@ struct Fault {
     since: Instant,
     said: Instant,
     last: Instant,
-    /// It is being tried again.
+    /// A retry is in flight.
     under_way: bool,
-    /// The bucket is well: this node's own database did not take what was read.
+    /// The bucket is healthy, but the local database could not store what was read.
     local: bool,
 }
 
-/// What the log is to say.
+/// What to log.
 #[derive(Debug, PartialEq, Eq)]
 enum Say {
     Nothing,
-    /// For so long by now.
+    /// The fault has lasted this long.
     Wrong(Duration),
     Well(Duration),
 }
 
 impl Faults {
-    /// To be called before a call.
+    /// Call this before each object storage call.
     pub(crate) fn begun(&self, subject: Subject) {
         if let Some(fault) = self.0.lock().get_mut(&subject) {
             fault.under_way = true;
         }
     }
 
-    /// What it came to. `local`: if it was refused, that was by this node's own database.
+    /// Records a call's result. `local` means that a refusal came from the local database.
     pub(crate) fn ended(&self, subject: Subject, result: &StoreResult, local: bool) {
         let mut faults = self.0.lock();
         let was_local = faults.get(&subject).is_some_and(|fault| fault.local);
         let what = if subject.writes { "writing" } else { "reading" };
-        // Said under the lock, so that lines are in the order of what they say.
+        // Log under the lock, so that the lines are in the order of the state changes.
         match note(&mut faults, subject, result, local, Instant::now()) {
             Say::Nothing => {}
             Say::Wrong(lasts) => {
@@ -120,12 +121,12 @@ impl Faults {
         }
     }
 
-    /// What is wrong now with the object log, or, with `all`, with anything.
+    /// The oldest current fault of the object log, or of any subject if `all` is set.
     pub(crate) fn lasts(&self, all: bool) -> Option<String> {
         lasts(&self.0.lock(), all, Instant::now())
     }
 
-    /// What is wrong now with the bucket itself.
+    /// The oldest current fault of the bucket itself, ignoring those of the local database.
     pub(crate) fn of_bucket(&self) -> Option<String> {
         oldest(&self.0.lock(), |_, fault| !fault.local, Instant::now())
     }
@@ -149,7 +150,7 @@ fn note(
             (fault.why, fault.said) = (why.clone(), now);
             Say::Wrong(now.saturating_duration_since(fault.since))
         }
-        // Neither says how what is there is.
+        // Neither result shows whether the fault persists.
         StoreResult::Unknown | StoreResult::Lost => {
             if let Some(fault) = faults.get_mut(&subject) {
                 fault.under_way = false;
@@ -163,8 +164,7 @@ fn note(
     }
 }
 
-/// What stays the same from one try to the next: the text of an error that came over HTTP says how long the call took, and
-/// S3's answers number each request.
+/// Strips what varies between retries from an error: the elapsed time in HTTP errors, and S3's request ids.
 fn cause(why: &str) -> String {
     let mut text = why.to_owned();
     for name in ["RequestId", "HostId"] {
@@ -178,7 +178,7 @@ fn cause(why: &str) -> String {
     text.split(' ').filter(|word| !is_time(word)).collect::<Vec<_>>().join(" ")
 }
 
-/// Such as `12.5ms`.
+/// Whether `word` is a duration such as `12.5ms`.
 fn is_time(word: &str) -> bool {
     let word = word.trim_end_matches(',');
     let number = word.trim_end_matches(['n', 'µ', 'm', 's']);

@@ -1,4 +1,4 @@
-//! Figures of a running node, as plain counters; the server gives them their Prometheus names.
+//! A node's metrics as plain counters. The `server` crate gives them their Prometheus names.
 
 use super::etcd::EtcdMetrics;
 use super::quota::Usage;
@@ -17,25 +17,25 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What commits writes.
+/// How writes are committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum WritePath {
-    /// Copies on disks of nodes.
+    /// By copies on the nodes' disks.
     Quorum,
-    /// The object log: by the cluster's settings, or as the quorum is late (R8).
+    /// By upload to the object log, because of the cluster's settings or because the quorum is late (R8).
     ObjectLog,
 }
 
 impl WritePath {
-    /// By number.
+    /// All paths, in the order of their discriminants.
     pub const ALL: [Self; 2] = [Self::Quorum, Self::ObjectLog];
 
     pub(crate) fn of(upload_at_once: bool) -> Self {
         if upload_at_once { Self::ObjectLog } else { Self::Quorum }
     }
 
-    /// As logs and traces call it.
+    /// The name in logs and traces.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Quorum => "quorum",
@@ -44,37 +44,37 @@ impl WritePath {
     }
 }
 
-/// Writes that this node did as Primary, of one path.
+/// Metrics of the writes that this node served as Primary on one path.
 #[derive(Debug, Default)]
 pub struct PathMetrics {
     /// Time from a write's arrival to its commit.
     pub committed: Histogram<Calls>,
-    /// Time until a write ended of which nobody knows what became.
+    /// Time until a write failed with an unknown outcome.
     pub failed: Histogram<Calls>,
-    /// Changes from the other path to this one.
+    /// Switches from the other path to this one.
     pub switches: AtomicU64,
 }
 
-/// Elections that this node held.
+/// Metrics of the elections that this node ran as Elector.
 #[derive(Debug, Default)]
 pub struct ElectionMetrics {
     began: Mutex<Option<Instant>>,
-    /// Time of those that ended so, by [`ElectionEnd`]'s number.
+    /// Durations, indexed by [`ElectionEnd`].
     seconds: [Histogram<Calls>; 4],
-    /// Nodes that promised.
+    /// Promises received.
     pub promised: AtomicU64,
-    /// Nodes that refused.
+    /// Promises refused.
     pub refused: AtomicU64,
-    /// Nodes that did not answer.
+    /// Promise requests that got no response.
     pub silent: AtomicU64,
-    /// Nodes whose registrations it had marked as stopped, as they were silent for long.
+    /// Nodes that this Elector marked as stopped because they were unreachable for too long.
     pub deregistered: AtomicU64,
 }
 
 impl ElectionMetrics {
-    /// Time of elections that ended so.
+    /// Durations of the elections with this outcome.
     pub fn ended(&self, end: ElectionEnd) -> &Histogram<Calls> {
-        // One for each.
+        // The array has one element per variant.
         &self.seconds[end as usize]
     }
 
@@ -92,12 +92,12 @@ impl ElectionMetrics {
     }
 }
 
-/// Work whose time is told apart by whether it was done.
+/// Durations of a background job, by outcome.
 #[derive(Debug, Default)]
 pub struct WorkMetrics {
-    /// Time of what was done.
+    /// Successful runs.
     pub done: Histogram<Work>,
-    /// Time of what came to nothing, and is tried again.
+    /// Failed runs, which are retried.
     pub failed: Histogram<Work>,
 }
 
@@ -108,23 +108,23 @@ impl WorkMetrics {
     }
 }
 
-/// The newest snapshot in the bucket, as the node that makes them knows it.
+/// The newest snapshot in the bucket, as known to the node that writes snapshots.
 #[derive(Clone, Copy, Debug)]
 pub struct NewestSnapshot {
-    /// When it was begun.
+    /// When it was started.
     pub begun: std::time::Instant,
     /// Stored bytes of all its parts.
     pub bytes: u64,
 }
 
-/// Time of requests that were passed on to the Primary, by what came of them.
+/// Durations of requests forwarded to the Primary, by outcome.
 #[derive(Debug, Default)]
 pub struct PassedOnMetrics {
-    /// The Primary answered, if only with a refusal.
+    /// The Primary responded, possibly with an error.
     pub answered: Histogram<Calls>,
-    /// Nothing was done: they are sent again while the client waits.
+    /// The request was not executed, and is retried while the client waits.
     pub not_run: Histogram<Calls>,
-    /// Sent, and never answered.
+    /// The request was sent, but got no response.
     pub unknown: Histogram<Calls>,
 }
 
@@ -139,17 +139,17 @@ impl PassedOnMetrics {
     }
 }
 
-/// Local databases that this process set aside, to start with a new one. A node does not outlive that: hence not in
-/// [`Metrics`].
+/// Counts the local databases that this process quarantined and replaced. It is not part of [`Metrics`], because the
+/// node does not outlive its database.
 #[derive(Debug)]
 pub struct SetAside {
-    /// They were restored backups (R11).
+    /// Databases that were restored backups (R11).
     pub backups: AtomicU64,
-    /// Their logs held what the cluster had gone on without (R12).
+    /// Databases with entries that a recovery discarded (R12).
     pub given_up: AtomicU64,
 }
 
-/// Of this process.
+/// This process's counts of quarantined databases.
 pub static SET_ASIDE: SetAside = SetAside { backups: AtomicU64::new(0), given_up: AtomicU64::new(0) };
 
 /// Counters and gauges of a node.
@@ -157,57 +157,57 @@ pub static SET_ASIDE: SetAside = SetAside { backups: AtomicU64::new(0), given_up
 pub struct Metrics {
     /// Calls to object storage.
     pub store: Arc<StoreMetrics>,
-    /// Writes done as Primary, by [`WritePath`]'s number.
+    /// Writes served as Primary, indexed by [`WritePath`].
     paths: [PathMetrics; WritePath::ALL.len()],
     /// Times the quorum was late.
     pub late_quorums: AtomicU64,
-    /// Elections held as Elector.
+    /// Elections run as Elector.
     pub elections: ElectionMetrics,
-    /// Requests passed on to the Primary.
+    /// Requests forwarded to the Primary.
     pub passed_on: PassedOnMetrics,
-    /// Time from this node's election to its taking requests.
+    /// Time from this node's election until it serves requests.
     pub take_overs: Histogram<Calls>,
-    /// Time of a local commit, its sync included.
+    /// Duration of a local commit, including its sync.
     pub local_commits: Histogram<Calls>,
-    /// Time in which the log of a local commit was written and synced.
+    /// Time to write and sync the write-ahead log in a local commit.
     pub local_syncs: Histogram<Calls>,
-    /// Entries that shared a local commit.
+    /// Entries per local commit.
     pub batches: Histogram<Count>,
     /// Entries made durable locally.
     pub entries: AtomicU64,
-    /// Time from a chunk's first try to its landing.
+    /// Time from a chunk's first upload attempt until it is uploaded.
     pub chunk_creates: Histogram<Calls>,
-    /// Chunks that landed.
+    /// Chunks uploaded.
     pub chunks: AtomicU64,
-    /// Their stored bytes.
+    /// Stored bytes of the uploaded chunks.
     pub chunk_bytes: AtomicU64,
     /// Bytes of keys and values in entries made durable locally.
     pub entry_bytes: AtomicU64,
-    /// Calls for a chunk that did not land at the first try.
+    /// Chunk upload attempts that failed and were retried.
     pub chunk_retries: AtomicU64,
     /// Segments written.
     pub segments: AtomicU64,
     /// Snapshots written.
     pub snapshots: AtomicU64,
-    /// Background work that failed and will be tried again: snapshots, folding, clean-up.
+    /// Background jobs that failed and will be retried: snapshots, merges and garbage collection.
     pub background_failures: AtomicU64,
     /// Time to write a snapshot.
     pub snapshot_times: WorkMetrics,
-    /// Time to look for objects that may go, and to delete them.
+    /// Duration of garbage collection: finding obsolete objects and deleting them.
     pub clean_ups: WorkMetrics,
-    /// Time to read what the local database lacked of the object log.
+    /// Time to load the part of the object log that the local database lacked.
     pub log_reads: WorkMetrics,
-    /// `None`: there is none, or another node makes them.
+    /// `None` if there is no snapshot, or if another node writes them.
     pub newest_snapshot: Mutex<Option<NewestSnapshot>>,
-    /// Leases that ran out.
+    /// Leases that expired.
     pub leases_expired: AtomicU64,
     /// Leases granted as Primary.
     pub leases_granted: AtomicU64,
-    /// Leases ended as Primary, those that ran out included.
+    /// Leases revoked as Primary, including those that expired.
     pub leases_revoked: AtomicU64,
     /// Leases renewed as Primary.
     pub leases_renewed: AtomicU64,
-    /// Time to delete what a compaction let go.
+    /// Time to delete the rows that a compaction released.
     pub compactions: WorkMetrics,
     /// Rows deleted by compaction.
     pub rows_compacted: AtomicU64,
@@ -227,35 +227,35 @@ pub struct Metrics {
     /// Garbage collections in which that limit deleted history within the retention.
     #[doc(hidden)]
     pub history_shortenings: AtomicU64,
-    /// The disk that holds it: its size.
+    /// The size of the local database's file system, in bytes.
     pub disk_bytes: AtomicU64,
-    /// What of it is left.
+    /// The bytes available on that file system.
     pub disk_bytes_available: AtomicU64,
-    /// Terms that were found to have another Primary process than the one before.
+    /// Terms in which this node has seen a Primary serve.
     pub leader_changes: AtomicU64,
-    /// Writes handed to the log thread, or passed on, and not answered yet.
+    /// Writes that were proposed or forwarded and have no response yet.
     pub proposals_pending: AtomicU64,
-    /// Those that ended without an answer that says what became of them.
+    /// Writes that ended without a definite outcome.
     pub proposals_failed: AtomicU64,
     /// What only etcd's dashboards and alerts read.
     #[doc(hidden)]
     pub etcd: EtcdMetrics,
-    /// Times from a ping of another node to its answer, by node.
+    /// Round-trip times of pings, by peer.
     round_trips: Mutex<BTreeMap<NodeId, Arc<Histogram<Calls>>>>,
-    /// What the quota looks at.
+    /// The database usage that is checked against the quota.
     pub(crate) usage: Usage,
     local_fault: Mutex<Option<String>>,
 }
 
 impl Metrics {
-    /// For a node whose bucket counts there.
+    /// Creates metrics that share the bucket's call counters.
     pub(crate) fn with(store: Arc<StoreMetrics>) -> Self {
         Self { store, ..Self::default() }
     }
 
-    /// Writes that this node did on a path as Primary.
+    /// Metrics of the writes that this node served as Primary on `path`.
     pub fn path(&self, path: WritePath) -> &PathMetrics {
-        // One for each.
+        // The array has one element per variant.
         &self.paths[path as usize]
     }
 
@@ -263,7 +263,7 @@ impl Metrics {
         self.round_trips.lock().entry(node_id.clone()).or_default().clone()
     }
 
-    /// A write made an entry: counts what it did to leases.
+    /// Updates the lease counters for a write that created an entry.
     pub(crate) fn lease(&self, outcome: &Outcome) {
         let count = match outcome {
             Outcome::LeaseGrant { .. } => &self.leases_granted,
@@ -285,7 +285,7 @@ impl Metrics {
         self.entries.fetch_add(entries as u64, Ordering::Relaxed);
     }
 
-    /// A write sets out.
+    /// Counts a write as pending until the returned guard is dropped.
     pub fn proposal(&self) -> Proposal<'_> {
         self.proposals_pending.fetch_add(1, Ordering::Relaxed);
         Proposal { metrics: self, failed: true }
@@ -295,13 +295,13 @@ impl Metrics {
         *self.local_fault.lock() = fault;
     }
 
-    /// Why the local database cannot be written at the moment.
+    /// Why the local database currently cannot be written, if so.
     pub fn local_fault(&self) -> Option<String> {
         self.local_fault.lock().clone()
     }
 }
 
-/// A write that is not answered yet. One that is dropped has failed: whoever wanted it gave up.
+/// A pending write. Dropping it without a response counts it as failed, as when the client gives up.
 #[derive(Debug)]
 pub struct Proposal<'a> {
     metrics: &'a Metrics,
@@ -309,15 +309,15 @@ pub struct Proposal<'a> {
 }
 
 impl Proposal<'_> {
-    /// It has its answer, if only that it is refused.
+    /// Records that the write got a definite response, which may be a rejection.
     pub fn answered(mut self) {
         self.failed = false;
     }
 
-    /// The same for what the node said.
+    /// Records the result of a write on this node.
     pub(crate) fn ended(self, error: Option<&NodeError>) {
         match error {
-            // Of the last nothing was done, and the Primary is asked instead.
+            // After `NotPrimary` the write had no effect, and is forwarded to the Primary.
             None | Some(NodeError::Mvcc(_) | NodeError::Unavailable(Unavailable::NotPrimary)) => self.answered(),
             Some(_) => {}
         }

@@ -1,21 +1,21 @@
-//! Since when object storage gives no answer, for the log, and for readiness of nodes that cannot do without it.
+//! Detects object storage outages, for logging and for the readiness of nodes that depend on the bucket.
 //!
-//! What counts is the time in which something waited for an answer and none came: a call that hangs, or one try after
-//! another that fails. Any answer ends it, whatever it says.
+//! An outage is the time during which a call waited and no response arrived: one call hangs, or successive attempts
+//! fail. Any response ends it, even an error response.
 
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Without an answer for so long, object storage counts as silent: longer than a call takes that is only slow.
+/// Time without a response that counts as an outage. It is longer than a merely slow call takes.
 const SILENT_AFTER: Duration = Duration::from_secs(5);
-/// A failure says nothing any more once nobody has asked for so long.
+/// A failure expires if no other attempt follows within this time.
 const FAILURE_KEPT: Duration = Duration::from_secs(5);
 
-/// Calls of one kind: those to the object log, or those to the small objects that the cluster is agreed on with. Apart, as
-/// a store may read and not write.
+/// Tracks one class of calls: those to the object log, or those to the control objects. They are tracked separately,
+/// because a store may serve reads but not writes.
 pub(crate) struct Outage {
-    /// What the calls are to.
+    /// The class's name in log events.
     of: &'static str,
     state: Mutex<State>,
 }
@@ -23,11 +23,11 @@ pub(crate) struct Outage {
 #[derive(Default)]
 struct State {
     under_way: usize,
-    /// Something waits for an answer since then, and none came.
+    /// When the current wait for a response began.
     since: Option<Instant>,
-    /// The last failure since then.
+    /// The last failure during that wait.
     failed: Option<(Instant, String)>,
-    /// It was said that no answer comes since then.
+    /// The start of the outage, once it has been logged.
     said: Option<Instant>,
 }
 
@@ -36,23 +36,23 @@ impl Outage {
         Self { of, state: Mutex::default() }
     }
 
-    /// To be called again and again: says once that no answer comes.
+    /// Logs an outage once. Call it periodically.
     pub(crate) fn look(&self) {
-        // Said under the lock, so that lines are in the order of what they say.
+        // Log under the lock, so that the lines are in the order of the state changes.
         let mut state = self.state.lock();
         if let Some(text) = state.news(Instant::now()) {
             tracing::warn!(event = "bucket_silent", of = self.of, "{text}; retrying until it responds");
         }
     }
 
-    /// To be called before a call. It ends with an answer or when it is dropped.
+    /// Starts tracking a call, until it gets a response or the guard is dropped.
     pub(crate) fn call(&self) -> Call<'_> {
         let mut call = Call { silence: self, under_way: false };
         call.again();
         call
     }
 
-    /// How long object storage gave no answer, and what went wrong last, if it is long.
+    /// Describes the current outage, if any: its duration and the last error.
     pub(crate) fn lasts(&self) -> Option<String> {
         self.state.lock().lasts(Instant::now())
     }
@@ -67,23 +67,23 @@ impl State {
         self.since.get_or_insert(now);
     }
 
-    /// Gives how long there was none, if that was said.
+    /// Records a response. Returns the outage's duration if the outage was logged.
     fn answer(&mut self, now: Instant) -> Option<Duration> {
         self.under_way -= 1;
-        // Others are heard of from here on only.
+        // The wait of other calls in flight restarts now.
         self.since = (self.under_way > 0).then_some(now);
         self.failed = None;
         self.said.take().map(|since| now.saturating_duration_since(since))
     }
 
-    /// What is to be said, once.
+    /// The message for an outage that has not been logged yet.
     fn news(&mut self, now: Instant) -> Option<String> {
         let text = self.lasts(now).filter(|_| self.said.is_none())?;
         self.said = self.since;
         Some(text)
     }
 
-    /// Nobody waits for it any more, and nothing is known of it.
+    /// Records a call that was abandoned without a result.
     fn give_up(&mut self) {
         self.under_way -= 1;
         if self.under_way == 0 && self.failed.is_none() {
@@ -105,21 +105,21 @@ impl State {
     }
 }
 
-/// A call, or one after another of the same task.
+/// One call, or successive calls of one task.
 pub(crate) struct Call<'a> {
     silence: &'a Outage,
     under_way: bool,
 }
 
 impl Call<'_> {
-    /// It waits for an answer, another than the last.
+    /// Starts the wait for the next response.
     pub(crate) fn again(&mut self) {
         if !std::mem::replace(&mut self.under_way, true) {
             self.silence.state.lock().begin(Instant::now());
         }
     }
 
-    /// An answer came.
+    /// Records a response.
     pub(crate) fn answered(&mut self) {
         if std::mem::take(&mut self.under_way) {
             let mut state = self.silence.state.lock();
@@ -134,7 +134,7 @@ impl Call<'_> {
         }
     }
 
-    /// A try came to nothing: there is no answer yet.
+    /// Records a failed attempt, which does not count as a response.
     pub(crate) fn failed(&mut self, error: String) {
         self.silence.state.lock().failed = Some((Instant::now(), error));
     }
@@ -193,7 +193,7 @@ mod tests {
         assert_eq!(state.news(at(begun, 5)).unwrap(), "object storage: no response for 5 s");
         assert_eq!(state.news(at(begun, 6)), None);
         state.give_up();
-        // Nobody asked for a while: it is the same silence.
+        // After a period without calls, it is still the same outage.
         state.begin(at(begun, 60));
         assert_eq!(state.news(at(begun, 66)), None);
         assert_eq!(state.answer(at(begun, 67)), Some(Duration::from_secs(67)));

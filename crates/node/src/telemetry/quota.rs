@@ -1,7 +1,9 @@
-//! The quota rule (etcd.md 2.8): how full the local database is, what is on its way into it included.
+//! The local database's usage for the quota, including writes that are accepted but not stored yet.
 //!
-//! The database is measured now and then; what the writer took in since the measurement is added by an estimate. Before
-//! the estimate refuses anything, the writer measures anew.
+//! As in etcd, a request raises the NOSPACE alarm if the usage plus its cost reaches the quota.
+//!
+//! The database is measured periodically, and an estimate is added for entries accepted since. The writer measures
+//! again before it rejects a request because of the estimate.
 //!
 //! Rows that compaction has released do not count. They stay in the database until the bucket has the entries that released
 //! them, so an outage would otherwise fill the quota.
@@ -15,23 +17,23 @@ use netsy_mvcc::WriteRequest;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// What etcd counts for a put beside its key and value.
+/// etcd's cost of a put, in addition to its key and value.
 const PUT_OVERHEAD_BYTES: u64 = 256;
-/// What etcd counts for a lease.
+/// etcd's cost of a lease grant.
 const LEASE_BYTES: u64 = 64;
-/// A page of the local database: a row of more than half of one shares none.
+/// The local database's page size. A row larger than half a page does not share one.
 const PAGE_BYTES: u64 = 4096;
 
-/// An inner page of the local database's tree has at least so many pages below it.
+/// The minimum fan-out of an interior page in the local database's B-tree.
 const PAGES_BELOW_INNER: u64 = 256;
 
-/// Bytes of the local database.
+/// The local database's usage in bytes.
 #[derive(Debug, Default)]
 pub(crate) struct Usage {
     measured: Mutex<Measured>,
-    /// Estimated bytes of all entries taken in by this process.
+    /// Estimated bytes of all entries that this process has accepted.
     accepted: AtomicU64,
-    /// Of these what the database has, or will never have.
+    /// The part of `accepted` that is stored, or never will be.
     committed: AtomicU64,
     /// The [footprint](Readers::footprint) of the rows that are released and not deleted yet.
     released: AtomicU64,
@@ -50,11 +52,11 @@ pub(crate) struct InUse {
 #[derive(Clone, Copy, Debug, Default)]
 struct Measured {
     in_use: u64,
-    /// What was committed when the measurement began: no more than is in it.
+    /// `committed` when the measurement began: a lower bound on what the measurement includes.
     counted: u64,
 }
 
-/// A measurement under way.
+/// A measurement in progress.
 pub(crate) struct Measuring(u64);
 
 impl Usage {
@@ -83,17 +85,17 @@ impl Usage {
         self.knows_released.store(knows, Ordering::SeqCst);
     }
 
-    /// Whether a measurement can be held against the quota.
+    /// Whether a measurement can be compared with the quota.
     pub(crate) fn knows_released(&self) -> bool {
         self.knows_released.load(Ordering::SeqCst)
     }
 
-    /// Before the database is asked.
+    /// Call this before measuring the database.
     pub(crate) fn begin(&self) -> Measuring {
         Measuring(self.committed.load(Ordering::SeqCst))
     }
 
-    /// What it answered.
+    /// Records the result of a measurement.
     pub(crate) fn measured(&self, began: Measuring, in_use: u64) {
         let mut measured = self.measured.lock();
         if began.0 >= measured.counted {
@@ -101,24 +103,24 @@ impl Usage {
         }
     }
 
-    /// Bytes in use once everything taken in is in the database.
+    /// Estimated bytes in use once all accepted entries are stored.
     pub(crate) fn bytes(&self) -> u64 {
         let measured = *self.measured.lock();
         measured.in_use + self.accepted.load(Ordering::SeqCst).saturating_sub(measured.counted)
     }
 
-    /// Entries of about `bytes` were taken in.
+    /// Records accepted entries of about `bytes`.
     pub(crate) fn accept(&self, bytes: u64) {
         self.accepted.fetch_add(bytes, Ordering::SeqCst);
     }
 
-    /// Everything taken in so far is in the database, or will never be.
+    /// Records that every entry accepted so far is stored, or never will be.
     pub(crate) fn commit(&self) {
         self.committed.store(self.accepted.load(Ordering::SeqCst), Ordering::SeqCst);
     }
 }
 
-/// What a request may add; 0: it is served however full the database is.
+/// A request's cost against the quota. A request that costs 0 is served even when the database is full.
 pub(crate) fn request_bytes(request: &WriteRequest) -> u64 {
     match request {
         WriteRequest::Put(put) => put_request_bytes(put),
@@ -133,8 +135,8 @@ pub(crate) fn request_bytes(request: &WriteRequest) -> u64 {
     }
 }
 
-/// What a client's request counts for among those that wait: a key that it only names may be as long as a value. 0: it is
-/// small, and waits however much else does.
+/// A queued request's cost against the queue's limit. It includes keys that the request only names, which may be as
+/// long as values. A request that costs 0 is small, and is queued regardless of the limit.
 pub(crate) fn waiting_bytes(request: &WriteRequest) -> u64 {
     let message = match request {
         WriteRequest::DeleteRange(delete) => PUT_OVERHEAD_BYTES + range_bytes(&delete.key, &delete.range_end),
@@ -145,7 +147,7 @@ pub(crate) fn waiting_bytes(request: &WriteRequest) -> u64 {
     request_bytes(request).max(message)
 }
 
-/// Everything in it: both branches, and what is compared.
+/// The size of a whole transaction: its compares and both branches.
 fn txn_message_bytes(txn: &TxnRequest) -> u64 {
     let compares = txn.compare.iter().map(|compare| {
         let value = match &compare.target_union {
@@ -168,7 +170,7 @@ fn range_bytes(key: &[u8], range_end: &[u8]) -> u64 {
     (key.len() + range_end.len()) as u64
 }
 
-/// What an entry adds, whatever it is, with its share of the tree's inner pages.
+/// Estimates the bytes that an entry of any kind adds to the database, including its share of interior pages.
 pub(crate) fn entry_bytes(entry: &Entry) -> u64 {
     let bytes = entry.mutations.iter().map(|mutation| match mutation {
         Mutation::Put { key, value, .. } => put_bytes(key.len() + value.len()),
@@ -178,7 +180,7 @@ pub(crate) fn entry_bytes(entry: &Entry) -> u64 {
     bytes + bytes.div_ceil(PAGES_BELOW_INNER)
 }
 
-/// The larger branch, nested transactions included. (Nesting is bounded by what the decoder of messages takes.)
+/// The cost of the larger branch, including nested transactions. The protobuf decoder bounds the nesting depth.
 fn txn_bytes(txn: &TxnRequest) -> u64 {
     let branch = |ops: &[RequestOp]| {
         let bytes = ops.iter().map(|op| match &op.request {
@@ -214,7 +216,7 @@ mod tests {
         usage.measured(began, 1000);
         usage.accept(300);
         assert_eq!(usage.bytes(), 1300);
-        // Measured while it was being written: it may or may not be in there.
+        // The write overlaps the measurement, which may or may not include it.
         let began = usage.begin();
         usage.commit();
         usage.measured(began, 1250);

@@ -1,7 +1,7 @@
-//! Traces of requests, as OpenTelemetry has them. docs/traces.md lists the spans.
+//! OpenTelemetry traces of requests. docs/traces.md lists the spans.
 //!
-//! Whoever takes a request in begins its trace and has the request's future polled [`within`] it: what is done for the
-//! request finds it there. Traces that are off cost a request one load, and those that are not sampled have no spans.
+//! The transport that receives a request starts its span and polls the request's future [`within`] it, so that the code
+//! below can find the span. With tracing off, a request costs one atomic load. Unsampled requests have no spans.
 
 use netsy_api::ids::NodeId;
 use opentelemetry::global::{self, BoxedTracer};
@@ -19,7 +19,7 @@ pub use opentelemetry::propagation::Extractor;
 
 static TRACER: OnceLock<BoxedTracer> = OnceLock::new();
 
-/// Requests are traced from here on, with OpenTelemetry's global provider and propagator.
+/// Turns tracing on, with OpenTelemetry's global provider and propagator.
 pub fn start() {
     tracer();
 }
@@ -33,28 +33,28 @@ fn tracer() -> &'static BoxedTracer {
     TRACER.get_or_init(|| global::tracer("netsy"))
 }
 
-/// Spans that ended, by what became of them.
+/// Counts of finished spans, by export outcome.
 #[derive(Debug, Default)]
 pub struct SpanCounts {
-    /// The collector took them.
+    /// Accepted by the collector.
     pub sent: AtomicU64,
-    /// The collector did not.
+    /// Not accepted by the collector.
     pub failed: AtomicU64,
-    /// More waited to be sent than may.
+    /// Dropped because the export queue was full.
     pub dropped: AtomicU64,
 }
 
-/// Of this process.
+/// This process's span counts.
 pub static SPANS: SpanCounts =
     SpanCounts { sent: AtomicU64::new(0), failed: AtomicU64::new(0), dropped: AtomicU64::new(0) };
 
-/// A span that is under way. Clones are the same one; it ends with the last of them.
+/// An open span. Clones share it, and it ends when the last one is dropped.
 ///
-/// What it tells are sizes, counts, revisions, codes and names of nodes, never a key or a value.
+/// Its attributes are sizes, counts, revisions, status codes and node names, never keys or values.
 #[derive(Clone, Debug)]
 pub struct Span(TraceContext);
 
-/// Begins the span of a request that comes in, as a part of the trace that its headers name. `None`: it is not traced.
+/// Starts the span of an incoming request, in the trace that its headers name. `None` if it is not traced.
 pub fn begin(name: &'static str, headers: &dyn Extractor) -> Option<Span> {
     let tracer = TRACER.get()?;
     let caller =
@@ -63,13 +63,13 @@ pub fn begin(name: &'static str, headers: &dyn Extractor) -> Option<Span> {
     span.is_recording().then(|| Span(caller.with_span(span)))
 }
 
-/// The span within which the caller is polled.
+/// The span that the caller is being polled in.
 pub fn current() -> Option<Span> {
     TRACER.get()?;
     TraceContext::map_current(|current| current.has_active_span().then(|| Span(current.clone())))
 }
 
-/// Begins a part of what is worked on, if that is traced.
+/// Starts a child of the current span, if there is one.
 pub fn part(name: &'static str) -> Option<Span> {
     current().map(|span| span.part(name, []))
 }
@@ -81,12 +81,12 @@ fn key_values<const N: usize>(attributes: [Attribute; N]) -> Vec<KeyValue> {
 }
 
 impl Span {
-    /// Begins a part of it.
+    /// Starts a child span.
     pub fn part<const N: usize>(&self, name: &'static str, attributes: [Attribute; N]) -> Self {
         self.child(SpanBuilder::from_name(name).with_attributes(key_values(attributes)))
     }
 
-    /// Begins a part that another node does.
+    /// Starts a client span for a call to another node.
     pub fn call(&self, name: &'static str, node: &NodeId) -> Self {
         let node = KeyValue::new("netsy.node", node.as_str().to_owned());
         self.child(SpanBuilder::from_name(name).with_kind(SpanKind::Client).with_attributes([node]))
@@ -96,24 +96,24 @@ impl Span {
         Self(self.0.with_span(tracer().build_with_context(span, &self.0)))
     }
 
-    /// By these its trace goes on elsewhere.
+    /// The headers that propagate the trace to another node.
     pub fn headers(&self) -> HashMap<String, String> {
         let mut headers = HashMap::new();
         global::get_text_map_propagator(|headers_of| headers_of.inject_context(&self.0, &mut headers));
         headers
     }
 
-    /// Tells something about it.
+    /// Sets an attribute.
     pub fn set(&self, what: &'static str, value: impl Into<Value>) {
         self.0.span().set_attribute(KeyValue::new(what, value));
     }
 
-    /// It came this far.
+    /// Adds an event.
     pub fn event<const N: usize>(&self, name: &'static str, attributes: [Attribute; N]) {
         self.0.span().add_event(name, key_values(attributes));
     }
 
-    /// It did not do what it was for.
+    /// Sets the span's status to error.
     pub fn failed(&self) {
         self.0.span().set_status(Status::error(""));
     }
@@ -125,7 +125,7 @@ pub fn within<F: Future>(span: Option<Span>, work: F) -> Within<F> {
 }
 
 pin_project! {
-    /// See [`within`].
+    /// The future that [`within`] returns.
     pub struct Within<F> {
         #[pin]
         work: F,

@@ -1,4 +1,4 @@
-//! The events of one revision, shared by all watchers that get them.
+//! The events of one revision, shared by all watchers that receive them.
 
 use super::history::HistoryError;
 use super::stream::StreamQueue;
@@ -9,16 +9,16 @@ use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
-/// The key changes of one revision, in order of their sub revisions.
+/// The key changes of one revision, in sub-revision order.
 #[derive(Clone, Debug)]
 pub struct CommittedEvents {
-    /// The main revision of them all.
+    /// The main revision of all the events.
     pub revision: Revision,
-    /// Not empty. `prev` is `None` for the first put of a key's life.
+    /// Never empty. `prev` is `None` for a put that creates its key.
     pub events: Vec<Event>,
 }
 
-/// What an event costs beside its keys and values.
+/// An event's memory overhead in addition to its keys and values.
 const EVENT_OVERHEAD_BYTES: usize = 192;
 
 pub(super) fn held_bytes(kv: &KvRef) -> usize {
@@ -30,7 +30,7 @@ pub(super) fn held_bytes(kv: &KvRef) -> usize {
 }
 
 impl CommittedEvents {
-    /// Bytes of memory it holds, about.
+    /// Approximate memory use in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.events
             .iter()
@@ -39,12 +39,12 @@ impl CommittedEvents {
     }
 }
 
-/// Events as they go on the wire, one after the other in one piece of memory.
+/// Events in wire format, concatenated in one buffer.
 #[derive(Clone, Debug, Default)]
 pub struct Encoded {
     /// All events.
     pub bytes: Bytes,
-    /// Where each ends in `bytes`.
+    /// The end offset of each event in `bytes`.
     pub ends: Vec<usize>,
 }
 
@@ -61,25 +61,25 @@ impl Encoded {
 struct Resolving {
     requested: bool,
     waiting: Vec<Arc<StreamQueue>>,
-    /// The same events with their values, while a stream sends them.
+    /// A copy of the events with their values loaded, alive while a stream is sending it.
     resolved: Weak<RevisionEvents>,
 }
 
-/// Where values are that a stream asked for.
+/// The state of the values that a stream requested.
 pub(super) enum Awaited {
-    /// Here.
+    /// Already loaded.
     There(Arc<RevisionEvents>),
-    /// To be read: nobody asked for them before.
+    /// This is the first request, so the caller must schedule the read.
     First,
-    /// Being read.
+    /// A read is in progress.
     Soon,
 }
 
-/// The events of one revision on their way to streams: shared, and encoded once.
+/// The events of one revision, shared between streams and encoded once.
 ///
-/// Values that are no longer in memory are read off the publisher's path when it is a stream's turn to send them, and are
-/// then in a copy of the events that only streams have which send them just now: what waits in queues does not grow by what
-/// faster streams needed.
+/// Evicted values are read outside the publisher's path, when a stream is about to send them. They go into a copy of
+/// the events that only the sending streams hold, so values read for a fast stream do not enlarge a slow stream's
+/// queue.
 pub struct RevisionEvents {
     committed: Arc<CommittedEvents>,
     bytes: usize,
@@ -88,7 +88,7 @@ pub struct RevisionEvents {
     resolving: Mutex<Resolving>,
     encoded: OnceLock<Encoded>,
     encoded_prev: OnceLock<Encoded>,
-    /// The stream whose queue counted its bytes last.
+    /// The last stream whose queue was charged for these bytes.
     charged: AtomicU64,
 }
 
@@ -100,7 +100,7 @@ impl RevisionEvents {
     pub(super) fn new(committed: Arc<CommittedEvents>) -> Self {
         let stored_value = committed.events.iter().any(|e| is_stored(&e.kv));
         let stored_prev = committed.events.iter().any(|e| e.prev.as_ref().is_some_and(is_stored));
-        // Once more for the encoded form.
+        // Doubled to cover the encoded form.
         let bytes = 2 * committed.bytes();
         Self {
             committed,
@@ -119,25 +119,29 @@ impl RevisionEvents {
         self.committed.revision
     }
 
-    /// The events; those that the [`Selection`] of a delivered item names have their values `Here`
-    /// (previous ones: where the watcher asked for them), unless a compaction has removed them.
+    /// The events.
+    ///
+    /// Those in a delivered item's [`Selection`] have their values `Here`, as do their previous key-values if the
+    /// watcher requested them, unless a compaction has removed them.
     pub fn events(&self) -> &[Event] {
         &self.committed.events
     }
 
-    /// Their encoded form, made by `encode` on first use: one for watchers with and one for those
-    /// without previous key-values. `encode` must be a pure function of its arguments.
+    /// The encoded events, which `encode` creates on first use.
+    ///
+    /// One encoding is cached with previous key-values and one without. `encode` must be a pure function of its
+    /// arguments.
     pub fn encoded(&self, with_prev: bool, encode: impl FnOnce(&[Event], bool) -> Encoded) -> &Encoded {
         let cell = if with_prev { &self.encoded_prev } else { &self.encoded };
         cell.get_or_init(|| encode(self.events(), with_prev))
     }
 
-    /// Bytes of memory it holds, about; its encoded form is smaller.
+    /// Approximate memory use in bytes; an upper bound on the encoded size.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether the stream's queue counts it already; told by the hub under its lock.
+    /// Whether the stream's queue has already been charged for these events. Call it under the hub's lock.
     pub(super) fn is_charged(&self, stream: u64) -> bool {
         self.charged.load(Ordering::Relaxed) == stream
     }
@@ -151,7 +155,7 @@ impl RevisionEvents {
         !(self.stored_value || with_prev && self.stored_prev)
     }
 
-    /// Has `stream` given the events with their values once these are read, unless they are there.
+    /// Returns the loaded events if they exist, and otherwise registers `stream` to receive them once they are read.
     pub(super) fn await_values(&self, stream: &Arc<StreamQueue>) -> Awaited {
         let mut resolving = self.resolving.lock();
         if let Some(resolved) = resolving.resolved.upgrade() {
@@ -161,7 +165,7 @@ impl RevisionEvents {
         if std::mem::replace(&mut resolving.requested, true) { Awaited::Soon } else { Awaited::First }
     }
 
-    /// Positions of the values that are not in memory, in the order in which `resolve` wants them.
+    /// Positions of the evicted values, in the order that `resolve` expects.
     pub(super) fn stored(&self) -> impl Iterator<Item = Position> + '_ {
         let kvs = self.committed.events.iter().flat_map(|e| std::iter::once(&e.kv).chain(e.prev.as_ref()));
         kvs.filter_map(|kv| match kv.value {
@@ -170,9 +174,10 @@ impl RevisionEvents {
         })
     }
 
-    /// Gives the events with the values of [`stored`](Self::stored), in that order, to the streams that wait for them.
-    /// A value that is gone takes its previous key-value with it, as etcd has it; one that an event
-    /// itself needs is an error.
+    /// Fills in the values of [`stored`](Self::stored), in that order, and passes the result to the waiting streams.
+    ///
+    /// As in etcd, a previous key-value is omitted if its value is gone. It is an error if an event's own value is
+    /// gone.
     pub(super) fn resolve(self: &Arc<Self>, values: Result<Vec<Option<Bytes>>, HistoryError>) {
         let filled = values.and_then(|values| self.fill(values.into_iter()));
         let revision = self.committed.revision;
@@ -212,17 +217,17 @@ impl RevisionEvents {
     }
 }
 
-/// Which events of a revision a watcher gets, by their place in it.
+/// The events of a revision that a watcher receives, as indexes into the revision's events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Selection {
-    /// `first..end`, not empty.
+    /// The non-empty range `first..end`.
     Run {
-        /// The first.
+        /// The first index.
         first: u32,
-        /// After the last.
+        /// One past the last index.
         end: u32,
     },
-    /// These, ascending.
+    /// These indexes, ascending.
     Picks(Vec<u32>),
 }
 
@@ -231,7 +236,7 @@ impl Selection {
         Self::Run { first: at, end: at + 1 }
     }
 
-    /// Adds a place above all in it.
+    /// Adds an index, which must be above all selected ones.
     pub(super) fn push(&mut self, at: u32) {
         match self {
             Self::Run { end, .. } if *end == at => *end += 1,
@@ -240,7 +245,7 @@ impl Selection {
         }
     }
 
-    /// How many.
+    /// The number of selected events.
     pub(super) fn count(&self) -> usize {
         match self {
             Self::Run { first, end } => (end - first) as usize,
@@ -248,7 +253,7 @@ impl Selection {
         }
     }
 
-    /// The places, as runs of neighbours `(first, end)`, ascending.
+    /// The indexes as ascending half-open ranges `(first, end)`.
     pub fn runs(&self) -> impl Iterator<Item = (u32, u32)> + Clone + '_ {
         let (run, picks) = match self {
             Self::Run { first, end } => (Some((*first, *end)), &[][..]),
@@ -257,7 +262,7 @@ impl Selection {
         run.into_iter().chain(picks.iter().map(|&at| (at, at + 1)))
     }
 
-    /// The places, ascending.
+    /// The indexes, ascending.
     pub fn places(&self) -> impl Iterator<Item = u32> + '_ {
         self.runs().flat_map(|(first, end)| first..end)
     }

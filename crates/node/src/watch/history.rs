@@ -1,4 +1,4 @@
-//! What replay needs of the node: committed history and old values.
+//! What replay needs from the node: committed history and old values.
 
 use super::events::CommittedEvents;
 use bytes::Bytes;
@@ -6,7 +6,7 @@ use netsy_api::ids::{Position, Revision};
 use netsy_mvcc::KvRef;
 use std::fmt;
 
-/// Why history could not be read. The streams that needed it are ended with it.
+/// Why history could not be read. The streams that needed it are closed with this error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HistoryError(pub String);
 
@@ -18,39 +18,41 @@ impl fmt::Display for HistoryError {
 
 impl std::error::Error for HistoryError {}
 
-/// Some consecutive revisions of history.
+/// A run of consecutive revisions.
 #[derive(Clone, Debug, Default)]
 pub struct HistoryBatch {
-    /// Ascending; revisions without key changes do not exist.
+    /// Ascending. Every revision has at least one key change.
     pub revisions: Vec<CommittedEvents>,
-    /// Every revision from the one asked for through this one is in `revisions`. Below the one asked
-    /// for: the database does not have it yet, ask again later.
+    /// `revisions` is complete from the requested revision through this one. A value below the requested revision means
+    /// that the database does not have it yet, and the caller should retry.
     pub through: Revision,
 }
 
-/// The node as the hub sees it. Called from the hub's own threads (reads) and from whoever creates a
-/// watcher (the two revisions, which must be cheap and must not wait for anything that waits for the
-/// hub).
+/// The watch hub's view of the node.
+///
+/// The hub's threads call the reads. The thread that creates a watcher calls the two revision getters, which must be
+/// cheap and must not wait for anything that waits for the hub.
 pub trait History: Send + Sync + 'static {
-    /// The newest revision reads show. May be ahead of what was published, never behind.
+    /// The newest revision visible to reads. It may be ahead of the published revision, but never behind it.
     fn visible_revision(&self) -> Revision;
 
-    /// The lowest revision that is readable: the visible compaction's. Set before any row is deleted.
+    /// The applied compact revision, which is the lowest readable one. It is set before any row is deleted.
     fn compact_revision(&self) -> Revision;
 
-    /// Whether the rows read so far are of the state that the two revisions come from. Not so while a snapshot has
-    /// taken the database's place and its state is not shown yet: rows may be gone by a compaction that
-    /// `compact_revision` learns of together with this.
+    /// Whether the rows read so far belong to the same state as the two revisions.
+    ///
+    /// False while a snapshot has replaced the database but is not applied yet. The snapshot may lack rows because of a
+    /// compaction that `compact_revision` reports only once this is true again.
     fn is_whole(&self) -> bool;
 
-    /// Whole revisions from `from` on, none above `until`, about `bytes_max` of keys and values but at
-    /// least one revision where there is one. Events come without their previous key-values.
+    /// Reads whole revisions in `from..=until`, without previous key-values.
+    ///
+    /// Stops at about `bytes_max` bytes of keys and values, but returns at least one revision if there is any.
     fn read(&self, from: Revision, until: Revision, bytes_max: usize) -> Result<HistoryBatch, HistoryError>;
 
-    /// For each (key, revision): the key as of that revision, its value `Here`; `None` where it did not
-    /// exist or is compacted away.
+    /// Returns each key as of the given revision, with its value `Here`; `None` if it did not exist or is compacted.
     fn previous(&self, wanted: &[(Bytes, Revision)]) -> Result<Vec<Option<KvRef>>, HistoryError>;
 
-    /// Values by position; `None` where a compaction has removed the row.
+    /// Reads values by position; `None` if a compaction has removed the row.
     fn values(&self, at: &[Position]) -> Result<Vec<Option<Bytes>>, HistoryError>;
 }

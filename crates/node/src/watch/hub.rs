@@ -1,4 +1,4 @@
-//! The hub's face: what the node's publisher, the server and the hub's own threads call.
+//! The hub's interface for the publisher, the server and the hub's own threads.
 
 use super::events::{Awaited, CommittedEvents, RevisionEvents};
 use super::history::History;
@@ -17,23 +17,23 @@ use std::sync::Arc;
 use std::task::Waker;
 use tokio::time::Instant;
 
-/// Watchers of a closing stream removed under one hold of the lock.
+/// The most watchers of a closing stream that are removed per lock acquisition.
 const CLOSE_WATCHERS_MAX: usize = 256;
 
-/// Figures about watches.
+/// Watch statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WatchStats {
     /// Open client streams.
     pub streams: usize,
-    /// Watchers on them.
+    /// Watchers on those streams.
     pub watchers: usize,
-    /// Watchers that are being fed from the past.
+    /// Watchers that are catching up from history.
     pub unsynced: usize,
-    /// Events that wait in the streams' queues; what watchers that are behind have not been read is not among them.
+    /// Events in the streams' queues. History that has not been read yet for unsynced watchers is not included.
     pub pending: usize,
-    /// Events handed to watchers as they happened, since the start.
+    /// Events delivered to synced watchers since startup.
     pub events_total: u64,
-    /// The newest revision handed to watchers.
+    /// The newest published revision.
     pub published: Revision,
 }
 
@@ -42,7 +42,7 @@ pub(super) struct Shared {
     pub(super) options: WatchOptions,
     pub(super) history: Arc<dyn History>,
     pub(super) state: Mutex<State>,
-    /// Somebody waits for replay, a tick was added, or the hub stops.
+    /// Raised when a watcher waits for replay, a progress notification is scheduled, or the hub stops.
     pub(super) replay: Signal,
     pub(super) resolver: Resolver,
 }
@@ -55,12 +55,12 @@ impl Drop for Handle {
     }
 }
 
-/// Which committed events go to which watcher. Cheap to clone; stops with its last clone.
+/// Routes committed events to watchers. Cheap to clone; it stops when the last clone is dropped.
 #[derive(Clone)]
 pub struct WatchHub(Arc<Handle>);
 
 impl WatchHub {
-    /// A hub at `published`, the visible revision, and its two threads. Errors: a thread cannot be started.
+    /// Starts a hub and its two threads at the visible revision `published`. Fails if a thread cannot be started.
     pub fn start(history: Arc<dyn History>, published: Revision, options: WatchOptions) -> std::io::Result<Self> {
         Self::start_in(None, history, published, options)
     }
@@ -79,19 +79,22 @@ impl WatchHub {
         Ok(hub)
     }
 
-    /// A hub whose threads' work is done by calling [`step`](Self::step): for tests that choose the order
-    /// of everything.
+    /// Creates a hub that is driven by [`step`](Self::step) instead of threads, for tests that control the
+    /// interleaving.
     pub fn without_threads(history: Arc<dyn History>, published: Revision, options: WatchOptions) -> Self {
         let state = Mutex::new(State::new(published, &options));
         let shared = Shared { options, history, state, replay: Signal::default(), resolver: Resolver::default() };
         Self(Arc::new(Handle(Arc::new(shared))))
     }
 
-    /// Hands on what was committed: the events of each entry that has any, in order, each entry once,
-    /// right after they became visible. All events of an entry have its revision as `mod_revision`.
-    /// Takes time for each watcher that matches, waits for nothing but short holds of the hub's lock, and
-    /// must not be called with a lock held that [`History`] wants. A gap in the revisions means that
-    /// they came in a snapshot: watchers get them from the database.
+    /// Publishes committed events to the watchers.
+    ///
+    /// Pass the events of each entry that has any, once and in order, right after they become visible. All events of an
+    /// entry have its revision as `mod_revision`. A gap in the revisions means that they arrived in a snapshot, and
+    /// watchers replay them from the database.
+    ///
+    /// The cost is proportional to the number of matching watchers. The call waits only for the hub's lock, which is
+    /// held briefly. The caller must not hold a lock that [`History`] needs.
     pub fn publish(&self, committed: Vec<Vec<Event>>) {
         let mut wakers = Vec::new();
         let mut state = self.0.0.state.lock();
@@ -108,7 +111,7 @@ impl WatchHub {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// The state moved to `revision` without its events being published (it was loaded from a snapshot).
+    /// Advances to `revision` without publishing its events, because the state was loaded from a snapshot.
     pub fn skip_to(&self, revision: Revision) {
         let mut wakers = Vec::new();
         self.0.0.state.lock().skip_to(revision, &mut wakers);
@@ -116,13 +119,13 @@ impl WatchHub {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// No watch begins below `floor` any more: what it would need may be compacted at any time.
+    /// Refuses new watches that start below `floor`, because their history may be compacted at any time.
     pub fn refuse_below(&self, floor: Revision) {
         let mut state = self.0.0.state.lock();
         state.floor = state.floor.max(floor);
     }
 
-    /// Opens a client's stream; `require_leader`: it ends when there is no leader.
+    /// Opens a client's stream. With `require_leader`, the stream is closed when there is no leader.
     pub fn open(&self, require_leader: bool) -> WatchStream {
         let shared = &self.0.0;
         let queue = Arc::new(StreamQueue::new(shared.options.watch_backlog_bytes_max));
@@ -137,48 +140,50 @@ impl WatchHub {
         WatchStream::new(shared.clone(), queue, slot)
     }
 
-    /// There has been no leader for too long: ends the streams that want one, and those that come until there is.
+    /// Call this after too long without a leader. Closes the streams that require one, including new ones until there
+    /// is a leader again.
     pub fn leader_lost(&self) {
         self.0.0.state.lock().leaderless = true;
         self.0.0.end_streams(StreamEnd::NoLeader, true);
     }
 
-    /// There is a leader again.
+    /// Records that there is a leader again.
     pub fn leader_found(&self) {
         self.0.0.state.lock().leaderless = false;
     }
 
-    /// Whether there has been no leader for too long, and is none yet.
+    /// Whether there has been no leader for too long.
     pub fn is_leaderless(&self) -> bool {
         self.0.0.state.lock().leaderless
     }
 
-    /// Ends all streams and the hub's threads.
+    /// Closes all streams and stops the hub's threads.
     pub fn stop(&self) {
         self.0.0.stop();
     }
 
-    /// The newest revision handed to watchers.
+    /// The newest published revision.
     pub fn published(&self) -> Revision {
         self.0.0.state.lock().published
     }
 
-    /// The lowest revision a watcher that is behind still needs.
+    /// The lowest revision that an unsynced watcher still needs.
     pub fn oldest_needed(&self) -> Option<Revision> {
         self.0.0.state.lock().oldest_needed(Instant::now(), false)
     }
 
-    /// The same where [`skip_to`](Self::skip_to) is to come: watchers that are up to date will need what is skipped.
+    /// Like [`oldest_needed`](Self::oldest_needed), before a [`skip_to`](Self::skip_to): synced watchers will also need
+    /// the skipped revisions.
     pub fn oldest_needed_before_skip(&self) -> Option<Revision> {
         self.0.0.state.lock().oldest_needed(Instant::now(), true)
     }
 
-    /// Watchers on all streams.
+    /// The number of watchers on all streams.
     pub fn watchers(&self) -> usize {
         self.0.0.state.lock().watcher_count
     }
 
-    /// Figures for metrics.
+    /// Statistics for metrics.
     pub fn stats(&self) -> WatchStats {
         let state = self.0.0.state.lock();
         WatchStats {
@@ -191,7 +196,7 @@ impl WatchHub {
         }
     }
 
-    /// Does one round of what the hub's threads do; `false`: there was nothing to do.
+    /// Runs one round of the hub's background work. Returns false if there was none.
     pub fn step(&self, now: std::time::Instant) -> bool {
         let shared = &self.0.0;
         shared.tick(now.into());
@@ -202,8 +207,8 @@ impl WatchHub {
 
 impl Shared {
     pub(super) fn create(&self, slot: u32, new: NewWatch) {
-        // Read before the lock is taken: nothing published before can then be missed or be seen twice,
-        // as a start of "now" lies above both the published and the visible revision.
+        // Read these before taking the lock. No event is missed or duplicated, because a watch from "now" starts above
+        // both the published and the visible revision.
         let visible = self.history.visible_revision();
         let compacted = self.history.compact_revision();
         let now = Instant::now();

@@ -1,19 +1,19 @@
-//! What a stream is told.
+//! The items that a watch stream delivers.
 
 use super::events::{RevisionEvents, Selection};
 use super::history::HistoryError;
 use netsy_api::ids::Revision;
 use std::sync::Arc;
 
-/// The watch id that stands for "all of this stream" in progress answers.
+/// The watch id of a progress notification that covers all watchers of a stream.
 pub const ALL_WATCHES: i64 = -1;
 
-/// Why no watcher was made.
+/// Why a watcher could not be created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CreateError {
-    /// The range holds no key.
+    /// The key range is empty.
     RangeEmpty,
-    /// The client chose an id that the stream has already.
+    /// The client chose an id that is already in use on the stream.
     DuplicateId,
     /// The start revision is negative.
     StartNegative,
@@ -22,27 +22,27 @@ pub enum CreateError {
 /// The events of one revision for one watcher.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivery {
-    /// Whose.
+    /// The watcher's id.
     pub watch_id: i64,
-    /// Whether it asked for previous key-values.
+    /// Whether the watcher requested previous key-values.
     pub prev_kv: bool,
-    /// Whether it takes large answers in fragments.
+    /// Whether large responses may be fragmented.
     pub fragment: bool,
-    /// Which events.
+    /// The events that it receives.
     pub selection: Selection,
 }
 
-/// Who of a stream gets events of one revision.
+/// The watchers of one stream that receive events of one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Deliveries {
     /// One watcher.
     One(Delivery),
-    /// Several, each once.
+    /// Several watchers, each listed once.
     Many(Vec<Delivery>),
 }
 
 impl Deliveries {
-    /// All of them.
+    /// The deliveries as a slice.
     pub fn as_slice(&self) -> &[Delivery] {
         match self {
             Self::One(one) => std::slice::from_ref(one),
@@ -69,70 +69,70 @@ impl Deliveries {
     }
 }
 
-/// Events of several revisions for one watcher that was behind.
+/// Events of several revisions for one unsynced watcher.
 pub struct Replayed {
-    /// Whose.
+    /// The watcher's id.
     pub watch_id: i64,
-    /// Whether it asked for previous key-values.
+    /// Whether the watcher requested previous key-values.
     pub prev_kv: bool,
-    /// Whether it takes large answers in fragments.
+    /// Whether large responses may be fragmented.
     pub fragment: bool,
-    /// The store's revision when they were queued: not below any of them.
+    /// The store's revision when the events were queued. No event is above it.
     pub revision: Revision,
-    /// Ascending revisions; not empty.
+    /// The events by ascending revision; never empty.
     pub parts: Vec<(Arc<RevisionEvents>, Selection)>,
 }
 
-/// One thing a stream is told; in the order in which they come.
+/// One message on a watch stream. Items are delivered in order.
 pub enum WatchItem {
-    /// A watcher exists; comes before everything else about it.
+    /// A watcher was created. This precedes all its other items.
     Created {
-        /// Its id.
+        /// The watcher's id.
         watch_id: i64,
         /// The store's revision.
         revision: Revision,
     },
-    /// A watcher was refused.
+    /// A create request was rejected.
     CreateFailed {
-        /// Why.
+        /// The reason.
         error: CreateError,
         /// The store's revision.
         revision: Revision,
     },
-    /// A watcher is gone: nothing about it comes after this.
+    /// A watcher was canceled. It receives no further events.
     Canceled {
-        /// Its id.
+        /// The watcher's id.
         watch_id: i64,
         /// The store's revision.
         revision: Revision,
-        /// It was too far behind: the history it needs was compacted, up to this revision.
+        /// The compact revision, if the watcher was canceled because the history that it needs was compacted.
         compacted: Option<Revision>,
     },
-    /// Every event up to `revision` was told before this.
+    /// A progress notification: every event through `revision` has been delivered.
     Progress {
-        /// Of this watcher; [`ALL_WATCHES`]: of all of the stream's.
+        /// The watcher's id, or [`ALL_WATCHES`] for all watchers of the stream.
         watch_id: i64,
-        /// Up to and with this revision.
+        /// The last revision covered.
         revision: Revision,
     },
-    /// Events that just happened.
+    /// Newly committed events for synced watchers.
     Live {
-        /// All of the revision.
+        /// All events of the revision.
         events: Arc<RevisionEvents>,
-        /// Who gets which.
+        /// The events that each watcher receives.
         deliveries: Deliveries,
     },
-    /// Events from the past.
+    /// Historical events for an unsynced watcher.
     Replayed(Box<Replayed>),
 }
 
-/// Revisions of one item whose values are read together.
+/// The most revisions of one item whose values are read together.
 const RESOLVED_MAX: usize = 32;
-/// What an item costs in a queue, beside its events.
+/// An item's memory overhead in a queue, excluding its events.
 const ITEM_OVERHEAD_BYTES: usize = 96;
 
 impl WatchItem {
-    /// Bytes it holds, its events not counted.
+    /// The item's memory use, excluding its events.
     pub(super) fn overhead_bytes(&self) -> usize {
         let extra = match self {
             Self::Live { deliveries, .. } => std::mem::size_of_val(deliveries.as_slice()),
@@ -142,7 +142,7 @@ impl WatchItem {
         ITEM_OVERHEAD_BYTES + extra
     }
 
-    /// How many events watchers get by it, each watcher's counted.
+    /// The number of events that it delivers, counted once per watcher.
     pub(super) fn events(&self) -> usize {
         match self {
             Self::Live { deliveries, .. } => deliveries.as_slice().iter().map(|d| d.selection.count()).sum(),
@@ -151,12 +151,12 @@ impl WatchItem {
         }
     }
 
-    /// The events in it for which values must be read before more of it can be sent: at most [`RESOLVED_MAX`], so that
-    /// little is in memory at a time.
+    /// The revisions whose values must be read before more of the item can be sent. At most [`RESOLVED_MAX`] are
+    /// returned, to bound memory use.
     pub(super) fn unready(&self) -> Vec<&Arc<RevisionEvents>> {
         match self {
             Self::Live { events, deliveries } => {
-                // Deliveries are only looked through where something is stored at all.
+                // Scan the deliveries only if some value is evicted.
                 let with_prev = || deliveries.as_slice().iter().any(|d| d.prev_kv);
                 if events.ready(true) || events.ready(with_prev()) { vec![] } else { vec![events] }
             }
@@ -168,7 +168,7 @@ impl WatchItem {
         }
     }
 
-    /// What of it can be sent before its [`unready`](Self::unready) ones: the beginning of what is replayed. Taken out.
+    /// Splits off the replayed revisions before the first [`unready`](Self::unready) one, which can be sent now.
     pub(super) fn take_ready(&mut self) -> Option<Self> {
         let Self::Replayed(replayed) = self else { return None };
         let count = replayed.parts.iter().take_while(|(events, _)| events.ready(replayed.prev_kv)).count();
@@ -176,7 +176,7 @@ impl WatchItem {
         (count > 0).then(|| Self::Replayed(Box::new(Replayed { parts, ..**replayed })))
     }
 
-    /// Has `resolved` in the place of `events`, the same without their values; returns by how many bytes it grew.
+    /// Replaces `events` with `resolved`, its copy with loaded values. Returns the growth in bytes.
     pub(super) fn resolve(&mut self, events: &Arc<RevisionEvents>, resolved: &Arc<RevisionEvents>) -> usize {
         let mut grown = 0;
         let mut replace = |of: &mut Arc<RevisionEvents>| {
@@ -193,7 +193,7 @@ impl WatchItem {
         grown
     }
 
-    /// Bytes of its events.
+    /// The memory use of the item's events.
     pub(super) fn event_bytes(&self) -> usize {
         match self {
             Self::Live { events, .. } => events.bytes(),
@@ -203,13 +203,13 @@ impl WatchItem {
     }
 }
 
-/// Why a stream ended on the server's side.
+/// Why the server closed a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StreamEnd {
-    /// The client wants a leader and there is none.
+    /// The client requires a leader, and there is none.
     NoLeader,
-    /// The node stops.
+    /// The node is stopping.
     Stopped,
-    /// History it needs cannot be read.
+    /// History that the stream needs cannot be read.
     Failed(HistoryError),
 }

@@ -1,32 +1,32 @@
-//! The watch hub: which committed events go to which watcher, and how a watcher that is behind
-//! catches up.
+//! The watch hub: routes committed events to watchers, and replays history to those that are behind.
 //!
-//! The node's publisher calls [`WatchHub::publish`] with every committed revision in order; the
-//! server opens one [`WatchStream`] per client stream, creates watchers on it and polls it for
-//! [`WatchItem`]s. A watcher that wants older events, or whose stream is over its bound, is fed by
-//! the replay thread from [`History`] (the local database) in bounded batches.
+//! The node's publisher calls [`WatchHub::publish`] with every committed revision, in order. The server opens one
+//! [`WatchStream`] per client stream, creates watchers on it, and polls it for [`WatchItem`]s. A watcher that needs
+//! older events, or whose stream's queue is full, is *unsynced*: the replay thread serves it from [`History`] (the
+//! local database) in bounded batches.
 //!
 //! # Invariants
 //!
-//! `published` is the greatest revision handed to `publish`; `first` is the lowest revision a
-//! watcher wants. Everything below changes only under the hub's lock, appends to stream queues
-//! included, so the order of appends is the order of state changes.
+//! `published` is the greatest revision passed to `publish`. `first` is the lowest revision that a watcher wants, and
+//! `next` is the revision at which an unsynced watcher resumes. All this state changes only under the hub's lock, which
+//! also covers appends to stream queues, so appends are ordered like state changes.
 //!
-//! - **W1** Of a *synced* watcher every matching event with `first <= revision <= published` was
-//!   appended to its stream's queue: once, ascending, whole revisions.
-//! - **W2** Of an *unsynced* watcher the same holds for `first <= revision < next`, and nothing with
-//!   `revision >= next` was appended.
-//! - **W3** synced → unsynced happens while `r` is published, before anything of `r` is appended for
-//!   it, with `next = r`; or when revisions were skipped (a state loaded from a snapshot).
-//! - **W4** unsynced → synced happens only where `next == published + 1`.
-//! - **W5** Stream queues are first in, first out. `created` is appended before the watcher can match
-//!   anything, a progress answer with `published` as its revision: so it never overtakes an event.
-//! - **W6** A watcher with `next` below the compact revision is canceled, never fed. The compact
-//!   revision is read *after* the rows: a batch that a compaction may have thinned is not used. Nor is one read while a
-//!   snapshot has taken the database's place and is not shown yet: its compaction is not known here. Watchers wait.
+//! - **W1** For a *synced* watcher, every matching event with `first <= revision <= published` has been appended to its
+//!   stream's queue: once, in order, and in whole revisions.
+//! - **W2** For an *unsynced* watcher, the same holds for `first <= revision < next`, and nothing with
+//!   `revision >= next` has been appended.
+//! - **W3** A watcher becomes unsynced while revision `r` is being published, before any event of `r` is appended for
+//!   it, with `next = r`. It also becomes unsynced when revisions are skipped because a snapshot was loaded.
+//! - **W4** A watcher becomes synced only when `next == published + 1`.
+//! - **W5** Stream queues are FIFO. `created` is appended before the watcher can match anything. A progress
+//!   notification is appended with `published` as its revision, so it never overtakes an event.
+//! - **W6** A watcher with `next` below the compact revision is canceled, never served. The compact revision is read
+//!   *after* the rows, so a batch that a compaction may have thinned is discarded. So is a batch read while a snapshot
+//!   has replaced the database but is not applied yet, because its compact revision is still unknown. Watchers wait
+//!   meanwhile.
 //!
-//! A stream's queue holds at most `watch_backlog_bytes_max` plus one item; what does not fit is not
-//! queued but read from the database later (W3), when the queue has been drained to half.
+//! A stream's queue holds at most `watch_backlog_bytes_max` plus one item. Events that do not fit are replayed from the
+//! database (W3) once the queue has drained to half.
 
 mod events;
 mod history;

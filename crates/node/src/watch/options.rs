@@ -1,27 +1,27 @@
-//! What may be configured about watches.
+//! The watch hub's configuration.
 
 use std::time::Duration;
 
 /// Bounds and intervals of the watch hub.
 #[derive(Clone, Debug)]
 pub struct WatchOptions {
-    /// Bytes of events waiting in one stream's queue; past it its watchers are fed from the database.
+    /// The most bytes of events in one stream's queue. Beyond it, the stream's watchers become unsynced.
     pub watch_backlog_bytes_max: usize,
-    /// Bytes of the newest events kept in memory, from which a watcher catches up at the end.
+    /// Bytes of recent events kept in memory for the last step of catching up.
     pub recent_bytes_max: usize,
-    /// Revisions kept in memory for the same.
+    /// The most revisions of those recent events.
     pub recent_revisions_max: usize,
     /// Bytes of rows read from the database in one replay round.
     pub replay_batch_bytes_max: usize,
     /// Watchers that share the rows of one replay round.
     pub replay_watchers_max: usize,
-    /// Deliveries gathered in one replay round, over all its watchers.
+    /// The most deliveries in one replay round, over all its watchers.
     pub replay_deliveries_max: usize,
-    /// Previous key-values that replay asks the database for at once.
+    /// Previous key-values that replay reads from the database at a time.
     pub replay_previous_max: usize,
-    /// Recent events looked at under the hub's lock to make the watchers of one round synced.
+    /// The limit on recent events that one round scans under the hub's lock to sync its watchers.
     pub join_events_max: usize,
-    /// How often a watcher that asked for it is told the revision while nothing happens to its keys.
+    /// The interval of progress notifications for idle watchers that requested them.
     pub progress_notify_interval: Duration,
 }
 

@@ -1,4 +1,4 @@
-//! How far a stream is told to be: asked for by the client, or told now and then (W5).
+//! Progress notifications, both requested and periodic (W5).
 
 use super::item::{ALL_WATCHES, WatchItem};
 use super::state::{Phase, State};
@@ -6,8 +6,8 @@ use std::task::Waker;
 use tokio::time::Instant;
 
 impl State {
-    /// Whether a watcher has been told everything up to the published revision, and that is not below
-    /// what it asked for. One that was canceled has nothing more to be told.
+    /// Whether a watcher has all events through the published revision queued, and does not start above that revision.
+    /// A canceled watcher counts as current.
     fn is_current(&self, at: u32) -> bool {
         self.watchers[at as usize].as_ref().is_none_or(|w| match w.phase {
             Phase::Synced => w.progress_from <= self.published,
@@ -16,7 +16,7 @@ impl State {
         })
     }
 
-    /// W5: answers a manual progress request, or drops it.
+    /// Responds to a progress request (W5), or drops it if a watcher is not current or the queue is full.
     pub(super) fn request_progress(&mut self, slot: u32) {
         let revision = self.published;
         let Some(stream) = self.streams.get(slot as usize).and_then(Option::as_ref) else { return };
@@ -30,7 +30,7 @@ impl State {
         }
     }
 
-    /// Tells the quiet watchers of the streams whose time has come the revision.
+    /// Queues progress notifications for the idle watchers of the streams that are due.
     pub(super) fn tick(&mut self, now: Instant, wakers: &mut Vec<Waker>) {
         let revision = self.published;
         while let Some(slot) = self.ticks.take_due(now) {

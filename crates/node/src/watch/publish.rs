@@ -1,4 +1,4 @@
-//! Committed revisions to the queues of the streams that watch them.
+//! Routes committed revisions to the queues of the streams that watch them.
 
 use super::events::{CommittedEvents, RevisionEvents, Selection};
 use super::item::{Deliveries, Delivery, WatchItem};
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::task::Waker;
 
 impl State {
-    /// Hands on one revision. Deliveries gather in the streams' `pending` until [`flush`](Self::flush).
+    /// Publishes one revision. Deliveries accumulate in each stream's `pending` until [`flush`](Self::flush).
     pub(super) fn publish_one(&mut self, committed: CommittedEvents, wakers: &mut Vec<Waker>) {
         let revision = committed.revision;
         if revision <= self.published {
@@ -25,7 +25,7 @@ impl State {
         }
         self.published = revision;
         if self.watcher_count == 0 {
-            // The recent events were let go with the last watcher.
+            // `recent` was cleared when the last watcher was removed.
             return;
         }
         let committed = Arc::new(committed);
@@ -76,7 +76,7 @@ impl State {
         }
     }
 
-    /// Appends what is pending to the streams' queues; what does not fit makes its watchers fall behind.
+    /// Appends the pending deliveries to the streams' queues. Watchers whose events do not fit become unsynced.
     pub(super) fn flush(&mut self, wakers: &mut Vec<Waker>) {
         let mut touched = std::mem::take(&mut self.touched);
         let mut behind: Vec<(u32, Revision)> = Vec::new();
@@ -98,7 +98,7 @@ impl State {
             }
             wakers.extend(queue.waker());
         }
-        // W3. Ascending for each watcher: only the first counts.
+        // W3. Each watcher's revisions are ascending, so only its first one counts.
         for (at, revision) in behind {
             if self.is_synced(at) {
                 self.park(at, revision);
@@ -108,9 +108,9 @@ impl State {
         self.touched = touched;
     }
 
-    /// Revisions up to `to` happened that were not published: everybody who wants them falls behind (W3).
+    /// Skips the unpublished revisions through `to`. Watchers that want them become unsynced (W3).
     pub(super) fn skip_to(&mut self, to: Revision, wakers: &mut Vec<Waker>) {
-        // What is pending is older: it goes first.
+        // Pending deliveries are older, so they go first.
         self.flush(wakers);
         let from = self.published.next();
         self.recent.clear();

@@ -1,9 +1,11 @@
-//! The keys a watcher wants.
+//! A watcher's key range.
 
 use netsy_mvcc::KeyRange;
 
-/// etcd's reading of a watch's key and range end: no key is the lowest key, the end `\0` is no end at all.
-/// `None`: no key can be in it. Copies both: they are slices of the connection's receive buffer.
+/// Interprets a watch's key and range end as etcd does; `None` if the range is empty.
+///
+/// An empty key means the lowest key, and the range end `\0` means no upper bound. Both are copied, because they are
+/// slices of the connection's receive buffer.
 pub(super) fn watched(key: &[u8], range_end: &[u8]) -> Option<KeyRange> {
     let key = if key.is_empty() { &[0] } else { key };
     let range = KeyRange::new(key, range_end);
@@ -24,7 +26,7 @@ mod tests {
         assert!(range(b"a", b"b").contains(b"a\xff") && !range(b"a", b"b").contains(b"b"));
         assert_eq!(watched(b"a", b"a"), None);
         assert_eq!(watched(b"b", b"a"), None);
-        // No key is the key "\0": alone it is one key.
+        // An empty key means "\0", so without a range end it watches that single key.
         assert_eq!(watched(b"", b"").unwrap().single(), Some(&b"\0"[..]));
     }
 }

@@ -1,11 +1,11 @@
-//! The newest events, kept so that a watcher can catch up at the end without the database.
+//! The newest events, cached so that a watcher can finish catching up without the database.
 
 use super::events::CommittedEvents;
 use netsy_api::ids::Revision;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// A window of consecutive revisions that ends with the published one, bounded in bytes and number.
+/// A window of consecutive revisions that ends with the published one, bounded by size and count.
 pub(super) struct Recent {
     revisions: VecDeque<(Arc<CommittedEvents>, usize)>,
     bytes: usize,
@@ -18,7 +18,7 @@ impl Recent {
         Self { revisions: VecDeque::new(), bytes: 0, bytes_max, revisions_max }
     }
 
-    /// Adds the revision after the last one added.
+    /// Appends the next consecutive revision.
     pub(super) fn push(&mut self, committed: Arc<CommittedEvents>) {
         let bytes = committed.bytes();
         self.bytes += bytes;
@@ -34,12 +34,12 @@ impl Recent {
         self.bytes = 0;
     }
 
-    /// Whether every revision from `from` to the published one is here.
+    /// Whether the window contains every revision from `from` through the published one.
     pub(super) fn covers(&self, from: Revision) -> bool {
         self.revisions.front().is_some_and(|(first, _)| first.revision <= from)
     }
 
-    /// What is here from `from` on, which it [`covers`](Self::covers).
+    /// The revisions starting at `from`. Check [`covers`](Self::covers) first.
     pub(super) fn from(&self, from: Revision) -> impl ExactSizeIterator<Item = &Arc<CommittedEvents>> {
         // Revisions are consecutive.
         let first = self.revisions.front().map_or(0, |(first, _)| first.revision.0);

@@ -1,5 +1,6 @@
-//! Feeds watchers that are behind: from the database, then from the recent events, until they are
-//! synced. Works in rounds; only the beginning and the end of one hold the hub's lock.
+//! Replays history to unsynced watchers, from the database and then from the recent events, until they are synced.
+//!
+//! Replay works in rounds, and holds the hub's lock only at the start and the end of each.
 
 use super::events::{CommittedEvents, RevisionEvents, Selection};
 use super::history::HistoryError;
@@ -17,25 +18,25 @@ use std::task::Waker;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Revisions taken from the recent ones in one round.
+/// The most revisions that one round takes from the recent events.
 const RECENT_ROUND_REVISIONS_MAX: usize = 1024;
-/// How many batches' worth of bytes of previous key-values a round takes.
+/// A round's limit on previous key-values, as a multiple of `replay_batch_bytes_max`.
 const PREVIOUS_BATCHES_MAX: usize = 4;
-/// How long to wait for the database to have what was published already.
+/// The pause when the database does not have a published revision yet.
 const LAG_WAIT: Duration = Duration::from_millis(2);
 
-/// How a round went.
+/// The outcome of a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Round {
-    /// Somebody was fed, synced or canceled.
+    /// A watcher advanced, became synced or was canceled.
     Worked,
-    /// The database does not have what is wanted yet.
+    /// The database does not have the wanted revisions yet.
     Lagging,
-    /// Nobody waits.
+    /// No watcher is waiting.
     Idle,
 }
 
-/// A watcher being read for, as of the beginning of the round.
+/// A watcher that a round serves, as of the start of the round.
 struct Target {
     at: u32,
     uid: u64,
@@ -52,7 +53,7 @@ enum Source {
     Database { until: Revision },
 }
 
-/// The events of one revision and which targets get which of them.
+/// The events of one revision, and each target's selection of them.
 struct Matched {
     committed: Arc<CommittedEvents>,
     hits: Vec<(u32, Selection)>,
@@ -60,11 +61,11 @@ struct Matched {
 
 /// What a round found for its targets.
 struct Found {
-    /// Targets below it are canceled.
+    /// Targets that resume below this revision are canceled.
     compacted: Revision,
-    /// Every revision up to this one was looked at.
+    /// The last revision that was scanned.
     through: Revision,
-    /// For each target.
+    /// The matching events of each target.
     parts: Vec<Vec<(Arc<RevisionEvents>, Selection)>>,
 }
 
@@ -89,9 +90,9 @@ impl Shared {
         }
     }
 
-    /// Reads some history for the watcher whose turn it is and for others that can use the same.
+    /// Replays one batch to the watcher whose turn it is, and to others that can share the batch.
     pub(super) fn replay_round(&self) -> Round {
-        // Recent events carry their previous key-values; those below the compaction are not to be told any more.
+        // Recent events carry their previous key-values, which must not be delivered once they are compacted.
         let compacted = self.history.compact_revision();
         let (targets, source) = {
             let mut state = self.state.lock();
@@ -119,7 +120,7 @@ impl Shared {
         }
     }
 
-    /// Without the lock: reads history and finds what the targets get.
+    /// Reads history and matches it against the targets. Runs without the hub's lock.
     fn find(&self, targets: &[Target], source: Source) -> Result<Found, HistoryError> {
         let from = targets[0].next;
         let nothing =
@@ -136,7 +137,7 @@ impl Shared {
                 }
                 match self.history.read(from, until, self.options.replay_batch_bytes_max) {
                     Ok(batch) => (batch.revisions.into_iter().map(Arc::new).collect(), batch.through, true),
-                    // Rows that a compaction removed meanwhile are no failure.
+                    // A concurrent compaction removed the rows, which is not a failure.
                     Err(_) if from < self.history.compact_revision() => {
                         return Ok(nothing(self.history.compact_revision()));
                     }
@@ -148,8 +149,8 @@ impl Shared {
         if from_database {
             self.add_previous(targets, &mut matched, &mut through)?;
         }
-        // W6: after the rows and the previous values were read. The compaction last, as it is shown before the rest is
-        // said to be whole.
+        // W6: check only after reading the rows and previous values. Read the compact revision last, because a snapshot
+        // updates it before `is_whole` becomes true.
         if from_database && !self.history.is_whole() {
             return Ok(nothing(self.history.compact_revision()));
         }
@@ -164,7 +165,7 @@ impl Shared {
         Ok(Found { compacted, through, parts })
     }
 
-    /// Adds the previous key-values that targets want; stops at a revision where they become too many bytes.
+    /// Adds the previous key-values that targets requested. Lowers `through` if they exceed the round's byte limit.
     fn add_previous(
         &self,
         targets: &[Target],
@@ -204,13 +205,13 @@ impl Shared {
                 return Err(HistoryError(format!("read {} previous values, expected {}", previous.len(), keys.len())));
             }
             for ((at, place, _), prev) in some.iter().zip(previous) {
-                // Nobody else has it yet: this does not copy.
+                // The `Arc` is not shared yet, so this does not copy.
                 let committed = Arc::make_mut(&mut matched[*at].committed);
                 committed.events[*place].prev = prev;
                 bytes += committed.events[*place].prev.as_ref().map_or(0, super::events::held_bytes);
             }
             done += some.len();
-            // Everything before the revision of the next one wanted is complete.
+            // All revisions before that of the next wanted key are complete.
             if bytes > bytes_max
                 && let Some((at, _, _)) = wanted.get(done)
                 && *at > 0
@@ -223,13 +224,13 @@ impl Shared {
         Ok(())
     }
 
-    /// Under the lock: appends what was found, and moves each target on.
+    /// Takes the hub's lock, queues the events that were found, and advances each target.
     fn hand_over(&self, targets: &[Target], mut found: Found) -> Round {
         let mut wakers: Vec<Waker> = Vec::new();
         let mut state = self.state.lock();
         let mut joining = Joining { budget: self.options.join_events_max, made: HashMap::new() };
         let mut worked = false;
-        // A stream pays once for events that several of its watchers get.
+        // Group by stream, so that a stream is charged once for events that several of its watchers receive.
         let mut order: Vec<usize> = (0..targets.len()).collect();
         order.sort_by_key(|&i| targets[i].stream);
         for i in order {
@@ -245,7 +246,7 @@ impl Shared {
                 continue;
             }
             if target.next > found.through {
-                // Not reached. Only the first target has had its turn.
+                // The batch did not reach this target. Only the first target loses its place in line.
                 let turn = if i == 0 { None } else { Some(target.turn) };
                 state.wait(target.at, target.next, turn);
                 continue;
@@ -267,7 +268,7 @@ impl Shared {
         let mut wakers = Vec::new();
         let mut state = self.state.lock();
         for target in targets {
-            // Its stream may be closed by now, and another one have its slot.
+            // The stream may have closed, and its slot may have been reused.
             if state.watchers[target.at as usize].as_ref().is_none_or(|w| w.uid != target.uid) {
                 continue;
             }
@@ -306,7 +307,7 @@ fn recent_from(state: &State, from: Revision, bytes_max: usize) -> Vec<Arc<Commi
     some
 }
 
-/// Which events are for which targets; lowers `through` where they become too many for one round.
+/// Matches events to targets. Lowers `through` if the deliveries reach the round's limit.
 fn find_matches(
     targets: &[Target],
     revisions: Vec<Arc<CommittedEvents>>,
@@ -319,7 +320,7 @@ fn find_matches(
     }
     let mut matched = Vec::new();
     let mut deliveries = 0;
-    // Where a target's hit in the current revision is.
+    // For each target, the revision of its last match and that match's index in `hits`.
     let mut places: Vec<(Revision, usize)> = vec![(Revision(0), 0); targets.len()];
     for committed in revisions {
         let revision = committed.revision;
@@ -352,7 +353,7 @@ fn find_matches(
     matched
 }
 
-/// Appends replayed events to a watcher's stream; `false`: there is no room.
+/// Appends replayed events to a watcher's stream. Returns false if the queue is full.
 fn append(state: &mut State, at: u32, parts: Vec<(Arc<RevisionEvents>, Selection)>, wakers: &mut Vec<Waker>) -> bool {
     if parts.is_empty() {
         return true;
@@ -379,15 +380,15 @@ fn append(state: &mut State, at: u32, parts: Vec<(Arc<RevisionEvents>, Selection
     true
 }
 
-/// Brings targets from where a round got to the published revision, as far as that is little work.
+/// Advances targets from the end of a round's batch to the published revision, within a work budget.
 struct Joining {
     budget: usize,
-    /// Recent events made ready for streams in this round, to be shared.
+    /// Recent events prepared in this round, shared between streams.
     made: HashMap<Revision, Arc<RevisionEvents>>,
 }
 
 impl Joining {
-    /// W4: makes a watcher synced that was fed all below `next`, or has it wait for another turn.
+    /// W4: syncs a watcher that has all events below `next`, or schedules it for another round.
     fn go_on(&mut self, state: &mut State, at: u32, next: Revision, wakers: &mut Vec<Waker>) {
         if next > state.published {
             return state.set_phase(at, Phase::Synced);

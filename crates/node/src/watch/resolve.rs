@@ -1,4 +1,4 @@
-//! Reads values that are no longer in memory, for events that wait in streams' queues.
+//! Reads evicted values for the events that wait in the streams' queues.
 
 use super::events::RevisionEvents;
 use super::history::HistoryError;
@@ -9,7 +9,7 @@ use netsy_runtime::simulation::{self, Work};
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// Events whose values are read together.
+/// The most revisions whose values are read together.
 const RESOLVE_EVENTS_MAX: usize = 256;
 
 #[derive(Default)]
@@ -19,7 +19,7 @@ struct Inbox {
     stopped: bool,
 }
 
-/// Events whose values are wanted.
+/// The queue of events whose values must be read.
 #[derive(Default)]
 pub(super) struct Resolver {
     inbox: Mutex<Inbox>,
@@ -51,7 +51,7 @@ impl Resolver {
 }
 
 impl Shared {
-    /// Reads the values of what waits; `false`: nothing does.
+    /// Reads the values for one batch of waiting events. Returns false if none were waiting.
     pub(super) fn resolve_round(&self) -> bool {
         let some = self.resolver.take();
         let counts = some.iter().map(|events| events.stored().count());

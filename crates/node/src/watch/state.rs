@@ -1,4 +1,4 @@
-//! The hub's state: its watchers and streams, and every change of state a watcher can make.
+//! The hub's state: its watchers and streams, and all transitions between a watcher's phases.
 
 use super::events::RevisionEvents;
 use super::item::{CreateError, Deliveries, StreamEnd, WatchItem};
@@ -19,26 +19,26 @@ use tokio::time::Instant;
 /// The first revision that has events: an empty store is at 1.
 const FIRST_CHANGE: Revision = Revision(2);
 
-/// How long a watcher keeps what it needs from being compacted while its client reads nothing.
+/// How long a watcher holds back compaction while its client reads nothing.
 const UNREAD_MAX: Duration = Duration::from_secs(600);
 
-/// How far a watcher is. `next`: the lowest revision it has not been fed.
+/// A watcher's phase. `next` is the lowest revision that has not been queued for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// Fed by publish.
+    /// Receives events as they are published.
     Synced,
-    /// Waits for its turn of replay.
+    /// Waiting for its turn in replay.
     Waiting { next: Revision, turn: u64 },
-    /// Replay is reading for it.
+    /// Replay is reading history for it.
     Reading { next: Revision, turn: u64 },
-    /// Waits until its stream's queue has room.
+    /// Waiting for free space in its stream's queue.
     Parked { next: Revision, since: Instant },
-    /// Fed no more: canceled because of a compaction, keeps its id until the client cancels it.
+    /// Canceled by a compaction. It receives nothing more, but keeps its id until the client cancels it.
     Dead,
 }
 
 impl Phase {
-    /// The revision an unsynced watcher goes on with.
+    /// The revision at which an unsynced watcher resumes.
     fn next(self) -> Option<Revision> {
         match self {
             Self::Waiting { next, .. } | Self::Reading { next, .. } | Self::Parked { next, .. } => Some(next),
@@ -47,7 +47,7 @@ impl Phase {
     }
 }
 
-/// What decides whether an event is for a watcher, its phase aside.
+/// A watcher's key range and event filters.
 #[derive(Clone, Debug)]
 pub(super) struct Wanted {
     pub(super) range: Arc<KeyRange>,
@@ -65,7 +65,7 @@ impl Wanted {
 }
 
 pub(super) struct Watcher {
-    /// Unique for ever: slots are used again.
+    /// Never reused, unlike the watcher's slot.
     pub(super) uid: u64,
     pub(super) stream: u32,
     pub(super) id: i64,
@@ -77,12 +77,12 @@ pub(super) struct Watcher {
     pub(super) quiet: bool,
     /// The lowest revision it wants.
     pub(super) first: Revision,
-    /// Progress below this is not told.
+    /// No progress notification is sent below this revision.
     pub(super) progress_from: Revision,
     pub(super) phase: Phase,
-    /// While it is synced.
+    /// Set while the watcher is synced.
     match_id: Option<MatchId>,
-    /// Which publish touched it last, and where its delivery is.
+    /// The last publish that matched this watcher, and the index of its delivery.
     pub(super) mark: u64,
     pub(super) mark_at: u32,
 }
@@ -97,19 +97,19 @@ pub(super) struct Stream {
     pub(super) queue: Arc<StreamQueue>,
     pub(super) ids: HashMap<i64, u32>,
     next_id: i64,
-    /// Slot and uid of watchers that wait for room; some may be gone.
+    /// Slot and uid of the watchers that wait for queue space. Some may have been removed since.
     parked: Vec<(u32, u64)>,
-    /// Gathered by a publish under way.
+    /// Deliveries collected by the current publish.
     pub(super) pending: Vec<Pending>,
     require_leader: bool,
-    /// When its quiet watchers are told the revision next, if any wants it.
+    /// When the next progress notifications are due, if any watcher requested them.
     pub(super) tick_at: Option<Instant>,
 }
 
 /// Everything behind the hub's lock.
 pub(super) struct State {
     pub(super) published: Revision,
-    /// No watch begins below this.
+    /// New watches that start below this revision are refused.
     pub(super) floor: Revision,
     pub(super) recent: Recent,
     pub(super) watchers: Vec<Option<Watcher>>,
@@ -117,20 +117,20 @@ pub(super) struct State {
     pub(super) streams: Vec<Option<Stream>>,
     free_streams: Vec<u32>,
     pub(super) matcher: Matcher,
-    /// Watchers in phase `Waiting`, by turn and by where they go on.
+    /// Watchers in phase `Waiting`, indexed by turn and by next revision.
     waiting_by_turn: BTreeMap<u64, u32>,
     waiting_by_next: BTreeSet<(Revision, u32)>,
     pub(super) ticks: Ticks,
     next_uid: u64,
     next_turn: u64,
     pub(super) next_mark: u64,
-    /// Streams with something pending.
+    /// Streams with pending deliveries.
     pub(super) touched: Vec<u32>,
     pub(super) watcher_count: usize,
     pub(super) unsynced_count: usize,
     pub(super) events_total: u64,
     pub(super) stopped: bool,
-    /// There has been no leader for too long, and is none yet.
+    /// Set after too long without a leader, until there is one.
     pub(super) leaderless: bool,
 }
 
@@ -194,7 +194,7 @@ impl State {
         self.streams.get_mut(slot as usize)?.as_mut()
     }
 
-    /// Removes at most `watchers_max` watchers of a stream, and the stream with the last one.
+    /// Removes up to `watchers_max` watchers of a stream, and the stream once it has none. Returns whether it is gone.
     pub(super) fn close_some(&mut self, slot: u32, watchers_max: usize) -> bool {
         let Some(stream) = self.stream(slot) else { return true };
         let some: Vec<i64> = stream.ids.keys().take(watchers_max).copied().collect();
@@ -211,7 +211,7 @@ impl State {
         false
     }
 
-    /// Ends streams: all, or those whose client wants a leader.
+    /// Closes all streams, or only those that require a leader.
     pub(super) fn end_streams(&mut self, end: &StreamEnd, only_require_leader: bool) -> Vec<Waker> {
         let streams = self.streams.iter().flatten().filter(|s| s.require_leader || !only_require_leader);
         let mut wakers = Vec::new();
@@ -223,10 +223,10 @@ impl State {
         wakers
     }
 
-    // Watchers: made and removed.
+    // Creation and removal of watchers.
 
-    /// Makes a watcher; `visible` and `compacted` are the store's revisions, read before the lock was taken.
-    /// `true`: replay has work.
+    /// Creates a watcher, and returns whether replay has new work. `visible` and `compacted` are the store's revisions,
+    /// read before the lock was taken.
     pub(super) fn create(
         &mut self,
         slot: u32,
@@ -323,7 +323,7 @@ impl State {
         Ok(at)
     }
 
-    /// Removes a watcher of a stream; `false`: there is none of this id.
+    /// Removes a watcher. Returns false if the stream has none with this id.
     pub(super) fn remove(&mut self, slot: u32, id: i64) -> bool {
         let Some(stream) = self.stream(slot) else { return false };
         let Some(at) = stream.ids.remove(&id) else { return false };
@@ -337,7 +337,7 @@ impl State {
         true
     }
 
-    // Watchers: changes of phase.
+    // Phase transitions.
 
     /// Every change of phase goes through here.
     pub(super) fn set_phase(&mut self, at: u32, new: Phase) {
@@ -363,7 +363,7 @@ impl State {
         self.unsynced_count -= usize::from(old.next().is_some());
     }
 
-    /// Puts an unsynced watcher in line for replay; `turn`: its place, if it did not get what it waited for.
+    /// Queues an unsynced watcher for replay. With `turn`, it keeps its place after a round that did not serve it.
     pub(super) fn wait(&mut self, at: u32, next: Revision, turn: Option<u64>) {
         let turn = turn.unwrap_or_else(|| {
             self.next_turn += 1;
@@ -372,8 +372,8 @@ impl State {
         self.set_phase(at, Phase::Waiting { next, turn });
     }
 
-    /// A watcher waits until its stream has room, or for its turn where there is some by now: the queue is drained without the
-    /// lock that this is called under.
+    /// Parks a watcher until its stream's queue has space. The queue drains without the hub's lock, so it may be empty
+    /// by now; the watcher then waits for replay instead.
     pub(super) fn park(&mut self, at: u32, next: Revision) {
         let Some((slot, uid)) = self.watchers[at as usize].as_ref().map(|w| (w.stream, w.uid)) else { return };
         let parks = self.stream(slot).is_some_and(|stream| {
@@ -394,7 +394,7 @@ impl State {
         self.watchers[at as usize].as_ref().is_some_and(|w| w.phase == Phase::Synced)
     }
 
-    /// W6: what it needs is compacted.
+    /// Cancels a watcher whose history is compacted (W6).
     pub(super) fn kill(&mut self, at: u32, compacted: Revision) {
         self.set_phase(at, Phase::Dead);
         let Some((slot, watch_id)) = self.watchers[at as usize].as_ref().map(|w| (w.stream, w.id)) else { return };
@@ -405,7 +405,7 @@ impl State {
         }
     }
 
-    /// There is room in a stream's queue again. `true`: replay has work.
+    /// Resumes the parked watchers of a stream whose queue has space again. Returns whether replay has new work.
     pub(super) fn unpark(&mut self, slot: u32) -> bool {
         let Some(stream) = self.stream(slot) else { return false };
         let parked = std::mem::take(&mut stream.parked);
@@ -422,7 +422,7 @@ impl State {
         any
     }
 
-    /// The watcher whose turn it is, and up to `max` that wait and go on where it does or later.
+    /// Takes the watcher whose turn it is, and others that resume at its revision or later, up to `max` in all.
     pub(super) fn take_group(&mut self, max: usize) -> Vec<u32> {
         let Some((_, &first)) = self.waiting_by_turn.first_key_value() else { return Vec::new() };
         let Some(Watcher { phase: Phase::Waiting { next, .. }, .. }) = self.watchers[first as usize] else {
@@ -440,14 +440,16 @@ impl State {
         group
     }
 
-    /// Whether anybody waits for replay.
+    /// Whether any watcher waits for replay.
     pub(super) fn anyone_waits(&self) -> bool {
         !self.waiting_by_turn.is_empty()
     }
 
-    /// The lowest revision an unsynced watcher still needs. One whose client takes nothing for [`UNREAD_MAX`] does not hold up
-    /// the compactions of the whole cluster any more: it is canceled when it goes on, if one has passed it (W6).
-    /// `skips`: revisions are about to be skipped, so that synced ones fall behind, too (W3).
+    /// The lowest revision that an unsynced watcher still needs.
+    ///
+    /// A watcher whose client has read nothing for [`UNREAD_MAX`] no longer holds back the cluster's compaction. It is
+    /// canceled when it resumes if a compaction has passed it (W6). With `skips`, revisions are about to be skipped, so
+    /// synced watchers count too (W3).
     pub(super) fn oldest_needed(&self, now: Instant, skips: bool) -> Option<Revision> {
         let needs = |watcher: &Watcher| match watcher.phase {
             Phase::Parked { since, .. } if now.saturating_duration_since(since) >= UNREAD_MAX => None,

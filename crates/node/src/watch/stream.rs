@@ -1,4 +1,4 @@
-//! One client stream's queue, and the handle through which the server works it.
+//! One client stream's queue, and the server's handle on it.
 
 use super::events::RevisionEvents;
 use super::history::HistoryError;
@@ -11,26 +11,26 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-/// A watcher to be made.
+/// A request to create a watcher.
 #[derive(Clone, Debug, Default)]
 pub struct NewWatch {
-    /// 0: the stream chooses.
+    /// With 0, the stream assigns an id.
     pub watch_id: i64,
-    /// As in the request.
+    /// The key, as in etcd's request.
     pub key: Bytes,
-    /// As in the request.
+    /// The range end, as in etcd's request.
     pub range_end: Bytes,
-    /// 0: what comes after now.
+    /// With 0, the watch starts after the current revision.
     pub start_revision: i64,
-    /// No events of puts.
+    /// Filters out put events.
     pub no_put: bool,
-    /// No events of deletes.
+    /// Filters out delete events.
     pub no_delete: bool,
-    /// With the key-value before the event.
+    /// Includes each event's previous key-value.
     pub prev_kv: bool,
-    /// Large answers may come in fragments.
+    /// Allows large responses to be fragmented.
     pub fragment: bool,
-    /// Tell the revision now and then while there are no events.
+    /// Requests periodic progress notifications while there are no events.
     pub progress_notify: bool,
 }
 
@@ -47,12 +47,12 @@ impl Queued {
         Self { item, bytes, events, values_requested: false }
     }
 
-    /// What of it can be sent before more values are read.
+    /// Splits off the part that can be sent without reading more values.
     fn take_ready(&mut self) -> Option<Self> {
         let item = self.item.take_ready()?;
         let event_bytes = item.event_bytes();
         let mut ready = Self::new(item, event_bytes);
-        // Some of its events may be counted with another item.
+        // Some of its events may have been charged to another item.
         ready.bytes = ready.bytes.min(self.bytes);
         self.bytes -= ready.bytes;
         self.events -= ready.events;
@@ -68,7 +68,7 @@ struct Queue {
     events: usize,
     waker: Option<Waker>,
     end: Option<StreamEnd>,
-    /// Watchers wait until the queue is drained to half.
+    /// Whether watchers are waiting for the queue to drain to half.
     parked: bool,
 }
 
@@ -85,7 +85,7 @@ pub(super) struct Appender<'a> {
 }
 
 impl Appender<'_> {
-    /// Whether `bytes` more are within the bound; anything fits in an empty queue.
+    /// Whether `bytes` more would fit within the limit. Anything fits in an empty queue.
     pub(super) fn fits(&self, bytes: usize) -> bool {
         self.queue.items.is_empty() || self.queue.bytes.saturating_add(bytes) <= self.bytes_max
     }
@@ -97,7 +97,8 @@ impl Appender<'_> {
         self.queue.items.push_back(queued);
     }
 
-    /// The hub is to be told when there is room again. False: all was drained since something did not fit, so nobody would.
+    /// Arranges for the hub to be notified when the queue has space. Returns false if the queue has already drained, as
+    /// no notification would follow.
     #[must_use]
     pub(super) fn park(&mut self) -> bool {
         self.queue.parked = !self.queue.items.is_empty();
@@ -108,7 +109,7 @@ impl Appender<'_> {
         self.queue.end.get_or_insert(end);
     }
 
-    /// Who is to be woken for what was appended; at most once per sleep.
+    /// Takes the waker of the task that polls the stream, so that the task is woken at most once per sleep.
     pub(super) fn waker(&mut self) -> Option<Waker> {
         self.queue.waker.take()
     }
@@ -123,12 +124,12 @@ impl StreamQueue {
         Appender { queue: self.queue.lock(), bytes_max: self.bytes_max }
     }
 
-    /// Events that wait in it.
+    /// The number of queued events.
     pub(super) fn events(&self) -> usize {
         self.queue.lock().events
     }
 
-    /// The values that the first item waited for were read, and are in `resolved` in the place of `events`; or they cannot be.
+    /// Completes the value read that the first item waits for: replaces `events` with `resolved`, or fails the stream.
     pub(super) fn resolved(&self, events: &Arc<RevisionEvents>, resolved: Result<Arc<RevisionEvents>, HistoryError>) {
         let mut queue = self.queue.lock();
         let front = queue.items.front_mut().filter(|front| front.item.unready().iter().any(|e| Arc::ptr_eq(e, events)));
@@ -139,7 +140,7 @@ impl StreamQueue {
                 queue.bytes += grown;
             }
             (Some(_), Err(error)) => queue.end = queue.end.take().or(Some(StreamEnd::Failed(error))),
-            // It asked twice, and has gone on.
+            // The result of a duplicate request; the stream has moved on.
             (None, _) => {}
         }
         let waker = queue.waker.take();
@@ -148,7 +149,7 @@ impl StreamQueue {
     }
 }
 
-/// What a poll found out beside the items.
+/// The result of a poll, apart from its items.
 struct Taken {
     poll: Poll<Result<(), StreamEnd>>,
     unpark: bool,
@@ -167,7 +168,7 @@ impl WatchStream {
         Self { shared, queue, slot }
     }
 
-    /// Makes a watcher, or not: the stream is told which.
+    /// Creates a watcher. The stream then yields [`WatchItem::Created`] or [`WatchItem::CreateFailed`].
     pub fn create(&self, new: NewWatch) {
         self.shared.create(self.slot, new);
     }
@@ -177,24 +178,23 @@ impl WatchStream {
         self.shared.cancel(self.slot, watch_id);
     }
 
-    /// Asks for a progress answer: comes only if every watcher of the stream has been told
-    /// everything there is.
+    /// Requests a progress notification. It is sent only if every watcher of the stream is up to date.
     pub fn request_progress(&self) {
         self.shared.request_progress(self.slot);
     }
 
-    /// Whether more requests of the client may be taken in: not while it leaves the answers lying.
+    /// Whether to accept more requests from the client. False while unread responses fill the queue.
     pub fn takes_requests(&self) -> bool {
         let queue = self.queue.queue.lock();
         queue.bytes < self.queue.bytes_max
     }
 
-    /// Bytes that wait in the stream's queue.
+    /// The size of the stream's queue in bytes.
     pub fn queued_bytes(&self) -> usize {
         self.queue.queue.lock().bytes
     }
 
-    /// Moves items of about `bytes_max` bytes to `into`, at least one; pending: there is none.
+    /// Moves at least one item, and up to about `bytes_max` bytes, to `into`. Pending if no item is ready.
     pub fn poll_items(
         &self,
         cx: &mut Context<'_>,
@@ -254,7 +254,7 @@ impl Drop for WatchStream {
     }
 }
 
-/// The revision for answers that name the store's: reads may be ahead of what was published.
+/// The revision for response headers. Reads may be ahead of the published revision.
 pub(super) fn header_revision(visible: Revision, published: Revision) -> Revision {
     visible.max(published)
 }
@@ -270,7 +270,7 @@ mod tests {
         queue.append().push(canceled(), 1_000);
         assert!(!queue.append().fits(1));
         assert!(queue.append().park(), "whoever drains it tells");
-        // Drained between the look at it and this, without the hub's lock.
+        // The queue drains, without the hub's lock, between the `fits` check and `park`.
         let mut drained = queue.queue.lock();
         drained.items.clear();
         drained.bytes = 0;

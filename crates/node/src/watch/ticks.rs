@@ -1,10 +1,10 @@
-//! When which stream's quiet watchers are told the revision.
+//! The schedule of periodic progress notifications.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Streams by the time of their next progress notice.
+/// Streams by the time of their next progress notification.
 pub(super) struct Ticks {
     due: BTreeSet<(Instant, u32)>,
     interval: Duration,
@@ -15,7 +15,7 @@ impl Ticks {
         Self { due: BTreeSet::new(), interval }
     }
 
-    /// Schedules a stream one interval and up to a tenth from `now`: `seed` spreads streams out.
+    /// Schedules a stream one interval after `now`, plus a jitter of up to 10 % derived from `seed`.
     pub(super) fn add(&mut self, stream: u32, seed: u64, now: Instant) -> Instant {
         let spread = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 54;
         let jitter = self.interval.mul_f64(spread as f64 / 10_240.0);
@@ -28,7 +28,7 @@ impl Ticks {
         self.due.remove(&(at, stream));
     }
 
-    /// A stream whose time has come.
+    /// Removes and returns a stream that is due.
     pub(super) fn take_due(&mut self, now: Instant) -> Option<u32> {
         let &(at, _) = self.due.first()?;
         if at > now {
@@ -37,7 +37,7 @@ impl Ticks {
         self.due.pop_first().map(|(_, stream)| stream)
     }
 
-    /// When there is something to do next.
+    /// When the next stream is due.
     pub(super) fn next(&self) -> Option<Instant> {
         self.due.first().map(|&(at, _)| at)
     }

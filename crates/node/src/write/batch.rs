@@ -264,8 +264,8 @@ impl LogWorker {
         }
     }
 
-    /// The quota rule (etcd.md 2.8): a request that would reach the limit raises the alarm. The state machine then
-    /// rejects it, and every request that adds data, until the alarm is cleared.
+    /// As in etcd, a request that would reach the quota raises the NOSPACE alarm. The state machine then rejects it,
+    /// and every request that adds data, until the alarm is cleared.
     fn raise_nospace(&self, primary: &Primary, batch: &mut Batch, store: &mut LockedStore) {
         if store.head_alarms().iter().any(|(_, kind)| *kind == AlarmKind::NoSpace) {
             return;

@@ -127,7 +127,7 @@ impl LogThread {
         response.await.map_err(|_| NodeError::from(LogStopped))?
     }
 
-    /// Runs `f` with the database, after everything sent before.
+    /// Runs `f` on the log thread with the database, after all earlier commands.
     pub(crate) async fn with<T: Send + 'static>(
         &self,
         f: impl FnOnce(&mut localdb::Writer) -> T + Send + 'static,

@@ -148,7 +148,7 @@ impl UploadBuffer {
         }
     }
 
-    /// Takes entries in log order.
+    /// Appends entries, which must be in log order.
     pub(crate) fn push(&self, entries: &[(Position, Arc<Entry>)]) {
         let mut state = self.state.lock();
         let now = Instant::now();
@@ -321,7 +321,7 @@ mod tests {
         (Position(index), Arc::new(entry))
     }
 
-    /// Entries, MiB, and age of the oldest at second 200.
+    /// The backlog at second 200: its entries, its size in MiB, and the age of its oldest entry.
     fn unarchived(uploads: &UploadBuffer, uploaded: u64) -> (u64, u64, u64) {
         let found = uploads.state.lock().unarchived(LogIndex(uploaded), UnixMillis(200_000));
         (found.entries, found.bytes / MIB as u64, found.age.as_secs())
@@ -336,7 +336,7 @@ mod tests {
             uploaded.set(last);
         };
         assert_eq!(unarchived(&uploads, uploaded.get()), (0, 0, 0));
-        // What the log had when the term began.
+        // Entries that were already in the log when the term began.
         uploads.extend_to(LogIndex(7));
         uploads.begin_stored_upload(&[entry(6, MIB), entry(7, MIB)]);
         assert_eq!(unarchived(&uploads, uploaded.get()), (2, 0, 194));

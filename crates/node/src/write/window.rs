@@ -1,4 +1,4 @@
-//! The newest entries, for followers: kept in memory and encoded once, however many read them.
+//! The replication window: the newest entries, kept in memory and encoded once for all replicas.
 
 use crate::log::entries::entry_cost;
 use netsy_api::ids::{LogIndex, Position};
@@ -10,26 +10,26 @@ use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 
-/// Bytes of keys and values kept; followers further behind are served from the local database.
+/// The most bytes of keys and values kept. Replicas further behind are served from the local database.
 pub(crate) const WINDOW_BYTES_MAX: usize = 64 << 20;
 
-/// Entries of so many bytes are encoded and decoded on a thread that may block: they may name millions of keys, which takes
+/// Entries of this size are encoded and decoded on a blocking thread: they may have millions of keys, which takes
 /// seconds.
 pub(crate) const LONG_BYTES: usize = 8 << 20;
 
-/// Notes of how much was pushed by when, kept for entries that left memory; past it every other one is dropped.
+/// The most byte-offset marks kept for evicted entries. Beyond it, every second mark is dropped.
 const MARKS_MAX: usize = 1024;
-/// Bytes between two of them, at first.
+/// The initial distance between marks, in bytes.
 const MARK_EVERY_BYTES: u64 = 1 << 20;
 
-/// A follower with so few batches to come is close behind.
+/// The number of newest batches that are scanned before a binary search.
 const BATCHES_CLOSE: usize = 8;
 
-/// Entries that follow each other and go out together.
+/// Consecutive entries that are sent together.
 pub(crate) struct EntryBatch {
     pub(crate) entries: Vec<Arc<Entry>>,
     bytes: usize,
-    /// Bytes pushed before it, in a window.
+    /// In a window, the total bytes pushed before this batch.
     before: u64,
     encoded: OnceLock<EncodedEntries>,
 }
@@ -40,7 +40,7 @@ impl EntryBatch {
         Self { entries, bytes, before: 0, encoded: OnceLock::new() }
     }
 
-    /// Bytes pushed up to its end.
+    /// The total bytes pushed through the end of this batch.
     fn through(&self) -> u64 {
         self.before + self.bytes as u64
     }
@@ -53,22 +53,22 @@ impl EntryBatch {
         self.entries.last().map_or(LogIndex(0), |e| e.index)
     }
 
-    /// Whether [`encoded`](Self::encoded) may take seconds, as nobody asked for it yet.
+    /// Whether [`encoded`](Self::encoded) may take seconds, because the batch is large and not encoded yet.
     pub(crate) fn is_long_to_encode(&self) -> bool {
         self.bytes >= LONG_BYTES && self.encoded.get().is_none()
     }
 
-    /// As they travel: encoded by the first who asks.
+    /// The entries in wire format, encoded on first use.
     pub(crate) fn encoded(&self) -> &EncodedEntries {
         self.encoded.get_or_init(|| EncodedEntries::encode(self.entries.iter().map(|e| &**e)))
     }
 }
 
-/// Entries of the own term's log, newest last, without a gap.
+/// Consecutive entries of the current term, oldest first.
 #[derive(Default)]
 pub(crate) struct Window {
     state: Mutex<State>,
-    /// The last entry.
+    /// The last index.
     end: watch::Sender<LogIndex>,
 }
 
@@ -76,14 +76,16 @@ pub(crate) struct Window {
 struct State {
     batches: VecDeque<Arc<EntryBatch>>,
     bytes: usize,
-    /// Bytes pushed up to an entry that left memory.
+    /// For some evicted entries, the total bytes pushed through that entry.
     marks: Vec<(LogIndex, u64)>,
     mark_every: u64,
 }
 
 impl State {
-    /// The place of the first batch with an entry after `held`. Followers are close behind, as a rule: there it is looked for
-    /// first, as a search through all of them goes all over the memory, with each write.
+    /// The index of the first batch with an entry after `held`.
+    ///
+    /// Replicas are usually close behind, so the newest batches are scanned first. A binary search on every write would
+    /// cause cache misses.
     fn after(&self, held: LogIndex) -> usize {
         let newer = self.batches.iter().rev().take(BATCHES_CLOSE).take_while(|batch| batch.last() > held).count();
         match newer {
@@ -92,7 +94,7 @@ impl State {
         }
     }
 
-    /// The oldest batch leaves memory.
+    /// Evicts the oldest batch.
     fn leave(&mut self) {
         let Some(batch) = self.batches.pop_front() else { return };
         self.bytes -= batch.bytes;
@@ -112,23 +114,23 @@ impl State {
     }
 }
 
-/// What a follower is sent next.
+/// What to send to a replica next.
 pub(crate) enum Next {
-    /// These.
+    /// These entries.
     Entries(Arc<EntryBatch>),
-    /// It has everything.
+    /// The replica is up to date.
     Nothing,
-    /// They left memory, or never were here: they are in the local database.
+    /// The entries are not in the window, and must be read from the local database.
     Stored,
 }
 
 impl Window {
-    /// The log ends at `end`, before anything is pushed.
+    /// Sets the log's end. Call it before the first push.
     pub(crate) fn begin(&self, end: LogIndex) {
         self.end.send_replace(end);
     }
 
-    /// Takes entries in log order.
+    /// Appends entries, which must be in log order.
     pub(crate) fn push(&self, entries: &[(Position, Arc<Entry>)]) {
         let Some((_, last)) = entries.last() else { return };
         let mut batch = EntryBatch::new(entries.iter().map(|(_, entry)| entry.clone()).collect());
@@ -143,7 +145,7 @@ impl Window {
         self.end.send_replace(last.index);
     }
 
-    /// From `next` on, a batch of them.
+    /// Returns one batch of entries that starts at `next`.
     pub(crate) fn after(&self, next: LogIndex) -> Next {
         if next > *self.end.borrow() {
             return Next::Nothing;
@@ -160,7 +162,7 @@ impl Window {
         Next::Entries(Arc::new(EntryBatch::new(rest)))
     }
 
-    /// Bytes of the entries after `held` that were made in this term; of those that left memory, by the notes kept.
+    /// The bytes of this term's entries after `held`. For evicted entries, it is estimated from the marks.
     pub(crate) fn bytes_after(&self, held: LogIndex) -> u64 {
         let state = self.state.lock();
         let pushed = state.batches.back().map_or(0, |batch| batch.through());
@@ -180,7 +182,7 @@ impl Window {
         pushed - before
     }
 
-    /// Follows the end.
+    /// Subscribes to the last index.
     pub(crate) fn watch_end(&self) -> watch::Receiver<LogIndex> {
         self.end.subscribe()
     }
@@ -252,7 +254,7 @@ mod tests {
         for (held, lacks) in [(204, 0), (203, 1), (202, 2), (150, 54)] {
             assert_eq!(window.bytes_after(LogIndex(held)), lacks * one, "{held}");
         }
-        // Of those that left memory, to within a batch; of earlier terms nothing is known.
+        // Evicted entries are counted to within one batch, and earlier terms not at all.
         assert_eq!(window.bytes_after(LogIndex(24)), 180 * one);
         assert_eq!(window.bytes_after(LogIndex(25)), 180 * one);
         assert_eq!(window.bytes_after(LogIndex(2)), 200 * one);

@@ -405,7 +405,7 @@ mod tests {
     async fn nothing_is_stored_after_what_could_not_be() {
         let folder = tempfile::tempdir().expect("folder");
         let node = alone(folder.path(), |_| ()).await;
-        // An entry that does not follow the log, then a promise.
+        // Queue an entry that leaves a gap in the log, then a promise.
         let (index, seq) = (LogIndex(1 << 40), LocalSeq(1 << 40));
         let entry = Entry { index, term: Term(1), time: UnixMillis(0), revision: Revision(1 << 40), mutations: vec![] };
         let mut payload = Payload { entries: vec![Arc::new(entry)], ..Payload::default() };
@@ -449,7 +449,7 @@ mod tests {
         let other = rusqlite::Connection::open(node.0.config.data_dir.join("db.sqlite3")).expect("open");
         other.execute_batch("BEGIN IMMEDIATE").expect("begin");
         let ends = async {
-            // SQLite waits for 5 s.
+            // SQLite's busy timeout is 5 s.
             tokio::time::sleep(Duration::from_secs(7)).await;
             other.execute_batch("COMMIT").expect("end");
         };

@@ -1,4 +1,4 @@
-//! The floor that is announced before the cluster compacts by itself.
+//! The watch floor, which is announced before an automatic compaction.
 
 use crate::world::World;
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::Context;
 
-/// Nothing is compacted yet: who was there goes on, and counts in what may be.
+/// Nothing is compacted yet, so an existing watcher continues and still holds back the compaction.
 #[test]
 fn no_watch_begins_below_the_floor() {
     let key = Bytes::from_static(b"k");
@@ -30,7 +30,7 @@ fn no_watch_begins_below_the_floor() {
     };
     assert_eq!(compacted_for(4), None);
     hub.refuse_below(Revision(6));
-    // An older one that comes late.
+    // A lower floor that arrives late has no effect.
     hub.refuse_below(Revision(3));
     assert_eq!(compacted_for(5), Some(Revision(6)));
     assert_eq!(compacted_for(6), None);

@@ -1,5 +1,5 @@
-//! The watch hub against an in-memory world: a store with history, a database that lags behind it,
-//! compactions in two steps, and observers that know what each watcher must be told.
+//! Tests the watch hub against an in-memory model: a store with history, a database that lags behind it, two-phase
+//! compactions, and observers that know what each watcher must receive.
 
 mod floor;
 mod model;

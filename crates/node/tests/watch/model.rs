@@ -1,5 +1,7 @@
-//! The watch hub against an obvious model, under random interleavings of everything that can happen
-//! around it: its promises (etcd.md 2.5, 7.2) are checked by an observer at each stream.
+//! Property tests of the watch hub against a simple model, under random interleavings.
+//!
+//! An observer on each stream checks etcd's watch guarantees. Events arrive in order, once, without gaps and in whole
+//! revisions, and a progress notification never overtakes them.
 
 use crate::observer::Observer;
 use crate::world::World;
@@ -17,13 +19,13 @@ const BACKLOG_BYTES_MAX: usize = 6_000;
 
 #[derive(Clone, Debug)]
 enum Op {
-    /// A transaction of writes (key, value length or delete), old values in memory or not.
+    /// Commits a transaction of (key, value length or delete). The flag evicts the previous values from memory.
     Commit(Vec<(u8, Option<u16>)>, bool),
-    /// Hand that many of the committed revisions to the hub.
+    /// Publishes this many committed revisions.
     Publish(usize),
-    /// The database catches up by that many revisions.
+    /// The database catches up by this many revisions.
     Store(i64),
-    /// Compact that far below the visible revision.
+    /// Compacts this far below the visible revision.
     Compact(i64),
     RemoveRows,
     Open,
@@ -32,17 +34,17 @@ enum Op {
     Cancel(usize, usize),
     Progress(usize),
     Drain(usize, usize),
-    /// A round of the hub's threads, some milliseconds later.
+    /// Advances the clock by this many milliseconds, and runs one round of the hub's background work.
     Step(u64),
-    /// The same, while the database is read things happen.
+    /// Runs one round, and interleaves these operations with its database reads.
     StepMidway(Vec<Op>),
-    /// What is not published yet never will be: the state came in a snapshot.
+    /// Skips all unpublished revisions, as when the state is loaded from a snapshot.
     Skip,
-    /// Some of it is not, what follows is.
+    /// Drops some unpublished revisions. Those after them are still published.
     Gap(usize, usize),
-    /// A snapshot, compacted that far below the visible revision, takes the database's place.
+    /// Replaces the database with a snapshot that is compacted this far below the visible revision.
     Install(i64),
-    /// It is shown.
+    /// Applies the installed snapshot.
     ShowInstalled,
 }
 
@@ -50,7 +52,7 @@ enum Op {
 struct CreateOp {
     key: u8,
     end: u8,
-    /// Relative to the visible revision; none: from now.
+    /// Relative to the visible revision; `None` watches from now.
     start: Option<i64>,
     id: i64,
     no_put: bool,
@@ -153,7 +155,7 @@ impl Run {
         self.hub.publish(self.unpublished.drain(..count).collect());
     }
 
-    /// An op as something that another thread might do.
+    /// Wraps an operation in a closure, to run it later as another thread might.
     fn deferred(&mut self, op: Op) -> Box<dyn FnOnce() + Send> {
         match op {
             Op::Publish(count) => {
@@ -289,12 +291,12 @@ impl Run {
             }
         }
         for observer in &self.observers {
-            // The bound, one item past it, and small answers to requests.
+            // The limit, plus one item, plus small responses to requests.
             assert!(observer.queued_bytes() <= BACKLOG_BYTES_MAX + 3 * 2 * 3_000 + 20_000);
         }
     }
 
-    /// Everything is published, stored and read: then everybody knows everything.
+    /// Publishes, stores and drains everything, then checks that every watcher is complete.
     fn settle(&mut self) {
         self.publish(usize::MAX);
         self.world.show_installed();
@@ -302,7 +304,7 @@ impl Run {
             let mut state = self.world.lock();
             state.readable = state.visible;
         }
-        // A drain may ask for values, which the next step reads.
+        // A drain may request values, which the next step reads.
         let mut idle = 0;
         while idle < 2 {
             let stepped = self.hub.step(self.now);
@@ -342,8 +344,8 @@ proptest! {
     }
 }
 
-/// A snapshot that is not shown yet has taken the database's place, and lacks what its compaction let go: a watcher that
-/// is behind waits, and is then told which revision it can have.
+/// An installed snapshot lacks its compacted rows. Until it is applied, an unsynced watcher waits; then it learns the
+/// compact revision.
 #[test]
 fn a_snapshot_that_is_not_shown_feeds_nobody() {
     let mut run = Run::new();
@@ -362,7 +364,7 @@ fn a_snapshot_that_is_not_shown_feeds_nobody() {
         prev_kv: true,
         progress_notify: false,
     };
-    // Revisions 2 to 10 exist; the snapshot has all of 7 and later.
+    // Revisions 2 to 10 exist, and the snapshot is compacted at 7.
     run.apply(Op::Install(3));
     run.apply(Op::Create(0, from(-7)));
     run.apply(Op::Create(0, from(-3)));
@@ -372,13 +374,13 @@ fn a_snapshot_that_is_not_shown_feeds_nobody() {
     }
     assert_eq!((run.observers[0].live(), run.hub.stats().unsynced), (2, 2));
     run.apply(Op::ShowInstalled);
-    // The observer holds each answer against what happened: nothing may be left out.
+    // The observer checks each response against the true history, so a missing event fails the test.
     run.settle();
     assert_eq!(run.observers[0].live(), 1);
 }
 
-/// Old values that are read for a fast stream are not kept for a slow one, and count in the queue of the stream that is to
-/// send them.
+/// Old values read for a fast stream are not retained for a slow one, and are charged to the queue of the stream that
+/// sends them.
 #[test]
 fn old_values_are_held_only_while_they_are_sent() {
     let mut run = Run::new();
@@ -418,7 +420,8 @@ fn old_values_are_held_only_while_they_are_sent() {
     run.settle();
 }
 
-/// Who opens a stream while history is read for one that closes meanwhile does not hear that it could not be read.
+/// A stream closes while history is read for it, and a new stream takes its slot. The read error must not close the new
+/// stream.
 #[test]
 fn history_that_cannot_be_read_ends_no_other_stream() {
     let mut run = Run::new();

@@ -1,4 +1,4 @@
-//! A client that checks everything a stream tells it against what truly happened.
+//! A client that checks every item of a watch stream against the true history.
 
 use crate::world::World;
 use futures::task::noop_waker;
@@ -11,19 +11,19 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-/// What is known of a watcher.
+/// The observer's record of a watcher.
 #[derive(Debug)]
 struct Watched {
     new: NewWatch,
     range: KeyRange,
-    /// The lowest revision it may be told.
+    /// The lowest revision that it may receive.
     first: Revision,
-    /// All up to here was told.
+    /// It has received every event through this revision.
     told: Revision,
     canceled: bool,
 }
 
-/// A request whose answer has not come.
+/// A request that has no response yet.
 #[derive(Debug)]
 enum Asked {
     Create(NewWatch),
@@ -58,21 +58,21 @@ impl Observer {
         }
     }
 
-    /// Creates a watcher when what is returned is called.
+    /// Returns a closure that creates the watcher.
     pub fn create(&mut self, new: NewWatch) -> Box<dyn FnOnce() + Send> {
         self.asked.push_back(Asked::Create(new.clone()));
         let stream = self.stream.clone();
         Box::new(move || stream.create(new))
     }
 
-    /// Cancels the `nth` watcher, or one that is not there; at once, or when what is returned is called.
+    /// Returns a closure that cancels the `nth` watcher, or a nonexistent one.
     pub fn cancel(&mut self, nth: usize) -> Box<dyn FnOnce() + Send> {
         let stream = self.stream.clone();
         let known: Vec<i64> = self.watched.keys().copied().collect();
         let Some(&id) = known.get(nth % (known.len() + 1)) else {
             return Box::new(move || stream.cancel(987_654));
         };
-        // Another watcher may have the id by now: one cancel of it at a time.
+        // Allow only one pending cancel per id, because a new watcher may reuse the id.
         if self.asked.iter().any(|a| matches!(a, Asked::Cancel(asked) if *asked == id)) {
             return Box::new(|| ());
         }
@@ -96,7 +96,7 @@ impl Observer {
         self.watched.values().filter(|w| !w.canceled).count()
     }
 
-    /// No watcher starts above `revision`.
+    /// Whether no live watcher starts above `revision`.
     pub fn all_started(&self, revision: Revision) -> bool {
         self.watched
             .values()
@@ -104,12 +104,12 @@ impl Observer {
             .all(|w| w.new.start_revision <= revision.0 && w.first.0 <= revision.0 + 1)
     }
 
-    /// Reads what there is, about `bytes_max`; false: there was nothing.
+    /// Reads and checks about `bytes_max` bytes of items. Returns false if there were none.
     pub fn drain(&mut self, bytes_max: usize) -> bool {
         self.drain_with(&noop_waker(), bytes_max)
     }
 
-    /// The same; where there is nothing, `waker` is woken once there is.
+    /// Like [`drain`](Self::drain). If there is no item, `waker` is woken when one arrives.
     pub fn drain_with(&mut self, waker: &Waker, bytes_max: usize) -> bool {
         let mut items = VecDeque::new();
         match self.stream.poll_items(&mut Context::from_waker(waker), &mut items, bytes_max) {
@@ -122,12 +122,12 @@ impl Observer {
         some
     }
 
-    /// No answer to a request is awaited.
+    /// Whether every request has had its response.
     pub fn is_answered(&self) -> bool {
         self.asked.is_empty()
     }
 
-    /// Everything up to `published` was told to those that are not canceled.
+    /// Whether every live watcher has received all events through `published`.
     pub fn is_complete(&self, published: Revision) -> bool {
         let complete = |w: &Watched| w.canceled || self.next_due(w).is_none_or(|due| due > published);
         self.asked.is_empty() && self.watched.values().all(complete)
@@ -171,7 +171,7 @@ impl Observer {
         assert_eq!((prev_kv, fragment), (new.prev_kv, new.fragment));
     }
 
-    /// The oldest create that has not been answered: answers come in order.
+    /// Takes the oldest pending create request, because responses arrive in order.
     fn oldest_create(&mut self) -> NewWatch {
         let at = self.asked.iter().position(|a| matches!(a, Asked::Create(_))).expect("an answer to no create");
         match self.asked.remove(at) {
@@ -236,7 +236,7 @@ impl Observer {
         (0u32..).zip(events).filter(|(_, e)| wants(e)).map(|(at, _)| at).collect()
     }
 
-    /// The lowest revision above `told` with something for it.
+    /// The lowest revision above `told` with an event for this watcher.
     fn next_due(&self, watched: &Watched) -> Option<Revision> {
         let state = self.world.lock();
         let later = state.changes.range(watched.told.next()..);
@@ -265,7 +265,7 @@ impl Observer {
         for (got, expected) in got.into_iter().zip(expected) {
             assert_eq!((got.kind, &got.kv), (expected.kind, &expected.kv));
             if watched.new.prev_kv && got.prev != expected.prev {
-                // Only a compaction takes it away.
+                // Only a compaction may remove the previous key-value.
                 assert_eq!(got.prev, None);
                 assert!(revision <= compacted, "the previous key-value is missing");
             }
@@ -287,7 +287,7 @@ impl Observer {
         watched.told = watched.told.max(revision);
     }
 
-    /// After everything was published and drained.
+    /// Checks that nothing is missing. Call it after everything is published and drained.
     pub fn finish(&self, published: Revision) {
         assert!(self.asked.is_empty(), "unanswered: {:?}", self.asked);
         for (id, watched) in self.watched.iter().filter(|(_, w)| !w.canceled) {

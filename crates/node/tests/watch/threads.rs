@@ -1,5 +1,5 @@
-//! The watch hub with its own threads, among threads that write, compact, watch and cancel: the
-//! observers' checks, and that nobody sleeps through what he waits for.
+//! Runs the watch hub with its real threads while other threads write, compact, watch and cancel. In addition to the
+//! observers' checks, it detects lost wakeups.
 
 use crate::observer::Observer;
 use crate::world::World;
@@ -20,7 +20,7 @@ impl Wake for Unpark {
     }
 }
 
-/// Small and repeatable; not for secrets.
+/// A small deterministic generator (xorshift); not cryptographic.
 struct Random(u64);
 
 impl Random {
@@ -57,7 +57,7 @@ fn write(world: &World, hub: &WatchHub, transactions: u64) {
     }
 }
 
-/// The database follows the store, and is compacted now and then.
+/// Lets the database catch up with the store, and compacts it occasionally.
 fn keep(world: &World, done: &AtomicBool) {
     let mut random = Random(11);
     while !done.load(Ordering::Relaxed) {
@@ -101,7 +101,7 @@ fn watch(world: &World, hub: &WatchHub, done: &AtomicBool, seed: u64) {
             }
             1 => observer.cancel(random.below(10) as usize)(),
             2 => observer.request_progress(),
-            // A reader that is slow at times.
+            // An occasionally slow reader.
             3 => thread::sleep(Duration::from_millis(random.below(8))),
             _ => {
                 if !observer.drain_with(&waker, 2_000) {
@@ -110,7 +110,7 @@ fn watch(world: &World, hub: &WatchHub, done: &AtomicBool, seed: u64) {
             }
         }
     }
-    // All is published: what is still to come wakes us, or it is lost.
+    // Everything is published, so each remaining event must wake this thread.
     let published = hub.published();
     let late = Instant::now() + Duration::from_secs(20);
     while !observer.is_complete(published) {
@@ -122,17 +122,17 @@ fn watch(world: &World, hub: &WatchHub, done: &AtomicBool, seed: u64) {
     observer.finish(published);
 }
 
-/// Longer than anybody has to wait for news.
+/// A sleep this long means that a wakeup was lost.
 const NEVER: Duration = Duration::from_secs(15);
 
-/// Watches everything from the beginning, sleeping whenever there is nothing, up to revision `last`, which
-/// is not known before the end.
+/// Watches all keys from the oldest revision through `last`, and sleeps whenever nothing is ready. `last` is set only
+/// when the writer finishes.
 fn wait(world: &World, hub: &WatchHub, last: &AtomicI64, prev_kv: bool, bytes_max: usize) {
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let mut observer = Observer::open(world, hub);
     loop {
         if observer.live() == 0 && observer.is_answered() {
-            // The first time, or because a compaction was faster: as a client would.
+            // Create the watch initially, and again after a compaction cancels it, as a client would.
             let start_revision = world.lock().compacted.0.max(1);
             let range_end = Bytes::from_static(b"\0");
             observer.create(NewWatch { range_end, start_revision, prev_kv, ..NewWatch::default() })();

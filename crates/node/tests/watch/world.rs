@@ -1,4 +1,4 @@
-//! The store and the database as the hub sees them, obvious and slow.
+//! A simple, slow model of the store and the database, as the hub sees them.
 
 use bytes::Bytes;
 use netsy_api::ids::{LeaseId, Position, Revision};
@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// One key change as it truly happened.
+/// One key change in the true history.
 #[derive(Clone, Debug)]
 pub struct Change {
     pub position: Position,
     pub key: Bytes,
-    /// None: a delete.
+    /// `None` for a delete.
     pub now: Option<KvRef>,
     pub before: Option<KvRef>,
 }
@@ -35,30 +35,30 @@ impl Change {
 
 #[derive(Default)]
 pub struct WorldState {
-    /// By revision: everything that ever happened.
+    /// The complete history, by revision.
     pub changes: BTreeMap<Revision, Vec<Change>>,
     pub visible: Revision,
     pub compacted: Revision,
-    /// The compaction of a snapshot that has taken the database's place and is not shown yet.
+    /// The compact revision of a snapshot that has replaced the database but is not applied yet.
     pub installed: Option<Revision>,
-    /// The database has the rows up to here.
+    /// The last revision that the database has.
     pub readable: Revision,
-    /// Rows a compaction took away.
+    /// Rows that a compaction has deleted.
     pub removed: BTreeSet<Position>,
     current: BTreeMap<Bytes, (KvRef, Position)>,
     next_position: u64,
-    /// Reading the database fails.
+    /// Makes database reads fail.
     pub broken: bool,
-    /// Bytes of values that were read by their positions and are still held.
+    /// Bytes of values that were read by position and are still referenced.
     pub held: Arc<AtomicUsize>,
-    /// Happens while the database is being read, one at each call.
+    /// Actions to interleave with database reads, one per call.
     pub midway: VecDeque<Box<dyn FnOnce() + Send>>,
 }
 
 #[derive(Clone)]
 pub struct World(Arc<Mutex<WorldState>>);
 
-/// A value that was read by its position, and counts as such until its last holder drops it.
+/// A value that was read by position. It counts in `held` until its last reference is dropped.
 struct ReadValue {
     value: Bytes,
     held: Arc<AtomicUsize>,
@@ -92,7 +92,7 @@ impl World {
         self.0.lock().unwrap()
     }
 
-    /// What another thread might do just now.
+    /// Runs the next interleaved action, as another thread might. Returns whether there was one.
     pub fn interrupt(&self) -> bool {
         let happening = self.lock().midway.pop_front();
         let any = happening.is_some();
@@ -102,8 +102,8 @@ impl World {
         any
     }
 
-    /// Commits one transaction: (key, value), None deletes a key if it is there. Returns the events, or
-    /// nothing where nothing changed. `stored`: old values are no longer in memory.
+    /// Commits a transaction of (key, value) pairs, where `None` deletes the key if it exists. Returns the events,
+    /// which are empty if nothing changed. With `stored`, the previous values count as evicted from memory.
     pub fn commit(&self, writes: &[(Bytes, Option<Bytes>)], stored: bool) -> Vec<Event> {
         let mut guard = self.lock();
         let state = &mut *guard;
@@ -151,13 +151,13 @@ impl World {
         events
     }
 
-    /// The logical compaction.
+    /// Logical compaction: only raises the compact revision.
     pub fn compact(&self, revision: Revision) {
         let mut state = self.lock();
         state.compacted = state.compacted.max(revision.min(state.visible));
     }
 
-    /// A snapshot with that compaction takes the database's place.
+    /// Replaces the database with a snapshot that has this compact revision.
     pub fn install(&self, compacted: Revision) {
         {
             let mut state = self.lock();
@@ -167,7 +167,7 @@ impl World {
         self.remove_rows();
     }
 
-    /// What was installed is shown.
+    /// Applies the installed snapshot.
     pub fn show_installed(&self) {
         let mut state = self.lock();
         if let Some(compacted) = state.installed.take() {
@@ -176,8 +176,8 @@ impl World {
         }
     }
 
-    /// The physical one: of each key only the newest version at or below the compact revision stays, and a
-    /// delete only where it is at it.
+    /// Physical compaction. At or below the compact revision, only each key's newest version remains, and a tombstone
+    /// remains only if it is at that revision.
     pub fn remove_rows(&self) {
         let mut guard = self.lock();
         let state = &mut *guard;

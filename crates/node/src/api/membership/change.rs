@@ -147,7 +147,7 @@ impl Node {
         Ok(())
     }
 
-    /// Removes a member for good. One that is running stops by itself; the Primary first transfers leadership.
+    /// Removes a member permanently. One that is running stops by itself; the Primary first transfers leadership.
     pub async fn remove_member(&self, node_id: &NodeId, strict: bool) -> Result<(), MemberError> {
         let node = &self.0;
         let _one_at_a_time = node.membership_change.lock().await;

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What etcd's flags say about a member.
+/// A member's settings from etcd's flags.
 #[derive(Clone, Debug)]
 pub struct Join {
     /// The cluster's name.

@@ -38,7 +38,7 @@ impl Node {
         self.0.registry.membership().is_some()
     }
 
-    /// Whether MemberList shows this node as a learner.
+    /// Whether MemberList reports this node as a learner.
     pub fn is_listed_as_learner(&self) -> bool {
         self.0.registry.membership().map_or_else(|| self.is_learner(), |member| member.learner)
     }

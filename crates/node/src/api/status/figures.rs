@@ -1,4 +1,4 @@
-//! What a node is and sees at this moment, in numbers: for metrics and whoever shows them.
+//! Point-in-time statistics of a node, for metrics and status displays.
 
 use crate::api::Node;
 use crate::host::clock::boot_millis;
@@ -13,46 +13,46 @@ pub use netsy_peer::tls::Expiry;
 pub use netsy_protocol::command::ElectionEnd;
 pub use netsy_protocol::status::Role;
 
-/// Whether a node does what it is for.
+/// Whether a node can serve requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
-    /// It has found no Primary since its start, or reads a snapshot.
+    /// It has not found a Primary since it started, or is loading a snapshot.
     Loading,
-    /// It serves.
+    /// It serves requests.
     Healthy,
-    /// It did, and cannot now: no Primary is known, or something that it needs is out.
+    /// It has served before, but now knows no Primary or is not ready.
     Degraded,
 }
 
-/// A node at this moment.
+/// A node's statistics at one point in time.
 #[derive(Clone, Debug)]
 pub struct Figures {
-    /// Whether it serves.
+    /// Whether the node can serve requests.
     pub health: Health,
-    /// What it does.
+    /// The node's role.
     pub role: Role,
-    /// -1 majority, 0 object storage, N replica receipts.
+    /// `replication.quorum`: -1 for a majority, 0 for object storage, N for N replica receipts.
     pub quorum: i32,
-    /// While it is Primary.
+    /// Set while the node is Primary.
     pub primary: Option<PrimaryFigures>,
-    /// While it is the Elector.
+    /// Set while the node is the Elector.
     pub elector: Option<ElectorFigures>,
-    /// Time since it sent its Primary a receipt or a sign of life, while it follows one.
+    /// Time since the node last sent a receipt or heartbeat. Set while it follows a Primary.
     pub receipt_age: Option<Duration>,
-    /// The nodes it is to be connected with, or is.
+    /// The peers that it is connected to, or should be.
     pub peers: Vec<PeerFigures>,
-    /// When its certificates end; `None`: it has none.
+    /// When its certificates expire; `None` if it has none.
     pub certificates: Option<Expiry>,
 }
 
-/// Another node, and how well it is reached.
+/// Connection statistics for one peer.
 #[derive(Clone, Debug)]
 pub struct PeerFigures {
-    /// Its member id.
+    /// The peer's member id.
     pub member_id: u64,
-    /// Bytes to and from it.
+    /// Bytes sent and received.
     pub traffic: Arc<Traffic>,
-    /// Times from a ping to its answer.
+    /// Round-trip times of pings.
     pub round_trips: Arc<Histogram<Calls>>,
 }
 
@@ -72,56 +72,56 @@ pub struct LinkFigures {
     pub receive_failures: u64,
 }
 
-/// What a Primary sees.
+/// The Primary's statistics.
 #[derive(Clone, Debug)]
 pub struct PrimaryFigures {
-    /// What commits writes now.
+    /// How writes are currently committed.
     pub path: WritePath,
-    /// Receipts that a write needs beside the own copy.
+    /// Receipts that a write needs in addition to the Primary's own copy.
     pub required_receipts: usize,
-    /// The other nodes that did not stop, by name.
+    /// The other nodes that have not stopped, sorted by name.
     pub replicas: Vec<ReplicaFigures>,
-    /// What the object log lacks.
+    /// The entries that are not uploaded yet.
     pub unarchived: Unarchived,
-    /// What it has.
+    /// The last uploaded revision.
     pub archived: Revision,
 }
 
-/// A replica, as its Primary sees it.
+/// The Primary's statistics for one replica.
 #[derive(Clone, Debug)]
 pub struct ReplicaFigures {
-    /// Its name.
+    /// The replica's name.
     pub node_id: NodeId,
-    /// `None`: it has confirmed nothing to this Primary.
+    /// `None` if it has acknowledged nothing to this Primary.
     pub lag: Option<Lag>,
-    /// It answers.
+    /// Whether it has been heard from recently.
     pub healthy: bool,
-    /// Time since the last word on its stream; `None`: it follows no more.
+    /// Time since the last frame on its replication stream; `None` if it has no stream.
     pub silent_for: Option<Duration>,
 }
 
-/// What a replica has not confirmed.
+/// The entries that a replica has not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lag {
-    /// Entries, those included that are not committed yet.
+    /// Their number, including uncommitted entries.
     pub entries: u64,
-    /// Their bytes, as far as they were made in this term.
+    /// Their size, counting only entries created in this term.
     pub bytes: u64,
-    /// Whether something that is committed is among them.
+    /// Whether any of them is committed.
     pub behind: bool,
 }
 
-/// What an Elector sees.
+/// The Elector's statistics.
 #[derive(Clone, Copy, Debug)]
 pub struct ElectorFigures {
-    /// Nodes that are registered and did not stop.
+    /// Registered nodes that have not stopped.
     pub registered: usize,
-    /// Those that answer.
+    /// Those of them that have been heard from recently.
     pub healthy: usize,
 }
 
 impl Node {
-    /// The node at this moment. Takes the engine's lock for as long as a status does.
+    /// Returns the node's current statistics. Holds the engine's lock while it reads the engine's status.
     pub fn figures(&self) -> Figures {
         let node = &self.0;
         let status = node.driver.status();
@@ -204,7 +204,7 @@ impl Node {
     }
 }
 
-/// Copies that commit a write; `None`: only the object log does.
+/// The number of copies that commit a write; `None` if only the object log commits.
 fn commit_quorum(status: &netsy_protocol::status::Status) -> Option<usize> {
     status.manifest.as_ref()?.rule().commit
 }

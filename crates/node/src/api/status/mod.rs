@@ -14,13 +14,13 @@ use tokio::time::Instant;
 /// What Status and health checks report.
 #[derive(Clone, Debug)]
 pub struct NodeStatus {
-    /// Bytes of the local database's file.
+    /// The size of the local database's file, in bytes.
     pub db_size: u64,
     /// Bytes of that file that count against the quota.
     pub db_size_in_use: u64,
     /// `limits.db_bytes_max`.
     pub db_quota: u64,
-    /// The Primary's member id; 0: none.
+    /// The Primary's member id; 0 if none is known.
     pub leader_member_id: u64,
     /// Index of the newest entry known to be committed.
     pub index: LogIndex,

@@ -1,7 +1,7 @@
-//! The cluster at a glance, as far as this node knows it: for the status page and `netsy status`.
+//! A summary of the cluster as this node knows it, for the status page and `netsy status`.
 //!
-//! Asked for every few seconds by whoever watches, most of all when something is wrong: it waits for the Primary and for
-//! object storage a moment at most.
+//! Clients poll it every few seconds, especially during incidents, so it waits only briefly for the Primary and for
+//! object storage.
 
 use super::primary_view::PrimaryView;
 use crate::api::operator::{ClusterView, end_at};
@@ -20,14 +20,14 @@ use std::time::Duration;
 /// Cached registrations that contradict the peer connections are read again at this age.
 const SUSPECT_REGISTRATIONS_AGE_MAX: Duration = Duration::from_secs(2);
 
-/// How this node knows how far another one is.
+/// The source of this node's knowledge of a node's progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KnownBy {
     /// It is this node.
     Itself,
-    /// This node is the Primary, and gets its receipts.
+    /// This node is the Primary and receives its receipts.
     Receipts,
-    /// It is the Primary: whatever is committed is in its log.
+    /// It is the Primary, so its log contains every committed entry.
     Commits,
     /// The Elector heard it lately: it may be further by now.
     Report,
@@ -35,26 +35,26 @@ pub enum KnownBy {
     Primary,
 }
 
-/// How far a node is.
+/// A node's replication progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
-    /// The last entry that it holds.
+    /// Its durable index: the last entry on its disk.
     pub held: LogIndex,
-    /// How that is known.
+    /// The source of that index.
     pub known_by: KnownBy,
-    /// Committed entries that it does not hold; `None`: no Primary is heard that would tell what is committed.
+    /// Committed entries that it lacks; `None` if there is no Primary to report the commit index.
     pub lag: Option<u64>,
-    /// Entries that it holds and the bucket does not, as far as known here.
+    /// Entries that it has and that are not uploaded, as far as this node knows.
     pub unarchived: u64,
-    /// The age of the oldest of them, by the clocks of this node and of the Primary that made it; zero: there is none;
-    /// `None`: this node does not have that entry.
+    /// The age of the oldest of those entries; zero if there is none, and `None` if this node lacks that entry. It
+    /// compares this node's clock with that of the Primary that created the entry.
     pub unarchived_age: Option<Duration>,
 }
 
 /// The revisions that the bucket can restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Restorable {
-    /// The oldest.
+    /// The oldest restorable point.
     pub from: HistoryStart,
     /// The last one uploaded.
     pub to: Revision,
@@ -67,18 +67,19 @@ impl Restorable {
     }
 }
 
-/// Object storage as this node finds it.
+/// The state of object storage, as this node sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BucketView {
-    /// Time since it last answered this node; it is asked every two seconds at the least. `None`: never.
+    /// Time since its last response to this node; `None` if there was none. It gets a request at least every two
+    /// seconds.
     pub answered: Option<Duration>,
-    /// What is wrong.
+    /// The current fault or outage, if any.
     pub trouble: Option<String>,
-    /// The last entry in it, as far as known here.
+    /// The last uploaded entry that this node knows of.
     pub last_index: LogIndex,
-    /// The revision there.
+    /// The revision at that entry.
     pub revision: Revision,
-    /// The newest snapshots, the newest first; `None`: the bucket has not said yet.
+    /// The newest snapshots, newest first; `None` until the first listing completes.
     pub snapshots: Option<Arc<Vec<SnapshotSeen>>>,
     /// By the Primary's last bucket check.
     pub restorable: Option<Restorable>,
@@ -86,18 +87,18 @@ pub struct BucketView {
     pub damage: Option<String>,
 }
 
-/// See the module.
+/// A summary of the cluster, for the status page and `netsy status`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Overview {
-    /// Roles, settings, nodes.
+    /// Roles, settings and nodes.
     pub cluster: ClusterView,
-    /// How far each of its nodes is, in their order; `None`: not known here.
+    /// The progress of each of the cluster's nodes, in the same order; `None` if this node does not know it.
     pub progress: Vec<Option<Progress>>,
     /// The last committed entry that this node knows of.
     pub committed: LogIndex,
     /// Whether writes take the object log, as the quorum is late (R8), according to the Primary.
     pub quorum_late: Option<bool>,
-    /// The last elections that this process saw, the newest first.
+    /// The latest elections that this process saw, newest first.
     pub elections: Vec<ElectionSeen>,
     /// Object storage.
     pub bucket: BucketView,
@@ -106,7 +107,7 @@ pub struct Overview {
 }
 
 impl Node {
-    /// The cluster at a glance.
+    /// Returns a summary of the cluster.
     pub async fn overview(&self) -> Overview {
         let node = &self.0;
         let (snapshots, primary) = tokio::join!(super::snapshots::snapshots(node), PrimaryView::fetch(node));
@@ -194,7 +195,7 @@ async fn current_registrations(node: &Arc<Components>) -> Arc<Vec<Registration>>
     if registered == connected { cached } else { node.driver.registrations(SUSPECT_REGISTRATIONS_AGE_MAX).await }
 }
 
-/// The last entry that a node holds, if this one knows.
+/// A node's durable index, if this node knows it.
 fn held(node: &Components, status: &Status, primary: Option<&NodeId>, name: &NodeId) -> Option<(LogIndex, KnownBy)> {
     if *name == node.config.node_id {
         return Some((node.local.durable_index(), KnownBy::Itself));
