@@ -1,4 +1,4 @@
-//! Holds docs/logs.md against what the program logs: every event has a name, and the page knows it.
+//! Checks docs/logs.md against the sources: every logged event has a name, and the page documents it.
 
 use proc_macro2::{Group, TokenStream, TokenTree};
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,10 +6,10 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 const LEVELS: [&str; 3] = ["info", "warn", "error"];
-/// What a line in JSON has beside the event's own fields.
+/// Field names that a JSON log line already uses.
 const TAKEN: [&str; 6] = ["timestamp", "level", "target", "message", "span", "spans"];
 
-/// A call that logs something.
+/// One invocation of a logging macro.
 #[derive(Debug)]
 struct Call {
     place: String,
@@ -19,7 +19,7 @@ struct Call {
     message: String,
 }
 
-/// All calls, those within other macros, too. Modules of tests log nothing that anybody reads.
+/// Finds all logging calls, including those inside other macros. Skips test modules.
 fn find(tokens: TokenStream, file: &str, calls: &mut Vec<Call>) {
     let tokens: Vec<TokenTree> = tokens.into_iter().collect();
     let mut at = 0;
@@ -34,7 +34,7 @@ fn find(tokens: TokenStream, file: &str, calls: &mut Vec<Call>) {
         }
         if let (TokenTree::Ident(name), true, Some(TokenTree::Group(args))) = (token, is(next(1), "!"), next(2)) {
             let (name, place) = (name.to_string(), format!("{file}:{}", name.span().start().line));
-            // Its level is an argument: it would be overlooked if it were no level that counts here.
+            // `event!` takes its level as an argument, so it is collected explicitly or it would escape the check.
             if LEVELS.contains(&name.as_str()) || name == "event" {
                 calls.push(call(args, name, place));
             }
@@ -58,7 +58,7 @@ fn call(args: &Group, level: String, place: String) -> Call {
         match arg {
             [TokenTree::Literal(text), ..] => {
                 call.message = text.to_string();
-                break; // What follows are the text's arguments.
+                break; // The rest are format arguments.
             }
             [TokenTree::Ident(name), assign, TokenTree::Literal(value)] if name == "event" && is(Some(assign), "=") => {
                 call.event = Some(value.to_string().trim_matches('"').to_owned());
@@ -73,7 +73,7 @@ fn call(args: &Group, level: String, place: String) -> Call {
     call
 }
 
-/// A row of the page: levels and fields.
+/// One row of the page: an event's levels and fields.
 type Row = (BTreeSet<String>, BTreeSet<String>);
 
 fn rows(page: &str, wrong: &mut Vec<String>) -> BTreeMap<String, Row> {
@@ -96,7 +96,7 @@ fn rows(page: &str, wrong: &mut Vec<String>) -> BTreeMap<String, Row> {
     rows
 }
 
-/// What is wrong with the names in these sources, each with its file's name, and with the page about them.
+/// Returns the problems with the events in `sources`, given as (file name, text), and with their documentation.
 fn faults(sources: &[(String, String)], page: &str) -> Vec<String> {
     let (mut wrong, mut calls) = (vec![], vec![]);
     for (file, text) in sources {
@@ -191,7 +191,7 @@ fn whatever_is_wrong_is_found() {
         let found = faults(&source, page);
         assert!(found.contains(known), "{source}\n{page}\n{found}");
     }
-    // Comments, texts, tests and lines for debugging are none.
+    // Comments, strings, tests and debug lines are not events.
     let none = r#"
         // info!("t")
         const T: &str = "warn!(1)";

@@ -1,4 +1,4 @@
-//! Structured logs on standard error. What there is to read in them: docs/logs.md; why so: docs/decisions/0015.
+//! Structured logs on standard error. docs/logs.md lists the events, and decision 0015 explains the design.
 
 use anyhow::{Context, anyhow};
 use clap::{Args, ValueEnum};
@@ -18,11 +18,11 @@ use tracing_subscriber::fmt::{FormatFields, MakeWriter};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-/// The library that speaks with object storage tells of each try of each call, several a second while the store is out,
-/// at the level info. That storage is out netsy says itself.
+/// The object storage client logs every retry at info level, several times a second during an outage. netsy logs
+/// outages itself.
 const STORE_CLIENT: &str = "object_store";
 
-/// The field that names an event. It has the same name for ever, whatever its text says.
+/// The field that names an event. An event's name is stable, even if its message changes.
 const EVENT: &str = "event";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -47,7 +47,7 @@ fn default_level() -> &'static str {
 }
 
 impl LogArgs {
-    /// The same for another process: variables of its environment.
+    /// Environment variables that give a child process the same log settings.
     pub fn environment(&self) -> [(&'static str, &str); 2] {
         let format = match self.log_format {
             LogFormat::Text => "text",
@@ -57,10 +57,10 @@ impl LogArgs {
     }
 }
 
-/// Whether lines are for machines.
+/// Whether the log format is JSON.
 static JSON: AtomicBool = AtomicBool::new(false);
 
-/// To be called once, before anything is logged.
+/// Starts logging. Call it once, before anything is logged.
 pub fn start(args: &LogArgs) -> anyhow::Result<()> {
     start_to(args, io::IsTerminal::is_terminal(&io::stderr()), io::stderr)
 }
@@ -108,7 +108,7 @@ where
         .with_env_filter(filter)
         .with_writer(writer)
         .with_ansi(colours)
-        // It would say so on standard error, and panic where that is what cannot be written to.
+        // Internal errors go to standard error, which panics if that is what cannot be written.
         .log_internal_errors(false);
     Ok(match args.log_format {
         LogFormat::Text => builder.fmt_fields(EventLast).finish().with(filter_fn(tells_no_secret)).into(),
@@ -116,7 +116,7 @@ where
     })
 }
 
-/// The error that ends the process: its last line.
+/// Reports the error with which the process exits.
 pub fn last_line(error: &str) {
     if JSON.load(Ordering::Relaxed) && tracing::enabled!(Level::ERROR) {
         tracing::error!(event = "process_failed", error, "exiting after an error");
@@ -125,23 +125,23 @@ pub fn last_line(error: &str) {
     }
 }
 
-/// Writes a line on standard error. Nobody may be there to read it, which `eprintln!` would panic for.
+/// Writes a line to standard error. Unlike `eprintln!`, it does not panic if the pipe is closed.
 pub fn on_stderr(line: &str) {
     let _ = writeln!(io::stderr(), "{}", escape_controls(line));
 }
 
-/// AWS' libraries write whole requests, with what they are signed with, at the level trace.
+/// The AWS libraries log whole requests, including their credentials, at trace level.
 fn tells_no_secret(line: &Metadata<'_>) -> bool {
     *line.level() != Level::TRACE || !line.target().starts_with("aws_")
 }
 
-/// In place of the standard library's words, which may hold keys and values, and are no JSON.
+/// Replaces the default panic message, which may contain keys and values and is not JSON.
 fn panicked(panic: &PanicHookInfo<'_>) {
     let place = panic.location().map(ToString::to_string).unwrap_or_default();
     let said = without_data(panic.payload_as_str().unwrap_or_default());
     let thread = std::thread::current();
     let thread = thread.name().unwrap_or_default();
-    let backtrace = Backtrace::capture(); // Where RUST_BACKTRACE asks for it.
+    let backtrace = Backtrace::capture(); // Only if RUST_BACKTRACE enables it.
     let backtrace = (backtrace.status() == BacktraceStatus::Captured).then(|| tracing::field::display(backtrace));
     if tracing::enabled!(Level::ERROR) {
         tracing::error!(event = "panicked", thread, said, backtrace, "panicked at {place}: please report this");
@@ -150,12 +150,12 @@ fn panicked(panic: &PanicHookInfo<'_>) {
     }
 }
 
-/// A panic's text up to the first quote or bracket: data is printed in them, numbers are not.
+/// Cuts a panic message at its first quote or bracket. Data is printed inside those, but numbers are not.
 fn without_data(said: &str) -> &str {
     said.split(['"', '\'', '`', '[', '{', '(', '<']).next().unwrap_or_default().trim_end()
 }
 
-/// Fields of a text line: as usual, but for the event's name, which stands at the end, where it is in nobody's way.
+/// Formats a text line's fields as usual, except that the event's name comes last, out of the reader's way.
 struct EventLast;
 
 impl<'writer> FormatFields<'writer> for EventLast {
@@ -195,11 +195,11 @@ impl Visit for WithoutEvent<'_> {
     }
 }
 
-/// The filter, with the library's lines from warnings on where it would show more and does not name the library.
+/// Limits the object storage client to warnings, if the filter would log more and does not name it.
 fn without_tries(filter: &str) -> Cow<'_, str> {
-    // A variable that is set to nothing would leave errors only.
+    // An empty filter would log only errors.
     let filter = if filter.is_empty() { "info" } else { filter };
-    // What a filter has for everything that it does not name: its last bare level.
+    // A filter's default level is its last bare level.
     let rest = filter.split(',').filter_map(|part| part.parse::<LevelFilter>().ok()).next_back();
     if filter.contains(STORE_CLIENT) || rest.is_none_or(|rest| rest <= LevelFilter::WARN) {
         return filter.into();
@@ -226,7 +226,7 @@ mod tests {
         }
     }
 
-    /// What is written of what `work` logs.
+    /// Captures what `work` logs.
     fn written(log: &str, log_format: LogFormat, work: impl FnOnce()) -> String {
         let lines_written = Lines::default();
         let writer = lines_written.clone();
@@ -236,7 +236,7 @@ mod tests {
         String::from_utf8(lines_written.0.lock().expect("no panic").clone()).expect("text")
     }
 
-    /// Which of these lines are shown: the library's at info and warn, another's at info and warn.
+    /// Which of four lines pass `filter`: info and warn, from the storage client and from netsy.
     fn shown(filter: &str) -> String {
         let text = written(filter, LogFormat::Text, || {
             tracing::info!(target: "object_store::client::retry", "<library-info>");
@@ -255,7 +255,7 @@ mod tests {
         }
         assert_eq!(shown("info,object_store=info"), "<library-info><library-warn><info><warn>");
         assert_eq!(shown("warn,object_store::client=info"), "<library-info><library-warn><warn>");
-        // No more than was asked for.
+        // The limit never makes a stricter filter more verbose.
         assert_eq!(shown("error"), "");
         assert_eq!(shown("warn"), "<library-warn><warn>");
         assert_eq!(shown("netsy_node=info"), "<info><warn>");
@@ -316,7 +316,7 @@ mod tests {
         }
     }
 
-    /// Runs itself again, as it takes a standard error that nobody reads, and a panic.
+    /// Runs `test` in a child process, because it needs to panic or to have a closed standard error.
     fn again(test: &str, how: &str, format: &str, stderr_is_read: bool) -> std::process::Output {
         let mut command = Command::new(std::env::current_exe().expect("this program"));
         command.args(["--exact", test, "--nocapture"]).env("NETSY_TEST_LOGS", how).env("NETSY_LOG_FORMAT", format);
@@ -325,12 +325,12 @@ mod tests {
         if !stderr_is_read {
             drop(child.stderr.take());
         }
-        // It waits for this.
+        // The child waits for its standard input to close.
         drop(child.stdin.take());
         child.wait_with_output().expect("ends")
     }
 
-    /// In the process that was started by [`again`]: how it is to end.
+    /// In a child started by [`again`], starts logging and returns the scenario. `None` in the parent.
     fn started_again() -> Option<String> {
         let how = std::env::var("NETSY_TEST_LOGS").ok()?;
         let json = std::env::var("NETSY_LOG_FORMAT").is_ok_and(|format| format == "json");
@@ -345,7 +345,7 @@ mod tests {
         if started_again().is_some() {
             election();
             last_line("an error");
-            std::process::exit(7); // That it was run at all shows in this.
+            std::process::exit(7); // Proves that the child reached this line.
         }
         let ended = again("logs::tests::a_log_that_nobody_reads_ends_nothing", "log", "text", false);
         assert_eq!(ended.status.code(), Some(7));

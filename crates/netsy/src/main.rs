@@ -1,4 +1,4 @@
-//! The program: command line, configuration, logs, signals. Nothing here that a library could own.
+//! The binary: command line, configuration, logs and signals. Everything else belongs in a library crate.
 
 mod command;
 mod etcd;
@@ -168,7 +168,7 @@ fn run(command: Command) -> anyhow::Result<()> {
     }
 }
 
-/// An error and what is behind it, in one line. Some errors name their cause themselves: it is said once.
+/// Formats an error and its causes on one line, skipping causes that an earlier message already includes.
 fn in_one_line(error: &anyhow::Error) -> String {
     let mut line = String::new();
     for cause in error.chain().map(ToString::to_string) {

@@ -1,16 +1,17 @@
 //! The process's allocator.
 //!
-//! The C library's spends a third of the CPU of a put load in `malloc` and `free` (docs/decisions/0007), as
-//! requests are allocated on one thread and freed on another.
+//! The C library's allocator spends a third of the CPU time of a put load in `malloc` and `free`, because requests are
+//! allocated on one thread and freed on another (decision 0007).
 
 use libmimalloc_sys as mi;
 use std::alloc::{GlobalAlloc, Layout};
 
-/// What any allocation is aligned to that is at least as large (`MI_MAX_ALIGN_SIZE`).
+/// The alignment of every allocation of at least this size (`MI_MAX_ALIGN_SIZE`).
 const ALIGN: usize = 16;
 
-/// mimalloc. Its own wrapper for Rust asks for an alignment each time, though almost nothing needs more than every
-/// allocation has; where no block is at hand that takes a longer way and a larger block, and makes freeing slower, too.
+/// mimalloc, without its Rust wrapper. The wrapper always requests an explicit alignment, although almost nothing needs
+/// more than the default. If no free block is available, that takes a slower path and a larger block, and also makes
+/// freeing slower.
 struct Allocator;
 
 #[global_allocator]
@@ -20,9 +21,9 @@ fn is_aligned_anyway(size: usize, align: usize) -> bool {
     align <= ALIGN && align <= size
 }
 
-// SAFETY: mimalloc gives what `malloc` would: blocks of the size asked for, aligned to `ALIGN` or, if smaller, to the
-// greatest power of two in their size, and as asked for where an alignment is named; `mi_free` and `mi_realloc` take
-// either. None of it unwinds.
+// SAFETY: mimalloc behaves like `malloc`. Blocks have the requested size, and are aligned to `ALIGN` or, if they are
+// smaller, to the greatest power of two in their size. The `_aligned` functions give the requested alignment. `mi_free`
+// and `mi_realloc` accept both kinds of block. None of them unwinds.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
@@ -42,14 +43,14 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, _: Layout) {
-        // SAFETY: see above; the block is from here.
+        // SAFETY: see above; this allocator returned the block.
         unsafe { mi::mi_free(block.cast()) }
     }
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         let (block, align) = (block.cast(), layout.align());
-        // SAFETY: see above; the block is from here.
+        // SAFETY: see above; this allocator returned the block.
         unsafe {
             if is_aligned_anyway(size, align) {
                 mi::mi_realloc(block, size)
@@ -71,7 +72,8 @@ mod tests {
         for align in [1, 2, 4, 8, 16, 32, 4096] {
             for size in (1..300).chain([1000, 5000, 70_000, 3 << 20]) {
                 let layout = Layout::from_size_align(size, align).expect("a layout");
-                // SAFETY: sizes are not 0, what is read was written or zeroed, and blocks go back with their layout.
+                // SAFETY: no size is 0, only written or zeroed bytes are read, and each block is returned with its
+                // layout.
                 unsafe {
                     let block = if size % 2 == 0 { ALLOCATOR.alloc(layout) } else { ALLOCATOR.alloc_zeroed(layout) };
                     assert!(!block.is_null() && block.addr().is_multiple_of(align), "{layout:?}");
@@ -85,7 +87,7 @@ mod tests {
             }
         }
         for (block, layout) in blocks {
-            // SAFETY: from above.
+            // SAFETY: each block was allocated above with this layout.
             unsafe { ALLOCATOR.dealloc(block, layout) }
         }
     }

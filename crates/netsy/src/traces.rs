@@ -1,4 +1,4 @@
-//! Sends traces of requests to a collector, over OTLP. What there is in them: docs/traces.md; why so: docs/decisions/0016.
+//! Exports request traces over OTLP. docs/traces.md lists the spans, and decision 0016 explains the design.
 
 use anyhow::{anyhow, bail, ensure};
 use netsy_node::trace::{self, SPANS};
@@ -17,23 +17,23 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-/// Spans that wait to be sent; more are dropped.
+/// The most spans queued for export. Further spans are dropped.
 const QUEUE_SPANS_MAX: usize = 8192;
-/// Spans sent with one request.
+/// The most spans in one export request.
 const BATCH_SPANS_MAX: usize = 512;
-/// How long the first of a batch waits for others.
+/// How long a batch waits to fill.
 const BATCH_AGE_MAX: Duration = Duration::from_secs(1);
-/// What is left at the end of the process has this long to be sent.
+/// How long the process waits at exit for the remaining spans to be exported.
 const LAST_BATCHES_MAX: Duration = Duration::from_secs(2);
 
-/// Where spans go while the process runs.
+/// The running trace exporter.
 pub struct Traces {
     provider: SdkTracerProvider,
     sending: JoinHandle<()>,
 }
 
 impl Traces {
-    /// Begins to trace requests if the environment names a collector. Must be called in a Tokio runtime.
+    /// Starts tracing requests if the environment names a collector. Must be called in a Tokio runtime.
     pub fn start(cluster_id: &str, node_id: &str) -> anyhow::Result<Option<Self>> {
         let Some((because, endpoint)) = asked_for(&variable)? else { return Ok(None) };
         let sampler = sampler(&variable)?;
@@ -57,7 +57,7 @@ impl Traces {
         Ok(Some(Self { provider, sending: tokio::spawn(send(spans, exporter)) }))
     }
 
-    /// Has what is left sent, if the collector takes it.
+    /// Flushes the remaining spans, as far as the collector accepts them in time.
     pub async fn finish(self) {
         // Closes the queue.
         let _ = self.provider.shutdown();
@@ -65,14 +65,14 @@ impl Traces {
     }
 }
 
-/// One of OpenTelemetry's variables. Empty is as good as not set.
+/// Reads an OpenTelemetry variable. An empty one counts as unset.
 fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// The variable that asks for traces, and where they are to go.
+/// The variable that enables tracing, and the endpoint that it names.
 fn asked_for(variable: Variables<'_>) -> anyhow::Result<Option<(&'static str, String)>> {
     let first = |names: [&'static str; 2]| names.into_iter().find_map(|name| Some((name, variable(name)?)));
     let endpoint = first(["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"]);
@@ -115,7 +115,7 @@ fn sampler(variable: Variables<'_>) -> anyhow::Result<Sampler> {
     Ok(if name.starts_with("parentbased_") { Sampler::ParentBased(Box::new(root)) } else { root })
 }
 
-/// The system's authorities are trusted, or the one that is named.
+/// Trusts the configured CA, or else the system's roots.
 fn tls(variable: Variables<'_>) -> anyhow::Result<ClientTlsConfig> {
     let file = |what: &str| {
         let names = [format!("OTEL_EXPORTER_OTLP_TRACES_{what}"), format!("OTEL_EXPORTER_OTLP_{what}")];
@@ -138,7 +138,7 @@ fn tls(variable: Variables<'_>) -> anyhow::Result<ClientTlsConfig> {
     }
 }
 
-/// Who tells of the spans. The environment has the last word.
+/// The resource attributes that identify this node. Environment variables override them.
 fn resource(cluster_id: &str, node_id: &str) -> Resource {
     let resource = Resource::builder_empty()
         .with_detector(Box::new(TelemetryResourceDetector))
@@ -155,8 +155,8 @@ fn resource(cluster_id: &str, node_id: &str) -> Resource {
     }
 }
 
-/// Takes spans as they end, wherever that is: nobody waits for the collector. OpenTelemetry's own queue does not tell
-/// how many it drops.
+/// Queues finished spans without blocking on the collector. OpenTelemetry's own queue does not report how many it
+/// drops.
 #[derive(Debug)]
 struct Queue(RwLock<Option<mpsc::Sender<SpanData>>>);
 
@@ -183,7 +183,7 @@ impl SpanProcessor for Queue {
     }
 }
 
-/// Sends spans in batches until the queue is closed and empty. What the collector does not take is given up.
+/// Exports spans in batches until the queue is closed and empty. A batch that fails is dropped.
 async fn send(mut spans: mpsc::Receiver<SpanData>, exporter: impl SpanExporter) {
     let mut fails = false;
     let mut batch = Vec::new();
@@ -195,7 +195,7 @@ async fn send(mut spans: mpsc::Receiver<SpanData>, exporter: impl SpanExporter) 
                 }
             }
         };
-        // Those that have come are sent.
+        // After the timeout, send the partial batch.
         let _ = timeout(BATCH_AGE_MAX, full).await;
         let count = batch.len() as u64;
         let sent = exporter.export(std::mem::take(&mut batch)).await;
@@ -243,7 +243,7 @@ mod tests {
 
     #[test]
     fn a_certificate_for_the_collector_without_its_key_is_not_just_left_out() {
-        // Any file that is there.
+        // Any existing file will do.
         let set = [("OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE", "Cargo.toml")];
         let error = tls(&environment(&set)).expect_err("refused").to_string();
         assert!(error.contains("OTEL_EXPORTER_OTLP_CLIENT_KEY"), "{error}");

@@ -1,6 +1,6 @@
-//! `netsy certs`: a CA, and certificates of nodes, clients and operators, for trying things out.
+//! `netsy certs`: creates a CA and certificates for nodes, clients and operators, for evaluation.
 //!
-//! What an organisation's own CA issues serves as well: all that counts is the URI in it (`netsy_peer::Identity`).
+//! Certificates from an organization's own CA work too. Only their URI SAN matters (`netsy_peer::Identity`).
 
 use super::node_client::{quoted, say};
 use crate::{config, input};
@@ -19,9 +19,9 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use time::{Duration, OffsetDateTime};
 
-/// Clocks that are behind by less than this take a new certificate.
+/// Certificates are backdated by this much, so that hosts with slow clocks accept them.
 const CLOCK_SKEW: Duration = Duration::hours(1);
-/// The longest a certificate may be valid.
+/// The longest validity period.
 const DAYS_MAX: u32 = 36_500;
 
 #[derive(Subcommand)]
@@ -181,7 +181,7 @@ fn make_operator(args: ClientArgs) -> anyhow::Result<String> {
     })
 }
 
-/// A certificate to connect with, and what to try it with: a command with CA, certificate and key.
+/// Issues a client or operator certificate. `command` builds an example command from the CA, certificate and key paths.
 fn make_own(
     args: &ClientArgs,
     ca: &Ca,
@@ -199,7 +199,7 @@ fn make_own(
     ))
 }
 
-/// A CA made before.
+/// An existing CA.
 struct Ca {
     cluster_id: String,
     issuer: Issuer<'static, KeyPair>,
@@ -223,7 +223,7 @@ impl Ca {
         Ok(Self { cluster_id, issuer, crt: crt.canonicalize().unwrap_or(crt) })
     }
 
-    /// Certificate and key in PEM.
+    /// Returns the certificate and its key as PEM.
     fn issue(
         &self,
         identity: &Identity,
@@ -270,7 +270,7 @@ fn uri(text: &str) -> anyhow::Result<SanType> {
     Ok(SanType::URI(text.try_into().map_err(|e| anyhow!("{text:?}: {e}"))?))
 }
 
-/// Writes `name.crt` and `name.key`, which must not exist, for this user only. Returns their full paths.
+/// Creates `name.crt` and `name.key`, readable only by their owner, and returns their full paths. Neither may exist.
 fn write_pair(dir: &Path, name: &str, certificate: &str, key: &str) -> anyhow::Result<[PathBuf; 2]> {
     let paths = ["crt", "key"].map(|extension| dir.join(format!("{name}.{extension}")));
     for path in &paths {
@@ -279,7 +279,7 @@ fn write_pair(dir: &Path, name: &str, certificate: &str, key: &str) -> anyhow::R
     let [crt_path, key_path] = &paths;
     write_new(key_path, key).with_context(|| key_path.display().to_string())?;
     if let Err(error) = write_new(crt_path, certificate) {
-        // A key without its certificate is of no use; what cannot be removed is named by the error.
+        // A key without its certificate is useless. If it cannot be removed, the next attempt's error names it.
         let _ = std::fs::remove_file(key_path);
         return Err(error).with_context(|| crt_path.display().to_string());
     }
@@ -372,7 +372,7 @@ mod tests {
             assert!(again().unwrap_err().to_string().contains("already exists"));
             assert_eq!((std::fs::read(path("crt")).unwrap(), std::fs::read(path("key")).unwrap()), before);
         }
-        // One half alone is enough of a reason.
+        // An existing key alone also prevents overwriting.
         std::fs::remove_file(place(&dir).dir.join("client-me.crt")).unwrap();
         assert!(client(&dir, "me").is_err());
         assert!(!place(&dir).dir.join("client-me.crt").exists());

@@ -1,4 +1,4 @@
-//! `netsy cluster`: what a running cluster goes by.
+//! `netsy cluster`: displays or changes the replication settings of a running cluster.
 
 use super::node_client::{NodeArgs, described, say};
 use anyhow::ensure;

@@ -1,7 +1,8 @@
-//! `crashfs`, for tests of what a power cut takes: everything a node writes goes through a file layer that
-//! remembers what was not synced, and `crashfs-recover` takes that back after a kill.
+//! Simulates power loss in tests. All of a node's file writes go through a layer that records unsynced changes, and
+//! `crashfs-recover` undoes them after a kill.
 //!
-//! On with `NETSY_CRASHFS=1`; `NETSY_CRASHFS_SEED` has a part of it survive, as a disk writes in any order.
+//! `NETSY_CRASHFS=1` enables it. With `NETSY_CRASHFS_SEED`, a random subset of the changes survives, as a disk may
+//! reorder writes.
 
 use anyhow::{Context, anyhow, ensure};
 use netsy_localdb::crash_vfs::{self, Loss, files};
@@ -14,10 +15,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// Decides what part of what was not synced survives; unset or empty: none.
+/// Seeds the choice of unsynced writes that survive. If it is unset or empty, none does.
 const SEED_VARIABLE: &str = "NETSY_CRASHFS_SEED";
 
-/// Takes back what was not synced in `dir` and in the folders directly below it, as far as a node tracked them.
+/// Undoes the tracked, unsynced writes in `dir` and its immediate subdirectories.
 pub fn recover(dir: &Path) -> anyhow::Result<()> {
     let loss = match std::env::var(SEED_VARIABLE) {
         Ok(text) if !text.is_empty() => {
@@ -31,7 +32,7 @@ pub fn recover(dir: &Path) -> anyhow::Result<()> {
     let mut folders = vec![dir.clone()];
     for item in fs::read_dir(&dir).with_context(|| format!("directory {}", dir.display()))? {
         let path = item?.path();
-        // The records of one that is tracked lie beside it, and go once they were used.
+        // A tracked directory's undo records are beside it, and are deleted once they are applied.
         if path.is_dir() && path.extension().is_none_or(|extension| extension != "undo") {
             folders.push(path);
         }
@@ -43,14 +44,14 @@ pub fn recover(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Tracks the node's folder from now on. Returns the name of the file layer for SQLite.
+/// Starts tracking the data directory. Returns the name of the SQLite VFS to use.
 pub fn track(data_dir: &Path) -> anyhow::Result<String> {
     crash_vfs::enable(data_dir).with_context(|| format!("tracking {}", data_dir.display()))?;
     let name = crash_vfs::register().context("registering the VFS with SQLite")?;
     Ok(name.to_string())
 }
 
-/// The bucket over the file layer; one that is not in a folder is opened as ever.
+/// Opens the bucket, with tracking if it uses the `file` provider.
 pub async fn open(storage: &StorageConfig) -> anyhow::Result<Buckets> {
     if storage.provider != Provider::File {
         return Ok(netsy_objects::open(storage).await?);
@@ -60,14 +61,14 @@ pub async fn open(storage: &StorageConfig) -> anyhow::Result<Buckets> {
     Ok(netsy_objects::open_over(storage, Arc::new(CrashFs)).await?)
 }
 
-/// The bucket's file operations with an undo record of each change. What changes nothing is the system's.
+/// File operations that write an undo record for each change. Reads go straight to the host's file system.
 #[derive(Debug)]
 struct CrashFs;
 
 impl FsOps for CrashFs {
     fn create_new(&self, path: &Path) -> io::Result<Box<dyn NewFile>> {
         let file = files::File::create_new(path)?;
-        // Under a temporary name, which nobody else looks at yet.
+        // The file still has its temporary name, so no reader sees it before the mode is set.
         file.plain().set_permissions(Permissions::from_mode(MODE_PENDING))?;
         Ok(Box::new(CrashFile { file, path: path.to_path_buf() }))
     }
@@ -105,7 +106,7 @@ impl FsOps for CrashFs {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<u64> {
-        // Taken before: if another folder takes its place meanwhile, this one's number only has it synced again.
+        // Read the inode first. If the directory is replaced meanwhile, the stale number only causes another sync.
         let inode = fs::metadata(path)?.ino();
         files::sync_dir(path)?;
         Ok(inode)
@@ -116,7 +117,7 @@ impl FsOps for CrashFs {
     }
 }
 
-/// What [`Stat::is_pending`] is read from.
+/// The file mode that [`Stat::is_pending`] is derived from.
 const MODE_PENDING: u32 = 0o400;
 
 struct CrashFile {
@@ -139,7 +140,7 @@ impl NewFile for CrashFile {
     }
 
     fn stat(&self) -> io::Result<Stat> {
-        // Still under the name it was made with.
+        // The file has not been renamed yet.
         HostFs.stat(&self.path)
     }
 }

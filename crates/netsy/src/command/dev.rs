@@ -1,4 +1,4 @@
-//! `netsy dev`: one command, one folder; one node, or a cluster of several.
+//! `netsy dev`: runs a development node or cluster in one directory.
 
 use super::dev_log;
 use super::dev_nodes::{self, Cluster};
@@ -147,7 +147,7 @@ fn settings(args: &DevArgs, store: &Path) -> anyhow::Result<Value> {
 }
 
 fn print_welcome(started: &Started, data_dir: &Path) {
-    // The node serves all the same where nobody reads this.
+    // The node keeps serving even if standard output is closed.
     if let Err(error) = say(&welcome(started, data_dir)) {
         tracing::warn!(event = "welcome_not_printed", "{error:#}");
     }

@@ -1,7 +1,6 @@
-//! `netsy dev --nodes N`: a cluster on one machine, each node a process of its own, so that one can be killed.
+//! `netsy dev --nodes N`: a cluster on one machine, with one process per node so that nodes can be killed.
 //!
-//! A node that ends stays ended until the person at the terminal starts it again: what a cluster does without it is
-//! what there is to see.
+//! A node that exits stays down until the user restarts it, because the point is to watch the cluster run without it.
 
 use super::node_client::{NodeArgs, say};
 use crate::logs::LogArgs;
@@ -17,33 +16,33 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// More make no better trial on one machine.
+/// More nodes add nothing to a trial on one machine.
 pub const NODES_MAX: u16 = 9;
-/// The nodes are waited for this long before what can be said is said.
+/// How long to wait for the nodes before printing the welcome message anyway.
 const READY_WITHIN: Duration = Duration::from_secs(60);
-/// Looks at the nodes are this far apart.
+/// The interval for polling the nodes.
 const LOOK_PAUSE: Duration = Duration::from_millis(100);
-/// A node that stops hands over, then finishes its requests: each may take `drain_timeout`, and the rest 15 s. One that
-/// needs longer than this beside them is killed.
+/// A stopping node may take `drain_timeout` to transfer leadership, `drain_timeout` again to finish its requests, and
+/// 15 s for the rest. It is killed after both drain timeouts plus this.
 const STOP_GRACE: Duration = Duration::from_secs(20);
-/// What a node that ended at once has to say for itself.
+/// Log lines to print for a node that failed.
 const LOG_LINES: usize = 5;
 
-/// What the nodes are made of.
+/// The settings of a development cluster.
 pub struct Cluster {
-    /// Holds everything; absolute.
+    /// The absolute path of the directory that holds all files.
     pub data_dir: PathBuf,
-    /// How the person named it.
+    /// That directory as the user typed it.
     pub shown: PathBuf,
-    /// The cluster file, written anew.
+    /// The cluster file, which is rewritten on each start.
     pub config: PathBuf,
     pub nodes: u16,
-    /// The first node's; the others' follow, each after its node's port for peers.
+    /// The first node's client address. Each node takes two consecutive ports: one for clients, then one for peers.
     pub listen_client: SocketAddr,
     pub drain_timeout: Duration,
     /// `replication.voters_max`.
     pub voters_max: usize,
-    /// The nodes' logs are made so.
+    /// The nodes' log settings.
     pub logs: LogArgs,
 }
 
@@ -56,17 +55,17 @@ struct Node {
     child: Option<Child>,
 }
 
-/// Prints a line. That nobody reads it is no reason to end the nodes, as `println!` would.
+/// Prints a line. Unlike `println!`, it does not panic on a closed standard output, which would stop the nodes.
 fn tell(line: &str) {
     let _ = say(&format!("{line}\n"));
 }
 
 /// Runs the nodes until Ctrl-C or SIGTERM.
 pub fn run(cluster: &Cluster) -> anyhow::Result<()> {
-    // One thread: the kernel ends the nodes with the thread that started them, however that ends.
+    // Single-threaded, because the parent-death signal fires when the thread that spawned a node exits.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting the runtime")?;
     let result = runtime.block_on(serve(cluster));
-    // A read of the terminal that is under way must not hold up the end.
+    // A pending read of standard input must not delay the exit.
     runtime.shutdown_background();
     result
 }
@@ -81,7 +80,7 @@ fn nodes_of(cluster: &Cluster) -> anyhow::Result<Vec<Node>> {
     (1..=cluster.nodes)
         .map(|number| {
             let name = format!("dev-{number}");
-            // The first is the node of `netsy dev` without --nodes.
+            // The first node uses the same directory as `netsy dev` without --nodes.
             let folder = if number == 1 { "node".to_string() } else { format!("node-{number}") };
             Ok(Node {
                 client: port(2 * (number - 1))?,
@@ -117,7 +116,7 @@ impl Node {
             .stderr(log)
             // Ctrl-C goes to this process, which stops the nodes.
             .process_group(0);
-        // Of the terminal's environment, nothing is to name another node or certificates.
+        // Inherited variables must not configure another node or certificates.
         for (name, _) in std::env::vars_os() {
             let own = name.to_str().is_some_and(|name| {
                 name.starts_with("NETSY_") && !name.starts_with("NETSY_TEST_") && !name.starts_with("NETSY_LOG")
@@ -151,7 +150,7 @@ impl Node {
         rustix::process::kill_process(pid, signal).with_context(|| format!("sending {} a signal", self.name))
     }
 
-    /// How it ended, if it did since the last look.
+    /// The exit status, if the node has exited since the last call.
     fn ended(&mut self) -> anyhow::Result<Option<ExitStatus>> {
         let Some(child) = &mut self.child else { return Ok(None) };
         let ended = child.try_wait().with_context(|| format!("checking {}", self.name))?;
@@ -179,7 +178,7 @@ async fn serve(cluster: &Cluster) -> anyhow::Result<()> {
     let mut nodes = nodes_of(cluster)?;
     for node in &nodes {
         for address in [node.client, node.peer] {
-            // Told here rather than by a node that ends.
+            // Report a port conflict here rather than through a node's exit.
             std::net::TcpListener::bind(address)
                 .with_context(|| format!("{} cannot listen on {address}: choose --listen-client", node.name))?;
         }
@@ -187,7 +186,7 @@ async fn serve(cluster: &Cluster) -> anyhow::Result<()> {
     for node in &mut nodes {
         node.start(cluster)?;
     }
-    // Nobody types so much: what has no end, as /dev/zero, is read no further.
+    // The limit stops endless input such as /dev/zero, and is more than anyone types.
     let typed = tokio::io::AsyncReadExt::take(tokio::io::stdin(), 1 << 20);
     let (mut typed, mut terminal) = (BufReader::new(typed).lines(), true);
     let (started, mut welcomed, mut stop) = (Instant::now(), false, false);
@@ -202,7 +201,7 @@ async fn serve(cluster: &Cluster) -> anyhow::Result<()> {
                         tell(&format!("{error:#}"));
                     }
                 }
-                // No terminal, or its end: the nodes run on.
+                // Standard input is closed or unreadable. The nodes keep running.
                 _ => terminal = false,
             },
             () = tokio::time::sleep(LOOK_PAUSE) => {
@@ -233,7 +232,7 @@ async fn serve(cluster: &Cluster) -> anyhow::Result<()> {
     }
 }
 
-/// The cluster as the last node sees it, once all see a Primary and as many vote as may.
+/// The last node's view of the cluster, once every node sees a Primary and the voter set is complete.
 async fn all_serve(nodes: &[Node], voters_max: usize) -> Option<ClusterView> {
     let mut last = None;
     for node in nodes {
@@ -242,14 +241,14 @@ async fn all_serve(nodes: &[Node], voters_max: usize) -> Option<ClusterView> {
     last.filter(|view| all_vote(view, nodes.len(), voters_max))
 }
 
-/// Whether as many of the nodes vote as may: with a quorum of N receipts 2N + 1 at most.
+/// Whether the voter set is complete. With a quorum of N receipts, at most 2N + 1 nodes vote.
 fn all_vote(view: &ClusterView, nodes: usize, voters_max: usize) -> bool {
     let receipts = usize::try_from(view.quorum).ok().filter(|receipts| *receipts > 0);
     let limit = receipts.map_or(voters_max, |receipts| voters_max.min(2 * receipts + 1));
     view.nodes.iter().filter(|n| !n.voting_database.is_empty()).count() >= nodes.min(limit)
 }
 
-/// Does what was typed.
+/// Runs one interactive command.
 fn obey(nodes: &mut [Node], cluster: &Cluster, line: &str) -> anyhow::Result<()> {
     const COMMANDS: &str =
         "kill N (kill -9), stop N (SIGTERM), start N, wipe N (its database, once it has exited), list";
@@ -302,7 +301,7 @@ async fn stop_all(
     interrupt: &mut tokio::signal::unix::Signal,
 ) -> anyhow::Result<()> {
     let none_runs = nodes.iter().all(|node| node.child.is_none());
-    // All at once: what has to wait for another is the cluster's to arrange.
+    // Signal all nodes at once. The cluster orders their shutdown itself.
     for node in nodes.iter().filter(|node| node.child.is_some()) {
         if let Err(error) = node.signal(rustix::process::Signal::TERM) {
             tell(&format!("{error:#}"));

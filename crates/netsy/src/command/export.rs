@@ -1,4 +1,4 @@
-//! `netsy export`: the keys of a running etcd or netsy, as what a new cluster begins with.
+//! `netsy export`: writes the keys of a running etcd or netsy to a bootstrap file for a new cluster.
 
 use super::node_client::{NodeArgs, say};
 use super::node_connection::Connected;
@@ -20,15 +20,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// An entry of the new log ends with the key that reaches this, in bytes, …
+/// An entry of the new log ends with the key that reaches this size in bytes.
 const ENTRY_BYTES: usize = 1 << 20;
-/// … or this number.
+/// The most keys in one entry.
 const ENTRY_KEYS: usize = 1000;
-/// So often the keys are read from the beginning, where the old cluster compacts away the revision that is being read.
+/// The most attempts to read all keys. Reading restarts if the source compacts the revision that is being read.
 const TRIES_MAX: usize = 5;
-/// What etcd, and netsy, say then.
+/// The error message of etcd and netsy for a compacted revision.
 const COMPACTED: &str = "required revision has been compacted";
-/// How often progress is told.
+/// How often progress is reported.
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 
 #[derive(Args)]
@@ -41,7 +41,7 @@ pub struct ExportArgs {
 
 pub fn run(args: ExportArgs) -> anyhow::Result<()> {
     let named = || args.file.display().to_string();
-    // Before anything is read, which may take long. For its owner alone: it holds all values.
+    // Create the file before the long read, to fail early. Only its owner may read it, because it contains all values.
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&args.file);
     let mut file = file.with_context(|| format!("{}: name a new file, in an existing directory", named()))?;
     let exported = export(&args.node).and_then(|found| {
@@ -60,7 +60,7 @@ pub fn run(args: ExportArgs) -> anyhow::Result<()> {
             found.begins
         )),
         Err(error) => {
-            // Half a file is of no use; where it cannot be removed, it is refused as damaged.
+            // A partial file is useless. If it cannot be removed, a node rejects it as damaged.
             let _ = std::fs::remove_file(&args.file);
             Err(error)
         }
@@ -71,9 +71,9 @@ struct Exported {
     bytes: bytes::Bytes,
     keys: usize,
     leases: usize,
-    /// The old cluster's.
+    /// The source cluster's revision.
     revision: i64,
-    /// The new one's.
+    /// The new cluster's initial revision.
     begins: i64,
 }
 
@@ -84,7 +84,7 @@ fn export(node: &NodeArgs) -> anyhow::Result<Exported> {
         let ask = async |request: RangeRequest| node.ask::<RangeResponse>("/etcdserverpb.KV/Range", &request).await;
         let (mut kvs, revision) = all_keys(&ask).await?;
         let leases = leases_of(&node, &kvs).await?;
-        // Those whose lease has ended meanwhile are gone there, too.
+        // Keys whose lease has ended meanwhile are gone from the source too.
         kvs.retain(|kv| kv.lease == 0 || leases.contains_key(&kv.lease));
         anyhow::Ok((kvs, leases, revision))
     })?;
@@ -97,7 +97,7 @@ fn export(node: &NodeArgs) -> anyhow::Result<Exported> {
     Ok(Exported { bytes, keys, leases: count, revision, begins })
 }
 
-/// As they are at one revision.
+/// Reads all keys at one revision, and returns them with that revision.
 async fn all_keys(
     ask: &impl AsyncFn(RangeRequest) -> anyhow::Result<RangeResponse>,
 ) -> anyhow::Result<(Vec<KeyValue>, i64)> {
@@ -135,7 +135,7 @@ async fn keys_of_now(
             pages.pin(revision);
         }
         bytes += answer.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>();
-        // Not once all is read, which would take several times the memory.
+        // Check while reading, because checking at the end could take several times the memory.
         ensure!(
             bytes <= BODY_BYTES_MAX,
             "there are more than {} GiB of keys and values, too much for a bootstrap file: copy them with \
@@ -151,7 +151,7 @@ async fn keys_of_now(
     Ok((kvs, revision))
 }
 
-/// How long each lease that keys hang on lasts, in seconds; without those that have ended.
+/// The granted TTL in seconds of each lease that keys are attached to, omitting leases that have ended.
 async fn leases_of(node: &Connected, kvs: &[KeyValue]) -> anyhow::Result<BTreeMap<i64, i64>> {
     let mut leases = BTreeMap::new();
     for id in kvs.iter().map(|kv| kv.lease).filter(|id| *id != 0) {
@@ -166,7 +166,7 @@ async fn leases_of(node: &Connected, kvs: &[KeyValue]) -> anyhow::Result<BTreeMa
     Ok(leases)
 }
 
-/// The log that makes this state, as of `revision` of the old cluster, and is compacted at its end.
+/// Builds a log that produces the source's state at `revision`, and ends with a compaction.
 fn entries(kvs: Vec<KeyValue>, leases: &BTreeMap<i64, i64>, revision: i64, time: UnixMillis) -> Vec<Arc<Entry>> {
     let mut parts: Vec<Vec<KeyValue>> = vec![vec![]];
     let mut bytes = 0;
@@ -181,9 +181,9 @@ fn entries(kvs: Vec<KeyValue>, leases: &BTreeMap<i64, i64>, revision: i64, time:
             part.push(kv);
         }
     }
-    // None of the old cluster's revisions is given again: a compare with one could succeed though the key was changed since. And
-    // one is left out, so that a watch from right after the old cluster's last is below the compaction, too: keys have other
-    // revisions now, and who watched lists again.
+    // Never reuse a revision of the source, or a compare against it could succeed although the key has changed. Also
+    // skip one revision, so that a watch that resumes right after the source's last revision is below the compaction.
+    // Keys have new revisions, so the watcher must relist.
     let first = revision + 2;
     let mut granted = leases.iter().map(|(id, ttl)| Mutation::LeaseGrant { id: LeaseId(*id), ttl_seconds: *ttl });
     let mut made: Vec<Arc<Entry>> = Vec::with_capacity(parts.len() + 1);
@@ -200,7 +200,7 @@ fn entries(kvs: Vec<KeyValue>, leases: &BTreeMap<i64, i64>, revision: i64, time:
             version: 1,
             lease: LeaseId(kv.lease),
         });
-        // All with the first.
+        // The first entry grants all leases.
         add(revision, granted.by_ref().chain(puts).collect());
         last = revision;
     }
@@ -220,8 +220,8 @@ mod tests {
         KeyValue { key: format!("{key:06}").into(), value: vec![b'v'; bytes].into(), lease, ..KeyValue::default() }
     }
 
-    /// Reads the two keys of an old cluster, one at a time. It has a revision more at each question, and so many times it has
-    /// compacted what the second key is asked for at. With the number of questions.
+    /// Reads two keys, one per request, from a mock source whose revision rises with each request. The request for the
+    /// second key fails as compacted `times` times. Also returns the number of requests.
     async fn read_while_it_compacts(times: usize) -> (anyhow::Result<(Vec<KeyValue>, i64)>, i64) {
         let (asked, compactions) = (Cell::new(0), Cell::new(0));
         let ask = async |request: RangeRequest| {

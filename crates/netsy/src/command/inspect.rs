@@ -1,4 +1,4 @@
-//! `netsy inspect`: prints any of netsy's files.
+//! `netsy inspect`: prints a file in any of netsy's formats.
 
 use super::node_client::quoted;
 use anyhow::{Context, anyhow, bail};
@@ -9,7 +9,7 @@ use netsy_objects::inspect::{InspectFormat, inspect};
 use std::fs::File;
 use std::io::{Read, Write};
 
-/// What every SQLite database begins with.
+/// The magic header of an SQLite database.
 const SQLITE: &[u8] = b"SQLite format 3\0";
 
 #[derive(Args)]
@@ -33,7 +33,7 @@ pub fn run(args: InspectArgs) -> anyhow::Result<()> {
     match found {
         Ok(found) if found.faults.is_empty() => Ok(()),
         Ok(found) => bail!("{} ({}) failed verification: {}", args.file, found.kind, found.faults.join("; ")),
-        // Whoever read the output has seen enough.
+        // The reader, such as `head`, has closed the pipe.
         Err(e) if e.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
         Err(e) => Err(e).context("writing the output"),
     }
@@ -67,7 +67,7 @@ fn read_object(url: &str, scheme: &str, rest: &str) -> anyhow::Result<Vec<u8>> {
         .split_once('/')
         .filter(|(b, k)| !b.is_empty() && !k.is_empty())
         .ok_or_else(|| anyhow!("{url}: write {scheme}://bucket/key"))?;
-    // A store's address, credentials and leave to go without TLS come from the provider's usual environment.
+    // The endpoint, credentials and permission to use plain HTTP come from the provider's usual environment variables.
     let mut storage = StorageConfig::new(provider);
     storage.bucket = bucket.to_string();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("starting the runtime")?;

@@ -14,17 +14,17 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Where a node listens.
+/// A node's listen and advertised addresses.
 pub struct Listen {
     pub client: SocketAddr,
     pub health: Option<SocketAddr>,
-    /// `None`: made from the address it listens on.
+    /// With `None`, it is derived from the listen address.
     pub advertise_client: Option<String>,
-    /// For clients and other nodes; `None`: no TLS, loopback only.
+    /// TLS for clients and peers. With `None`, the node serves plain text on loopback only.
     pub tls: Option<Arc<TlsStore>>,
-    /// Where other nodes connect; `None`: the node is alone.
+    /// The listen address for peers; `None` if the node runs alone.
     pub peer: Option<SocketAddr>,
-    /// `None`: made from the address it listens on.
+    /// With `None`, it is derived from the listen address.
     pub advertise_peer: Option<String>,
 }
 

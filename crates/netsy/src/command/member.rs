@@ -1,4 +1,4 @@
-//! `netsy member`: the nodes of a running cluster.
+//! `netsy member`: lists and removes members, and transfers leadership.
 
 use super::member_names::MemberNames;
 use super::node_client::{NodeArgs, described, say, short};
@@ -7,9 +7,9 @@ use clap::{Args, Subcommand};
 use netsy_api::operator::{ClusterRequest, ClusterView, MovePrimaryRequest, NodeView, RemoveNodeRequest};
 use std::time::{Duration, Instant};
 
-/// A new Primary is waited for this long.
+/// How long to wait for the new Primary after a leadership transfer.
 const TAKES_OVER_WITHIN: Duration = Duration::from_secs(5);
-/// Pause between two looks.
+/// The interval for polling the cluster view.
 const LOOK_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Subcommand)]
@@ -55,7 +55,7 @@ pub fn run(command: MemberCommand) -> anyhow::Result<()> {
             let names = MemberNames::fetch(&args.node);
             let question = MovePrimaryRequest { to: names.id(&args.to.unwrap_or_default()) };
             let mut view: ClusterView = args.node.ask("MovePrimary", &question)?;
-            // The node that is asked may not know yet what the old Primary does.
+            // The contacted node may not have learned of the transfer yet.
             let (asked, term) = (Instant::now(), view.term);
             while (moved(&view, &question.to).is_err() || view.term < term) && asked.elapsed() < TAKES_OVER_WITHIN {
                 std::thread::sleep(LOOK_PAUSE);
@@ -72,7 +72,7 @@ pub fn run(command: MemberCommand) -> anyhow::Result<()> {
     }
 }
 
-/// Who is Primary now. An error where that is not the node that was named: it may have gone while it was elected.
+/// Reports the current Primary. It is an error if that is not `to`, which may have gone down during its election.
 fn moved(view: &ClusterView, to: &str) -> anyhow::Result<String> {
     match view.primary.as_str() {
         "" => bail!(
@@ -88,13 +88,13 @@ fn moved(view: &ClusterView, to: &str) -> anyhow::Result<String> {
     }
 }
 
-/// What a node does, as far as the one that was asked can tell.
+/// A node's role, as far as the contacted node knows it.
 fn role(view: &ClusterView, node: &NodeView) -> &'static str {
     let votes = !node.voting_database.is_empty();
     if view.primary == node.node_id {
         "Primary"
     } else if votes && !node.database.is_empty() && node.voting_database != node.database {
-        // R11: another database runs under the voter's name. Empty: its registration is not known here.
+        // R11: the voter's node runs with another incarnation. `database` is empty if its registration is unknown.
         "voter's database missing"
     } else if votes {
         "voter"

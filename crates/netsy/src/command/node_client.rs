@@ -1,4 +1,4 @@
-//! How operators' commands talk to a running node: one gRPC call over its client port.
+//! The client for operator commands, which each make a gRPC call to a running node's client port.
 
 use super::login::Login;
 use super::node_connection::{ANSWER_MAX, Connected, RequestMessage};
@@ -17,11 +17,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// A connection that is not up by then is given up.
+/// The timeout for each step of connecting.
 const CONNECT_MAX: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 5 });
-/// A node answers a GET at once.
+/// The timeout for an HTTP GET, to which a node responds immediately.
 const GET_MAX: Duration = Duration::from_secs(10);
-/// The one question that takes as long as it takes.
+/// The only method without a client-side timeout.
 pub const RECOVER: &str = "Recover";
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 
@@ -66,7 +66,7 @@ impl TlsFiles {
 }
 
 impl NodeArgs {
-    /// A node of this machine, without TLS.
+    /// Connects to a local node without TLS.
     pub fn at(client: SocketAddr) -> Self {
         Self { endpoints: vec![client.to_string()], ..Self::default() }
     }
@@ -124,7 +124,8 @@ impl NodeArgs {
         Ok(ca.map(|ca| TlsFiles { ca: Some(ca), own }))
     }
 
-    /// Asks the first node that answers a greeting. A question that was put is not put to another.
+    /// Calls an Operator method on the first node that completes a handshake. A request that was sent is never retried
+    /// on another node.
     pub fn ask<Answer: Message + Default + 'static>(
         &self,
         method: &str,
@@ -135,7 +136,7 @@ impl NodeArgs {
         runtime.block_on(self.ask_async(method, question))
     }
 
-    /// The same within a runtime.
+    /// Like [`ask`](Self::ask), inside a runtime.
     pub async fn ask_async<Answer: Message + Default + 'static>(
         &self,
         method: &str,
@@ -154,7 +155,7 @@ impl NodeArgs {
         response.with_context(|| format!("node at {}", node.endpoint))
     }
 
-    /// The same options for a command that is to be run next.
+    /// These options as flags, for a suggested follow-up command.
     pub fn as_options(&self) -> String {
         let mut out = format!("--endpoints {}", quoted(&self.endpoints().join(",")));
         if let Ok(Some(TlsFiles { ca, own })) = self.tls_files() {
@@ -217,10 +218,11 @@ impl NodeArgs {
                 }
             };
             let stream = match tls.as_ref().filter(|_| secure) {
-                // The system takes connections for a process that hangs, too.
+                // The handshake needs a timeout, because the kernel accepts connections even for a hung process.
                 Some(tls) => match tokio::time::timeout(CONNECT_MAX, tls.handshake(url.server_name(), stream)).await {
                     Ok(Ok(greeted)) => greeted,
-                    // Its certificate alone may have run out, or be of another CA while that is being changed.
+                    // Try the next node: only this one's certificate may have expired, or be from another CA during a
+                    // rotation.
                     Ok(Err(error)) => {
                         problems.push(format!("{endpoint}: TLS: {error}"));
                         continue;
@@ -236,7 +238,7 @@ impl NodeArgs {
             let origin = format!("{}://{authority}", if secure { "https" } else { "http" });
             match tokio::time::timeout(CONNECT_MAX, Connected::open(endpoint, &origin, stream)).await {
                 Ok(Ok(node)) => return Ok(node),
-                // A port with TLS ends a connection without.
+                // A TLS port closes a plain-text connection.
                 Ok(Err(error)) if !secure => problems
                     .push(format!("{endpoint}: {error:#} (if it serves with TLS, pass --cacert, --cert and --key)")),
                 Ok(Err(error)) => problems.push(format!("{endpoint}: {error:#}")),
@@ -247,7 +249,7 @@ impl NodeArgs {
     }
 }
 
-/// A time as people read it, in UTC.
+/// Formats a Unix time in milliseconds as UTC.
 pub fn moment(time_ms: i64) -> String {
     let at = time::OffsetDateTime::from_unix_timestamp_nanos(i128::from(time_ms) * 1_000_000);
     match at {
@@ -265,7 +267,7 @@ pub fn moment(time_ms: i64) -> String {
     }
 }
 
-/// An end of a log as people read it.
+/// Formats the end of a log.
 pub fn log_end(end: &LogEnd) -> String {
     let mut out = format!("entry {}", end.index);
     if end.revision != 0 {
@@ -277,7 +279,7 @@ pub fn log_end(end: &LogEnd) -> String {
     out
 }
 
-/// A word of a command that people copy, as a shell takes it.
+/// Quotes a word for the shell, for commands that users copy.
 pub fn quoted(word: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"%+,-./:=@_".contains(&byte);
     if !word.is_empty() && word.bytes().all(plain) {
@@ -287,12 +289,12 @@ pub fn quoted(word: &str) -> String {
     }
 }
 
-/// The first digits of a database's token tell it from others.
+/// Abbreviates an incarnation. Its first digits are enough to distinguish it.
 pub fn short(database: &str) -> &str {
     database.get(..8).unwrap_or(database)
 }
 
-/// Prints; who has seen enough of it ends nothing.
+/// Prints to standard output, and ignores a closed pipe.
 pub fn say(text: &str) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
@@ -301,7 +303,7 @@ pub fn say(text: &str) -> anyhow::Result<()> {
     }
 }
 
-/// The cluster in a few lines.
+/// Summarizes the cluster in a few lines.
 pub fn described(view: &ClusterView) -> String {
     let or = |text: &str, none: &str| if text.is_empty() { none.to_string() } else { text.to_string() };
     let mut out = format!(
@@ -334,7 +336,7 @@ mod tests {
         command: CertsCommand,
     }
 
-    /// The system takes its connections, and nobody answers them: as with a node that hangs.
+    /// A listener that behaves like a hung node: the kernel accepts connections, but nothing responds.
     fn hangs() -> (std::net::TcpListener, SocketAddr) {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("its address");
@@ -349,7 +351,7 @@ mod tests {
         assert!(error.contains(&address.to_string()) && error.contains("no response within"), "{error}");
     }
 
-    /// An operator with certificates, which are made in the folder.
+    /// Arguments for an operator with TLS. Creates the certificates in `folder`.
     fn with_tls(folder: &tempfile::TempDir, endpoints: [SocketAddr; 2]) -> NodeArgs {
         let dir = folder.path().to_str().expect("a path of text");
         for command in [&["ca", "--cluster-id", "c"][..], &["operator", "me"]] {

@@ -1,4 +1,4 @@
-//! `netsy recover`: going on after the loss of a quorum (R12).
+//! `netsy recover`: recovery from permanent quorum loss (R12).
 
 use super::node_client::{NodeArgs, RECOVER, described, log_end, say, short};
 use crate::input;
@@ -33,7 +33,7 @@ pub fn run(mut args: RecoverArgs) -> anyhow::Result<()> {
     }
     say(&waited_for(&args, &view))?;
     let needed = needed(&args.lost, &view);
-    // No success: a script would go on as if there were a plan.
+    // Exit with an error, or a script would continue as if there were a plan.
     ensure!(
         needed.is_empty(),
         "that is not enough: {} must be reachable with the database listed above, or be added to --lost. Nothing was done",
@@ -42,7 +42,7 @@ pub fn run(mut args: RecoverArgs) -> anyhow::Result<()> {
     say(&plan(&args, &view, &answer))
 }
 
-/// What becomes of a database that the cluster waits for.
+/// Describes the state of a database that the cluster waits for.
 fn fate(node: &NodeView, wanted: &str, given_up: bool) -> String {
     let other = !node.database.is_empty() && node.database != wanted;
     match (given_up, node.answers) {
@@ -58,18 +58,18 @@ fn fate(node: &NodeView, wanted: &str, given_up: bool) -> String {
     }
 }
 
-/// It votes, or a recovery kept its log, and it does not answer with that database.
+/// Whether the node has a voting or kept database, but is not reachable with it.
 fn must_come(node: &NodeView) -> bool {
     let wanted = [&node.voting_database, &node.kept_database];
     wanted.into_iter().any(|wanted| !wanted.is_empty() && (!node.answers || node.database != *wanted))
 }
 
-/// Who is neither there nor given up.
+/// The nodes that the cluster waits for and that are neither reachable nor declared lost.
 fn needed<'a>(lost: &[String], view: &'a ClusterView) -> Vec<&'a str> {
     view.nodes.iter().filter(|n| !lost.contains(&n.node_id) && must_come(n)).map(|n| n.node_id.as_str()).collect()
 }
 
-/// The cluster, and what becomes of each database that it waits for.
+/// Describes the cluster, and each database that it waits for.
 fn waited_for(args: &RecoverArgs, view: &ClusterView) -> String {
     let mut out = format!("{}\nVoters, and the databases they vote with:\n", described(view));
     for node in view.nodes.iter().filter(|n| !n.voting_database.is_empty()) {
@@ -89,7 +89,7 @@ fn waited_for(args: &RecoverArgs, view: &ClusterView) -> String {
     out
 }
 
-/// What would be kept and lost, and the command that does it.
+/// Describes what the recovery would keep and lose, and the command that confirms it.
 fn plan(args: &RecoverArgs, view: &ClusterView, answer: &RecoverResponse) -> String {
     let object_log = answer.object_log.unwrap_or_default();
     let own = view.own_log.unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Running a node until a signal or its own end.
+//! Runs a node until it gets a signal or exits by itself.
 
 use super::systemd;
 use crate::config::{ClusterConfig, HistoryLimit};
@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
-/// A start that takes longer than this answers probes.
+/// If startup takes longer than this, the node begins to respond to health probes meanwhile.
 const QUIET_START: Duration = Duration::from_secs(2);
 
 const OPENING: &str = "opening the local database and object storage";
@@ -97,7 +97,7 @@ pub struct Prepared {
     pub peers: Option<PeerEndpoint>,
 }
 
-/// What a running node can say of itself.
+/// What a node announces once it serves.
 pub struct Started {
     pub client: SocketAddr,
     pub survives: String,
@@ -110,7 +110,7 @@ pub fn cluster_uid(text: &str) -> Result<ClusterUid, String> {
         .map_err(|_| format!("{text:?} is not a cluster identity: copy the 32 hexadecimal digits from the error"))
 }
 
-/// For benchmarks and tests: time added to each call of the object store, which stands in for a distant one.
+/// For benchmarks and tests: latency added to each object storage call, to simulate a remote store.
 pub fn store_latency_from_environment() -> anyhow::Result<Duration> {
     match std::env::var("NETSY_TEST_STORE_LATENCY") {
         Err(_) => Ok(Duration::ZERO),
@@ -118,7 +118,7 @@ pub fn store_latency_from_environment() -> anyhow::Result<Duration> {
     }
 }
 
-/// For tests: whether the node is to run over the file layer that forgets at a kill what was not synced.
+/// For tests: whether to run on crashfs, which loses unsynced writes at a kill.
 fn forgets_what_is_not_synced() -> anyhow::Result<bool> {
     let asked = match std::env::var("NETSY_CRASHFS") {
         Err(_) => false,
@@ -137,7 +137,7 @@ fn forgets_what_is_not_synced() -> anyhow::Result<bool> {
     Ok(asked)
 }
 
-/// The bucket, and the file layer of the local database if it is not the usual one.
+/// Opens the bucket. Also returns the SQLite VFS for the local database, if it is not the default.
 async fn open_storage(storage: &StorageConfig, data_dir: &Path) -> anyhow::Result<(Buckets, Option<String>)> {
     if forgets_what_is_not_synced()? {
         #[cfg(feature = "crashfs")]
@@ -152,7 +152,7 @@ async fn open_storage(storage: &StorageConfig, data_dir: &Path) -> anyhow::Resul
 
 /// Runs a node. Returns once it has stopped gracefully; anything else is an error.
 pub fn run(launch: &Launch, mode: &impl Mode, announce: impl FnMut(&Started)) -> anyhow::Result<()> {
-    // The database holds all keys and values: whatever is made from here on, SQLite's files too, is for this user only.
+    // The database holds all keys and values, so every file created from here on, including SQLite's, is private.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     open_files::raise_limit();
     failpoint::arm_from_environment().map_err(StartError::Config)?;
@@ -167,20 +167,21 @@ pub fn run(launch: &Launch, mode: &impl Mode, announce: impl FnMut(&Started)) ->
         }
         ended
     });
-    // Threads that still read from a store that hangs must not hold up the end.
+    // Threads that are blocked on a hung store must not delay the exit.
     runtime.shutdown_timeout(Duration::from_secs(1));
     result
 }
 
-/// What asks the process to stop.
+/// The signals that stop the process.
 struct Signals {
     terminate: Signal,
     interrupt: Signal,
 }
 
-/// Serves again and again, until that is the end.
+/// Calls `serve` again for as long as it requests a restart.
 async fn until_end(mut serve: impl AsyncFnMut(&mut Signals) -> anyhow::Result<Next>) -> anyhow::Result<()> {
-    // Before anything slow, and once: who listens anew is not told of a signal that came while a node was being closed.
+    // Install the handlers once, before anything slow. A new listener would miss a signal that arrived while the
+    // previous node was closing.
     let mut signals = Signals {
         terminate: signal(SignalKind::terminate()).context("listening for SIGTERM")?,
         interrupt: signal(SignalKind::interrupt()).context("listening for SIGINT")?,
@@ -197,7 +198,7 @@ async fn serve<M: Mode>(
 ) -> anyhow::Result<Next> {
     let cluster = &launch.cluster;
     let stopped_early = |error| if M::STOP_ALWAYS_SUCCEEDS { Ok(Next::End) } else { Err(anyhow::Error::msg(error)) };
-    // Before the node takes part in anything: a port that is taken ends it without a trace.
+    // Bind before the node joins the cluster, so that a port conflict fails without side effects.
     let sockets = Sockets::listen(&launch.endpoints)?;
     let (node, sockets) = tokio::select! {
         started = start(launch, mode, sockets) => started?,
@@ -219,7 +220,7 @@ async fn serve<M: Mode>(
     let mut extending = std::pin::pin!(systemd::extend_start(|| node.is_loading()));
     let requested = loop {
         tokio::select! {
-            biased; // Whether it has served is known before a signal is looked at.
+            biased; // Check whether the node has served before handling a signal.
             served = node.serving(), if announce.is_some() => {
                 let Some(announce) = announce.take().filter(|_| served.is_ok()) else { continue };
                 let started = Started { client, survives: node.survives().unwrap_or_default() };
@@ -301,7 +302,7 @@ async fn start(launch: &Launch, mode: &impl Mode, sockets: Sockets) -> anyhow::R
     Ok((node, sockets))
 }
 
-/// Retries while object storage is unreachable, and tells probes why the node is not ready.
+/// Retries while object storage is unreachable, and reports to probes why the node is not ready.
 async fn wait_for_storage<T>(why: &StartStatus, attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let is_outage = |error: &anyhow::Error| {
         let is_outage = error.downcast_ref().is_some_and(StartError::storage_is_out);
@@ -320,7 +321,7 @@ async fn wait_for_storage<T>(why: &StartStatus, attempt: impl AsyncFn() -> anyho
     netsy_node::wait_for_storage(attempt, is_outage).await
 }
 
-/// What follows a node's end.
+/// Whether the process exits or restarts the node after it has stopped.
 enum Next {
     End,
     Again,
@@ -338,7 +339,7 @@ mod tests {
             if runs == 1 {
                 let mut told = signal(SignalKind::terminate())?;
                 rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::TERM)?;
-                // Whoever begins to listen after this does not hear of it.
+                // A listener created after this misses the signal.
                 told.recv().await;
                 return Ok(Next::Again);
             }

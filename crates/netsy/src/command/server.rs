@@ -1,4 +1,4 @@
-//! `netsy server`: a node of a cluster.
+//! `netsy server`: runs a cluster node.
 
 use super::auth::AuthArgs;
 use super::listen::{Listen, NetsyMode};
@@ -72,15 +72,15 @@ pub struct ServerArgs {
     pub logs: LogArgs,
 }
 
-/// Whether who listens at all addresses of IPv6 is reached by IPv4, too: as a rule, where the system has IPv6 at all.
+/// Whether the IPv6 wildcard address also accepts IPv4 (dual stack). It usually does if the system has IPv6.
 pub fn ipv6_takes_both() -> std::io::Result<bool> {
     let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?;
     let port = socket.local_addr()?.port();
-    // Then its port is taken there.
+    // A dual-stack socket occupies the IPv4 port too.
     Ok(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).is_err())
 }
 
-/// `HOST:PORT`, or `:PORT` for every address (with `loopback`: for the loopback one).
+/// Parses `HOST:PORT`, or `:PORT` for all interfaces. With `loopback`, `:PORT` means the loopback address.
 fn address(what: &str, text: &str, loopback: bool) -> anyhow::Result<SocketAddr> {
     ensure!(!text.contains(','), "{what} {text:?} is a list: give one address, or :PORT for all interfaces");
     let full = match text.strip_prefix(':').or(text.parse::<u16>().is_ok().then_some(text)) {
@@ -126,7 +126,7 @@ fn advertised(what: &str, urls: Option<&str>, served: &str) -> Vec<String> {
     urls
 }
 
-/// Other nodes connect to this address as it is, and there is no port that they would take by themselves.
+/// Requires a port, because peers use this address verbatim and have no default port.
 fn with_port(what: &str, url: &str) -> anyhow::Result<()> {
     let address = url.split_once("://").map_or(url, |(_, address)| address).trim_end_matches('/');
     let port = address.rsplit_once(':').and_then(|(host, port)| port.parse::<u16>().ok().filter(|_| !host.is_empty()));
@@ -134,7 +134,7 @@ fn with_port(what: &str, url: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What the command line says in place of the file, by the file's rules. Returns what deserves a warning.
+/// Overrides the cluster file's settings with flags, validated by the file's rules. Returns a warning, if any.
 fn set_on_creation(
     cluster: &mut config::ClusterConfig,
     copies_min: Option<usize>,

@@ -1,4 +1,4 @@
-//! `netsy status`: what the status page shows, in a terminal. Any node tells it, on its client port or its health port.
+//! `netsy status`: the status page in a terminal. Any node serves the data, on its client or health port.
 
 use super::backup::output::escaped;
 use super::member_names::MemberNames;
@@ -9,7 +9,7 @@ use netsy_api::operator::{PrefixesRequest, PrefixesResponse};
 use serde_json::Value;
 use std::time::Duration;
 
-/// Between the two answers that rates are made of.
+/// The interval between the two samples from which rates are computed.
 const PAUSE: Duration = Duration::from_secs(1);
 /// With authentication enabled, the request for prefixes waits for a Primary. The rest of the status must not.
 const PREFIXES_TIMEOUT: Duration = Duration::from_secs(5);
@@ -53,7 +53,7 @@ async fn ask(node: &NodeArgs) -> anyhow::Result<Value> {
     })
 }
 
-/// A status in lines, with rates from the one before.
+/// Formats a status, with rates since the previous sample.
 fn described(before: &Value, now: &Value) -> String {
     let cluster = &now["cluster"];
     let mut out = format!(
@@ -127,7 +127,7 @@ fn seconds(seconds: f64) -> String {
     }
 }
 
-/// Columns as wide as their widest text, two blanks apart.
+/// Aligns rows in columns, two spaces apart.
 fn aligned(rows: Vec<Vec<String>>) -> String {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column| rows.iter().filter_map(|row| row.get(column)).map(|text: &String| text.chars().count()).max();
@@ -156,7 +156,7 @@ fn node_row(node: &Value, seen_by: &Value) -> Vec<String> {
     } else {
         "no"
     };
-    // By a report that is a moment old: it may be further.
+    // A report is slightly stale, so the lag is an upper bound.
     let at_most = node["known_by"] == "report" && node["lag_entries"] != 0;
     let behind = match node["lag_entries"].as_u64() {
         Some(entries) => format!("{}{entries} entries", if at_most { "at most " } else { "" }),
@@ -171,7 +171,7 @@ fn node_row(node: &Value, seen_by: &Value) -> Vec<String> {
     vec![text(&node["name"]).to_owned(), role(node), connected.to_owned(), behind, oldest, release, clients.join(",")]
 }
 
-/// Writes in the time between two answers.
+/// The write rate and latency between two samples.
 fn writes(before: &Value, now: &Value) -> String {
     let (then, counted) = (&before["writes"], &now["writes"]);
     let since = |name: &str| Some(counted[name].as_f64()? - then[name].as_f64()?);
@@ -336,12 +336,12 @@ mod tests {
         }
         let quiet = described(&status(1_000, 100, 50), &status(2_000, 100, 50));
         assert!(quiet.contains("writes      0/s; none sent to n2"), "{quiet}");
-        // 140 of 150 within the last bound that is counted.
+        // Only 140 of 150 writes fall within the histogram's highest bound.
         let mut slow = status(3_000, 300, 200);
         slow["writes"]["answered_within"][1][1] = json!(190);
         let slow = described(&status(1_000, 100, 50), &slow);
         assert!(slow.contains("mean 2.0 ms, p99 above 8 s"), "{slow}");
-        // The node was started again between the answers.
+        // The node restarted between the samples.
         let again = described(&status(3_000, 100, 50), &status(500, 3, 1));
         assert!(again.contains("writes      unknown: the node restarted"), "{again}");
     }

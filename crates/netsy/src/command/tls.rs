@@ -1,4 +1,4 @@
-//! The TLS files of a node, as flags and environment.
+//! A node's TLS files, from flags and environment variables.
 
 use anyhow::{anyhow, bail};
 use clap::Args;
@@ -33,7 +33,7 @@ pub struct TlsArgs {
 }
 
 impl TlsArgs {
-    /// Reads and checks the files. None: the node serves without TLS, as `insecure` asks for.
+    /// Loads and validates the files. Returns `None` if `insecure` turns TLS off.
     pub fn load(&self, insecure: bool, cluster_id: &str, node_id: &NodeId) -> anyhow::Result<Option<Arc<TlsStore>>> {
         let files = self.files(insecure)?;
         let plain_ca = self.plain_ca(files.as_ref())?;

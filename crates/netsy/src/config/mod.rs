@@ -1,4 +1,4 @@
-//! The cluster file (config.md): one JSONC file, the same on every node.
+//! The cluster file (docs/configuration.md): one JSONC file, the same on every node.
 
 mod cgroup;
 pub mod document;
@@ -46,7 +46,7 @@ pub struct ClusterConfig {
 }
 
 impl ClusterConfig {
-    /// More copies than there can be voters are allowed, and mostly a mistake.
+    /// Warns if `copies_min` exceeds `voters_max`, which is allowed but usually a mistake.
     pub fn copies_warning(&self) -> Option<String> {
         let (copies_min, voters_max) = (self.copies_min, self.keys.voters_max);
         (copies_min > voters_max).then(|| {
@@ -69,7 +69,7 @@ pub struct ClusterKeys {
     pub voters_max: usize,
 }
 
-/// A cluster file that was read: its settings, where each came from, and what deserves a warning.
+/// A parsed cluster file: its settings, the source of each, and any warnings.
 #[derive(Debug)]
 pub struct Loaded {
     pub config: ClusterConfig,
@@ -87,7 +87,7 @@ impl Loaded {
     }
 }
 
-/// Reads and checks the file at `path`; the error lists every problem, one a line.
+/// Reads and validates the file at `path`. The error lists every problem, one per line.
 pub fn load(path: &Path) -> Result<Loaded, String> {
     let loaded = document::read(path).map_err(|e| vec![e]).and_then(|text| parse(&text));
     loaded.map_err(|problems| in_file(path, &problems))
@@ -98,7 +98,7 @@ pub fn in_file(path: &Path, problems: &[String]) -> String {
     problems.iter().map(|problem| format!("config file {}: {problem}", path.display())).collect::<Vec<_>>().join("\n")
 }
 
-/// Reads and checks the text of a cluster file.
+/// Parses and validates the text of a cluster file.
 pub fn parse(text: &str) -> Result<Loaded, Vec<String>> {
     let unexpanded = document::parse(text).map_err(|e| vec![e])?;
     let mut warnings = vec![];

@@ -1,5 +1,5 @@
-//! Reads keys of a parsed cluster file one by one, noting where each value came from, and reports every
-//! problem of a file at once.
+//! Reads the keys of a parsed cluster file, records the source of each value, and collects all problems so that they
+//! are reported together.
 
 use super::{document, values};
 use crate::input::{boolean, trim};
@@ -37,7 +37,7 @@ impl<'a> Reader<'a> {
         Self { root, known: vec![], ignored: vec![], warnings: vec![], effective: vec![], problems: vec![] }
     }
 
-    /// The value at a dotted key; a `null` counts as left out.
+    /// The value at a dotted key. A `null` counts as absent.
     fn find(&mut self, key: &str) -> Option<&'a Value> {
         self.known.push(key.to_string());
         if self.ignored.iter().any(|ignored| ignored == key) {
@@ -54,7 +54,7 @@ impl<'a> Reader<'a> {
         self.problems.push(format!("{key}: {problem}"));
     }
 
-    /// A value that `parse` reads, or `default`.
+    /// The value as parsed by `parse`, or `default` if it is absent or invalid.
     fn value<T>(
         &mut self,
         key: &str,
@@ -142,7 +142,7 @@ impl<'a> Reader<'a> {
         self.value(key, default, parse, |n| format!("{:?}", values::show_bytes(*n)))
     }
 
-    /// A whole number within bounds.
+    /// An integer in `min..=max`.
     pub fn number(&mut self, key: &str, default: i64, min: i64, max: i64) -> i64 {
         let parse = |v: &Value| match values::integer(v) {
             Some(n) if (min..=max).contains(&n) => Ok(n),
@@ -170,7 +170,7 @@ impl<'a> Reader<'a> {
         self.problem(key, problem);
     }
 
-    /// To be called last: whatever was never asked for is unknown, and an error that names the nearest known key.
+    /// Call this last. A key that was never read is unknown, and its error suggests the nearest known key.
     pub fn finish(mut self) -> Result<Vec<Effective>, Vec<String>> {
         let mut unknown = vec![];
         collect_unknown(self.root, "", &self.known, &mut unknown);
@@ -193,7 +193,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// `storage` as well as `storage.path`: a section's name can be misspelt, too.
+/// Yields `storage` as well as `storage.path`, because a section's name can be misspelled too.
 fn sections_and_keys(known: &[String]) -> impl Iterator<Item = &str> {
     known.iter().flat_map(|key| key.match_indices('.').map(|(dot, _)| &key[..dot]).chain([key.as_str()]))
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 const S3_CLASSES: &[&str] = &["STANDARD", "STANDARD_IA", "INTELLIGENT_TIERING", "EXPRESS_ONEZONE"];
 const GCS_CLASSES: &[&str] = &["STANDARD", "NEARLINE", "COLDLINE", "ARCHIVE"];
 const AZURE_CLASSES: &[&str] = &["STANDARD", "PREMIUM"];
-/// Classes that charge for early deletion or for each read: chunks live for hours.
+/// Classes that charge for early deletion or per read. They are a poor fit, because chunks live only for hours.
 const COSTLY_CLASSES: &[&str] = &["STANDARD_IA", "NEARLINE", "COLDLINE", "ARCHIVE"];
 
 /// The scheme of a provider's object URLs.

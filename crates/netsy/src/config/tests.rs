@@ -7,14 +7,15 @@ fn problems(text: &str) -> Vec<String> {
     parse(text).expect_err("should be refused")
 }
 
-/// The defaults that docs/configuration.md has for the keys of the cluster file.
+/// The defaults that docs/configuration.md lists for the keys of the cluster file.
 fn documented() -> BTreeMap<String, String> {
     let page = include_str!("../../../../docs/configuration.md");
     let (_, table) = page.split_once("\n## Cluster file\n").expect("the table");
     let (table, _) = table.split_once("\n## ").expect("its end");
     let mut found = BTreeMap::new();
     for row in table.lines().filter(|line| line.starts_with("| `")) {
-        // What is code in the first two cells. A key that begins with a dot is in the section of the row's first.
+        // Take the code spans of the first two cells. A key with a leading dot is in the section of the row's first
+        // key.
         let code = |cell: &'static str| -> Vec<&'static str> { cell.split('`').skip(1).step_by(2).collect() };
         let cells: Vec<_> = row.split('|').skip(1).take(2).map(code).collect();
         let section = cells[0][0].rsplit_once('.').map_or("", |(section, _)| section);
@@ -150,7 +151,7 @@ proptest::proptest! {
     }
 }
 
-/// A whole file with every kind of value, changed at random.
+/// Mutates a complete file that has every kind of value.
 #[test]
 fn fuzz_configuration() {
     use netsy_fuzz::Verdict;
@@ -168,7 +169,7 @@ fn fuzz_configuration() {
     netsy_fuzz::run("configuration", &corpus, 10_000, |input| Verdict::from(&parse(&String::from_utf8_lossy(input))));
 }
 
-/// Deeper than any stack.
+/// The nesting is deep enough to overflow any stack.
 #[test]
 fn nesting_without_end_is_refused() {
     for open in ["[", "{\"a\":", "/*", "\"", "[{\"cluster_id\":"] {

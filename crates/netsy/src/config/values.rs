@@ -1,10 +1,10 @@
-//! Readers for single values of the cluster file: durations, sizes.
+//! Parsers for single values of the cluster file, such as durations and sizes.
 
 use crate::input::trim;
 use serde_json::Value;
 use std::time::Duration;
 
-/// No duration of a configuration is longer: a point in time that far ahead can still be computed with.
+/// The longest configurable duration. Adding it to the current time cannot overflow.
 pub const DURATION_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// A whole number, also when quoted or written as `1e4`, as template engines do.
@@ -72,7 +72,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_millis(nanoseconds.div_ceil(1_000_000) as u64))
 }
 
-/// As [`duration`] reads it.
+/// Formats a duration in the syntax that [`duration`] parses.
 pub fn show_duration(d: Duration) -> String {
     let ms = d.as_millis();
     match ms {
@@ -105,7 +105,7 @@ pub fn bytes(text: &str) -> Result<u64, String> {
     scale(number, factor).and_then(|bytes| bytes.try_into().ok()).ok_or_else(bad)
 }
 
-/// As [`bytes`] reads it, in the largest unit that is exact.
+/// Formats a size in the syntax that [`bytes`] parses, with the largest exact unit.
 pub fn show_bytes(n: u64) -> String {
     for (shift, unit) in [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")] {
         if n > 0 && n.is_multiple_of(1 << shift) {

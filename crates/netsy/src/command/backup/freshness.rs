@@ -1,4 +1,4 @@
-//! Tells how recent a bucket's latest state is.
+//! Reports how recent a bucket's latest state is.
 
 use crate::config::values::show_duration;
 use crate::logs;

@@ -39,7 +39,7 @@ pub fn run(args: &RevertArgs) -> anyhow::Result<()> {
     let (prefix, storage) = (args.prefix.as_encoded_bytes(), args.source.storage()?);
     let (plan, values, at) = progress::run(async |progress| {
         let mut timeline = location::open_timeline(&storage, progress).await?;
-        // The cluster's revision tells below whether the bucket is behind.
+        // The check of the cluster's revision below detects a stale bucket.
         timeline.allow_stale();
         let earlier = timeline.state(args.to, prefix).await?;
         let (at, node) = (earlier.at, args.node.connect().await?.accepting_largest_values());
