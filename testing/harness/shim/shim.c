@@ -1,4 +1,4 @@
-// Preloaded into a node: makes its fsyncs slow and its wall clock wrong, as told by a file of two numbers
+// Preloaded into a node: delays its fsyncs and skews its wall clock, according to a file of two numbers
 // (NETSY_SHIM_FILE: microseconds added to each fsync, nanoseconds added to the wall clock), which may change at any time.
 #define _GNU_SOURCE
 #include <dlfcn.h>

@@ -1,4 +1,4 @@
-//! One connection to a server, with the calls that tests make most.
+//! A connection to a server, with the calls that tests use most.
 
 use crate::ops;
 use crate::watch::WatchStream;
@@ -14,7 +14,7 @@ use tonic::Status;
 use tonic::metadata::MetadataMap;
 use tonic::transport::{Channel, Endpoint};
 
-/// Larger than any answer in these tests.
+/// Larger than any response in these tests.
 const MESSAGE_BYTES_MAX: usize = 256 << 20;
 
 /// One HTTP/2 connection; clones share it.
@@ -29,7 +29,7 @@ impl Client {
         Self::try_connect(url).await.unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// Connects, or says why not.
+    /// Connects, or returns the error.
     pub async fn try_connect(url: &str) -> Result<Self, String> {
         let endpoint = Endpoint::from_shared(url.to_owned())
             .map_err(|error| format!("{url}: {error}"))?
@@ -41,7 +41,7 @@ impl Client {
         }
     }
 
-    /// Over a connection made otherwise.
+    /// Wraps an existing connection.
     pub fn over(channel: Channel) -> Self {
         Self { channel }
     }
@@ -78,7 +78,7 @@ impl Client {
         HealthClient::new(self.channel())
     }
 
-    /// Opens a watch stream without watches on it.
+    /// Opens a watch stream without any watches.
     pub async fn watch(&self) -> WatchStream {
         self.watch_with(MetadataMap::new())
     }
@@ -88,39 +88,39 @@ impl Client {
         WatchStream::open(WatchClient::new(self.channel()).max_decoding_message_size(MESSAGE_BYTES_MAX), metadata)
     }
 
-    /// Puts; gives the revision.
+    /// Puts a key and returns the revision. Panics on an error.
     pub async fn put(&self, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> i64 {
         let answer = self.try_put(ops::put(key, value)).await.expect("put");
         answer.header.expect("a put is answered with a header").revision
     }
 
-    /// Puts.
+    /// Sends a Put request.
     pub async fn try_put(&self, request: pb::PutRequest) -> Result<pb::PutResponse, Status> {
         self.kv().put(request).await.map(tonic::Response::into_inner)
     }
 
-    /// Reads one key.
+    /// Reads one key. Panics on an error.
     pub async fn get(&self, key: impl Into<Vec<u8>>) -> Option<KeyValue> {
         self.try_get(key).await.expect("get").kvs.into_iter().next()
     }
 
-    /// Reads one key.
+    /// Reads one key and returns the whole response.
     pub async fn try_get(&self, key: impl Into<Vec<u8>>) -> Result<pb::RangeResponse, Status> {
         self.range(ops::get(key)).await
     }
 
-    /// Reads.
+    /// Sends a Range request.
     pub async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
         self.kv().range(request).await.map(tonic::Response::into_inner)
     }
 
-    /// Deletes; gives the header's revision and how many keys went.
+    /// Deletes a key. Returns the header's revision and the number of deleted keys.
     pub async fn delete(&self, key: impl Into<Vec<u8>>) -> (i64, i64) {
         let answer = self.delete_range(ops::delete(key)).await.expect("delete");
         (answer.header.expect("a delete is answered with a header").revision, answer.deleted)
     }
 
-    /// Deletes.
+    /// Sends a DeleteRange request.
     pub async fn delete_range(&self, request: pb::DeleteRangeRequest) -> Result<pb::DeleteRangeResponse, Status> {
         self.kv().delete_range(request).await.map(tonic::Response::into_inner)
     }
@@ -130,7 +130,7 @@ impl Client {
         self.kv().txn(request).await.map(tonic::Response::into_inner)
     }
 
-    /// Compacts, waiting for the rows to be gone where `physical`.
+    /// Compacts. With `physical`, waits until the rows are deleted.
     pub async fn compact(&self, revision: i64, physical: bool) -> Result<pb::CompactionResponse, Status> {
         self.kv().compact(pb::CompactionRequest { revision, physical }).await.map(tonic::Response::into_inner)
     }
@@ -140,7 +140,7 @@ impl Client {
         self.try_get("no such key").await.expect("get").header.expect("a header").revision
     }
 
-    /// Grants a lease; gives its id. 0: the server chooses.
+    /// Grants a lease and returns its id. The server chooses one if `id` is 0.
     pub async fn grant(&self, ttl: i64, id: i64) -> i64 {
         self.try_grant(ttl, id).await.expect("grant a lease").id
     }
@@ -155,7 +155,7 @@ impl Client {
         self.lease().lease_revoke(pb::LeaseRevokeRequest { id }).await.map(tonic::Response::into_inner)
     }
 
-    /// What is left of a lease, with its keys.
+    /// Returns a lease's remaining TTL and its keys.
     pub async fn time_to_live(&self, id: i64) -> Result<pb::LeaseTimeToLiveResponse, Status> {
         self.lease()
             .lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys: true })
@@ -170,7 +170,7 @@ impl Client {
         answers.message().await?.ok_or_else(|| Status::internal("the keep-alive stream ended without an answer"))
     }
 
-    /// The server's state.
+    /// Sends a Status request.
     pub async fn status(&self) -> Result<pb::StatusResponse, Status> {
         self.maintenance().status(pb::StatusRequest {}).await.map(tonic::Response::into_inner)
     }

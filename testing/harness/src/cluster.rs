@@ -143,7 +143,7 @@ impl Cluster {
         let options = node.options_mut();
         options.template = Some((SERVER_ARGS, format!("{config:#}")));
         options.extra_args.splice(..0, args);
-        // Static keys, so that no node asks a metadata service.
+        // Static keys, so that no node queries a metadata service.
         options.env.push(("AWS_ACCESS_KEY_ID".into(), KEY_ID.into()));
         options.env.push(("AWS_SECRET_ACCESS_KEY".into(), SECRET.into()));
     }

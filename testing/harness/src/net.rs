@@ -18,7 +18,7 @@ use std::sync::Arc;
 pub enum Host {
     /// This process.
     Clients,
-    /// A node, from 0.
+    /// A node, numbered from 0.
     Node(usize),
     /// The object store.
     Store,
@@ -29,7 +29,7 @@ pub enum Host {
 pub enum Isolation {
     /// Its own network and mount namespaces.
     Own,
-    /// Neither, and why.
+    /// It has neither, for this reason.
     None(String),
 }
 
@@ -77,7 +77,7 @@ fn prepare() -> Result<()> {
     Ok(())
 }
 
-/// Only 127.0.0.1 is this namespace's own: the other addresses are elsewhere.
+/// Makes only 127.0.0.1 local to this namespace, so that the other loopback addresses are routed.
 fn loopback(namespace: Option<&File>) -> Result<()> {
     ip(namespace, "link set lo up")?;
     ip(namespace, "route del local 127.0.0.0/8 dev lo table local")
@@ -127,7 +127,7 @@ fn namespace() -> Result<File> {
 /// The hosts of a cluster and the links between them.
 pub struct Net {
     isolation: Isolation,
-    /// By node; empty without isolation.
+    /// One per node; empty without isolation.
     namespaces: Vec<Arc<File>>,
     cuts: Vec<(Host, Host)>,
     unplugged: Vec<usize>,
@@ -227,7 +227,7 @@ impl Net {
         for (from, to) in std::mem::take(&mut self.cuts) {
             let (namespace, device) = self.sender(from)?;
             let to = self.address(to);
-            // Another cut of the same sender may have named it too.
+            // The same sender and address may be listed twice, so recreate the entry before deleting it.
             ip(namespace, &format!("neigh replace {to} lladdr {BLACK_HOLE} dev {device} nud stale"))?;
             ip(namespace, &format!("neigh del {to} dev {device}"))?;
         }

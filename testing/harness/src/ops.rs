@@ -1,11 +1,11 @@
-//! Requests, spelled short.
+//! Short constructors for requests.
 
 use bytes::Bytes;
 use netsy_api::etcdserverpb as pb;
 use netsy_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use netsy_api::etcdserverpb::request_op::Request;
 
-/// The end of a range that has none; as a key with this end: everything.
+/// The range end that means no upper bound. Used as both key and range end, it selects all keys.
 pub const OPEN: &[u8] = b"\0";
 
 fn bytes(of: impl Into<Vec<u8>>) -> Bytes {
@@ -22,14 +22,14 @@ pub fn range(key: impl Into<Vec<u8>>, end: impl Into<Vec<u8>>) -> pb::RangeReque
     pb::RangeRequest { key: bytes(key), range_end: bytes(end), ..Default::default() }
 }
 
-/// Reads every key that begins so.
+/// Reads every key with this prefix.
 pub fn prefix(key: impl Into<Vec<u8>>) -> pb::RangeRequest {
     let key = key.into();
     let end = prefix_end(&key);
     range(key, end)
 }
 
-/// Puts.
+/// Puts one key.
 pub fn put(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> pb::PutRequest {
     pb::PutRequest { key: bytes(key), value: bytes(value), ..Default::default() }
 }
@@ -44,7 +44,7 @@ pub fn delete_range(key: impl Into<Vec<u8>>, end: impl Into<Vec<u8>>) -> pb::Del
     pb::DeleteRangeRequest { key: bytes(key), range_end: bytes(end), ..Default::default() }
 }
 
-/// The first key after all that begin with `prefix`.
+/// The range end for a prefix: the lowest key above all keys that start with it.
 pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
@@ -61,12 +61,12 @@ pub fn txn(compare: Vec<pb::Compare>, success: Vec<pb::RequestOp>, failure: Vec<
     pb::TxnRequest { compare, success, failure }
 }
 
-/// A request as part of a transaction.
+/// Wraps a request as an operation of a transaction.
 pub fn op(request: impl Into<Op>) -> pb::RequestOp {
     pb::RequestOp { request: Some(request.into().0) }
 }
 
-/// What a transaction can hold.
+/// Any request that a transaction can contain.
 pub struct Op(Request);
 
 impl From<pb::RangeRequest> for Op {
@@ -131,7 +131,7 @@ pub fn watch_key(key: impl Into<Vec<u8>>) -> pb::WatchCreateRequest {
     pb::WatchCreateRequest { key: bytes(key), ..Default::default() }
 }
 
-/// Watches every key that begins so.
+/// Watches every key with this prefix.
 pub fn watch_prefix(key: impl Into<Vec<u8>>) -> pb::WatchCreateRequest {
     let key = key.into();
     let range_end = bytes(prefix_end(&key));

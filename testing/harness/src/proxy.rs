@@ -9,15 +9,15 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-/// Bytes of one read.
+/// The read buffer's size in bytes.
 const BUFFER: usize = 64 << 10;
 
 /// The current fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// None.
+    /// No fault.
     Pass,
-    /// Connections are closed, old ones and new ones.
+    /// Existing and new connections are closed.
     Refuse,
     /// Connections stay open but stall.
     Hang,
@@ -27,7 +27,7 @@ pub enum Mode {
     Fail { percent: u64 },
 }
 
-/// A running proxy; it ends when dropped.
+/// A running proxy, which stops when it is dropped.
 pub struct Proxy {
     address: SocketAddr,
     mode: watch::Sender<Mode>,
@@ -89,7 +89,7 @@ async fn serve(
         }
         _ => {}
     }
-    // Small answers must not wait for acknowledgements.
+    // Disable Nagle's algorithm, so that small responses are not delayed.
     client.set_nodelay(true)?;
     modes.wait_for(|mode| *mode != Mode::Hang).await?;
     let server = TcpStream::connect(upstream).await?;

@@ -1,9 +1,9 @@
-//! A small random source with a seed that a failing run prints, so that it can be run again.
+//! A small seeded random source. A failing run prints its seed, so that it can be reproduced.
 
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
-/// SplitMix64: enough for picking keys and instants.
+/// SplitMix64, which is good enough for picking keys and timings.
 #[derive(Clone, Debug)]
 pub struct Random(SplitMix64);
 
@@ -22,22 +22,22 @@ impl Random {
         (since.as_nanos() as u64) ^ u64::from(std::process::id())
     }
 
-    /// Any number.
+    /// A uniformly random number.
     pub fn number(&mut self) -> u64 {
         self.0.next_u64()
     }
 
-    /// A number below `bound`, which is not 0.
+    /// A number below `bound`, which must not be 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.number() % bound
     }
 
-    /// True in `percent` of 100 calls.
+    /// True with a probability of `percent` %.
     pub fn chance(&mut self, percent: u64) -> bool {
         self.below(100) < percent
     }
 
-    /// A source of its own, for a task of its own.
+    /// An independent source, such as for another task.
     pub fn fork(&mut self) -> Self {
         Self::new(self.number())
     }

@@ -98,7 +98,7 @@ pub struct Options {
 /// What a client needs to know about a node.
 #[derive(Clone, Debug)]
 pub struct NodeView {
-    /// Where it serves clients.
+    /// Its client address.
     pub address: SocketAddr,
     /// How often it has been started.
     pub starts: Arc<AtomicU64>,

@@ -58,7 +58,7 @@ impl ShimControl {
 
     fn write(&self) -> Result<()> {
         use std::io::Write;
-        // In place: the node has the file mapped.
+        // Write in place, because the node has the file memory-mapped.
         let mut file = std::fs::OpenOptions::new().create(true).truncate(false).write(true).open(&self.path)?;
         let mut bytes = self.fsync_delay_us.to_ne_bytes().to_vec();
         bytes.extend(self.clock_offset_ns.to_ne_bytes());

@@ -1,4 +1,4 @@
-//! A watch stream as a test sees it.
+//! A test's handle on a watch stream.
 
 use netsy_api::etcdserverpb as pb;
 use netsy_api::etcdserverpb::watch_client::WatchClient;
@@ -12,18 +12,19 @@ use tonic::Status;
 use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 
-/// Far longer than an answer takes, on a busy machine too.
+/// Far longer than a response takes, even on a busy machine.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
-/// Requests on the way.
+/// The most requests queued for sending.
 const REQUESTS_MAX: usize = 64;
 
-/// One stream; dropping it ends it.
+/// One watch stream. Dropping it closes the stream.
 pub struct WatchStream {
     requests: mpsc::Sender<pb::WatchRequest>,
     answers: Answers,
 }
 
-/// A server may send nothing, not even headers, before the first request: the call is on its way until then.
+/// The response side. A server may send nothing before the first request, not even headers, so the call stays pending
+/// until then.
 enum Answers {
     Opening(JoinHandle<Result<tonic::Response<tonic::Streaming<pb::WatchResponse>>, Status>>),
     Open(Box<tonic::Streaming<pb::WatchResponse>>),
@@ -44,12 +45,13 @@ impl WatchStream {
         self.try_send(request).await.expect("the watch stream takes requests");
     }
 
-    /// Sends a request; false: the stream has ended.
+    /// Sends a request. Returns `None` if the stream has ended.
     pub async fn try_send(&self, request: RequestUnion) -> Option<()> {
         self.requests.send(pb::WatchRequest { request_union: Some(request) }).await.ok()
     }
 
-    /// Waits, for as long as it takes, until the server ends the stream; gives the reason. Nothing may come before.
+    /// Waits without a timeout for the server to end the stream, and returns the status. Panics if a response comes
+    /// first.
     pub async fn end(&mut self) -> Status {
         match self.try_next().await {
             Err(status) => status,
@@ -57,7 +59,7 @@ impl WatchStream {
         }
     }
 
-    /// Asks for a watch and awaits that it is made; gives its answer.
+    /// Creates a watch and returns the `created` response.
     pub async fn create(&mut self, request: pb::WatchCreateRequest) -> pb::WatchResponse {
         self.send(RequestUnion::CreateRequest(request)).await;
         let answer = self.next().await;
@@ -65,24 +67,24 @@ impl WatchStream {
         answer
     }
 
-    /// Asks for a watch that works; gives its id.
+    /// Creates a watch that must be accepted, and returns its id.
     pub async fn add(&mut self, request: pb::WatchCreateRequest) -> i64 {
         let answer = self.create(request).await;
         assert!(!answer.canceled, "the watch was refused: {answer:?}");
         answer.watch_id
     }
 
-    /// Asks for the end of a watch.
+    /// Sends a cancel request.
     pub async fn cancel(&self, watch_id: i64) {
         self.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id })).await;
     }
 
-    /// Asks how far the stream has got.
+    /// Sends a progress request.
     pub async fn ask_progress(&self) {
         self.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
     }
 
-    /// The next answer, or panics.
+    /// The next response. Panics if the stream ends or times out.
     pub async fn next(&mut self) -> pb::WatchResponse {
         match tokio::time::timeout(ANSWER_WITHIN, self.try_next()).await {
             Ok(Ok(Some(answer))) => answer,
@@ -91,9 +93,9 @@ impl WatchStream {
         }
     }
 
-    /// The next answer, the end of the stream, or its error.
+    /// The next response, the end of the stream, or its error.
     pub async fn try_next(&mut self) -> Result<Option<pb::WatchResponse>, Status> {
-        // Nothing is lost when the caller gives up waiting: the state changes only at an answer.
+        // Cancel-safe: the state changes only after the call has completed.
         if let Answers::Opening(call) = &mut self.answers {
             let answer = call.await.map_err(|error| Status::internal(error.to_string()))?;
             self.answers = Answers::Failed;
@@ -105,7 +107,7 @@ impl WatchStream {
         }
     }
 
-    /// The next answer if one comes within `limit`.
+    /// The next response, if one arrives within `limit`.
     pub async fn next_within(&mut self, limit: Duration) -> Option<pb::WatchResponse> {
         match tokio::time::timeout(limit, self.try_next()).await {
             Ok(Ok(Some(answer))) => Some(answer),
@@ -114,14 +116,14 @@ impl WatchStream {
         }
     }
 
-    /// Asserts that nothing comes for a while.
+    /// Asserts that no response arrives for this long.
     pub async fn silent_for(&mut self, while_: Duration) {
         if let Some(answer) = self.next_within(while_).await {
             panic!("nothing was to come, this came: {answer:?}");
         }
     }
 
-    /// The next `count` events, over as many answers as they take.
+    /// The next `count` events, from as many responses as needed.
     pub async fn events(&mut self, count: usize) -> Vec<Event> {
         let mut events = Vec::new();
         while events.len() < count {
@@ -133,7 +135,7 @@ impl WatchStream {
         events
     }
 
-    /// Asks until the server says how far it got; events that come meanwhile are given too.
+    /// Repeats a progress request until it gets a response. Returns its revision and the events that arrived meanwhile.
     pub async fn progress(&mut self) -> (i64, Vec<Event>) {
         let mut events = Vec::new();
         let mut asked = 0;
@@ -151,7 +153,7 @@ impl WatchStream {
     }
 }
 
-/// An event in short: `P key=value @revision` or `D key @revision`.
+/// Formats an event as `P key=value @revision` or `D key @revision`.
 pub fn short(event: &Event) -> String {
     let Some(kv) = &event.kv else { return "no kv".to_owned() };
     let key = String::from_utf8_lossy(&kv.key);
@@ -170,7 +172,7 @@ impl Drop for WatchStream {
     }
 }
 
-/// Events in short.
+/// Formats each event with [`short`].
 pub fn all_short(events: &[Event]) -> Vec<String> {
     events.iter().map(short).collect()
 }
