@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_that_may_have_happened_is_not_called_undone() {
+    fn errors_with_an_unknown_outcome_avoid_etcds_no_effect_messages() {
         // In etcd these two mean that the write had no effect, and some clients retry automatically.
         let undone = ["etcdserver: leader changed", "etcdserver: no leader"];
         let unknown = [Unavailable::LeaderChanged, Unavailable::Stopped, Unavailable::TimedOut];

@@ -198,7 +198,7 @@ mod tests {
         let refused = node.write(WriteRequest::DeleteRange(delete)).now_or_never();
         assert_eq!(refused, Some(Err(Unavailable::TooManyRequests.into())), "a delete, too");
         drop((held, others));
-        node.write(put(1_000)).await.expect("there is room again");
+        node.write(put(1_000)).await.expect("the queue has space again");
         assert_eq!(permits.available_permits(), WAITING_BYTES_MAX);
         node.finish().await;
     }

@@ -110,7 +110,7 @@ mod tests {
     use crate::error::Unavailable;
     use crate::test_nodes::alone;
     #[tokio::test]
-    async fn who_waits_for_what_the_disk_does_not_take_is_told_of_the_nodes_end() {
+    async fn a_wait_for_local_durability_fails_when_the_node_halts() {
         let folder = tempfile::tempdir().expect("folder");
         let node = alone(folder.path(), |_| ()).await;
         // A hash waits like this for an entry that was committed in object storage before the local database had it.

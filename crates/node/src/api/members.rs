@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn where_nobody_votes_nobody_is_a_learner() {
+    async fn an_empty_voter_set_makes_no_node_a_learner() {
         let folder = tempfile::tempdir().expect("folder");
         let node = alone(folder.path(), |_| ()).await;
         // The manifest as the last node to stop leaves it, with a version above any pending change.

@@ -231,7 +231,7 @@ mod tests {
     use netsy_api::ids::Incarnation;
 
     #[test]
-    fn a_log_that_the_object_log_contradicts_keeps_nothing() {
+    fn a_recovery_plan_ignores_a_log_that_conflicts_with_the_object_log() {
         let end = |index| LogEnd { index: LogIndex(index), ..LogEnd::default() };
         let of = |object_log, term, own, own_term: Option<u64>| {
             longer(end(object_log), Some(Term(term)), end(own), own_term.map(Term)).index.0
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_confirmed_is_for_the_databases_that_the_plan_named() {
+    fn the_confirmation_token_is_specific_to_the_lost_databases() {
         let voter = |name: &str, database| Voter {
             node_id: NodeId::new(name).expect("a name"),
             incarnation: Incarnation(database),

@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_little_is_taken_at_once() {
+    fn only_small_batches_are_taken_for_inline_apply() {
         let entry = |index: u64, mutations: usize| {
             let mutations = vec![Mutation::Delete { key: "k".into() }; mutations];
             let (term, time, revision) = (Term(1), UnixMillis(0), Revision(index as i64));
@@ -392,11 +392,11 @@ mod tests {
             "within a snapshot"
         );
         assert_eq!(taken(&mut Queue { applying: true, ..state(6) }, 5), None, "somebody is at it");
-        assert_eq!(taken(&mut Queue { leading: true, ..state(6) }, 5), None, "the publisher shows it");
+        assert_eq!(taken(&mut Queue { leading: true, ..state(6) }, 5), None, "the publisher applies it");
     }
 
     #[tokio::test]
-    async fn a_little_is_shown_without_the_thread() {
+    async fn a_small_batch_is_applied_without_the_thread() {
         let folder = tempfile::tempdir().expect("folder");
         let a = member(folder.path(), "a", buckets(folder.path()).await, |_| ()).await;
         let b = member(folder.path(), "b", buckets(folder.path()).await, |_| ()).await;
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn little_and_much_are_shown_in_order() {
+    async fn small_and_large_batches_are_applied_in_order() {
         let folder = tempfile::tempdir().expect("folder");
         let a = member(folder.path(), "a", buckets(folder.path()).await, |_| ()).await;
         let b = member(folder.path(), "b", buckets(folder.path()).await, |_| ()).await;

@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_at_or_before() {
+    fn lookup_returns_the_newest_compaction_at_or_before_the_index() {
         let all = CompactionHistory::new(LogIndex(10), Revision(-1));
         all.push(LogIndex(12), Revision(5));
         all.push(LogIndex(20), Revision(9));

@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn an_installed_snapshot_is_not_replayed_before_it_is_shown() {
+    fn an_installed_snapshot_is_not_replayed_before_it_is_applied() {
         let folder = tempfile::tempdir().expect("folder");
         let (mut db, readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("opens");
         let old: Vec<_> = (1..=5).map(entry).collect();

@@ -151,7 +151,7 @@ mod tests {
     use netsy_api::etcdserverpb::PutRequest;
     use netsy_mvcc::WriteRequest;
     #[tokio::test]
-    async fn a_write_wakes_no_work_beside_requests() {
+    async fn a_write_wakes_no_background_task() {
         let folder = tempfile::tempdir().expect("folder");
         let node = alone(folder.path(), |_| ()).await;
         let compaction = node.0.state.watch_compact_revision();

@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_chunk_and_one_client_wait_for_nobody() {
+    fn the_first_chunk_and_a_single_client_are_not_delayed() {
         let start = Instant::now();
         let mut gather = ChunkBatching::default();
         assert_eq!(gather.wait(start, 1, 0, Some(start)), None);
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn those_answered_are_waited_for_while_they_keep_coming() {
+    fn a_chunk_waits_while_acknowledged_clients_keep_writing() {
         let start = Instant::now();
         let mut gather = ChunkBatching::default();
         gather.landed(start, CALL, 500, 500);
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_or_half_of_the_call_ends_it() {
+    fn the_wait_ends_when_idle_or_after_half_the_upload_time() {
         let start = Instant::now();
         let mut gather = ChunkBatching::default();
         gather.landed(start, CALL, 500, 0);
@@ -113,18 +113,22 @@ mod tests {
     }
 
     #[test]
-    fn writes_that_come_by_themselves_are_not_waited_for() {
+    fn open_loop_writes_end_the_wait_early() {
         let start = Instant::now();
         let mut gather = ChunkBatching::default();
         // 320 writes per upload, or ten per millisecond.
         gather.landed(start, CALL, 320, 320);
         assert_eq!(gather.wait(start + ms(7), 390, 0, Some(start + ms(7))), Some(ms(4)), "too early to tell");
         assert_eq!(gather.wait(start + ms(8), 400, 0, Some(start + ms(8))), None);
-        assert_eq!(gather.wait(start + ms(8), 440, 0, Some(start + ms(8))), Some(ms(4)), "those answered come back");
+        assert_eq!(
+            gather.wait(start + ms(8), 440, 0, Some(start + ms(8))),
+            Some(ms(4)),
+            "acknowledged clients write again"
+        );
     }
 
     #[test]
-    fn after_a_store_that_was_away_the_wait_is_short() {
+    fn the_wait_is_capped_after_an_outage() {
         let start = Instant::now();
         let mut gather = ChunkBatching::default();
         gather.landed(start, Duration::from_secs(600), 500, 500);

@@ -21,11 +21,11 @@ async fn the_object_log_is_read_no_further_once_the_node_ended() {
     let taken = sink.entries(&[], &[], &LogPoint::START).await;
     assert!(taken.is_err(), "{taken:?}");
     let loaded = node.0.driver.loader().load_log(&*node.0.driver, CallId(0)).await;
-    assert!(matches!(loaded, StoreResult::Unknown), "{loaded:?}: that is no fault to tell of");
+    assert!(matches!(loaded, StoreResult::Unknown), "{loaded:?}: that is not a fault to report");
 }
 
 #[tokio::test]
-async fn what_was_read_of_the_log_is_not_read_again() {
+async fn an_interrupted_load_resumes_where_it_stopped() {
     let folder = tempfile::tempdir().expect("folder");
     let node = alone(folder.path(), |_| ()).await;
     let end = LogPoint { seq: node.0.local.uploaded().seq.next(), ..node.0.local.uploaded() };
@@ -41,7 +41,7 @@ async fn what_was_read_of_the_log_is_not_read_again() {
 }
 
 #[tokio::test]
-async fn what_a_primary_restores_is_awaited() {
+async fn only_the_primary_counts_as_elected_for_a_load() {
     let folder = tempfile::tempdir().expect("folder");
     let a = member(folder.path(), "a", buckets(folder.path()).await, |_| ()).await;
     let b = member(folder.path(), "b", buckets(folder.path()).await, |_| ()).await;
@@ -53,7 +53,7 @@ async fn what_a_primary_restores_is_awaited() {
 
 /// R4: the chunk may be another seal that fell into a hole left by garbage collection.
 #[tokio::test]
-async fn what_has_the_seals_number_is_not_known_to_be_of_the_log() {
+async fn a_chunk_at_the_seals_number_does_not_advance_the_uploaded_point() {
     let folder = tempfile::tempdir().expect("folder");
     let node = alone(folder.path(), |_| ()).await;
     let (tail, term) = (node.0.local.uploaded(), node.term().next());
@@ -62,7 +62,7 @@ async fn what_has_the_seals_number_is_not_known_to_be_of_the_log() {
     *node.0.driver.loader().progress.loaded.lock() = Some(tail);
     let sealed = node.0.driver.loader().create_seal(&*node.0.driver, CallId(0), tail.seq.next(), term.next()).await;
     assert!(matches!(sealed, StoreResult::SealTaken(_)), "{sealed:?}");
-    assert_eq!(node.0.local.uploaded(), tail, "the LIST after the seal tells");
+    assert_eq!(node.0.local.uploaded(), tail, "only the LIST after the seal decides");
     node.finish().await;
 }
 
@@ -107,7 +107,7 @@ async fn a_long_log_without_a_snapshot_is_built_beside_the_database() {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_did_not_fit_is_not_read_before_there_is_room() {
+async fn a_snapshot_that_did_not_fit_is_not_read_again_without_free_space() {
     let folder = tempfile::tempdir().expect("folder");
     let node = alone(folder.path(), |_| ()).await;
     let part = SnapshotPart {

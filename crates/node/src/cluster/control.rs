@@ -342,7 +342,7 @@ mod tests {
     use std::time::Duration;
 
     #[tokio::test]
-    async fn what_a_cluster_cannot_begin_with_is_not_read_all_the_time() {
+    async fn an_invalid_bootstrap_file_is_retried_with_backoff() {
         let folder = tempfile::tempdir().expect("folder");
         let buckets = crate::test_nodes::buckets(folder.path()).await;
         std::fs::create_dir_all(folder.path().join("store")).expect("the store's folder");
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newer_registration_of_a_name_is_the_node() {
+    fn a_newer_registration_of_the_same_name_displaces_the_node() {
         let name = |name| NodeId::new(name).expect("valid");
         let found = |node, incarnation, boot| stored::Registration {
             schema_version: stored::SCHEMA_VERSION,
@@ -382,9 +382,9 @@ mod tests {
         let why = |other| displaced(&name("a"), Incarnation(1), 3, &[found("b", 9, 9), other]);
         assert_eq!(why(found("a", 1, 3)), None);
         assert_eq!(why(found("c", 2, 4)), None, "not registered any more");
-        let text = why(found("a", 1, 4)).expect("told");
+        let text = why(found("a", 1, 4)).expect("displaced");
         assert!(text.contains("on a copy of this database (its addresses: https://h:2380)"), "{text}");
-        let text = why(found("a", 2, 1)).expect("told");
+        let text = why(found("a", 2, 1)).expect("displaced");
         assert!(text.contains("since started as node a, with another database"), "{text}");
     }
 }

@@ -88,7 +88,7 @@ mod tests {
     use crate::test_nodes::alone;
     use netsy_api::etcdserverpb::PutRequest;
     #[tokio::test]
-    async fn what_is_younger_than_the_retention_is_not_compacted() {
+    async fn history_within_the_retention_is_not_compacted() {
         let folder = tempfile::tempdir().expect("folder");
         let retention = Duration::from_secs(1);
         let often = |config: &mut crate::NodeConfig| {
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_old_is_compacted_though_no_primary_stays_for_long() {
+    async fn old_history_is_compacted_despite_frequent_primary_changes() {
         let folder = tempfile::tempdir().expect("folder");
         let often = |config: &mut crate::NodeConfig| {
             (config.copies_min, config.compaction_retention) = (1, Duration::from_secs(3));

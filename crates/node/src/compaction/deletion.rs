@@ -195,7 +195,7 @@ mod tests {
     use netsy_mvcc::WriteRequest;
 
     #[test]
-    fn deletes_stay_far_below_what_a_hanging_disk_takes() {
+    fn delete_batches_stay_far_below_the_hung_disk_threshold() {
         // A disk that reads a hundred pages per second, and one without latency.
         for (per_row, most) in [(10, 100), (0, 500)] {
             let (mut rows, mut largest) = (DELETE_ROWS.0, 0);

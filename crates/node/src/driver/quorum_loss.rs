@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quorum_counts_as_lost_only_when_it_stays_away() {
+    fn quorum_loss_is_reported_only_when_it_persists() {
         let (mut loss, begin) = (QuorumLoss::default(), Instant::now());
         let at = |millis| begin + Duration::from_millis(millis);
         let lost = |text: &str| Some((text.to_owned(), 1));

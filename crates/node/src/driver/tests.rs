@@ -61,7 +61,7 @@ async fn committed_and_held(node: &Arc<Components>) -> (HeldCommands, JoinHandle
 }
 
 #[tokio::test]
-async fn what_is_committed_when_a_term_ends_is_shown_though_that_was_not_carried_out_yet() {
+async fn committed_entries_are_applied_at_step_down_despite_a_queued_apply_command() {
     let folder = tempfile::tempdir().expect("folder");
     let node = alone(folder.path(), |config| config.copies_min = 1).await;
     let (inner, before) = (node.0.clone(), node.0.state.applied_index());
@@ -69,7 +69,7 @@ async fn what_is_committed_when_a_term_ends_is_shown_though_that_was_not_carried
     assert_eq!(inner.state.applied_index(), before, "it waits");
     let term = node.term();
     inner.driver.depose(term);
-    inner.log_thread.with(|_| ()).await.expect("the log thread did what was asked of it");
+    inner.log_thread.with(|_| ()).await.expect("the log thread drained its queue");
     drop(held);
     written.await.expect("no panic").expect("acknowledged");
     let key = RangeRequest { key: "k".into(), serializable: true, ..RangeRequest::default() };
@@ -81,7 +81,7 @@ async fn what_is_committed_when_a_term_ends_is_shown_though_that_was_not_carried
 }
 
 #[tokio::test]
-async fn what_watches_needed_before_a_floor_does_not_count_after_it() {
+async fn a_new_watch_floor_invalidates_earlier_watch_needs() {
     let folder = tempfile::tempdir().expect("folder");
     let node = alone(folder.path(), |_| ()).await;
     let needs = node.0.driver.watch_needs();
@@ -93,7 +93,7 @@ async fn what_watches_needed_before_a_floor_does_not_count_after_it() {
 }
 
 #[tokio::test]
-async fn a_node_that_halts_does_not_call_a_write_refused_that_may_be_done() {
+async fn a_halt_reports_a_pending_write_as_unknown_not_rejected() {
     let folder = tempfile::tempdir().expect("folder");
     let node = alone(folder.path(), |config| config.copies_min = 1).await;
     let inner = node.0.clone();
@@ -106,7 +106,7 @@ async fn a_node_that_halts_does_not_call_a_write_refused_that_may_be_done() {
 }
 
 #[tokio::test]
-async fn a_read_that_waits_for_a_proof_ends_with_the_node() {
+async fn a_read_that_waits_for_a_read_index_fails_when_the_node_halts() {
     let folder = tempfile::tempdir().expect("folder");
     // Leadership is confirmed by reading the manifest, which does not start while commands are paused.
     let node = alone(folder.path(), |_| ()).await;
@@ -125,7 +125,7 @@ async fn a_read_that_waits_for_a_proof_ends_with_the_node() {
 
 /// R8: after a late quorum, writes commit through the bucket only until the voters have caught up.
 #[tokio::test]
-async fn writes_wait_for_the_quorum_again_once_it_is_in_time() {
+async fn writes_commit_by_quorum_again_once_it_has_caught_up() {
     let folder = tempfile::tempdir().expect("folder");
     let a = member(folder.path(), "a", buckets(folder.path()).await, |_| ()).await;
     let b = member(folder.path(), "b", buckets(folder.path()).await, |_| ()).await;
@@ -149,7 +149,7 @@ async fn writes_wait_for_the_quorum_again_once_it_is_in_time() {
 }
 
 #[tokio::test]
-async fn an_upload_that_fails_after_its_term_ends_nothing() {
+async fn an_upload_failure_after_its_term_does_not_halt_the_node() {
     let folder = tempfile::tempdir().expect("folder");
     let node = alone(folder.path(), |_| ()).await;
     let of_term = |term| Primary::new(term, node.0.state.clone(), UploadBuffer::new(LogIndex(0), true, 1));

@@ -30,14 +30,14 @@ async fn the_first_renewal_of_a_term_leaves_an_entry() {
     assert_eq!(node.lease_keep_alive(lease).await, Ok(Some(60)));
     let renewed = log_end();
     assert_eq!(renewed, (node.term(), granted.1.next()));
-    assert!(renewed.0 > term && node.0.state.applied_index() == renewed.1, "answered once it is committed");
+    assert!(renewed.0 > term && node.0.state.applied_index() == renewed.1, "the response follows the commit");
     assert_eq!(node.lease_keep_alive(lease).await, Ok(Some(60)));
     assert_eq!(log_end(), renewed);
     node.finish().await;
 }
 
 #[tokio::test]
-async fn a_lease_has_all_its_time_from_the_answer_on() {
+async fn a_lease_has_its_full_ttl_at_the_time_of_the_response() {
     let folder = tempfile::tempdir().expect("folder");
     let node = alone(folder.path(), |_| ()).await;
     let (lease, late) = (LeaseId(7), Duration::from_millis(2 * LATE_ANSWER_MS));
@@ -63,7 +63,7 @@ async fn a_lease_has_all_its_time_from_the_answer_on() {
 }
 
 #[tokio::test]
-async fn a_renewal_that_waits_for_a_proof_goes_to_the_next_primary() {
+async fn a_renewal_that_waits_for_leadership_confirmation_goes_to_the_next_primary() {
     let folder = tempfile::tempdir().expect("folder");
     let node = alone(folder.path(), |_| ()).await;
     node.lease_grant(LeaseId(7), 60).await.expect("granted");
@@ -80,7 +80,7 @@ async fn a_renewal_that_waits_for_a_proof_goes_to_the_next_primary() {
 }
 
 #[tokio::test]
-async fn a_lease_that_others_may_have_been_shown_is_found() {
+async fn a_committed_lease_is_found_even_if_not_applied_yet() {
     let folder = tempfile::tempdir().expect("folder");
     let node = alone(folder.path(), |config| config.copies_min = 1).await;
     // The grant is committed, so replicas may have applied it, but this node has not yet.
@@ -91,12 +91,12 @@ async fn a_lease_that_others_may_have_been_shown_is_found() {
     let mut found = Box::pin(node.lease_time_to_live(LeaseId(7), false));
     assert!(futures::poll!(&mut found).is_pending());
     drop(held);
-    assert_eq!(found.await.expect("an answer").map(|lease| lease.granted_ttl), Some(60));
+    assert_eq!(found.await.expect("a response").map(|lease| lease.granted_ttl), Some(60));
     granted.await.expect("no panic").expect("granted");
     node.finish().await;
 }
 #[tokio::test]
-async fn only_leases_that_ran_out_count_as_such() {
+async fn only_expired_leases_are_counted_as_expired() {
     let folder = tempfile::tempdir().expect("folder");
     let node = alone(folder.path(), |config| config.copies_min = 1).await;
     let expired = || node.0.metrics.leases_expired.load(Ordering::Relaxed);
@@ -112,7 +112,7 @@ async fn only_leases_that_ran_out_count_as_such() {
 }
 
 #[tokio::test]
-async fn leases_that_a_term_leaves_to_the_next_are_no_failures() {
+async fn expiries_interrupted_by_the_end_of_a_term_are_not_failures() {
     let folder = tempfile::tempdir().expect("folder");
     let node = alone(folder.path(), |config| config.copies_min = 1).await;
     let primary = node.0.driver.role().primary().expect("it leads");

@@ -95,7 +95,7 @@ mod tests {
     use netsy_mvcc::WriteRequest;
     use tokio::time::Instant;
     #[tokio::test]
-    async fn what_is_shown_is_noted_though_no_entry_follows() {
+    async fn the_applied_index_is_persisted_without_a_further_entry() {
         let folder = tempfile::tempdir().expect("folder");
         let node = alone(folder.path(), |config| config.copies_min = 1).await;
         let put = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };

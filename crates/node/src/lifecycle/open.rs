@@ -325,7 +325,7 @@ mod tests {
     use super::*;
     use crate::test_nodes::buckets;
     #[tokio::test]
-    async fn a_start_that_ended_before_it_registered_leaves_nothing() {
+    async fn a_database_from_a_start_that_never_registered_is_replaced() {
         let folder = tempfile::tempdir().expect("folder");
         let buckets = buckets(folder.path()).await;
         let (manifest, log) = (ManifestStore::new(buckets.control), ObjectLog::new(buckets.data, "c"));

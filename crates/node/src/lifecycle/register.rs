@@ -253,7 +253,7 @@ mod tests {
 
     /// The Elector marks the registration because the node has been down for a long time.
     #[tokio::test]
-    async fn a_start_that_is_marked_as_stopped_before_it_knows_that_it_registered_goes_on() {
+    async fn a_start_recognizes_its_own_registration_after_it_was_marked_as_stopped() {
         let folder = tempfile::tempdir().expect("folder");
         let storage = netsy_objects::StorageConfig::file(folder.path().join("store"));
         let bucket = netsy_objects::open(&storage).await.expect("a bucket").control;
@@ -285,7 +285,7 @@ mod tests {
 
     /// Found by simulator seed 1114: a restored backup whose first start fails must still be detected at the next.
     #[tokio::test]
-    async fn a_restored_backup_whose_starts_fail_stays_one() {
+    async fn a_restored_backup_is_still_detected_after_failed_starts() {
         let folder = tempfile::tempdir().expect("folder");
         let storage = netsy_objects::StorageConfig::file(folder.path().join("store"));
         let buckets = netsy_objects::open(&storage).await.expect("a bucket");
@@ -301,15 +301,15 @@ mod tests {
         let backup = folder.path().join("backup");
         copy_files(&config.data_dir, &backup);
         start().await.expect("the second start");
-        localdb::LocalDb::set_aside(&config.data_dir, &folder.path().join("newer")).expect("set aside");
+        localdb::LocalDb::set_aside(&config.data_dir, &folder.path().join("newer")).expect("quarantined");
         copy_files(&backup, &config.data_dir);
         for _ in 0..3 {
             assert!(matches!(start().await, Err(StartError::Behind)));
         }
         // The same holds after the node was wiped and has registered another database.
-        localdb::LocalDb::set_aside(&config.data_dir, &folder.path().join("again")).expect("set aside");
+        localdb::LocalDb::set_aside(&config.data_dir, &folder.path().join("again")).expect("quarantined");
         start().await.expect("a wiped node");
-        localdb::LocalDb::set_aside(&config.data_dir, &folder.path().join("wiped")).expect("set aside");
+        localdb::LocalDb::set_aside(&config.data_dir, &folder.path().join("wiped")).expect("quarantined");
         copy_files(&backup, &config.data_dir);
         assert!(matches!(start().await, Err(StartError::Behind)));
     }

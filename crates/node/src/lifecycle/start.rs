@@ -305,7 +305,7 @@ mod tests {
     use netsy_api::ids::NodeId;
     use tokio::net::TcpListener;
     #[tokio::test]
-    async fn nodes_that_came_before_there_were_peers_are_called() {
+    async fn nodes_registered_before_the_peer_listener_started_are_dialed() {
         let folder = tempfile::tempdir().expect("folder");
         let node = alone(folder.path(), |_| ()).await;
         let mut config = crate::config::tests::config(&folder.path().join("other"));

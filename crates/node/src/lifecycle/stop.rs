@@ -130,7 +130,7 @@ mod tests {
     use std::sync::Arc;
 
     #[tokio::test]
-    async fn a_disk_that_hangs_does_not_hold_up_the_end_of_the_process() {
+    async fn a_hung_disk_does_not_block_the_exit() {
         let folder = tempfile::tempdir().expect("folder");
         let node = alone(folder.path(), |_| ()).await;
         let disk = HungDisk::of(&node).await;
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stop_is_not_complete_where_the_node_fails_meanwhile() {
+    async fn a_stop_is_incomplete_if_the_node_fails_meanwhile() {
         let folder = tempfile::tempdir().expect("folder");
         let node = alone(folder.path(), |config| config.copies_min = 1).await;
         let held = node.0.driver.hold_commands().await;
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_ended_sets_its_database_aside_and_starts_with_another() {
+    async fn an_ended_node_quarantines_its_database_and_starts_with_a_new_one() {
         let folder = tempfile::tempdir().expect("folder");
         // The first node and its tasks stay alive, as in a process that restarts its node.
         let first = alone(folder.path(), |_| ()).await;
@@ -178,11 +178,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_backup_that_is_set_aside_does_not_replace_what_it_was_made_of() {
+    async fn quarantining_a_backup_does_not_overwrite_its_quarantined_original() {
         let folder = tempfile::tempdir().expect("folder");
         let first = alone(folder.path(), |_| ()).await;
         first.finish().await;
-        first.set_aside().await.expect("set aside");
+        first.set_aside().await.expect("quarantined");
         let data = folder.path().join("node");
         let aside = data.join(format!("set-aside-{}", first.0.registry.me.incarnation));
         for file in std::fs::read_dir(&aside).expect("the folder") {
@@ -193,7 +193,7 @@ mod tests {
         let restored = alone(folder.path(), |_| ()).await;
         assert_eq!(first.0.registry.me.incarnation, restored.0.registry.me.incarnation);
         restored.finish().await;
-        restored.set_aside().await.expect("set aside, too");
+        restored.set_aside().await.expect("also quarantined");
         assert!(std::fs::read(aside.join("db.sqlite3")).expect("the first database") == kept, "it was replaced");
         assert!(data.join(format!("set-aside-{}-2", first.0.registry.me.incarnation)).join("db.sqlite3").exists());
     }

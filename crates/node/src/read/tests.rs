@@ -123,7 +123,7 @@ fn values(result: &RangeResult) -> Vec<(&[u8], &[u8])> {
 }
 
 #[tokio::test]
-async fn a_read_of_what_a_snapshot_let_go_waits_for_it_and_begins_again() {
+async fn a_read_of_rows_that_a_snapshot_removed_waits_and_restarts() {
     let (node, _folder) = started(0).await;
     let before = node.revision();
     install(&node).await;
@@ -157,7 +157,7 @@ async fn a_read_of_what_a_snapshot_let_go_waits_for_it_and_begins_again() {
 }
 
 #[tokio::test]
-async fn a_long_read_that_a_snapshot_comes_into_begins_again() {
+async fn a_long_read_restarts_when_a_snapshot_is_installed() {
     let (node, _folder) = started(600).await;
     let range = RequestOp { request: Some(Request::RequestRange(all())) };
     let txn = TxnRequest { success: vec![range], ..TxnRequest::default() };
@@ -182,7 +182,7 @@ async fn the_engine_knows_of_a_state_that_is_still_being_built() {
     let mut payload = Payload { snapshot: Some(Box::new(ready)), ..Payload::default() };
     inner.log_thread.queue.push(LocalSeq(0), LocalOp::InstallSnapshot { index }, &mut payload);
     inner.log_thread.with(|_| ()).await.expect("the log thread");
-    assert!(building(), "it is durable, and not shown");
+    assert!(building(), "it is durable, but not applied");
     // Act as a replica whose Primary reports all of it as committed.
     inner.driver.applier().resume();
     inner.driver.applier().apply_through(index, &*inner.driver);
@@ -192,7 +192,7 @@ async fn the_engine_knows_of_a_state_that_is_still_being_built() {
 }
 
 #[tokio::test]
-async fn watches_need_what_a_snapshot_is_still_to_show() {
+async fn watches_need_the_revisions_of_a_snapshot_that_is_not_applied_yet() {
     let (node, _folder) = started(0).await;
     let before = node.revision();
     let stream = node.watch_hub().open(false);
@@ -206,7 +206,7 @@ async fn watches_need_what_a_snapshot_is_still_to_show() {
 }
 
 #[tokio::test]
-async fn no_snapshot_is_written_across_another() {
+async fn a_snapshot_scan_fails_once_another_snapshot_is_installed() {
     let (node, _folder) = started(0).await;
     let state = node.0.state.store.read().generation();
     let rows = || node.0.bucket_checker.snapshotter.rows_before(state, Position(u64::MAX));
@@ -221,7 +221,7 @@ async fn no_snapshot_is_written_across_another() {
 
 /// The snapshot comes from a node that had not deleted any compacted rows yet.
 #[tokio::test]
-async fn a_compaction_that_a_snapshot_comes_into_brings_no_deleted_key_back() {
+async fn a_snapshot_installed_during_a_compaction_resurrects_no_deleted_key() {
     let (node, _folder) = started(0).await;
     let compact = |revision| node.write(WriteRequest::Compact { revision });
     let delete = DeleteRangeRequest { key: "a".into(), ..DeleteRangeRequest::default() };
@@ -249,7 +249,7 @@ async fn a_compaction_that_a_snapshot_comes_into_brings_no_deleted_key_back() {
 }
 
 #[tokio::test]
-async fn slices_that_a_snapshot_comes_between() {
+async fn pages_of_a_range_never_mix_states_across_a_snapshot() {
     let (node, _folder) = started(0).await;
     let mut begun = node.range_pages(all(), 1).await.expect("begins");
     let slice = begun.next(1).await.expect("read").expect("a slice");
@@ -262,7 +262,7 @@ async fn slices_that_a_snapshot_comes_between() {
         let (mut next, mut first) = (pin!(begun.next(1)), pin!(untold.next(10)));
         assert!(poll!(&mut next).is_pending() && poll!(&mut first).is_pending());
         show(&node).await;
-        assert!(matches!(next.await, Err(COMPACTED)), "part of it was told of the state before");
+        assert!(matches!(next.await, Err(COMPACTED)), "an earlier page came from the old state");
         let whole = first.await.expect("read").expect("a slice");
         assert_eq!(values(&whole), [(&b"a"[..], &b"old"[..]), (&b"z"[..], &b"new"[..])]);
     }

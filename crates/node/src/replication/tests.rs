@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
 #[tokio::test]
-async fn a_new_node_reads_what_is_much_from_the_bucket() {
+async fn a_new_node_loads_a_large_backlog_from_the_bucket() {
     let folder = tempfile::tempdir().expect("folder");
     let a = member(folder.path(), "a", buckets(folder.path()).await, |_| ()).await;
     let value = bytes::Bytes::from(vec![b'v'; 1 << 20]);
@@ -61,7 +61,7 @@ async fn a_heartbeat_is_late_after_two_intervals() {
 }
 
 #[tokio::test]
-async fn a_long_entry_counts_in_what_a_replica_lacks() {
+async fn a_large_entry_counts_in_a_replicas_backlog() {
     let folder = tempfile::tempdir().expect("folder");
     let node = alone(folder.path(), |config| config.copies_min = 1).await;
     let put = |bytes| {
@@ -78,7 +78,7 @@ async fn a_long_entry_counts_in_what_a_replica_lacks() {
 }
 
 #[tokio::test]
-async fn a_replica_whose_disk_is_slow_does_not_take_its_primary_for_silent() {
+async fn a_replica_with_a_slow_disk_does_not_time_out_its_primary() {
     let folder = tempfile::tempdir().expect("folder");
     let a = member(folder.path(), "a", buckets(folder.path()).await, |_| ()).await;
     let b = member(folder.path(), "b", buckets(folder.path()).await, |_| ()).await;
@@ -161,7 +161,7 @@ async fn a_long_entry_reaches_a_replica() {
 }
 
 #[test]
-fn a_replica_hears_its_primary_while_entries_are_read_for_it() {
+fn heartbeats_continue_while_entries_are_read_back_for_a_replica() {
     const BLOCKING_THREADS: usize = 16;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .max_blocking_threads(BLOCKING_THREADS)

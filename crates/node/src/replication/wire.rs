@@ -252,7 +252,7 @@ mod tests {
     use netsy_protocol::manifest::ProcessId;
 
     #[test]
-    fn frames_come_back_as_they_went() {
+    fn frames_round_trip() {
         let me = ProcessId {
             node_id: NodeId::new("a").expect("valid"),
             incarnation: Incarnation(7),
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_after_which_there_is_none_is_refused() {
+    fn an_index_without_a_successor_is_refused() {
         let (term, incarnation) = (Term(5), Incarnation(7));
         let receipt = Receipt { term, incarnation, held: LogIndex(u64::MAX) };
         assert!(from_replica(to_primary(&ToPrimary::Receipt(receipt))).is_err());

@@ -232,13 +232,13 @@ mod tests {
             write("the Primary's snapshot").await;
         };
         assert_eq!(newest.node_id, a.identity().node_id);
-        assert_eq!(refused.load(Ordering::Relaxed), u64::from(FAILURES_MAX), "then it is not asked any more");
+        assert_eq!(refused.load(Ordering::Relaxed), u64::from(FAILURES_MAX), "then it makes no further attempt");
         b.finish().await;
         a.finish().await;
     }
 
     #[test]
-    fn of_a_large_state_more_has_to_change() {
+    fn snapshot_thresholds_scale_with_the_size_of_the_state() {
         assert!(is_enough(10_000, 10_000, 0));
         assert!(is_enough(10_000, 10_000, 40_000));
         assert!(!is_enough(249_999, 10_000, 1_000_000));

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_term_is_noted_once_with_how_long_nobody_served() {
+    fn each_term_is_recorded_once_with_the_time_without_a_primary() {
         let (mut elections, begun) = (Elections::default(), Instant::now());
         let name = |name| NodeId::new(name).expect("valid");
         let (a, b) = (name("a"), name("b"));

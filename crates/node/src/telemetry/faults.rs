@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_lasts_is_said_once_and_then_once_a_minute() {
+    fn a_persistent_fault_is_logged_once_and_then_once_a_minute() {
         let (mut faults, begun) = (HashMap::new(), Instant::now());
         let at = |seconds| begun + Duration::from_secs(seconds);
         let of = Subject::of(&StoreCall::LoadLog);
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_differs_in_its_number_and_time_is_the_same_fault() {
+    fn errors_that_differ_only_in_request_id_and_duration_are_one_fault() {
         let (mut faults, begun) = (HashMap::new(), Instant::now());
         let of = Subject::of(&StoreCall::ReadLock);
         let mut note = |code: &str, took: &str, id: &str, seconds| {
@@ -240,20 +240,20 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_lasts_while_it_is_tried_again() {
+    fn a_fault_persists_while_the_call_is_retried() {
         let (mut faults, begun) = (HashMap::new(), Instant::now());
         let at = |seconds| begun + Duration::from_secs(seconds);
         let (log, lock) = (Subject::of(&StoreCall::LoadLog), Subject::of(&StoreCall::ReadLock));
         note(&mut faults, lock, &StoreResult::Refused("elector.json: no JSON".to_owned()), false, at(0));
         assert_eq!(lasts(&faults, false, at(1)), None, "whoever follows a Primary needs no Elector");
         assert_eq!(lasts(&faults, true, at(1)).unwrap(), "object storage: elector.json: no JSON");
-        assert_eq!(lasts(&faults, true, at(20)), None, "nobody asked since");
+        assert_eq!(lasts(&faults, true, at(20)), None, "not retried since");
         note(&mut faults, log, &StoreResult::Refused("chunk 7".to_owned()), false, at(20));
         assert_eq!(lasts(&faults, false, at(21)).unwrap(), "object storage: chunk 7");
         faults.get_mut(&log).unwrap().under_way = true;
         assert_eq!(lasts(&faults, false, at(99)).unwrap(), "object storage: chunk 7", "a long load");
         note(&mut faults, log, &StoreResult::Unknown, false, at(100));
-        assert_eq!(lasts(&faults, true, at(100)), None, "given up");
+        assert_eq!(lasts(&faults, true, at(100)), None, "abandoned");
     }
 
     #[test]

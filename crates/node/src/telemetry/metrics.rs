@@ -338,7 +338,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writes_that_fail_are_those_whose_request_was_not_refused() {
+    fn only_writes_without_a_definite_outcome_count_as_failed() {
         let metrics = Metrics::default();
         let figures = || {
             let of = |figure: &AtomicU64| figure.load(Ordering::Relaxed);

@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_that_hangs() {
+    fn a_hung_call_is_an_outage() {
         let (mut state, begun) = (State::default(), Instant::now());
         state.begin(begun);
         state.begin(at(begun, 2));
@@ -166,13 +166,13 @@ mod tests {
         state.give_up();
         assert_eq!(state.lasts(at(begun, 7)).unwrap(), "object storage: no response for 7 s", "the other hangs yet");
         state.give_up();
-        assert_eq!(state.lasts(at(begun, 7)), None, "nobody asks");
+        assert_eq!(state.lasts(at(begun, 7)), None, "no call is waiting");
         state.begin(at(begun, 8));
         assert_eq!(state.lasts(at(begun, 12)), None, "a new one");
     }
 
     #[test]
-    fn a_store_that_answers_others_is_not_silent() {
+    fn there_is_no_outage_while_other_calls_get_responses() {
         let (mut state, begun) = (State::default(), Instant::now());
         state.begin(begun);
         for second in 0..20 {
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_said_once_and_how_long_it_lasted() {
+    fn an_outage_is_logged_once_and_its_end_reports_the_duration() {
         let (mut state, begun) = (State::default(), Instant::now());
         state.begin(begun);
         assert_eq!(state.news(at(begun, 4)), None);
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_that_fail_one_after_the_other() {
+    fn successive_failures_are_an_outage() {
         let (mut state, begun) = (State::default(), Instant::now());
         for second in [0, 3, 6] {
             state.begin(at(begun, second));
@@ -210,7 +210,7 @@ mod tests {
             state.give_up();
         }
         assert_eq!(state.lasts(at(begun, 8)).unwrap(), "object storage: no response for 8 s (error 6)");
-        assert_eq!(state.lasts(at(begun, 13)), None, "nobody asked since");
+        assert_eq!(state.lasts(at(begun, 13)), None, "not retried since");
         state.begin(at(begun, 14));
         assert_eq!(state.lasts(at(begun, 18)), None);
         assert_eq!(state.lasts(at(begun, 19)).unwrap(), "object storage: no response for 5 s");

@@ -210,7 +210,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn what_is_on_its_way_counts_until_a_measurement_has_it() {
+    fn accepted_bytes_count_until_a_measurement_includes_them() {
         let usage = Usage::default();
         let began = usage.begin();
         usage.measured(began, 1000);
@@ -229,11 +229,11 @@ mod tests {
         let newer = usage.begin();
         usage.measured(newer, 1320);
         usage.measured(early, 1260);
-        assert_eq!(usage.bytes(), 1320, "an answer that came late does not count again");
+        assert_eq!(usage.bytes(), 1320, "a stale measurement is ignored");
     }
 
     #[test]
-    fn entries_take_no_more_room_than_they_count_for() {
+    fn entries_take_no_more_space_than_estimated() {
         for length in [100, 2_500, 20_000] {
             let folder = tempfile::tempdir().expect("folder");
             let options = netsy_localdb::OpenOptions::new("test");
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_cost_what_etcd_says() {
+    fn request_costs_follow_etcds_rules() {
         let put = |length: usize| PutRequest {
             key: vec![b'k'; 10].into(),
             value: vec![0; length].into(),
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_names_keys_counts_while_it_waits() {
+    fn deletes_and_compares_count_against_the_queue_but_not_the_quota() {
         let delete = DeleteRangeRequest { key: vec![b'k'; 1000].into(), ..DeleteRangeRequest::default() };
         let compare = Compare {
             key: vec![b'k'; 10].into(),

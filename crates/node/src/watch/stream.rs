@@ -264,12 +264,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_is_to_tell_of_room_in_a_queue_that_was_drained() {
+    fn parking_on_a_drained_queue_is_refused() {
         let queue = StreamQueue::new(100);
         let canceled = || WatchItem::Canceled { watch_id: 1, revision: Revision(2), compacted: None };
         queue.append().push(canceled(), 1_000);
         assert!(!queue.append().fits(1));
-        assert!(queue.append().park(), "whoever drains it tells");
+        assert!(queue.append().park(), "draining the queue will notify the hub");
         // The queue drains, without the hub's lock, between the `fits` check and `park`.
         let mut drained = queue.queue.lock();
         drained.items.clear();

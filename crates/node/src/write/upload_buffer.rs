@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_lacking_counts_what_is_on_its_way_and_what_left_memory() {
+    fn the_backlog_includes_in_flight_and_evicted_entries() {
         let uploads = UploadBuffer::new(LogIndex(5), false, MIB);
         let uploaded = std::cell::Cell::new(5);
         let upload = |last| {

@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_a_follower_lacks() {
+    fn a_replicas_lag_is_counted_in_bytes() {
         const MIB: u64 = 1 << 20;
         let window = Window::default();
         window.begin(LogIndex(4));
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn notes_of_what_left_memory_are_bounded() {
+    fn marks_of_evicted_entries_are_bounded() {
         let mut state = State::default();
         for number in 1..=10_000_u64 {
             let mut batch = EntryBatch::new(vec![]);

@@ -402,7 +402,7 @@ mod tests {
     use netsy_protocol::command::LocalOp;
 
     #[tokio::test]
-    async fn nothing_is_stored_after_what_could_not_be() {
+    async fn nothing_is_stored_after_a_failed_operation() {
         let folder = tempfile::tempdir().expect("folder");
         let node = alone(folder.path(), |_| ()).await;
         // Queue an entry that leaves a gap in the log, then a promise.
@@ -420,7 +420,7 @@ mod tests {
 
     /// The engine did not request the maintenance task, and does not see the writes queued behind it.
     #[tokio::test]
-    async fn a_disk_that_hangs_in_the_upkeep_of_a_primary_costs_it_its_place() {
+    async fn a_primary_whose_disk_hangs_in_maintenance_is_replaced() {
         let folder = tempfile::tempdir().expect("folder");
         let a = member(folder.path(), "a", buckets(folder.path()).await, |_| ()).await;
         let b = member(folder.path(), "b", buckets(folder.path()).await, |_| ()).await;
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_write_waits_for_another_program_that_changes_the_database() {
+    async fn a_write_waits_for_another_process_that_locks_the_database() {
         let folder = tempfile::tempdir().expect("folder");
         let node = alone(folder.path(), |_| ()).await;
         let other = rusqlite::Connection::open(node.0.config.data_dir.join("db.sqlite3")).expect("open");
@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_write_behind_a_disk_that_hangs_is_given_up_when_the_term_ends() {
+    async fn a_write_queued_behind_a_hung_disk_is_abandoned_when_the_term_ends() {
         let folder = tempfile::tempdir().expect("folder");
         let node = alone(folder.path(), |_| ()).await;
         let disk = HungDisk::of(&node).await;
@@ -472,7 +472,7 @@ mod tests {
         let term = node.term();
         node.0.driver.depose(term);
         let result = tokio::time::timeout(Duration::from_secs(5), written).await;
-        assert_eq!(result, Ok(Err(Unavailable::NotPrimary.into())), "the next Primary is asked instead");
+        assert_eq!(result, Ok(Err(Unavailable::NotPrimary.into())), "it is forwarded to the next Primary");
         disk.resume().await;
         node.serving().await.expect("serves again");
         let key = RangeRequest { key: "k".into(), ..RangeRequest::default() };

@@ -325,7 +325,7 @@ impl Run {
             observer.request_progress();
             observer.drain(usize::MAX);
             if observer.live() > 0 && observer.all_started(published) {
-                assert_eq!(observer.progress_answers(), before + 1, "no progress answer though all are synced");
+                assert_eq!(observer.progress_answers(), before + 1, "no progress response though all are synced");
             }
         }
     }
@@ -335,7 +335,7 @@ proptest! {
     #![proptest_config(ProptestConfig { max_shrink_iters: 20_000, ..ProptestConfig::default() })]
 
     #[test]
-    fn keeps_its_promises(ops in prop::collection::vec(op(), 1..250)) {
+    fn watch_guarantees_hold_under_random_interleavings(ops in prop::collection::vec(op(), 1..250)) {
         let mut run = Run::new();
         for op in ops {
             run.apply(op);
@@ -347,7 +347,7 @@ proptest! {
 /// An installed snapshot lacks its compacted rows. Until it is applied, an unsynced watcher waits; then it learns the
 /// compact revision.
 #[test]
-fn a_snapshot_that_is_not_shown_feeds_nobody() {
+fn nothing_is_replayed_from_a_snapshot_that_is_not_applied_yet() {
     let mut run = Run::new();
     for key in [0u8, 1, 0, 1, 0, 1, 0, 1, 0] {
         run.apply(Op::Commit(vec![(key, Some(1))], true));
@@ -382,7 +382,7 @@ fn a_snapshot_that_is_not_shown_feeds_nobody() {
 /// Old values read for a fast stream are not retained for a slow one, and are charged to the queue of the stream that
 /// sends them.
 #[test]
-fn old_values_are_held_only_while_they_are_sent() {
+fn old_values_stay_in_memory_only_while_they_are_sent() {
     let mut run = Run::new();
     run.apply(Op::Commit((0..5).map(|key| (key, Some(900))).collect(), true));
     run.publish(1);

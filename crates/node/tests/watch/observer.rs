@@ -173,7 +173,7 @@ impl Observer {
 
     /// Takes the oldest pending create request, because responses arrive in order.
     fn oldest_create(&mut self) -> NewWatch {
-        let at = self.asked.iter().position(|a| matches!(a, Asked::Create(_))).expect("an answer to no create");
+        let at = self.asked.iter().position(|a| matches!(a, Asked::Create(_))).expect("a create is pending");
         match self.asked.remove(at) {
             Some(Asked::Create(new)) => new,
             _ => unreachable!(),
@@ -215,7 +215,7 @@ impl Observer {
         match compacted {
             None => {
                 let at = self.asked.iter().position(|a| matches!(a, Asked::Cancel(asked) if *asked == id));
-                assert!(self.asked.remove(at.expect("nobody asked for it")).is_some());
+                assert!(self.asked.remove(at.expect("a cancel is pending")).is_some());
                 self.watched.remove(&id);
                 self.used.remove(&id);
             }
@@ -289,10 +289,10 @@ impl Observer {
 
     /// Checks that nothing is missing. Call it after everything is published and drained.
     pub fn finish(&self, published: Revision) {
-        assert!(self.asked.is_empty(), "unanswered: {:?}", self.asked);
+        assert!(self.asked.is_empty(), "requests without a response: {:?}", self.asked);
         for (id, watched) in self.watched.iter().filter(|(_, w)| !w.canceled) {
             let due = self.next_due(watched);
-            assert!(due.is_none_or(|due| due > published), "watcher {id} was never told revision {due:?}: {watched:?}");
+            assert!(due.is_none_or(|due| due > published), "watcher {id} never received revision {due:?}: {watched:?}");
         }
     }
 }

@@ -150,7 +150,7 @@ fn wait(world: &World, hub: &WatchHub, last: &AtomicI64, prev_kv: bool, bytes_ma
 }
 
 #[test]
-fn promises_hold_among_threads() {
+fn watch_guarantees_hold_with_real_threads() {
     let world = World::new();
     let options = WatchOptions {
         watch_backlog_bytes_max: 8_000,

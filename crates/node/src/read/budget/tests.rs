@@ -29,7 +29,7 @@ async fn exhaust(budget: &ResponseBudget) -> [Reservation; 3] {
 }
 
 #[tokio::test]
-async fn what_is_held_is_counted_and_given_back() {
+async fn reservations_are_counted_and_released() {
     let budget = budget(50);
     let mut reservation = Reservation::default();
     for (bytes, expected) in [(3 * MIB, 3 * MIB), (MIB, MIB), (EXEMPT_BYTES_MAX, 0), (2 * MIB, 2 * MIB)] {
@@ -41,7 +41,7 @@ async fn what_is_held_is_counted_and_given_back() {
 }
 
 #[tokio::test]
-async fn who_finds_no_room_waits_and_is_refused() {
+async fn a_request_waits_for_memory_and_is_refused_on_timeout() {
     let budget = budget(50);
     let all = exhaust(&budget).await;
     assert_eq!(list(&budget, 1).await.unwrap_err(), REFUSED);
@@ -55,14 +55,14 @@ async fn who_finds_no_room_waits_and_is_refused() {
 }
 
 #[tokio::test]
-async fn answers_that_hold_room_and_want_more_do_not_wait_for_each_other() {
+async fn growing_reservations_do_not_deadlock() {
     let budget = budget(60_000);
     futures::future::join_all((0..16).map(|_| async { drop(list(&budget, 12).await.unwrap()) })).await;
     assert_eq!(used(&budget), 0);
 }
 
 #[tokio::test]
-async fn one_answer_may_be_larger_than_the_bound() {
+async fn one_response_at_a_time_may_exceed_the_budget() {
     let budget = budget(50);
     let first = list(&budget, 100).await.unwrap();
     assert_eq!(used(&budget), 0);
