@@ -156,7 +156,7 @@ fn read(folder: &Path, sources: &mut Vec<(String, String)>) {
 }
 
 #[test]
-fn every_event_has_a_name_and_the_page_knows_it() {
+fn every_event_is_named_and_documented() {
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("a folder of crates");
     let mut sources = vec![];
     for one in std::fs::read_dir(crates).expect("crates") {
@@ -168,7 +168,7 @@ fn every_event_has_a_name_and_the_page_knows_it() {
 }
 
 #[test]
-fn whatever_is_wrong_is_found() {
+fn the_check_finds_every_kind_of_problem() {
     let faults = |source: &str, page: &str| faults(&[("a.rs".to_owned(), source.to_owned())], page).join("\n");
     let good = r#"fn f() { select! { _ = x => tracing::warn!(event = "b_c", %why, n = a.f(1, 2), "t {}", y) } }"#;
     let page = "| event | level |\n|---|---|\n| `b_c` | warn | `n`, `why` | it is | do |\n";

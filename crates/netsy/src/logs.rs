@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn tries_of_calls_to_the_store_are_shown_to_who_asks_for_them() {
+    fn storage_retries_are_logged_only_if_the_filter_names_the_library() {
         for filter in ["info", "debug", "info,netsy_objects=debug", "netsy_peer=debug,info", "INFO", "3", ""] {
             assert_eq!(shown(filter), "<library-warn><info><warn>", "{filter}");
         }
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn people_read_the_text_first_and_the_name_last() {
+    fn text_lines_have_the_message_first_and_the_event_name_last() {
         let text = written("info", LogFormat::Text, election);
         let (_, said) = text.split_once(" INFO netsy::logs::tests: ").expect("time, level and place come before");
         assert_eq!(said, "Primary elected term=3 primary=n1 event=primary_elected\n");
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn machines_read_one_flat_object_a_line() {
+    fn json_lines_are_flat_objects() {
         let text = written("info", LogFormat::Json, || {
             election();
             election();
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_to_aws_are_never_shown() {
+    fn requests_to_aws_are_never_logged() {
         let text = written("trace,aws_sigv4=trace", LogFormat::Text, || {
             tracing::trace!(target: "aws_sigv4::http_request", "<whole>");
             tracing::debug!(target: "aws_sigv4::http_request", "<debug>");
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_is_told_without_data() {
+    fn a_panic_is_logged_without_data() {
         for (said, told) in [
             ("the len is 3 but the index is 5", "the len is 3 but the index is 5"),
             ("byte index 2 is out of bounds of `secret`", "byte index 2 is out of bounds of"),

@@ -187,7 +187,7 @@ mod tests {
     use anyhow::Context;
 
     #[test]
-    fn a_cause_that_was_named_already_is_not_said_again() {
+    fn a_cause_that_the_message_includes_is_not_repeated() {
         let disk = || std::io::Error::other("disk full");
         let names_it = Err::<(), _>(disk()).context("making the folder: disk full: make room").unwrap_err();
         assert_eq!(in_one_line(&names_it), "making the folder: disk full: make room");

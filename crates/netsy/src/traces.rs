@@ -229,7 +229,7 @@ mod tests {
         let asked = |set: &[(&str, &str)]| asked_for(&environment(set)).map_err(|e| e.to_string());
         let of = |name, url: &str| Ok(Some((name, url.to_owned())));
         assert_eq!(asked(&[]), Ok(None));
-        assert_eq!(asked(&[("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf")]), Ok(None), "nothing is asked for");
+        assert_eq!(asked(&[("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf")]), Ok(None), "no endpoint is set");
         assert_eq!(asked(&[ENDPOINT]), of(ENDPOINT.0, ENDPOINT.1));
         let own = ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://traces:4317");
         assert_eq!(asked(&[ENDPOINT, own]), of(own.0, own.1));
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_for_the_collector_without_its_key_is_not_just_left_out() {
+    fn a_client_certificate_for_the_collector_needs_its_key() {
         // Any existing file will do.
         let set = [("OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE", "Cargo.toml")];
         let error = tls(&environment(&set)).expect_err("refused").to_string();
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn spans_that_find_no_room_are_dropped_and_counted() {
+    fn spans_are_dropped_and_counted_when_the_queue_is_full() {
         let (queue, mut spans) = mpsc::channel(2);
         let provider = SdkTracerProvider::builder().with_span_processor(Queue(RwLock::new(Some(queue)))).build();
         let tracer = provider.tracer("test");

@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_made_is_what_a_node_takes() {
+    fn a_node_accepts_the_generated_certificates() {
         let dir = TempDir::new().unwrap();
         assert!(node(&dir, "n1", &[]).unwrap_err().to_string().contains("netsy certs ca"));
         ca(&dir, "prod-1").unwrap();

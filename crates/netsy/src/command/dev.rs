@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_that_a_cluster_file_decides_are_not_just_ignored() {
+    fn copies_min_conflicts_with_a_cluster_file() {
         let copies = |line: &[&str]| Dev::try_parse_from(line).map(|dev| dev.args.copies_min);
         assert_eq!(copies(&["dev", "--config", "a.jsonc"]).expect("valid"), 2);
         assert_eq!(copies(&["dev", "--copies-min", "1"]).expect("valid"), 1);
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_in_the_welcome_ask_the_node_that_says_it() {
+    fn commands_in_the_welcome_message_use_the_nodes_endpoint() {
         let client = SocketAddr::from(([127, 0, 0, 1], 3379));
         let text = welcome(&Started { client, survives: String::new() }, Path::new("data"));
         for command in ["netsy status", "put hello", "get hello"] {

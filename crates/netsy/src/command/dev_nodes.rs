@@ -391,7 +391,7 @@ mod tests {
     use netsy_api::operator::NodeView;
 
     #[test]
-    fn no_more_voters_are_waited_for_than_there_may_be() {
+    fn the_expected_voter_count_follows_voters_max_and_quorum() {
         let voter = |_| NodeView { voting_database: "d".to_owned(), ..NodeView::default() };
         let view = |voters: usize, quorum: i32| {
             let nodes = (0..voters).map(voter).collect();

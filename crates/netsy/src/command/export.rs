@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_compacted_meanwhile_is_read_from_the_beginning() {
+    async fn a_compaction_during_the_export_restarts_the_read() {
         let (read, asked) = read_while_it_compacts(TRIES_MAX - 1).await;
         let (kvs, revision) = read.expect("read at last");
         assert_eq!(kvs, [kv(1, 10, 0), kv(2, 10, 0)], "none of the times before");
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_takes_them_and_goes_on_from_the_revision() {
+    fn exported_entries_apply_and_continue_above_the_source_revision() {
         let kvs: Vec<KeyValue> = (0..2500).map(|key| kv(key, 10, (key == 7) as i64 * 5)).collect();
         for (revision, end) in [(90_000, 90_004), (2, 6)] {
             let entries = entries(kvs.clone(), &BTreeMap::from([(5, 60)]), revision, UnixMillis(1));
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn who_knew_the_old_cluster_lists_again_and_compares_with_nothing_of_it() {
+    fn source_revisions_are_compacted_and_never_reused() {
         for keys in [1, 2500] {
             let kvs = (0..keys).map(|key| kv(key, 10, 0)).collect();
             let entries = entries(kvs, &BTreeMap::new(), 100, UnixMillis(1));
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn large_values_are_spread() {
+    fn large_values_are_spread_over_entries() {
         let kvs = (0..10).map(|key| kv(key, ENTRY_BYTES / 2, 0)).collect();
         assert_eq!(entries(kvs, &BTreeMap::new(), 100, UnixMillis(1)).len(), 6);
     }

@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_nodes_database_is_told_from_a_damaged_file() {
+    fn a_nodes_database_is_distinguished_from_a_damaged_file() {
         let folder = tempfile::tempdir().expect("folder");
         let path = folder.path().join("db.sqlite3");
         let name = path.to_str().expect("a path of text");

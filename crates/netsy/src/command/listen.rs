@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_for_all_is_told_by_the_machines_name() {
+    fn a_wildcard_address_is_advertised_as_the_host_name() {
         let listen = Listen {
             client: SocketAddr::from(([127, 0, 0, 1], 1)),
             health: None,

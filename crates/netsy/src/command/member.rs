@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_primary_than_the_one_named_is_no_success() {
+    fn a_transfer_that_elects_another_node_is_an_error() {
         let view = ClusterView { primary: "n3".into(), term: 7, ..ClusterView::default() };
         for to in ["", "n3"] {
             assert_eq!(moved(&view, to).expect("it is"), "n3 is Primary, term 7\n");

@@ -344,10 +344,10 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_hangs_does_not_hold_a_command_up() {
+    fn a_command_times_out_on_a_hung_node() {
         let (_listener, address) = hangs();
         let asked = NodeArgs::at(address).ask::<ClusterView>("Cluster", &ClusterRequest {});
-        let error = format!("{:#}", asked.expect_err("nobody answers"));
+        let error = format!("{:#}", asked.expect_err("no node responds"));
         assert!(error.contains(&address.to_string()) && error.contains("no response within"), "{error}");
     }
 
@@ -369,36 +369,36 @@ mod tests {
     }
 
     #[test]
-    fn after_a_node_that_hangs_before_its_greeting_the_next_one_is_asked() {
+    fn the_next_endpoint_is_tried_after_a_handshake_timeout() {
         let folder = tempfile::tempdir().expect("folder");
         let ((_first, first), (_second, second)) = (hangs(), hangs());
         let asked = with_tls(&folder, [first, second]).ask::<ClusterView>("Cluster", &ClusterRequest {});
-        let error = format!("{:#}", asked.expect_err("nobody answers"));
+        let error = format!("{:#}", asked.expect_err("no node responds"));
         assert!(error.contains(&first.to_string()) && error.contains(&second.to_string()), "{error}");
     }
 
     #[test]
-    fn after_a_node_whose_greeting_fails_the_next_one_is_asked() {
+    fn the_next_endpoint_is_tried_after_a_failed_handshake() {
         let folder = tempfile::tempdir().expect("folder");
         let ((listener, first), (_second, second)) = (hangs(), hangs());
         let closes = std::thread::spawn(move || drop(listener.accept()));
         let asked = with_tls(&folder, [first, second]).ask::<ClusterView>("Cluster", &ClusterRequest {});
         closes.join().expect("it was connected to");
-        let error = format!("{:#}", asked.expect_err("nobody answers"));
+        let error = format!("{:#}", asked.expect_err("no node responds"));
         assert!(error.contains(&format!("{first}: TLS: ")) && error.contains(&second.to_string()), "{error}");
     }
 
     #[test]
-    fn without_tls_a_node_that_hangs_holds_no_recovery_up_and_the_next_one_is_asked() {
+    fn without_tls_a_recovery_tries_the_next_endpoint_after_a_hung_node() {
         let ((_first, first), (_second, second)) = (hangs(), hangs());
         let node = NodeArgs { endpoints: vec![first.to_string(), second.to_string()], ..NodeArgs::at(first) };
         let asked = node.ask::<RecoverResponse>(RECOVER, &RecoverRequest::default());
-        let error = format!("{:#}", asked.expect_err("nobody answers"));
+        let error = format!("{:#}", asked.expect_err("no node responds"));
         assert!(error.contains(&first.to_string()) && error.contains(&second.to_string()), "{error}");
     }
 
     #[test]
-    fn a_node_that_wants_tls_is_not_just_said_to_be_silent() {
+    fn a_closed_plain_connection_suggests_the_tls_flags() {
         let (listener, address) = hangs();
         let closes = std::thread::spawn(move || drop(listener.accept()));
         let asked = NodeArgs::at(address).ask::<ClusterView>("Cluster", &ClusterRequest {});
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_without_a_port_is_told_how_it_is_written() {
+    fn the_error_for_an_endpoint_without_a_port_gives_the_syntax() {
         let node = NodeArgs { endpoints: vec!["n1".into()], ..NodeArgs::default() };
         let asked = node.ask::<ClusterView>("Cluster", &ClusterRequest {});
         let error = format!("{:#}", asked.expect_err("no port"));
@@ -416,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn options_for_the_next_command_are_taken_by_a_shell_as_they_were_given() {
+    fn options_for_the_next_command_are_quoted_for_the_shell() {
         let node = NodeArgs {
             endpoints: vec!["[::1]:2379".into(), "n2:2379".into()],
             cacert: Some("/etc/netsy/ca.crt".into()),
@@ -477,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn moments_are_told_in_utc() {
+    fn times_are_formatted_in_utc() {
         assert_eq!(moment(0), "1970-01-01 00:00:00.000 UTC");
         assert_eq!(moment(1_764_077_696_123), "2025-11-25 13:34:56.123 UTC");
         assert_eq!(moment(i64::MAX), format!("{} ms after 1970", i64::MAX));

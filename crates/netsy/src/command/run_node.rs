@@ -347,7 +347,7 @@ mod tests {
             missed.context("the signal was missed")?;
             Ok(Next::End)
         });
-        ended.await.expect("the next one hears of it");
+        ended.await.expect("the next node gets the signal");
         assert_eq!(runs, 2);
     }
 }

@@ -215,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_alone_is_listened_on_at_every_address() {
+    fn a_bare_port_listens_on_all_interfaces() {
         use std::net::{IpAddr, TcpListener, TcpStream};
         let listener = TcpListener::bind(address("--bind-client", ":0", false).expect("valid")).expect("a port");
         let port = listener.local_addr().expect("an address").port();
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_for_other_nodes_has_a_port() {
+    fn the_advertised_peer_address_needs_a_port() {
         for url in ["https://n1.example.org:2380", "http://127.0.0.1:2380/", "n1:2380", "https://[::1]:2380"] {
             with_port("--advertise-peer", url).expect("one that nodes connect to");
         }
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quorum_on_the_command_line_keeps_to_the_rules_of_the_file() {
+    fn the_quorum_flag_is_validated_like_the_cluster_file() {
         let text = r#"{ "cluster_id": "a", "storage": { "bucket_name": "b" }, "replication": { "voters_max": 3 } }"#;
         let mut cluster = config::parse(text).expect("valid").config;
         for quorum in [-1, 0, 2] {
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_on_the_command_line_keep_to_the_rules_of_the_file() {
+    fn the_copies_min_flag_is_validated_like_the_cluster_file() {
         let text = r#"{ "cluster_id": "a", "storage": { "bucket_name": "b" }, "replication": { "voters_max": 3 } }"#;
         let mut cluster = config::parse(text).expect("valid").config;
         for copies in [0, 101] {

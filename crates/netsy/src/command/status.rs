@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_in_lines() {
+    fn a_status_is_formatted_as_text() {
         let shown = described(&status(1_000, 100, 50), &status(3_000, 300, 60));
         for line in [
             "cluster c, term 3, revision 7, reported by n2: Primary n1, Elector unknown",

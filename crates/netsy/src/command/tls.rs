@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_serves_with_all_of_tls_or_says_that_it_does_without() {
+    fn tls_needs_all_its_files_unless_explicitly_disabled() {
         let none = TlsArgs::default();
         assert_eq!(none.files(true).unwrap(), None);
         let error = none.files(false).unwrap_err().to_string();

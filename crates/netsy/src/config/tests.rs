@@ -55,7 +55,7 @@ fn comments_and_trailing_commas_are_allowed() {
 }
 
 #[test]
-fn nothing_else_that_is_no_json_is() {
+fn other_json_extensions_are_refused() {
     for text in [
         r#"{"cluster_id": "a" "storage": {"bucket_name": "b"}}"#,
         r#"{'cluster_id': "a", "storage": {"bucket_name": "b"}}"#,
@@ -119,7 +119,7 @@ fn rules_between_keys() {
 }
 
 #[test]
-fn what_has_no_use_is_told() {
+fn ineffective_settings_get_a_warning() {
     let unused = parse(
         r#"{ "cluster_id": "a", "storage": { "provider": "file", "path": "d", "bucket_name": "b" },
              "replication": { "copies_min": 9 } }"#,
@@ -171,7 +171,7 @@ fn fuzz_configuration() {
 
 /// The nesting is deep enough to overflow any stack.
 #[test]
-fn nesting_without_end_is_refused() {
+fn excessive_nesting_is_refused() {
     for open in ["[", "{\"a\":", "/*", "\"", "[{\"cluster_id\":"] {
         assert!(parse(&open.repeat(200_000)).is_err(), "{open}");
         assert!(parse(&format!("{{\"cluster_id\": \"a\", \"storage\": {}", open.repeat(200_000))).is_err(), "{open}");
