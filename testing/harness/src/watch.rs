@@ -55,7 +55,7 @@ impl WatchStream {
     pub async fn end(&mut self) -> Status {
         match self.try_next().await {
             Err(status) => status,
-            Ok(answer) => panic!("the stream was to end with an error, this came: {answer:?}"),
+            Ok(answer) => panic!("expected the stream to end with an error, got {answer:?}"),
         }
     }
 
@@ -63,7 +63,7 @@ impl WatchStream {
     pub async fn create(&mut self, request: pb::WatchCreateRequest) -> pb::WatchResponse {
         self.send(RequestUnion::CreateRequest(request)).await;
         let answer = self.next().await;
-        assert!(answer.created, "the first answer to a create request says created: {answer:?}");
+        assert!(answer.created, "expected a `created` response, got {answer:?}");
         answer
     }
 
@@ -119,7 +119,7 @@ impl WatchStream {
     /// Asserts that no response arrives for this long.
     pub async fn silent_for(&mut self, while_: Duration) {
         if let Some(answer) = self.next_within(while_).await {
-            panic!("nothing was to come, this came: {answer:?}");
+            panic!("expected no response, got {answer:?}");
         }
     }
 
@@ -128,7 +128,7 @@ impl WatchStream {
         let mut events = Vec::new();
         while events.len() < count {
             let answer = self.next().await;
-            assert!(!answer.created && !answer.canceled, "events were to come, this came: {answer:?}");
+            assert!(!answer.created && !answer.canceled, "expected events, got {answer:?}");
             events.extend(answer.events);
         }
         assert_eq!(events.len(), count, "more events came than were due");
@@ -142,10 +142,10 @@ impl WatchStream {
         loop {
             self.ask_progress().await;
             asked += 1;
-            assert!(asked < 200, "no answer to {asked} progress requests");
+            assert!(asked < 200, "no response to {asked} progress requests");
             while let Some(answer) = self.next_within(Duration::from_millis(100)).await {
                 if answer.watch_id == -1 && answer.events.is_empty() {
-                    return (answer.header.expect("a progress answer has a header").revision, events);
+                    return (answer.header.expect("a progress response has a header").revision, events);
                 }
                 events.extend(answer.events);
             }
