@@ -107,7 +107,7 @@ async fn each_node_exports_the_metrics_of_its_role() {
         let (name, rest) = line.strip_prefix("| `")?.split_once("` | ")?;
         Some(if rest.starts_with("histogram") { format!("{name}_count") } else { name.to_owned() })
     });
-    // Those that need more than this test does: a watch that is behind, HTTP, TLS.
+    // These need something that this test lacks: a lagging watch, an HTTP store, TLS.
     let rare = ["netsy_watch_min_revision", "netsy_object_storage_requests_total", "netsy_certificate_ttl_seconds"];
     let missing: Vec<String> =
         documented.filter(|name| !seen.contains(name) && !rare.contains(&name.as_str())).collect();
