@@ -1,4 +1,4 @@
-//! What is written is read back, by the same process and by the next.
+//! Writes can be read back, both before and after a restart.
 
 use bytes::Bytes;
 use netsy_api::ids::{ChunkSeq, LeaseId, LogIndex, Position, Revision, Term, UnixMillis};
@@ -93,7 +93,7 @@ fn rows(entries: &[(Position, Arc<Entry>)]) -> Vec<Row> {
 }
 
 #[test]
-fn every_mutation_comes_back_after_a_restart() {
+fn every_mutation_survives_a_restart() {
     let folder = tempfile::tempdir().expect("folder");
     let (mut writer, readers, _) = open(folder.path());
     assert_eq!(writer.end(), LogEnd::EMPTY);
@@ -145,7 +145,7 @@ fn identity_survives_and_counts_starts() {
     writer.set_note("note", b"one").expect("note");
     writer.set_note("note", b"two").expect("note");
     drop((writer, readers));
-    // R11: opening alone counts nothing, so that a comparison that fails can fail again.
+    // R11: opening does not increment the boot counter, so a failed comparison fails again at the next start.
     let (writer, readers, second) = open(folder.path());
     assert!(!second.created);
     assert_eq!((second.boot_counter, second.promised_term), (1, Term(7)));
@@ -159,7 +159,7 @@ fn identity_survives_and_counts_starts() {
 }
 
 #[test]
-fn what_is_not_ours_is_refused_untouched() {
+fn a_locked_foreign_or_newer_database_is_refused() {
     let folder = tempfile::tempdir().expect("folder");
     let opened = open(folder.path());
     let again = LocalDb::open(folder.path(), &OpenOptions::new("test"));
@@ -186,7 +186,7 @@ fn what_is_not_ours_is_refused_untouched() {
     assert!(matches!(LocalDb::open(folder.path(), &OpenOptions::new("test")), Err(Error::Foreign { .. })));
 }
 
-/// Runs itself again, as only another process finds the files free.
+/// Re-executes the test binary, because file locks only take effect between processes.
 #[test]
 fn another_process_may_read_beside_it() {
     const DATABASE: &str = "NETSY_TEST_DATABASE";
@@ -209,7 +209,7 @@ fn another_process_may_read_beside_it() {
 }
 
 #[test]
-fn a_batch_that_does_not_fit_changes_nothing() {
+fn an_invalid_batch_changes_nothing() {
     let folder = tempfile::tempdir().expect("folder");
     let (mut writer, readers, _) = open(folder.path());
     commit(&mut writer, &every_kind());
@@ -238,7 +238,7 @@ fn a_batch_that_does_not_fit_changes_nothing() {
 }
 
 #[test]
-fn compaction_takes_rows_and_says_so() {
+fn compaction_deletes_rows_and_reports_incomplete_entries() {
     let folder = tempfile::tempdir().expect("folder");
     let (mut writer, readers, _) = open(folder.path());
     let entries = every_kind();
@@ -263,7 +263,7 @@ fn compaction_takes_rows_and_says_so() {
 }
 
 #[test]
-fn truncation_leaves_a_shorter_whole_log() {
+fn truncation_leaves_a_consistent_shorter_log() {
     let folder = tempfile::tempdir().expect("folder");
     let (mut writer, readers, _) = open(folder.path());
     let entries = every_kind();
@@ -299,7 +299,7 @@ fn truncation_to_nothing_is_an_empty_log() {
 }
 
 #[test]
-fn a_scan_hands_everything_over_in_order() {
+fn a_scan_returns_every_row_in_order() {
     let folder = tempfile::tempdir().expect("folder");
     let (mut writer, readers, _) = open(folder.path());
     let none = readers.scan::<Error>(ScanOptions::default(), |_| Ok(())).expect("scan");
@@ -329,7 +329,7 @@ fn a_scan_hands_everything_over_in_order() {
         assert_eq!(seen, expected);
         assert_eq!((end.rows, end.last), (29_000, Position(30_000)));
     }
-    // The caller's error ends it.
+    // An error from the callback ends the scan.
     let stopped = readers.scan::<Error>(ScanOptions::default(), |row| {
         let (path, detail) = (Default::default(), "enough".to_string());
         if row.position.0 < 10 { Ok(()) } else { Err(Error::Damaged { path, detail }) }
@@ -338,7 +338,7 @@ fn a_scan_hands_everything_over_in_order() {
 }
 
 #[test]
-fn a_restore_replaces_everything_at_once() {
+fn a_restore_replaces_everything_atomically() {
     let folder = tempfile::tempdir().expect("folder");
     let (mut writer, readers, identity) = open(folder.path());
     commit(&mut writer, &puts(1, 100));
@@ -349,7 +349,7 @@ fn a_restore_replaces_everything_at_once() {
     snapshot.retain(|row| row.position != Position(2) && row.position != Position(7));
     let run = |term, first| TermRun { term: Term(term), first_index: LogIndex(first) };
 
-    // Given up: nothing happens.
+    // An abandoned restore changes nothing.
     let mut restore = writer.begin_restore().expect("begin");
     restore.push_rows(&snapshot).expect("rows");
     drop(restore);
@@ -384,7 +384,7 @@ fn a_restore_replaces_everything_at_once() {
 }
 
 #[test]
-fn vacuum_gives_space_back_in_steps() {
+fn vacuum_frees_space_in_steps() {
     let folder = tempfile::tempdir().expect("folder");
     let (mut writer, readers, _) = open(folder.path());
     commit(&mut writer, &puts(1, 20_000));
@@ -411,7 +411,7 @@ fn vacuum_gives_space_back_in_steps() {
 }
 
 #[test]
-fn the_write_ahead_log_begins_anew_instead_of_growing() {
+fn the_wal_is_reset_instead_of_growing() {
     let folder = tempfile::tempdir().expect("folder");
     let (mut writer, readers, _) = open(folder.path());
     let wal = folder.path().join("db.sqlite3-wal");

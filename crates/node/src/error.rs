@@ -68,7 +68,7 @@ impl From<LogStopped> for NodeError {
     }
 }
 
-/// Why the manifest or a registration could not be used.
+/// Why the manifest or a registration could not be read or written.
 #[derive(Debug, Error)]
 pub enum ManifestStoreError {
     /// Object storage did not respond, or rejected the request.
@@ -91,7 +91,7 @@ pub enum StartError {
     /// Low-priority work was starved and should be retried at normal priority.
     #[error("starved of CPU time at low priority")]
     LeftOut,
-    /// The system has no more threads.
+    /// A restore thread could not be started.
     #[error("cannot start a restore thread: {0}")]
     Thread(std::io::Error),
     /// Object storage did not respond, or rejected the request.
@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_that_may_have_happened_is_not_called_undone() {
+    fn errors_with_an_unknown_outcome_avoid_etcds_no_effect_messages() {
         // In etcd these two mean that the write had no effect, and some clients retry automatically.
         let undone = ["etcdserver: leader changed", "etcdserver: no leader"];
         let unknown = [Unavailable::LeaderChanged, Unavailable::Stopped, Unavailable::TimedOut];

@@ -1,4 +1,4 @@
-//! What is counted of the calls to a bucket, and of the requests they become.
+//! Metrics of bucket calls and of the HTTP requests that they cause.
 
 mod common;
 
@@ -14,7 +14,7 @@ use netsy_objects::settle::{Settled, create_settled};
 
 const KEY: &str = "log/00000000000000000001.netsy";
 
-/// Those that there were, by how they ended.
+/// The non-zero counts, by outcome.
 fn ends(counts: &CallCounts) -> Vec<(&'static str, u64)> {
     let all = CallEnd::OF_READS.iter().chain(CallEnd::OF_WRITES);
     let found: BTreeMap<&str, u64> = all.map(|end| (end.label(), counts.ended(*end))).collect();
@@ -22,7 +22,7 @@ fn ends(counts: &CallCounts) -> Vec<(&'static str, u64)> {
 }
 
 #[tokio::test]
-async fn a_write_that_was_tried_twice_is_counted_as_that() {
+async fn a_retried_write_counts_both_attempts() {
     for dialect in DIALECTS {
         let (fake, buckets) = start(dialect).await;
         fake.inject(Fault::new(Calls::new(Op::Put, KEY), FaultKind::StatusBefore(503)).once());
@@ -42,21 +42,21 @@ async fn a_write_that_was_tried_twice_is_counted_as_that() {
 }
 
 #[tokio::test]
-async fn every_kind_of_object_is_told_from_the_others() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn each_kind_of_object_is_counted_separately() {
+    let dir = tempfile::tempdir().expect("a directory");
     let buckets = netsy_objects::open(&StorageConfig::file(dir.path())).await.expect("a bucket");
     let keys =
         ["cluster.json", "elector.json", "nodes/a.json", KEY, "segments/1-2", "snapshots/1/x", "bootstrap.netsy"];
     for (key, kind) in keys.into_iter().zip(ObjectKind::ALL) {
         for _ in 0..2 {
-            buckets.control.create(key, Bytes::from_static(b"x")).await.expect("answered");
+            buckets.control.create(key, Bytes::from_static(b"x")).await.expect("a response");
         }
         buckets.data.delete(key).await.expect("deleted");
         let counts = buckets.metrics.of(kind);
         assert_eq!(ends(&counts.writes), [("conflict", 1), ("success", 1)], "{key}");
         assert_eq!(ends(&counts.deletes), [("success", 1)], "{key}");
     }
-    // Nobody waits for it: it may have landed.
+    // A cancelled write may have been applied.
     drop(futures::FutureExt::now_or_never(buckets.data.create(KEY, Bytes::from_static(b"x"))));
     assert_eq!(buckets.metrics.of(ObjectKind::Chunk).writes.ended(CallEnd::Unknown), 1);
 }

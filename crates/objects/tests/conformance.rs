@@ -25,7 +25,7 @@ async fn fake_gcs_conforms() {
     no_upload_left(&fake).await;
 }
 
-/// Dropping an upload frees its parts in the background.
+/// Waits for dropped uploads to be aborted, which happens in the background.
 async fn no_upload_left(fake: &FakeStore) {
     for _ in 0..100 {
         if fake.open_uploads() == 0 {
@@ -50,7 +50,7 @@ async fn the_control_buckets_conform_below_a_prefix() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whatever_makes_an_object_names_the_customers_key_for_it() {
+async fn every_object_creation_names_the_customer_managed_key() {
     for dialect in [Dialect::S3, Dialect::Gcs] {
         let fake = FakeStore::start(dialect).await.unwrap();
         let encryption = Encryption::CustomerManaged { kms_key_id: "projects/p/keys/k".into() };
@@ -59,7 +59,7 @@ async fn whatever_makes_an_object_names_the_customers_key_for_it() {
         let CreateOutcome::Created(version) = created else { panic!("it was there") };
         buckets.control.swap("one", Some(&version), Bytes::from_static(b"2")).await.unwrap();
         assert!(buckets.data.get("one").await.unwrap().is_some());
-        // In two parts: begun once, with the key.
+        // A multipart upload names the key once, when it starts.
         let mut upload = buckets.data.upload("two").await.unwrap();
         upload.write(vec![0; 9 << 20].into()).await.unwrap();
         upload.finish().await.unwrap();

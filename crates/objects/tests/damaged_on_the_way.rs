@@ -1,4 +1,4 @@
-//! Objects that are whole in the bucket and arrive changed or cut: they are read again.
+//! Objects that are intact in the bucket but corrupted in transit are read again.
 
 mod common;
 mod support;
@@ -11,13 +11,13 @@ use netsy_objects::object_log::{Created, ObjectLog};
 use netsy_objects::{keys, open};
 use support::{CLUSTER, MemBucket, Writer};
 
-/// The first read of each key is damaged.
+/// Corrupts the next read of `key`.
 fn damage(fake: &FakeStore, key: &str) -> FaultHandle {
     fake.inject(Fault::new(Calls::new(Op::Get, key), FaultKind::FlipBody(70)).once())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_log_and_its_ends() {
+async fn a_chunk_corrupted_in_transit_is_read_again() {
     for dialect in [Dialect::S3, Dialect::Gcs] {
         let (fake, buckets) = start(dialect).await;
         let log = ObjectLog::new(buckets.data, CLUSTER);
@@ -36,16 +36,16 @@ async fn the_log_and_its_ends() {
 
         damage(&fake, &keys::chunk(ChunkSeq(2)));
         assert_eq!(log.read_chunk(ChunkSeq(2)).await.unwrap().unwrap().entries.len(), 5);
-        // Twice is no accident.
+        // A second corrupt read counts as damage.
         let twice = Fault::new(Calls::new(Op::Get, &keys::chunk(ChunkSeq(2))), FaultKind::FlipBody(70)).times(2);
         fake.inject(twice);
         assert!(log.read_chunk(ChunkSeq(2)).await.is_err());
     }
 }
 
-/// The answer to a create is lost, and what settles it arrives damaged.
+/// The response to a create is lost, and the read that resolves it is corrupted.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_read_that_settles_a_create() {
+async fn a_corrupt_read_does_not_change_the_outcome_of_a_create() {
     for dialect in [Dialect::S3, Dialect::Gcs] {
         let (fake, buckets) = start(dialect).await;
         let log = ObjectLog::new(buckets.data, CLUSTER);
@@ -57,7 +57,7 @@ async fn the_read_that_settles_a_create() {
         let hit = damage(&fake, &key);
         assert!(matches!(log.create(&chunk).await.unwrap(), Created::Landed));
         assert_eq!(hit.hits(), 1);
-        // Somebody else's is told, too.
+        // Another writer's chunk is also recognized despite a corrupt read.
         let other = ObjectLog::new(open(&config(&fake)).await.unwrap().data, CLUSTER);
         let mut second = Writer::new(&MemBucket::new());
         second.session = netsy_api::ids::Session(77);
@@ -68,9 +68,9 @@ async fn the_read_that_settles_a_create() {
     }
 }
 
-/// Of several pages any may be an error with status 200, which is no page without keys.
+/// Any page may be an error body with status 200, which must not be read as an empty page.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_listing_with_an_error_inside() {
+async fn a_listing_page_with_an_error_body_is_retried() {
     for dialect in [Dialect::S3, Dialect::Gcs] {
         let (fake, buckets) = start(dialect).await;
         fake.set_page_size(2);

@@ -1,5 +1,5 @@
-//! Bytes that are not, or no longer, files of ours: every flipped bit and every cut is noticed, and
-//! nothing makes a decoder panic or take more memory than the bytes justify.
+//! Damaged and foreign input. Every flipped bit and truncation is detected, and no input makes a decoder panic or
+//! allocate more than its size justifies.
 
 mod support;
 
@@ -52,7 +52,7 @@ fn part(count: u64) -> Bytes {
     builder.finish().unwrap().encode().file.bytes
 }
 
-/// Name, decoder, file: of every kind, plain and compressed.
+/// The name, decoder and bytes of a file of every kind, plain and compressed.
 fn files() -> Vec<(&'static str, Decoder, Bytes)> {
     let files = vec![
         ("seal", DECODERS[0].1, chunk(&[])),
@@ -85,7 +85,7 @@ fn every_flipped_bit_is_noticed() {
 }
 
 #[test]
-fn every_cut_and_every_appendix_is_noticed() {
+fn every_truncation_and_trailing_data_is_noticed() {
     for (name, decode, good) in files() {
         for len in 0..good.len() {
             assert!(decode(&good.slice(..len)).is_err(), "{name}: cut to {len}");
@@ -102,7 +102,7 @@ fn every_cut_and_every_appendix_is_noticed() {
 }
 
 #[test]
-fn a_file_of_one_kind_is_none_of_another() {
+fn a_file_does_not_decode_as_another_kind() {
     let files = [chunk(&entries(4, 5)), segment(6), part(4)];
     for (i, bytes) in files.iter().enumerate() {
         for (j, (_, decode)) in DECODERS[..3].iter().enumerate() {
@@ -125,7 +125,7 @@ fn two_chunks_with_equal_lengths_have_different_checksums() {
     assert_ne!(checksum(&one), checksum(&other));
 }
 
-/// A file as its writer would make it, from parts that its writer would never write.
+/// A correctly framed file with arbitrary content.
 struct Forged {
     header: FileHeader,
     records: Vec<Vec<u8>>,
@@ -198,13 +198,13 @@ impl Forged {
 }
 
 #[test]
-fn a_forged_file_is_the_writers_own() {
+fn an_unmodified_forged_file_equals_the_encoders_output() {
     let forged = Forged::chunk(4);
     assert_eq!(forged.bytes(), chunk(&entries(4, 5)));
 }
 
 #[test]
-fn whole_checksums_do_not_excuse_wrong_content() {
+fn invalid_content_is_rejected_despite_valid_checksums() {
     let case = |name: &str, fault: Fault, change: fn(&mut Forged)| {
         let mut forged = Forged::chunk(4);
         change(&mut forged);
@@ -282,7 +282,7 @@ fn whole_checksums_do_not_excuse_wrong_content() {
     });
 }
 
-/// Found by `inspect` of cut files: a frame of length 0 without room for its checksum.
+/// Includes a zero-length frame without space for its checksum.
 #[test]
 fn bodies_too_short_for_a_frame_are_damaged() {
     for len in 0..20 {
@@ -304,17 +304,17 @@ fn decompression_bombs_take_no_memory() {
     forged.header.compression = Compression::Zstd as i32;
     let bomb = zstd::bulk::compress(&vec![0u8; 64 << 20], 1).unwrap();
     assert!(bomb.len() < 10_000);
-    // The header tells the truth about its size: nothing there is a record.
+    // The header's size is right, but the body holds no valid record.
     forged.stored_body = Some(bomb.clone());
     forged.header.body_bytes = 64 << 20;
     assert_eq!(forged.error().fault, Fault::Damaged);
-    // It lies: never unpacked.
+    // The header's size is wrong, so the body is never decompressed.
     forged.header.body_bytes = 100;
     assert_eq!(forged.error().fault, Fault::Invalid);
-    // A frame that does not say its size, as streams do.
+    // A frame without a content size, as streaming encoders write.
     forged.stored_body = Some(zstd::stream::encode_all(&vec![0u8; 1 << 20][..], 1).unwrap());
     assert_eq!(forged.error().fault, Fault::Invalid);
-    // Frames behind the frame.
+    // A second frame after the first.
     let body = Forged::chunk(4).body();
     let mut two = zstd::bulk::compress(&body, 1).unwrap();
     forged.header.body_bytes = body.len() as u64;
@@ -323,7 +323,7 @@ fn decompression_bombs_take_no_memory() {
     two.extend(zstd::bulk::compress(&[], 1).unwrap());
     forged.stored_body = Some(two);
     assert_eq!(forged.error().fault, Fault::Damaged);
-    // Cut off.
+    // A truncated frame.
     forged.stored_body = Some(bomb[..bomb.len() / 2].to_vec());
     assert_eq!(forged.error().fault, Fault::Damaged);
 }
@@ -349,8 +349,7 @@ proptest! {
         try_all(&bytes);
     }
 
-    /// Any bytes as header, record and footer messages with all checksums right: past the checksums the
-    /// decoders must stand on their own.
+    /// Arbitrary header and record messages with valid checksums: decoders must not rely on checksums for safety.
     #[test]
     fn no_messages_make_a_decoder_panic(
         header in proptest::collection::vec(any::<u8>(), 0..60),
@@ -378,7 +377,7 @@ proptest! {
         try_all(&file);
     }
 
-    /// Changed bytes in true files, with checksums made right again.
+    /// Valid files with changed bytes and recomputed checksums.
     #[test]
     fn changed_records_do_not_panic(which in 0usize..4, at: u64, to: u8, cut in 0usize..20) {
         let mut forged = Forged::chunk(4);
@@ -407,12 +406,12 @@ const MANIFEST: &str = r#"{"schema_version":2,"cluster_id":"test","term":1,"prim
 "quorum":-1,"copies_min":2,"config_version":1,"nonce":"00000000000000000000000000000003","members":{"a":"00000000000000a1"}}"#;
 
 #[test]
-fn the_manifest_changed_above_is_one() {
+fn the_unmodified_sample_manifest_is_valid() {
     ClusterManifest::from_json(MANIFEST.as_bytes()).unwrap();
 }
 
 #[test]
-fn a_bucket_cannot_make_a_seal_look_like_anything_else() {
+fn a_seal_is_recognized_from_its_header() {
     let seal = chunk(&[]);
     let meta = read_chunk_meta(&seal).unwrap();
     assert!(meta.is_seal());

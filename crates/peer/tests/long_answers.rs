@@ -1,4 +1,4 @@
-//! Answers that are longer than a message between nodes may be.
+//! Forwarded responses that exceed the peer message size limit.
 
 mod support;
 
@@ -25,7 +25,7 @@ fn long(bytes: usize) -> Bytes {
     out.into()
 }
 
-/// Answers with as many bytes as the request says.
+/// A handler whose response has the length given in the request.
 fn of_wanted_length() -> ForwardFn {
     let length = |text: &[u8]| std::str::from_utf8(text).expect("a text").parse().expect("a number");
     Box::new(move |request| async move { ForwardReply::Answer(long(length(&request.body))) }.boxed())
@@ -37,7 +37,7 @@ async fn answering() -> TestNode {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn come_whole_and_hold_up_no_others() {
+async fn large_responses_arrive_complete_and_do_not_block_others() {
     let config = PeerConfig { message_bytes_max: MESSAGE_BYTES_MAX, ..quiet() };
     let (a, b) = (Setup { config, ..Setup::new("a") }.start().await, answering().await);
     a.calls(&[&b]);
@@ -47,7 +47,7 @@ async fn come_whole_and_hold_up_no_others() {
         let peer = a.peer(&b);
         tokio::spawn(async move {
             let outcome = peer.forward(request("/s/m", length.to_string().as_bytes())).await;
-            // Not compared by a macro, which would print it.
+            // Not `assert_eq!`, which would print the whole response.
             assert!(whole(outcome) == long(length), "{length} bytes");
         })
     });
@@ -56,9 +56,9 @@ async fn come_whole_and_hold_up_no_others() {
     }
 }
 
-/// A node of an earlier release, by hand.
+/// A raw client plays a node of an earlier release.
 #[tokio::test]
-async fn are_refused_to_a_node_that_knows_no_parts() {
+async fn an_oversized_response_fails_for_a_peer_that_does_not_support_parts() {
     let b = answering().await;
     let client = RawClient::connect(b.peers.addr()).await;
     let (frame, _send, _body) = client.session(framed(&hello_frame(hello("a", "b")))).await.expect("an answer");
@@ -87,7 +87,7 @@ async fn are_refused_to_a_node_that_knows_no_parts() {
     }
 }
 
-/// A node that answers with one part at once, and with the rest after `pause`.
+/// Starts a fake peer that sends the first part of a response at once, and the rest after `pause`.
 async fn slow(pause: Duration) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("an address").to_string();
@@ -127,7 +127,7 @@ async fn slow(pause: Duration) -> String {
 }
 
 #[tokio::test]
-async fn that_begin_in_time_are_waited_for() {
+async fn a_response_that_starts_before_the_deadline_is_awaited() {
     let a = Setup::new("a").start().await;
     a.peers.set_addresses([(node_id("b"), slow(Duration::from_secs(3)).await)]);
     a.up(Direction::Outgoing).await;

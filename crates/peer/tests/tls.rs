@@ -1,4 +1,4 @@
-//! What a node's own certificates must be, and their change while it runs.
+//! Validation of a node's own certificates, and their reloading while it runs.
 
 mod support;
 
@@ -20,7 +20,7 @@ fn load(files: TlsFiles) -> Result<(), String> {
 }
 
 #[test]
-fn certificates_that_others_would_refuse_are_found_at_the_start() {
+fn certificates_that_peers_would_reject_fail_to_load() {
     let dir = TempDir::new().expect("a folder");
     let ca = Ca::new();
     let sound = || Leaf::of("netsy://test/peer/a");
@@ -63,7 +63,7 @@ fn certificates_that_others_would_refuse_are_found_at_the_start() {
 }
 
 #[test]
-fn host_names_are_known() {
+fn covers_matches_the_host_names_in_the_certificate() {
     let dir = TempDir::new().expect("a folder");
     let files = Ca::new().write(dir.path(), &Leaf::of("netsy://test/peer/a"));
     let store = TlsStore::load(files, CLUSTER, &node_id("a")).expect("valid");
@@ -74,9 +74,9 @@ fn host_names_are_known() {
     }
 }
 
-/// As etcd's clients do.
+/// etcd's clients verify servers the same way.
 #[tokio::test]
-async fn a_server_that_is_no_node_is_taken_by_the_name_of_its_host() {
+async fn a_server_without_an_identity_is_verified_by_host_name() {
     let dir = TempDir::new().expect("a folder");
     let ca = Ca::new();
     let plain = || Leaf { uris: vec![], ..Leaf::of("") };
@@ -111,7 +111,7 @@ async fn a_server_that_is_no_node_is_taken_by_the_name_of_its_host() {
 }
 
 #[test]
-fn the_first_certificate_of_a_file_to_end_is_told_and_told_anew() {
+fn the_earliest_expiry_in_a_file_is_reported_and_updated_on_reload() {
     const YEAR_2090: i64 = 3_786_912_000;
     const YEAR_2100: i64 = 4_102_444_800;
     let dir = TempDir::new().expect("a folder");
@@ -129,7 +129,7 @@ fn the_first_certificate_of_a_file_to_end_is_told_and_told_anew() {
 }
 
 #[test]
-fn a_certificate_that_was_sound_when_it_was_read_is_warned_about_before_it_expires() {
+fn a_loaded_certificate_causes_a_warning_before_it_expires() {
     const YEAR_2100: i64 = 4_102_444_800;
     const DAY: i64 = 86_400;
     let dir = TempDir::new().expect("a folder");
@@ -142,7 +142,7 @@ fn a_certificate_that_was_sound_when_it_was_read_is_warned_about_before_it_expir
     }
 }
 
-/// Puts the files of another issue in place, one after the other, as an operator's tool would.
+/// Overwrites the files with new ones, one at a time, as an operator's tool would.
 fn replace(ca: &Ca, into: &Path, leaf: &Leaf) {
     ca.write(into, leaf);
 }
@@ -160,7 +160,7 @@ async fn certificates_change_without_a_restart_and_without_losing_a_connection()
     b.up(Direction::Incoming).await;
     assert_eq!((store_a.reload(), store_b.reload()), (Reload::Unchanged, Reload::Unchanged));
 
-    // Something unusable: the old ones stay.
+    // An invalid key is rejected, and the old files stay in use.
     let key = dir.path().join("b/node.key");
     let sound_key = std::fs::read(&key).expect("there");
     std::fs::write(&key, "half a ke").expect("written");
@@ -172,7 +172,7 @@ async fn certificates_change_without_a_restart_and_without_losing_a_connection()
     std::fs::write(&key, sound_key).expect("written");
     assert_eq!(store_b.reload(), Reload::Unchanged);
 
-    // b moves to another CA: its open connections stay, new ones are judged anew.
+    // b moves to another CA. Its open connections stay up, and new ones are verified against the new CA.
     replace(&new, &dir.path().join("b"), &Leaf::of("netsy://test/peer/b"));
     assert_eq!(store_b.reload(), Reload::Replaced);
     assert_eq!(store_b.reload(), Reload::Unchanged);
@@ -183,7 +183,7 @@ async fn certificates_change_without_a_restart_and_without_losing_a_connection()
     let d = Setup { tls: Some(old.node(dir.path(), CLUSTER, "d")), ..Setup::new("d") }.start().await;
     d.calls(&[&b]);
     d.event(|event| matches!(event, PeerEvent::Unreachable { .. }).then_some(())).await;
-    // d follows, while it keeps trying.
+    // d moves to the new CA too, and can then connect.
     replace(&new, &dir.path().join("d"), &Leaf::of("netsy://test/peer/d"));
     let store_d =
         TlsStore::load(new.write(&dir.path().join("d"), &Leaf::of("netsy://test/peer/d")), CLUSTER, &node_id("d"));
@@ -194,7 +194,7 @@ async fn certificates_change_without_a_restart_and_without_losing_a_connection()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn changed_files_are_found_by_themselves() {
+async fn changed_files_are_reloaded_automatically() {
     let dir = TempDir::new().expect("a folder");
     let (old, new) = (Ca::new(), Ca::new());
     let store_a = old.node(dir.path(), CLUSTER, "a");

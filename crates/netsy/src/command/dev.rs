@@ -1,4 +1,4 @@
-//! `netsy dev`: one command, one folder; one node, or a cluster of several.
+//! `netsy dev`: runs a development node or cluster in one directory.
 
 use super::dev_log;
 use super::dev_nodes::{self, Cluster};
@@ -147,7 +147,7 @@ fn settings(args: &DevArgs, store: &Path) -> anyhow::Result<Value> {
 }
 
 fn print_welcome(started: &Started, data_dir: &Path) {
-    // The node serves all the same where nobody reads this.
+    // The node keeps serving even if standard output is closed.
     if let Err(error) = say(&welcome(started, data_dir)) {
         tracing::warn!(event = "welcome_not_printed", "{error:#}");
     }
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_that_a_cluster_file_decides_are_not_just_ignored() {
+    fn copies_min_conflicts_with_a_cluster_file() {
         let copies = |line: &[&str]| Dev::try_parse_from(line).map(|dev| dev.args.copies_min);
         assert_eq!(copies(&["dev", "--config", "a.jsonc"]).expect("valid"), 2);
         assert_eq!(copies(&["dev", "--copies-min", "1"]).expect("valid"), 1);
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_in_the_welcome_ask_the_node_that_says_it() {
+    fn commands_in_the_welcome_message_use_the_nodes_endpoint() {
         let client = SocketAddr::from(([127, 0, 0, 1], 3379));
         let text = welcome(&Started { client, survives: String::new() }, Path::new("data"));
         for command in ["netsy status", "put hello", "get hello"] {

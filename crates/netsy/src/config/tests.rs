@@ -7,14 +7,15 @@ fn problems(text: &str) -> Vec<String> {
     parse(text).expect_err("should be refused")
 }
 
-/// The defaults that docs/configuration.md has for the keys of the cluster file.
+/// The defaults that docs/configuration.md lists for the keys of the cluster file.
 fn documented() -> BTreeMap<String, String> {
     let page = include_str!("../../../../docs/configuration.md");
     let (_, table) = page.split_once("\n## Cluster file\n").expect("the table");
     let (table, _) = table.split_once("\n## ").expect("its end");
     let mut found = BTreeMap::new();
     for row in table.lines().filter(|line| line.starts_with("| `")) {
-        // What is code in the first two cells. A key that begins with a dot is in the section of the row's first.
+        // Take the code spans of the first two cells. A key with a leading dot is in the section of the row's first
+        // key.
         let code = |cell: &'static str| -> Vec<&'static str> { cell.split('`').skip(1).step_by(2).collect() };
         let cells: Vec<_> = row.split('|').skip(1).take(2).map(code).collect();
         let section = cells[0][0].rsplit_once('.').map_or("", |(section, _)| section);
@@ -54,7 +55,7 @@ fn comments_and_trailing_commas_are_allowed() {
 }
 
 #[test]
-fn nothing_else_that_is_no_json_is() {
+fn other_json_extensions_are_refused() {
     for text in [
         r#"{"cluster_id": "a" "storage": {"bucket_name": "b"}}"#,
         r#"{'cluster_id': "a", "storage": {"bucket_name": "b"}}"#,
@@ -118,7 +119,7 @@ fn rules_between_keys() {
 }
 
 #[test]
-fn what_has_no_use_is_told() {
+fn ineffective_settings_get_a_warning() {
     let unused = parse(
         r#"{ "cluster_id": "a", "storage": { "provider": "file", "path": "d", "bucket_name": "b" },
              "replication": { "copies_min": 9 } }"#,
@@ -150,7 +151,7 @@ proptest::proptest! {
     }
 }
 
-/// A whole file with every kind of value, changed at random.
+/// Mutates a complete file that has every kind of value.
 #[test]
 fn fuzz_configuration() {
     use netsy_fuzz::Verdict;
@@ -168,9 +169,9 @@ fn fuzz_configuration() {
     netsy_fuzz::run("configuration", &corpus, 10_000, |input| Verdict::from(&parse(&String::from_utf8_lossy(input))));
 }
 
-/// Deeper than any stack.
+/// The nesting is deep enough to overflow any stack.
 #[test]
-fn nesting_without_end_is_refused() {
+fn excessive_nesting_is_refused() {
     for open in ["[", "{\"a\":", "/*", "\"", "[{\"cluster_id\":"] {
         assert!(parse(&open.repeat(200_000)).is_err(), "{open}");
         assert!(parse(&format!("{{\"cluster_id\": \"a\", \"storage\": {}", open.repeat(200_000))).is_err(), "{open}");

@@ -22,7 +22,7 @@ pub struct MemberInfo {
     pub peer_urls: Vec<String>,
     /// URLs for clients.
     pub client_urls: Vec<String>,
-    /// Whether it has no vote.
+    /// Whether it is a learner, which has no vote.
     pub learner: bool,
 }
 
@@ -107,7 +107,7 @@ impl Node {
         members
     }
 
-    /// The member with this id.
+    /// Looks up a member by id.
     pub async fn member(&self, id: u64) -> Option<MemberInfo> {
         let wanted = |member: &MemberInfo| member.id == id;
         let known = self.members().await.into_iter().find(wanted);
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn where_nobody_votes_nobody_is_a_learner() {
+    async fn an_empty_voter_set_makes_no_node_a_learner() {
         let folder = tempfile::tempdir().expect("folder");
         let node = alone(folder.path(), |_| ()).await;
         // The manifest as the last node to stop leaves it, with a version above any pending change.

@@ -1,4 +1,4 @@
-//! Leases (reference/etcd.md 1.4, 2.6) beyond what the mismatches cover.
+//! Lease semantics beyond those in the `mismatch_*` modules.
 
 use crate::check::{fails, revision};
 use netsy_api::etcdserverpb as pb;
@@ -89,7 +89,7 @@ async fn keep_alive_keeps_alive() {
 }
 
 #[tokio::test]
-async fn keep_alive_stream_answers_each_request_in_order() {
+async fn keep_alive_stream_responds_to_each_request_in_order() {
     let server = Server::start().await;
     let client = server.client().await;
     let (first, second) = (client.grant(50, 0).await, client.grant(60, 0).await);

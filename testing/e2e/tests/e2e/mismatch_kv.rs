@@ -1,4 +1,4 @@
-//! reference/etcd.md section 8, numbers 1 to 9: what a rewrite of etcd gets wrong most often in keys and transactions.
+//! Details of etcd's KV and transaction semantics that a reimplementation easily gets wrong.
 
 use crate::check::{delete_at, fails, keys, put_at, range_at, revision, txn_at};
 use netsy_api::etcdserverpb as pb;
@@ -9,7 +9,7 @@ use netsy_e2e::{Server, ops::watch_key};
 use tonic::Code;
 
 #[tokio::test]
-async fn mismatch_01_header_revisions() {
+async fn header_revisions() {
     let server = Server::start().await;
     let client = server.client().await;
     assert_eq!(client.revision().await, 1, "an empty store is at revision 1");
@@ -24,7 +24,7 @@ async fn mismatch_01_header_revisions() {
     let read_only = client.txn(txn(vec![], vec![op(get("a"))], vec![])).await.expect("a reading transaction");
     assert_eq!(revision(&read_only.header), 3);
 
-    // Inside: the old revision before the first write, the new one after it.
+    // Inner headers have the old revision before the first write, and the new one from then on.
     let ops = vec![
         op(get("a")),
         op(delete("nothing")),
@@ -59,7 +59,7 @@ async fn mismatch_01_header_revisions() {
 }
 
 #[tokio::test]
-async fn mismatch_02_compare_on_a_missing_key() {
+async fn compare_on_a_missing_key() {
     let server = Server::start().await;
     let client = server.client().await;
     let holds =
@@ -85,7 +85,7 @@ async fn mismatch_02_compare_on_a_missing_key() {
             assert!(!holds(compare("none", result, operand)).await, "value {result:?} {value:?} must not hold");
         }
     }
-    // An empty range is as a missing key; else every key in it must do.
+    // An empty range compares like a missing key. Otherwise every key in it must match.
     let over_range =
         |end: &str, result, operand| pb::Compare { range_end: end.to_owned().into(), ..compare("k", result, operand) };
     assert!(holds(over_range("l", CompareResult::Equal, TargetUnion::Version(0))).await);
@@ -102,7 +102,7 @@ async fn mismatch_02_compare_on_a_missing_key() {
 }
 
 #[tokio::test]
-async fn mismatch_03_nested_compares_see_the_state_before() {
+async fn nested_compares_see_the_state_before_the_transaction() {
     let server = Server::start().await;
     let client = server.client().await;
     client.put("a", "old").await;
@@ -118,7 +118,7 @@ async fn mismatch_03_nested_compares_see_the_state_before() {
 }
 
 #[tokio::test]
-async fn mismatch_04_duplicate_keys_in_both_branches() {
+async fn duplicate_keys_in_both_branches() {
     let server = Server::start().await;
     let client = server.client().await;
     let text = "etcdserver: duplicate key given in txn request";
@@ -188,7 +188,7 @@ async fn mismatch_04_duplicate_keys_in_both_branches() {
 }
 
 #[tokio::test]
-async fn mismatch_05_limit_before_sort_where_no_order_is_named() {
+async fn limit_applies_before_sorting_without_a_sort_order() {
     let server = Server::start().await;
     let client = server.client().await;
     for key in ["d", "c", "a", "b"] {
@@ -199,12 +199,12 @@ async fn mismatch_05_limit_before_sort_where_no_order_is_named() {
         let client = client.clone();
         async move { keys(&client.range(request).await.expect("range").kvs) }
     };
-    // Without an order the first keys are taken, one more than the limit, then sorted, then cut to the limit.
+    // Without a sort order, etcd takes the first `limit + 1` keys in key order, sorts them, and applies the limit.
     assert_eq!(sorted(SortTarget::Create, SortOrder::None, 1).await, ["k/a"], "of a, b");
     assert_eq!(sorted(SortTarget::Create, SortOrder::None, 2).await, ["k/c", "k/a"], "of a, b, c");
     assert_eq!(sorted(SortTarget::Create, SortOrder::None, 3).await, ["k/d", "k/c", "k/a"]);
     assert_eq!(sorted(SortTarget::Create, SortOrder::None, 0).await, ["k/d", "k/c", "k/a", "k/b"]);
-    // With one, all are sorted first.
+    // With a sort order, it sorts all keys first.
     assert_eq!(sorted(SortTarget::Create, SortOrder::Ascend, 2).await, ["k/d", "k/c"]);
     assert_eq!(sorted(SortTarget::Create, SortOrder::Descend, 2).await, ["k/b", "k/a"]);
     assert_eq!(sorted(SortTarget::Key, SortOrder::Descend, 2).await, ["k/d", "k/c"]);
@@ -218,7 +218,7 @@ async fn mismatch_05_limit_before_sort_where_no_order_is_named() {
 }
 
 #[tokio::test]
-async fn mismatch_06_count_is_the_total() {
+async fn count_ignores_limit_and_filters() {
     let server = Server::start().await;
     let client = server.client().await;
     for at in 0..5 {
@@ -243,7 +243,7 @@ async fn mismatch_06_count_is_the_total() {
 }
 
 #[tokio::test]
-async fn mismatch_07_read_at_the_compacted_revision() {
+async fn read_at_the_compacted_revision() {
     let server = Server::start().await;
     let client = server.client().await;
     for value in ["1", "2", "3"] {
@@ -258,7 +258,7 @@ async fn mismatch_07_read_at_the_compacted_revision() {
 }
 
 #[tokio::test]
-async fn mismatch_08_tombstone_at_the_compacted_revision() {
+async fn tombstone_at_the_compacted_revision() {
     let server = Server::start().await;
     let client = server.client().await;
     client.put("a", "1").await;
@@ -271,7 +271,7 @@ async fn mismatch_08_tombstone_at_the_compacted_revision() {
 }
 
 #[tokio::test]
-async fn mismatch_09_compacting_the_same_revision_again() {
+async fn compacting_the_same_revision_again() {
     let server = Server::start().await;
     let client = server.client().await;
     client.put("a", "1").await;
