@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Shared by the `run` scripts of clients, kubeadm and migration: tools, isolation and reporting.
+# Shared by the `run` scripts of clients, kubelet and migration: tools, isolation and reporting.
 
 root="$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)"
 tools="${NETSY_TOOLS:-$root/.tools}"

@@ -25,6 +25,7 @@ func machineChecks(at places) ([]check, error) {
 		{"systemd::unit", at.unit},
 		{"systemd::service", at.service},
 		{"systemd::user_data", at.userData},
+		{"systemd::debian_etcd", at.debianEtcd},
 	}, nil
 }
 
@@ -70,14 +71,14 @@ func (at places) image() error {
 		return ignored("podman can run nothing here: " + lastLine(err))
 	}
 	folder := filepath.Join(at.work, "image")
-	if _, err := output(filepath.Join(at.deploy, "container/root"), at.netsy, filepath.Join(folder, "image")); err != nil {
+	if _, err := output(filepath.Join(at.deploy, "container/root"), at.netsy, filepath.Join(folder, "image"), at.etcd); err != nil {
 		return err
 	}
 	text, err := os.ReadFile(filepath.Join(at.deploy, "container/Containerfile"))
 	if err != nil {
 		return err
 	}
-	// The first stage is on an image of a registry, and compiles netsy for many minutes; it ends with what was just done.
+	// The earlier stages need a registry and compile for many minutes; they end with what was just done.
 	_, last, found := strings.Cut(string(text), "\nFROM scratch\n")
 	if !found {
 		return errors.New("the Containerfile has no stage that begins FROM scratch")

@@ -23,9 +23,9 @@ type check struct {
 	run  func() error
 }
 
-// Where things are: the folder deploy, the programs, and a folder for what is made on the way.
+// Where things are: the folder deploy, netsy, etcd's build, and a folder for what is made on the way.
 type places struct {
-	deploy, netsy, work string
+	deploy, netsy, etcd, work string
 }
 
 func main() {
@@ -35,15 +35,7 @@ func main() {
 	if len(os.Args) < 3 {
 		must(errors.New("usage: deploy/check/run [PART]"))
 	}
-	at := places{deploy: os.Args[1], netsy: os.Args[2]}
-	if len(os.Args) == 5 && os.Args[3] == "--render" {
-		values, err := readValues(os.Args[4])
-		must(err)
-		text, err := at.render(values)
-		must(err)
-		fmt.Print(text)
-		return
-	}
+	at := places{deploy: os.Args[1], netsy: os.Args[2], etcd: os.Getenv("ETCD37")}
 	part := strings.Join(os.Args[3:], " ")
 	var err error
 	at.work, err = os.MkdirTemp("", "netsy-deploy-")
