@@ -28,7 +28,7 @@ pub use embed::{Builder, Embedded, Error};
 pub use netsy_api::etcdserverpb as pb;
 /// Key-value pairs and watch events.
 pub use netsy_api::mvccpb;
-pub use netsy_peer::tls::TlsFiles;
+pub use netsy_net::tls::TlsFiles;
 pub use netsy_service::request::Request;
 pub use netsy_service::status::{Code, Status};
 pub use netsy_service::{Client, Watch};

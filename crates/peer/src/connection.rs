@@ -1,7 +1,6 @@
 //! Drives one connection. All its work runs in one task, and the output of one poll is sent in one write.
 
 use crate::error::Lost;
-use crate::net::Socket;
 use crate::outbox::Outbox;
 use crate::tasks::Tasks;
 use crate::wire::Wire;
@@ -13,6 +12,7 @@ use h2::server::SendResponse;
 use h2::{Ping, PingPong, RecvStream};
 use http::Request;
 use netsy_api::peer::{Goodbye, SessionFrame, session_frame};
+use netsy_net::Socket;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;

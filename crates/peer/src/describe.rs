@@ -3,9 +3,9 @@
 use crate::dial::connect_to;
 use crate::error::DialError;
 use crate::link::{DESCRIBE_PATH, open_call};
-use crate::net::Socket;
-use crate::tls::PeerTls;
 use bytes::Bytes;
+use netsy_net::Socket;
+use netsy_net::tls::PeerTls;
 use std::time::Duration;
 
 /// A longer response is not a description.

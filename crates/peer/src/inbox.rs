@@ -1,10 +1,10 @@
 //! Reads the messages of one stream from its HTTP/2 DATA frames.
 
 use crate::error::Lost;
-use crate::framing::{BadPrefix, Framing};
 use bytes::Bytes;
 use futures::future::poll_fn;
 use h2::RecvStream;
+use netsy_net::framing::{BadPrefix, Framing};
 use prost::Message;
 use std::task::{Context, Poll, ready};
 

@@ -1,4 +1,4 @@
-//! The transport between nodes, and mutual TLS with netsy's identities for both peers and clients.
+//! The transport between nodes, on the sockets and TLS of `netsy_net`.
 //!
 //! A peer connection has a handshake that negotiates the protocol version, and carries engine messages, replication
 //! streams and forwarded requests. `netsy/peer.proto` describes the wire format.
@@ -17,26 +17,17 @@ mod describe;
 mod dial;
 pub mod engine_wire;
 mod error;
-pub mod framing;
-mod gathered;
 mod handler;
 mod hub;
-mod identity;
 mod inbox;
 mod link;
 mod listen;
-pub mod net;
-mod newcomers;
 mod outbox;
 mod peers;
 mod replicate;
-mod security;
-mod seldom;
 mod session;
 mod socket;
 mod tasks;
-#[allow(clippy::disallowed_methods, reason = "not simulated")]
-pub mod tls;
 mod traffic;
 mod version;
 mod wire;
@@ -45,15 +36,22 @@ pub mod witness_wire;
 pub use config::PeerConfig;
 pub use describe::describe;
 pub use error::{CallError, DialError, Lost, NotSent, Outcome, SendError, StartError, Unanswered};
-pub use gathered::{Gathered, Gathering};
 pub use handler::{Direction, ForwardReply, ForwardRequest, Handler, LocalNode, PeerEvent, Remote};
-pub use identity::{CLIENT_NAME_BYTES_MAX, Identity, InvalidIdentity, Role, SCHEME};
-pub use newcomers::{Newcomer, Newcomers};
 pub use peers::{Peer, Peers};
 pub use replicate::{
     EncodedEntries, FollowerStream, FrameReceiver, FrameSender, FrameStream, PrimaryStream, append_frame,
     decode_entries,
 };
-pub use seldom::Seldom;
 pub use traffic::Traffic;
 pub use version::{VERSION_MAX, VERSION_MIN, Versions};
+
+// Released paths of items that `netsy_net` defines.
+pub use netsy_net::{
+    CLIENT_NAME_BYTES_MAX, Gathered, Gathering, Identity, InvalidIdentity, Newcomer, Newcomers, Role, SCHEME, Seldom,
+    framing, tls,
+};
+
+/// The socket types of [`netsy_net`].
+pub mod net {
+    pub use netsy_net::{Address, Connection, Listener, Listeners, Socket, Stream, Target, Url};
+}

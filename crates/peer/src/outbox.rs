@@ -4,11 +4,11 @@
 //! allows. Byte offsets track its progress: a message whose first byte was not taken was never sent.
 
 use crate::error::{Lost, SendError};
-use crate::framing::PREFIX_BYTES;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::poll_fn;
 use h2::SendStream;
 use http::{HeaderMap, HeaderValue};
+use netsy_net::framing::PREFIX_BYTES;
 use parking_lot::Mutex;
 use prost::Message;
 use std::collections::VecDeque;

@@ -2,11 +2,11 @@
 
 use crate::error::{DialError, Lost};
 use crate::handler::{Handler, LocalNode, Remote};
-use crate::identity::{Identity, Role};
 use crate::inbox::Inbox;
 use crate::version::Versions;
 use netsy_api::ids::{Incarnation, NodeId, Session};
 use netsy_api::peer::{Hello, Refusal, SessionFrame, Welcome, refusal, session_frame};
+use netsy_net::{Identity, Role};
 use std::net::SocketAddr;
 use std::sync::Arc;
 

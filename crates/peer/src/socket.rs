@@ -1,6 +1,6 @@
 //! Socket options of peer connections.
 
-use crate::net::Stream;
+use netsy_net::Stream;
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
 use std::time::Duration;

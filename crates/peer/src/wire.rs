@@ -4,8 +4,8 @@
 //! call. System calls and wake-ups are most of a small message's cost. The HTTP/2 library fills the buffer and the
 //! driver drains it in the same task, so the lock is never contended.
 
-use crate::gathered::{Gathered, Gathering};
 use crate::traffic::Counted;
+use netsy_net::{Gathered, Gathering};
 use parking_lot::Mutex;
 use std::io;
 use std::pin::Pin;

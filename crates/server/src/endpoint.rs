@@ -1,8 +1,8 @@
 //! Where a server listens, and with which TLS.
 
 use crate::transport::connection::ConnectionLimits;
-use netsy_peer::net::Address;
-use netsy_peer::tls::{ClientTls, EtcdTls};
+use netsy_net::Address;
+use netsy_net::tls::{ClientTls, EtcdTls};
 use netsy_service::metrics::Latencies;
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,7 +5,7 @@ use crate::health_port::{self, NoNodeYet};
 use crate::metrics::Metrics;
 use crate::server::{ServerError, join};
 use crate::tls::PerListener;
-use netsy_peer::net::{Address, Listener, Listeners};
+use netsy_net::{Address, Listener, Listeners};
 use netsy_service::metrics::Latencies;
 use std::io;
 use std::net::SocketAddr;

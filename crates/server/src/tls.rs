@@ -3,9 +3,8 @@
 use crate::endpoint::{Security, Tls};
 use crate::transport::handshake::Handshake;
 use crate::transport::listener::{Accepted, Acceptor};
-use netsy_peer::Seldom;
-use netsy_peer::net::{Connection, Socket, Stream};
-use netsy_peer::tls::{ClientTls, Presented};
+use netsy_net::tls::{ClientTls, Presented};
+use netsy_net::{Connection, Seldom, Socket, Stream};
 use netsy_service::Certificate;
 use std::io;
 use std::net::SocketAddr;

@@ -542,8 +542,7 @@ async fn code_written_for_the_first_release_still_compiles() {
     let refused = WithoutPrefixes.prefixes(Request::new(PrefixesRequest {})).await.unwrap_err();
     assert_eq!(refused.code(), Code::Unimplemented);
 
-    let status =
-        netsy_server::grpc::status::Status::from(netsy_peer::framing::BadPrefix::TooLong { length: 2, max: 1 });
+    let status = netsy_server::grpc::status::Status::from(netsy_net::framing::BadPrefix::TooLong { length: 2, max: 1 });
     assert_eq!(status.code, Code::ResourceExhausted);
 
     fn is_unwind_safe<T: std::panic::UnwindSafe + std::panic::RefUnwindSafe>() {}

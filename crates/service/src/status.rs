@@ -1,6 +1,6 @@
 //! How a call ends: a gRPC code and a text that clients match by string.
 
-use netsy_peer::framing::BadPrefix;
+use netsy_net::framing::BadPrefix;
 use std::borrow::Cow;
 
 /// gRPC's status codes, with their wire values.

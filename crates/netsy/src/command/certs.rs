@@ -1,14 +1,14 @@
 //! `netsy certs`: creates a CA and certificates for nodes, clients and operators, for evaluation.
 //!
-//! Certificates from an organization's own CA work too. Only their URI SAN matters (`netsy_peer::Identity`).
+//! Certificates from an organization's own CA work too. Only their URI SAN matters (`netsy_net::Identity`).
 
 use super::node_client::{quoted, say};
 use crate::{config, input};
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::{Args, Subcommand};
 use netsy_api::ids::{NodeId, check_name};
-use netsy_peer::Identity;
-use netsy_peer::tls::{CaIdentity, ca_identity};
+use netsy_net::Identity;
+use netsy_net::tls::{CaIdentity, ca_identity};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, SanType,
@@ -295,7 +295,7 @@ fn write_new(path: &Path, text: &str) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use netsy_peer::tls::{TlsFiles, TlsStore};
+    use netsy_net::tls::{TlsFiles, TlsStore};
     use std::os::unix::fs::PermissionsExt;
     use tempfile::TempDir;
 

@@ -7,7 +7,7 @@ use http::{HeaderValue, Request, StatusCode, Uri};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use netsy_peer::net::Socket;
+use netsy_net::Socket;
 use prost::Message;
 use std::time::Duration;
 use tonic::body::Body;

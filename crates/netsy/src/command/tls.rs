@@ -3,7 +3,7 @@
 use anyhow::{anyhow, bail};
 use clap::Args;
 use netsy_api::ids::NodeId;
-use netsy_peer::tls::{TlsFiles, TlsStore};
+use netsy_net::tls::{TlsFiles, TlsStore};
 use std::path::PathBuf;
 use std::sync::Arc;
 

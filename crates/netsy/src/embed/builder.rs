@@ -4,7 +4,7 @@ use super::{Embedded, Error, supervisor};
 use crate::config::{self, Loaded};
 use crate::input;
 use netsy_api::ids::{ClusterUid, NodeId};
-use netsy_peer::tls::{TlsFiles, TlsStore};
+use netsy_net::tls::{TlsFiles, TlsStore};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! The task that runs an embedded node, rebuilds it when necessary, and stops it.
 
 use super::{Builder, Embedded, Error};
+use netsy_net::Address;
+use netsy_net::tls::RELOAD_INTERVAL;
 use netsy_node::{Exit, Node, NodeConfig, OpenOptions, Opened, PeerListen, open_files};
-use netsy_peer::net::Address;
-use netsy_peer::tls::RELOAD_INTERVAL;
 use netsy_server::{Endpoint, Endpoints, GatewayOptions, Options, Security, Server, Sockets, Tls};
 use netsy_service::Client;
 use std::error::Error as StdError;

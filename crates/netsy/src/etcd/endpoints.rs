@@ -3,10 +3,10 @@
 use super::flags::Flags;
 use super::member::{ListenUrl, Member};
 use anyhow::{Context, bail};
+use netsy_net::tls::EtcdTls;
+use netsy_net::tls::PeerTls;
+use netsy_net::{Address, Listener};
 use netsy_node::PeerEndpoint;
-use netsy_peer::net::{Address, Listener};
-use netsy_peer::tls::EtcdTls;
-use netsy_peer::tls::PeerTls;
 use netsy_server::{Endpoint, Endpoints, Latencies, Security, Tls};
 use std::sync::Arc;
 

@@ -8,12 +8,12 @@ use crate::command::run_node::{Mode, Prepared, StartStatus};
 use anyhow::ensure;
 use netsy_api::ids::Revision;
 use netsy_mvcc::WriteRequest;
+use netsy_net::Url;
+use netsy_net::tls::{EtcdTls, RELOAD_INTERVAL};
 use netsy_node::membership::{self, Join, Joined};
 use netsy_node::{ClusterCache, Node, NodeConfig, StartError};
 use netsy_objects::manifest::{ClusterManifest, JsonObject, Registration};
 use netsy_objects::{Buckets, keys};
-use netsy_peer::net::Url;
-use netsy_peer::tls::{EtcdTls, RELOAD_INTERVAL};
 use std::sync::Arc;
 use std::time::Duration;
 

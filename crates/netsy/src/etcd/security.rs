@@ -4,7 +4,7 @@ use super::flags::Flags;
 use super::member::{ListenUrl, Member};
 use super::self_signed;
 use anyhow::{Context, anyhow, bail, ensure};
-use netsy_peer::tls::{Allowed, EtcdTls, EtcdTlsConfig, KeyPairFiles, Protocols, Side, TlsVersion};
+use netsy_net::tls::{Allowed, EtcdTls, EtcdTlsConfig, KeyPairFiles, Protocols, Side, TlsVersion};
 use netsy_service::auth::AuthOptions;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! The certificates of `--auto-tls` and `--peer-auto-tls`.
 
-use netsy_peer::tls::KeyPairFiles;
+use netsy_net::tls::KeyPairFiles;
 use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair};
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};

@@ -5,8 +5,8 @@ use super::security::{self, TlsPlan};
 use super::{catalog, check_unsupported, config_file};
 use netsy_backup::{EtcdDirectory, EtcdPaths};
 use netsy_fuzz::Verdict;
+use netsy_net::tls::Allowed;
 use netsy_objects::Provider;
-use netsy_peer::tls::Allowed;
 use std::path::Path;
 use std::time::Duration;
 

@@ -6,7 +6,7 @@ use crate::transport::shared::{ConnShared, HeldBytes};
 use bytes::Bytes;
 use futures::future::{BoxFuture, poll_fn};
 use h2::RecvStream;
-use netsy_peer::framing::Framing;
+use netsy_net::framing::Framing;
 use netsy_service::errors::cancelled;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};

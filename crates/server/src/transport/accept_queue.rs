@@ -5,7 +5,7 @@
 //! server first blocks new SYNs, then lets pending handshakes finish, and finally accepts everything in the queue
 //! (docs/decisions/0011).
 
-use netsy_peer::net::{Connection, Listeners, Stream};
+use netsy_net::{Connection, Listeners, Stream};
 use socket2::SockRef;
 use std::io;
 use std::net::SocketAddr;
@@ -79,7 +79,7 @@ fn take_queued(mut accept: impl FnMut() -> io::Result<io::Result<(Stream, Socket
 #[cfg(test)]
 mod tests {
     use super::*;
-    use netsy_peer::net::Listener;
+    use netsy_net::Listener;
 
     #[tokio::test]
     async fn one_failed_accept_does_not_lose_the_others() {

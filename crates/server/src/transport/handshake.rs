@@ -1,7 +1,7 @@
 //! Turns an accepted socket into the stream that requests arrive on.
 
 use super::listener::{Accepted, Acceptor};
-use netsy_peer::net::{Connection, Stream};
+use netsy_net::{Connection, Stream};
 use netsy_service::Certificate;
 use std::io;
 use tokio::io::{AsyncRead, AsyncWrite};

@@ -3,7 +3,7 @@
 use super::frame_meter::{FrameScanner, TYPE_GOAWAY, TYPE_RST_STREAM};
 use h2::Reason;
 use netsy_mvcc::auth::AuthError;
-use netsy_peer::Seldom;
+use netsy_net::Seldom;
 use netsy_service::errors::refused;
 use netsy_service::rpc::Rpc;
 use netsy_service::status::{Code, Status};

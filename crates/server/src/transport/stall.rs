@@ -4,8 +4,8 @@
 //! flow control is reset. A connection whose socket is blocked cannot carry a reset, so it is closed.
 
 use super::shared::ConnShared;
+use netsy_net::Seldom;
 use netsy_node::Reservation;
-use netsy_peer::Seldom;
 use std::future::pending;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;

@@ -8,7 +8,7 @@ use super::authority::AuthorityFilter;
 use super::frame_meter::FrameMeter;
 use super::refusals::{RefusalDetector, log_refusal};
 use crate::metrics::Traffic;
-use netsy_peer::{Gathered, Gathering};
+use netsy_net::{Gathered, Gathering};
 use parking_lot::Mutex;
 use std::io;
 use std::net::SocketAddr;

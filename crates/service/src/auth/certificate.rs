@@ -3,7 +3,7 @@
 use crate::rpc::Rpc;
 use crate::status::{Code, Status};
 use netsy_mvcc::auth::Caller;
-use netsy_peer::{Identity, InvalidIdentity, Role};
+use netsy_net::{Identity, InvalidIdentity, Role};
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;

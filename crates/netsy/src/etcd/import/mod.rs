@@ -17,13 +17,13 @@ use anyhow::{Context, bail, ensure};
 use lock::{Contender, HeldLock, Turn};
 use netsy_api::ids::Nonce;
 use netsy_backup::{ClusterSettings, EtcdDirectory, EtcdPaths, Point, Progress, RestoreOptions, Target};
+use netsy_net::tls::{EtcdTls, PeerTls};
 use netsy_node::StartError;
 use netsy_objects::import::{DirectorySummary, ImportRecord, ImportReport};
 use netsy_objects::placeholder::{ClusterObject, Contents};
 use netsy_objects::read::ReadError;
 use netsy_objects::snapshot::WriteError;
 use netsy_objects::{Buckets, StoreError, Version, keys, probe};
-use netsy_peer::tls::{EtcdTls, PeerTls};
 use std::sync::Arc;
 use std::time::Duration;
 

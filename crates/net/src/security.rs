@@ -43,11 +43,13 @@ impl PeerTls {
         Ok((listeners.into_iter().collect(), Self(Mode::Urls(Arc::new(Urls { tls, serves_tls })))))
     }
 
-    pub(crate) fn is_by_url(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_by_url(&self) -> bool {
         matches!(self.0, Mode::Urls(_))
     }
 
-    pub(crate) fn expiry(&self) -> Option<Expiry> {
+    #[doc(hidden)]
+    pub fn expiry(&self) -> Option<Expiry> {
         match &self.0 {
             Mode::Identities(store) => Some(store.expiry()),
             Mode::Urls(urls) => urls.tls.as_ref().map(|tls| tls.expiry()),
@@ -55,7 +57,8 @@ impl PeerTls {
     }
 
     /// Secures an outgoing connection. The caller checks that the identity, if there is one, is the expected node's.
-    pub(crate) async fn connect(&self, address: &str, stream: Stream) -> io::Result<(Socket, Option<Identity>)> {
+    #[doc(hidden)]
+    pub async fn connect(&self, address: &str, stream: Stream) -> io::Result<(Socket, Option<Identity>)> {
         let urls = match &self.0 {
             Mode::Identities(store) => return store.connect_peer(stream).await.map(|(tls, id)| (tls, Some(id))),
             Mode::Urls(urls) => urls,
@@ -69,7 +72,8 @@ impl PeerTls {
     }
 
     /// Secures an incoming connection.
-    pub(crate) async fn accept(&self, connection: Connection) -> io::Result<(Socket, Option<Identity>)> {
+    #[doc(hidden)]
+    pub async fn accept(&self, connection: Connection) -> io::Result<(Socket, Option<Identity>)> {
         let Connection { listener, stream, .. } = connection;
         match &self.0 {
             Mode::Identities(store) => store.accept_peer(stream).await.map(|(tls, id)| (tls, Some(id))),

@@ -9,7 +9,7 @@ use tokio::net::lookup_host;
 /// An `http`, `https`, `unix` or `unixs` URL. It displays as it was written.
 ///
 /// ```
-/// use netsy_peer::net::{Target, Url};
+/// use netsy_net::{Target, Url};
 ///
 /// let url: Url = "https://[::1]:2379".parse().unwrap();
 /// assert!(url.is_tls());

@@ -1,0 +1,23 @@
+//! Sockets, TLS and message framing, shared by peer and client connections.
+//!
+//! This crate knows nothing of the messages that it carries.
+//!
+//! Start reading at [`Listeners`] and [`Stream`], then [`tls`].
+
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
+pub mod framing;
+mod gathered;
+mod identity;
+mod net;
+mod newcomers;
+mod security;
+mod seldom;
+#[allow(clippy::disallowed_methods, reason = "not simulated")]
+pub mod tls;
+
+pub use gathered::{Gathered, Gathering};
+pub use identity::{CLIENT_NAME_BYTES_MAX, Identity, InvalidIdentity, Role, SCHEME};
+pub use net::{Address, Connection, Listener, Listeners, Socket, Stream, Target, Url};
+pub use newcomers::{Newcomer, Newcomers};
+pub use seldom::Seldom;
