@@ -13,9 +13,9 @@ use http::{Method, StatusCode};
 use crate::bucket::{
     Bucket, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, SwapOutcome, Upload, Version,
 };
-use crate::histogram::{self, Histogram};
 use crate::keys;
 use crate::provider::is_list_query;
+use netsy_runtime::histogram::{self, Histogram};
 
 /// The kind of an object, for metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -22,15 +22,12 @@ pub mod fault;
 pub mod feature_level;
 pub mod format;
 pub mod gated;
-pub mod histogram;
 pub mod identity;
 #[doc(hidden)]
 pub mod import;
 pub mod inspect;
 pub mod keys;
 pub mod log_reader;
-#[allow(clippy::disallowed_methods, reason = "a simulation never throttles")]
-pub mod low_priority;
 pub mod manifest;
 pub mod member;
 pub mod object_log;
@@ -53,3 +50,6 @@ pub use bucket::{
 };
 pub use config::{Encryption, Provider, StorageConfig};
 pub use provider::{Buckets, LATENCY_VARIABLE, fs_ops, open, open_over, open_read_only};
+
+// Released paths of modules that `netsy_runtime` defines.
+pub use netsy_runtime::{histogram, low_priority};

@@ -3,13 +3,13 @@
 use crate::format::file::unpacked_bytes;
 use crate::format::{ChunkFile, ChunkInfo, FILE_BYTES_MAX, SegmentFile, decode_chunk, decode_segment};
 use crate::keys;
-use crate::low_priority::aside;
 use crate::object_log::{ListedSegment, LogPoint, ObjectLog, Source};
 use crate::read::{ReadError, decode_twice, get};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
 use netsy_api::ids::{LogIndex, Position};
 use netsy_api::log::Entry;
+use netsy_runtime::low_priority::aside;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -47,7 +47,7 @@ impl ReadBudget {
 }
 
 /// Runs a decoder without stalling other tasks. Large input goes to a low-priority thread, unless the read is
-/// [`Awaited`](crate::low_priority::Awaited).
+/// [`Awaited`](netsy_runtime::low_priority::Awaited).
 pub(crate) async fn decode<T: Send + 'static>(
     bytes: Bytes,
     decoder: impl Fn(&Bytes) -> T + Send + Sync + 'static,

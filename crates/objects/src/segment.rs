@@ -4,13 +4,13 @@
 use crate::format::{ChunkFile, ChunkInfo, encode_segment};
 use crate::keys;
 use crate::log_reader::LogFile;
-use crate::low_priority::upkeep;
 use crate::object_log::{ListedChunk, ListedSegment, LogListing, ObjectLog, Source};
 use crate::read::{ReadError, get, twice};
 use crate::settle::{Settled, create_settled};
 use crate::snapshot::{first_readable, list_snapshots};
 use futures::StreamExt;
 use netsy_api::ids::ChunkSeq;
+use netsy_runtime::low_priority::upkeep;
 use netsy_runtime::simulation::is_mutant;
 use std::collections::HashSet;
 

@@ -2,8 +2,12 @@
 //!
 //! In production these functions call Tokio and the operating system. Under a [`simulation::Simulator`] a seed decides
 //! instead. `clippy.toml` keeps the simulated crates from going around this one.
+//!
+//! It also has the [throttling of background work](low_priority) and the [histograms](histogram) that several crates use.
 
 mod clock;
+pub mod histogram;
+pub mod low_priority;
 pub mod simulation;
 mod tasks;
 mod threads;

@@ -17,7 +17,7 @@ use netsy_api::log::{Entry, Mutation};
 use netsy_localdb as localdb;
 use netsy_mvcc::Event;
 use netsy_mvcc::StoreConfig;
-use netsy_objects::low_priority::Awaited;
+use netsy_runtime::low_priority::Awaited;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -8,7 +8,7 @@ use netsy_api::ids::{LogIndex, Position};
 use netsy_localdb as localdb;
 use netsy_localdb::{RowMeta, RowWhat, ScanOptions};
 use netsy_mvcc::{LoadEnd, Store, StoreConfig};
-use netsy_objects::low_priority::{at_low_priority, give_way, gives_way_alike, is_left_out};
+use netsy_runtime::low_priority::{at_low_priority, give_way, gives_way_alike, is_left_out};
 use tokio::time::Instant;
 
 /// Threads that read the database while this one builds the index.

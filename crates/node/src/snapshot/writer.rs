@@ -12,12 +12,12 @@ use futures::Stream;
 use netsy_api::ids::{Position, Revision};
 use netsy_api::log::Row;
 use netsy_localdb as localdb;
-use netsy_objects::low_priority::{give_way, with_long_rests};
 use netsy_objects::manifest::SnapshotManifest;
 use netsy_objects::object_log::LogPoint;
 use netsy_objects::snapshot::{
     NotChecked, SnapshotOptions, SnapshotSpec, WriteError, check_snapshot, newest_snapshot, write_snapshot_with_schema,
 };
+use netsy_runtime::low_priority::{give_way, with_long_rests};
 use netsy_runtime::simulation::{is_mutant, limit};
 use std::sync::atomic::Ordering;
 use std::time::Duration;

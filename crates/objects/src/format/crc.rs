@@ -1,7 +1,7 @@
 //! CRC-64/NVME, and the form in which it is stored behind the bytes it covers.
 
-use crate::low_priority::{PIECE_BYTES, in_pieces};
 use crc_fast::{CrcAlgorithm, Digest};
+use netsy_runtime::low_priority::{PIECE_BYTES, in_pieces};
 
 /// CRC-64/NVME of `bytes`.
 pub fn checksum(bytes: &[u8]) -> u64 {

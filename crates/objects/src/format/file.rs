@@ -5,10 +5,10 @@ use super::error::FormatError;
 use super::frame::{CRC_BYTES, FRAME_BYTES_MIN, FrameReader, put_frame};
 use super::record::{entry_len, put_entry, put_row, row_len};
 use super::{BODY_BYTES_MAX, COMPRESS_ABOVE_BYTES, HEADER_BYTES_MAX, SCHEMA_VERSION, crc};
-use crate::low_priority::{give_way, in_pieces};
 use bytes::Bytes;
 use netsy_api::file::{ChunkInfo, Compression, FileFooter, FileHeader};
 use netsy_api::log::{Entry, Mutation, Row};
+use netsy_runtime::low_priority::{give_way, in_pieces};
 use parking_lot::Mutex;
 use prost::Message;
 use std::cell::RefCell;
@@ -465,7 +465,7 @@ fn decompress_to(mut stored: &[u8], body: &mut Vec<u8>) -> std::io::Result<()> {
 #[cfg(target_os = "linux")]
 mod tests {
     use super::*;
-    use crate::low_priority::with_long_rests;
+    use netsy_runtime::low_priority::with_long_rests;
 
     /// The calling thread's voluntary context switches, which include its sleeps.
     fn rests() -> i64 {

@@ -6,11 +6,11 @@
 use super::error::FormatError;
 use super::file::{Body, BodyWriter, EncodedFile, FileReader, Rooms, assemble};
 use super::record::read_row;
-use crate::low_priority::in_pieces;
 use bytes::Bytes;
 use netsy_api::file::{FileHeader, Kind};
 use netsy_api::ids::{LogIndex, Position};
 use netsy_api::log::Row;
+use netsy_runtime::low_priority::in_pieces;
 use std::sync::Arc;
 
 /// Builds a part. Rows are encoded immediately and not retained.

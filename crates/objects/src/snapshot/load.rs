@@ -6,13 +6,13 @@ use crate::format::part::decode_part_in;
 use crate::format::{FormatError, PartFile};
 use crate::keys::{self, SnapshotKey};
 use crate::log_reader::{self, ReadBudget};
-use crate::low_priority::upkeep;
 use crate::manifest::{JsonObject, SnapshotManifest, SnapshotPart};
 use crate::read::{ReadError, decode_twice, get, list_all, twice};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
 use netsy_api::ids::LogIndex;
 use netsy_api::log::Row;
+use netsy_runtime::low_priority::upkeep;
 use std::sync::Arc;
 
 /// Parts fetched concurrently.

@@ -7,7 +7,6 @@ use crate::bucket::{Bucket, StoreError};
 use crate::format::part::FinishedPart;
 use crate::format::{FormatError, PartBuilder, crc, decode_part};
 use crate::keys;
-use crate::low_priority::upkeep;
 use crate::manifest::{JsonObject, ManifestError, SCHEMA_VERSION, SnapshotManifest, SnapshotPart, TermRun};
 use crate::object_log::LogPoint;
 use crate::read::ReadError;
@@ -15,6 +14,7 @@ use crate::settle::{Settled, create_settled};
 use futures::stream::{FuturesUnordered, Stream, StreamExt};
 use netsy_api::ids::{LogIndex, NodeId, Revision, Session, UnixMillis};
 use netsy_api::log::Row;
+use netsy_runtime::low_priority::upkeep;
 use std::collections::HashMap;
 use std::sync::Arc;
 

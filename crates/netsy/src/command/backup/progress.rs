@@ -17,7 +17,7 @@ pub const FOLLOWING: &str = "following";
 
 /// Progress is shown only until `work` returns, so results are printed afterwards.
 pub fn run<T>(work: impl AsyncFnOnce(&Progress) -> anyhow::Result<T>) -> anyhow::Result<T> {
-    netsy_objects::low_priority::never_throttle();
+    netsy_runtime::low_priority::never_throttle();
     let runtime = tokio::runtime::Runtime::new().context("starting the runtime")?;
     let (progress, (running, finished)) = (&Progress::default(), channel::<()>());
     let result = std::thread::scope(|scope| {

@@ -18,7 +18,7 @@ use super::run_blocking;
 use crate::bucket::{
     CreateOutcome, ErrorKind, Listed, Object, Result, StoreError, SwapOutcome, Upload, Version, key_fault,
 };
-use crate::low_priority::{self, REST_MIN, give_way, in_pieces, with_rests};
+use netsy_runtime::low_priority::{self, REST_MIN, give_way, in_pieces, with_rests};
 
 /// Bytes of a large object that are written between two syncs.
 const SYNCED_BYTES: usize = 256 << 10;

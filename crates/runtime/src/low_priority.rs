@@ -26,9 +26,11 @@ const STRETCH_MAX: Duration = Duration::from_micros(250);
 /// queued on another one.
 const REST: Duration = Duration::from_micros(150);
 /// The shortest sleep that timers allow, for work that others wait for.
-pub(crate) const REST_MIN: Duration = Duration::from_micros(1);
+#[doc(hidden)]
+pub const REST_MIN: Duration = Duration::from_micros(1);
 /// Bytes processed between two calls of [`give_way`].
-pub(crate) const PIECE_BYTES: usize = 64 << 10;
+#[doc(hidden)]
+pub const PIECE_BYTES: usize = 64 << 10;
 
 static PLACES: LazyLock<Places> =
     LazyLock::new(|| Places::new(available_parallelism().map_or(1, |processors| processors.get().saturating_sub(1))));
@@ -53,8 +55,9 @@ pub fn never_throttle() {
     THROTTLED.store(false, Ordering::Relaxed);
 }
 
-pub(crate) fn is_throttled() -> bool {
-    THROTTLED.load(Ordering::Relaxed) && !netsy_runtime::simulation::is_active()
+#[doc(hidden)]
+pub fn is_throttled() -> bool {
+    THROTTLED.load(Ordering::Relaxed) && !crate::simulation::is_active()
 }
 
 /// A guard that marks a restore as urgent, because others wait for it. While one exists, new work runs at normal
@@ -113,7 +116,8 @@ pub fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T
 ///
 /// # Errors
 /// Fails if the work panics or the runtime shuts down.
-pub(crate) async fn aside<S: Send + 'static, T: Send + 'static>(
+#[doc(hidden)]
+pub async fn aside<S: Send + 'static, T: Send + 'static>(
     mut on: S,
     work: impl Fn(&mut S) -> T + Send + Sync + 'static,
 ) -> Result<(S, T), JoinError> {
@@ -121,14 +125,15 @@ pub(crate) async fn aside<S: Send + 'static, T: Send + 'static>(
         let done = at_low_priority(|| work(&mut on)).unwrap_or_else(|_| work(&mut on));
         (on, done)
     };
-    netsy_runtime::spawn_blocking(work).await
+    crate::spawn_blocking(work).await
 }
 
 /// Like [`aside`], but also [limited to half a CPU](with_long_rests).
 ///
 /// # Errors
 /// As for [`aside`].
-pub(crate) async fn upkeep<S: Send + 'static, T: Send + 'static>(
+#[doc(hidden)]
+pub async fn upkeep<S: Send + 'static, T: Send + 'static>(
     on: S,
     work: impl Fn(&mut S) -> T + Send + Sync + 'static,
 ) -> Result<(S, T), JoinError> {
@@ -152,7 +157,8 @@ pub fn with_long_rests<T>(work: impl FnOnce() -> T) -> T {
 }
 
 /// Runs `work` on this thread, sleeping for `rest` in [`give_way`] after each run of work. Blocks.
-pub(crate) fn with_rests<T>(rest: Duration, work: impl FnOnce() -> T) -> T {
+#[doc(hidden)]
+pub fn with_rests<T>(rest: Duration, work: impl FnOnce() -> T) -> T {
     struct Before(Option<Duration>);
     impl Drop for Before {
         fn drop(&mut self) {
@@ -196,7 +202,8 @@ pub fn gives_way_alike() -> Option<impl Fn() + Send + Sync> {
 }
 
 /// Splits `bytes` into pieces, with a yield point before each.
-pub(crate) fn in_pieces(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+#[doc(hidden)]
+pub fn in_pieces(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     bytes.chunks(PIECE_BYTES).inspect(|_| give_way())
 }
 
