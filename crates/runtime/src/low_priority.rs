@@ -13,6 +13,9 @@ use std::thread::{available_parallelism, scope};
 use std::time::{Duration, Instant};
 use tokio::task::JoinError;
 
+/// The released target, which log filters name.
+const LOG_TARGET: &str = "netsy_objects::low_priority";
+
 /// Work is starved if it has run this long and received less than 1/[`CROWDED_SHARE`] of that as CPU time. All work in
 /// this process then runs at normal priority for [`CROWDED_FOR`].
 const CROWDED_AFTER: Duration = Duration::from_secs(2);
@@ -232,7 +235,12 @@ impl Crowd {
         }
         if is_crowded(self.took, self.worked) {
             self.until = Some(Instant::now() + CROWDED_FOR);
-            tracing::debug!(took = ?self.took, worked = ?self.worked, "low-priority work is starved of CPU time");
+            tracing::debug!(
+                target: LOG_TARGET,
+                took = ?self.took,
+                worked = ?self.worked,
+                "low-priority work is starved of CPU time"
+            );
         }
         (self.took, self.worked) = (Duration::ZERO, Duration::ZERO);
     }
