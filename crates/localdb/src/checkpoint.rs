@@ -3,7 +3,7 @@
 //! A thread with its own connection runs a passive checkpoint and syncs the database every [`STEP_FRAMES`] frames.
 //! SQLite resets the WAL (writes it from the start again) only once every frame is checkpointed, which never happens
 //! while the writer keeps appending. So when the WAL has [`TURN_FRAMES`], the thread repeats the checkpoint until few
-//! frames remain, then blocks the writer for one last pass. A reset keeps the file's size, up to [`KEPT_BYTES`],
+//! frames remain, then blocks the writer for one last pass. A reset keeps the file's size, up to `KEPT_BYTES`,
 //! because overwriting allocated blocks syncs faster than appending.
 //!
 //! An open read transaction also prevents a reset, and overlapping readers could do so forever. From [`LONG_FRAMES`]
@@ -14,7 +14,8 @@
 //! after a restart.
 
 use crate::connection::{
-    PAGE_BYTES, Role, checkpoint_passive, checkpoint_patiently, make_index_room, open, sync_database,
+    FRAME_HEADER_BYTES, OFTEN, PAGE_BYTES, ROOM_FRAMES, Role, WAL_HEADER_BYTES, checkpoint_passive,
+    checkpoint_patiently, make_index_room, open, sync_database,
 };
 use crate::folder::Folder;
 use crate::{Error, files};
@@ -26,9 +27,6 @@ use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Lowers the thresholds, so that power-loss tests often interrupt checkpoints and WAL resets.
-const OFTEN: bool = cfg!(feature = "crashfs");
-
 /// The number of new frames that triggers a background checkpoint.
 pub(crate) const STEP_FRAMES: u32 = if OFTEN { 60 } else { 3_000 };
 /// The WAL length from which the checkpointer tries to get it reset.
@@ -37,18 +35,11 @@ pub(crate) const TURN_FRAMES: u32 = if OFTEN { 150 } else { 6_000 };
 const LEFT_FRAMES_MAX: u32 = if OFTEN { 10 } else { 200 };
 /// Bounds the passes before the last one, in case the writer appends faster than they checkpoint.
 const PASSES_MAX: u32 = 4;
-/// Frames preallocated in the WAL file.
-const ROOM_FRAMES: u64 = if OFTEN { 200 } else { 7_500 };
-/// The WAL length from which the last pass waits for readers. It matches [`KEPT_BYTES`].
+/// The WAL length from which the last pass waits for readers. It matches `KEPT_BYTES`.
 const LONG_FRAMES: u32 = 4 * ROOM_FRAMES as u32;
 /// The longest wait for readers. netsy's own reads are far shorter. After a timeout, which an operator's tool can
 /// cause, the checkpointer waits again only when the WAL has doubled.
 const READERS_WAIT_MAX: Duration = Duration::from_millis(500);
-/// The sizes of a frame's header and of the WAL's header.
-const FRAME_HEADER_BYTES: u64 = 24;
-const WAL_HEADER_BYTES: u64 = 32;
-/// The size to which a reset truncates a larger WAL. A large entry or a long read can grow it beyond this.
-pub(crate) const KEPT_BYTES: u64 = WAL_HEADER_BYTES + 4 * ROOM_FRAMES * (PAGE_BYTES + FRAME_HEADER_BYTES);
 /// SQLite's WAL index grows in regions of this size, each of which covers at least `INDEX_FRAMES` frames.
 const INDEX_BYTES: u32 = 32 << 10;
 const INDEX_FRAMES: u64 = 4_062;
@@ -260,6 +251,7 @@ pub(crate) fn make_room(conn: &Connection, database: &Path) -> Result<(), Error>
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::connection::KEPT_BYTES;
     use crate::connection::tests::change_methods;
     use crate::{Batch, LocalDb, OpenOptions};
     use netsy_api::ids::Term;

@@ -9,9 +9,16 @@
 //! They are separate so that startup can verify keys without reading values, and a get can verify a value without
 //! decoding the rest of its row. NULL counts as 0 or as no bytes; `kind` determines which columns are NULL.
 
-use crate::inventory::RowId;
-use crate::row_codec::Columns;
+use netsy_api::ids::{LogIndex, Position, Term};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+/// Identifies a row's content: a position can be reused after a truncation, but never with the same index and term.
+#[derive(Clone, Copy)]
+pub(crate) struct RowId {
+    pub position: Position,
+    pub index: LogIndex,
+    pub term: Term,
+}
 
 pub(crate) fn of_words<const N: usize>(words: [u64; N]) -> u64 {
     xxh3_64(words.map(u64::to_le_bytes).as_flattened())
@@ -22,21 +29,7 @@ pub(crate) fn of_value(id: RowId, value: Option<&[u8]>) -> u64 {
     xxh3_64_with_seed(value.unwrap_or_default(), seed)
 }
 
-pub(crate) fn of_columns(columns: &Columns<'_>, value_checksum: u64) -> u64 {
-    let head = &columns.head;
-    let seed = of_words([
-        head.position.0,
-        head.index.0,
-        head.term.0,
-        head.time.0 as u64,
-        head.revision.0 as u64,
-        u64::from(head.sub),
-        columns.kind as u64,
-        columns.create_revision.unwrap_or(0) as u64,
-        columns.version.unwrap_or(0) as u64,
-        columns.lease.unwrap_or(0) as u64,
-        columns.value_bytes,
-        value_checksum,
-    ]);
-    xxh3_64_with_seed(columns.key.unwrap_or_default(), seed)
+/// The row's checksum. `columns` are the words of the seed, in the order given above.
+pub(crate) fn of_row(key: Option<&[u8]>, columns: [u64; 12]) -> u64 {
+    xxh3_64_with_seed(key.unwrap_or_default(), of_words(columns))
 }

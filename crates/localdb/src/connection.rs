@@ -1,7 +1,6 @@
 //! Opens SQLite connections with the settings that durability and performance depend on.
 
 use crate::Error;
-use crate::checkpoint::KEPT_BYTES;
 use rusqlite::{Connection, OpenFlags, ffi};
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -9,6 +8,16 @@ use std::time::Duration;
 
 /// The database's page size.
 pub(crate) const PAGE_BYTES: u64 = 4096;
+
+/// Lowers the WAL's thresholds, so that power-loss tests often interrupt checkpoints and WAL resets.
+pub(crate) const OFTEN: bool = cfg!(feature = "crashfs");
+/// Frames preallocated in the WAL file.
+pub(crate) const ROOM_FRAMES: u64 = if OFTEN { 200 } else { 7_500 };
+/// The sizes of a frame's header and of the WAL's header.
+pub(crate) const FRAME_HEADER_BYTES: u64 = 24;
+pub(crate) const WAL_HEADER_BYTES: u64 = 32;
+/// The size to which a reset truncates a larger WAL. A large entry or a long read can grow it beyond this.
+pub(crate) const KEPT_BYTES: u64 = WAL_HEADER_BYTES + 4 * ROOM_FRAMES * (PAGE_BYTES + FRAME_HEADER_BYTES);
 
 /// What a connection is for.
 #[derive(Clone, Copy, PartialEq, Eq)]

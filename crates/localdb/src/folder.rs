@@ -18,7 +18,9 @@ static RESTORES: AtomicU64 = AtomicU64::new(0);
 ///
 /// The database goes first. Left without its WAL, it would open in an older state and forget its promises. A WAL
 /// without a database is harmless: SQLite removes it when it creates the next one.
-const BESIDE: [&str; 6] = ["", "-wal", "-shm", "-journal", crate::watermark::SUFFIX, DAMAGE_SUFFIX];
+const BESIDE: [&str; 6] = ["", "-wal", "-shm", "-journal", WATERMARK_SUFFIX, DAMAGE_SUFFIX];
+/// The file that holds a lower bound on the number of commits.
+pub(crate) const WATERMARK_SUFFIX: &str = "-commits";
 /// The file that marks a database as damaged and says why.
 pub(crate) const DAMAGE_SUFFIX: &str = "-damaged";
 

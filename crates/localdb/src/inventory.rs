@@ -4,21 +4,14 @@
 //! page has brought back. Every read is therefore also compared with the inventory.
 
 use crate::Error;
+use crate::checksum::RowId;
 use crate::progress::{TermRun, term_at};
 use crate::row_codec::{Columns, SELECT_KEYS};
 use crate::state::State;
-use netsy_api::ids::{LogIndex, Position, Term};
+use netsy_api::ids::Position;
 use roaring::RoaringTreemap;
 use rusqlite::Connection;
 use std::path::Path;
-
-/// Identifies a row's content: a position can be reused after a truncation, but never with the same index and term.
-#[derive(Clone, Copy)]
-pub(crate) struct RowId {
-    pub position: Position,
-    pub index: LogIndex,
-    pub term: Term,
-}
 
 /// The database as of the writer's last completed transaction.
 #[derive(Clone)]

@@ -4,21 +4,21 @@ use crate::checkpoint::{Checkpointer, make_room};
 use crate::connection::{self, Role, report_wal_frames};
 use crate::folder::{DAMAGE_SUFFIX, Folder};
 use crate::gathered_writes::gather_log;
+use crate::identity::{Identity, insert_identity};
 use crate::inventory::Inventory;
 use crate::readers::Readers;
 use crate::schema::{self, Found};
-use crate::stable_scan::ScanState;
+use crate::shared::Shared;
 use crate::state::{Ledger, State};
 use crate::watermark::Watermark;
 use crate::{Error, Writer, files, migrate};
 use netsy_api::ids::{Incarnation, Term};
 use parking_lot::{Mutex, RwLock};
 use roaring::RoaringTreemap;
+use rusqlite::Connection;
 use rusqlite::config::DbConfig;
-use rusqlite::{Connection, OptionalExtension, params};
 use std::path::Path;
-use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 
 /// A node's local database; see [`LocalDb::open`].
 pub struct LocalDb;
@@ -36,54 +36,6 @@ impl OpenOptions {
     /// Options for this cluster, with the default VFS.
     pub fn new(cluster_id: impl Into<String>) -> Self {
         Self { cluster_id: cluster_id.into(), vfs: None }
-    }
-}
-
-/// The node's identity, as the database records it (R11).
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Identity {
-    /// The cluster's ID.
-    pub cluster_id: String,
-    /// A random ID, generated when the database is created.
-    pub incarnation: Incarnation,
-    /// The number of earlier starts. [`Writer::count_start`] adds the current one.
-    pub boot_counter: u64,
-    /// The highest term promised (R2).
-    pub promised_term: Term,
-    /// Whether this call created the database.
-    pub created: bool,
-}
-
-/// State shared by the writer and the readers.
-pub(crate) struct Shared {
-    pub folder: Folder,
-    pub vfs: Option<String>,
-    pub inventory: RwLock<Inventory>,
-    /// Held from the start of a transaction that deletes rows until the inventory reflects it.
-    pub deleting: Mutex<()>,
-    pub damage: OnceLock<String>,
-    pub scans: Mutex<Vec<Weak<ScanState>>>,
-    /// Bytes written to the write-ahead log since the database was opened.
-    pub wal_bytes: Arc<AtomicU64>,
-}
-
-impl Shared {
-    /// Records `error` if it means that the database is damaged.
-    pub(crate) fn noting(&self, error: Error) -> Error {
-        let Some(detail) = error.damage() else { return error };
-        self.record_damage(detail);
-        Error::damaged(self.folder.database(), detail)
-    }
-
-    /// Keeps the first damage, also in a file: opening reads no values, so a restart would not find it again.
-    pub(crate) fn record_damage(&self, detail: &str) {
-        self.damage.get_or_init(|| {
-            if let Err(error) = std::fs::write(Folder::beside(self.folder.database(), DAMAGE_SUFFIX), detail) {
-                // The next read of the damaged row reports it again.
-                tracing::debug!(%error, "could not write the damage marker");
-            }
-            detail.to_owned()
-        });
     }
 }
 
@@ -211,37 +163,6 @@ fn create(conn: &mut Connection, path: &Path, cluster_id: &str) -> Result<State,
     state.save(&tx).map_err(failed)?;
     tx.commit().map_err(failed)?;
     Ok(state)
-}
-
-pub(crate) fn insert_identity(conn: &Connection, identity: &Identity) -> rusqlite::Result<()> {
-    conn.execute(
-        "INSERT INTO identity (one, cluster_id, incarnation, boot_counter, promised_term) VALUES (1, ?1, ?2, ?3, ?4)",
-        params![
-            identity.cluster_id,
-            identity.incarnation.to_string(),
-            identity.boot_counter as i64,
-            identity.promised_term.0 as i64
-        ],
-    )?;
-    Ok(())
-}
-
-pub(crate) fn load_identity(conn: &Connection, path: &Path) -> Result<Identity, Error> {
-    let damaged = |detail: String| Error::Damaged { path: path.to_path_buf(), detail };
-    let (cluster_id, incarnation, boot, promised) = conn
-        .query_row("SELECT cluster_id, incarnation, boot_counter, promised_term FROM identity", [], |row| {
-            Ok((row.get::<_, String>(0)?, row.get::<_, String>(1)?, row.get::<_, i64>(2)?, row.get::<_, i64>(3)?))
-        })
-        .optional()
-        .map_err(|e| Error::sqlite(path, "reading the identity in", e))?
-        .ok_or_else(|| damaged("table identity is empty".to_string()))?;
-    Ok(Identity {
-        cluster_id,
-        incarnation: incarnation.parse().map_err(|e| damaged(format!("identity: {e}")))?,
-        boot_counter: boot as u64,
-        promised_term: Term(promised as u64),
-        created: false,
-    })
 }
 
 /// Verifies a database and its owner without writing to it. A new one has no inventory.

@@ -2,9 +2,8 @@
 
 use crate::Error;
 use crate::connection::{self, PAGE_BYTES, Role};
-use crate::open::Shared;
-use crate::row_codec::RowHead;
-use crate::verified::SELECT_VALUE;
+use crate::row_codec::{RowHead, SELECT_VALUE};
+use crate::shared::Shared;
 use bytes::Bytes;
 use netsy_api::ids::{LogIndex, Position, Revision};
 use netsy_api::log::{Entry, Row};

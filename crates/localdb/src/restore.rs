@@ -5,8 +5,8 @@
 
 use crate::connection::{self, Role};
 use crate::gathered_writes::{flush, gather, gather_log};
+use crate::identity::insert_identity;
 use crate::inventory::Inventory;
-use crate::open::insert_identity;
 use crate::progress::{LogEnd, Progress, TermRun, Uploaded};
 use crate::row_codec::{INSERT, RowHead, insert_entry, insert_row};
 use crate::steady_sync::SteadySync;

@@ -11,8 +11,7 @@
 //! | 6 compact | | revision | | | |
 //! | 7 alarm | | 1 raised, 0 cleared | which alarm | member id | |
 
-use crate::checksum;
-use crate::inventory::RowId;
+use crate::checksum::{self, RowId};
 use bytes::Bytes;
 use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term, UnixMillis};
 use netsy_api::log::{AlarmKind, Entry, Mutation, Record, Row};
@@ -47,6 +46,7 @@ pub(crate) const SELECT_KEYS: &str =
     select!("CASE version WHEN 0 THEN value END, checksum, value_checksum FROM rows WHERE position BETWEEN ? AND ?");
 pub(crate) const SELECT_VALUES: &str =
     select!("value, checksum, value_checksum FROM rows WHERE position BETWEEN ? AND ?");
+pub(crate) const SELECT_VALUE: &str = "SELECT idx, term, value_checksum, value FROM rows WHERE position = ?1";
 pub(crate) const SELECT_SCHEMA_1: &str = select!("value FROM rows");
 
 /// The columns that every kind of row has.
@@ -129,7 +129,26 @@ impl<'a> Columns<'a> {
     /// Computes the row's checksum and its value's checksum. Needs the value.
     pub(crate) fn checksums(&self) -> (u64, u64) {
         let of_value = checksum::of_value(self.head.id(), self.value);
-        (checksum::of_columns(self, of_value), of_value)
+        (self.checksum(of_value), of_value)
+    }
+
+    fn checksum(&self, value_checksum: u64) -> u64 {
+        let head = &self.head;
+        let columns = [
+            head.position.0,
+            head.index.0,
+            head.term.0,
+            head.time.0 as u64,
+            head.revision.0 as u64,
+            u64::from(head.sub),
+            self.kind as u64,
+            self.create_revision.unwrap_or(0) as u64,
+            self.version.unwrap_or(0) as u64,
+            self.lease.unwrap_or(0) as u64,
+            self.value_bytes,
+            value_checksum,
+        ];
+        checksum::of_row(self.key, columns)
     }
 
     /// Decodes a row without verifying it.
@@ -153,7 +172,7 @@ impl<'a> Columns<'a> {
     pub(crate) fn verified(row: &'a rusqlite::Row<'_>, with_value: bool) -> Result<(Self, u64), String> {
         let columns = Self::read(row, with_value)?;
         let (of_row, of_value) = (number(row, 13)? as u64, number(row, 14)? as u64);
-        if checksum::of_columns(&columns, of_value) != of_row {
+        if columns.checksum(of_value) != of_row {
             return Err(format!("checksum mismatch in row {}", columns.head.position));
         }
         if (with_value || columns.is_record()) && checksum::of_value(columns.head.id(), columns.value) != of_value {

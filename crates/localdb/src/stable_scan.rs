@@ -6,41 +6,18 @@
 
 use crate::connection::{self, Role};
 use crate::row_codec::{Columns, INSERT, RowHead, SELECT_KEYS, SELECT_VALUES, insert_row};
-use crate::{Error, Readers, files, schema};
+use crate::scan_state::{Progress, ScanState, Scratch};
+use crate::{Error, Readers, schema};
 use netsy_api::ids::Position;
 use netsy_api::log::Row;
 use parking_lot::Mutex;
-use rusqlite::Connection;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 /// Reads the rows that existed when it began, in order. Clones share their position.
 #[derive(Clone)]
-pub struct StableScan(Arc<ScanState>);
-
-pub(crate) struct ScanState {
+pub struct StableScan {
     readers: Readers,
-    last: Position,
-    progress: Mutex<Progress>,
-}
-
-struct Progress {
-    /// Rows through this one have been returned.
-    after: Position,
-    /// An error means that a deleted row is lost to this scan.
-    scratch: Result<Option<Scratch>, String>,
-}
-
-/// Copies of deleted rows. It is named like a restore's database, so the next start removes it after a crash.
-struct Scratch {
-    conn: Connection,
-    path: PathBuf,
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _ = files::remove_if_there(&self.path);
-    }
+    state: Arc<ScanState>,
 }
 
 impl Readers {
@@ -48,11 +25,11 @@ impl Readers {
     pub fn begin_stable_scan(&self, end: Position) -> StableScan {
         let last = Position(end.0.saturating_sub(1)).min(self.shared().inventory.read().state.end.position);
         let progress = Mutex::new(Progress { after: Position(0), scratch: Ok(None) });
-        let scan = Arc::new(ScanState { readers: self.clone(), last, progress });
+        let scan = Arc::new(ScanState { last, progress });
         let mut scans = self.shared().scans.lock();
         scans.retain(|scan| scan.strong_count() > 0);
         scans.push(Arc::downgrade(&scan));
-        StableScan(scan)
+        StableScan { readers: self.clone(), state: scan }
     }
 
     /// Whether [`preserve`](Self::preserve) has anything to do.
@@ -116,7 +93,8 @@ impl StableScan {
         value_bytes_max: Option<usize>,
         decode: impl Fn(&Columns<'_>, u64) -> Result<T, String>,
     ) -> Result<Vec<T>, Error> {
-        let ScanState { readers, last, progress } = &*self.0;
+        let readers = &self.readers;
+        let ScanState { last, progress } = &*self.state;
         let with_values = value_bytes_max.is_some();
         // Adds a row to a page and returns whether the page has space for another.
         let add = |page: &mut Page<T>, row: &Columns<'_>, checksum| {

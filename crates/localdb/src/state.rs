@@ -5,7 +5,7 @@
 
 use crate::Error;
 use crate::checksum::of_words;
-use crate::open::{Identity, load_identity};
+use crate::identity::{Identity, load_identity};
 use crate::progress::{LogEnd, Progress, TermRun, Uploaded};
 use netsy_api::ids::{ChunkSeq, LogIndex, Position, Revision, Term};
 use rusqlite::{Connection, params_from_iter};

@@ -1,16 +1,14 @@
 //! The path that every read of rows takes: checksums, the inventory, and the damage report.
 
-use crate::inventory::RowId;
+use crate::Error;
+use crate::checksum::{self, RowId};
 use crate::readers::Readers;
 use crate::row_codec::{Columns, SELECT_KEYS, SELECT_VALUES};
 use crate::state::{State, words};
-use crate::{Error, checksum};
 use bytes::Bytes;
 use netsy_api::ids::{LogIndex, Position, Term};
 use rusqlite::{CachedStatement, Connection};
 use std::ops::RangeInclusive;
-
-pub(crate) const SELECT_VALUE: &str = "SELECT idx, term, value_checksum, value FROM rows WHERE position = ?1";
 
 impl Readers {
     /// The first damage that any read or write has found. It is never cleared, and the database does not open again.
@@ -77,7 +75,7 @@ impl Readers {
         Ok(last)
     }
 
-    /// Reads one value with the statement [`SELECT_VALUE`].
+    /// Reads one value with the statement [`SELECT_VALUE`](crate::row_codec::SELECT_VALUE).
     pub(crate) fn read_value(
         &self,
         select: &mut CachedStatement<'_>,

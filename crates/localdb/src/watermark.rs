@@ -10,13 +10,11 @@
 
 use crate::Error;
 use crate::checksum::of_words;
-use crate::folder::Folder;
+use crate::folder::{Folder, WATERMARK_SUFFIX};
 use crate::state::State;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-
-pub(crate) const SUFFIX: &str = "-commits";
 
 pub(crate) struct Watermark {
     file: File,
@@ -27,7 +25,7 @@ pub(crate) struct Watermark {
 impl Watermark {
     /// Call this before SQLite opens `database`. A watermark without a database is discarded.
     pub(crate) fn open(database: &Path) -> Result<Self, Error> {
-        let path = Folder::beside(database, SUFFIX);
+        let path = Folder::beside(database, WATERMARK_SUFFIX);
         let file = File::options().read(true).write(true).create(true).truncate(!database.exists()).open(&path);
         let file = file.map_err(|e| Error::io(&path, "opening", e))?;
         let mut bytes = [[0; 8]; 3];

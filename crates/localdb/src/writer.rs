@@ -3,9 +3,9 @@
 use crate::checkpoint::Checkpointer;
 use crate::connection::system_errno;
 use crate::gathered_writes::forget_log;
-use crate::open::Shared;
 use crate::progress::{LogEnd, Progress, TermRun, Uploaded, term_at};
 use crate::row_codec::{Columns, INSERT, SELECT_KEYS, insert_entry};
+use crate::shared::Shared;
 use crate::state::State;
 use crate::watermark::Watermark;
 use crate::{Error, Readers};

@@ -1,0 +1,31 @@
+//! The position of a stable scan, and the deleted rows that are kept for it.
+
+use crate::files;
+use netsy_api::ids::Position;
+use parking_lot::Mutex;
+use rusqlite::Connection;
+use std::path::PathBuf;
+
+pub(crate) struct ScanState {
+    pub last: Position,
+    pub progress: Mutex<Progress>,
+}
+
+pub(crate) struct Progress {
+    /// Rows through this one have been returned.
+    pub after: Position,
+    /// An error means that a deleted row is lost to this scan.
+    pub scratch: Result<Option<Scratch>, String>,
+}
+
+/// Copies of deleted rows. It is named like a restore's database, so the next start removes it after a crash.
+pub(crate) struct Scratch {
+    pub conn: Connection,
+    pub path: PathBuf,
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let _ = files::remove_if_there(&self.path);
+    }
+}

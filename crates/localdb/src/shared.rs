@@ -1,0 +1,42 @@
+//! What the writer and the readers of one database share.
+
+use crate::Error;
+use crate::folder::{DAMAGE_SUFFIX, Folder};
+use crate::inventory::Inventory;
+use crate::scan_state::ScanState;
+use parking_lot::{Mutex, RwLock};
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock, Weak};
+
+/// State shared by the writer and the readers.
+pub(crate) struct Shared {
+    pub folder: Folder,
+    pub vfs: Option<String>,
+    pub inventory: RwLock<Inventory>,
+    /// Held from the start of a transaction that deletes rows until the inventory reflects it.
+    pub deleting: Mutex<()>,
+    pub damage: OnceLock<String>,
+    pub scans: Mutex<Vec<Weak<ScanState>>>,
+    /// Bytes written to the write-ahead log since the database was opened.
+    pub wal_bytes: Arc<AtomicU64>,
+}
+
+impl Shared {
+    /// Records `error` if it means that the database is damaged.
+    pub(crate) fn noting(&self, error: Error) -> Error {
+        let Some(detail) = error.damage() else { return error };
+        self.record_damage(detail);
+        Error::damaged(self.folder.database(), detail)
+    }
+
+    /// Keeps the first damage, also in a file: opening reads no values, so a restart would not find it again.
+    pub(crate) fn record_damage(&self, detail: &str) {
+        self.damage.get_or_init(|| {
+            if let Err(error) = std::fs::write(Folder::beside(self.folder.database(), DAMAGE_SUFFIX), detail) {
+                // The next read of the damaged row reports it again.
+                tracing::debug!(%error, "could not write the damage marker");
+            }
+            detail.to_owned()
+        });
+    }
+}
