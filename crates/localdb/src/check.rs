@@ -21,12 +21,14 @@ WHERE idx < i OR term < t OR revision < r
   OR idx - i > position - p
 LIMIT ?1";
 
-/// Invariants of a single row.
+/// Invariants of a single row. A put with version 0 is a system record.
 const SHAPE: &str = "
 SELECT format('row %d (kind %d) has columns that do not belong together', position, kind) FROM rows
 WHERE position < 1 OR idx < 1 OR kind NOT BETWEEN 1 AND 7
   OR (kind IN (1, 2) AND (typeof(key) <> 'blob' OR length(key) = 0))
-  OR (kind = 1 AND (typeof(value) <> 'blob' OR version < 1 OR create_revision > revision OR create_revision < 1))
+  OR (kind = 1 AND (typeof(value) <> 'blob' OR version < 0))
+  OR (kind = 1 AND version > 0 AND (create_revision > revision OR create_revision < 1))
+  OR (kind = 1 AND version = 0 AND (create_revision <> 0 OR lease <> 0))
   OR (kind <> 1 AND value IS NOT NULL)
   OR (kind IN (3, 4, 5) AND coalesce(lease, 0) = 0)
 LIMIT ?1";

@@ -51,6 +51,23 @@ fn database(log: Vec<(i64, Mutation)>) -> (TempDir, Writer, Readers) {
 }
 
 #[test]
+fn the_integrity_check_accepts_records() {
+    let (_directory, _writer, readers) = database(log("second"));
+    assert_eq!(readers.integrity_check().expect("check"), Vec::<String>::new());
+}
+
+#[test]
+fn the_integrity_check_rejects_a_put_that_is_neither_a_key_change_nor_a_record() {
+    for change in ["version = 1", "version = -1", "create_revision = 1", "lease = 1"] {
+        let (directory, _writer, readers) = database(log("second"));
+        let conn = rusqlite::Connection::open(directory.path().join("db.sqlite3")).expect("open");
+        conn.execute(&format!("UPDATE rows SET {change} WHERE position = 1"), []).expect("update");
+        let expected = ["row 1 (kind 1) has columns that do not belong together"];
+        assert_eq!(readers.integrity_check().expect("check"), expected, "{change}");
+    }
+}
+
+#[test]
 fn a_scan_without_values_returns_whole_records() {
     let (directory, writer, readers) = database(log("second"));
     drop((writer, readers));
