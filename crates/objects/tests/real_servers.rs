@@ -52,7 +52,7 @@ async fn assert_404s_are_believed(config: &StorageConfig) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_404s_of_real_servers_are_believed() {
+async fn the_404s_of_seaweedfs_and_other_real_servers_are_believed() {
     for start in [Server::seaweedfs, Server::moto, Server::rclone] {
         let server = start();
         assert_404s_are_believed(&config(&server)).await;

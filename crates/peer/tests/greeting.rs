@@ -377,9 +377,10 @@ async fn a_wrong_node_cluster_or_host_name_is_reported() {
     other.calls(&[&b]);
     let error = unreachable(&other).await;
     assert!(matches!(&error, DialError::Refused { text, .. } if text.contains("cluster")), "{error}");
-    a.peers.set_addresses([(node_id("e"), "nowhere.invalid:1".into())]);
+    // A name that contains NUL is rejected before any lookup.
+    a.peers.set_addresses([(node_id("e"), "no\0where:1".into())]);
     a.event(|event| match event {
-        PeerEvent::Unreachable { error: DialError::Resolve { .. } | DialError::Connect { .. }, .. } => Some(()),
+        PeerEvent::Unreachable { error: DialError::Resolve { .. }, .. } => Some(()),
         _ => None,
     })
     .await;
