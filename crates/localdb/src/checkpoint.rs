@@ -250,6 +250,8 @@ pub(crate) fn make_room(conn: &Connection, database: &Path) -> Result<(), Error>
 
 #[cfg(test)]
 mod tests {
+    #![allow(unsafe_code, reason = "injects faults into SQLite")]
+
     use super::*;
     use crate::connection::KEPT_BYTES;
     use crate::connection::tests::change_methods;

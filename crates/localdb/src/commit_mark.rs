@@ -10,6 +10,8 @@
 //! | index: 8 bytes | term: 8 bytes | check value of index, term and incarnation: 16 bytes |
 //! ```
 
+#![allow(unsafe_code, reason = "maps a file into memory")]
+
 use crate::{Batch, Error, Writer};
 use memmap2::MmapMut;
 use netsy_api::ids::{Incarnation, LogIndex, Term};

@@ -1,5 +1,7 @@
 //! Opens SQLite connections with the settings that durability and performance depend on.
 
+#![allow(unsafe_code, reason = "calls SQLite functions that rusqlite does not wrap")]
+
 use crate::Error;
 use rusqlite::{Connection, OpenFlags, ffi};
 use std::path::Path;

@@ -4,6 +4,8 @@
 //! compile-time flag changes that, and a crate cannot set one for a dependency: `cargo install --git` does not read
 //! `.cargo/config.toml`. This VFS is the system's with one method replaced.
 
+#![allow(unsafe_code, reason = "implements a SQLite VFS")]
+
 use rusqlite::ffi;
 use std::ffi::{CStr, OsStr, c_char, c_int, c_void};
 use std::fs::File;

@@ -8,6 +8,8 @@
 //! truncation, a size query and the close. A sync therefore still covers every earlier write, but a write's error may
 //! surface in a later call.
 
+#![allow(unsafe_code, reason = "replaces SQLite's file methods")]
+
 use crate::connection;
 use rusqlite::{Connection, ffi};
 use std::ffi::{c_int, c_void};

@@ -312,6 +312,8 @@ fn hand_over(conn: &Connection) -> rusqlite::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    #![allow(unsafe_code, reason = "injects faults into SQLite")]
+
     use super::*;
     use crate::connection::tests::change_methods;
     use crate::gathered_writes::tests::change_real_methods;

@@ -424,6 +424,8 @@ fn delete_rows(conn: &Connection, positions: &[Position], state: &mut State) -> 
 
 #[cfg(test)]
 mod tests {
+    #![allow(unsafe_code, reason = "injects faults into SQLite")]
+
     use super::*;
     use crate::{LocalDb, OpenOptions};
     use netsy_api::ids::{LeaseId, UnixMillis};

@@ -1,6 +1,7 @@
 //! Measures the state machine's time and memory with many keys.
 //!
 //! `cargo run --release -p netsy-mvcc --example speed [keys]`
+#![allow(unsafe_code, reason = "implements a counting allocator")]
 #![allow(clippy::disallowed_methods, reason = "a measurement needs a clock")]
 
 use bytes::Bytes;

@@ -90,6 +90,7 @@ enum Command {
     CrashfsRecover { dir: std::path::PathBuf },
 }
 
+#[allow(unsafe_code, reason = "modifies the environment")]
 fn main() -> ExitCode {
     // SAFETY: no other thread has been started.
     match unsafe { parse_command() }.and_then(run) {
@@ -106,6 +107,7 @@ fn main() -> ExitCode {
 /// # Safety
 ///
 /// Modifies the environment: no other thread may be running.
+#[allow(unsafe_code, reason = "modifies the environment")]
 unsafe fn parse_command() -> anyhow::Result<Command> {
     let mut warnings = vec![];
     let mut line: Vec<_> = std::env::args_os().collect();

@@ -3,6 +3,8 @@
 //! The C library's allocator spends a third of the CPU time of a put load in `malloc` and `free`, because requests are
 //! allocated on one thread and freed on another (decision 0007).
 
+#![allow(unsafe_code, reason = "implements the global allocator")]
+
 use libmimalloc_sys as mi;
 use std::alloc::{GlobalAlloc, Layout};
 

@@ -3,6 +3,8 @@
 //! Such work leaves one CPU free for serving requests, by this node or another on the same machine. On the other CPUs
 //! it runs at idle priority and yields regularly.
 
+#![allow(unsafe_code, reason = "sets a thread's scheduling policy")]
+
 use parking_lot::{Condvar, Mutex};
 use std::cell::{Cell, RefCell};
 use std::io;

@@ -1,5 +1,7 @@
 //! What Linux counts about processes: CPU time and memory.
 
+#![allow(unsafe_code, reason = "reads clocks and file system types through libc")]
+
 use std::fs;
 use std::path::Path;
 

@@ -1,5 +1,7 @@
 //! A headless Chromium for tests of the status page, driven through the DevTools protocol over two pipes.
 
+#![allow(unsafe_code, reason = "runs code between fork and exec")]
+
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};

@@ -1,6 +1,8 @@
 //! Real object stores, started on loopback for a test and killed after it.
 //! `scripts/tools.sh` installs them.
 
+#![allow(unsafe_code, reason = "runs code between fork and exec")]
+
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::os::unix::process::CommandExt;

@@ -5,6 +5,8 @@
 //! A cut is a wrong permanent neighbour entry at the sender, which drops packets as a dead switch would.
 //! The namespaces are anonymous and disappear with their processes.
 
+#![allow(unsafe_code, reason = "creates and enters namespaces")]
+
 use anyhow::{Context, Result, bail};
 use std::fs::File;
 use std::net::Ipv4Addr;

@@ -1,5 +1,7 @@
 //! A child process that can be restarted, and its log.
 
+#![allow(unsafe_code, reason = "controls child processes through libc")]
+
 use anyhow::{Context, Result, bail, ensure};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};

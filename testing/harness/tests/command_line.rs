@@ -1,5 +1,7 @@
 //! The `netsy-harness` binary, as the Go, Python and shell checks use it.
 
+#![allow(unsafe_code, reason = "sends signals")]
+
 use netsy_harness::Kind;
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Lines, Write};

@@ -2,6 +2,8 @@
 //!
 //! An open file is our header followed by the default VFS's file object, in one allocation made by SQLite.
 
+#![allow(unsafe_code, reason = "implements a SQLite VFS")]
+
 use super::files::parent;
 use super::undo::{Content, FileUndo, NameChange, Root, root_of};
 use rusqlite::ffi;

@@ -2,6 +2,8 @@
 //!
 //! A node that exits stays down until the user restarts it, because the point is to watch the cluster run without it.
 
+#![allow(unsafe_code, reason = "runs code between fork and exec")]
+
 use super::node_client::{NodeArgs, say};
 use crate::logs::LogArgs;
 use anyhow::{Context, anyhow, bail, ensure};

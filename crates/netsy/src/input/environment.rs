@@ -1,5 +1,7 @@
 //! Trims the environment variables netsy reads, and reports those that have no effect.
 
+#![allow(unsafe_code, reason = "modifies the environment")]
+
 use super::{boolean, normalize, trim};
 use clap::Command;
 use std::collections::BTreeSet;

@@ -464,6 +464,8 @@ fn decompress_to(mut stored: &[u8], body: &mut Vec<u8>) -> std::io::Result<()> {
 #[cfg(test)]
 #[cfg(target_os = "linux")]
 mod tests {
+    #![allow(unsafe_code, reason = "reads a thread's resource usage")]
+
     use super::*;
     use netsy_runtime::low_priority::with_long_rests;
 

@@ -1,5 +1,7 @@
 //! The fake stores, opened through the real providers.
 
+#![allow(unsafe_code, reason = "modifies the environment")]
+
 use std::time::Duration;
 
 use netsy_fakestore::{BUCKET, Dialect, FakeStore, azure};

@@ -1,5 +1,7 @@
 //! `netsy dev --nodes 3`, used interactively.
 
+#![allow(unsafe_code, reason = "sends signals")]
+
 use netsy_e2e::Client;
 use netsy_e2e::netsy_only;
 use netsy_e2e::ports::free_ports;
