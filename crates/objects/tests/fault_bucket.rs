@@ -97,3 +97,23 @@ async fn an_overwritten_swap_reports_that_it_may_have_been_applied() {
     let Settled::Theirs(theirs) = settled.unwrap() else { panic!("not theirs") };
     assert!(theirs.ours_unclear && theirs.object.bytes == "theirs");
 }
+
+/// The linker drops the module from the binary as long as nothing refers to it.
+#[test]
+fn only_tests_refer_to_the_fault_bucket() {
+    fn users(path: &std::path::Path) -> Vec<std::path::PathBuf> {
+        if path.file_stem().is_some_and(|name| name == "tests") {
+            return Vec::new();
+        }
+        if let Ok(entries) = std::fs::read_dir(path) {
+            return entries.flat_map(|entry| users(&entry.unwrap().path())).collect();
+        }
+        let text = std::fs::read_to_string(path).unwrap_or_default();
+        let product = text.split("mod tests {").next().unwrap_or_default();
+        product.contains("FaultBucket").then(|| path.to_owned()).into_iter().collect()
+    }
+    let crates = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let found: Vec<_> =
+        std::fs::read_dir(crates).unwrap().flat_map(|entry| users(&entry.unwrap().path().join("src"))).collect();
+    assert_eq!(found, [crates.join("objects/src/fault.rs")]);
+}

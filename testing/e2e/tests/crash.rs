@@ -17,7 +17,7 @@ fn plan() -> Plan {
         seed: Random::seed_of_run(),
         copies_min: 1,
         wipe_percent: 0,
-        failpoints: |_| false,
+        failpoints: None,
         snapshot_records: 500,
         snapshot_retention: "1s",
         crashfs: None,
@@ -57,9 +57,11 @@ async fn end_at_every_failpoint() {
 async fn every_failpoint(plan: Plan) {
     let plan = Plan { kills: 5, copies_min: 2, wipe_percent: 20, ..plan };
     // A snapshot makes segments obsolete, so the segment failpoints run without snapshots.
-    let segments = Plan { failpoints: |name| name.starts_with("segment."), snapshot_records: 1 << 30, ..plan.clone() };
+    let segments =
+        Plan { failpoints: Some(|name| name.starts_with("segment.")), snapshot_records: 1 << 30, ..plan.clone() };
     succeeds(segments).await;
-    succeeds(Plan { failpoints: |name| !name.starts_with("segment.") && !name.starts_with("follow."), ..plan }).await;
+    succeeds(Plan { failpoints: Some(|name| !name.starts_with("segment.") && !name.starts_with("follow.")), ..plan })
+        .await;
 }
 
 /// Random kills that also lose all or some unsynced writes.

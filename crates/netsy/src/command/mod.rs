@@ -31,6 +31,7 @@ pub use node_client::say;
 
 /// `netsy failpoints`
 pub fn failpoints() -> anyhow::Result<()> {
+    netsy_node::failpoint::require_built_in().map_err(anyhow::Error::msg)?;
     node_client::say(&format!("{}\n", netsy_node::failpoint::NAMES.join("\n")))
 }
 

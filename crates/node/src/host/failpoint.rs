@@ -1,7 +1,7 @@
 //! Failpoints: named places at which a test can kill the process as `kill -9` would.
 //!
 //! `NETSY_FAILPOINT=name:n` kills it the n-th time that `name` is reached. `n` counts from 1 and defaults to 1. Without
-//! the variable, a failpoint costs one atomic load.
+//! the variable, a failpoint costs one atomic load. A release build has none, unless the feature `failpoints` is enabled.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -46,6 +46,15 @@ pub const NAMES: &[&str] = &[
     "stop.drained",
 ];
 
+/// Without it, the optimizer removes every failpoint.
+const BUILT_IN: bool = cfg!(any(debug_assertions, feature = "failpoints"));
+
+/// Fails if this build has no failpoints.
+#[doc(hidden)]
+pub fn require_built_in() -> Result<(), &'static str> {
+    BUILT_IN.then_some(()).ok_or("this build has no failpoints: use a debug build, or build with --features failpoints")
+}
+
 struct Armed {
     name: String,
     left: AtomicU64,
@@ -53,11 +62,13 @@ struct Armed {
 
 static ARMED: OnceLock<Option<Armed>> = OnceLock::new();
 
-/// Reads `NETSY_FAILPOINT`. An unknown name is an error, so that a test cannot wait for a nonexistent failpoint.
+/// Reads `NETSY_FAILPOINT`. An unknown name, or any name in a build without failpoints, is an error, so that a test
+/// cannot wait for a nonexistent failpoint.
 pub fn arm_from_environment() -> Result<(), String> {
     let Ok(text) = std::env::var("NETSY_FAILPOINT") else {
         return Ok(());
     };
+    require_built_in().map_err(|why| format!("NETSY_FAILPOINT={text}: {why}"))?;
     let (name, nth) = match text.split_once(':') {
         Some((name, nth)) => {
             let nth: u64 = nth.parse().map_err(|_| format!("NETSY_FAILPOINT={text}: {nth:?} is not a number"))?;
@@ -77,7 +88,7 @@ pub fn arm_from_environment() -> Result<(), String> {
 #[inline]
 pub(crate) fn hit(name: &'static str) {
     debug_assert!(NAMES.contains(&name), "{name} is not in failpoint::NAMES");
-    if let Some(Some(armed)) = ARMED.get() {
+    if BUILT_IN && let Some(Some(armed)) = ARMED.get() {
         hit_armed(armed, name);
     }
 }

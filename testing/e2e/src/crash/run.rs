@@ -36,8 +36,8 @@ pub struct Plan {
     pub copies_min: u8,
     /// The percentage of restarts before which the local database is wiped.
     pub wipe_percent: u64,
-    /// Selects the failpoints to test.
-    pub failpoints: fn(&str) -> bool,
+    /// Selects the failpoints to test. With `None`, the server may be a build without failpoints.
+    pub failpoints: Option<fn(&str) -> bool>,
     /// The number of changed records that triggers a snapshot.
     pub snapshot_records: u32,
     /// How long objects covered by a snapshot are kept. A short time exercises garbage collection.
@@ -163,8 +163,8 @@ impl Run {
             };
             self.life(end).await?;
         }
-        let names = if is_netsy() { self.server.command(&["failpoints"])? } else { String::new() };
-        let wanted = self.plan.failpoints;
+        let Some(wanted) = self.plan.failpoints.filter(|_| is_netsy()) else { return self.last_life().await };
+        let names = self.server.command(&["failpoints"])?;
         for name in names.lines().map(str::trim).filter(|name| !name.is_empty() && wanted(name)) {
             for nth in [1, 2 + self.random.below(20)] {
                 self.failpoint(name, nth).await?;
