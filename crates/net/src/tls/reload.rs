@@ -50,7 +50,11 @@ impl<T> Reloadable<T> {
             Ok(None) => Reload::Unchanged,
             Ok(Some(value)) => {
                 *self.current.write() = Arc::new(value);
-                tracing::info!(target: LOG_TARGET, event = "certificates_reloaded", "certificates reloaded: new connections use them");
+                tracing::info!(
+                    target: LOG_TARGET,
+                    event = "certificates_reloaded",
+                    "certificates reloaded: new connections use them"
+                );
                 Reload::Replaced
             }
             Err(error) => {
@@ -89,7 +93,11 @@ pub(super) async fn watch(source: Arc<impl Source>, interval: Duration) {
         tokio::time::sleep(interval).await;
         let reloading = source.clone();
         if tokio::task::spawn_blocking(move || reloading.reload()).await.is_err() {
-            tracing::error!(target: LOG_TARGET, event = "certificates_panicked", "the certificate reload panicked: please report this");
+            tracing::error!(
+                target: LOG_TARGET,
+                event = "certificates_panicked",
+                "the certificate reload panicked: please report this"
+            );
         }
         if warned.elapsed() >= EXPIRY_WARNING_INTERVAL {
             warned = Instant::now();
