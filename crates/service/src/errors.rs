@@ -7,6 +7,30 @@ use netsy_mvcc::ErrorKind;
 use netsy_mvcc::auth::AuthError;
 use netsy_node::{NodeError, Unavailable};
 
+const NOT_PRIMARY: &str = "etcdserver: no leader (this node is not the Primary)";
+
+/// The causes of a failure that forwarding acts on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// The request was not executed, because this node is not the Primary.
+    NotPrimary,
+    /// The revision is already compacted.
+    Compacted,
+    Other,
+}
+
+impl Cause {
+    /// The inverse of [`status`], and the only code that reads a status's text. A status has only a code and a text,
+    /// both in the released struct and between peers, and each of these causes shares its code with others.
+    pub(crate) fn of(status: &Status) -> Self {
+        match status.code {
+            Code::Unavailable if status.message == NOT_PRIMARY => Self::NotPrimary,
+            Code::OutOfRange if status.message == netsy_mvcc::Error::Compacted.to_string() => Self::Compacted,
+            _ => Self::Other,
+        }
+    }
+}
+
 /// Reports a handler's panic, which ends only its call. The panic hook has logged the message.
 pub fn panicked(metrics: &Metrics, rpc: Rpc) -> Status {
     metrics.panicked();
@@ -33,7 +57,7 @@ pub fn status(error: NodeError) -> Status {
         NodeError::Unavailable(Unavailable::TooManyRequests) => {
             Status::new(Code::Unknown, "etcdserver: too many requests")
         }
-        NodeError::Unavailable(Unavailable::NotPrimary) => crate::forward::not_primary(),
+        NodeError::Unavailable(Unavailable::NotPrimary) => Status::new(Code::Unavailable, NOT_PRIMARY),
         NodeError::Unavailable(reason) => Status::new(Code::Unavailable, reason.to_string()),
         // Another node can serve the request, and clients retry only this code.
         NodeError::Storage(_) => Status::new(Code::Unavailable, error.to_string()),
@@ -91,4 +115,18 @@ pub fn invalid_client_api_version() -> Status {
 /// The node's result does not match the type of the request, which is a bug.
 pub fn wrong_outcome(what: &'static str) -> Status {
     Status::internal(format!("netsy: internal error: the node's response does not match a {what}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cause_survives_the_conversion_to_a_status() {
+        let cause = |error: NodeError| Cause::of(&status(error));
+        assert_eq!(cause(Unavailable::NotPrimary.into()), Cause::NotPrimary);
+        assert_eq!(cause(NodeError::Mvcc(netsy_mvcc::Error::Compacted)), Cause::Compacted);
+        assert_eq!(cause(NodeError::Mvcc(netsy_mvcc::Error::FutureRevision)), Cause::Other);
+        assert_eq!(Cause::of(&no_leader()), Cause::Other);
+    }
 }

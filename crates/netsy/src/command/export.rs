@@ -119,6 +119,7 @@ async fn all_keys(
     })
 }
 
+/// etcd gives a compacted and a future revision the same code, so only the text identifies this error.
 fn is_compacted(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| cause.to_string().ends_with(COMPACTED))
 }

@@ -19,6 +19,24 @@ const MOVE_PAUSE: Duration = Duration::from_millis(500);
 /// Cached registrations older than this are read again.
 const REGISTRATIONS_AGE_MAX: Duration = Duration::from_secs(1);
 
+/// Why the engine rejected a leadership transfer.
+enum Rejection {
+    NoElector,
+    NotCaughtUp,
+    Other,
+}
+
+impl Rejection {
+    /// The engine's released `Report::Declined` has only a text, so it exports the two that matter as constants.
+    fn of(why: &str) -> Self {
+        match why {
+            _ if why.ends_with(NO_ELECTOR) => Self::NoElector,
+            _ if why.ends_with(NOT_CAUGHT_UP) => Self::NotCaughtUp,
+            _ => Self::Other,
+        }
+    }
+}
+
 /// The last entry of a log, as far as it is known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogEnd {
@@ -180,8 +198,12 @@ impl Node {
                 Ok(primary) => return Ok(primary),
                 Err(why) => why,
             };
-            // These rejections are transient: they occur just after an election or after nodes have started.
-            let passes = why.ends_with(NO_ELECTOR) || why.ends_with(NOT_CAUGHT_UP) && to.as_ref().is_none_or(is_voter);
+            // The first two are transient: they occur just after an election or after nodes have started.
+            let passes = match Rejection::of(&why) {
+                Rejection::NoElector => true,
+                Rejection::NotCaughtUp => to.as_ref().is_none_or(is_voter),
+                Rejection::Other => false,
+            };
             if !passes || began.elapsed() >= MOVE_TRIES {
                 return Err(why);
             }

@@ -1,9 +1,9 @@
 //! Serves the requests that replicas forward to this node.
 
-use super::is_not_primary;
 use crate::auth::certificate::{Certificate, permit};
 use crate::body::{Body, PREFIX_BYTES};
 use crate::context::{Connection, RequestContext};
+use crate::errors::Cause;
 use crate::errors::timed_out;
 use crate::request::Envelope;
 use crate::rpc::Rpc;
@@ -42,7 +42,7 @@ impl Forwarded for FromPeers {
             span::answered(span.as_ref(), outcome.as_ref().err().map_or(Code::Ok, |status| status.code));
             match outcome {
                 Ok(message) => ForwardReply::Answer(message),
-                Err(status) if is_not_primary(&status) => ForwardReply::NotRun(NotRun {
+                Err(status) if Cause::of(&status) == Cause::NotPrimary => ForwardReply::NotRun(NotRun {
                     reason: not_run::Reason::NotPrimary as i32,
                     primary: service.node.other_primary().map(|p| p.as_str().to_owned()).unwrap_or_default(),
                     term: service.node.term().0,

@@ -11,7 +11,7 @@ use crate::Service;
 use crate::body::Body;
 use crate::context::RequestContext;
 use crate::deadline::until;
-use crate::errors::{no_leader, server_stopped, status, timed_out};
+use crate::errors::{Cause, no_leader, server_stopped, status, timed_out};
 use crate::metrics::{RequestType, Timing};
 use crate::request::{Envelope, Request};
 use crate::rpc::Rpc;
@@ -63,7 +63,7 @@ pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope:
             asked.take().into_iter().for_each(Asked::forget);
             let request = decoded.take().map_or_else(|| Request::decode(rpc, body.clone()), Ok)?;
             match service.run(cx, request).await {
-                Err(status) if is_not_primary(&status) || passes(rpc, &status) => {
+                Err(status) if Cause::of(&status) == Cause::NotPrimary || passes(rpc, &status) => {
                     // This node may still appear to be Primary for a moment, so pause before the retry.
                     before = Some(service.node.identity().node_id.clone());
                 }
@@ -160,18 +160,6 @@ impl<'a> Asked<'a> {
             self.timing.ended(true);
         }
     }
-}
-
-/// A handler's error when this node is not the Primary. The request was not executed.
-const NOT_PRIMARY: &str = "etcdserver: no leader (this node is not the Primary)";
-
-/// The request was not executed, because this node is not the Primary.
-pub(crate) fn not_primary() -> Status {
-    Status::new(Code::Unavailable, NOT_PRIMARY)
-}
-
-fn is_not_primary(status: &Status) -> bool {
-    status.message == NOT_PRIMARY
 }
 
 #[cfg(test)]

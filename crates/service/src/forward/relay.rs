@@ -2,16 +2,16 @@
 
 use super::incoming::encode_token_caller;
 use super::is_operators;
+use crate::Service;
 use crate::auth::certificate::Certificate;
 use crate::body::{Body, PREFIX_BYTES, put_prefix};
 use crate::context::RequestContext;
 use crate::deadline::until;
-use crate::errors::{status, timed_out};
+use crate::errors::{Cause, status, timed_out};
 use crate::kv::encode::PIECE_BYTES;
 use crate::request::decode;
 use crate::rpc::Rpc;
 use crate::status::{Code, Status};
-use crate::{Service, kv};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::FutureExt;
 use netsy_api::etcdserverpb::{CompactionRequest, ResponseHeader};
@@ -68,7 +68,11 @@ pub(super) async fn pass_on(
         _ => (body, None),
     };
     let passed = send_on(service, cx, rpc, body, primary, result_bytes).await;
-    let compacted = matches!(&passed, Passed::Answered(outcome) if kv::is_compacted(outcome));
+    let compacted = match &passed {
+        Passed::Answered(Ok(_)) => true,
+        Passed::Answered(Err(status)) => Cause::of(status) == Cause::Compacted,
+        Passed::Again => false,
+    };
     if let Some(revision) = physical.filter(|_| compacted)
         && let Err(error) = service.node.compact_wait(revision).await
     {

@@ -109,22 +109,19 @@ pub(crate) async fn compact(
     request: CompactionRequest,
 ) -> Result<Body, Status> {
     let revision = Revision(request.revision);
-    let written = write(service, cx, RequestType::Compaction, WriteRequest::Compact { revision }).await;
-    if request.physical && is_compacted(&written) {
+    let timing = timing(service, cx, RequestType::Compaction);
+    let (compaction, mut reservation) = (WriteRequest::Compact { revision }, Reservation::default());
+    let result =
+        until(cx.deadline, timed_out, service.node.write_for(cx.caller.clone(), compaction, &mut reservation)).await?;
+    // An earlier compaction's rows may still exist, and etcd also waits for them before it rejects a physical one.
+    let is_compacted = matches!(result, Ok(Ok(_)) | Err(NodeError::Mvcc(netsy_mvcc::Error::Compacted)));
+    let written = written(timing, result);
+    if request.physical && is_compacted {
         // No deadline applies, as in etcd.
         service.node.compact_wait(revision).await.map_err(status)?;
     }
     let written = written?;
     Ok(Body::of(&CompactionResponse { header: Some(service.header_at(written.revision, written.term)) }))
-}
-
-/// Whether the revision is now compacted, by this request or an earlier one. An earlier compaction's rows may still
-/// exist, and etcd also waits for them before it rejects a physical compaction.
-pub(crate) fn is_compacted<T>(outcome: &Result<T, Status>) -> bool {
-    match outcome {
-        Ok(_) => true,
-        Err(refused) => refused.message == netsy_mvcc::Error::Compacted.to_string(),
-    }
 }
 
 /// Proposes a write and waits for it to commit.

@@ -1,4 +1,7 @@
 //! Classifies `object_store`'s errors for the caller.
+//!
+//! That crate keeps a response's status and error code in private types, so they are available only as text. This module
+//! is the boundary at which that text is read; callers branch on [`ErrorKind`] and on the predicates here.
 
 use http::StatusCode;
 use object_store::Error;
