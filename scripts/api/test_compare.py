@@ -76,6 +76,25 @@ class Compare(unittest.TestCase):
         status, lines = compare(list(COMPATIBLE))
         self.assertEqual(status, 0, lines)
 
+    def test_an_item_may_move_to_another_crate_behind_a_reexport(self) -> None:
+        module = "pub mod m { #[derive(Clone)] pub struct S; impl S { pub fn f(&self) -> Option<S> { None } } }"
+        user = "pub use m::S; pub fn g(_: S) {}"
+        for moved, expected in [(module, 0), (module.replace("fn f", "fn h"), 1)]:
+            with self.subTest(moved=moved), tempfile.TemporaryDirectory() as directory:
+                old, new, library = f"{directory}/old", f"{directory}/new", f"{directory}/libd.rmeta"
+                rustdoc = str(HERE / "rustdoc")
+                for tool, source in [
+                    ([rustdoc, "--crate-name=c", "-o", old], module + user),
+                    (["rustc", "--crate-name=d", "--crate-type=lib", "--emit=metadata", "-o", library], moved),
+                    ([rustdoc, "--crate-name=d", "-o", new], moved),
+                    ([rustdoc, "--crate-name=c", f"--extern=d={library}", "-o", new], "pub use d::m;" + user),
+                ]:
+                    subprocess.run([*tool, "-", "--edition=2024"], input=source, text=True, check=True)
+                command = [sys.executable, "-B", str(HERE / "compare.py"), old, new]
+                result = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False)
+                self.assertEqual(result.returncode, expected, result.stdout)
+                self.assertEqual("c::m::S::f: was removed" in result.stdout, bool(expected), result.stdout)
+
 
 if __name__ == "__main__":
     unittest.main()
