@@ -3,8 +3,7 @@
 use crate::auth::certificate::{Certificate, permit};
 use crate::body::{Body, PREFIX_BYTES};
 use crate::context::{Connection, RequestContext};
-use crate::errors::Cause;
-use crate::errors::timed_out;
+use crate::errors::{Cause, timed_out};
 use crate::request::Envelope;
 use crate::rpc::Rpc;
 use crate::status::{Code, Status};
