@@ -139,7 +139,7 @@ pub const NAME_CHARS_MAX: usize = 32;
 /// The most characters a node id may have. It must fit in one segment of an object key.
 pub const NODE_ID_CHARS_MAX: usize = 128;
 /// How many characters of an invalid ID an error quotes. The ID may come from a peer, and the error may be logged.
-const REFUSED_CHARS_MAX: usize = 100;
+const QUOTED_CHARS_MAX: usize = 100;
 
 /// Validates a cluster ID: at most [`NAME_CHARS_MAX`] lower-case letters, digits and single inner hyphens.
 pub fn check_name(what: &str, name: &str) -> Result<(), InvalidId> {
@@ -148,9 +148,9 @@ pub fn check_name(what: &str, name: &str) -> Result<(), InvalidId> {
     let ends_ok = bytes.first().copied().is_some_and(inner) && bytes.last().copied().is_some_and(inner);
     let all_ok = bytes.iter().all(|&b| inner(b) || b == b'-');
     if !ends_ok || !all_ok || name.contains("--") || name.len() > NAME_CHARS_MAX {
-        let shown: String = name.chars().take(REFUSED_CHARS_MAX).collect();
+        let quoted: String = name.chars().take(QUOTED_CHARS_MAX).collect();
         return Err(InvalidId(format!(
-            "{what} {shown:?} is not valid: use at most {NAME_CHARS_MAX} lower-case letters, digits and single hyphens, \
+            "{what} {quoted:?} is not valid: use at most {NAME_CHARS_MAX} lower-case letters, digits and single hyphens, \
              beginning and ending with a letter or digit"
         )));
     }
@@ -175,9 +175,9 @@ impl NodeId {
                 && label.chars().all(|c| alphanumeric(c) || c == '-' || c == '_')
         };
         if name.len() > NODE_ID_CHARS_MAX || !name.split('.').all(is_label) {
-            let shown: String = name.chars().take(REFUSED_CHARS_MAX).collect();
+            let quoted: String = name.chars().take(QUOTED_CHARS_MAX).collect();
             return Err(InvalidId(format!(
-                "node id {shown:?} is not valid: use a host name of at most {NODE_ID_CHARS_MAX} lower-case letters, \
+                "node id {quoted:?} is not valid: use a host name of at most {NODE_ID_CHARS_MAX} lower-case letters, \
                  digits, hyphens, underscores and dots, each label beginning and ending with a letter or digit"
             )));
         }
