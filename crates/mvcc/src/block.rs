@@ -2,7 +2,7 @@
 //! concatenated.
 //!
 //! ```text
-//! prefix | heads: each suffix's first bytes and length, as a u64 | ends: each suffix's end in `rests` | rests | items
+//! prefix | heads: each suffix's first bytes and length, as a u64 | ends: where each suffix ends | suffixes | items
 //! ```
 //!
 //! A search compares the contiguous `heads`, and reads suffixes only to break ties between long ones.
@@ -19,7 +19,7 @@ pub(crate) struct Block<T> {
     prefix: Box<[u8]>,
     heads: Vec<u64>,
     ends: Vec<u32>,
-    rests: Vec<u8>,
+    suffixes: Vec<u8>,
     items: Vec<T>,
     /// Maintained by the key index.
     pub(crate) tally: Tally,
@@ -29,17 +29,17 @@ pub(crate) struct Block<T> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KeyParts<'a> {
     prefix: &'a [u8],
-    rest: &'a [u8],
+    suffix: &'a [u8],
 }
 
 impl KeyParts<'_> {
     pub(crate) fn len(&self) -> usize {
-        self.prefix.len() + self.rest.len()
+        self.prefix.len() + self.suffix.len()
     }
 
     /// The key's prefix and suffix.
     pub(crate) fn parts(&self) -> [&[u8]; 2] {
-        [self.prefix, self.rest]
+        [self.prefix, self.suffix]
     }
 
     pub(crate) fn to_vec(self) -> Vec<u8> {
@@ -49,11 +49,11 @@ impl KeyParts<'_> {
 
 /// Packs a suffix's first 7 bytes and its length, capped at 8, into a number that preserves the sort order. It
 /// identifies a suffix of up to 7 bytes exactly.
-fn head(rest: &[u8]) -> u64 {
+fn head(suffix: &[u8]) -> u64 {
     let mut bytes = [0; 8];
-    let len = rest.len().min(7);
-    bytes[..len].copy_from_slice(&rest[..len]);
-    bytes[7] = rest.len().min(8) as u8;
+    let len = suffix.len().min(7);
+    bytes[..len].copy_from_slice(&suffix[..len]);
+    bytes[7] = suffix.len().min(8) as u8;
     u64::from_be_bytes(bytes)
 }
 
@@ -62,7 +62,7 @@ fn shared_len(a: &[u8], b: &[u8]) -> usize {
 }
 
 /// Reserves capacity in small increments. Most blocks are long-lived, and doubling would waste a quarter of the memory.
-fn make_room<T>(list: &mut Vec<T>, more: usize) {
+fn reserve<T>(list: &mut Vec<T>, more: usize) {
     if list.capacity() - list.len() < more {
         list.reserve_exact(more.max(4 + list.len() / 8));
     }
@@ -74,7 +74,7 @@ impl<T> Block<T> {
             prefix: Box::default(),
             heads: vec![],
             ends: vec![],
-            rests: vec![],
+            suffixes: vec![],
             items: vec![],
             tally: Tally::default(),
         }
@@ -97,18 +97,18 @@ impl<T> Block<T> {
     }
 
     /// Whether the block should be split. A block with one key never is.
-    pub(crate) fn is_over(&self, len_max: usize) -> bool {
-        self.len() > len_max || (self.len() > 1 && self.rests.len() > BLOCK_BYTES_MAX)
+    pub(crate) fn needs_split(&self, len_max: usize) -> bool {
+        self.len() > len_max || (self.len() > 1 && self.suffixes.len() > BLOCK_BYTES_MAX)
     }
 
-    fn rest(&self, at: usize) -> &[u8] {
+    fn suffix(&self, at: usize) -> &[u8] {
         let start = if at == 0 { 0 } else { self.ends[at - 1] as usize };
-        &self.rests[start..self.ends[at] as usize]
+        &self.suffixes[start..self.ends[at] as usize]
     }
 
     /// The key at index `at`, which must exist.
     pub(crate) fn key(&self, at: usize) -> KeyParts<'_> {
-        KeyParts { prefix: &self.prefix, rest: self.rest(at) }
+        KeyParts { prefix: &self.prefix, suffix: self.suffix(at) }
     }
 
     /// The index of `key`, or its insertion point, as in `binary_search`.
@@ -119,10 +119,10 @@ impl<T> Block<T> {
             Ordering::Greater => return Err(0),
             Ordering::Equal => {}
         }
-        let rest = &key[shared..];
-        let wanted = head(rest);
+        let suffix = &key[shared..];
+        let wanted = head(suffix);
         let mut low = self.heads.partition_point(|h| *h < wanted);
-        if rest.len() < 8 {
+        if suffix.len() < 8 {
             return if self.heads.get(low) == Some(&wanted) { Ok(low) } else { Err(low) };
         }
         let mut high = low;
@@ -131,7 +131,7 @@ impl<T> Block<T> {
         }
         while low < high {
             let middle = low.midpoint(high);
-            match self.rest(middle).cmp(rest) {
+            match self.suffix(middle).cmp(suffix) {
                 Ordering::Less => low = middle + 1,
                 Ordering::Greater => high = middle,
                 Ordering::Equal => return Ok(middle),
@@ -150,21 +150,21 @@ impl<T> Block<T> {
                 self.shorten_prefix(shared);
             }
         }
-        let rest = &key[self.prefix.len()..];
+        let suffix = &key[self.prefix.len()..];
         let start = if at == 0 { 0 } else { self.ends[at - 1] as usize };
-        make_room(&mut self.rests, rest.len());
-        let old_len = self.rests.len();
-        self.rests.resize(old_len + rest.len(), 0);
-        self.rests.copy_within(start..old_len, start + rest.len());
-        self.rests[start..start + rest.len()].copy_from_slice(rest);
+        reserve(&mut self.suffixes, suffix.len());
+        let old_len = self.suffixes.len();
+        self.suffixes.resize(old_len + suffix.len(), 0);
+        self.suffixes.copy_within(start..old_len, start + suffix.len());
+        self.suffixes[start..start + suffix.len()].copy_from_slice(suffix);
         for end in &mut self.ends[at..] {
-            *end += rest.len() as u32;
+            *end += suffix.len() as u32;
         }
-        make_room(&mut self.ends, 1);
-        self.ends.insert(at, (start + rest.len()) as u32);
-        make_room(&mut self.heads, 1);
-        self.heads.insert(at, head(rest));
-        make_room(&mut self.items, 1);
+        reserve(&mut self.ends, 1);
+        self.ends.insert(at, (start + suffix.len()) as u32);
+        reserve(&mut self.heads, 1);
+        self.heads.insert(at, head(suffix));
+        reserve(&mut self.items, 1);
         self.items.insert(at, item);
     }
 
@@ -172,7 +172,7 @@ impl<T> Block<T> {
     pub(crate) fn remove(&mut self, at: usize) -> T {
         let start = if at == 0 { 0 } else { self.ends[at - 1] as usize };
         let end = self.ends[at] as usize;
-        self.rests.drain(start..end);
+        self.suffixes.drain(start..end);
         self.ends.remove(at);
         for later in &mut self.ends[at..] {
             *later -= (end - start) as u32;
@@ -185,7 +185,7 @@ impl<T> Block<T> {
     pub(crate) fn split_off(&mut self, at: usize) -> Self {
         let mut other = Self::new();
         let cut = if at == 0 { 0 } else { self.ends[at - 1] as usize };
-        other.rests = self.rests.split_off(cut);
+        other.suffixes = self.suffixes.split_off(cut);
         other.ends = self.ends.split_off(at).into_iter().map(|end| end - cut as u32).collect();
         other.heads = self.heads.split_off(at);
         other.items = self.items.split_off(at);
@@ -205,8 +205,8 @@ impl<T> Block<T> {
         let shared = shared_len(&self.prefix, &next.prefix);
         self.shorten_prefix(shared);
         next.shorten_prefix(shared);
-        let offset = self.rests.len() as u32;
-        self.rests.append(&mut next.rests);
+        let offset = self.suffixes.len() as u32;
+        self.suffixes.append(&mut next.suffixes);
         self.ends.extend(next.ends.iter().map(|end| end + offset));
         self.heads.append(&mut next.heads);
         self.items.append(&mut next.items);
@@ -214,7 +214,7 @@ impl<T> Block<T> {
     }
 
     fn shrink(&mut self) {
-        self.rests.shrink_to_fit();
+        self.suffixes.shrink_to_fit();
         self.ends.shrink_to_fit();
         self.heads.shrink_to_fit();
         self.items.shrink_to_fit();
@@ -224,9 +224,9 @@ impl<T> Block<T> {
         if len < self.prefix.len() {
             let moved = self.prefix[len..].to_vec();
             self.prefix = self.prefix[..len].into();
-            self.set_rests(|rest, rests| {
-                rests.extend_from_slice(&moved);
-                rests.extend_from_slice(rest);
+            self.set_suffixes(|suffix, suffixes| {
+                suffixes.extend_from_slice(&moved);
+                suffixes.extend_from_slice(suffix);
             });
         }
     }
@@ -236,24 +236,24 @@ impl<T> Block<T> {
         if self.items.is_empty() {
             return;
         }
-        let shared = shared_len(self.rest(0), self.rest(self.len() - 1));
+        let shared = shared_len(self.suffix(0), self.suffix(self.len() - 1));
         if shared > 0 {
-            self.prefix = [&self.prefix, &self.rest(0)[..shared]].concat().into();
-            self.set_rests(|rest, rests| rests.extend_from_slice(&rest[shared..]));
+            self.prefix = [&self.prefix, &self.suffix(0)[..shared]].concat().into();
+            self.set_suffixes(|suffix, suffixes| suffixes.extend_from_slice(&suffix[shared..]));
         }
     }
 
-    fn set_rests(&mut self, write: impl Fn(&[u8], &mut Vec<u8>)) {
-        let mut rests = Vec::new();
+    fn set_suffixes(&mut self, write: impl Fn(&[u8], &mut Vec<u8>)) {
+        let mut suffixes = Vec::new();
         let mut ends = Vec::with_capacity(self.len());
         for at in 0..self.len() {
-            let start = rests.len();
-            write(self.rest(at), &mut rests);
-            self.heads[at] = head(&rests[start..]);
-            ends.push(rests.len() as u32);
+            let start = suffixes.len();
+            write(self.suffix(at), &mut suffixes);
+            self.heads[at] = head(&suffixes[start..]);
+            ends.push(suffixes.len() as u32);
         }
-        rests.shrink_to_fit();
-        (self.rests, self.ends) = (rests, ends);
+        suffixes.shrink_to_fit();
+        (self.suffixes, self.ends) = (suffixes, ends);
     }
 }
 

@@ -7,7 +7,7 @@ use netsy_api::ids::{LogIndex, Position, Revision};
 #[derive(Debug, Default)]
 pub(crate) struct Compaction {
     /// The next key of the current pass over the index, and the revision that the pass compacts to.
-    walk: Option<(Box<[u8]>, Revision)>,
+    pass: Option<(Box<[u8]>, Revision)>,
     /// The revision of the last finished pass. History below it is gone from the index.
     finished: Revision,
     /// Key versions removed so far.
@@ -37,8 +37,8 @@ impl Store {
     pub fn compact_index(&mut self, budget: usize, through: Revision, logged: LogIndex) -> CompactStep {
         let budget = budget.max(1);
         let mut removed = Vec::new();
-        let (from, floor) = match self.compaction.walk.take() {
-            Some(walk) => walk,
+        let (from, floor) = match self.compaction.pass.take() {
+            Some(pass) => pass,
             None => {
                 self.take_dead_rows(budget, logged, &mut removed);
                 let wanted = self.visible.compact.min(through);
@@ -58,7 +58,7 @@ impl Store {
             compaction.versions += 1;
         });
         match next {
-            Some(next) => self.compaction.walk = Some((next, floor)),
+            Some(next) => self.compaction.pass = Some((next, floor)),
             None => self.compaction.finished = floor,
         }
         CompactStep { removed, done: false, waiting: false }

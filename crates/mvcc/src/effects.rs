@@ -30,7 +30,7 @@ pub(crate) struct Effects<'a> {
     events: Vec<Event>,
     compact: Revision,
     /// The remaining budget for the entry's encoded size, in bytes.
-    room: usize,
+    bytes_left: usize,
 }
 
 /// The result of [`Effects::commit`].
@@ -55,7 +55,7 @@ impl<'a> Effects<'a> {
             undo: Vec::new(),
             events: Vec::with_capacity(mutations),
             compact: head.compact,
-            room: bytes_max,
+            bytes_left: bytes_max,
         }
     }
 
@@ -76,12 +76,12 @@ impl<'a> Effects<'a> {
     /// Checks that deleting these keys fits in the entry. Call it first, because undoing millions of deletes is slow.
     pub(crate) fn check_deletes(&self, keys: &[Bytes]) -> Result<(), Error> {
         let bytes: usize = keys.iter().map(|key| DELETE_FRAME_BYTES + key.len()).sum();
-        if bytes > self.room { Err(Error::RequestTooLarge) } else { Ok(()) }
+        if bytes > self.bytes_left { Err(Error::RequestTooLarge) } else { Ok(()) }
     }
 
-    fn take_room(&mut self, bytes: usize) -> Result<(), Error> {
-        let left = self.room.checked_sub(bytes).filter(|_| self.mutations.len() < MUTATIONS_MAX);
-        self.room = left.ok_or(Error::RequestTooLarge)?;
+    fn charge(&mut self, bytes: usize) -> Result<(), Error> {
+        let left = self.bytes_left.checked_sub(bytes).filter(|_| self.mutations.len() < MUTATIONS_MAX);
+        self.bytes_left = left.ok_or(Error::RequestTooLarge)?;
         Ok(())
     }
 
@@ -93,7 +93,7 @@ impl<'a> Effects<'a> {
         cached: Bytes,
         lease: LeaseId,
     ) -> Result<(Revision, i64), Error> {
-        self.take_room(PUT_FRAME_BYTES + key.len() + value.len())?;
+        self.charge(PUT_FRAME_BYTES + key.len() + value.len())?;
         let position = self.position();
         let mut version = Version::put(position, self.main, lease);
         let store = &mut *self.store;
@@ -137,7 +137,7 @@ impl<'a> Effects<'a> {
     /// Deletes a key. Returns false if it does not exist.
     pub(crate) fn delete(&mut self, key: Bytes) -> Result<bool, Error> {
         let Some(before) = self.store.head_version(&key).copied() else { return Ok(false) };
-        self.take_room(DELETE_FRAME_BYTES + key.len())?;
+        self.charge(DELETE_FRAME_BYTES + key.len())?;
         let position = self.position();
         let store = &mut *self.store;
         let gone = Version::delete(position, self.main);
@@ -178,7 +178,7 @@ impl<'a> Effects<'a> {
 
     /// Revokes a lease, whose keys must already be deleted.
     pub(crate) fn revoke(&mut self, id: LeaseId) -> Result<(), Error> {
-        self.take_room(DELETE_FRAME_BYTES)?;
+        self.charge(DELETE_FRAME_BYTES)?;
         let position = self.position();
         let Some(lease) = self.store.lessor.remove(id) else { return Ok(()) };
         let rows = [Some(lease.granted.1), lease.checkpoint, Some(position)];
@@ -256,7 +256,7 @@ impl<'a> Effects<'a> {
     pub(crate) fn commit(self, term: Term, time: UnixMillis, given: Option<Arc<Entry>>) -> Committed {
         let revision = self.revision();
         let Self { store, index, first, main, mutations, undo, mut events, compact, .. } = self;
-        forget_own_versions(&mut events, main);
+        set_prev_to_previous_revision(&mut events, main);
         if mutations.is_empty() {
             return Committed { entry: None, first_position: first, events, revision };
         }
@@ -280,7 +280,7 @@ fn changes_auth(undo: &[Undo]) -> bool {
 ///
 /// A transaction can put a key and then delete it (see `check_duplicates`). Its response reports what the delete found,
 /// but watchers get the version before the revision, as in etcd and as when the event is later read from the database.
-fn forget_own_versions(events: &mut [Event], main: Revision) {
+fn set_prev_to_previous_revision(events: &mut [Event], main: Revision) {
     let is_own = |prev: &Option<KvRef>| prev.as_ref().is_some_and(|prev| prev.mod_revision == main);
     if !events.iter().any(|event| is_own(&event.prev)) {
         return;

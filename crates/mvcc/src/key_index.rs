@@ -95,7 +95,7 @@ struct Histories {
 }
 
 /// What remains of a key after a compaction step.
-enum Left {
+enum Remaining {
     Nothing,
     /// Only versions that are still readable.
     Rest,
@@ -138,12 +138,12 @@ impl Histories {
         let Some(mut before) = self.lists.get_mut(at as usize).and_then(VecDeque::pop_back) else { return false };
         before.history = at;
         *newest = before;
-        self.tidy(newest);
+        self.shrink(newest);
         true
     }
 
     /// Frees an empty history, or shrinks one with excess capacity.
-    fn tidy(&mut self, newest: &mut Version) {
+    fn shrink(&mut self, newest: &mut Version) {
         let Some(list) = self.lists.get_mut(newest.history as usize) else { return };
         if list.is_empty() {
             *list = VecDeque::new();
@@ -165,7 +165,7 @@ impl Histories {
         floor: Revision,
         older_max: usize,
         mut dropped: impl FnMut(&Version),
-    ) -> Left {
+    ) -> Remaining {
         let gone = |v: &Version| !v.is_live() && v.main < floor;
         if let Some(older) = self.lists.get_mut(newest.history as usize) {
             let up_to = older.partition_point(|v| v.main <= floor);
@@ -177,15 +177,15 @@ impl Histories {
             };
             older.drain(..keep_from.min(older_max)).for_each(|version| dropped(&version));
             if keep_from > older_max {
-                return Left::More;
+                return Remaining::More;
             }
-            self.tidy(newest);
+            self.shrink(newest);
         }
         if newest.history == NO_HISTORY && gone(newest) {
             dropped(newest);
-            return Left::Nothing;
+            return Remaining::Nothing;
         }
-        Left::Rest
+        Remaining::Rest
     }
 }
 
@@ -248,35 +248,35 @@ pub(crate) struct KeyIndex {
 
 /// The location of a leaf.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct LeafLocation {
     branch: usize,
     leaf: usize,
 }
 
 impl KeyIndex {
-    fn place(&self, key: &[u8]) -> Option<Place> {
+    fn place(&self, key: &[u8]) -> Option<LeafLocation> {
         let branch = self.branches.partition_point(|b| *b.start <= *key).saturating_sub(1);
         let leaf = match self.branches.get(branch)?.leaves.find(key) {
             Ok(at) => at,
             Err(at) => at.saturating_sub(1),
         };
-        Some(Place { branch, leaf })
+        Some(LeafLocation { branch, leaf })
     }
 
-    fn leaf(&self, place: Place) -> Option<&Leaf> {
+    fn leaf(&self, place: LeafLocation) -> Option<&Leaf> {
         self.branches.get(place.branch)?.leaves.item(place.leaf)
     }
 
-    fn leaf_mut(&mut self, place: Place) -> Option<&mut Leaf> {
+    fn leaf_mut(&mut self, place: LeafLocation) -> Option<&mut Leaf> {
         self.branches.get_mut(place.branch)?.leaves.item_mut(place.leaf)
     }
 
-    fn next_leaf(&self, place: Place) -> Option<Place> {
+    fn next_leaf(&self, place: LeafLocation) -> Option<LeafLocation> {
         let branch = self.branches.get(place.branch)?;
         if place.leaf + 1 < branch.leaves.len() {
-            return Some(Place { leaf: place.leaf + 1, ..place });
+            return Some(LeafLocation { leaf: place.leaf + 1, ..place });
         }
-        Some(Place { branch: place.branch + 1, leaf: 0 }).filter(|p| p.branch < self.branches.len())
+        Some(LeafLocation { branch: place.branch + 1, leaf: 0 }).filter(|p| p.branch < self.branches.len())
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<Versions<'_>> {
@@ -316,7 +316,7 @@ impl KeyIndex {
             leaves.insert(0, key, leaf);
             self.branches.push(Branch { start: Box::default(), leaves });
             self.keys = 1;
-            self.record(Place { branch: 0, leaf: 0 }, None, Some(&version));
+            self.record(LeafLocation { branch: 0, leaf: 0 }, None, Some(&version));
             return None;
         };
         let leaf = self.branches[place.branch].leaves.item_mut(place.leaf)?;
@@ -340,11 +340,11 @@ impl KeyIndex {
         }
     }
 
-    fn split_leaf(&mut self, place: Place) {
+    fn split_leaf(&mut self, place: LeafLocation) {
         let Some(branch) = self.branches.get_mut(place.branch) else { return };
         let last = place.leaf + 1 == branch.leaves.len();
         let Some(leaf) = branch.leaves.item_mut(place.leaf) else { return };
-        if !leaf.is_over(LEAF_KEYS_MAX) {
+        if !leaf.needs_split(LEAF_KEYS_MAX) {
             return;
         }
         // Split only the last key off the last leaf, so that sequential inserts leave full leaves.
@@ -358,7 +358,7 @@ impl KeyIndex {
         }
         let start = tail.key(0).to_vec();
         branch.leaves.insert(place.leaf + 1, &start, tail);
-        if branch.leaves.is_over(BRANCH_LEAVES_MAX) {
+        if branch.leaves.needs_split(BRANCH_LEAVES_MAX) {
             let len = branch.leaves.len();
             let last = place.branch + 1 == self.branches.len();
             let head = &mut self.branches[place.branch].leaves;
@@ -384,12 +384,12 @@ impl KeyIndex {
         leaf.remove(at);
         self.record(place, Some(&popped), None);
         self.keys -= 1;
-        self.tidy_leaf(place);
+        self.merge_or_remove_leaf(place);
         Some((popped, None))
     }
 
     /// Removes an empty leaf, or merges a small one with the next.
-    fn tidy_leaf(&mut self, place: Place) {
+    fn merge_or_remove_leaf(&mut self, place: LeafLocation) {
         let Some(branch) = self.branches.get_mut(place.branch) else { return };
         let leaf_len = |at: usize| branch.leaves.item(at).map_or(usize::MAX, |leaf| leaf.len());
         let (here, next) = (leaf_len(place.leaf), leaf_len(place.leaf + 1));
@@ -413,13 +413,13 @@ impl KeyIndex {
     }
 
     /// The leaf of `key`, and the offset in it of the first key that is not below it or, with `after`, is above it.
-    fn locate(&self, key: &[u8], after: bool) -> Option<(Place, usize)> {
+    fn locate(&self, key: &[u8], after: bool) -> Option<(LeafLocation, usize)> {
         let place = self.place(key)?;
         Some((place, self.leaf(place)?.find(key).map_or_else(|at| at, |at| at + usize::from(after))))
     }
 
     /// Where the keys of `range` after `after` begin.
-    fn locate_start(&self, range: &KeyRange, after: Option<&[u8]>) -> Option<(Place, usize)> {
+    fn locate_start(&self, range: &KeyRange, after: Option<&[u8]>) -> Option<(LeafLocation, usize)> {
         let after = after.filter(|after| **after >= *range.start());
         self.locate(after.unwrap_or(range.start()), after.is_some())
     }
@@ -462,7 +462,7 @@ impl KeyIndex {
         mut dropped: impl FnMut(&Version),
     ) -> Option<Box<[u8]>> {
         let mut next = from.to_vec();
-        let (mut looked_at, mut versions) = (0, 0);
+        let (mut scanned, mut versions) = (0, 0);
         loop {
             let mut place = self.place(&next)?;
             let leaf = self.leaf(place)?;
@@ -478,25 +478,25 @@ impl KeyIndex {
             while versions < STEP_VERSIONS_MAX
                 && let Some(newest) = leaf.item_mut(at)
             {
-                looked_at += 1;
+                scanned += 1;
                 let left = self.histories.compact(newest, floor, STEP_VERSIONS_MAX - versions, |version| {
                     versions += 1;
                     dropped(version);
                 });
                 match left {
-                    Left::Nothing => {
+                    Remaining::Nothing => {
                         leaf.remove(at);
                         self.keys -= 1;
                     }
-                    Left::Rest => at += 1,
-                    Left::More => {}
+                    Remaining::Rest => at += 1,
+                    Remaining::More => {}
                 }
             }
             if at < leaf.len() {
                 next = leaf.key(at).to_vec();
             }
-            self.tidy_leaf(place);
-            if looked_at >= budget || versions >= STEP_VERSIONS_MAX {
+            self.merge_or_remove_leaf(place);
+            if scanned >= budget || versions >= STEP_VERSIONS_MAX {
                 return Some(next.into());
             }
         }

@@ -94,11 +94,11 @@ impl Store {
             _ => None,
         });
         let candidates: BTreeSet<&[u8]> = at_head.chain(in_flight).collect();
-        let hangs = |key: &[u8]| {
+        let is_attached = |key: &[u8]| {
             let version = self.index.get(key).and_then(|versions| versions.at(self.visible.revision));
             id.0 != 0 && version.is_some_and(|v| v.lease == id)
         };
-        candidates.into_iter().filter(|key| hangs(key)).map(Bytes::copy_from_slice).collect()
+        candidates.into_iter().filter(|key| is_attached(key)).map(Bytes::copy_from_slice).collect()
     }
 
     /// The number of leases at the head.

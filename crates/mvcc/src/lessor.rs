@@ -50,7 +50,7 @@ pub(crate) struct Lessor {
     /// Leases revoked by entries that are not yet visible.
     revoked: BTreeMap<(LeaseId, LogIndex), Lease>,
     /// The visible index at this Primary's last complete [expiry check](Self::expired).
-    looked: Option<LogIndex>,
+    visible_at_last_check: Option<LogIndex>,
     /// The time of the latest check, and what readers saw when it began.
     check: Option<(u64, LogIndex)>,
 }
@@ -202,12 +202,12 @@ impl Lessor {
     /// has only just received the response, if at all, and counts the TTL from then.
     pub(crate) fn is_new(&self, id: LeaseId) -> bool {
         let granted = self.leases.get(&id).map(|lease| lease.granted.0);
-        self.looked.is_some_and(|looked| granted > Some(looked))
+        self.visible_at_last_check.is_some_and(|visible_at_last_check| granted > Some(visible_at_last_check))
     }
 
     /// Clears all deadlines, because this node is no longer Primary.
     pub(crate) fn forget_deadlines(&mut self) {
-        (self.looked, self.check) = (None, None);
+        (self.visible_at_last_check, self.check) = (None, None);
         self.due.clear();
         self.checkpoint_due.clear();
         for lease in self.leases.values_mut().chain(self.revoked.values_mut()) {
@@ -228,7 +228,7 @@ impl Lessor {
         while over.len() < max {
             // An extended lease is due again at once if the clock has saturated.
             let Some((_, id)) = self.due.first().copied().filter(|next| next.0 <= now_ms && Some(*next) > last) else {
-                self.looked = Some(visible);
+                self.visible_at_last_check = Some(visible);
                 break;
             };
             last = self.due.pop_first();

@@ -139,7 +139,7 @@ impl Store {
         let mut new = Version::put(row.position, row.revision, lease);
         (new.create, new.version) = (create, version);
         if let Some(value) = value
-            && (value.is_empty() || self.cache.has_room(value.len()))
+            && (value.is_empty() || self.cache.has_space(value.len()))
         {
             new.slot = self.cache.insert(row.position, value);
         }

@@ -92,7 +92,7 @@ pub struct RangeReader {
     /// Whether any collected value is only in the local database.
     has_stored: bool,
     after: Option<Box<[u8]>>,
-    looked_at: usize,
+    scanned: usize,
     collected: usize,
     count: u64,
     kvs: Vec<KvRef>,
@@ -144,7 +144,7 @@ impl RangeReader {
             started: None,
             has_stored: false,
             after: None,
-            looked_at: 0,
+            scanned: 0,
             collected: 0,
             count: 0,
             kvs: Vec::new(),
@@ -176,7 +176,7 @@ impl RangeReader {
                     self.collect(store, key, version);
                 }
             }
-            self.looked_at = 1;
+            self.scanned = 1;
             self.done = true;
             return Ok(true);
         }
@@ -184,7 +184,7 @@ impl RangeReader {
         let range = std::mem::replace(&mut self.range, KeyRange::new(&[], &[]));
         let (mut cost, mut stopped_at) = (0, None);
         if self.collected < self.fetch {
-            self.make_room(keys_budget);
+            self.reserve(keys_budget);
             let mut chunk = BytesMut::new();
             stopped_at = store.index.for_each(&range, after.as_deref(), |key, versions| {
                 if let Some(version) = versions.at(at) {
@@ -211,7 +211,7 @@ impl RangeReader {
             stopped_at = counted.stopped_at.map(KeyParts::to_vec);
         }
         self.range = range;
-        self.looked_at += cost;
+        self.scanned += cost;
         self.done = stopped_at.is_none();
         if self.done && self.kvs.capacity() > 2 * self.kvs.len().max(SPARE_MIN) {
             // `own_bytes` does not count spare capacity.
@@ -243,9 +243,9 @@ impl RangeReader {
     }
 
     /// Reserves capacity for the next step. Plain doubling would copy a large result several times.
-    fn make_room(&mut self, keys_budget: usize) {
+    fn reserve(&mut self, keys_budget: usize) {
         let wanted = keys_budget.min(self.fetch.saturating_sub(self.collected));
-        if self.looked_at > 0 && self.kvs.capacity() - self.kvs.len() < wanted {
+        if self.scanned > 0 && self.kvs.capacity() - self.kvs.len() < wanted {
             self.kvs.reserve_exact(growth(self.kvs.len(), wanted));
         }
     }
@@ -299,7 +299,7 @@ impl RangeReader {
 
     /// The share of a transaction's scan limit used so far, in keys.
     pub(crate) fn scan_cost(&self) -> usize {
-        self.looked_at.max(self.key_bytes / KEY_BYTES_PER_SCAN)
+        self.scanned.max(self.key_bytes / KEY_BYTES_PER_SCAN)
     }
 
     /// The rows whose values must be passed to [`fill`](Self::fill) before `finish`: the uncached ones, if the request

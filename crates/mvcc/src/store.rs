@@ -275,13 +275,13 @@ impl Store {
 
     /// Whether the value cache has space for a value of this size without evicting another.
     pub fn can_cache(&self, value_bytes: usize) -> bool {
-        self.cache.has_room(value_bytes)
+        self.cache.has_space(value_bytes)
     }
 
     /// Caches a value that was read from the row at `position`, if that is the key's newest version and the cache has
     /// space.
     pub fn offer_value(&mut self, key: &[u8], position: Position, value: &[u8]) {
-        if !self.cache.has_room(value.len()) {
+        if !self.cache.has_space(value.len()) {
             return;
         }
         let Some(version) = self.index.newest_mut(key) else { return };

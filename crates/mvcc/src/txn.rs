@@ -80,8 +80,8 @@ fn read(
     budget: &mut ScanBudget,
 ) -> Result<RangeResult, Error> {
     let mut reader = RangeReader::fixed(range, at, at)?;
-    let looked_at = reader.step_within(store, budget.0)?;
-    budget.0 = budget.0.checked_sub(looked_at).ok_or(Error::TooManyOps)?;
+    let scanned = reader.step_within(store, budget.0)?;
+    budget.0 = budget.0.checked_sub(scanned).ok_or(Error::TooManyOps)?;
     let mut found = Vec::new();
     for at in reader.wanted() {
         budget.spend_value()?;

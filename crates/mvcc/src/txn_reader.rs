@@ -65,9 +65,9 @@ impl TxnReader {
             let before = range.scan_cost();
             // Allow one key more than the budget, to detect that it is exceeded.
             let done = range.step(store, left.min(self.budget.saturating_add(1)))?;
-            let looked_at = range.scan_cost() - before;
-            self.budget = self.budget.checked_sub(looked_at).ok_or(Error::TooManyOps)?;
-            left = left.saturating_sub(looked_at);
+            let scanned = range.scan_cost() - before;
+            self.budget = self.budget.checked_sub(scanned).ok_or(Error::TooManyOps)?;
+            left = left.saturating_sub(scanned);
             if !done {
                 return Ok(false);
             }

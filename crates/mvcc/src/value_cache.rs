@@ -57,7 +57,7 @@ impl ValueCache {
         self.bytes
     }
 
-    pub(crate) fn has_room(&self, value_bytes: usize) -> bool {
+    pub(crate) fn has_space(&self, value_bytes: usize) -> bool {
         self.bytes + value_bytes + SLOT_OVERHEAD_BYTES <= self.bytes_max
     }
 

@@ -32,7 +32,7 @@ struct Group {
     right: u32,
     priority: u32,
     /// The greatest end key in the subtree; `None` if it is unbounded.
-    reach: Option<Box<[u8]>>,
+    max_end: Option<Box<[u8]>>,
 }
 
 /// An index of watchers by key or range.
@@ -89,7 +89,7 @@ impl Matcher {
         let mut to_visit: Vec<u32> = self.root.into_iter().collect();
         while let Some(at) = to_visit.pop() {
             let Some(group) = &self.groups[at as usize] else { continue };
-            if group.reach.as_ref().is_some_and(|reach| **reach <= *key) {
+            if group.max_end.as_ref().is_some_and(|max_end| **max_end <= *key) {
                 continue;
             }
             to_visit.extend(Some(group.left).filter(|l| *l != NONE));
@@ -156,8 +156,8 @@ impl Matcher {
         self.random ^= self.random << 13;
         self.random ^= self.random >> 17;
         self.random ^= self.random << 5;
-        let reach = range.end().map(Into::into);
-        let group = Group { range, members: Vec::new(), left: NONE, right: NONE, priority: self.random, reach };
+        let max_end = range.end().map(Into::into);
+        let group = Group { range, members: Vec::new(), left: NONE, right: NONE, priority: self.random, max_end };
         match self.free_groups.pop() {
             Some(at) => {
                 self.groups[at as usize] = Some(group);
@@ -188,17 +188,17 @@ impl Matcher {
     }
 
     fn set_children(&mut self, at: u32, left: u32, right: u32) {
-        let reach_of = |child: u32| self.groups.get(child as usize).and_then(Option::as_ref).map(|g| &g.reach);
+        let reach_of = |child: u32| self.groups.get(child as usize).and_then(Option::as_ref).map(|g| &g.max_end);
         let Some(group) = self.groups[at as usize].as_ref() else { return };
-        let mut reach: Option<Box<[u8]>> = group.range.end().map(Into::into);
+        let mut max_end: Option<Box<[u8]>> = group.range.end().map(Into::into);
         for other in [reach_of(left), reach_of(right)].into_iter().flatten() {
-            reach = match (reach, other) {
+            max_end = match (max_end, other) {
                 (Some(mine), Some(other)) => Some(if *other > mine { other.clone() } else { mine }),
                 _ => None,
             };
         }
         if let Some(group) = self.groups[at as usize].as_mut() {
-            (group.left, group.right, group.reach) = (left, right, reach);
+            (group.left, group.right, group.max_end) = (left, right, max_end);
         }
     }
 

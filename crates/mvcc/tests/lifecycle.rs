@@ -23,7 +23,7 @@ fn nothing_uncommitted_is_visible() {
     let mut h = Harness::default();
     h.put("a", "1");
     h.write(grant(1, 60, 0)).unwrap();
-    let shown = h.store.visible_index();
+    let visible = h.store.visible_index();
     h.evaluate(&WriteRequest::Put(PutRequest { lease: 1, ..put("a", "2") })).unwrap();
     h.evaluate(&WriteRequest::LeaseRevoke { id: LeaseId(1) }).unwrap();
     h.evaluate(&grant(2, 60, 0)).unwrap();
@@ -37,7 +37,7 @@ fn nothing_uncommitted_is_visible() {
     assert!(h.store.alarms().is_empty() && h.store.head_alarms().len() == 1);
     assert_eq!(h.store.compact_revision(), Revision(-1));
     assert_eq!(h.store.lease_keys(LeaseId(1)).len(), 0);
-    h.store.set_visible(LogIndex(shown.0 + 1));
+    h.store.set_visible(LogIndex(visible.0 + 1));
     assert_eq!(h.store.lease_keys(LeaseId(1)), ["a"], "revoked, but that is not shown yet");
     h.settle();
     assert!(h.store.lease_keys(LeaseId(1)).is_empty());

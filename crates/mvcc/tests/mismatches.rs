@@ -324,8 +324,8 @@ fn mismatch_16_prev_kv_is_from_the_previous_revision() {
 #[test]
 fn mismatch_17_lease_times() {
     let mut h = Harness::default();
-    for (id, wished, granted) in [(1, -7, 2), (2, 0, 2), (3, 1, 2), (4, 60, 60), (5, 9_000_000_000, 9_000_000_000)] {
-        assert_eq!(h.grant(id, wished).unwrap(), Outcome::LeaseGrant { id: LeaseId(id), ttl_seconds: granted });
+    for (id, requested, granted) in [(1, -7, 2), (2, 0, 2), (3, 1, 2), (4, 60, 60), (5, 9_000_000_000, 9_000_000_000)] {
+        assert_eq!(h.grant(id, requested).unwrap(), Outcome::LeaseGrant { id: LeaseId(id), ttl_seconds: granted });
     }
     assert_eq!(h.grant(6, 9_000_000_001).unwrap_err(), Error::LeaseTtlTooLarge);
     assert_eq!(h.grant(4, 60).unwrap_err(), Error::LeaseExists);
@@ -425,9 +425,9 @@ fn mismatch_20_error_texts() {
     // A transaction returns its first error, and a put checks its lease before its key.
     let future = op(Request::RequestRange(RangeRequest { revision: 99, ..range("a", "") }));
     let lost = op(Request::RequestPut(PutRequest { lease: 5, ignore_value: true, ..put("a", "") }));
-    let told = |h: &mut Harness, ops| h.txn(txn(vec![], ops, vec![])).unwrap_err();
-    assert_eq!(told(&mut h, vec![future.clone(), lost.clone()]), Error::FutureRevision);
-    assert_eq!(told(&mut h, vec![lost, future]), Error::LeaseNotFound);
+    let error_of = |h: &mut Harness, ops| h.txn(txn(vec![], ops, vec![])).unwrap_err();
+    assert_eq!(error_of(&mut h, vec![future.clone(), lost.clone()]), Error::FutureRevision);
+    assert_eq!(error_of(&mut h, vec![lost, future]), Error::LeaseNotFound);
     assert_eq!(h.write(WriteRequest::DeleteRange(delete("", "z"))).unwrap_err(), Error::EmptyKey);
     assert_eq!(h.range(&range("", "z")).unwrap_err(), Error::EmptyKey);
     assert_eq!(h.store.next_position().0, 1, "nothing came of any of them");

@@ -202,7 +202,7 @@ impl World {
         }
     }
 
-    fn shown(&self) -> &State {
+    fn visible(&self) -> &State {
         &self.states[self.visible]
     }
 
@@ -242,7 +242,7 @@ impl World {
                         .removed
                     {
                         let row = self.h.db.rows.remove(&position).expect("a row is removed once");
-                        assert!(row.revision.0 <= self.shown().compact, "row of a revision that is not compacted");
+                        assert!(row.revision.0 <= self.visible().compact, "row of a revision that is not compacted");
                     }
                     // A replica compacts at its own pace.
                     self.replica.compact_index(
@@ -254,7 +254,7 @@ impl World {
             }
             Step::Read { request, budget } => {
                 let got = self.h.range_in_steps(&request, budget);
-                assert_eq!(got, self.shown().range(&request), "{request:?}");
+                assert_eq!(got, self.visible().range(&request), "{request:?}");
             }
             Step::LongRead(request) => self.long_read(request),
             Step::Hash => self.hash(),
@@ -316,7 +316,7 @@ impl World {
     /// A read interleaved with other steps. It must return the state at its revision, or fail to start.
     fn long_read(&mut self, request: Option<RangeRequest>) {
         if let Some((mut reader, request, at_start)) = self.long.take() {
-            let fixed = at_start.unwrap_or_else(|| self.shown().clone());
+            let fixed = at_start.unwrap_or_else(|| self.visible().clone());
             match reader.step(&self.h.store, 1) {
                 Ok(true) => {
                     let values: Vec<_> = reader.wanted().into_iter().map(|at| self.h.db.value(at).unwrap()).collect();
@@ -329,7 +329,7 @@ impl World {
         } else if let Some(request) = request {
             match RangeReader::new(&request, &self.h.store) {
                 Ok(reader) => self.long = Some((reader, request, None)),
-                Err(error) => assert_eq!(Err(error), self.shown().range(&request).map(drop)),
+                Err(error) => assert_eq!(Err(error), self.visible().range(&request).map(drop)),
             }
         }
     }
@@ -355,19 +355,19 @@ impl World {
     }
 
     fn check(&self) {
-        let shown = self.shown();
+        let visible = self.visible();
         for store in [&self.h.store, &self.replica] {
-            assert_eq!(store.visible_revision().0, shown.revision());
-            assert_eq!(store.compact_revision().0, shown.compact);
+            assert_eq!(store.visible_revision().0, visible.revision());
+            assert_eq!(store.compact_revision().0, visible.compact);
             assert_eq!(store.head_revision().0, self.states.last().unwrap().revision());
             assert_eq!(store.last_index().0 as usize, self.states.len() - 1);
             let mut leases: Vec<i64> = store.leases().iter().map(|id| id.0).collect();
             leases.sort();
-            assert_eq!(leases, shown.leases.keys().copied().collect::<Vec<_>>());
-            for (id, ttl) in &shown.leases {
+            assert_eq!(leases, visible.leases.keys().copied().collect::<Vec<_>>());
+            for (id, ttl) in &visible.leases {
                 assert_eq!(store.lease(LeaseId(*id), 0).unwrap().granted_seconds, *ttl);
                 let keys: Vec<_> =
-                    shown.keys().values().filter(|kv| kv.lease == *id).map(|kv| kv.key.clone()).collect();
+                    visible.keys().values().filter(|kv| kv.lease == *id).map(|kv| kv.key.clone()).collect();
                 assert_eq!(store.lease_keys(LeaseId(*id)), keys);
             }
         }
@@ -375,15 +375,15 @@ impl World {
 
     /// Checks every readable revision on the store and the replica.
     fn check_all(&self) {
-        let shown = self.shown();
-        for revision in shown.compact.max(1)..=shown.revision() {
+        let visible = self.visible();
+        for revision in visible.compact.max(1)..=visible.revision() {
             let request = RangeRequest {
                 key: bytes::Bytes::from_static(b"\0"),
                 range_end: bytes::Bytes::from_static(b"\0"),
                 revision,
                 ..Default::default()
             };
-            let keys: &Keys = shown.keys_at(revision);
+            let keys: &Keys = visible.keys_at(revision);
             let all = self.h.range(&request).unwrap();
             assert_eq!(all.kvs, keys.values().cloned().collect::<Vec<_>>());
             let mut reader = RangeReader::new(&request, &self.replica).unwrap();
@@ -397,7 +397,7 @@ impl World {
                 );
             }
         }
-        for kv in shown.keys().values() {
+        for kv in visible.keys().values() {
             let got = self.h.store.get(&kv.key, self.h.store.visible_revision()).unwrap().unwrap();
             assert_eq!(&self.h.kv(&got), kv);
         }

@@ -3,7 +3,7 @@
 //! Every leaf and branch has a [`Tally`]. A count adds these up, and visits keys only at the two ends of the range and in
 //! leaves where a key was created or deleted after the revision being read. Overwriting a key changes no tally.
 
-use super::{KeyIndex, Place, Version, Versions};
+use super::{KeyIndex, LeafLocation, Version, Versions};
 use crate::block::KeyParts;
 use crate::key_range::KeyRange;
 use netsy_api::ids::Revision;
@@ -48,7 +48,7 @@ pub(crate) struct CountStep<'a> {
 
 impl KeyIndex {
     /// Updates the tallies after the newest version of a key at `place` changed from `old` to `new`.
-    pub(super) fn record(&mut self, place: Place, old: Option<&Version>, new: Option<&Version>) {
+    pub(super) fn record(&mut self, place: LeafLocation, old: Option<&Version>, new: Option<&Version>) {
         let [was_live, is_live] = [old, new].map(|version| version.is_some_and(Version::is_live));
         if was_live == is_live {
             return;
@@ -107,9 +107,9 @@ impl KeyIndex {
         }
     }
 
-    fn locate_end(&self) -> Option<(Place, usize)> {
+    fn locate_end(&self) -> Option<(LeafLocation, usize)> {
         let leaves = &self.branches.last()?.leaves;
-        Some((Place { branch: self.branches.len() - 1, leaf: leaves.len() - 1 }, leaves.items().last()?.len()))
+        Some((LeafLocation { branch: self.branches.len() - 1, leaf: leaves.len() - 1 }, leaves.items().last()?.len()))
     }
 }
 
