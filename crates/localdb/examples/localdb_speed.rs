@@ -17,16 +17,16 @@ const PER_SIZE: Duration = Duration::from_secs(4);
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut args = std::env::args().skip(1);
     let scratch = tempfile::tempdir()?;
-    let folder = args.next().map_or_else(|| scratch.path().to_path_buf(), Into::into);
+    let dir = args.next().map_or_else(|| scratch.path().to_path_buf(), Into::into);
     let rows: u64 = args.next().map_or(Ok(1_000_000), |rows| rows.parse())?;
     println!("records of {} bytes of key and value", VALUE_BYTES + 40);
     for batch in [1, 10, 100, 1_000] {
         for visible in [false, true] {
-            commits(&folder.join(format!("commits-{batch}-{visible}")), batch, visible)?;
+            commits(&dir.join(format!("commits-{batch}-{visible}")), batch, visible)?;
         }
     }
     for value_bytes in [256, 1_024] {
-        reads(&folder.join(format!("reads-{value_bytes}")), rows, value_bytes)?;
+        reads(&dir.join(format!("reads-{value_bytes}")), rows, value_bytes)?;
     }
     Ok(())
 }
@@ -67,8 +67,8 @@ fn cpu_seconds() -> f64 {
     (field(11) + field(12)) / 100.0
 }
 
-fn commits(folder: &Path, batch: usize, visible: bool) -> Result<(), Error> {
-    let (mut writer, _readers, _) = LocalDb::open(folder, &OpenOptions::new("speed"))?;
+fn commits(dir: &Path, batch: usize, visible: bool) -> Result<(), Error> {
+    let (mut writer, _readers, _) = LocalDb::open(dir, &OpenOptions::new("speed"))?;
     let value = Bytes::from(vec![7; VALUE_BYTES]);
     let mut times = Vec::new();
     let (begin, cpu) = (Instant::now(), cpu_seconds());
@@ -105,17 +105,17 @@ fn fill(writer: &mut Writer, rows: u64, value_bytes: usize) -> Result<(), Error>
     writer.finish_restore(restore, &RestoreEnd { visible_index: LogIndex(rows), uploaded: Uploaded::default() })
 }
 
-fn reads(folder: &Path, rows: u64, value_bytes: usize) -> Result<(), Error> {
+fn reads(dir: &Path, rows: u64, value_bytes: usize) -> Result<(), Error> {
     println!("{rows} rows with values of {value_bytes} bytes");
     let timed = |what: &str, start: Instant| println!("  {what}: {:.3} s", start.elapsed().as_secs_f64());
     {
-        let (mut writer, _, _) = LocalDb::open(folder, &OpenOptions::new("speed"))?;
+        let (mut writer, _, _) = LocalDb::open(dir, &OpenOptions::new("speed"))?;
         let start = Instant::now();
         fill(&mut writer, rows, value_bytes)?;
         timed("restore", start);
     }
     let start = Instant::now();
-    let (writer, readers, _) = LocalDb::open(folder, &OpenOptions::new("speed"))?;
+    let (writer, readers, _) = LocalDb::open(dir, &OpenOptions::new("speed"))?;
     timed("open", start);
     for (threads, values) in [(1, false), (2, false), (3, false), (2, true)] {
         let start = Instant::now();

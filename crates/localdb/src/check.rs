@@ -37,8 +37,8 @@ impl Readers {
     /// Returns at most 100 problems, or none if the database is intact. It takes seconds per gigabyte, during which the
     /// WAL cannot be reset and grows.
     pub fn integrity_check(&self) -> Result<Vec<String>, Error> {
-        let lent = self.lend()?;
-        self.as_of_one_moment(&lent, |conn| {
+        let pooled = self.acquire()?;
+        self.in_read_transaction(&pooled, |conn| {
             let failed = |e| self.failed("checking", e);
             let texts = |sql: &str, limit: Option<usize>| {
                 let mut select = conn.prepare(sql)?;

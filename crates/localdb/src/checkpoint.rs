@@ -1,22 +1,22 @@
 //! WAL checkpoints, off the commit path.
 //!
-//! A thread with its own connection runs a passive checkpoint and syncs the database every [`STEP_FRAMES`] frames.
-//! SQLite resets the WAL (writes it from the start again) only once every frame is checkpointed, which never happens
-//! while the writer keeps appending. So when the WAL has [`TURN_FRAMES`], the thread repeats the checkpoint until few
-//! frames remain, then blocks the writer for one last pass. A reset keeps the file's size, up to [`KEPT_BYTES`],
-//! because overwriting allocated blocks syncs faster than appending.
+//! A thread with its own connection runs a passive checkpoint and syncs the database every [`CHECKPOINT_FRAMES`]
+//! frames. SQLite resets the WAL (writes it from the start again) only once every frame is checkpointed, which never
+//! happens while the writer keeps appending. So when the WAL has [`RESET_FRAMES`], the thread repeats the checkpoint
+//! until few frames remain, then blocks the writer for one last pass. A reset keeps the file's size, up to
+//! [`WAL_BYTES_LIMIT`], because overwriting allocated blocks syncs faster than appending.
 //!
-//! An open read transaction also prevents a reset, and overlapping readers could do so forever. From [`LONG_FRAMES`]
-//! on, the last pass therefore waits for readers, and the writer stays blocked during that wait.
+//! An open read transaction also prevents a reset, and overlapping readers could do so forever. From
+//! [`READER_WAIT_FRAMES`] on, the last pass therefore waits for readers, and the writer stays blocked during that wait.
 //!
 //! A failed sync of the database stops both checkpoints and writes: the kernel may have dropped the dirty pages, and
 //! reports the error only once. The WAL keeps those pages as long as it is not reset, and they are checkpointed again
 //! after a restart.
 
 use crate::connection::{
-    PAGE_BYTES, Role, checkpoint_passive, checkpoint_patiently, make_index_room, open, sync_database,
+    PAGE_BYTES, Role, checkpoint_passive, checkpoint_restart, grow_wal_index, open, sync_database,
 };
-use crate::folder::Folder;
+use crate::folder::DataDir;
 use crate::{Error, files};
 use parking_lot::{Condvar, Mutex};
 use rusqlite::{Connection, ffi};
@@ -27,20 +27,20 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// Lowers the thresholds, so that power-loss tests often interrupt checkpoints and WAL resets.
-const OFTEN: bool = cfg!(feature = "crashfs");
+const LOW_THRESHOLDS: bool = cfg!(feature = "crashfs");
 
 /// The number of new frames that triggers a background checkpoint.
-pub(crate) const STEP_FRAMES: u32 = if OFTEN { 60 } else { 3_000 };
+pub(crate) const CHECKPOINT_FRAMES: u32 = if LOW_THRESHOLDS { 60 } else { 3_000 };
 /// The WAL length from which the checkpointer tries to get it reset.
-pub(crate) const TURN_FRAMES: u32 = if OFTEN { 150 } else { 6_000 };
+pub(crate) const RESET_FRAMES: u32 = if LOW_THRESHOLDS { 150 } else { 6_000 };
 /// The target number of frames left for the last pass, which blocks the writer.
-const LEFT_FRAMES_MAX: u32 = if OFTEN { 10 } else { 200 };
+const LAST_PASS_FRAMES_MAX: u32 = if LOW_THRESHOLDS { 10 } else { 200 };
 /// Bounds the passes before the last one, in case the writer appends faster than they checkpoint.
 const PASSES_MAX: u32 = 4;
 /// Frames preallocated in the WAL file.
-const ROOM_FRAMES: u64 = if OFTEN { 200 } else { 7_500 };
-/// The WAL length from which the last pass waits for readers. It matches [`KEPT_BYTES`].
-const LONG_FRAMES: u32 = 4 * ROOM_FRAMES as u32;
+const PREALLOCATED_FRAMES: u64 = if LOW_THRESHOLDS { 200 } else { 7_500 };
+/// The WAL length from which the last pass waits for readers. It matches [`WAL_BYTES_LIMIT`].
+const READER_WAIT_FRAMES: u32 = 4 * PREALLOCATED_FRAMES as u32;
 /// The longest wait for readers. netsy's own reads are far shorter. After a timeout, which an operator's tool can
 /// cause, the checkpointer waits again only when the WAL has doubled.
 const READERS_WAIT_MAX: Duration = Duration::from_millis(500);
@@ -48,7 +48,7 @@ const READERS_WAIT_MAX: Duration = Duration::from_millis(500);
 const FRAME_HEADER_BYTES: u64 = 24;
 const WAL_HEADER_BYTES: u64 = 32;
 /// The size to which a reset truncates a larger WAL. A large entry or a long read can grow it beyond this.
-pub(crate) const KEPT_BYTES: u64 = WAL_HEADER_BYTES + 4 * ROOM_FRAMES * (PAGE_BYTES + FRAME_HEADER_BYTES);
+pub(crate) const WAL_BYTES_LIMIT: u64 = WAL_HEADER_BYTES + 4 * PREALLOCATED_FRAMES * (PAGE_BYTES + FRAME_HEADER_BYTES);
 /// SQLite's WAL index grows in regions of this size, each of which covers at least `INDEX_FRAMES` frames.
 const INDEX_BYTES: u32 = 32 << 10;
 const INDEX_FRAMES: u64 = 4_062;
@@ -60,14 +60,14 @@ pub(crate) struct WalState {
     /// Held by the writer for each transaction, and by the checkpointer for its last pass.
     pub gate: Mutex<()>,
     /// The error of a failed database sync. Once it is set, checkpointed pages may be lost and writes are refused.
-    pub unsynced: OnceLock<String>,
+    pub sync_error: OnceLock<String>,
     connection: Mutex<Option<Connection>>,
-    wish: Mutex<Wish>,
-    wished: Condvar,
+    requests: Mutex<Requests>,
+    requested: Condvar,
 }
 
 #[derive(Default)]
-struct Wish {
+struct Requests {
     checkpoint: bool,
     stop: bool,
 }
@@ -85,17 +85,17 @@ impl Checkpointer {
         let state = Arc::new(WalState {
             frames: AtomicU32::new(0),
             gate: Mutex::new(()),
-            unsynced: OnceLock::new(),
+            sync_error: OnceLock::new(),
             connection: Mutex::new(Some(open(database, vfs, Role::Checkpointer)?)),
-            wish: Mutex::new(Wish::default()),
-            wished: Condvar::new(),
+            requests: Mutex::new(Requests::default()),
+            requested: Condvar::new(),
         });
         let (shared, path) = (Arc::clone(&state), database.to_path_buf());
         let thread = std::thread::Builder::new()
             .name("db-checkpoint".to_string())
             .spawn(move || run(&shared, &path))
             .map_err(|e| Error::io(database, "starting the checkpoint thread for", e))?;
-        Ok(Self { state, thread: Some(thread), next: STEP_FRAMES })
+        Ok(Self { state, thread: Some(thread), next: CHECKPOINT_FRAMES })
     }
 
     pub(crate) fn state(&self) -> &Arc<WalState> {
@@ -105,12 +105,12 @@ impl Checkpointer {
     /// Triggers a checkpoint if one is due. Call it after each commit.
     pub(crate) fn committed(&mut self) {
         let frames = self.state.frames.load(Ordering::Acquire);
-        if frames + STEP_FRAMES <= self.next {
+        if frames + CHECKPOINT_FRAMES <= self.next {
             // The WAL was reset.
-            self.next = STEP_FRAMES;
+            self.next = CHECKPOINT_FRAMES;
         }
         if frames >= self.next {
-            self.next = frames + STEP_FRAMES;
+            self.next = frames + CHECKPOINT_FRAMES;
             self.wake();
         }
     }
@@ -122,8 +122,8 @@ impl Checkpointer {
     }
 
     fn wake(&self) {
-        self.state.wish.lock().checkpoint = true;
-        self.state.wished.notify_one();
+        self.state.requests.lock().checkpoint = true;
+        self.state.requested.notify_one();
     }
 
     /// Closes the connection, after waiting for a running checkpoint.
@@ -134,15 +134,15 @@ impl Checkpointer {
     /// Reopens the connection after a restore.
     pub(crate) fn open_connection(&mut self, database: &Path, vfs: Option<&str>) -> Result<(), Error> {
         *self.state.connection.lock() = Some(open(database, vfs, Role::Checkpointer)?);
-        self.next = STEP_FRAMES;
+        self.next = CHECKPOINT_FRAMES;
         Ok(())
     }
 }
 
 impl Drop for Checkpointer {
     fn drop(&mut self) {
-        self.state.wish.lock().stop = true;
-        self.state.wished.notify_one();
+        self.state.requests.lock().stop = true;
+        self.state.requested.notify_one();
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
@@ -153,17 +153,17 @@ impl Drop for Checkpointer {
 
 fn run(state: &WalState, database: &Path) {
     let mut failing = false;
-    let mut wait_from = LONG_FRAMES;
+    let mut wait_from = READER_WAIT_FRAMES;
     loop {
         {
-            let mut wish = state.wish.lock();
-            while !wish.checkpoint && !wish.stop {
-                state.wished.wait(&mut wish);
+            let mut requests = state.requests.lock();
+            while !requests.checkpoint && !requests.stop {
+                state.requested.wait(&mut requests);
             }
-            if wish.stop {
+            if requests.stop {
                 return;
             }
-            wish.checkpoint = false;
+            requests.checkpoint = false;
         }
         let connection = state.connection.lock();
         let stepped = connection.as_ref().map_or(Ok(None), |connection| step(state, connection, &mut wait_from));
@@ -190,7 +190,7 @@ fn run(state: &WalState, database: &Path) {
                 error = %e,
                 "the database could not be synced: no further writes are accepted"
             );
-            state.unsynced.get_or_init(|| format!("syncing a checkpoint: {e}"));
+            state.sync_error.get_or_init(|| format!("syncing a checkpoint: {e}"));
             return;
         }
         // A failed checkpoint only lets the WAL grow, and a full or broken disk fails commits too. Log it once: on a
@@ -212,21 +212,21 @@ fn step(state: &WalState, connection: &Connection, wait_from: &mut u32) -> rusql
     for _ in 0..PASSES_MAX {
         let moved = checkpoint_passive(connection)?;
         sync_database(connection)?;
-        if moved.frames < TURN_FRAMES {
+        if moved.frames < RESET_FRAMES {
             return Ok(None);
         }
-        if state.frames.load(Ordering::Acquire).saturating_sub(moved.done) <= LEFT_FRAMES_MAX {
+        if state.frames.load(Ordering::Acquire).saturating_sub(moved.done) <= LAST_PASS_FRAMES_MAX {
             break;
         }
     }
     let _writer_waits = state.gate.lock();
     let frames = state.frames.load(Ordering::Acquire);
-    if frames < LONG_FRAMES {
-        *wait_from = LONG_FRAMES; // The WAL was reset since the last timeout.
+    if frames < READER_WAIT_FRAMES {
+        *wait_from = READER_WAIT_FRAMES; // The WAL was reset since the last timeout.
     }
     if frames < *wait_from {
         checkpoint_passive(connection)?;
-    } else if !checkpoint_patiently(connection, READERS_WAIT_MAX)? {
+    } else if !checkpoint_restart(connection, READERS_WAIT_MAX)? {
         *wait_from = frames.saturating_mul(2);
         return Ok(Some(frames));
     }
@@ -237,21 +237,21 @@ fn step(state: &WalState, connection: &Connection, wait_from: &mut u32) -> rusql
 ///
 /// A full disk then fails a WAL write, which SQLite reports as such and can retry, rather than the growth of the index,
 /// which it reports as an I/O error. Call it while nothing writes, on a connection that has already read.
-pub(crate) fn make_room(conn: &Connection, database: &Path) -> Result<(), Error> {
+pub(crate) fn preallocate_wal(conn: &Connection, database: &Path) -> Result<(), Error> {
     const DOING: &str = "freeing space in";
-    let wal = Folder::beside(database, "-wal");
+    let wal = DataDir::companion(database, "-wal");
     let frame_bytes = PAGE_BYTES + FRAME_HEADER_BYTES;
-    files::extend_with_zeros(&wal, WAL_HEADER_BYTES + ROOM_FRAMES * frame_bytes)
+    files::extend_with_zeros(&wal, WAL_HEADER_BYTES + PREALLOCATED_FRAMES * frame_bytes)
         .map_err(|e| Error::io(&wal, DOING, e))?;
-    if OFTEN {
+    if LOW_THRESHOLDS {
         return Ok(()); // The power-loss VFS does not track shared memory.
     }
     let wal_bytes = std::fs::metadata(&wal).map_err(|e| Error::io(&wal, "inspecting", e))?.len();
     let pieces = wal_bytes / frame_bytes / INDEX_FRAMES + 1;
-    make_index_room(conn, pieces as u32, INDEX_BYTES).map_err(|e| {
+    grow_wal_index(conn, pieces as u32, INDEX_BYTES).map_err(|e| {
         // SQLite's error code for a WAL index that cannot grow.
         if e.sqlite_error().is_some_and(|e| e.extended_code == ffi::SQLITE_IOERR_SHMSIZE) {
-            return Error::DiskFull { path: Folder::beside(database, "-shm"), doing: DOING };
+            return Error::DiskFull { path: DataDir::companion(database, "-shm"), doing: DOING };
         }
         Error::sqlite(database, DOING, e)
     })
@@ -276,10 +276,10 @@ mod tests {
 
     #[test]
     fn a_failed_checkpoint_sync_stops_writes() {
-        let folder = tempfile::tempdir().expect("folder");
-        let (mut writer, _readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("open");
+        let dir = tempfile::tempdir().expect("folder");
+        let (mut writer, _readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
         fail_syncs(writer.checkpointer.state().connection.lock().as_ref().expect("a connection"));
-        writer.set_note("large", &vec![1; (STEP_FRAMES as usize + 1) * PAGE_BYTES as usize]).expect("a note");
+        writer.set_note("large", &vec![1; (CHECKPOINT_FRAMES as usize + 1) * PAGE_BYTES as usize]).expect("a note");
         let began = Instant::now();
         let mut term = Term(0);
         let refused = loop {
@@ -295,14 +295,14 @@ mod tests {
 
     #[test]
     fn a_grown_wal_shrinks_on_reset() {
-        let folder = tempfile::tempdir().expect("folder");
-        let (mut writer, _readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("open");
-        let wal = std::fs::File::options().write(true).open(folder.path().join("db.sqlite3-wal")).expect("the log");
-        wal.set_len(10 * KEPT_BYTES).expect("longer");
-        writer.set_note("large", &vec![1; (TURN_FRAMES as usize + 1) * PAGE_BYTES as usize]).expect("a note");
+        let dir = tempfile::tempdir().expect("folder");
+        let (mut writer, _readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
+        let wal = std::fs::File::options().write(true).open(dir.path().join("db.sqlite3-wal")).expect("the log");
+        wal.set_len(10 * WAL_BYTES_LIMIT).expect("longer");
+        writer.set_note("large", &vec![1; (RESET_FRAMES as usize + 1) * PAGE_BYTES as usize]).expect("a note");
         let began = Instant::now();
         let mut term = Term(0);
-        while wal.metadata().expect("its length").len() > KEPT_BYTES {
+        while wal.metadata().expect("its length").len() > WAL_BYTES_LIMIT {
             assert!(began.elapsed() < Duration::from_secs(60), "it stays as long as it was");
             term = term.next();
             writer.commit(&Batch { promised_term: Some(term), ..Batch::default() }).expect("a commit");
@@ -314,19 +314,19 @@ mod tests {
 
     #[test]
     fn overlapping_readers_do_not_prevent_a_wal_reset() {
-        let folder = tempfile::tempdir().expect("folder");
-        let (mut writer, readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("open");
+        let dir = tempfile::tempdir().expect("folder");
+        let (mut writer, readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
         let (over, began) = (AtomicBool::new(false), Instant::now());
         let (reads, reading) = std::sync::mpsc::channel();
-        let mut value = vec![1; STEP_FRAMES as usize / 4 * PAGE_BYTES as usize];
+        let mut value = vec![1; CHECKPOINT_FRAMES as usize / 4 * PAGE_BYTES as usize];
         let (longest, last) = std::thread::scope(|scope| {
             let (readers, over) = (&readers, &over);
             scope.spawn(move || {
                 let read = || {
-                    let lent = readers.lend().expect("a connection");
-                    lent.execute_batch("BEGIN").expect("a beginning");
-                    lent.query_row("SELECT count(*) FROM notes", [], |row| row.get::<_, i64>(0)).expect("a number");
-                    lent
+                    let pooled = readers.acquire().expect("a connection");
+                    pooled.execute_batch("BEGIN").expect("a beginning");
+                    pooled.query_row("SELECT count(*) FROM notes", [], |row| row.get::<_, i64>(0)).expect("a number");
+                    pooled
                 };
                 let mut before = read();
                 reads.send(()).expect("somebody waits");
@@ -340,7 +340,7 @@ mod tests {
             });
             reading.recv().expect("it reads");
             let (mut longest, mut last) = (0, 0);
-            while last >= longest && last < 10 * LONG_FRAMES && writer.set_note("large", &value).is_ok() {
+            while last >= longest && last < 10 * READER_WAIT_FRAMES && writer.set_note("large", &value).is_ok() {
                 (longest, last) = (last, writer.wal_frames());
                 // SQLite does not rewrite an unchanged page.
                 value.iter_mut().for_each(|byte| *byte = !*byte);
@@ -353,19 +353,19 @@ mod tests {
 
     #[test]
     fn a_full_disk_triggers_a_checkpoint() {
-        let folder = tempfile::tempdir().expect("folder");
-        let (mut writer, _readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("open");
+        let dir = tempfile::tempdir().expect("folder");
+        let (mut writer, _readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
         // Write too few frames to trigger a checkpoint, then forbid further pages.
-        writer.set_note("large", &vec![1; STEP_FRAMES as usize / 2 * PAGE_BYTES as usize]).expect("a note");
+        writer.set_note("large", &vec![1; CHECKPOINT_FRAMES as usize / 2 * PAGE_BYTES as usize]).expect("a note");
         writer.conn.pragma_update(None, "max_page_count", 1).expect("limit");
         let before = writer.wal_frames();
-        let begins_anew = (1..50).any(|tries| {
+        let was_reset = (1..50).any(|tries| {
             let refused = writer.set_note("more", &vec![1; 100 * PAGE_BYTES as usize]);
             assert!(refused.as_ref().is_err_and(Error::is_disk_full), "{refused:?}");
             std::thread::sleep(Duration::from_millis(20 * tries));
             writer.commit(&Batch { promised_term: Some(Term(tries)), ..Batch::default() }).expect("no new page");
             writer.wal_frames() < before
         });
-        assert!(begins_anew, "{} frames", writer.wal_frames());
+        assert!(was_reset, "{} frames", writer.wal_frames());
     }
 }

@@ -31,12 +31,12 @@ pub struct CommitMark {
 }
 
 impl CommitMark {
-    /// Opens the mark in `folder`, the data directory of `db`, and advances the database's visible index to it.
+    /// Opens the mark in `dir`, the data directory of `db`, and advances the database's visible index to it.
     ///
     /// # Errors
     /// The file cannot be created or mapped, or the database cannot be written.
-    pub fn recover(folder: &Path, incarnation: Incarnation, db: &mut Writer) -> Result<Self, Error> {
-        let path = folder.join(FILE_NAME);
+    pub fn recover(dir: &Path, incarnation: Incarnation, db: &mut Writer) -> Result<Self, Error> {
+        let path = dir.join(FILE_NAME);
         let mark = Self { map: map(&path).map_err(|e| Error::io(&path, "mapping", e))?, incarnation };
         if let Some((index, term)) = decode(&mark.map, incarnation) {
             // Replicas can commit an entry before the Primary's own copy is durable. Earlier entries of the same term
@@ -59,9 +59,9 @@ impl CommitMark {
         }
     }
 
-    /// The index that the mark in `folder` records, if it is valid for `incarnation`. Needs no database.
-    pub fn read(folder: &Path, incarnation: Incarnation) -> Option<LogIndex> {
-        decode(&std::fs::read(folder.join(FILE_NAME)).ok()?, incarnation).map(|(index, _)| index)
+    /// The index that the mark in `dir` records, if it is valid for `incarnation`. Needs no database.
+    pub fn read(dir: &Path, incarnation: Incarnation) -> Option<LogIndex> {
+        decode(&std::fs::read(dir.join(FILE_NAME)).ok()?, incarnation).map(|(index, _)| index)
     }
 }
 
@@ -98,19 +98,19 @@ mod tests {
 
     /// The visible index that a log of three entries of term 1 recovers from a mark.
     fn recovered(index: u64, term: u64, incarnation: u128, damaged_bytes: &[usize]) -> u64 {
-        let folder = tempfile::tempdir().expect("folder");
-        let (mut db, _readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("c")).expect("open");
+        let dir = tempfile::tempdir().expect("folder");
+        let (mut db, _readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("c")).expect("open");
         let entries = [1, 2, 3].map(|n| {
             let mutations = vec![Mutation::Compact { revision: Revision(1) }];
             let (index, term, time) = (LogIndex(n), Term(1), UnixMillis(0));
             (Position(n), Arc::new(Entry { index, term, time, revision: Revision(1), mutations }))
         });
         db.commit(&Batch { entries: &entries, ..Batch::default() }).expect("commit");
-        let mut mark = CommitMark::recover(folder.path(), Incarnation(incarnation), &mut db).expect("create");
+        let mut mark = CommitMark::recover(dir.path(), Incarnation(incarnation), &mut db).expect("create");
         mark.set(LogIndex(index), Term(term));
         damaged_bytes.iter().for_each(|&at| mark.map[at] ^= 1);
         drop(mark);
-        CommitMark::recover(folder.path(), Incarnation(7), &mut db).expect("recover");
+        CommitMark::recover(dir.path(), Incarnation(7), &mut db).expect("recover");
         db.progress().visible_index.0
     }
 

@@ -1,7 +1,7 @@
 //! Opens SQLite connections with the settings that durability and performance depend on.
 
 use crate::Error;
-use crate::checkpoint::KEPT_BYTES;
+use crate::checkpoint::WAL_BYTES_LIMIT;
 use rusqlite::{Connection, OpenFlags, ffi};
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -25,13 +25,13 @@ pub(crate) enum Role {
 
 /// Opens the database, then applies and verifies the role's settings.
 pub(crate) fn open(path: &Path, vfs: Option<&str>, role: Role) -> Result<Connection, Error> {
-    let conn = open_untouched(path, vfs, role)?;
-    settle(&conn, path, role)?;
+    let conn = open_unconfigured(path, vfs, role)?;
+    configure(&conn, path, role)?;
     Ok(conn)
 }
 
 /// Opens the database without changing it, so that it can be inspected first.
-pub(crate) fn open_untouched(path: &Path, vfs: Option<&str>, role: Role) -> Result<Connection, Error> {
+pub(crate) fn open_unconfigured(path: &Path, vfs: Option<&str>, role: Role) -> Result<Connection, Error> {
     let mut flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     if matches!(role, Role::Writer | Role::Builder) {
         flags |= OpenFlags::SQLITE_OPEN_CREATE;
@@ -49,7 +49,7 @@ pub(crate) fn open_untouched(path: &Path, vfs: Option<&str>, role: Role) -> Resu
 }
 
 /// Applies the role's settings, and reads back those that matter for correctness.
-pub(crate) fn settle(conn: &Connection, path: &Path, role: Role) -> Result<(), Error> {
+pub(crate) fn configure(conn: &Connection, path: &Path, role: Role) -> Result<(), Error> {
     // On macOS only F_FULLFSYNC flushes the drive's cache. Other systems ignore the setting.
     set(conn, path, "fullfsync", "ON", Some("1"))?;
     match role {
@@ -73,7 +73,7 @@ pub(crate) fn settle(conn: &Connection, path: &Path, role: Role) -> Result<(), E
             set(conn, path, "wal_autocheckpoint", "0", Some("0"))?;
             // On the last connection to close, this setting would truncate the WAL to zero. The writer's connection is
             // never the last.
-            set(conn, path, "journal_size_limit", &KEPT_BYTES.to_string(), None)?;
+            set(conn, path, "journal_size_limit", &WAL_BYTES_LIMIT.to_string(), None)?;
             set(conn, path, "cache_size", "-16384", None)?;
             keep_wal(conn, path)?;
         }
@@ -167,9 +167,9 @@ pub(crate) fn checkpoint_passive(conn: &Connection) -> rusqlite::Result<Checkpoi
 }
 
 /// Checkpoints every frame and waits until no reader uses the WAL, so that the next commit resets it. Call it while
-/// nothing writes. Returns false if a reader outlasts `patience`.
-pub(crate) fn checkpoint_patiently(conn: &Connection, patience: Duration) -> rusqlite::Result<bool> {
-    conn.busy_timeout(patience)?;
+/// nothing writes. Returns false if a reader outlasts `timeout`.
+pub(crate) fn checkpoint_restart(conn: &Connection, timeout: Duration) -> rusqlite::Result<bool> {
+    conn.busy_timeout(timeout)?;
     checkpoint(conn, ffi::SQLITE_CHECKPOINT_RESTART).map(|(_, busy)| !busy)
 }
 
@@ -206,7 +206,7 @@ pub(crate) fn sync_database(conn: &Connection) -> rusqlite::Result<()> {
 /// Never open the index file separately. POSIX locks belong to the process, so closing a second descriptor would
 /// release the lock that marks the index as in use. The next process to open the database, such as an operator's
 /// `sqlite3`, would then truncate the live index.
-pub(crate) fn make_index_room(conn: &Connection, pieces: u32, piece_bytes: u32) -> rusqlite::Result<()> {
+pub(crate) fn grow_wal_index(conn: &Connection, pieces: u32, piece_bytes: u32) -> rusqlite::Result<()> {
     let last = pieces.saturating_sub(1);
     call_file(conn, |file, methods| {
         let map = methods.xShmMap?;

@@ -142,15 +142,15 @@ impl Readers {
     /// The wrapping sum of the checksums of the rows before `end`. It is derived from a total
     /// that the writer maintains in memory; none of those rows is read.
     pub fn row_digest_before(&self, end: Position) -> Result<u64, Error> {
-        let (lent, shared) = (self.lend()?, self.shared());
+        let (pooled, shared) = (self.acquire()?, self.shared());
         let _no_deletions = shared.deleting.lock();
         let state = shared.inventory.read().state.clone();
         let mut digest = state.row_digest;
-        self.walk(&lent, end..=state.end.position, false, |_, checksum| {
+        self.walk(&pooled, end..=state.end.position, false, |_, checksum| {
             digest = digest.wrapping_sub(checksum);
             Ok(true)
         })
-        .map_err(|error| shared.noting(error))?;
+        .map_err(|error| shared.record_if_damage(error))?;
         Ok(digest)
     }
 }

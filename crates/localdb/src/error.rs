@@ -169,7 +169,7 @@ impl Error {
     }
 
     /// Whether the disk failed. Its content is then unknown, even if a later sync succeeds.
-    pub(crate) fn is_of_disk(&self) -> bool {
+    pub(crate) fn is_disk_failure(&self) -> bool {
         use rusqlite::ErrorCode::SystemIoFailure;
         match self {
             Error::Io { .. } | Error::Damaged { .. } | Error::Foreign { .. } => true,

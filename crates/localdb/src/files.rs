@@ -64,7 +64,7 @@ pub(crate) fn extend_with_zeros(path: &Path, bytes_min: u64) -> io::Result<()> {
 }
 
 /// Removes the file if it exists, and returns whether it did.
-pub(crate) fn remove_if_there(path: &Path) -> io::Result<bool> {
+pub(crate) fn remove_if_exists(path: &Path) -> io::Result<bool> {
     match remove_file(path) {
         Ok(()) => Ok(true),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(false),

@@ -18,27 +18,27 @@ static RESTORES: AtomicU64 = AtomicU64::new(0);
 ///
 /// The database goes first. Left without its WAL, it would open in an older state and forget its promises. A WAL
 /// without a database is harmless: SQLite removes it when it creates the next one.
-const BESIDE: [&str; 6] = ["", "-wal", "-shm", "-journal", crate::watermark::SUFFIX, DAMAGE_SUFFIX];
+const SUFFIXES: [&str; 6] = ["", "-wal", "-shm", "-journal", crate::watermark::SUFFIX, DAMAGE_SUFFIX];
 /// The file that marks a database as damaged and says why.
 pub(crate) const DAMAGE_SUFFIX: &str = "-damaged";
 
 /// Whether `name` is the database of a restore, or one of its companion files. Earlier builds did not number them.
 /// netsy must leave unrelated files in the directory alone.
-fn is_restoring(name: &str) -> bool {
+fn is_restore_file(name: &str) -> bool {
     let Some((stem, suffix)) = name.split_once(".sqlite3") else { return false };
     let numbered = || stem.strip_prefix(RESTORING).is_some_and(|number| number.parse::<u64>().is_ok());
-    BESIDE.contains(&suffix) && (stem == "restore" || numbered())
+    SUFFIXES.contains(&suffix) && (stem == "restore" || numbered())
 }
 
 /// The locked data directory.
-pub(crate) struct Folder {
+pub(crate) struct DataDir {
     path: PathBuf,
     database: PathBuf,
     /// Held while the database is in use. The kernel releases the lock when the process exits, even in a crash.
     lock: Mutex<Option<File>>,
 }
 
-impl Folder {
+impl DataDir {
     /// The path of the database in a data directory.
     pub(crate) fn database_in(path: &Path) -> PathBuf {
         path.join("db.sqlite3")
@@ -84,27 +84,27 @@ impl Folder {
 
     /// A new path at which a restore builds its database. Each gets its own, as an abandoned restore may still be
     /// writing.
-    pub(crate) fn restoring(&self) -> PathBuf {
+    pub(crate) fn new_restore_path(&self) -> PathBuf {
         let number = RESTORES.fetch_add(1, Ordering::Relaxed) + 1;
         self.path.join(format!("{RESTORING}{number}.sqlite3"))
     }
 
     /// Removes the files of unfinished restores.
-    pub(crate) fn remove_restoring(&self) -> Result<(), Error> {
+    pub(crate) fn remove_unfinished_restores(&self) -> Result<(), Error> {
         let failed = |e| Error::io(&self.path, "listing the data directory", e);
         let mut removed = false;
         for file in std::fs::read_dir(&self.path).map_err(failed)? {
             let file = file.map_err(failed)?;
-            if is_restoring(&file.file_name().to_string_lossy()) {
+            if is_restore_file(&file.file_name().to_string_lossy()) {
                 let path = file.path();
-                removed |= files::remove_if_there(&path).map_err(|e| Error::io(&path, "removing", e))?;
+                removed |= files::remove_if_exists(&path).map_err(|e| Error::io(&path, "removing", e))?;
             }
         }
         if removed { self.sync() } else { Ok(()) }
     }
 
     /// The path of a companion file of `database`, such as `-wal`, `-shm` or `-journal`.
-    pub(crate) fn beside(database: &Path, suffix: &str) -> PathBuf {
+    pub(crate) fn companion(database: &Path, suffix: &str) -> PathBuf {
         let mut name = database.as_os_str().to_os_string();
         name.push(suffix);
         PathBuf::from(name)
@@ -117,18 +117,18 @@ impl Folder {
 
     /// Removes the database and its companion files.
     pub(crate) fn remove_database(&self) -> Result<(), Error> {
-        // The order matters; see `BESIDE`.
-        for suffix in BESIDE {
-            let path = Self::beside(&self.database, suffix);
-            files::remove_if_there(&path).map_err(|e| Error::io(&path, "removing", e))?;
+        // The order matters; see `SUFFIXES`.
+        for suffix in SUFFIXES {
+            let path = Self::companion(&self.database, suffix);
+            files::remove_if_exists(&path).map_err(|e| Error::io(&path, "removing", e))?;
         }
         self.sync()
     }
 
     /// Moves the database and its companion files to another directory on the same file system.
     pub(crate) fn move_database(&self, to: &Path) -> Result<(), Error> {
-        for suffix in BESIDE {
-            let from = Self::beside(&self.database, suffix);
+        for suffix in SUFFIXES {
+            let from = Self::companion(&self.database, suffix);
             let Some(name) = from.file_name().filter(|_| from.exists()) else { continue };
             std::fs::rename(&from, to.join(name)).map_err(|e| Error::io(&from, "moving", e))?;
         }
@@ -144,8 +144,8 @@ mod tests {
 
     #[test]
     fn a_database_is_never_left_without_its_wal() {
-        let folder = tempfile::tempdir().expect("folder");
-        let (data, aside) = (folder.path().join("data"), folder.path().join("aside"));
+        let dir = tempfile::tempdir().expect("folder");
+        let (data, quarantine_dir) = (dir.path().join("data"), dir.path().join("aside"));
         let open = || {
             let (_writer, _readers, identity) = LocalDb::open(&data, &OpenOptions::new("test")).expect("open");
             identity.incarnation
@@ -153,13 +153,13 @@ mod tests {
         let first = open();
         // Simulates a crash just before this file is moved.
         let stop_before = |name: &str| {
-            let in_the_way = aside.join(name);
-            std::fs::create_dir_all(&in_the_way).expect("a folder");
-            assert!(LocalDb::set_aside(&data, &aside).is_err());
-            std::fs::remove_dir(&in_the_way).expect("removed");
+            let obstacle = quarantine_dir.join(name);
+            std::fs::create_dir_all(&obstacle).expect("a folder");
+            assert!(LocalDb::set_aside(&data, &quarantine_dir).is_err());
+            std::fs::remove_dir(&obstacle).expect("removed");
         };
         stop_before("db.sqlite3");
-        assert!(Folder::beside(&Folder::database_in(&data), "-wal").exists());
+        assert!(DataDir::companion(&DataDir::database_in(&data), "-wal").exists());
         assert_eq!(open(), first);
         stop_before("db.sqlite3-wal");
         assert_ne!(open(), first);
@@ -167,15 +167,15 @@ mod tests {
 
     #[test]
     fn only_leftover_restore_files_are_removed() {
-        let folder = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("folder");
         let left = ["restore.sqlite3", "restore-1.sqlite3", "restore-12.sqlite3-journal"];
         let others = ["restore.log", "restore-notes.sqlite3", "restore-1.sqlite3.bak", "db.sqlite3"];
         for name in left.iter().chain(&others) {
-            std::fs::write(folder.path().join(name), "x").expect("a file");
+            std::fs::write(dir.path().join(name), "x").expect("a file");
         }
-        std::fs::create_dir(folder.path().join("restore-here")).expect("a folder");
-        Folder::lock(folder.path()).expect("locked").remove_restoring().expect("removed");
-        assert!(left.iter().all(|name| !folder.path().join(name).exists()));
-        assert!(others.iter().chain(&["restore-here"]).all(|name| folder.path().join(name).exists()));
+        std::fs::create_dir(dir.path().join("restore-here")).expect("a folder");
+        DataDir::lock(dir.path()).expect("locked").remove_unfinished_restores().expect("removed");
+        assert!(left.iter().all(|name| !dir.path().join(name).exists()));
+        assert!(others.iter().chain(&["restore-here"]).all(|name| dir.path().join(name).exists()));
     }
 }

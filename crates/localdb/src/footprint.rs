@@ -41,11 +41,11 @@ impl Readers {
     /// By how much deleting these rows lowers [`footprint`](Self::footprint). Reads no values of keys.
     pub fn footprint_of(&self, mut rows: Vec<Position>) -> Result<u64, Error> {
         rows.sort_unstable();
-        let lent = self.lend()?;
+        let pooled = self.acquire()?;
         let of_run = |run: &[Position]| {
             self.confirming(|end| {
                 let mut bytes = 0;
-                self.walk(&lent, run[0]..=run[run.len() - 1].min(end), false, |row, _| {
+                self.walk(&pooled, run[0]..=run[run.len() - 1].min(end), false, |row, _| {
                     bytes += row.footprint();
                     Ok(true)
                 })?;

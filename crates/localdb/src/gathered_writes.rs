@@ -15,17 +15,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The buffer's capacity. SQLite's Unix VFS takes a write's length modulo 128 KiB, so it must stay below that.
-const GATHERED_MAX: usize = 124 << 10;
-/// The file-control opcode with which [`forget_log`] discards the buffer. SQLite leaves large opcodes (above 100) to
-/// extensions.
-const FORGET: c_int = 0x6e74_7379;
+const BUFFER_BYTES_MAX: usize = 124 << 10;
+/// The file-control opcode with which [`discard_wal_buffer`] discards the buffer. SQLite leaves large opcodes (above
+/// 100) to extensions.
+const FCNTL_DISCARD: c_int = 0x6e74_7379;
 
 /// A file's replacement methods and its write buffer. The file's `pMethods` points to the first field.
 #[repr(C)]
-struct Gathered {
+struct WriteBuffer {
     methods: ffi::sqlite3_io_methods,
     /// The original methods.
-    real: *const ffi::sqlite3_io_methods,
+    original: *const ffi::sqlite3_io_methods,
     /// The file offset of `bytes`.
     at: i64,
     /// Buffered data that has not been written yet.
@@ -36,20 +36,20 @@ struct Gathered {
 
 /// Coalesces this connection's writes to the database file. The connection must be the file's only user, and must call
 /// [`flush`] before anything else reads the file.
-pub(crate) fn gather(conn: &Connection) -> rusqlite::Result<()> {
-    gather_for(conn, ffi::SQLITE_FCNTL_FILE_POINTER, Arc::default())
+pub(crate) fn coalesce_writes(conn: &Connection) -> rusqlite::Result<()> {
+    install_buffer(conn, ffi::SQLITE_FCNTL_FILE_POINTER, Arc::default())
 }
 
 /// Coalesces this connection's writes to the WAL.
 ///
 /// The connection must be the only writer, and must have read already, which opens the WAL. Other connections never
 /// miss buffered data: they read only committed frames, and each commit syncs the WAL before it publishes them. Call
-/// [`forget_log`] after every rollback.
-pub(crate) fn gather_log(conn: &Connection, written: &Arc<AtomicU64>) -> rusqlite::Result<()> {
-    gather_for(conn, ffi::SQLITE_FCNTL_JOURNAL_POINTER, written.clone())
+/// [`discard_wal_buffer`] after every rollback.
+pub(crate) fn coalesce_wal_writes(conn: &Connection, written: &Arc<AtomicU64>) -> rusqlite::Result<()> {
+    install_buffer(conn, ffi::SQLITE_FCNTL_JOURNAL_POINTER, written.clone())
 }
 
-fn gather_for(conn: &Connection, which: c_int, written: Arc<AtomicU64>) -> rusqlite::Result<()> {
+fn install_buffer(conn: &Connection, which: c_int, written: Arc<AtomicU64>) -> rusqlite::Result<()> {
     let mut file: *mut ffi::sqlite3_file = std::ptr::null_mut();
     control(conn, which, Some(&mut file))?;
     // SAFETY: SQLite has stored a pointer to a file of this connection, which nothing else uses during the call. The
@@ -58,10 +58,10 @@ fn gather_for(conn: &Connection, which: c_int, written: Arc<AtomicU64>) -> rusql
         if file.is_null() || (*file).pMethods.is_null() {
             return Ok(()); // The file is not open.
         }
-        let real = (*file).pMethods;
+        let original = (*file).pMethods;
         let methods = ffi::sqlite3_io_methods {
             // Version 3 adds memory-mapped reads, which would bypass the buffer.
-            iVersion: (*real).iVersion.min(2),
+            iVersion: (*original).iVersion.min(2),
             xClose: Some(close),
             xRead: Some(read),
             xWrite: Some(write),
@@ -69,10 +69,10 @@ fn gather_for(conn: &Connection, which: c_int, written: Arc<AtomicU64>) -> rusql
             xSync: Some(sync),
             xFileSize: Some(file_size),
             xFileControl: Some(file_control),
-            ..*real
+            ..*original
         };
-        let gathered = Gathered { methods, real, at: 0, bytes: Vec::with_capacity(GATHERED_MAX), written };
-        (*file).pMethods = Box::into_raw(Box::new(gathered)).cast();
+        let buffer = WriteBuffer { methods, original, at: 0, bytes: Vec::with_capacity(BUFFER_BYTES_MAX), written };
+        (*file).pMethods = Box::into_raw(Box::new(buffer)).cast();
     }
     Ok(())
 }
@@ -87,7 +87,7 @@ pub(crate) fn flush(conn: &Connection) -> rusqlite::Result<()> {
 /// If a full disk rejected the last write, the buffer still holds the commit frame. Were it flushed later, recovery
 /// would treat the transaction as committed. That flush would also need free space, and so block a WAL reset, which
 /// needs none.
-pub(crate) fn forget_log(conn: &Connection) -> rusqlite::Result<()> {
+pub(crate) fn discard_wal_buffer(conn: &Connection) -> rusqlite::Result<()> {
     let mut file: *mut ffi::sqlite3_file = std::ptr::null_mut();
     control(conn, ffi::SQLITE_FCNTL_JOURNAL_POINTER, Some(&mut file))?;
     // SAFETY: SQLite has stored a pointer to a file of this connection, which nothing else uses during the call and
@@ -95,7 +95,7 @@ pub(crate) fn forget_log(conn: &Connection) -> rusqlite::Result<()> {
     unsafe {
         let methods = file.as_ref().and_then(|open| open.pMethods.as_ref());
         if let Some(file_control) = methods.and_then(|methods| methods.xFileControl) {
-            file_control(file, FORGET, std::ptr::null_mut());
+            file_control(file, FCNTL_DISCARD, std::ptr::null_mut());
         }
     }
     Ok(())
@@ -110,9 +110,9 @@ fn control<T>(conn: &Connection, operation: c_int, arg: Option<&mut T>) -> rusql
 }
 
 /// Calls one of the file's original methods.
-macro_rules! real_call {
+macro_rules! call_original {
     ($file:expr, $method:ident $(, $arg:expr)*) => {
-        match (*(*gathered($file)).real).$method {
+        match (*(*buffer($file)).original).$method {
             Some(method) => method($file $(, $arg)*),
             None => ffi::SQLITE_IOERR,
         }
@@ -120,36 +120,36 @@ macro_rules! real_call {
 }
 
 /// # Safety
-/// `file` must be open, with methods installed by [`gather`] or [`gather_log`].
-unsafe fn gathered(file: *mut ffi::sqlite3_file) -> *mut Gathered {
-    // SAFETY: the methods are the first field of `Gathered`.
+/// `file` must be open, with methods installed by [`coalesce_writes`] or [`coalesce_wal_writes`].
+unsafe fn buffer(file: *mut ffi::sqlite3_file) -> *mut WriteBuffer {
+    // SAFETY: the methods are the first field of `WriteBuffer`.
     unsafe { (*file).pMethods.cast_mut().cast() }
 }
 
 /// # Safety
-/// As [`gathered`].
-unsafe fn write_gathered(file: *mut ffi::sqlite3_file) -> c_int {
+/// As [`buffer`].
+unsafe fn flush_buffer(file: *mut ffi::sqlite3_file) -> c_int {
     // SAFETY: SQLite uses a file from one thread at a time. The buffer does not change during the write, and is smaller
     // than 2 GiB.
     unsafe {
-        let gathered = gathered(file);
-        if (*gathered).bytes.is_empty() {
+        let buffer = buffer(file);
+        if (*buffer).bytes.is_empty() {
             return ffi::SQLITE_OK;
         }
-        let (from, count) = ((*gathered).bytes.as_ptr(), (*gathered).bytes.len());
-        let code = real_call!(file, xWrite, from.cast(), count as c_int, (*gathered).at);
+        let (from, count) = ((*buffer).bytes.as_ptr(), (*buffer).bytes.len());
+        let code = call_original!(file, xWrite, from.cast(), count as c_int, (*buffer).at);
         if code == ffi::SQLITE_OK {
-            (*gathered).written.fetch_add(count as u64, Ordering::Relaxed);
-            (*gathered).bytes.clear();
+            (*buffer).written.fetch_add(count as u64, Ordering::Relaxed);
+            (*buffer).bytes.clear();
         }
         code
     }
 }
 
 /// Flushes the buffer and, if that succeeds, evaluates the call.
-macro_rules! after_gathered {
+macro_rules! after_flush {
     ($file:expr, $call:expr) => {
-        match write_gathered($file) {
+        match flush_buffer($file) {
             ffi::SQLITE_OK => $call,
             code => code,
         }
@@ -159,18 +159,18 @@ macro_rules! after_gathered {
 unsafe extern "C" fn write(file: *mut ffi::sqlite3_file, from: *const c_void, count: c_int, at: i64) -> c_int {
     // SAFETY: SQLite passes an open file, as it does to every method below, and `count` bytes, at least one.
     unsafe {
-        let (gathered, bytes) = (gathered(file), std::slice::from_raw_parts(from.cast::<u8>(), count as usize));
-        let follows = (*gathered).at + (*gathered).bytes.len() as i64 == at;
-        if !follows || (*gathered).bytes.len() + bytes.len() > GATHERED_MAX {
-            let code = write_gathered(file);
+        let (buffer, bytes) = (buffer(file), std::slice::from_raw_parts(from.cast::<u8>(), count as usize));
+        let follows = (*buffer).at + (*buffer).bytes.len() as i64 == at;
+        if !follows || (*buffer).bytes.len() + bytes.len() > BUFFER_BYTES_MAX {
+            let code = flush_buffer(file);
             if code != ffi::SQLITE_OK {
                 return code;
             }
         }
-        if (*gathered).bytes.is_empty() {
-            (*gathered).at = at;
+        if (*buffer).bytes.is_empty() {
+            (*buffer).at = at;
         }
-        (*gathered).bytes.extend_from_slice(bytes);
+        (*buffer).bytes.extend_from_slice(bytes);
         ffi::SQLITE_OK
     }
 }
@@ -178,43 +178,43 @@ unsafe extern "C" fn write(file: *mut ffi::sqlite3_file, from: *const c_void, co
 unsafe extern "C" fn read(file: *mut ffi::sqlite3_file, to: *mut c_void, count: c_int, at: i64) -> c_int {
     // SAFETY: as in `write`.
     unsafe {
-        let gathered = gathered(file);
-        let (from, end) = ((*gathered).at, (*gathered).at + (*gathered).bytes.len() as i64);
+        let buffer = buffer(file);
+        let (from, end) = ((*buffer).at, (*buffer).at + (*buffer).bytes.len() as i64);
         // Flush only for an overlapping read. SQLite also reads during a rollback, when the buffer must not be written.
         if at + i64::from(count) <= from || end <= at {
-            return real_call!(file, xRead, to, count, at);
+            return call_original!(file, xRead, to, count, at);
         }
-        after_gathered!(file, real_call!(file, xRead, to, count, at))
+        after_flush!(file, call_original!(file, xRead, to, count, at))
     }
 }
 
 unsafe extern "C" fn truncate(file: *mut ffi::sqlite3_file, size: i64) -> c_int {
     // SAFETY: as in `write`.
-    unsafe { after_gathered!(file, real_call!(file, xTruncate, size)) }
+    unsafe { after_flush!(file, call_original!(file, xTruncate, size)) }
 }
 
 unsafe extern "C" fn sync(file: *mut ffi::sqlite3_file, flags: c_int) -> c_int {
     // SAFETY: as in `write`.
-    unsafe { after_gathered!(file, real_call!(file, xSync, flags)) }
+    unsafe { after_flush!(file, call_original!(file, xSync, flags)) }
 }
 
 unsafe extern "C" fn file_size(file: *mut ffi::sqlite3_file, size: *mut i64) -> c_int {
     // SAFETY: as in `write`.
-    unsafe { after_gathered!(file, real_call!(file, xFileSize, size)) }
+    unsafe { after_flush!(file, call_original!(file, xFileSize, size)) }
 }
 
 unsafe extern "C" fn file_control(file: *mut ffi::sqlite3_file, operation: c_int, arg: *mut c_void) -> c_int {
     // SAFETY: as in `write`.
     unsafe {
-        if operation == FORGET {
-            (*gathered(file)).bytes.clear();
+        if operation == FCNTL_DISCARD {
+            (*buffer(file)).bytes.clear();
             return ffi::SQLITE_OK;
         }
         // SQLite sends this opcode at the end of each transaction, even with syncing turned off.
         if operation == ffi::SQLITE_FCNTL_SYNC {
-            return after_gathered!(file, real_call!(file, xFileControl, operation, arg));
+            return after_flush!(file, call_original!(file, xFileControl, operation, arg));
         }
-        real_call!(file, xFileControl, operation, arg)
+        call_original!(file, xFileControl, operation, arg)
     }
 }
 
@@ -222,10 +222,10 @@ unsafe extern "C" fn close(file: *mut ffi::sqlite3_file) -> c_int {
     // SAFETY: SQLite closes a file once and then no longer uses its methods. The underlying VFS gets the file with its
     // original methods.
     unsafe {
-        let written = write_gathered(file);
-        let gathered = Box::from_raw(gathered(file));
-        (*file).pMethods = gathered.real;
-        let closed = match (*gathered.real).xClose {
+        let written = flush_buffer(file);
+        let buffer = Box::from_raw(buffer(file));
+        (*file).pMethods = buffer.original;
+        let closed = match (*buffer.original).xClose {
             Some(close) => close(file),
             None => ffi::SQLITE_IOERR_CLOSE,
         };
@@ -251,10 +251,10 @@ pub(crate) mod tests {
         control(conn, which, Some(&mut file)).expect("the file");
         // SAFETY: the file has our methods, and nothing else uses `conn` during the call. The new methods are leaked.
         unsafe {
-            let gathered = gathered(file);
-            let mut methods = *(*gathered).real;
+            let buffer = buffer(file);
+            let mut methods = *(*buffer).original;
             change(&mut methods);
-            (*gathered).real = Box::leak(Box::new(methods));
+            (*buffer).original = Box::leak(Box::new(methods));
         }
     }
 
@@ -280,12 +280,12 @@ pub(crate) mod tests {
 
     #[test]
     fn adjacent_pages_are_coalesced_without_loss() {
-        let folder = tempfile::tempdir().expect("folder");
-        let path = folder.path().join("db");
+        let dir = tempfile::tempdir().expect("folder");
+        let path = dir.path().join("db");
         let conn = Connection::open(&path).expect("open");
         conn.execute_batch("PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF")
             .expect("settings");
-        gather(&conn).expect("gather");
+        coalesce_writes(&conn).expect("gather");
         change_real_methods(&conn, |methods| {
             BELOW.get_or_init(|| *methods);
             methods.xWrite = Some(counted);
@@ -335,8 +335,8 @@ pub(crate) mod tests {
             // SAFETY: the arguments are forwarded unchanged.
             unsafe { write_below(file, from, count, at) }
         }
-        let folder = tempfile::tempdir().expect("folder");
-        let (mut writer, readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("open");
+        let dir = tempfile::tempdir().expect("folder");
+        let (mut writer, readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
         change_real_methods_of(&writer.conn, ffi::SQLITE_FCNTL_JOURNAL_POINTER, |methods| {
             BELOW.get_or_init(|| *methods);
             methods.xWrite = Some(refused_once);
@@ -346,34 +346,34 @@ pub(crate) mod tests {
         assert!(refused.as_ref().is_err_and(Error::is_disk_full), "{refused:?}");
         assert!(REFUSED.load(Ordering::Relaxed));
         drop((writer, readers));
-        let (writer, _readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("open");
+        let (writer, _readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
         assert_eq!(writer.note("refused").expect("read"), None);
     }
 
     #[test]
     fn a_wal_that_cannot_grow_is_reset() {
-        static ROOM: AtomicI64 = AtomicI64::new(i64::MAX);
-        unsafe extern "C" fn within_room(
+        static SIZE_LIMIT: AtomicI64 = AtomicI64::new(i64::MAX);
+        unsafe extern "C" fn write_within_limit(
             file: *mut ffi::sqlite3_file,
             from: *const c_void,
             count: c_int,
             at: i64,
         ) -> c_int {
-            if at + i64::from(count) > ROOM.load(Ordering::Relaxed) {
+            if at + i64::from(count) > SIZE_LIMIT.load(Ordering::Relaxed) {
                 return ffi::SQLITE_FULL;
             }
             // SAFETY: the arguments are forwarded unchanged.
             unsafe { write_below(file, from, count, at) }
         }
-        let folder = tempfile::tempdir().expect("folder");
-        let (mut writer, _readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("open");
+        let dir = tempfile::tempdir().expect("folder");
+        let (mut writer, _readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
         change_real_methods_of(&writer.conn, ffi::SQLITE_FCNTL_JOURNAL_POINTER, |methods| {
             BELOW.get_or_init(|| *methods);
-            methods.xWrite = Some(within_room);
+            methods.xWrite = Some(write_within_limit);
         });
         writer.set_note("first", &[1; 40_000]).expect("there is room");
         // The WAL's header, plus a page and a 24-byte header for each frame.
-        ROOM.store(32 + i64::from(writer.wal_frames()) * (4096 + 24), Ordering::Relaxed);
+        SIZE_LIMIT.store(32 + i64::from(writer.wal_frames()) * (4096 + 24), Ordering::Relaxed);
         let refused = writer.set_note("second", b"2");
         assert!(refused.as_ref().is_err_and(Error::is_disk_full), "{refused:?}");
         // The failure triggered a checkpoint, after which the WAL can be reset.

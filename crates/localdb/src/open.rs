@@ -1,9 +1,9 @@
 //! Opens a data directory: takes the lock, checks the schema and loads the identity.
 
-use crate::checkpoint::{Checkpointer, make_room};
+use crate::checkpoint::{Checkpointer, preallocate_wal};
 use crate::connection::{self, Role, report_wal_frames};
-use crate::folder::{DAMAGE_SUFFIX, Folder};
-use crate::gathered_writes::gather_log;
+use crate::folder::{DAMAGE_SUFFIX, DataDir};
+use crate::gathered_writes::coalesce_wal_writes;
 use crate::inventory::Inventory;
 use crate::readers::Readers;
 use crate::schema::{self, Found};
@@ -56,7 +56,7 @@ pub struct Identity {
 
 /// State shared by the writer and the readers.
 pub(crate) struct Shared {
-    pub folder: Folder,
+    pub dir: DataDir,
     pub vfs: Option<String>,
     pub inventory: RwLock<Inventory>,
     /// Held from the start of a transaction that deletes rows until the inventory reflects it.
@@ -69,16 +69,16 @@ pub(crate) struct Shared {
 
 impl Shared {
     /// Records `error` if it means that the database is damaged.
-    pub(crate) fn noting(&self, error: Error) -> Error {
+    pub(crate) fn record_if_damage(&self, error: Error) -> Error {
         let Some(detail) = error.damage() else { return error };
         self.record_damage(detail);
-        Error::damaged(self.folder.database(), detail)
+        Error::damaged(self.dir.database(), detail)
     }
 
     /// Keeps the first damage, also in a file: opening reads no values, so a restart would not find it again.
     pub(crate) fn record_damage(&self, detail: &str) {
         self.damage.get_or_init(|| {
-            if let Err(error) = std::fs::write(Folder::beside(self.folder.database(), DAMAGE_SUFFIX), detail) {
+            if let Err(error) = std::fs::write(DataDir::companion(self.dir.database(), DAMAGE_SUFFIX), detail) {
                 // The next read of the damaged row reports it again.
                 tracing::debug!(%error, "could not write the damage marker");
             }
@@ -88,7 +88,7 @@ impl Shared {
 }
 
 impl LocalDb {
-    /// Locks the data directory `folder` and opens its database, creating either if it is missing.
+    /// Locks the data directory `dir` and opens its database, creating either if it is missing.
     ///
     /// The boot counter is not incremented, so the caller can compare it with the node's registration (R11). An
     /// existing database is verified, except for its values, and migrated if it has an older schema. After a crash in
@@ -97,17 +97,17 @@ impl LocalDb {
     /// # Errors
     /// [`Error::InUse`], [`Error::OtherCluster`], [`Error::Foreign`], [`Error::NewerSchema`],
     /// [`Error::Damaged`], [`Error::DiskFull`], and errors of SQLite or the file system.
-    pub fn open(folder: &Path, options: &OpenOptions) -> Result<(Writer, Readers, Identity), Error> {
-        let folder = Folder::lock(folder)?;
-        folder.remove_restoring()?;
-        let path = &folder.database().to_path_buf();
+    pub fn open(dir: &Path, options: &OpenOptions) -> Result<(Writer, Readers, Identity), Error> {
+        let dir = DataDir::lock(dir)?;
+        dir.remove_unfinished_restores()?;
+        let path = &dir.database().to_path_buf();
         check_damage_marker(path)?;
         let watermark = Watermark::open(path)?;
         // SQLite would take an empty file for a new database and delete its write-ahead log.
         if watermark.exists() && path.metadata().is_ok_and(|file| file.len() == 0) {
             return Err(Error::damaged(path, "the file is empty"));
         }
-        let mut conn = connection::open_untouched(path, options.vfs.as_deref(), Role::Writer)?;
+        let mut conn = connection::open_unconfigured(path, options.vfs.as_deref(), Role::Writer)?;
         let (found, inventory) = verify(&conn, path, &watermark, &options.cluster_id).map_err(|error| {
             // Keep the files as they were found. If this fails, closing merely checkpoints them.
             let _ = conn.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true);
@@ -116,7 +116,7 @@ impl LocalDb {
                 other => other,
             }
         })?;
-        connection::settle(&conn, path, Role::Writer)?;
+        connection::configure(&conn, path, Role::Writer)?;
         let inventory = match inventory {
             Some(inventory) => inventory,
             None => Inventory::new(RoaringTreemap::new(), create(&mut conn, path, &options.cluster_id)?),
@@ -124,7 +124,7 @@ impl LocalDb {
         let state = inventory.state.clone();
         let identity = state.ledger.identity.clone();
         let shared = Arc::new(Shared {
-            folder,
+            dir,
             vfs: options.vfs.clone(),
             inventory: RwLock::new(inventory),
             deleting: Mutex::new(()),
@@ -132,12 +132,12 @@ impl LocalDb {
             scans: Mutex::default(),
             wal_bytes: Arc::default(),
         });
-        shared.folder.sync()?;
+        shared.dir.sync()?;
         // Preallocation only speeds up syncs, and would dominate a simulated start.
         if !netsy_runtime::simulation::is_active() {
-            make_room(&conn, path)?;
+            preallocate_wal(&conn, path)?;
         }
-        gather_log(&conn, &shared.wal_bytes).map_err(|e| Error::sqlite(path, "opening", e))?;
+        coalesce_wal_writes(&conn, &shared.wal_bytes).map_err(|e| Error::sqlite(path, "opening", e))?;
         let checkpointer = Checkpointer::start(path, shared.vfs.as_deref())?;
         report_wal_frames(&conn, &checkpointer.state().frames);
         let readers = Readers::new(Arc::clone(&shared));
@@ -148,43 +148,43 @@ impl LocalDb {
         Ok((writer, readers, identity))
     }
 
-    /// The file that a process locks while it uses `folder`.
+    /// The file that a process locks while it uses `dir`.
     #[doc(hidden)]
-    pub fn lock_file(folder: &Path) -> std::path::PathBuf {
-        folder.join(crate::folder::LOCK_FILE)
+    pub fn lock_file(dir: &Path) -> std::path::PathBuf {
+        dir.join(crate::folder::LOCK_FILE)
     }
 
-    /// Whether `folder` holds a database.
-    pub fn is_in(folder: &Path) -> bool {
-        Folder::database_in(folder).exists()
+    /// Whether `dir` holds a database.
+    pub fn is_in(dir: &Path) -> bool {
+        DataDir::database_in(dir).exists()
     }
 
-    /// Quarantines the database in `folder` by moving it to the directory `aside`, which is created.
+    /// Quarantines the database in `dir` by moving it to the directory `quarantine_dir`, which is created.
     ///
     /// Use it for a database that must be neither used nor lost, such as a restored backup (R11). The database must not
-    /// be open. It replaces any database in `aside`, and the next [`open`](Self::open) creates a new one.
+    /// be open. It replaces any database in `quarantine_dir`, and the next [`open`](Self::open) creates a new one.
     ///
     /// # Errors
     /// [`Error::InUse`] and file system errors. A crash during the move leaves either a database that opens, or none.
-    pub fn set_aside(folder: &Path, aside: &Path) -> Result<(), Error> {
-        let folder = Folder::lock(folder)?;
-        std::fs::create_dir_all(aside).map_err(|e| Error::io(aside, "creating the directory", e))?;
-        folder.move_database(aside)
+    pub fn set_aside(dir: &Path, quarantine_dir: &Path) -> Result<(), Error> {
+        let dir = DataDir::lock(dir)?;
+        std::fs::create_dir_all(quarantine_dir).map_err(|e| Error::io(quarantine_dir, "creating the directory", e))?;
+        dir.move_database(quarantine_dir)
     }
 
-    /// Removes the database in `folder`, which must not be open. Meant for a database that holds no data.
+    /// Removes the database in `dir`, which must not be open. Meant for a database that holds no data.
     ///
     /// # Errors
     /// As [`set_aside`](Self::set_aside).
-    pub fn remove(folder: &Path) -> Result<(), Error> {
-        Folder::lock(folder)?.remove_database()
+    pub fn remove(dir: &Path) -> Result<(), Error> {
+        DataDir::lock(dir)?.remove_database()
     }
 }
 
 fn check_damage_marker(database: &Path) -> Result<(), Error> {
-    let marker = Folder::beside(database, DAMAGE_SUFFIX);
+    let marker = DataDir::companion(database, DAMAGE_SUFFIX);
     if !database.exists() {
-        return files::remove_if_there(&marker).map(drop).map_err(|e| Error::io(&marker, "removing", e));
+        return files::remove_if_exists(&marker).map(drop).map_err(|e| Error::io(&marker, "removing", e));
     }
     match std::fs::read(&marker) {
         Ok(detail) => Err(Error::damaged(database, String::from_utf8_lossy(&detail).replace(char::is_control, " "))),

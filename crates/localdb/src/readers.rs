@@ -44,7 +44,7 @@ struct PoolState {
 }
 
 /// A connection borrowed from the pool, and returned on drop.
-pub(crate) struct Lent {
+pub(crate) struct PooledConnection {
     connection: Option<Connection>,
     pool: Arc<Pool>,
 }
@@ -57,9 +57,9 @@ impl Readers {
 
     /// The value of the put at `at`, or `None` if there is no such put or it was deleted.
     pub fn value(&self, at: Position) -> Result<Option<Bytes>, Error> {
-        let lent = self.lend()?;
+        let pooled = self.acquire()?;
         self.confirming(|end| {
-            let mut select = lent.prepare_cached(SELECT_VALUE).map_err(|e| self.failed("reading a value from", e))?;
+            let mut select = pooled.prepare_cached(SELECT_VALUE).map_err(|e| self.failed("reading a value from", e))?;
             self.read_value(&mut select, at, end)
         })
     }
@@ -92,10 +92,10 @@ impl Readers {
         if rows_max == 0 {
             return Ok(Vec::new());
         }
-        let lent = self.lend()?;
+        let pooled = self.acquire()?;
         self.confirming(|end| {
             let (mut rows, mut bytes) = (Vec::new(), 0);
-            self.walk(&lent, after.next()..=end, true, |row, _| {
+            self.walk(&pooled, after.next()..=end, true, |row, _| {
                 let row = row.to_row()?;
                 bytes += row.mutation.payload_bytes();
                 rows.push(row);
@@ -113,12 +113,12 @@ impl Readers {
     /// # Errors
     /// [`Error::Compacted`] if `from` may have lost rows.
     pub fn entries_from(&self, from: LogIndex, bytes_max: usize) -> Result<Vec<(Position, Entry)>, Error> {
-        let check_whole = || {
+        let check_not_compacted = || {
             let first_whole = self.shared().inventory.read().state.progress.partial_through.next();
             if from < first_whole { Err(Error::Compacted { asked: from, first_whole }) } else { Ok(()) }
         };
         self.in_transaction(|conn, end| {
-            check_whole()?;
+            check_not_compacted()?;
             let mut entries: Vec<(Position, Entry)> = Vec::new();
             let first = self.search(conn, end, |row| row.index >= from)?.unwrap_or(end.next());
             let (mut bytes, mut next) = (0, first);
@@ -153,7 +153,7 @@ impl Readers {
                 Ok(true)
             })?;
             // A compaction may have committed before the transaction began to read.
-            check_whole()?;
+            check_not_compacted()?;
             Ok(entries)
         })
     }
@@ -181,10 +181,10 @@ impl Readers {
     }
 
     fn pragma_number(&self, sql: &str) -> Result<u64, Error> {
-        let lent = self.lend()?;
+        let pooled = self.acquire()?;
         let number: rusqlite::Result<i64> =
-            lent.prepare_cached(sql).and_then(|mut select| select.query_row([], |row| row.get(0)));
-        number.map(|n| n as u64).map_err(|e| self.shared().noting(self.failed("reading the size of", e)))
+            pooled.prepare_cached(sql).and_then(|mut select| select.query_row([], |row| row.get(0)));
+        number.map(|n| n as u64).map_err(|e| self.shared().record_if_damage(self.failed("reading the size of", e)))
     }
 
     /// The first row through `end` for which `reached` holds; it must hold for all later rows too. A binary search over
@@ -222,11 +222,11 @@ impl Readers {
 
     /// [`confirming`](Self::confirming) for a read of several statements.
     fn in_transaction<T>(&self, read: impl Fn(&Connection, Position) -> Result<T, Error>) -> Result<T, Error> {
-        let lent = self.lend()?;
-        self.confirming(|end| self.as_of_one_moment(&lent, |conn| read(conn, end)))
+        let pooled = self.acquire()?;
+        self.confirming(|end| self.in_read_transaction(&pooled, |conn| read(conn, end)))
     }
 
-    pub(crate) fn as_of_one_moment<T>(
+    pub(crate) fn in_read_transaction<T>(
         &self,
         conn: &Connection,
         read: impl FnOnce(&Connection) -> Result<T, Error>,
@@ -247,10 +247,10 @@ impl Readers {
         self.pool.state.lock().closed = true;
         self.pool.changed.notify_all();
         self.pause();
-        self.pool.shared.folder.unlock();
+        self.pool.shared.dir.unlock();
     }
 
-    pub(crate) fn lend(&self) -> Result<Lent, Error> {
+    pub(crate) fn acquire(&self) -> Result<PooledConnection, Error> {
         let mut state = self.pool.state.lock();
         while !state.closed && (state.paused || (state.idle.is_empty() && state.in_use >= CONNECTIONS_MAX)) {
             self.pool.changed.wait(&mut state);
@@ -259,12 +259,12 @@ impl Readers {
         state.in_use += 1;
         let idle = state.idle.pop();
         drop(state);
-        self.connected(Lent { connection: idle, pool: Arc::clone(&self.pool) })
+        self.connected(PooledConnection { connection: idle, pool: Arc::clone(&self.pool) })
     }
 
     /// Borrows several connections atomically. Holding one while waiting for another would deadlock with a restore,
     /// which waits for all to be returned.
-    pub(crate) fn lend_all(&self, count: usize) -> Result<Vec<Lent>, Error> {
+    pub(crate) fn acquire_many(&self, count: usize) -> Result<Vec<PooledConnection>, Error> {
         let count = count.min(CONNECTIONS_MAX);
         let mut state = self.pool.state.lock();
         while !state.closed && (state.paused || state.in_use + count > CONNECTIONS_MAX) {
@@ -272,23 +272,24 @@ impl Readers {
         }
         self.check_open(&state)?;
         state.in_use += count;
-        let lent: Vec<Lent> =
-            (0..count).map(|_| Lent { connection: state.idle.pop(), pool: Arc::clone(&self.pool) }).collect();
+        let pooled: Vec<PooledConnection> = (0..count)
+            .map(|_| PooledConnection { connection: state.idle.pop(), pool: Arc::clone(&self.pool) })
+            .collect();
         drop(state);
-        lent.into_iter().map(|lent| self.connected(lent)).collect()
+        pooled.into_iter().map(|pooled| self.connected(pooled)).collect()
     }
 
     fn check_open(&self, state: &PoolState) -> Result<(), Error> {
         if state.closed { Err(Error::Closed { path: self.path().to_path_buf() }) } else { Ok(()) }
     }
 
-    fn connected(&self, mut lent: Lent) -> Result<Lent, Error> {
-        if lent.connection.is_none() {
+    fn connected(&self, mut pooled: PooledConnection) -> Result<PooledConnection, Error> {
+        if pooled.connection.is_none() {
             let shared = &self.pool.shared;
-            let opened = connection::open(shared.folder.database(), shared.vfs.as_deref(), Role::Reader);
-            lent.connection = Some(opened.map_err(|error| shared.noting(error))?);
+            let opened = connection::open(shared.dir.database(), shared.vfs.as_deref(), Role::Reader);
+            pooled.connection = Some(opened.map_err(|error| shared.record_if_damage(error))?);
         }
-        Ok(lent)
+        Ok(pooled)
     }
 
     /// Waits for running reads, closes all connections, and blocks new reads until [`Readers::resume`].
@@ -317,7 +318,7 @@ impl Readers {
     }
 
     pub(crate) fn path(&self) -> &Path {
-        self.pool.shared.folder.database()
+        self.pool.shared.dir.database()
     }
 
     pub(crate) fn failed(&self, doing: &'static str, e: rusqlite::Error) -> Error {
@@ -329,7 +330,7 @@ impl Readers {
     }
 }
 
-impl Deref for Lent {
+impl Deref for PooledConnection {
     type Target = Connection;
 
     fn deref(&self) -> &Connection {
@@ -338,7 +339,7 @@ impl Deref for Lent {
     }
 }
 
-impl Drop for Lent {
+impl Drop for PooledConnection {
     fn drop(&mut self) {
         let mut state = self.pool.state.lock();
         state.in_use -= 1;

@@ -4,13 +4,13 @@
 //! database before the rename, and the complete new one after it.
 
 use crate::connection::{self, Role};
-use crate::gathered_writes::{flush, gather, gather_log};
+use crate::gathered_writes::{coalesce_wal_writes, coalesce_writes, flush};
 use crate::inventory::Inventory;
 use crate::open::insert_identity;
 use crate::progress::{LogEnd, Progress, TermRun, Uploaded};
 use crate::row_codec::{INSERT, RowHead, insert_entry, insert_row};
-use crate::steady_sync::SteadySync;
-use crate::writer::{continued, insert_runs};
+use crate::steady_sync::IncrementalSync;
+use crate::writer::{check_contiguous, insert_runs};
 use crate::{Error, Writer, checkpoint, files, schema};
 use netsy_api::ids::{LogIndex, Position};
 use netsy_api::log::{Entry, Row};
@@ -48,7 +48,7 @@ pub struct Restore {
     /// Dropped after `conn` and before `syncs`. The sync thread then has the last descriptor of the unlinked file, so
     /// it bears the cost of freeing the blocks.
     file: Unfinished,
-    syncs: SteadySync,
+    syncs: IncrementalSync,
 }
 
 /// A complete and durable database that is ready to be installed. Dropping it before then removes its file.
@@ -59,7 +59,7 @@ struct Unfinished(PathBuf);
 
 impl Drop for Unfinished {
     fn drop(&mut self) {
-        if let Err(error) = files::remove_if_there(&self.0) {
+        if let Err(error) = files::remove_if_exists(&self.0) {
             tracing::warn!(
                 event = "restore_not_removed",
                 path = %self.0.display(),
@@ -73,17 +73,17 @@ impl Drop for Unfinished {
 impl Writer {
     /// Starts building a new database.
     pub fn begin_restore(&self) -> Result<Restore, Error> {
-        let path = self.shared.folder.restoring();
+        let path = self.shared.dir.new_restore_path();
         let file = Unfinished(path.clone());
         let conn = connection::open(&path, self.shared.vfs.as_deref(), Role::Builder)?;
         let failed = |e| Error::sqlite(&path, "making", e);
-        gather(&conn).map_err(failed)?;
+        coalesce_writes(&conn).map_err(failed)?;
         conn.execute_batch("BEGIN").map_err(failed)?;
         schema::create(&conn, &path)?;
         // SQLite writes the first page only on commit. Commit now, to allocate that page before the disk can fill up.
         conn.execute_batch("COMMIT; BEGIN").map_err(failed)?;
         flush(&conn).map_err(failed)?;
-        let syncs = SteadySync::start(&path)?;
+        let syncs = IncrementalSync::start(&path)?;
         Ok(Restore {
             conn,
             syncs,
@@ -116,7 +116,7 @@ impl Writer {
     /// could not be reopened, the writer returns [`Error::Stopped`] from then on. After [`Error::DiskFull`] or an error
     /// that [`Error::is_busy`], this call can be retried, even while other calls return [`Error::Stopped`].
     pub fn install(&mut self, restored: &Restored) -> Result<(), Error> {
-        if std::mem::take(&mut self.opens_later) {
+        if std::mem::take(&mut self.can_retry_reopen) {
             self.stopped = None;
         }
         self.check_stopped()?;
@@ -124,7 +124,7 @@ impl Writer {
         let new = &restored.0.0;
         // An earlier attempt may have done the rename already.
         let has_its_name = self.restored.as_ref() == Some(new);
-        let switched = if has_its_name { self.shared.folder.sync() } else { self.switch(new) };
+        let switched = if has_its_name { self.shared.dir.sync() } else { self.rename_into_place(new) };
         if self.restored.as_ref() == Some(new) && !has_its_name {
             self.state = restored.1.state.clone();
             *self.shared.inventory.write() = restored.1.clone();
@@ -134,11 +134,11 @@ impl Writer {
         if let Err(e) = &opened {
             self.stopped = Some(format!("opening it again after a restore: {e}"));
         } else if let Err(e) = &switched
-            && e.is_of_disk()
+            && e.is_disk_failure()
         {
             self.stopped = Some(format!("installing a restore: {e}"));
         }
-        self.opens_later =
+        self.can_retry_reopen =
             opened.as_ref().is_err_and(Error::may_pass) && switched.as_ref().err().is_none_or(Error::may_pass);
         switched.and(opened)
     }
@@ -169,13 +169,13 @@ impl Writer {
         conn.close().map_err(|(_, e)| Error::sqlite(&path, "closing", e))?;
         // SQLite has now written every page, so this sync covers them all.
         syncs.finish()?;
-        self.shared.folder.sync()?;
+        self.shared.dir.sync()?;
         Ok(Restored(file, Inventory::new(positions, state)))
     }
 
     /// Checkpoints and closes the old database, then renames the new one over it.
-    fn switch(&mut self, new: &std::path::Path) -> Result<(), Error> {
-        let path = self.shared.folder.database().to_path_buf();
+    fn rename_into_place(&mut self, new: &std::path::Path) -> Result<(), Error> {
+        let path = self.shared.dir.database().to_path_buf();
         let failed = |e| Error::sqlite(&path, "closing", e);
         self.checkpointer.close_connection();
         // The old WAL must be gone before the new database is opened under this name. Checkpoint it first, so that a
@@ -195,24 +195,24 @@ impl Writer {
         let old = std::mem::replace(&mut self.conn, nothing);
         old.close().map_err(|(_, e)| failed(e))?;
         for suffix in ["-wal", "-shm"] {
-            let beside = crate::folder::Folder::beside(&path, suffix);
-            files::remove_if_there(&beside).map_err(|e| Error::io(&beside, "removing", e))?;
+            let companion = crate::folder::DataDir::companion(&path, suffix);
+            files::remove_if_exists(&companion).map_err(|e| Error::io(&companion, "removing", e))?;
         }
-        self.shared.folder.sync()?;
+        self.shared.dir.sync()?;
         files::rename(new, &path).map_err(|e| Error::io(&path, "renaming the restored database to", e))?;
         self.restored = Some(new.to_path_buf());
-        self.shared.folder.sync()
+        self.shared.dir.sync()
     }
 
     fn reopen(&mut self) -> Result<(), Error> {
-        let path = self.shared.folder.database().to_path_buf();
+        let path = self.shared.dir.database().to_path_buf();
         let vfs = self.shared.vfs.as_deref();
         let conn = connection::open(&path, vfs, Role::Writer)?;
         // Reading also opens the write-ahead log, which the next steps need.
         schema::inspect(&conn, &path)?;
-        checkpoint::make_room(&conn, &path)?;
-        gather_log(&conn, &self.shared.wal_bytes).map_err(|e| Error::sqlite(&path, "opening", e))?;
-        self.shared.folder.sync()?;
+        checkpoint::preallocate_wal(&conn, &path)?;
+        coalesce_wal_writes(&conn, &self.shared.wal_bytes).map_err(|e| Error::sqlite(&path, "opening", e))?;
+        self.shared.dir.sync()?;
         self.checkpointer.open_connection(&path, vfs)?;
         connection::report_wal_frames(&conn, &self.checkpointer.state().frames);
         self.conn = conn;
@@ -234,7 +234,7 @@ impl Restore {
             self.footprint += insert_row(&mut insert, RowHead::of(row), &row.mutation, &mut self.row_digest)
                 .map_err(|e| Error::sqlite(&self.path, "filling", e))?;
             if self.syncs.added(row.mutation.payload_bytes()) {
-                hand_over(&self.conn).map_err(|e| Error::sqlite(&self.path, "filling", e))?;
+                write_dirty_pages(&self.conn).map_err(|e| Error::sqlite(&self.path, "filling", e))?;
                 self.syncs.step()?;
             }
         }
@@ -260,13 +260,13 @@ impl Restore {
             let (given, expected) = (self.last.0, self.end.position.0);
             return Err(Error::NotContiguous { what: "position before the snapshot's end was given", given, expected });
         }
-        let (end, runs) = continued(self.end, entries)?;
+        let (end, runs) = check_contiguous(self.end, entries)?;
         let mut insert = self.conn.prepare_cached(INSERT).map_err(|e| self.failed(e))?;
         for (first, entry) in entries {
             self.footprint += insert_entry(&mut insert, *first, entry, &mut self.row_digest)
                 .map_err(|e| Error::sqlite(&self.path, "filling", e))?;
             if self.syncs.added(entry.payload_bytes()) {
-                hand_over(&self.conn).map_err(|e| Error::sqlite(&self.path, "filling", e))?;
+                write_dirty_pages(&self.conn).map_err(|e| Error::sqlite(&self.path, "filling", e))?;
                 self.syncs.step()?;
             }
         }
@@ -286,7 +286,7 @@ impl Restore {
     pub fn flush(&mut self) -> Result<(), Error> {
         insert_runs(&self.conn, &self.runs[self.runs_written..]).map_err(|e| self.failed(e))?;
         self.runs_written = self.runs.len();
-        hand_over(&self.conn).map_err(|e| self.failed(e))
+        write_dirty_pages(&self.conn).map_err(|e| self.failed(e))
     }
 
     /// The term runs of the whole log, in order.
@@ -305,7 +305,7 @@ impl Restore {
 }
 
 /// Writes all dirty pages to the file, in page order.
-fn hand_over(conn: &Connection) -> rusqlite::Result<()> {
+fn write_dirty_pages(conn: &Connection) -> rusqlite::Result<()> {
     conn.cache_flush()?;
     flush(conn)
 }
@@ -342,8 +342,8 @@ mod tests {
 
     #[test]
     fn a_restore_detects_a_full_disk_when_it_is_flushed() {
-        let folder = tempfile::tempdir().expect("folder");
-        let (writer, _readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("open");
+        let dir = tempfile::tempdir().expect("folder");
+        let (writer, _readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
         let mut restore = writer.begin_restore().expect("begin");
         change_real_methods(&restore.conn, fill_disk);
         restore.push_entries(&entry(2)).expect("in memory yet");
@@ -353,8 +353,8 @@ mod tests {
 
     #[test]
     fn a_flushed_restore_needs_no_more_disk_space() {
-        let folder = tempfile::tempdir().expect("folder");
-        let (writer, _readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("open");
+        let dir = tempfile::tempdir().expect("folder");
+        let (writer, _readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
         let mut restore = writer.begin_restore().expect("begin");
         // More terms than fit into one page.
         let runs: Vec<TermRun> = (1..=5000).map(|n| TermRun { term: Term(n), first_index: LogIndex(n) }).collect();
@@ -370,8 +370,8 @@ mod tests {
 
     #[test]
     fn abandoning_an_old_restore_keeps_the_file_of_a_newer_one() {
-        let folder = tempfile::tempdir().expect("folder");
-        let open = || LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("open");
+        let dir = tempfile::tempdir().expect("folder");
+        let open = || LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
         let (writer, readers, _) = open();
         let late = writer.begin_restore().expect("begin");
         // Reopen in the same process, as after a quarantine.
@@ -384,8 +384,8 @@ mod tests {
     }
 
     /// A database with one entry, and a completed restore with a different one.
-    fn old_and_new(folder: &std::path::Path, options: &OpenOptions) -> (Writer, Restored) {
-        let (mut writer, _readers, _) = LocalDb::open(folder, options).expect("open");
+    fn old_and_new(dir: &std::path::Path, options: &OpenOptions) -> (Writer, Restored) {
+        let (mut writer, _readers, _) = LocalDb::open(dir, options).expect("open");
         writer.commit(&Batch { entries: &entry(2), ..Batch::default() }).expect("the old content");
         let mut restore = writer.begin_restore().expect("begin");
         restore.push_entries(&entry(3)).expect("the new content");
@@ -400,8 +400,8 @@ mod tests {
         unsafe extern "C" fn fail(_: *mut ffi::sqlite3_file, _: std::ffi::c_int) -> std::ffi::c_int {
             ffi::SQLITE_IOERR_FSYNC
         }
-        let folder = tempfile::tempdir().expect("folder");
-        let (mut writer, restored) = old_and_new(folder.path(), &OpenOptions::new("test"));
+        let dir = tempfile::tempdir().expect("folder");
+        let (mut writer, restored) = old_and_new(dir.path(), &OpenOptions::new("test"));
         change_methods(&writer.conn, |methods| methods.xSync = Some(fail));
         let refused = writer.install(&restored);
         assert!(refused.as_ref().is_err_and(|e| !e.is_disk_full()), "{refused:?}");
@@ -412,8 +412,8 @@ mod tests {
 
     #[test]
     fn installing_a_restore_can_be_retried_after_a_full_disk() {
-        let folder = tempfile::tempdir().expect("folder");
-        let (mut writer, restored) = old_and_new(folder.path(), &OpenOptions::new("test"));
+        let dir = tempfile::tempdir().expect("folder");
+        let (mut writer, restored) = old_and_new(dir.path(), &OpenOptions::new("test"));
         // The install first checkpoints the old database's WAL, which now fails.
         change_methods(&writer.conn, fill_disk);
         let refused = writer.install(&restored);
@@ -422,7 +422,7 @@ mod tests {
         writer.install(&restored).expect("there is room again");
         assert_eq!(writer.end().revision, Revision(3));
         drop(restored);
-        assert!(LocalDb::is_in(folder.path()));
+        assert!(LocalDb::is_in(dir.path()));
     }
 
     #[test]
@@ -437,9 +437,9 @@ mod tests {
     }
 
     fn waits_for_another(begin: &str) {
-        let folder = tempfile::tempdir().expect("folder");
-        let (mut writer, restored) = old_and_new(folder.path(), &OpenOptions::new("test"));
-        let other = Connection::open(folder.path().join("db.sqlite3")).expect("open");
+        let dir = tempfile::tempdir().expect("folder");
+        let (mut writer, restored) = old_and_new(dir.path(), &OpenOptions::new("test"));
+        let other = Connection::open(dir.path().join("db.sqlite3")).expect("open");
         other.execute_batch(begin).expect("begin");
         other.query_row("SELECT count(*) FROM rows", [], |row| row.get::<_, i64>(0)).expect("it reads");
         writer.conn.busy_timeout(std::time::Duration::ZERO).expect("impatient");
@@ -480,9 +480,9 @@ mod tests {
             ffi::sqlite3_vfs_register(Box::leak(Box::new(layer)), 0)
         };
         assert_eq!(registered, ffi::SQLITE_OK);
-        let folder = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("folder");
         let options = OpenOptions { vfs: Some("netsy-full".to_string()), ..OpenOptions::new("test") };
-        let (mut writer, restored) = old_and_new(folder.path(), &options);
+        let (mut writer, restored) = old_and_new(dir.path(), &options);
         FULL.store(true, Ordering::Relaxed);
         let refused = writer.install(&restored);
         assert!(refused.as_ref().is_err_and(Error::is_disk_full), "{refused:?}");

@@ -4,16 +4,16 @@
 //! and sends batches through a bounded channel. The caller receives them in order.
 
 use crate::Error;
-use crate::readers::{CONNECTIONS_MAX, Lent, Readers};
+use crate::readers::{CONNECTIONS_MAX, PooledConnection, Readers};
 use crate::row_codec::{Columns, DELETE, PUT};
 use netsy_api::ids::{LeaseId, Position, Revision};
 use netsy_api::log::Mutation;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 /// The minimum length of a range, in positions.
-const STRETCH_POSITIONS_MIN: u64 = 8_192;
+const RANGE_POSITIONS_MIN: u64 = 8_192;
 /// Limits the number of ranges, so that a log with large gaps does not produce many empty ones.
-const STRETCHES_MAX: u64 = 1_024;
+const RANGES_MAX: u64 = 1_024;
 /// The maximum number of rows in a batch.
 const BATCH_ROWS_MAX: usize = 1_024;
 /// A batch is full once its keys and values reach this size.
@@ -82,10 +82,10 @@ pub struct ScanEnd {
 /// A row in a batch. Its key and value are ranges of the batch's `bytes`.
 struct Stored {
     head: crate::row_codec::RowHead,
-    what: StoredWhat,
+    what: StoredMutation,
 }
 
-enum StoredWhat {
+enum StoredMutation {
     Put {
         key: (u32, u32),
         create_revision: Revision,
@@ -110,8 +110,8 @@ struct Batch {
 struct Plan<'a> {
     first: u64,
     end: u64,
-    stretch: u64,
-    stretches: u64,
+    range_len: u64,
+    ranges: u64,
     threads: u64,
     values_after: Option<Position>,
     after_row: Option<&'a (dyn Fn() + Sync)>,
@@ -129,14 +129,14 @@ impl Readers {
     ) -> Result<ScanEnd, E> {
         let Some(plan) = self.plan(options)? else { return Ok(ScanEnd::default()) };
         let plan = &plan;
-        let lent = self.lend_all(plan.threads as usize)?;
+        let pooled = self.acquire_many(plan.threads as usize)?;
         std::thread::scope(|scope| {
             let mut channels = Vec::new();
-            for (thread, lent) in (0..plan.threads).zip(lent) {
+            for (thread, pooled) in (0..plan.threads).zip(pooled) {
                 let (send, receive) = sync_channel(BATCHES_WAITING_MAX);
                 std::thread::Builder::new()
                     .name(format!("db-scan-{thread}"))
-                    .spawn_scoped(scope, move || self.scan_stretches(&lent, plan, thread, &send))
+                    .spawn_scoped(scope, move || self.scan_ranges(&pooled, plan, thread, &send))
                     .map_err(|e| Error::io(self.path(), "starting a thread to scan", e))?;
                 channels.push(receive);
             }
@@ -147,14 +147,14 @@ impl Readers {
 
     fn plan<'a>(&self, options: ScanOptions<'a>) -> Result<Option<Plan<'a>>, Error> {
         // Waits for a restore that is being installed.
-        let _lent = self.lend()?;
+        let _pooled = self.acquire()?;
         let Some((first, last)) = self.shared().inventory.read().bounds_after(options.after) else { return Ok(None) };
         let end = last + 1;
-        let stretch = (end - first).div_ceil(STRETCHES_MAX).max(STRETCH_POSITIONS_MIN);
-        let stretches = (end - first).div_ceil(stretch);
-        let threads = (options.threads.clamp(1, CONNECTIONS_MAX) as u64).min(stretches);
+        let range_len = (end - first).div_ceil(RANGES_MAX).max(RANGE_POSITIONS_MIN);
+        let ranges = (end - first).div_ceil(range_len);
+        let threads = (options.threads.clamp(1, CONNECTIONS_MAX) as u64).min(ranges);
         let ScanOptions { values_after, after_row, .. } = options;
-        Ok(Some(Plan { first, end, stretch, stretches, threads, values_after, after_row }))
+        Ok(Some(Plan { first, end, range_len, ranges, threads, values_after, after_row }))
     }
 
     fn take_in_order<E: From<Error>>(
@@ -164,8 +164,8 @@ impl Readers {
         each: &mut impl FnMut(RowMeta<'_>) -> Result<(), E>,
     ) -> Result<ScanEnd, E> {
         let mut end = ScanEnd::default();
-        for stretch in 0..plan.stretches {
-            let channel = &channels[(stretch % plan.threads) as usize];
+        for range in 0..plan.ranges {
+            let channel = &channels[(range % plan.threads) as usize];
             loop {
                 let batch = channel
                     .recv()
@@ -187,16 +187,22 @@ impl Readers {
     }
 
     /// Reads one thread's share of the ranges. Returns early, without an error, if the receiver is dropped.
-    fn scan_stretches(&self, lent: &Lent, plan: &Plan<'_>, thread: u64, send: &SyncSender<Result<Batch, Error>>) {
+    fn scan_ranges(
+        &self,
+        pooled: &PooledConnection,
+        plan: &Plan<'_>,
+        thread: u64,
+        send: &SyncSender<Result<Batch, Error>>,
+    ) {
         let scan = || {
-            let mut stretch = thread;
-            while stretch < plan.stretches {
-                let first = plan.first + stretch * plan.stretch;
-                let end = (first + plan.stretch).min(plan.end);
-                if !self.scan_stretch(lent, plan, first..end, send)? {
+            let mut range = thread;
+            while range < plan.ranges {
+                let first = plan.first + range * plan.range_len;
+                let end = (first + plan.range_len).min(plan.end);
+                if !self.scan_range(pooled, plan, first..end, send)? {
                     break;
                 }
-                stretch += plan.threads;
+                range += plan.threads;
             }
             Ok(())
         };
@@ -206,7 +212,7 @@ impl Readers {
         }
     }
 
-    fn scan_stretch(
+    fn scan_range(
         &self,
         conn: &rusqlite::Connection,
         plan: &Plan<'_>,
@@ -217,7 +223,7 @@ impl Readers {
         let with_values = plan.values_after.is_some_and(|after| last > after);
         loop {
             let (batch, covered) = self.confirming(|end| {
-                let mut batch = Batch::with_room();
+                let mut batch = Batch::preallocated();
                 let covered = self.walk(conn, first..=last.min(end), with_values, |row, _| {
                     batch.push(row, plan.values_after)?;
                     if let Some(after_row) = plan.after_row {
@@ -239,7 +245,7 @@ impl Readers {
 }
 
 impl Batch {
-    fn with_room() -> Self {
+    fn preallocated() -> Self {
         Self { bytes: Vec::with_capacity(64 << 10), rows: Vec::with_capacity(BATCH_ROWS_MAX), last: false }
     }
 
@@ -253,7 +259,7 @@ impl Batch {
     fn push(&mut self, row: &Columns<'_>, values_after: Option<Position>) -> Result<(), String> {
         let head = row.head;
         let what = match row.kind {
-            PUT if !row.is_record() => StoredWhat::Put {
+            PUT if !row.is_record() => StoredMutation::Put {
                 key: self.keep(row.required(row.key)?),
                 create_revision: Revision(row.required(row.create_revision)?),
                 version: row.required(row.version)?,
@@ -264,8 +270,8 @@ impl Batch {
                     _ => None,
                 },
             },
-            DELETE => StoredWhat::Delete { key: self.keep(row.required(row.key)?) },
-            _ => StoredWhat::Other(row.mutation()?),
+            DELETE => StoredMutation::Delete { key: self.keep(row.required(row.key)?) },
+            _ => StoredMutation::Other(row.mutation()?),
         };
         self.rows.push(Stored { head, what });
         Ok(())
@@ -276,7 +282,7 @@ impl Stored {
     fn view<'a>(&'a self, bytes: &'a [u8]) -> RowMeta<'a> {
         let slice = |(start, end): (u32, u32)| &bytes[start as usize..end as usize];
         let what = match &self.what {
-            StoredWhat::Put { key, create_revision, version, lease, value_bytes, value } => RowWhat::Put {
+            StoredMutation::Put { key, create_revision, version, lease, value_bytes, value } => RowWhat::Put {
                 key: slice(*key),
                 create_revision: *create_revision,
                 version: *version,
@@ -284,8 +290,8 @@ impl Stored {
                 value_bytes: *value_bytes,
                 value: value.map(slice),
             },
-            StoredWhat::Delete { key } => RowWhat::Delete { key: slice(*key) },
-            StoredWhat::Other(mutation) => RowWhat::Other(mutation),
+            StoredMutation::Delete { key } => RowWhat::Delete { key: slice(*key) },
+            StoredMutation::Other(mutation) => RowWhat::Other(mutation),
         };
         let head = &self.head;
         RowMeta {

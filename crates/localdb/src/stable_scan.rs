@@ -39,7 +39,7 @@ struct Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        let _ = files::remove_if_there(&self.path);
+        let _ = files::remove_if_exists(&self.path);
     }
 }
 
@@ -84,7 +84,7 @@ impl Readers {
         let Scratch { conn, path } = match scratch {
             Some(scratch) => scratch,
             none => {
-                let path = self.shared().folder.restoring();
+                let path = self.shared().dir.new_restore_path();
                 let scratch = none.insert(Scratch { conn: connection::open(&path, None, Role::Builder)?, path });
                 schema::create(&scratch.conn, &scratch.path)?;
                 scratch
@@ -126,10 +126,11 @@ impl StableScan {
         };
         let first = progress.lock().after.next();
         let (mut page, mut covered) = {
-            let lent = readers.lend()?;
+            let pooled = readers.acquire()?;
             readers.confirming(|end| {
                 let (mut page, through) = (Page::new(), end.min(*last));
-                let covered = readers.walk(&lent, first..=through, with_values, |row, sum| add(&mut page, row, sum))?;
+                let covered =
+                    readers.walk(&pooled, first..=through, with_values, |row, sum| add(&mut page, row, sum))?;
                 Ok((page, covered))
             })?
         };
@@ -182,8 +183,8 @@ mod tests {
 
     #[test]
     fn a_scan_returns_the_rows_that_were_deleted_under_it() {
-        let folder = tempfile::tempdir().expect("directory");
-        let (mut writer, readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("c")).expect("open");
+        let dir = tempfile::tempdir().expect("directory");
+        let (mut writer, readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("c")).expect("open");
         let entry = |n: u64| {
             let (key, value) = (n.to_string().into(), vec![n as u8; 5_000].into());
             let revision = Revision(n as i64 + 1);
@@ -213,7 +214,7 @@ mod tests {
             scanned.extend(rows);
         }
         assert_eq!(scanned, expected);
-        let files = || std::fs::read_dir(folder.path()).expect("listing").count();
+        let files = || std::fs::read_dir(dir.path()).expect("listing").count();
         let before = files();
         drop(scan);
         assert_eq!((files(), readers.has_stable_scans()), (before - 1, false));

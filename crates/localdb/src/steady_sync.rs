@@ -21,14 +21,14 @@ const ROW_BYTES: usize = 64;
 ///
 /// Dropping it does not wait for the thread, which exits by itself. A task that must not block may abandon a restore,
 /// for example during an election.
-pub(crate) struct SteadySync {
+pub(crate) struct IncrementalSync {
     path: PathBuf,
     since: usize,
     steps: Option<SyncSender<()>>,
     thread: Option<JoinHandle<io::Result<()>>>,
 }
 
-impl SteadySync {
+impl IncrementalSync {
     pub(crate) fn start(path: &Path) -> Result<Self, Error> {
         let file = files::File::open_rw(path).map_err(|e| Error::io(path, "opening", e))?;
         let (steps, due) = sync_channel(STEPS_DUE_MAX);
@@ -88,14 +88,14 @@ mod tests {
     #[test]
     fn dropping_does_not_wait_for_a_sync() {
         let (steps, due) = sync_channel(STEPS_DUE_MAX);
-        let (disk, answer) = channel::<()>();
+        let (disk, sync_done) = channel::<()>();
         // A sync that hangs.
         let thread = std::thread::spawn(move || {
-            let _ = answer.recv();
+            let _ = sync_done.recv();
             drop(due);
             Ok(())
         });
-        let syncs = SteadySync { path: PathBuf::new(), since: 0, steps: Some(steps), thread: Some(thread) };
+        let syncs = IncrementalSync { path: PathBuf::new(), since: 0, steps: Some(steps), thread: Some(thread) };
         let (done, given_up) = channel();
         std::thread::spawn(move || {
             drop(syncs);

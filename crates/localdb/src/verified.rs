@@ -25,8 +25,8 @@ impl Readers {
 
     /// Verifies the tables other than `rows`. The writer serves them from memory, so nothing else reads them.
     pub fn verify_metadata(&self) -> Result<(), Error> {
-        let lent = self.lend()?;
-        self.confirming(|_| self.as_of_one_moment(&lent, |conn| State::load(conn, self.path()).map(drop)))
+        let pooled = self.acquire()?;
+        self.confirming(|_| self.in_read_transaction(&pooled, |conn| State::load(conn, self.path()).map(drop)))
     }
 
     /// Runs `read` with the last committed position; it must ignore later rows.
@@ -45,7 +45,7 @@ impl Readers {
             return outcome;
         }
         let _no_deletions = shared.deleting.lock();
-        read(observe().0).map_err(|error| shared.noting(error))
+        read(observe().0).map_err(|error| shared.record_if_damage(error))
     }
 
     /// Calls `each` with the rows at `positions` and their checksums until it returns false. Returns the last position

@@ -10,7 +10,7 @@
 
 use crate::Error;
 use crate::checksum::of_words;
-use crate::folder::Folder;
+use crate::folder::DataDir;
 use crate::state::State;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -27,7 +27,7 @@ pub(crate) struct Watermark {
 impl Watermark {
     /// Call this before SQLite opens `database`. A watermark without a database is discarded.
     pub(crate) fn open(database: &Path) -> Result<Self, Error> {
-        let path = Folder::beside(database, SUFFIX);
+        let path = DataDir::companion(database, SUFFIX);
         let file = File::options().read(true).write(true).create(true).truncate(!database.exists()).open(&path);
         let file = file.map_err(|e| Error::io(&path, "opening", e))?;
         let mut bytes = [[0; 8]; 3];

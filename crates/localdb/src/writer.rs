@@ -2,7 +2,7 @@
 
 use crate::checkpoint::Checkpointer;
 use crate::connection::system_errno;
-use crate::gathered_writes::forget_log;
+use crate::gathered_writes::discard_wal_buffer;
 use crate::open::Shared;
 use crate::progress::{LogEnd, Progress, TermRun, Uploaded, term_at};
 use crate::row_codec::{Columns, INSERT, SELECT_KEYS, insert_entry};
@@ -60,7 +60,7 @@ pub struct Writer {
     pub(crate) stopped: Option<String>,
     /// Whether `stopped` is transient: a full disk or another program's lock prevented reopening the database after a
     /// restore, and the install can be retried.
-    pub(crate) opens_later: bool,
+    pub(crate) can_retry_reopen: bool,
     /// The temporary path of the last restore that was renamed into place.
     pub(crate) restored: Option<PathBuf>,
     last_sync: Duration,
@@ -83,7 +83,7 @@ impl Writer {
             readers,
             state,
             stopped: None,
-            opens_later: false,
+            can_retry_reopen: false,
             restored: None,
             last_sync: Duration::ZERO,
             watermark,
@@ -129,7 +129,7 @@ impl Writer {
             let (what, given) = ("the number of rows to delete", batch.delete.len());
             return Err(Error::TooMany { what, given, max: DELETE_ROWS_MAX });
         }
-        let (end, new_runs) = continued(self.state.end, batch.entries)?;
+        let (end, new_runs) = check_contiguous(self.state.end, batch.entries)?;
         let promised = batch.promised_term.filter(|term| *term > self.promised_term());
         let shared = Arc::clone(&self.shared);
         let _deleting = (!batch.delete.is_empty()).then(|| shared.deleting.lock());
@@ -185,7 +185,7 @@ impl Writer {
         let shared = Arc::clone(&self.shared);
         let Some(first) = self.readers.first_of_index(index.next())? else {
             let detail = format!("no row after entry {index}, but the log ends at {}", self.state.end.index);
-            return Err(shared.noting(Error::damaged(self.path(), detail)));
+            return Err(shared.record_if_damage(Error::damaged(self.path(), detail)));
         };
         let (mut revision, mut row_digest) = (self.state.end.revision, self.state.row_digest);
         let mut footprint = self.state.footprint;
@@ -206,7 +206,7 @@ impl Writer {
             footprint = footprint.saturating_sub(row.footprint());
             Ok(true)
         });
-        walked.map_err(|error| shared.noting(error))?;
+        walked.map_err(|error| shared.record_if_damage(error))?;
         let term = self.term_at(index).unwrap_or_default();
         let _deleting = shared.deleting.lock();
         self.change("truncating", |conn, state, _| {
@@ -295,7 +295,7 @@ impl Writer {
     ) -> Result<T, Error> {
         self.check_stopped()?;
         if let Some(error) = netsy_runtime::simulation::disk_error() {
-            return Err(Error::io(self.shared.folder.database(), doing, error));
+            return Err(Error::io(self.shared.dir.database(), doing, error));
         }
         let outcome = {
             let _gate = self.checkpointer.state().gate.lock();
@@ -340,33 +340,36 @@ impl Writer {
         };
         // After some errors, SQLite has already rolled back.
         let rolled_back = if self.conn.is_autocommit() { Ok(()) } else { self.conn.execute_batch("ROLLBACK") };
-        if let Err(e) = rolled_back.and(forget_log(&self.conn)) {
+        if let Err(e) = rolled_back.and(discard_wal_buffer(&self.conn)) {
             self.stopped = Some(format!("rolling back: {e}"));
         }
         error
     }
 
     pub(crate) fn check_stopped(&self) -> Result<(), Error> {
-        match self.stopped.as_ref().or_else(|| self.checkpointer.state().unsynced.get()) {
+        match self.stopped.as_ref().or_else(|| self.checkpointer.state().sync_error.get()) {
             None => Ok(()),
             Some(cause) => Err(Error::Stopped { path: self.path().to_path_buf(), cause: cause.clone() }),
         }
     }
 
     pub(crate) fn path(&self) -> &Path {
-        self.shared.folder.database()
+        self.shared.dir.database()
     }
 
     fn failed(&self, doing: &'static str, e: rusqlite::Error) -> Error {
         // The writer inserts no key twice, so a duplicate comes from a stale page.
         let duplicate = e.sqlite_error().is_some_and(|e| e.extended_code == ffi::SQLITE_CONSTRAINT_PRIMARYKEY);
         let e = if duplicate { corrupt(e.to_string()) } else { e };
-        self.shared.noting(Error::sqlite(self.path(), doing, e))
+        self.shared.record_if_damage(Error::sqlite(self.path(), doing, e))
     }
 }
 
 /// Checks that the entries continue the log. Returns its new end, and the term runs that they start.
-pub(crate) fn continued(mut end: LogEnd, entries: &[(Position, Arc<Entry>)]) -> Result<(LogEnd, Vec<TermRun>), Error> {
+pub(crate) fn check_contiguous(
+    mut end: LogEnd,
+    entries: &[(Position, Arc<Entry>)],
+) -> Result<(LogEnd, Vec<TermRun>), Error> {
     let mut runs = Vec::new();
     for (first, entry) in entries {
         let check = |what, given: u64, expected: u64, ok: bool| {
@@ -443,8 +446,8 @@ mod tests {
 
     #[test]
     fn a_full_disk_is_reported_and_recoverable() {
-        let folder = tempfile::tempdir().expect("folder");
-        let (mut writer, readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("open");
+        let dir = tempfile::tempdir().expect("folder");
+        let (mut writer, readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
         let pages: i64 = writer.conn.query_row("PRAGMA page_count", [], |row| row.get(0)).expect("pages");
         writer.conn.pragma_update(None, "max_page_count", pages + 10).expect("limit");
         let entries = [entry(1, 100), entry(2, 1 << 20)];
@@ -460,9 +463,9 @@ mod tests {
     #[test]
     #[cfg(not(feature = "crashfs"))]
     fn the_wal_index_is_preallocated_for_the_whole_wal() {
-        let folder = tempfile::tempdir().expect("folder");
-        let (writer, readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("open");
-        let length = |name: &str| std::fs::metadata(folder.path().join(name)).expect("a file").len();
+        let dir = tempfile::tempdir().expect("folder");
+        let (writer, readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
+        let length = |name: &str| std::fs::metadata(dir.path().join(name)).expect("a file").len();
         // The first 32 KiB of the WAL index cover 4062 frames, and each further region covers 4096.
         let frames = length("db.sqlite3-wal") / (4096 + 24);
         assert!(length("db.sqlite3-shm") >> 15 > (frames + 34) / 4096, "room for {frames} frames");
@@ -474,8 +477,8 @@ mod tests {
         unsafe extern "C" fn refuse(_: *mut std::ffi::c_void) -> std::ffi::c_int {
             1
         }
-        let folder = tempfile::tempdir().expect("folder");
-        let (mut writer, _readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("open");
+        let dir = tempfile::tempdir().expect("folder");
+        let (mut writer, _readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
         // SAFETY: the handle is open, and the hook uses no pointer.
         unsafe { rusqlite::ffi::sqlite3_commit_hook(writer.conn.handle(), Some(refuse), std::ptr::null_mut()) };
         let counted = writer.count_start();
@@ -487,8 +490,8 @@ mod tests {
 
     #[test]
     fn a_disk_failure_stops_writes() {
-        let folder = tempfile::tempdir().expect("folder");
-        let (mut writer, _readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("open");
+        let dir = tempfile::tempdir().expect("folder");
+        let (mut writer, _readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
         let failed = rusqlite::Error::SqliteFailure(
             rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_IOERR_FSYNC),
             Some("disk I/O error".to_string()),

@@ -13,8 +13,8 @@ const PAGE: usize = 4096;
 const ROWS: u64 = 60;
 const DELETED: [Position; 2] = [Position(3), Position(17)];
 
-fn open(folder: &Path) -> Result<(Writer, Readers), Error> {
-    LocalDb::open(folder, &OpenOptions::new("test")).map(|(writer, readers, _)| (writer, readers))
+fn open(dir: &Path) -> Result<(Writer, Readers), Error> {
+    LocalDb::open(dir, &OpenOptions::new("test")).map(|(writer, readers, _)| (writer, readers))
 }
 
 fn entry(n: u64) -> (Position, Arc<Entry>) {
@@ -36,22 +36,22 @@ fn expected_rows() -> Vec<Row> {
     rows.filter(|row| !DELETED.contains(&row.position)).collect()
 }
 
-fn commit(folder: &Path, entries: std::ops::RangeInclusive<u64>, delete: &[Position]) -> Vec<u8> {
-    let (mut writer, readers) = open(folder).unwrap();
+fn commit(dir: &Path, entries: std::ops::RangeInclusive<u64>, delete: &[Position]) -> Vec<u8> {
+    let (mut writer, readers) = open(dir).unwrap();
     let promised_term = Some(Term(*entries.end()));
     let entries: Vec<_> = entries.map(entry).collect();
     writer.commit(&Batch { entries: &entries, delete, promised_term, ..Batch::default() }).unwrap();
     drop((writer, readers));
-    Connection::open(folder.join(DATABASE)).unwrap().execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").unwrap();
-    fs::read(folder.join(DATABASE)).unwrap()
+    Connection::open(dir.join(DATABASE)).unwrap().execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").unwrap();
+    fs::read(dir.join(DATABASE)).unwrap()
 }
 
 /// A closed database, and its file as of an earlier transaction.
 fn filled() -> (tempfile::TempDir, Vec<u8>) {
-    let folder = tempfile::tempdir().unwrap();
-    let earlier = commit(folder.path(), 1..=ROWS / 2, &[]);
-    commit(folder.path(), ROWS / 2 + 1..=ROWS, &DELETED);
-    (folder, earlier)
+    let dir = tempfile::tempdir().unwrap();
+    let earlier = commit(dir.path(), 1..=ROWS / 2, &[]);
+    commit(dir.path(), ROWS / 2 + 1..=ROWS, &DELETED);
+    (dir, earlier)
 }
 
 /// Checks each kind of read on its own. Returns whether all succeeded.
@@ -72,14 +72,14 @@ fn reads_are_right(readers: &Readers) -> bool {
 fn a_zeroed_or_stale_page_is_never_misread() {
     let (source, earlier) = filled();
     let intact = fs::read(source.path().join(DATABASE)).unwrap();
-    let (folder, mut detected) = (tempfile::tempdir().unwrap(), 0);
+    let (dir, mut detected) = (tempfile::tempdir().unwrap(), 0);
     let zeroes = [0; PAGE];
     let zeroed = (0..intact.len() / PAGE).map(|page| (page, &zeroes[..]));
     for (case, (page, content)) in zeroed.chain(earlier.chunks(PAGE).enumerate()).enumerate() {
         let mut damaged = intact.clone();
         damaged[page * PAGE..][..PAGE].copy_from_slice(content);
         for while_open in [false, true] {
-            let directory = folder.path().join(format!("{case}-{while_open}"));
+            let directory = dir.path().join(format!("{case}-{while_open}"));
             fs::create_dir(&directory).unwrap();
             fs::copy(source.path().join("db.sqlite3-commits"), directory.join("db.sqlite3-commits")).unwrap();
             fs::write(directory.join(DATABASE), if while_open { &intact } else { &damaged }).unwrap();
@@ -116,10 +116,10 @@ fn every_column_is_covered_by_a_checksum() {
         }));
     }
     for change in changes {
-        let folder = tempfile::tempdir().unwrap();
-        fs::copy(source.path().join(DATABASE), folder.path().join(DATABASE)).unwrap();
-        Connection::open(folder.path().join(DATABASE)).unwrap().execute_batch(&change).unwrap();
-        match open(folder.path()) {
+        let dir = tempfile::tempdir().unwrap();
+        fs::copy(source.path().join(DATABASE), dir.path().join(DATABASE)).unwrap();
+        Connection::open(dir.path().join(DATABASE)).unwrap().execute_batch(&change).unwrap();
+        match open(dir.path()) {
             Ok((_writer, readers)) => assert!(change.contains(" value =") && !reads_are_right(&readers), "{change}"),
             Err(error) => assert!(matches!(error, Error::Damaged { .. }), "{change}: {error}"),
         }
@@ -128,18 +128,18 @@ fn every_column_is_covered_by_a_checksum() {
 
 #[test]
 fn a_database_that_forgot_commits_is_damaged() {
-    let (folder, earlier) = filled();
-    fs::write(folder.path().join(DATABASE), earlier).unwrap();
-    let error = open(folder.path()).err().unwrap();
+    let (dir, earlier) = filled();
+    fs::write(dir.path().join(DATABASE), earlier).unwrap();
+    let error = open(dir.path()).err().unwrap();
     assert!(matches!(&error, Error::Damaged { detail, .. } if detail.contains("write-ahead log")), "{error}");
 }
 
 #[test]
 fn recorded_damage_outlasts_the_process_but_not_the_database() {
-    let (folder, _) = filled();
-    open(folder.path()).unwrap().1.report_damage("a wrong digest");
-    let error = open(folder.path()).err().unwrap();
+    let (dir, _) = filled();
+    open(dir.path()).unwrap().1.report_damage("a wrong digest");
+    let error = open(dir.path()).err().unwrap();
     assert!(matches!(&error, Error::Damaged { detail, .. } if detail == "a wrong digest"), "{error}");
-    fs::remove_file(folder.path().join(DATABASE)).unwrap();
-    assert_eq!(open(folder.path()).unwrap().1.damage(), None);
+    fs::remove_file(dir.path().join(DATABASE)).unwrap();
+    assert_eq!(open(dir.path()).unwrap().1.damage(), None);
 }

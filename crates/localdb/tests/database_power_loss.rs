@@ -61,16 +61,16 @@ fn acknowledge(n: u64) {
     let _ = out.flush();
 }
 
-fn open(folder: &Path, vfs: bool) -> (Writer, Readers) {
+fn open(dir: &Path, vfs: bool) -> (Writer, Readers) {
     let mut options = OpenOptions::new("test");
     if vfs {
-        crash_vfs::enable(folder).expect("enable");
+        crash_vfs::enable(dir).expect("enable");
         options.vfs = Some(crash_vfs::register().expect("register").to_string());
     }
     // Another test's child, between its fork and its exec, may still hold the lock of a database that is closed here.
     let give_up = Instant::now() + Duration::from_secs(10);
     loop {
-        match LocalDb::open(folder, &options) {
+        match LocalDb::open(dir, &options) {
             Err(netsy_localdb::Error::InUse { .. }) if Instant::now() < give_up => {
                 std::thread::sleep(Duration::from_millis(5));
             }
@@ -86,30 +86,30 @@ fn open(folder: &Path, vfs: bool) -> (Writer, Readers) {
 #[test]
 fn child() {
     let Ok(what) = std::env::var(CHILD) else { return };
-    let (role, folder) = what.split_once(':').expect("role:folder");
-    let folder = Path::new(folder);
+    let (role, dir) = what.split_once(':').expect("role:folder");
+    let dir = Path::new(dir);
     match role {
-        "commits" => child_commits(folder, u64::MAX),
-        "restores" => child_restores(folder, u64::MAX),
-        "one-restore" => child_restores(folder, 1),
-        "few-commits" => child_commits(folder, 12),
-        "full" | "off" => child_plain(folder, role),
-        "files" | "files-unsynced" => child_files(folder, role == "files"),
+        "commits" => child_commits(dir, u64::MAX),
+        "restores" => child_restores(dir, u64::MAX),
+        "one-restore" => child_restores(dir, 1),
+        "few-commits" => child_commits(dir, 12),
+        "full" | "off" => child_plain(dir, role),
+        "files" | "files-unsynced" => child_files(dir, role == "files"),
         _ => panic!("{role} is not known"),
     }
 }
 
 /// Arranges to abort at a later operation, if the parent requested that.
-fn abort_where_asked() {
+fn abort_at_crash_point() {
     if let Some(operations) = std::env::var(ABORT_AFTER).ok().and_then(|text| text.parse().ok()) {
         crash_vfs::abort_after(operations);
     }
 }
 
-fn child_commits(folder: &Path, commits: u64) {
-    crash_vfs::enable(folder).expect("enable");
-    abort_where_asked();
-    let (mut writer, _readers) = open(folder, true);
+fn child_commits(dir: &Path, commits: u64) {
+    crash_vfs::enable(dir).expect("enable");
+    abort_at_crash_point();
+    let (mut writer, _readers) = open(dir, true);
     for _ in 0..commits {
         let next = writer.end().index.0 + 1;
         let count = 1 + mix(next) % 4;
@@ -128,10 +128,10 @@ fn child_commits(folder: &Path, commits: u64) {
     }
 }
 
-fn child_restores(folder: &Path, restores: u64) {
-    let (mut writer, readers) = open(folder, true);
+fn child_restores(dir: &Path, restores: u64) {
+    let (mut writer, readers) = open(dir, true);
     let mut salt = generation(&readers);
-    abort_where_asked();
+    abort_at_crash_point();
     for _ in 0..restores {
         salt += 1;
         let mut restore = writer.begin_restore().expect("begin");
@@ -172,15 +172,14 @@ fn generation(readers: &Readers) -> u64 {
     salt
 }
 
-fn child_plain(folder: &Path, synchronous: &str) {
-    crash_vfs::enable(folder).expect("enable");
+fn child_plain(dir: &Path, synchronous: &str) {
+    crash_vfs::enable(dir).expect("enable");
     let vfs = crash_vfs::register().expect("register");
-    let conn =
-        rusqlite::Connection::open_with_flags_and_vfs(folder.join("plain"), Default::default(), vfs).expect("open");
+    let conn = rusqlite::Connection::open_with_flags_and_vfs(dir.join("plain"), Default::default(), vfs).expect("open");
     conn.pragma_update(None, "journal_mode", "WAL").expect("journal_mode");
     conn.pragma_update(None, "synchronous", "FULL").expect("synchronous");
     conn.execute_batch("CREATE TABLE IF NOT EXISTS t (n INTEGER PRIMARY KEY, x)").expect("table");
-    crash_vfs::files::sync_dir(folder).expect("sync_dir");
+    crash_vfs::files::sync_dir(dir).expect("sync_dir");
     conn.pragma_update(None, "synchronous", synchronous).expect("synchronous");
     let mut n = plain_count(&conn);
     loop {
@@ -195,18 +194,18 @@ fn plain_count(conn: &rusqlite::Connection) -> i64 {
 }
 
 /// Writes objects as the file store does: under a temporary name, followed by a rename.
-fn child_files(folder: &Path, synced: bool) {
+fn child_files(dir: &Path, synced: bool) {
     use crash_vfs::files::{File, create_dir, rename, sync_dir};
-    crash_vfs::enable(folder).expect("enable");
-    let objects = folder.join("objects");
+    crash_vfs::enable(dir).expect("enable");
+    let objects = dir.join("objects");
     if !objects.exists() {
         create_dir(&objects).expect("create_dir");
-        sync_dir(folder).expect("sync_dir");
+        sync_dir(dir).expect("sync_dir");
     }
     let mut n = objects_in(&objects);
     loop {
         n += 1;
-        let temporary = folder.join(format!("temporary-{n}-{}", std::process::id()));
+        let temporary = dir.join(format!("temporary-{n}-{}", std::process::id()));
         let file = File::create_new(&temporary).expect("create");
         file.append(&value_of(n, 1)).expect("write");
         file.append(b"end").expect("write");
@@ -226,10 +225,10 @@ fn objects_in(objects: &Path) -> u64 {
 }
 
 /// Runs a child on the directory, kills it after a delay, and returns its last acknowledgement.
-fn run_and_kill(role: &str, folder: &Path, round: u64, acks_min: u64) -> u64 {
+fn run_and_kill(role: &str, dir: &Path, round: u64, acks_min: u64) -> u64 {
     let mut child = Command::new(std::env::current_exe().expect("own path"))
         .args(["--exact", "child", "--nocapture", "--test-threads", "1"])
-        .env(CHILD, format!("{role}:{}", folder.display()))
+        .env(CHILD, format!("{role}:{}", dir.display()))
         .stdout(Stdio::piped())
         .spawn()
         .expect("spawn");
@@ -266,18 +265,18 @@ fn run_and_kill(role: &str, folder: &Path, round: u64, acks_min: u64) -> u64 {
 
 /// Runs a child that aborts after `operations`, unless it finishes first. Returns its last acknowledgement and whether
 /// it finished.
-fn run_until(role: &str, folder: &Path, operations: usize) -> (u64, bool) {
+fn run_until(role: &str, dir: &Path, operations: usize) -> (u64, bool) {
     let output = Command::new(std::env::current_exe().expect("own path"))
         .args(["--exact", "child", "--nocapture", "--test-threads", "1"])
-        .env(CHILD, format!("{role}:{}", folder.display()))
+        .env(CHILD, format!("{role}:{}", dir.display()))
         .env(ABORT_AFTER, operations.to_string())
         .output()
         .expect("run");
-    let said = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert_ne!(
         output.status.code(),
         Some(101),
-        "the child found something wrong after {operations} operations: {said}"
+        "the child found something wrong after {operations} operations: {stderr}"
     );
     let text = String::from_utf8_lossy(&output.stdout);
     let acks = text.lines().filter_map(|line| line.strip_prefix("ack ")).filter_map(|text| text.parse().ok());
@@ -288,20 +287,20 @@ fn loss(round: u64) -> Loss {
     if round.is_multiple_of(2) { Loss::All } else { Loss::Some { seed: round } }
 }
 
-fn folder() -> (tempfile::TempDir, PathBuf) {
+fn dir() -> (tempfile::TempDir, PathBuf) {
     let scratch = tempfile::tempdir().expect("folder");
-    let folder = scratch.path().join("data");
-    std::fs::create_dir(&folder).expect("folder");
-    (scratch, folder)
+    let dir = scratch.path().join("data");
+    std::fs::create_dir(&dir).expect("folder");
+    (scratch, dir)
 }
 
 #[test]
 fn no_acknowledged_commit_is_lost() {
-    let (_scratch, folder) = folder();
+    let (_scratch, dir) = dir();
     for round in 0..rounds() {
-        let acknowledged = run_and_kill("commits", &folder, round, 1);
-        drop_unsynced(&folder, loss(round)).expect("drop");
-        check_commits(&folder, acknowledged, &format!("round {round}"));
+        let acknowledged = run_and_kill("commits", &dir, round, 1);
+        drop_unsynced(&dir, loss(round)).expect("drop");
+        check_commits(&dir, acknowledged, &format!("round {round}"));
     }
 }
 
@@ -309,10 +308,10 @@ fn no_acknowledged_commit_is_lost() {
 fn no_commit_is_lost_at_any_crash_point() {
     for operations in (0..).step_by(STRIDE) {
         // Start with an empty directory each time, to cover the creation of the database.
-        let (_scratch, folder) = folder();
-        let (acknowledged, ended) = run_until("few-commits", &folder, operations);
-        drop_unsynced(&folder, loss(operations as u64)).expect("drop");
-        check_commits(&folder, acknowledged, &format!("stopped after {operations} operations"));
+        let (_scratch, dir) = dir();
+        let (acknowledged, ended) = run_until("few-commits", &dir, operations);
+        drop_unsynced(&dir, loss(operations as u64)).expect("drop");
+        check_commits(&dir, acknowledged, &format!("stopped after {operations} operations"));
         if ended {
             assert!(operations > 40, "the child did only {operations} operations");
             break;
@@ -321,8 +320,8 @@ fn no_commit_is_lost_at_any_crash_point() {
 }
 
 /// Checks that every commit of [`child_commits`] through `acknowledged` survived, and that no commit is partial.
-fn check_commits(folder: &Path, acknowledged: u64, when: &str) {
-    let (writer, readers) = open(folder, false);
+fn check_commits(dir: &Path, acknowledged: u64, when: &str) {
+    let (writer, readers) = open(dir, false);
     let end = writer.end().index.0;
     assert!(end >= acknowledged, "{when}: {acknowledged} was acknowledged, the log ends at {end}");
     assert!(writer.progress().visible_index.0 + 4 >= acknowledged, "{when}: {:?}", writer.progress());
@@ -355,13 +354,13 @@ fn check_commits(folder: &Path, acknowledged: u64, when: &str) {
 
 #[test]
 fn a_restore_is_atomic_at_any_crash_point() {
-    let (_scratch, folder) = folder();
-    run_until("one-restore", &folder, 1_000_000);
+    let (_scratch, dir) = dir();
+    run_until("one-restore", &dir, 1_000_000);
     let mut before = 1;
     for operations in 0.. {
-        let (acknowledged, ended) = run_until("one-restore", &folder, operations);
-        drop_unsynced(&folder, loss(operations as u64)).expect("drop");
-        let (_writer, readers) = open(&folder, false);
+        let (acknowledged, ended) = run_until("one-restore", &dir, operations);
+        drop_unsynced(&dir, loss(operations as u64)).expect("drop");
+        let (_writer, readers) = open(&dir, false);
         let found = generation(&readers);
         assert!(found >= before.max(acknowledged), "stopped after {operations} operations: {before} became {found}");
         assert_eq!(readers.integrity_check().expect("check"), Vec::<String>::new());
@@ -375,11 +374,11 @@ fn a_restore_is_atomic_at_any_crash_point() {
 
 #[test]
 fn a_restore_is_atomic_under_random_kills() {
-    let (_scratch, folder) = folder();
+    let (_scratch, dir) = dir();
     for round in 0..rounds() {
-        let acknowledged = run_and_kill("restores", &folder, round, u64::from(round == 0));
-        drop_unsynced(&folder, loss(round)).expect("drop");
-        let (_writer, readers) = open(&folder, false);
+        let acknowledged = run_and_kill("restores", &dir, round, u64::from(round == 0));
+        drop_unsynced(&dir, loss(round)).expect("drop");
+        let (_writer, readers) = open(&dir, false);
         let found = generation(&readers);
         assert!(found >= acknowledged, "round {round}: {acknowledged} was acknowledged, found {found}");
         assert_eq!(readers.integrity_check().expect("check"), Vec::<String>::new(), "round {round}");
@@ -388,12 +387,12 @@ fn a_restore_is_atomic_under_random_kills() {
 
 /// Counts the rounds in which a plain SQLite program lost an acknowledged write.
 fn plain_losses(synchronous: &str) -> u64 {
-    let (_scratch, folder) = folder();
+    let (_scratch, dir) = dir();
     let mut lossy = 0;
     for round in 0..rounds().min(12) {
-        let acknowledged = run_and_kill(synchronous, &folder, round, 20);
-        drop_unsynced(&folder, Loss::All).expect("drop");
-        let conn = rusqlite::Connection::open(folder.join("plain")).expect("open");
+        let acknowledged = run_and_kill(synchronous, &dir, round, 20);
+        drop_unsynced(&dir, Loss::All).expect("drop");
+        let conn = rusqlite::Connection::open(dir.join("plain")).expect("open");
         lossy += u64::from((plain_count(&conn) as u64) < acknowledged);
     }
     lossy
@@ -406,12 +405,12 @@ fn the_crash_vfs_drops_unsynced_writes() {
 }
 
 fn file_losses(role: &str) -> u64 {
-    let (_scratch, folder) = folder();
+    let (_scratch, dir) = dir();
     let mut lossy = 0;
     for round in 0..rounds().min(12) {
-        let acknowledged = run_and_kill(role, &folder, round, 20);
-        drop_unsynced(&folder, Loss::All).expect("drop");
-        let objects = folder.join("objects");
+        let acknowledged = run_and_kill(role, &dir, round, 20);
+        drop_unsynced(&dir, Loss::All).expect("drop");
+        let objects = dir.join("objects");
         let whole = (1..=acknowledged).all(|n| {
             let mut expected = value_of(n, 1).to_vec();
             expected.extend_from_slice(b"end");

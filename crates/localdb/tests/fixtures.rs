@@ -17,8 +17,8 @@ fn fixture(schema: u32) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/v{schema}.sqlite3"))
 }
 
-fn open(folder: &Path) -> (netsy_localdb::Writer, netsy_localdb::Readers, netsy_localdb::Identity) {
-    LocalDb::open(folder, &OpenOptions::new(CLUSTER)).expect("open")
+fn open(dir: &Path) -> (netsy_localdb::Writer, netsy_localdb::Readers, netsy_localdb::Identity) {
+    LocalDb::open(dir, &OpenOptions::new(CLUSTER)).expect("open")
 }
 
 /// Entries with every kind of mutation, in three terms.
@@ -67,8 +67,8 @@ fn uploaded() -> Uploaded {
 }
 
 fn write(fixture: &Path) {
-    let folder = tempfile::tempdir().expect("folder");
-    let (mut writer, readers, _) = open(folder.path());
+    let dir = tempfile::tempdir().expect("folder");
+    let (mut writer, readers, _) = open(dir.path());
     writer.count_start().expect("count");
     writer.set_promised_term(Term(9)).expect("promise");
     writer.set_note("led", b"a note").expect("note");
@@ -78,7 +78,7 @@ fn write(fixture: &Path) {
     writer.commit(&batch).expect("commit");
     writer.commit(&Batch { delete: &[COMPACTED], ..Batch::default() }).expect("delete");
     drop((writer, readers));
-    let database = folder.path().join(DATABASE);
+    let database = dir.path().join(DATABASE);
     let conn = rusqlite::Connection::open(&database).expect("open");
     conn.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_| Ok(())).expect("checkpoint");
     drop(conn);
@@ -100,9 +100,9 @@ fn a_database_of_schema_2_opens() {
 }
 
 fn check_fixture(schema: u32) {
-    let folder = tempfile::tempdir().expect("folder");
-    std::fs::copy(fixture(schema), folder.path().join(DATABASE)).expect("the fixture");
-    let (mut writer, readers, identity) = open(folder.path());
+    let dir = tempfile::tempdir().expect("folder");
+    std::fs::copy(fixture(schema), dir.path().join(DATABASE)).expect("the fixture");
+    let (mut writer, readers, identity) = open(dir.path());
     assert_eq!(writer.is_migration_unconfirmed(), schema == 1);
     assert!(!identity.created);
     assert_eq!((identity.boot_counter, identity.promised_term), (1, Term(9)));
@@ -136,7 +136,7 @@ fn check_fixture(schema: u32) {
     let count = next.mutations.len() as u64;
     writer.commit(&Batch { entries: &[(Position(11), Arc::new(next))], ..Batch::default() }).expect("commit");
     drop((writer, readers));
-    let (writer, _readers, again) = open(folder.path());
+    let (writer, _readers, again) = open(dir.path());
     assert_eq!(again.incarnation, identity.incarnation);
     assert_eq!(writer.end().index, LogIndex(9));
     assert_eq!(writer.end().position, Position(10 + count));

@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 const DATABASE: &str = "db.sqlite3";
 
-fn open(folder: &Path) -> Result<(Writer, Readers), Error> {
-    LocalDb::open(folder, &OpenOptions::new("test")).map(|(writer, readers, _)| (writer, readers))
+fn open(dir: &Path) -> Result<(Writer, Readers), Error> {
+    LocalDb::open(dir, &OpenOptions::new("test")).map(|(writer, readers, _)| (writer, readers))
 }
 
 /// One entry of every kind of mutation, and some puts, one of them on overflow pages.
@@ -56,11 +56,11 @@ fn entries() -> Vec<(Position, Arc<Entry>)> {
 
 /// A directory with a closed database that holds these entries.
 fn filled() -> tempfile::TempDir {
-    let folder = tempfile::tempdir().expect("folder");
-    let (mut writer, _readers) = open(folder.path()).expect("open");
+    let dir = tempfile::tempdir().expect("folder");
+    let (mut writer, _readers) = open(dir.path()).expect("open");
     writer.commit(&Batch { entries: &entries(), ..Batch::default() }).expect("commit");
     writer.set_note("note", b"{}").expect("note");
-    folder
+    dir
 }
 
 /// Reads everything through every method, and returns whether all reads succeeded.
@@ -93,9 +93,9 @@ fn fuzz_database_files() {
     drop(conn);
     let bytes = std::fs::read(source.path().join(DATABASE)).expect("read");
     run("database files", &[bytes], 150, |input| {
-        let folder = tempfile::tempdir().expect("folder");
-        std::fs::write(folder.path().join(DATABASE), input).expect("write");
-        let Ok((mut writer, readers)) = open(folder.path()) else { return Verdict::Refused };
+        let dir = tempfile::tempdir().expect("folder");
+        std::fs::write(dir.path().join(DATABASE), input).expect("write");
+        let Ok((mut writer, readers)) = open(dir.path()) else { return Verdict::Refused };
         let _ = writer.note("note");
         let whole = read_all(&readers);
         let end = writer.end();
@@ -131,9 +131,9 @@ fn fuzz_rows() {
         "lease",
         "value",
     ];
-    let folder = filled();
-    let (_writer, readers) = open(folder.path()).expect("open");
-    let conn = Connection::open(folder.path().join(DATABASE)).expect("open");
+    let dir = filled();
+    let (_writer, readers) = open(dir.path()).expect("open");
+    let conn = Connection::open(dir.path().join(DATABASE)).expect("open");
     conn.execute_batch("CREATE TEMP TABLE sound AS SELECT * FROM rows").expect("copy");
     // Column, row, type, value.
     let corpus: Vec<Vec<u8>> =
@@ -167,9 +167,9 @@ fn fuzz_rows() {
 #[test]
 fn out_of_range_positions_are_damage() {
     for position in [i64::MIN, -1, i64::MAX] {
-        let folder = filled();
-        let (_writer, readers) = open(folder.path()).expect("open");
-        let conn = Connection::open(folder.path().join(DATABASE)).expect("open");
+        let dir = filled();
+        let (_writer, readers) = open(dir.path()).expect("open");
+        let conn = Connection::open(dir.path().join(DATABASE)).expect("open");
         conn.execute("UPDATE rows SET position = ?1 WHERE position = 3", [position]).expect("changed");
         let found = readers.position_of_revision(Revision(7)).expect_err("damaged");
         assert!(found.to_string().contains("rows at positions"), "{found}");

@@ -9,8 +9,8 @@ use netsy_localdb::{
 };
 use std::sync::Arc;
 
-fn open(folder: &std::path::Path) -> (Writer, Readers, netsy_localdb::Identity) {
-    LocalDb::open(folder, &OpenOptions::new("test")).expect("open")
+fn open(dir: &std::path::Path) -> (Writer, Readers, netsy_localdb::Identity) {
+    LocalDb::open(dir, &OpenOptions::new("test")).expect("open")
 }
 
 fn put(key: &str, value: &str, revision: i64) -> Mutation {
@@ -94,8 +94,8 @@ fn rows(entries: &[(Position, Arc<Entry>)]) -> Vec<Row> {
 
 #[test]
 fn every_mutation_survives_a_restart() {
-    let folder = tempfile::tempdir().expect("folder");
-    let (mut writer, readers, _) = open(folder.path());
+    let dir = tempfile::tempdir().expect("folder");
+    let (mut writer, readers, _) = open(dir.path());
     assert_eq!(writer.end(), LogEnd::EMPTY);
     let entries = every_kind();
     let uploaded = Uploaded { seq: ChunkSeq(3), term: Term(2), index: LogIndex(4) };
@@ -107,7 +107,7 @@ fn every_mutation_survives_a_restart() {
     assert_eq!(readers.entries_from(LogIndex(1), usize::MAX).expect("entries"), plain(&entries));
     drop((writer, readers));
 
-    let (writer, readers, _) = open(folder.path());
+    let (writer, readers, _) = open(dir.path());
     assert_eq!(writer.end(), end);
     assert_eq!(writer.progress().visible_index, LogIndex(5));
     assert_eq!(writer.progress().uploaded, uploaded);
@@ -135,8 +135,8 @@ fn every_mutation_survives_a_restart() {
 
 #[test]
 fn identity_survives_and_counts_starts() {
-    let folder = tempfile::tempdir().expect("folder");
-    let (mut writer, readers, first) = open(folder.path());
+    let dir = tempfile::tempdir().expect("folder");
+    let (mut writer, readers, first) = open(dir.path());
     assert!(first.created);
     assert_eq!((first.boot_counter, first.promised_term), (0, Term(0)));
     assert_eq!(writer.count_start().expect("count"), 1);
@@ -146,11 +146,11 @@ fn identity_survives_and_counts_starts() {
     writer.set_note("note", b"two").expect("note");
     drop((writer, readers));
     // R11: opening does not increment the boot counter, so a failed comparison fails again at the next start.
-    let (writer, readers, second) = open(folder.path());
+    let (writer, readers, second) = open(dir.path());
     assert!(!second.created);
     assert_eq!((second.boot_counter, second.promised_term), (1, Term(7)));
     drop((writer, readers));
-    let (mut writer, _readers, second) = open(folder.path());
+    let (mut writer, _readers, second) = open(dir.path());
     assert_eq!(second.boot_counter, 1);
     assert_eq!(writer.count_start().expect("count"), 2);
     assert_eq!(second.incarnation, first.incarnation);
@@ -160,30 +160,30 @@ fn identity_survives_and_counts_starts() {
 
 #[test]
 fn a_locked_foreign_or_newer_database_is_refused() {
-    let folder = tempfile::tempdir().expect("folder");
-    let opened = open(folder.path());
-    let again = LocalDb::open(folder.path(), &OpenOptions::new("test"));
+    let dir = tempfile::tempdir().expect("folder");
+    let opened = open(dir.path());
+    let again = LocalDb::open(dir.path(), &OpenOptions::new("test"));
     let text = again.err().expect("must be refused").to_string();
-    assert!(text.contains("in use") && text.contains(&folder.path().display().to_string()), "{text}");
+    assert!(text.contains("in use") && text.contains(&dir.path().display().to_string()), "{text}");
     drop(opened);
-    let other = LocalDb::open(folder.path(), &OpenOptions::new("other"));
+    let other = LocalDb::open(dir.path(), &OpenOptions::new("other"));
     assert!(matches!(other, Err(Error::OtherCluster { ref found, .. }) if found == "test"), "{:?}", other.err());
 
-    let database = folder.path().join("db.sqlite3");
+    let database = dir.path().join("db.sqlite3");
     let conn = rusqlite::Connection::open(&database).expect("open");
     conn.execute_batch("PRAGMA user_version = 99").expect("version");
     drop(conn);
-    let newer = LocalDb::open(folder.path(), &OpenOptions::new("test"));
+    let newer = LocalDb::open(dir.path(), &OpenOptions::new("test"));
     assert!(matches!(newer, Err(Error::NewerSchema { found: 99, .. })), "{:?}", newer.err());
 
-    let folder = tempfile::tempdir().expect("folder");
-    let database = folder.path().join("db.sqlite3");
+    let dir = tempfile::tempdir().expect("folder");
+    let database = dir.path().join("db.sqlite3");
     rusqlite::Connection::open(&database).expect("open").execute_batch("CREATE TABLE records (x)").expect("table");
     let before = std::fs::read(&database).expect("read");
-    assert!(matches!(LocalDb::open(folder.path(), &OpenOptions::new("test")), Err(Error::Foreign { .. })));
+    assert!(matches!(LocalDb::open(dir.path(), &OpenOptions::new("test")), Err(Error::Foreign { .. })));
     assert_eq!(std::fs::read(&database).expect("read"), before);
     std::fs::write(&database, "no database at all, but long enough to be looked at").expect("write");
-    assert!(matches!(LocalDb::open(folder.path(), &OpenOptions::new("test")), Err(Error::Foreign { .. })));
+    assert!(matches!(LocalDb::open(dir.path(), &OpenOptions::new("test")), Err(Error::Foreign { .. })));
 }
 
 /// Re-executes the test binary, because file locks only take effect between processes.
@@ -196,13 +196,13 @@ fn another_process_may_read_beside_it() {
         assert_eq!(rows, 10);
         return;
     }
-    let folder = tempfile::tempdir().expect("folder");
-    let (mut writer, _readers, _) = open(folder.path());
+    let dir = tempfile::tempdir().expect("folder");
+    let (mut writer, _readers, _) = open(dir.path());
     commit(&mut writer, &every_kind());
-    let index_bytes = || std::fs::metadata(folder.path().join("db.sqlite3-shm")).expect("a file").len();
+    let index_bytes = || std::fs::metadata(dir.path().join("db.sqlite3-shm")).expect("a file").len();
     let before = index_bytes();
     let mut other = std::process::Command::new(std::env::current_exe().expect("this program"));
-    other.args(["--exact", "another_process_may_read_beside_it"]).env(DATABASE, folder.path().join("db.sqlite3"));
+    other.args(["--exact", "another_process_may_read_beside_it"]).env(DATABASE, dir.path().join("db.sqlite3"));
     let output = other.output().expect("runs");
     assert!(output.status.success(), "{output:?}");
     assert_eq!(index_bytes(), before, "it took the index for left behind, and began it anew");
@@ -210,8 +210,8 @@ fn another_process_may_read_beside_it() {
 
 #[test]
 fn an_invalid_batch_changes_nothing() {
-    let folder = tempfile::tempdir().expect("folder");
-    let (mut writer, readers, _) = open(folder.path());
+    let dir = tempfile::tempdir().expect("folder");
+    let (mut writer, readers, _) = open(dir.path());
     commit(&mut writer, &every_kind());
     let end = writer.end();
     let bad = [
@@ -239,8 +239,8 @@ fn an_invalid_batch_changes_nothing() {
 
 #[test]
 fn compaction_deletes_rows_and_reports_incomplete_entries() {
-    let folder = tempfile::tempdir().expect("folder");
-    let (mut writer, readers, _) = open(folder.path());
+    let dir = tempfile::tempdir().expect("folder");
+    let (mut writer, readers, _) = open(dir.path());
     let entries = every_kind();
     commit(&mut writer, &entries);
     writer.commit(&Batch { delete: &[Position(2), Position(4)], ..Batch::default() }).expect("delete");
@@ -253,19 +253,19 @@ fn compaction_deletes_rows_and_reports_incomplete_entries() {
     let end = writer.end();
     writer.commit(&Batch { delete: &[Position(8), Position(9), Position(10)], ..Batch::default() }).expect("delete");
     drop((writer, readers));
-    let (mut writer, readers, _) = open(folder.path());
+    let (mut writer, readers, _) = open(dir.path());
     assert_eq!(writer.end(), end);
     commit(&mut writer, &[(Position(11), entry(7, 4, 5, vec![put("x", "", 5)]))]);
     assert_eq!(readers.entries_from(LogIndex(7), 1).expect("entries").len(), 1);
     drop((writer, readers));
-    let (writer, _readers, _) = open(folder.path());
+    let (writer, _readers, _) = open(dir.path());
     assert_eq!(writer.end().index, LogIndex(7));
 }
 
 #[test]
 fn truncation_leaves_a_consistent_shorter_log() {
-    let folder = tempfile::tempdir().expect("folder");
-    let (mut writer, readers, _) = open(folder.path());
+    let dir = tempfile::tempdir().expect("folder");
+    let (mut writer, readers, _) = open(dir.path());
     let entries = every_kind();
     commit(&mut writer, &entries);
     writer.commit(&Batch { visible_index: Some(LogIndex(2)), ..Batch::default() }).expect("commit");
@@ -278,7 +278,7 @@ fn truncation_leaves_a_consistent_shorter_log() {
     assert_eq!(writer.end(), end);
     assert!(matches!(writer.truncate_after(LogIndex(1)), Err(Error::TruncatesVisible { .. })));
     drop((writer, readers));
-    let (mut writer, readers, _) = open(folder.path());
+    let (mut writer, readers, _) = open(dir.path());
     assert_eq!(writer.end(), end);
     assert_eq!(writer.term_runs().len(), 2);
     assert_eq!(readers.entries_from(LogIndex(1), usize::MAX).expect("entries"), plain(&entries[..3]));
@@ -289,19 +289,19 @@ fn truncation_leaves_a_consistent_shorter_log() {
 
 #[test]
 fn truncation_to_nothing_is_an_empty_log() {
-    let folder = tempfile::tempdir().expect("folder");
-    let (mut writer, readers, _) = open(folder.path());
+    let dir = tempfile::tempdir().expect("folder");
+    let (mut writer, readers, _) = open(dir.path());
     commit(&mut writer, &every_kind());
     writer.truncate_after(LogIndex(0)).expect("truncate");
     assert_eq!(writer.end(), LogEnd::EMPTY);
     drop((writer, readers));
-    assert_eq!(open(folder.path()).0.end(), LogEnd::EMPTY);
+    assert_eq!(open(dir.path()).0.end(), LogEnd::EMPTY);
 }
 
 #[test]
 fn a_scan_returns_every_row_in_order() {
-    let folder = tempfile::tempdir().expect("folder");
-    let (mut writer, readers, _) = open(folder.path());
+    let dir = tempfile::tempdir().expect("folder");
+    let (mut writer, readers, _) = open(dir.path());
     let none = readers.scan::<Error>(ScanOptions::default(), |_| Ok(())).expect("scan");
     assert_eq!(none.rows, 0);
     let entries = puts(1, 30_000);
@@ -339,8 +339,8 @@ fn a_scan_returns_every_row_in_order() {
 
 #[test]
 fn a_restore_replaces_everything_atomically() {
-    let folder = tempfile::tempdir().expect("folder");
-    let (mut writer, readers, identity) = open(folder.path());
+    let dir = tempfile::tempdir().expect("folder");
+    let (mut writer, readers, identity) = open(dir.path());
     commit(&mut writer, &puts(1, 100));
     writer.set_promised_term(Term(9)).expect("promise");
     writer.set_note("note", b"kept").expect("note");
@@ -376,7 +376,7 @@ fn a_restore_replaces_everything_atomically() {
     commit(&mut writer, &[(Position(11), entry(7, 4, 5, vec![put("x", "", 5)]))]);
     assert_eq!(readers.integrity_check().expect("check"), Vec::<String>::new());
     drop((writer, readers));
-    let (writer, _readers, again) = open(folder.path());
+    let (writer, _readers, again) = open(dir.path());
     assert_eq!((again.incarnation, again.promised_term), (identity.incarnation, Term(9)));
     assert_eq!((writer.end().index, writer.progress().visible_index), (LogIndex(7), LogIndex(6)));
     assert_eq!(writer.progress().uploaded, uploaded);
@@ -385,8 +385,8 @@ fn a_restore_replaces_everything_atomically() {
 
 #[test]
 fn vacuum_frees_space_in_steps() {
-    let folder = tempfile::tempdir().expect("folder");
-    let (mut writer, readers, _) = open(folder.path());
+    let dir = tempfile::tempdir().expect("folder");
+    let (mut writer, readers, _) = open(dir.path());
     commit(&mut writer, &puts(1, 20_000));
     let full = readers.size_bytes().expect("size");
     let all: Vec<_> = (1..=20_000).map(Position).collect();
@@ -412,9 +412,9 @@ fn vacuum_frees_space_in_steps() {
 
 #[test]
 fn the_wal_is_reset_instead_of_growing() {
-    let folder = tempfile::tempdir().expect("folder");
-    let (mut writer, readers, _) = open(folder.path());
-    let wal = folder.path().join("db.sqlite3-wal");
+    let dir = tempfile::tempdir().expect("folder");
+    let (mut writer, readers, _) = open(dir.path());
+    let wal = dir.path().join("db.sqlite3-wal");
     let mut turns = 0;
     let mut before = 0;
     let value = "v".repeat(12_000);
@@ -432,8 +432,8 @@ fn the_wal_is_reset_instead_of_growing() {
 #[test]
 fn the_footprint_is_close_to_the_pages_in_use() {
     for length in [10, 300, 1_500, 2_500, 4_200, 9_000, 70_000] {
-        let folder = tempfile::tempdir().expect("folder");
-        let (mut writer, readers, _) = open(folder.path());
+        let dir = tempfile::tempdir().expect("folder");
+        let (mut writer, readers, _) = open(dir.path());
         let (empty, value) = (readers.in_use_bytes().expect("size"), "v".repeat(length));
         let put = |n: u64| (Position(n), entry(n, 1, n as i64 + 1, vec![put(&n.to_string(), &value, n as i64 + 1)]));
         commit(&mut writer, &(1..=(1 << 20) / (length as u64 + 60)).map(put).collect::<Vec<_>>());
@@ -444,8 +444,8 @@ fn the_footprint_is_close_to_the_pages_in_use() {
 
 #[test]
 fn the_footprint_follows_every_change() {
-    let folder = tempfile::tempdir().expect("folder");
-    let (mut writer, readers, _) = open(folder.path());
+    let dir = tempfile::tempdir().expect("folder");
+    let (mut writer, readers, _) = open(dir.path());
     let check = |readers: &Readers| {
         let all = readers.footprint_of((1..=100).map(Position).collect()).expect("footprint");
         assert!(all > 0 && all == readers.footprint(), "{all} read, {} maintained", readers.footprint());
@@ -464,5 +464,5 @@ fn the_footprint_follows_every_change() {
     writer.finish_restore(restore, &end).expect("finish");
     let restored = check(&readers);
     drop((writer, readers));
-    assert_eq!(check(&open(folder.path()).1), restored);
+    assert_eq!(check(&open(dir.path()).1), restored);
 }

@@ -2,7 +2,7 @@
 //!
 //! Outside the tracked directories they behave like the plain calls.
 
-use super::undo::{FileUndo, NameChange, root_of};
+use super::undo::{DirChange, FileUndo, root_of};
 use std::fs;
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -39,8 +39,8 @@ impl File {
             let undo = Some(root.file(file.metadata()?.ino(), false)?);
             return Ok(Self { file, undo });
         }
-        let folder = parent(&path)?;
-        let file = root.change_name(folder, &NameChange::Created(&path), || options.open(&path))?;
+        let dir = parent(&path)?;
+        let file = root.change_name(dir, &DirChange::Created(&path), || options.open(&path))?;
         let undo = Some(root.file(file.metadata()?.ino(), true)?);
         Ok(Self { file, undo })
     }
@@ -101,27 +101,27 @@ impl File {
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     let (Some((root, from)), Some((_, to))) = (root_of(from)?, root_of(to)?) else { return fs::rename(from, to) };
     let kept = root.kept_name(&to);
-    root.change_name(parent(&to)?, &NameChange::Renamed { from: &from, to: &to, kept }, || fs::rename(&from, &to))
+    root.change_name(parent(&to)?, &DirChange::Renamed { from: &from, to: &to, kept }, || fs::rename(&from, &to))
 }
 
 /// Renames a file with `how`, which must fail if `to` exists.
 pub fn rename_to_free(from: &Path, to: &Path, how: impl FnOnce(&Path, &Path) -> io::Result<()>) -> io::Result<()> {
     let (Some((root, from)), Some((_, to))) = (root_of(from)?, root_of(to)?) else { return how(from, to) };
     // If the rename does not happen, `from` still exists and recovery leaves both files alone.
-    root.change_name(parent(&to)?, &NameChange::Renamed { from: &from, to: &to, kept: None }, || how(&from, &to))
+    root.change_name(parent(&to)?, &DirChange::Renamed { from: &from, to: &to, kept: None }, || how(&from, &to))
 }
 
 /// As [`std::fs::hard_link`].
 pub fn hard_link(from: &Path, to: &Path) -> io::Result<()> {
     let Some((root, to)) = root_of(to)? else { return fs::hard_link(from, to) };
-    root.change_name(parent(&to)?, &NameChange::Created(&to), || fs::hard_link(from, &to))
+    root.change_name(parent(&to)?, &DirChange::Created(&to), || fs::hard_link(from, &to))
 }
 
 /// As [`std::fs::remove_file`].
 pub fn remove_file(path: &Path) -> io::Result<()> {
     let Some((root, path)) = root_of(path)? else { return fs::remove_file(path) };
     let Some(kept) = root.kept_name(&path) else { return Err(io::ErrorKind::NotFound.into()) };
-    root.change_name(parent(&path)?, &NameChange::Removed { path: &path, kept }, || fs::remove_file(&path))
+    root.change_name(parent(&path)?, &DirChange::Removed { path: &path, kept }, || fs::remove_file(&path))
 }
 
 /// As [`std::fs::create_dir`].
@@ -131,13 +131,13 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
         // Record nothing: after a kill before the record is withdrawn, recovery would remove the existing directory.
         return Err(io::ErrorKind::AlreadyExists.into());
     }
-    root.change_name(parent(&path)?, &NameChange::MadeFolder(&path), || fs::create_dir(&path))
+    root.change_name(parent(&path)?, &DirChange::CreatedDir(&path), || fs::create_dir(&path))
 }
 
 /// As [`std::fs::remove_dir`]. Recovery does not undo it, as empty directories carry no meaning here.
 pub fn remove_dir(path: &Path) -> io::Result<()> {
     match root_of(path)? {
-        Some((root, path)) => root.remove_folder(&path),
+        Some((root, path)) => root.remove_dir(&path),
         None => fs::remove_dir(path),
     }
 }
@@ -146,7 +146,7 @@ pub fn remove_dir(path: &Path) -> io::Result<()> {
 pub fn sync_dir(path: &Path) -> io::Result<()> {
     fs::File::open(path)?.sync_all()?;
     match root_of(path)? {
-        Some((root, path)) => root.names_synced(&path),
+        Some((root, path)) => root.dir_synced(&path),
         None => Ok(()),
     }
 }
@@ -155,7 +155,7 @@ pub(super) fn parent(path: &Path) -> io::Result<&Path> {
     path.parent().ok_or_else(|| io::Error::other(format!("{} has no parent directory", path.display())))
 }
 
-pub(super) fn remove_if_there(path: &Path) -> io::Result<()> {
+pub(super) fn remove_if_exists(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
         _ => Ok(()),

@@ -1,6 +1,6 @@
 //! Undoes unsynced changes.
 
-use super::undo::{OldBytes, read_record, undo_folder, unhex};
+use super::undo::{OldBytes, read_record, undo_dir, unhex};
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 use std::collections::{BTreeSet, HashMap};
@@ -32,27 +32,27 @@ pub enum Loss {
 /// No process may be using the directory. An untracked directory is left unchanged.
 pub fn drop_unsynced(root: &Path, loss: Loss) -> io::Result<()> {
     let root = root.canonicalize()?;
-    let undo = undo_folder(&root);
+    let undo = undo_dir(&root);
     if !undo.exists() {
         return Ok(());
     }
     let mut by_inode = HashMap::new();
     find_files(&root, &mut by_inode)?;
     find_files(&undo, &mut by_inode)?;
-    let mut folders = Vec::new();
+    let mut dirs = Vec::new();
     for item in fs::read_dir(&undo)? {
         let path = item?.path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         if let Some(inode) = name.strip_prefix("file-").and_then(|inode| inode.parse::<u64>().ok()) {
             // A record without a file belongs to a file that was durably removed.
             if let Some(file) = by_inode.get(&inode) {
-                take_back(file, &read_record(&path)?, loss, inode)?;
+                undo_content(file, &read_record(&path)?, loss, inode)?;
             }
         } else if name.starts_with("folder-") {
-            folders.push(path);
+            dirs.push(path);
         }
     }
-    for record in folders {
+    for record in dirs {
         let lines = fs::read_to_string(&record)?;
         // An unterminated line describes a change that never happened.
         let whole = lines.rsplit_once('\n').map_or("", |(whole, _)| whole);
@@ -64,15 +64,15 @@ pub fn drop_unsynced(root: &Path, loss: Loss) -> io::Result<()> {
             }
         };
         for line in lines[kept..].iter().rev() {
-            take_back_name(line)?;
+            undo_dir_change(line)?;
         }
     }
     fs::remove_dir_all(&undo)?;
     remove_shared_memory(&root)
 }
 
-fn find_files(folder: &Path, found: &mut HashMap<u64, PathBuf>) -> io::Result<()> {
-    for item in fs::read_dir(folder)? {
+fn find_files(dir: &Path, found: &mut HashMap<u64, PathBuf>) -> io::Result<()> {
+    for item in fs::read_dir(dir)? {
         let item = item?;
         let kind = item.file_type()?;
         if kind.is_dir() {
@@ -84,7 +84,7 @@ fn find_files(folder: &Path, found: &mut HashMap<u64, PathBuf>) -> io::Result<()
     Ok(())
 }
 
-fn take_back(path: &Path, records: &[OldBytes], loss: Loss, inode: u64) -> io::Result<()> {
+fn undo_content(path: &Path, records: &[OldBytes], loss: Loss, inode: u64) -> io::Result<()> {
     if records.is_empty() {
         return Ok(());
     }
@@ -105,8 +105,8 @@ fn take_back(path: &Path, records: &[OldBytes], loss: Loss, inode: u64) -> io::R
     }
     let length = file.metadata()?.len();
     for (at, bytes) in kept {
-        let room = length.saturating_sub(at).min(bytes.len() as u64) as usize;
-        file.write_all_at(&bytes[..room], at)?;
+        let available = length.saturating_sub(at).min(bytes.len() as u64) as usize;
+        file.write_all_at(&bytes[..available], at)?;
     }
     Ok(())
 }
@@ -132,7 +132,7 @@ fn sectors_kept(file: &File, records: &[OldBytes], seed: u64) -> io::Result<Vec<
     Ok(kept)
 }
 
-fn take_back_name(line: &str) -> io::Result<()> {
+fn undo_dir_change(line: &str) -> io::Result<()> {
     let words: Vec<&str> = line.split(' ').collect();
     let path = |at: usize| {
         words.get(at).and_then(|word| unhex(word)).ok_or_else(|| io::Error::other(format!("undo record {line:?}")))

@@ -51,7 +51,7 @@ fn count_operation() {
 pub fn enable(root: &Path) -> io::Result<()> {
     fs::create_dir_all(root)?;
     let root = root.canonicalize()?;
-    let undo = undo_folder(&root);
+    let undo = undo_dir(&root);
     fs::create_dir_all(&undo)?;
     let lock = File::options().create(true).truncate(false).write(true).open(undo.join("lock"))?;
     ROOTS.write().entry(root).or_insert_with(|| Arc::new(Root { undo, lock, files: Mutex::default() }));
@@ -59,7 +59,7 @@ pub fn enable(root: &Path) -> io::Result<()> {
 }
 
 /// The location of a tracked directory's undo records.
-pub(super) fn undo_folder(root: &Path) -> PathBuf {
+pub(super) fn undo_dir(root: &Path) -> PathBuf {
     let mut name = root.as_os_str().to_os_string();
     name.push(".undo");
     PathBuf::from(name)
@@ -77,15 +77,15 @@ pub(super) fn root_of(path: &Path) -> io::Result<Option<(Arc<Root>, PathBuf)>> {
         (Err(_), Some(name)) => parent.canonicalize()?.join(name),
         (Err(e), None) => return Err(e),
     };
-    Ok(path.ancestors().find_map(|folder| roots.get(folder)).map(|root| (Arc::clone(root), path.clone())))
+    Ok(path.ancestors().find_map(|dir| roots.get(dir)).map(|root| (Arc::clone(root), path.clone())))
 }
 
 /// A change to a directory entry.
-pub(super) enum NameChange<'a> {
+pub(super) enum DirChange<'a> {
     /// A file was created.
     Created(&'a Path),
     /// A directory was created.
-    MadeFolder(&'a Path),
+    CreatedDir(&'a Path),
     /// A file was removed; `kept` is a hard link to it.
     Removed { path: &'a Path, kept: PathBuf },
     /// A file was renamed; `kept` is a hard link to the file that it replaced.
@@ -97,18 +97,18 @@ pub(super) fn hex(path: &Path) -> String {
 }
 
 impl Root {
-    /// Records a change to the entries of `folder`, then makes it.
+    /// Records a change to the entries of `dir`, then makes it.
     pub(super) fn change_name<T>(
         &self,
-        folder: &Path,
-        change: &NameChange<'_>,
+        dir: &Path,
+        change: &DirChange<'_>,
         make: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<T> {
         let line = match change {
-            NameChange::Created(path) => format!("created {}\n", hex(path)),
-            NameChange::MadeFolder(path) => format!("folder {}\n", hex(path)),
-            NameChange::Removed { path, kept } => format!("removed {} {}\n", hex(path), hex(kept)),
-            NameChange::Renamed { from, to, kept } => {
+            DirChange::Created(path) => format!("created {}\n", hex(path)),
+            DirChange::CreatedDir(path) => format!("folder {}\n", hex(path)),
+            DirChange::Removed { path, kept } => format!("removed {} {}\n", hex(path), hex(kept)),
+            DirChange::Renamed { from, to, kept } => {
                 let kept = kept.as_deref().map_or("-".to_string(), hex);
                 format!("renamed {} {} {kept}\n", hex(from), hex(to))
             }
@@ -116,12 +116,12 @@ impl Root {
         self.locked(|| {
             count_operation();
             match change {
-                NameChange::Removed { path, kept } | NameChange::Renamed { to: path, kept: Some(kept), .. } => {
+                DirChange::Removed { path, kept } | DirChange::Renamed { to: path, kept: Some(kept), .. } => {
                     fs::hard_link(path, kept)?;
                 }
                 _ => {}
             }
-            let record = self.folder_record(folder)?;
+            let record = self.dir_record(dir)?;
             let mut file = File::options().create(true).append(true).open(&record)?;
             let before = file.metadata()?.len();
             file.write_all(line.as_bytes())?;
@@ -141,19 +141,19 @@ impl Root {
     }
 
     /// Records that the directory's entries are durable.
-    pub(super) fn names_synced(&self, folder: &Path) -> io::Result<()> {
+    pub(super) fn dir_synced(&self, dir: &Path) -> io::Result<()> {
         self.locked(|| {
             count_operation();
-            self.forget_names(&self.folder_record(folder)?)
+            self.forget_names(&self.dir_record(dir)?)
         })
     }
 
     /// Removes an empty directory and its record, as its inode may be reused.
-    pub(super) fn remove_folder(&self, folder: &Path) -> io::Result<()> {
+    pub(super) fn remove_dir(&self, dir: &Path) -> io::Result<()> {
         self.locked(|| {
             count_operation();
-            let record = self.folder_record(folder)?;
-            fs::remove_dir(folder)?;
+            let record = self.dir_record(dir)?;
+            fs::remove_dir(dir)?;
             self.forget_names(&record)
         })
     }
@@ -169,15 +169,15 @@ impl Root {
                 if meta.nlink() == 1 {
                     // That was the last link, so the inode may be reused.
                     self.files.lock().remove(&meta.ino());
-                    super::files::remove_if_there(&self.undo.join(format!("file-{}", meta.ino())))?;
+                    super::files::remove_if_exists(&self.undo.join(format!("file-{}", meta.ino())))?;
                 }
             }
         }
         Ok(())
     }
 
-    fn folder_record(&self, folder: &Path) -> io::Result<PathBuf> {
-        Ok(self.undo.join(format!("folder-{}", folder.metadata()?.ino())))
+    fn dir_record(&self, dir: &Path) -> io::Result<PathBuf> {
+        Ok(self.undo.join(format!("folder-{}", dir.metadata()?.ino())))
     }
 
     /// Runs `work` under a lock that excludes other threads and processes.
@@ -200,7 +200,7 @@ impl Root {
         let mut files = self.files.lock();
         if fresh {
             files.remove(&inode);
-            super::files::remove_if_there(&path)?;
+            super::files::remove_if_exists(&path)?;
         }
         Ok(Arc::clone(files.entry(inode).or_insert_with(|| Arc::new(FileUndo { path, record: Mutex::new(None) }))))
     }

@@ -3,7 +3,7 @@
 //! An open file is our header followed by the default VFS's file object, in one allocation made by SQLite.
 
 use super::files::parent;
-use super::undo::{Content, FileUndo, NameChange, Root, root_of};
+use super::undo::{Content, DirChange, FileUndo, Root, root_of};
 use rusqlite::ffi;
 use std::ffi::{CStr, OsStr, c_char, c_int, c_void};
 use std::io;
@@ -37,7 +37,7 @@ struct Tracked {
     root: Arc<Root>,
     path: PathBuf,
     /// Whether the next sync also syncs the directory, as the default VFS does for a new WAL or journal.
-    syncs_folder: AtomicBool,
+    syncs_dir: AtomicBool,
 }
 
 /// Registers the VFS with SQLite and returns its name. Idempotent.
@@ -184,7 +184,7 @@ fn open_tracked(path: &Path, flags: c_int, open_real: impl FnOnce() -> c_int) ->
     let Some((root, path)) = root_of(path)? else { return Ok((open_real(), None)) };
     let fresh = !path.exists();
     let code = if fresh && flags & ffi::SQLITE_OPEN_CREATE != 0 {
-        root.change_name(parent(&path)?, &NameChange::Created(&path), || Ok(open_real()))?
+        root.change_name(parent(&path)?, &DirChange::Created(&path), || Ok(open_real()))?
     } else {
         open_real()
     };
@@ -192,16 +192,16 @@ fn open_tracked(path: &Path, flags: c_int, open_real: impl FnOnce() -> c_int) ->
         return Ok((code, None));
     }
     let undo = root.file(path.metadata()?.ino(), fresh)?;
-    let syncs_folder = AtomicBool::new(fresh && flags & ffi::SQLITE_OPEN_MAIN_DB == 0);
-    Ok((code, Some(Tracked { undo, root, path, syncs_folder })))
+    let syncs_dir = AtomicBool::new(fresh && flags & ffi::SQLITE_OPEN_MAIN_DB == 0);
+    Ok((code, Some(Tracked { undo, root, path, syncs_dir })))
 }
 
-unsafe extern "C" fn delete(_vfs: *mut ffi::sqlite3_vfs, name: *const c_char, sync_folder: c_int) -> c_int {
+unsafe extern "C" fn delete(_vfs: *mut ffi::sqlite3_vfs, name: *const c_char, sync_dir: c_int) -> c_int {
     // SAFETY: the arguments are forwarded unchanged.
     let delete_real = || unsafe {
         let default = default();
         match (*default).xDelete {
-            Some(delete) => delete(default, name, sync_folder),
+            Some(delete) => delete(default, name, sync_dir),
             None => ffi::SQLITE_IOERR_DELETE,
         }
     };
@@ -210,10 +210,10 @@ unsafe extern "C" fn delete(_vfs: *mut ffi::sqlite3_vfs, name: *const c_char, sy
     let outcome = (|| {
         let Some((root, path)) = root_of(&path)? else { return Ok(delete_real()) };
         let Some(kept) = root.kept_name(&path) else { return Ok(delete_real()) };
-        let folder = parent(&path)?;
-        let code = root.change_name(folder, &NameChange::Removed { path: &path, kept }, || Ok(delete_real()))?;
-        if code == ffi::SQLITE_OK && sync_folder != 0 {
-            root.names_synced(folder)?;
+        let dir = parent(&path)?;
+        let code = root.change_name(dir, &DirChange::Removed { path: &path, kept }, || Ok(delete_real()))?;
+        if code == ffi::SQLITE_OK && sync_dir != 0 {
+            root.dir_synced(dir)?;
         }
         Ok::<_, io::Error>(code)
     })();
@@ -277,8 +277,8 @@ unsafe extern "C" fn sync(file: *mut ffi::sqlite3_file, flags: c_int) -> c_int {
         let sync = || real_call!(file, xSync, flags);
         let Some(tracked) = tracked(file) else { return sync() };
         let outcome = tracked.undo.sync(sync, |&code| code == ffi::SQLITE_OK).and_then(|code| {
-            if code == ffi::SQLITE_OK && tracked.syncs_folder.swap(false, Ordering::AcqRel) {
-                tracked.root.names_synced(parent(&tracked.path)?)?;
+            if code == ffi::SQLITE_OK && tracked.syncs_dir.swap(false, Ordering::AcqRel) {
+                tracked.root.dir_synced(parent(&tracked.path)?)?;
             }
             Ok(code)
         });
