@@ -7,8 +7,8 @@ use netsy_objects::{StorageConfig, SwapOutcome, open};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let folder = std::env::args().nth(1).map_or_else(|| std::env::temp_dir().join("netsy-bucket-speed"), Into::into);
-    let bucket = open(&StorageConfig::file(&folder)).await?.data;
+    let directory = std::env::args().nth(1).map_or_else(|| std::env::temp_dir().join("netsy-bucket-speed"), Into::into);
+    let bucket = open(&StorageConfig::file(&directory)).await?.data;
     let body = Bytes::from(vec![7; 1024]);
     let run = std::process::id();
 
@@ -22,10 +22,10 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     report("create 1 KiB", &mut times);
 
     // Baseline: the same two syncs and nothing else.
-    std::fs::create_dir_all(folder.join("floor"))?;
-    let dir = std::fs::File::open(folder.join("floor"))?;
+    std::fs::create_dir_all(directory.join("floor"))?;
+    let dir = std::fs::File::open(directory.join("floor"))?;
     for n in 0..500 {
-        let path = folder.join("floor").join(format!("{run}-{n}"));
+        let path = directory.join("floor").join(format!("{run}-{n}"));
         let started = Instant::now();
         let mut file = std::fs::File::create_new(&path)?;
         std::io::Write::write_all(&mut file, &body)?;
@@ -60,7 +60,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         times.push(started.elapsed());
     }
     report("swap 1 KiB", &mut times);
-    std::fs::remove_dir_all(&folder)?;
+    std::fs::remove_dir_all(&directory)?;
     Ok(())
 }
 

@@ -6,7 +6,7 @@
 //! late. Replacing the file between that step and the cluster's creation is an error.
 
 use crate::bucket::Bucket;
-use crate::format::file::unpacked_bytes;
+use crate::format::file::decoded_size;
 use crate::format::{CHUNK_HEADER_READ_BYTES, ChunkMeta, FormatError, decode_chunk, read_chunk_meta};
 use crate::keys;
 use crate::object_log::{Created, NewChunk, ObjectLog};
@@ -18,11 +18,11 @@ use netsy_api::log::Entry;
 use std::sync::Arc;
 
 /// The file's placeholder for both the cluster ID and the node ID.
-const NOBODY: &str = "bootstrap";
+const PLACEHOLDER_ID: &str = "bootstrap";
 /// The term of the file's entries. No term is earlier, so they appear to come from the first Primary.
 pub const TERM: Term = Term(1);
 /// Uncompressed size from which reading the file is logged. The read is slow, and a node may run out of memory in it.
-const TOLD_FROM_BYTES: u64 = 256 << 20;
+const LOG_READ_FROM_BYTES: u64 = 256 << 20;
 
 /// A summary of a cluster's initial data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,13 +55,13 @@ pub enum Beginning {
 
 /// Encodes a bootstrap file. The entries must start at index 1 and have the term [`TERM`].
 pub fn encode(entries: &[Arc<Entry>], created_at: UnixMillis) -> Result<Bytes, FormatError> {
-    Ok(NewChunk::encode(meta(NOBODY, created_at)?, entries)?.file.bytes)
+    Ok(NewChunk::encode(meta(PLACEHOLDER_ID, created_at)?, entries)?.file.bytes)
 }
 
 fn meta(cluster_id: &str, created_at: UnixMillis) -> Result<ChunkMeta, FormatError> {
     Ok(ChunkMeta {
         cluster_id: cluster_id.to_string(),
-        node_id: NodeId::new(NOBODY).map_err(|e| FormatError::invalid(e.to_string()))?,
+        node_id: NodeId::new(PLACEHOLDER_ID).map_err(|e| FormatError::invalid(e.to_string()))?,
         session: Session(0),
         seq: ChunkSeq(1),
         term: TERM,
@@ -80,15 +80,15 @@ fn meta(cluster_id: &str, created_at: UnixMillis) -> Result<ChunkMeta, FormatErr
 /// without its intended initial data.
 pub async fn begin(log: &ObjectLog) -> Result<Beginning, ReadError> {
     let bucket = &**log.bucket();
-    let before = begun_before(log).await?;
-    if before == Before::Log {
+    let before = existing_log(log).await?;
+    if before == ExistingLog::Log {
         // `cluster.json` was lost. The file is irrelevant, and may be large or damaged by now, so do not read it.
         let there = retried(bucket, || bucket.get_range(keys::BOOTSTRAP, 0..1)).await?.is_some();
         return Ok(Beginning::Log { file: there });
     }
-    let (entries, created_at) = match twice(|| read_file(bucket)).await.map_err(advised)? {
+    let (entries, created_at) = match twice(|| read_file(bucket)).await.map_err(with_remedy)? {
         Some(read) => read,
-        None if before == Before::Nothing => return Ok(Beginning::Nothing),
+        None if before == ExistingLog::Nothing => return Ok(Beginning::Nothing),
         // The file has been removed, but what is in the log stays committed (R3).
         None => {
             return Ok(match log.read_chunk(ChunkSeq(1)).await? {
@@ -103,15 +103,17 @@ pub async fn begin(log: &ObjectLog) -> Result<Beginning, ReadError> {
     let chunk = blocking(encode).await?.map_err(|e| ReadError::format(keys::BOOTSTRAP, &e))?;
     // Check again, as the read may have taken minutes. A cluster may exist by now and have merged chunk 1 into a
     // segment, and the vacated key must not be reused.
-    if begun_before(log).await? == Before::Log {
+    if existing_log(log).await? == ExistingLog::Log {
         return Ok(Beginning::Log { file: true });
     }
     match log.create(&chunk).await? {
         // Also the result if another node, or an earlier start, wrote the identical chunk.
         Created::Landed => Ok(Beginning::Keys(begun)),
         // Another zstd release may compress the same content to different bytes.
-        Created::Taken(found) if is_of_file(&found.meta) && found.entries == entries => Ok(Beginning::Keys(begun)),
-        Created::Taken(found) if is_of_file(&found.meta) => Err(ReadError::bad(
+        Created::Taken(found) if is_bootstrap_chunk(&found.meta) && found.entries == entries => {
+            Ok(Beginning::Keys(begun))
+        }
+        Created::Taken(found) if is_bootstrap_chunk(&found.meta) => Err(ReadError::bad(
             keys::BOOTSTRAP,
             format!(
                 "it was replaced after an interrupted start had begun the cluster's log with the previous file: to \
@@ -126,7 +128,7 @@ pub async fn begin(log: &ObjectLog) -> Result<Beginning, ReadError> {
 
 /// What the object log holds before the cluster is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Before {
+enum ExistingLog {
     Nothing,
     /// Only a bootstrap chunk, whose writer did not get as far as creating the cluster.
     File,
@@ -134,19 +136,19 @@ enum Before {
     Log,
 }
 
-async fn begun_before(log: &ObjectLog) -> Result<Before, ReadError> {
+async fn existing_log(log: &ObjectLog) -> Result<ExistingLog, ReadError> {
     let bucket = &**log.bucket();
     let end = log.list(ChunkSeq(0)).await?.end();
     if !list_snapshots(bucket).await?.is_empty() || end > ChunkSeq(1) {
-        return Ok(Before::Log);
+        return Ok(ExistingLog::Log);
     }
     if end == ChunkSeq(0) {
-        return Ok(Before::Nothing);
+        return Ok(ExistingLog::Nothing);
     }
     let key = keys::chunk(ChunkSeq(1));
     Ok(match twice(|| read_meta(bucket, &key)).await? {
-        Some(meta) if is_of_file(&meta) => Before::File,
-        _ => Before::Log,
+        Some(meta) if is_bootstrap_chunk(&meta) => ExistingLog::File,
+        _ => ExistingLog::Log,
     })
 }
 
@@ -159,8 +161,8 @@ async fn read_meta(bucket: &dyn Bucket, key: &str) -> Result<Option<ChunkMeta>, 
 }
 
 /// Whether the header came from [`meta`]. A real node has a random session.
-fn is_of_file(found: &ChunkMeta) -> bool {
-    found.node_id.as_str() == NOBODY && found.session == Session(0) && !found.is_seal()
+fn is_bootstrap_chunk(found: &ChunkMeta) -> bool {
+    found.node_id.as_str() == PLACEHOLDER_ID && found.session == Session(0) && !found.is_seal()
 }
 
 /// Returns the file's entries and creation time, or `None` if there is no file.
@@ -171,15 +173,15 @@ async fn read_file(bucket: &dyn Bucket) -> Result<Option<(Vec<Arc<Entry>>, UnixM
     };
     let damaged = |e: FormatError| ReadError::format(keys::BOOTSTRAP, &e);
     let found = read_chunk_meta(&head).map_err(damaged)?;
-    if found.cluster_id != NOBODY || found.seq != ChunkSeq(1) || found.term != TERM || found.is_seal() {
+    if found.cluster_id != PLACEHOLDER_ID || found.seq != ChunkSeq(1) || found.term != TERM || found.is_seal() {
         let what = format!("it is chunk {} of cluster {}, not a bootstrap file", found.seq, found.cluster_id);
         return Err(ReadError::bad(keys::BOOTSTRAP, what));
     }
-    let unpacked = unpacked_bytes(&head).map_err(damaged)?;
-    if unpacked >= TOLD_FROM_BYTES {
+    let decoded_bytes = decoded_size(&head).map_err(damaged)?;
+    if decoded_bytes >= LOG_READ_FROM_BYTES {
         tracing::info!(
             event = "bootstrap_read",
-            unpacked,
+            unpacked = decoded_bytes,
             "reading {} to bootstrap a new cluster: this needs several times its uncompressed size in memory",
             keys::BOOTSTRAP
         );
@@ -193,7 +195,7 @@ async fn read_file(bucket: &dyn Bucket) -> Result<Option<(Vec<Arc<Entry>>, UnixM
 }
 
 /// Adds the remedy to an error about an unusable file.
-fn advised(error: ReadError) -> ReadError {
+fn with_remedy(error: ReadError) -> ReadError {
     match error {
         ReadError::Bad { key, reason } => {
             let to_do = "upload the complete output of `netsy export` there, or remove it to start without it";

@@ -22,14 +22,14 @@ pub struct Version {
 
 impl Version {
     /// The token without quotes. Some stores quote an ETag in one response and not in another.
-    pub(crate) fn bare(&self) -> &str {
+    pub(crate) fn unquoted(&self) -> &str {
         self.token.trim_matches('"')
     }
 }
 
 impl PartialEq for Version {
     fn eq(&self, other: &Self) -> bool {
-        self.bare() == other.bare()
+        self.unquoted() == other.unquoted()
     }
 }
 
@@ -37,7 +37,7 @@ impl Eq for Version {}
 
 impl std::hash::Hash for Version {
     fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
-        self.bare().hash(state);
+        self.unquoted().hash(state);
     }
 }
 
@@ -274,7 +274,7 @@ pub const KEY_SEGMENT_BYTES_MAX: usize = 200;
 
 /// Checks a key against the rules documented on [`Bucket`].
 pub fn check_key(op: &'static str, key: &str) -> Result<()> {
-    match key_fault(key) {
+    match key_error(key) {
         None => Ok(()),
         Some(fault) => Err(StoreError::refused(op, key, format_args!("not a valid object key: {fault}"))),
     }
@@ -292,7 +292,7 @@ pub fn check_prefix(op: &'static str, prefix: &str) -> Result<()> {
 }
 
 /// Why the key is invalid, if it is.
-pub(crate) fn key_fault(key: &str) -> Option<String> {
+pub(crate) fn key_error(key: &str) -> Option<String> {
     if key.is_empty() {
         return Some("it is empty".into());
     }

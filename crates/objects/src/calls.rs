@@ -176,14 +176,14 @@ impl StoreMetrics {
 
 /// HTTP requests by method and status class, counted individually, as a store bills them.
 #[derive(Debug, Default)]
-pub struct Requests([[AtomicU64; ANSWERS.len()]; METHODS.len()]);
+pub struct Requests([[AtomicU64; STATUS_CLASSES.len()]; METHODS.len()]);
 
 const METHODS: [&str; 7] = ["GET", "LIST", "HEAD", "PUT", "POST", "DELETE", "other"];
-const ANSWERS: [&str; 5] = ["none", "2xx", "3xx", "4xx", "5xx"];
+const STATUS_CLASSES: [&str; 5] = ["none", "2xx", "3xx", "4xx", "5xx"];
 
 impl Requests {
-    /// Counts a finished request. `answer` is the status of its response, if there was one.
-    pub(crate) fn ended(&self, method: &Method, query: &str, answer: Option<StatusCode>) {
+    /// Counts a finished request. `status` is that of its response, if there was one.
+    pub(crate) fn ended(&self, method: &Method, query: &str, status: Option<StatusCode>) {
         let method = match method.as_str() {
             // Billed like a write.
             "GET" if is_list_query(query) => 1,
@@ -194,8 +194,8 @@ impl Requests {
             "DELETE" => 5,
             _ => 6,
         };
-        let answer = answer.map_or(0, |status| usize::from(status.as_u16() / 100).saturating_sub(1));
-        if let Some(count) = self.0.get(method).and_then(|answers| answers.get(answer)) {
+        let class = status.map_or(0, |status| usize::from(status.as_u16() / 100).saturating_sub(1));
+        if let Some(count) = self.0.get(method).and_then(|by_class| by_class.get(class)) {
             count.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -205,10 +205,10 @@ impl Requests {
         METHODS
             .into_iter()
             .zip(&self.0)
-            .flat_map(|(method, answers)| {
-                ANSWERS.into_iter().zip(answers).map(move |(answer, count)| (method, answer, count))
+            .flat_map(|(method, by_class)| {
+                STATUS_CLASSES.into_iter().zip(by_class).map(move |(class, count)| (method, class, count))
             })
-            .map(|(method, answer, count)| (method, answer, count.load(Ordering::Relaxed)))
+            .map(|(method, class, count)| (method, class, count.load(Ordering::Relaxed)))
             .filter(|(_, _, count)| *count > 0)
     }
 }
@@ -276,12 +276,12 @@ impl CountedBucket {
         key: &str,
         bytes: usize,
         call: impl Future<Output = Result<T>> + Send,
-        landed: impl Fn(&T) -> bool + Send,
+        applied: impl Fn(&T) -> bool + Send,
     ) -> Result<T> {
         let counted = Call { counts: &self.of(key).writes, began: Instant::now(), end: CallEnd::Unknown };
         let written = call.await;
         match &written {
-            Ok(outcome) if landed(outcome) => counted.ended_with(CallEnd::Success, bytes),
+            Ok(outcome) if applied(outcome) => counted.ended_with(CallEnd::Success, bytes),
             Ok(_) => counted.ended(CallEnd::Conflict),
             Err(error) => counted.ended(error.kind.into()),
         }
@@ -300,13 +300,13 @@ impl Bucket for CountedBucket {
     }
 
     async fn create(&self, key: &str, bytes: Bytes) -> Result<CreateOutcome> {
-        let landed = |outcome: &CreateOutcome| matches!(outcome, CreateOutcome::Created(_));
-        self.write(key, bytes.len(), self.inner.create(key, bytes), landed).await
+        let applied = |outcome: &CreateOutcome| matches!(outcome, CreateOutcome::Created(_));
+        self.write(key, bytes.len(), self.inner.create(key, bytes), applied).await
     }
 
     async fn swap(&self, key: &str, expected: Option<&Version>, bytes: Bytes) -> Result<SwapOutcome> {
-        let landed = |outcome: &SwapOutcome| matches!(outcome, SwapOutcome::Swapped(_));
-        self.write(key, bytes.len(), self.inner.swap(key, expected, bytes), landed).await
+        let applied = |outcome: &SwapOutcome| matches!(outcome, SwapOutcome::Swapped(_));
+        self.write(key, bytes.len(), self.inner.swap(key, expected, bytes), applied).await
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>> {
@@ -337,7 +337,7 @@ impl Bucket for CountedBucket {
         match self.inner.upload(key).await {
             Ok(inner) => {
                 let metrics = self.metrics.clone();
-                Ok(Box::new(CountedUpload { inner, written: Written { metrics, kind, began, bytes: 0 } }))
+                Ok(Box::new(CountedUpload { inner, written: UploadStats { metrics, kind, began, bytes: 0 } }))
             }
             Err(error) => {
                 drop(Call { counts: &self.metrics.of(kind).writes, began, end: error.kind.into() });
@@ -375,17 +375,17 @@ impl Bucket for CountedBucket {
 /// A streamed write whose outcome is counted.
 struct CountedUpload {
     inner: Box<dyn Upload>,
-    written: Written,
+    written: UploadStats,
 }
 
-struct Written {
+struct UploadStats {
     metrics: Arc<StoreMetrics>,
     kind: ObjectKind,
     began: Instant,
     bytes: usize,
 }
 
-impl Written {
+impl UploadStats {
     fn ended(&self, done: &Result<()>) {
         let counted = Call { counts: &self.metrics.of(self.kind).writes, began: self.began, end: CallEnd::Unknown };
         match done {

@@ -65,14 +65,14 @@ pub struct CleanupReport {
 
 /// What garbage collection needs from a remaining snapshot's manifest.
 #[derive(Clone, Debug)]
-struct Kept {
+struct SnapshotInfo {
     seq: ChunkSeq,
     created_at: UnixMillis,
     /// Stored bytes, by key.
     parts: HashMap<String, u64>,
 }
 
-impl Kept {
+impl SnapshotInfo {
     fn of(manifest: &SnapshotManifest) -> Self {
         let parts = manifest.parts.iter().map(|part| (part.key.clone(), part.bytes)).collect();
         Self { seq: manifest.seq, created_at: manifest.created_at, parts }
@@ -84,13 +84,13 @@ impl Kept {
 pub struct Cleaner {
     log: ObjectLog,
     /// Cached, as manifests never change.
-    manifests: BTreeMap<LogIndex, Kept>,
+    manifests: BTreeMap<LogIndex, SnapshotInfo>,
     /// Seals found so far: one for each term seen since the process started.
     seals: BTreeSet<ChunkSeq>,
     /// Keys that were listed but then missing, in this run and in the previous one. An object that another node deleted
     /// after the listing is not listed again, so only a repeat is damage.
-    gone: HashSet<String>,
-    gone_before: HashSet<String>,
+    missing: HashSet<String>,
+    missing_before: HashSet<String>,
     history_bytes_max: Option<u64>,
     has_shortened: bool,
 }
@@ -102,8 +102,8 @@ impl Cleaner {
             log,
             manifests: BTreeMap::new(),
             seals: BTreeSet::new(),
-            gone: HashSet::new(),
-            gone_before: HashSet::new(),
+            missing: HashSet::new(),
+            missing_before: HashSet::new(),
             history_bytes_max: None,
             has_shortened: false,
         }
@@ -118,7 +118,7 @@ impl Cleaner {
         newest: Option<&CheckedSnapshot>,
         policy: &CleanupPolicy,
     ) -> Result<CleanupReport, StoreError> {
-        self.gone_before = std::mem::take(&mut self.gone);
+        self.missing_before = std::mem::take(&mut self.missing);
         let mut report = CleanupReport::default();
         self.has_shortened = false;
         let (mut covered, mut is_limited) = (ChunkSeq(0), false);
@@ -128,7 +128,7 @@ impl Cleaner {
             covered = self.sweep_parts(newest, horizon, &mut report).await?;
         }
         let listing = self.log.list(ChunkSeq(0)).await?;
-        self.delete_folded(&listing, covered, &mut report).await?;
+        self.delete_merged(&listing, covered, &mut report).await?;
         let merged_chunks = report.chunks;
         self.delete_covered(&listing, covered, &mut report).await?;
         self.has_shortened = is_limited && report.snapshots + report.segments + report.chunks > merged_chunks;
@@ -136,11 +136,11 @@ impl Cleaner {
     }
 
     /// Adds an error to the report. A missing object counts only if it was also missing in the previous run.
-    fn wrong(&mut self, report: &mut CleanupReport, error: ReadError) {
+    fn report_error(&mut self, report: &mut CleanupReport, error: ReadError) {
         match &error {
-            ReadError::Missing { key } if !self.gone_before.contains(key) => {
+            ReadError::Missing { key } if !self.missing_before.contains(key) => {
                 tracing::debug!(%error, "garbage collection: an object was deleted after it was listed");
-                self.gone.insert(key.clone());
+                self.missing.insert(key.clone());
             }
             _ => report.bad.push(error),
         }
@@ -157,7 +157,7 @@ impl Cleaner {
         let (indexes, _) = self.list_snapshots().await?;
         let mut older = Vec::new();
         for index in indexes.into_iter().filter(|&index| index < newest.index()) {
-            match self.kept(index).await {
+            match self.snapshot_info(index).await {
                 Ok(kept) => older.push((index, kept.created_at)),
                 Err(ReadError::Store(error)) => return Err(error),
                 // No loader can use it, so it expires, along with the parts that only it references.
@@ -175,7 +175,8 @@ impl Cleaner {
             let log = self.log.list(ChunkSeq(0)).await?;
             let readable: Vec<_> =
                 older.iter().filter_map(|(index, _)| Some((*index, self.manifests.get(index)?))).collect();
-            is_limited = size_limit::apply(limit, &log, &readable, &Kept::of(newest.manifest()), policy, &mut expired);
+            is_limited =
+                size_limit::apply(limit, &log, &readable, &SnapshotInfo::of(newest.manifest()), policy, &mut expired);
         }
         let keys: Vec<String> = expired.iter().map(|&index| keys::snapshot_manifest(index)).collect();
         delete_all(&**self.log.bucket(), &keys).await?;
@@ -199,7 +200,7 @@ impl Cleaner {
         let mut named = HashSet::new();
         let mut oldest: Option<(ChunkSeq, UnixMillis)> = None;
         for &index in &indexes {
-            match self.kept(index).await {
+            match self.snapshot_info(index).await {
                 Ok(kept) => {
                     oldest = oldest.or(Some((kept.seq, kept.created_at)));
                     named.extend(kept.parts.keys().cloned());
@@ -207,7 +208,7 @@ impl Cleaner {
                 Err(ReadError::Store(error)) => return Err(error),
                 // Its references are unknown, so no part is certain to be unused.
                 Err(error) => {
-                    self.wrong(report, error);
+                    self.report_error(report, error);
                     return Ok(ChunkSeq(0));
                 }
             }
@@ -238,16 +239,16 @@ impl Cleaner {
         Ok((indexes, parts))
     }
 
-    async fn kept(&mut self, index: LogIndex) -> Result<&Kept, ReadError> {
+    async fn snapshot_info(&mut self, index: LogIndex) -> Result<&SnapshotInfo, ReadError> {
         if !self.manifests.contains_key(&index) {
             let manifest = read_snapshot_manifest(&**self.log.bucket(), self.log.cluster_id(), index).await?;
-            self.manifests.insert(index, Kept::of(&manifest));
+            self.manifests.insert(index, SnapshotInfo::of(&manifest));
         }
         self.manifests.get(&index).ok_or_else(|| ReadError::Missing { key: keys::snapshot_manifest(index) })
     }
 
     /// Deletes chunks that a checked segment contains, and segments that the snapshots cover.
-    async fn delete_folded(
+    async fn delete_merged(
         &mut self,
         listing: &LogListing,
         covered: ChunkSeq,
@@ -265,12 +266,12 @@ impl Cleaner {
             }
             match check_segment(&self.log, *segment).await {
                 Ok(checked) => {
-                    let keys = self.held(&checked, &chunks);
+                    let keys = self.contained_keys(&checked, &chunks);
                     delete_all(&**self.log.bucket(), &keys).await?;
                     report.chunks += keys.len();
                 }
                 Err(ReadError::Store(error)) => return Err(error),
-                Err(error) => self.wrong(report, error),
+                Err(error) => self.report_error(report, error),
             }
         }
         delete_all(&**self.log.bucket(), &unneeded).await?;
@@ -288,7 +289,7 @@ impl Cleaner {
 
     /// The keys of the `chunks` that the segment contains, except seals. An object whose size differs from the merged
     /// chunk's may be a void seal, written into a gap that garbage collection left (R4), so it is kept too.
-    fn held(&mut self, segment: &CheckedSegment, chunks: &[ListedChunk]) -> Vec<String> {
+    fn contained_keys(&mut self, segment: &CheckedSegment, chunks: &[ListedChunk]) -> Vec<String> {
         let mut keys = Vec::new();
         for chunk in chunks {
             let found = segment.chunks().binary_search_by_key(&chunk.seq, |info| info.seq);
@@ -317,12 +318,16 @@ impl Cleaner {
             .filter(|&seq| seq <= covered && Some(seq) != newest && !self.seals.contains(&seq))
             .collect();
         for step in chunks.chunks(COVERED_PER_STEP) {
-            self.delete_but_seals(step.to_vec(), report).await?;
+            self.delete_except_seals(step.to_vec(), report).await?;
         }
         Ok(())
     }
 
-    async fn delete_but_seals(&mut self, chunks: Vec<ChunkSeq>, report: &mut CleanupReport) -> Result<(), StoreError> {
+    async fn delete_except_seals(
+        &mut self,
+        chunks: Vec<ChunkSeq>,
+        report: &mut CleanupReport,
+    ) -> Result<(), StoreError> {
         let log = &self.log;
         let mut headers =
             stream::iter(chunks).map(|seq| async move { (seq, is_seal(log, seq).await) }).buffered(HEADERS_PARALLEL);

@@ -1,9 +1,9 @@
 //! Reads the object log: fetches objects concurrently, yields them in order, and checks that each follows the last.
 
-use crate::format::file::unpacked_bytes;
+use crate::format::file::decoded_size;
 use crate::format::{ChunkFile, ChunkInfo, FILE_BYTES_MAX, SegmentFile, decode_chunk, decode_segment};
 use crate::keys;
-use crate::low_priority::aside;
+use crate::low_priority::spawn_low_priority;
 use crate::object_log::{ListedSegment, LogPoint, ObjectLog, Source};
 use crate::read::{ReadError, decode_twice, get};
 use bytes::Bytes;
@@ -39,7 +39,7 @@ impl ReadBudget {
 
     /// Waits for a memory permit. Call it in consumption order, before starting the fetch, so that the first object in
     /// line never waits for permits that later ones hold.
-    pub(crate) async fn take(&self, bytes: u64) -> Option<OwnedSemaphorePermit> {
+    pub(crate) async fn acquire(&self, bytes: u64) -> Option<OwnedSemaphorePermit> {
         let permits = u32::try_from(bytes / PERMIT_BYTES).unwrap_or(u32::MAX).clamp(1, self.permits_max);
         // The semaphore is never closed. If it were, the read would continue without a bound.
         self.permits.clone().acquire_many_owned(permits).await.ok()
@@ -53,11 +53,11 @@ pub(crate) async fn decode<T: Send + 'static>(
     decoder: impl Fn(&Bytes) -> T + Send + Sync + 'static,
 ) -> Result<T, String> {
     // Text can expand a hundredfold, so use the decoded size. The decoder reports an unreadable header.
-    if unpacked_bytes(&bytes).unwrap_or(0).max(bytes.len() as u64) <= DECODE_INLINE_BYTES {
+    if decoded_size(&bytes).unwrap_or(0).max(bytes.len() as u64) <= DECODE_INLINE_BYTES {
         // Inline, so that small objects do not queue for a low-priority thread.
         return Ok(decoder(&bytes));
     }
-    let decoded = aside(bytes, move |bytes| decoder(bytes)).await;
+    let decoded = spawn_low_priority(bytes, move |bytes| decoder(bytes)).await;
     decoded.map(|(_, decoded)| decoded).map_err(|e| format!("decoding was aborted: {e}"))
 }
 
@@ -75,7 +75,7 @@ pub struct LogPiece {
     /// All entries.
     pub entries: Vec<Arc<Entry>>,
     // Returned to the budget when the piece is dropped.
-    _room: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl LogPiece {
@@ -87,7 +87,7 @@ impl LogPiece {
             first_position: chunk.meta.first_position,
             last_position: chunk.meta.last_position,
             entries: chunk.entries,
-            _room: None,
+            _permit: None,
         }
     }
 
@@ -98,7 +98,7 @@ impl LogPiece {
             first_position: segment.first_position,
             last_position: segment.last_position,
             entries: segment.entries,
-            _room: None,
+            _permit: None,
         }
     }
 
@@ -107,7 +107,7 @@ impl LogPiece {
             LogFile::Chunk(chunk) => Self::from_chunk(read.key, chunk),
             LogFile::Segment(segment) => Self::from_segment(read.key, segment),
         };
-        Self { _room: read.room, ..piece }
+        Self { _permit: read.permit, ..piece }
     }
 }
 
@@ -122,10 +122,10 @@ pub(crate) struct ReadObject {
     key: String,
     pub(crate) file: LogFile,
     /// The memory that its entries use, in bytes.
-    pub(crate) unpacked: u64,
-    /// The permit for `unpacked`. A caller that accumulates several objects must release it, or the next read may wait
-    /// for it forever.
-    room: Option<OwnedSemaphorePermit>,
+    pub(crate) decoded_bytes: u64,
+    /// The permit for `decoded_bytes`. A caller that accumulates several objects must release it, or the next read may
+    /// wait for it forever.
+    permit: Option<OwnedSemaphorePermit>,
 }
 
 impl ObjectLog {
@@ -135,29 +135,29 @@ impl ObjectLog {
     }
 
     pub(crate) fn read_objects(&self, sources: Vec<Source>) -> BoxStream<'static, Result<ReadObject, ReadError>> {
-        let (stored, unpacked) = (ReadBudget::new(READ_BYTES_MAX), ReadBudget::new(UNPACKED_BYTES_MAX));
+        let (stored, decoded_budget) = (ReadBudget::new(READ_BYTES_MAX), ReadBudget::new(UNPACKED_BYTES_MAX));
         let (fetcher, decoder) = (self.clone(), self.clone());
         // Memory permits are acquired in order. The fetches are yielded as futures and then run concurrently.
         #[allow(clippy::async_yields_async)]
         let fetched = stream::iter(sources).then(move |source| {
             let (log, stored) = (fetcher.clone(), stored.clone());
             async move {
-                let room = stored.take(source.bytes()).await;
-                async move { log.fetch(&source).await.map(|bytes| (source, bytes, room)) }
+                let permit = stored.acquire(source.bytes()).await;
+                async move { log.fetch(&source).await.map(|bytes| (source, bytes, permit)) }
             }
         });
         // A second round of permits, because an object's decoded size is known only after the fetch.
         #[allow(clippy::async_yields_async)]
         let decoded = fetched.buffered(READ_PARALLEL).then(move |fetched| {
-            let (log, budget) = (decoder.clone(), unpacked.clone());
+            let (log, budget) = (decoder.clone(), decoded_budget.clone());
             async move {
                 // The decoder reports an unreadable header.
-                let unpacked = fetched.as_ref().map_or(0, |(_, bytes, _)| unpacked_bytes(bytes).unwrap_or(0));
-                let room = budget.take(unpacked).await;
+                let decoded_bytes = fetched.as_ref().map_or(0, |(_, bytes, _)| decoded_size(bytes).unwrap_or(0));
+                let permit = budget.acquire(decoded_bytes).await;
                 async move {
                     let (source, bytes, _stored) = fetched?;
                     let file = log.decode_fetched(&source, bytes).await?;
-                    Ok(ReadObject { key: source.key(), file, unpacked, room })
+                    Ok(ReadObject { key: source.key(), file, decoded_bytes, permit })
                 }
             }
         });
@@ -165,9 +165,9 @@ impl ObjectLog {
         decoded
             .buffered(READ_PARALLEL)
             .take_while(move |read| {
-                let go_on = !failed;
+                let proceed = !failed;
                 failed = read.is_err();
-                std::future::ready(go_on)
+                std::future::ready(proceed)
             })
             .boxed()
     }

@@ -13,39 +13,40 @@ use std::thread::{available_parallelism, scope};
 use std::time::{Duration, Instant};
 use tokio::task::JoinError;
 
-/// Work is starved if it has run this long and received less than 1/[`CROWDED_SHARE`] of that as CPU time. All work in
-/// this process then runs at normal priority for [`CROWDED_FOR`].
-const CROWDED_AFTER: Duration = Duration::from_secs(2);
-const CROWDED_SHARE: u32 = 10;
-const CROWDED_FOR: Duration = Duration::from_secs(60);
+/// Work is starved if it has run this long and received less than 1/[`STARVED_SHARE`] of that as CPU time. All work in
+/// this process then runs at normal priority for [`NORMAL_PRIORITY_FOR`].
+const STARVED_AFTER: Duration = Duration::from_secs(2);
+const STARVED_SHARE: u32 = 10;
+const NORMAL_PRIORITY_FOR: Duration = Duration::from_secs(60);
 
 /// Longest run between two sleeps. The kernel preempts only at its next tick, up to 4 ms after another thread becomes
 /// runnable.
-const STRETCH_MAX: Duration = Duration::from_micros(250);
+const RUN_MAX: Duration = Duration::from_micros(250);
 /// The sleep after each run; timer slack adds about 60 µs. `sched_yield` would keep the CPU if the waiting thread is
 /// queued on another one.
-const REST: Duration = Duration::from_micros(150);
+const SLEEP: Duration = Duration::from_micros(150);
 /// The shortest sleep that timers allow, for work that others wait for.
-pub(crate) const REST_MIN: Duration = Duration::from_micros(1);
+pub(crate) const SLEEP_MIN: Duration = Duration::from_micros(1);
 /// Bytes processed between two calls of [`give_way`].
 pub(crate) const PIECE_BYTES: usize = 64 << 10;
 
-static PLACES: LazyLock<Places> =
-    LazyLock::new(|| Places::new(available_parallelism().map_or(1, |processors| processors.get().saturating_sub(1))));
-static CROWD: Mutex<Crowd> = Mutex::new(Crowd { took: Duration::ZERO, worked: Duration::ZERO, until: None });
+static SLOTS: LazyLock<Slots> =
+    LazyLock::new(|| Slots::new(available_parallelism().map_or(1, |processors| processors.get().saturating_sub(1))));
+static STARVATION: Mutex<Starvation> =
+    Mutex::new(Starvation { took: Duration::ZERO, cpu_time: Duration::ZERO, until: None });
 /// The number of live [`Awaited`] guards.
-static AWAITED: AtomicUsize = AtomicUsize::new(0);
+static URGENT: AtomicUsize = AtomicUsize::new(0);
 static THROTTLED: AtomicBool = AtomicBool::new(true);
 
 thread_local! {
     /// When this thread dropped to idle priority.
-    static GIVES_WAY: Cell<Option<Instant>> = const { Cell::new(None) };
+    static IDLE_SINCE: Cell<Option<Instant>> = const { Cell::new(None) };
     /// How long this thread sleeps after each run of work.
-    static RESTS: Cell<Option<Duration>> = const { Cell::new(None) };
+    static SLEEP_TIME: Cell<Option<Duration>> = const { Cell::new(None) };
     /// When the current run of work started.
-    static STRETCH: Cell<Option<Instant>> = const { Cell::new(None) };
+    static RUN_STARTED: Cell<Option<Instant>> = const { Cell::new(None) };
     /// CPU time of this thread's helper thread, in nanoseconds.
-    static HELPED: RefCell<Option<Arc<AtomicU64>>> = const { RefCell::new(None) };
+    static HELPER_CPU_NANOS: RefCell<Option<Arc<AtomicU64>>> = const { RefCell::new(None) };
 }
 
 /// Runs all work at full speed from now on. For a process that serves no requests.
@@ -64,14 +65,14 @@ pub struct Awaited(());
 impl Awaited {
     /// Creates the guard.
     pub fn begin() -> Self {
-        AWAITED.fetch_add(1, Ordering::Relaxed);
+        URGENT.fetch_add(1, Ordering::Relaxed);
         Self(())
     }
 }
 
 impl Drop for Awaited {
     fn drop(&mut self) {
-        AWAITED.fetch_sub(1, Ordering::Relaxed);
+        URGENT.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -81,29 +82,29 @@ impl Drop for Awaited {
 /// # Errors
 /// Fails, without starting the work, if no thread can be spawned.
 pub fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T> {
-    if AWAITED.load(Ordering::Relaxed) > 0 || !is_throttled() {
+    if URGENT.load(Ordering::Relaxed) > 0 || !is_throttled() {
         return Ok(work());
     }
-    let _place = PLACES.take();
+    let _place = SLOTS.take();
     // The work may have become urgent while it waited for a slot.
-    let lowered = !CROWD.lock().is_there() && AWAITED.load(Ordering::Relaxed) == 0;
+    let lowered = !STARVATION.lock().is_starved() && URGENT.load(Ordering::Relaxed) == 0;
     let begun = Instant::now();
     let ended = scope(|scope| {
         let work = || {
-            RESTS.set(Some(REST));
+            SLEEP_TIME.set(Some(SLEEP));
             if lowered {
-                GIVES_WAY.set(Some(Instant::now()));
-                lower();
+                IDLE_SINCE.set(Some(Instant::now()));
+                set_idle_priority();
             }
-            (work(), worked())
+            (work(), total_cpu_time())
         };
         Ok::<_, io::Error>(
             std::thread::Builder::new().name("netsy-aside".to_string()).spawn_scoped(scope, work)?.join(),
         )
     })?;
-    let (done, worked) = ended.unwrap_or_else(|panic| resume_unwind(panic));
+    let (done, cpu_time) = ended.unwrap_or_else(|panic| resume_unwind(panic));
     if lowered {
-        CROWD.lock().add(begun.elapsed(), worked);
+        STARVATION.lock().add(begun.elapsed(), cpu_time);
     }
     Ok(done)
 }
@@ -113,7 +114,7 @@ pub fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T
 ///
 /// # Errors
 /// Fails if the work panics or the runtime shuts down.
-pub(crate) async fn aside<S: Send + 'static, T: Send + 'static>(
+pub(crate) async fn spawn_low_priority<S: Send + 'static, T: Send + 'static>(
     mut on: S,
     work: impl Fn(&mut S) -> T + Send + Sync + 'static,
 ) -> Result<(S, T), JoinError> {
@@ -124,15 +125,15 @@ pub(crate) async fn aside<S: Send + 'static, T: Send + 'static>(
     netsy_runtime::spawn_blocking(work).await
 }
 
-/// Like [`aside`], but also [limited to half a CPU](with_long_rests).
+/// Like [`spawn_low_priority`], but also [limited to half a CPU](with_long_rests).
 ///
 /// # Errors
-/// As for [`aside`].
-pub(crate) async fn upkeep<S: Send + 'static, T: Send + 'static>(
+/// As for [`spawn_low_priority`].
+pub(crate) async fn spawn_throttled<S: Send + 'static, T: Send + 'static>(
     on: S,
     work: impl Fn(&mut S) -> T + Send + Sync + 'static,
 ) -> Result<(S, T), JoinError> {
-    aside(on, move |on| with_long_rests(|| work(on))).await
+    spawn_low_priority(on, move |on| with_long_rests(|| work(on))).await
 }
 
 /// Whether the calling thread runs at idle priority and is starved of CPU time.
@@ -140,7 +141,7 @@ pub(crate) async fn upkeep<S: Send + 'static, T: Send + 'static>(
 /// Long work should poll this: once starved, it finishes sooner if it aborts and restarts on the thread that requested
 /// it.
 pub fn is_left_out() -> bool {
-    GIVES_WAY.get().is_some_and(|since| is_crowded(since.elapsed(), worked()))
+    IDLE_SINCE.get().is_some_and(|since| is_starved_share(since.elapsed(), total_cpu_time()))
 }
 
 /// Runs `work` on this thread, sleeping half of the time in its calls of [`give_way`]. Blocks.
@@ -148,34 +149,34 @@ pub fn is_left_out() -> bool {
 /// For maintenance on a serving node. A container's CPU quota counts low-priority work too, and a container that
 /// exceeds its quota stalls for up to 100 ms.
 pub fn with_long_rests<T>(work: impl FnOnce() -> T) -> T {
-    with_rests(STRETCH_MAX, work)
+    with_sleeps(RUN_MAX, work)
 }
 
 /// Runs `work` on this thread, sleeping for `rest` in [`give_way`] after each run of work. Blocks.
-pub(crate) fn with_rests<T>(rest: Duration, work: impl FnOnce() -> T) -> T {
+pub(crate) fn with_sleeps<T>(rest: Duration, work: impl FnOnce() -> T) -> T {
     struct Before(Option<Duration>);
     impl Drop for Before {
         fn drop(&mut self) {
-            RESTS.set(self.0);
+            SLEEP_TIME.set(self.0);
         }
     }
-    let _before = Before(RESTS.replace(is_throttled().then_some(rest)));
+    let _before = Before(SLEEP_TIME.replace(is_throttled().then_some(rest)));
     work()
 }
 
 /// A yield point: sleeps if the calling thread is throttled and has run for long enough. Long work should call it
 /// several times per millisecond.
 pub fn give_way() {
-    if let Some(rest) = RESTS.get() {
-        rest_if_due(rest);
+    if let Some(rest) = SLEEP_TIME.get() {
+        sleep_if_due(rest);
     }
 }
 
-fn rest_if_due(rest: Duration) -> bool {
-    let due = STRETCH.get().is_none_or(|since| since.elapsed() >= STRETCH_MAX);
+fn sleep_if_due(rest: Duration) -> bool {
+    let due = RUN_STARTED.get().is_none_or(|since| since.elapsed() >= RUN_MAX);
     if due {
         std::thread::sleep(rest);
-        STRETCH.set(Some(Instant::now()));
+        RUN_STARTED.set(Some(Instant::now()));
     }
     due
 }
@@ -184,12 +185,12 @@ fn rest_if_due(rest: Duration) -> bool {
 ///
 /// Returns `None` if the calling thread is not throttled.
 pub fn gives_way_alike() -> Option<impl Fn() + Send + Sync> {
-    let rest = RESTS.get()?;
+    let rest = SLEEP_TIME.get()?;
     let helped = Arc::new(AtomicU64::new(0));
-    HELPED.set(Some(helped.clone()));
+    HELPER_CPU_NANOS.set(Some(helped.clone()));
     Some(move || {
-        if rest_if_due(rest) {
-            let had = u64::try_from(processor_time().as_nanos()).unwrap_or(u64::MAX);
+        if sleep_if_due(rest) {
+            let had = u64::try_from(thread_cpu_time().as_nanos()).unwrap_or(u64::MAX);
             helped.store(had, Ordering::Relaxed);
         }
     })
@@ -201,89 +202,90 @@ pub(crate) fn in_pieces(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Detects whether idle-priority work is starved of CPU time.
-struct Crowd {
+struct Starvation {
     /// Wall time of the work since the last evaluation.
     took: Duration,
     /// CPU time of the same work.
-    worked: Duration,
+    cpu_time: Duration,
     /// When to try idle priority again.
     until: Option<Instant>,
 }
 
-impl Crowd {
-    fn is_there(&self) -> bool {
+impl Starvation {
+    fn is_starved(&self) -> bool {
         self.until.is_some_and(|until| Instant::now() < until)
     }
 
     /// Accounts for finished idle-priority work, much of which takes only milliseconds. Work that waits for a disk also
     /// looks starved, which is harmless: it needs little CPU at any priority.
-    fn add(&mut self, took: Duration, worked: Duration) {
+    fn add(&mut self, took: Duration, cpu_time: Duration) {
         self.took += took;
-        self.worked += worked;
-        if self.took < CROWDED_AFTER {
+        self.cpu_time += cpu_time;
+        if self.took < STARVED_AFTER {
             return;
         }
-        if is_crowded(self.took, self.worked) {
-            self.until = Some(Instant::now() + CROWDED_FOR);
-            tracing::debug!(took = ?self.took, worked = ?self.worked, "low-priority work is starved of CPU time");
+        if is_starved_share(self.took, self.cpu_time) {
+            self.until = Some(Instant::now() + NORMAL_PRIORITY_FOR);
+            tracing::debug!(took = ?self.took, worked = ?self.cpu_time, "low-priority work is starved of CPU time");
         }
-        (self.took, self.worked) = (Duration::ZERO, Duration::ZERO);
+        (self.took, self.cpu_time) = (Duration::ZERO, Duration::ZERO);
     }
 }
 
-fn is_crowded(took: Duration, worked: Duration) -> bool {
-    took >= CROWDED_AFTER && worked * CROWDED_SHARE < took
+fn is_starved_share(took: Duration, cpu_time: Duration) -> bool {
+    took >= STARVED_AFTER && cpu_time * STARVED_SHARE < took
 }
 
 /// Moves the calling thread to `SCHED_IDLE`, so that it runs only on an otherwise idle CPU. This is not reversible.
 #[cfg(target_os = "linux")]
-fn lower() {
+fn set_idle_priority() {
     let param = libc::sched_param { sched_priority: 0 };
     // SAFETY: 0 is the calling thread, and `param` is read only during the call. On failure nothing changes.
     unsafe { libc::sched_setscheduler(0, libc::SCHED_IDLE, &param) };
 }
 
 #[cfg(not(target_os = "linux"))]
-fn lower() {}
+fn set_idle_priority() {}
 
 /// CPU time of the calling thread and its helper. Both count, because one may wait for the other.
-fn worked() -> Duration {
-    let helped = HELPED.with_borrow(|helped| helped.as_ref().map_or(0, |helped| helped.load(Ordering::Relaxed)));
-    processor_time() + Duration::from_nanos(helped)
+fn total_cpu_time() -> Duration {
+    let helped =
+        HELPER_CPU_NANOS.with_borrow(|helped| helped.as_ref().map_or(0, |helped| helped.load(Ordering::Relaxed)));
+    thread_cpu_time() + Duration::from_nanos(helped)
 }
 
 /// CPU time of the calling thread.
-fn processor_time() -> Duration {
+fn thread_cpu_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec.try_into().unwrap_or_default(), time.tv_nsec.try_into().unwrap_or_default())
 }
 
 /// A blocking semaphore that limits concurrent low-priority work.
-struct Places {
+struct Slots {
     free: Mutex<usize>,
-    given_back: Condvar,
+    released: Condvar,
 }
 
-struct Place<'a>(&'a Places);
+struct Slot<'a>(&'a Slots);
 
-impl Places {
+impl Slots {
     /// Always has at least one slot.
     fn new(places: usize) -> Self {
-        Self { free: Mutex::new(places.max(1)), given_back: Condvar::new() }
+        Self { free: Mutex::new(places.max(1)), released: Condvar::new() }
     }
 
-    fn take(&self) -> Place<'_> {
+    fn take(&self) -> Slot<'_> {
         let mut free = self.free.lock();
-        self.given_back.wait_while(&mut free, |free| *free == 0);
+        self.released.wait_while(&mut free, |free| *free == 0);
         *free -= 1;
-        Place(self)
+        Slot(self)
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for Slot<'_> {
     fn drop(&mut self) {
         *self.0.free.lock() += 1;
-        self.0.given_back.notify_one();
+        self.0.released.notify_one();
     }
 }
 
@@ -298,20 +300,20 @@ mod tests {
         // SAFETY: 0 is the calling thread.
         let policy = || unsafe { libc::sched_getscheduler(0) };
         let before = policy();
-        let gives_way = || {
+        let policy_of_work = || {
             // On a busy machine, this test's own threads may have triggered starvation detection.
-            CROWD.lock().until = None;
+            STARVATION.lock().until = None;
             at_low_priority(policy).expect("a thread")
         };
-        assert_eq!(gives_way(), libc::SCHED_IDLE);
+        assert_eq!(policy_of_work(), libc::SCHED_IDLE);
         assert_eq!(policy(), before);
         let awaited = Awaited::begin();
         assert_eq!(at_low_priority(policy).expect("it needs none"), before, "others wait for it");
         drop(awaited);
-        assert_eq!(gives_way(), libc::SCHED_IDLE);
+        assert_eq!(policy_of_work(), libc::SCHED_IDLE);
         // The work becomes urgent while it waits for a slot.
         let places = available_parallelism().map_or(1, |processors| processors.get() - 1).max(1);
-        let taken: Vec<_> = (0..places).map(|_| PLACES.take()).collect();
+        let taken: Vec<_> = (0..places).map(|_| SLOTS.take()).collect();
         scope(|scope| {
             let waits = scope.spawn(|| at_low_priority(policy).expect("a thread"));
             std::thread::sleep(Duration::from_millis(20));
@@ -330,7 +332,7 @@ mod tests {
 
     #[test]
     fn concurrency_is_limited_to_the_slots() {
-        let places = Places::new(0);
+        let places = Slots::new(0);
         let (first, taken) = (places.take(), AtomicBool::new(false));
         scope(|scope| {
             scope.spawn(|| {
@@ -347,23 +349,23 @@ mod tests {
     #[test]
     fn only_an_idle_priority_thread_counts_as_starved() {
         assert!(!is_left_out());
-        GIVES_WAY.set(Some(Instant::now()));
+        IDLE_SINCE.set(Some(Instant::now()));
         assert!(!is_left_out(), "it has just begun");
         // Simulate wall time passing without CPU time.
-        GIVES_WAY.set(Instant::now().checked_sub(CROWDED_AFTER));
+        IDLE_SINCE.set(Instant::now().checked_sub(STARVED_AFTER));
         assert!(is_left_out());
     }
 
     #[test]
     fn starved_short_jobs_suspend_idle_priority_for_a_while() {
-        let mut crowd = Crowd { took: Duration::ZERO, worked: Duration::ZERO, until: None };
-        let piece = |worked| (Duration::from_millis(100), Duration::from_millis(worked));
-        (0..100).for_each(|_| crowd.add(piece(50).0, piece(50).1));
-        assert!(!crowd.is_there());
-        (0..100).for_each(|_| crowd.add(piece(1).0, piece(1).1));
-        assert!(crowd.is_there());
-        crowd.until = crowd.until.and_then(|until| until.checked_sub(CROWDED_FOR));
-        assert!(!crowd.is_there(), "it is tried again");
+        let mut starvation = Starvation { took: Duration::ZERO, cpu_time: Duration::ZERO, until: None };
+        let piece = |cpu_time| (Duration::from_millis(100), Duration::from_millis(cpu_time));
+        (0..100).for_each(|_| starvation.add(piece(50).0, piece(50).1));
+        assert!(!starvation.is_starved());
+        (0..100).for_each(|_| starvation.add(piece(1).0, piece(1).1));
+        assert!(starvation.is_starved());
+        starvation.until = starvation.until.and_then(|until| until.checked_sub(NORMAL_PRIORITY_FOR));
+        assert!(!starvation.is_starved(), "it is tried again");
     }
 
     #[test]
@@ -372,15 +374,15 @@ mod tests {
         let begun = Instant::now();
         with_long_rests(|| {
             for _ in 0..stretches {
-                let stretch = Instant::now();
-                while stretch.elapsed() < STRETCH_MAX {
+                let run_started = Instant::now();
+                while run_started.elapsed() < RUN_MAX {
                     std::hint::spin_loop();
                 }
                 give_way();
             }
         });
-        assert!(begun.elapsed() >= STRETCH_MAX * (2 * stretches - 1));
-        assert_eq!(RESTS.get(), None, "whatever this thread does next");
+        assert!(begun.elapsed() >= RUN_MAX * (2 * stretches - 1));
+        assert_eq!(SLEEP_TIME.get(), None, "whatever this thread does next");
     }
 
     #[test]
@@ -391,24 +393,24 @@ mod tests {
             let worked_there = Duration::from_millis(5);
             scope(|scope| {
                 scope.spawn(|| {
-                    while processor_time() < worked_there {
+                    while thread_cpu_time() < worked_there {
                         alike();
                     }
                     // The helper publishes its CPU time only when it sleeps, so force one more sleep.
-                    std::thread::sleep(STRETCH_MAX);
+                    std::thread::sleep(RUN_MAX);
                     alike();
                 });
             });
-            assert!(worked() >= processor_time() + worked_there);
+            assert!(total_cpu_time() >= thread_cpu_time() + worked_there);
         });
-        HELPED.set(None);
+        HELPER_CPU_NANOS.set(None);
     }
 
     #[test]
     fn starvation_needs_a_long_run_and_a_low_cpu_share() {
         let seconds = Duration::from_secs;
-        assert!(is_crowded(seconds(30), seconds(1)));
-        assert!(!is_crowded(seconds(30), seconds(4)), "it makes progress");
-        assert!(!is_crowded(seconds(1), Duration::ZERO), "that may be a disk");
+        assert!(is_starved_share(seconds(30), seconds(1)));
+        assert!(!is_starved_share(seconds(30), seconds(4)), "it makes progress");
+        assert!(!is_starved_share(seconds(1), Duration::ZERO), "that may be a disk");
     }
 }

@@ -12,7 +12,7 @@ use futures::future::join_all;
 
 use crate::bucket::{Bucket, ErrorKind, Object, StoreError, SwapOutcome, Version};
 use crate::provider::is_not_implemented;
-use crate::settle::{Settled, Tries, create_settled, swap_probing};
+use crate::settle::{Backoff, Settled, create_settled, swap_probing};
 
 /// The prefix of the probe's temporary objects.
 pub const PROBE_PREFIX: &str = "probe/";
@@ -118,7 +118,7 @@ fn fail(bucket: &dyn Bucket, check: &'static str, found: String, remedy: String,
     ProbeFailed { store: bucket.describe(), check, found, remedy, unavailable }
 }
 
-const UNFIT: &str = "Two primaries could both believe that they wrote: use a store with atomic conditional writes (Amazon S3, \
+const UNSUITABLE: &str = "Two primaries could both believe that they wrote: use a store with atomic conditional writes (Amazon S3, \
                      Google Cloud Storage, Azure Blob Storage, Cloudflare R2, SeaweedFS 4.48 or newer; not Backblaze B2, \
                      Garage, s3s-fs or rclone serve s3), or storage.provider \"file\" on one machine. See \
                      docs/object-stores.md";
@@ -127,7 +127,7 @@ const VERSIONED: &str = "The bucket has versioning, which disables write conditi
                          move the cluster to a bucket without versioning or Object Lock";
 
 fn unfit_remedy(is_versioned: bool) -> String {
-    if is_versioned { format!("{VERSIONED}. {UNFIT}") } else { UNFIT.into() }
+    if is_versioned { format!("{VERSIONED}. {UNSUITABLE}") } else { UNSUITABLE.into() }
 }
 
 struct Probe<'a> {
@@ -142,7 +142,7 @@ impl Probe<'_> {
         let (key, first) = self.create().await?;
         let second = self.swap(&key, &first).await?;
         self.stale_swap(&key, &first).await?;
-        self.swap_of_nothing(&second).await?;
+        self.swap_of_missing_object(&second).await?;
         if !with_races {
             return Ok(());
         }
@@ -156,13 +156,13 @@ impl Probe<'_> {
         format!("{}{name}", self.dir)
     }
 
-    fn unfit(&self, check: &'static str, found: impl Into<String>) -> ProbeFailed {
+    fn unsuitable(&self, check: &'static str, found: impl Into<String>) -> ProbeFailed {
         fail(self.bucket, check, found.into(), unfit_remedy(self.is_versioned.load(Ordering::Relaxed)), false)
     }
 
     fn error(&self, check: &'static str, e: &StoreError) -> ProbeFailed {
         let remedy = match e.kind {
-            ErrorKind::Refused if is_not_implemented(e) => UNFIT,
+            ErrorKind::Refused if is_not_implemented(e) => UNSUITABLE,
             ErrorKind::Refused => {
                 "Correct storage.* or the bucket's permissions: objects are read, written, listed and deleted"
             }
@@ -181,18 +181,18 @@ impl Probe<'_> {
         let key = self.key("object");
         let version = match settled_create(self.bucket, &key, "first").await {
             Ok(Settled::Mine(version)) => version,
-            Ok(_) => return Err(self.unfit(check, "a new object cannot be found after it was written")),
+            Ok(_) => return Err(self.unsuitable(check, "a new object cannot be found after it was written")),
             Err(e) => return Err(self.error(check, &e)),
         };
         self.is_versioned.store(version.in_versioned_bucket, Ordering::Relaxed);
         match self.read(check, &key).await? {
             Some(object) if object.bytes[..] == *b"first" => {}
-            _ => return Err(self.unfit(check, "the object does not read back as it was written")),
+            _ => return Err(self.unsuitable(check, "the object does not read back as it was written")),
         }
         let check = "create-only write (If-None-Match: *) of an existing object";
         match settled_create(self.bucket, &key, "second").await {
             Ok(Settled::Theirs(theirs)) if theirs.object.bytes[..] == *b"first" => Ok((key, version)),
-            Ok(_) => Err(self.unfit(check, "the store ignored the condition and replaced the object")),
+            Ok(_) => Err(self.unsuitable(check, "the store ignored the condition and replaced the object")),
             Err(e) => Err(self.error(check, &e)),
         }
     }
@@ -209,7 +209,7 @@ impl Probe<'_> {
             outcome => outcome?,
         };
         let Some(read) = self.read(check, key).await? else {
-            return Err(self.unfit(check, "the object is gone"));
+            return Err(self.unsuitable(check, "the object is gone"));
         };
         self.swap_from(check, key, &read.version, "swapped twice").await
     }
@@ -223,7 +223,7 @@ impl Probe<'_> {
     ) -> Result<Version, ProbeFailed> {
         match settled_swap(self.bucket, key, from, body).await {
             Ok(Settled::Mine(version)) => Ok(version),
-            Ok(_) => Err(self.unfit(check, "the store refused a swap from the version that it had just returned")),
+            Ok(_) => Err(self.unsuitable(check, "the store refused a swap from the version that it had just returned")),
             Err(e) => Err(self.error(check, &e)),
         }
     }
@@ -232,18 +232,18 @@ impl Probe<'_> {
         let check = "compare-and-swap (If-Match) from a stale version";
         match settled_swap(self.bucket, key, stale, "stale").await {
             Ok(Settled::Theirs(theirs)) if theirs.object.bytes[..] == *b"swapped twice" => Ok(()),
-            Ok(_) => Err(self.unfit(check, "the store ignored the condition and replaced a newer object")),
+            Ok(_) => Err(self.unsuitable(check, "the store ignored the condition and replaced a newer object")),
             Err(e) => Err(self.error(check, &e)),
         }
     }
 
-    async fn swap_of_nothing(&self, version: &Version) -> Result<(), ProbeFailed> {
+    async fn swap_of_missing_object(&self, version: &Version) -> Result<(), ProbeFailed> {
         let check = "compare-and-swap (If-Match) of an object that does not exist";
         let key = self.key("nothing");
         match settled_swap(self.bucket, &key, version, "x").await {
             Ok(Settled::Missing) => Ok(()),
             Ok(_) => {
-                let failed = self.unfit(check, "the store ignored the condition and created an object");
+                let failed = self.unsuitable(check, "the store ignored the condition and created an object");
                 let minio = "If this is MinIO, upgrade it: releases before 2025-09-06 have this defect";
                 Err(ProbeFailed { remedy: format!("{minio}. {}", failed.remedy), ..failed })
             }
@@ -268,7 +268,7 @@ impl Probe<'_> {
             let key = self.key(format_args!("swapped-{n:02}"));
             let version = match settled_create(self.bucket, &key, "before the race").await {
                 Ok(Settled::Mine(version)) => version,
-                Ok(_) => return Err(self.unfit(check, "a new object cannot be found after it was written")),
+                Ok(_) => return Err(self.unsuitable(check, "a new object cannot be found after it was written")),
                 Err(e) => return Err(self.error(check, &e)),
             };
             self.race(check, &key, Some(&version)).await
@@ -278,14 +278,14 @@ impl Probe<'_> {
 
     /// Returns whether the race had a known winner. A round in which writers were throttled and none won is repeated.
     async fn race(&self, check: &'static str, key: &str, from: Option<&Version>) -> Result<bool, ProbeFailed> {
-        let mut tries = Tries::new(self.bucket.retry_policy());
+        let mut tries = Backoff::new(self.bucket.retry_policy());
         loop {
             let writes = (0..WRITERS).map(|writer| self.bucket.swap(key, from, format!("writer {writer}").into()));
             let outcomes = join_all(writes).await;
             let won: Vec<usize> =
                 (0..WRITERS).filter(|&writer| matches!(outcomes[writer], Ok(SwapOutcome::Swapped(_)))).collect();
             if !won.is_empty() {
-                return self.judge_race(check, key, won).await.map(|()| true);
+                return self.check_race(check, key, won).await.map(|()| true);
             }
             // Only conflicts: the response to the winning write was lost in an earlier round.
             let Some(error) = outcomes.into_iter().find_map(Result::err) else { return Ok(false) };
@@ -304,13 +304,13 @@ impl Probe<'_> {
         Err(fail(self.bucket, check, found, "Check the store's health and the network path to it".into(), true))
     }
 
-    async fn judge_race(&self, check: &'static str, key: &str, won: Vec<usize>) -> Result<(), ProbeFailed> {
+    async fn check_race(&self, check: &'static str, key: &str, won: Vec<usize>) -> Result<(), ProbeFailed> {
         match won[..] {
             [writer] => match self.read(check, key).await? {
                 Some(object) if object.bytes == format!("writer {writer}") => Ok(()),
-                _ => Err(self.unfit(check, "the stored object is not from the writer whose write succeeded")),
+                _ => Err(self.unsuitable(check, "the stored object is not from the writer whose write succeeded")),
             },
-            _ => Err(self.unfit(check, format!("{} concurrent writers all succeeded", won.len()))),
+            _ => Err(self.unsuitable(check, format!("{} concurrent writers all succeeded", won.len()))),
         }
     }
 
@@ -318,7 +318,7 @@ impl Probe<'_> {
         let check = "read a part of an object (Range)";
         match self.bucket.get_range(&self.key("object"), 2..5).await {
             Ok(Some(bytes)) if bytes[..] == b"swapped twice"[2..5] => Ok(()),
-            Ok(_) => Err(self.unfit(check, "the store returned bytes other than those requested")),
+            Ok(_) => Err(self.unsuitable(check, "the store returned bytes other than those requested")),
             Err(e) => Err(self.error(check, &e)),
         }
     }
@@ -334,13 +334,15 @@ impl Probe<'_> {
         if listed(&self.key("swapped"), RACES * 2).await? != expected
             || listed(&expected[3], 2).await? != expected[4..6]
         {
-            return Err(self.unfit(check, "the listing lacks objects that were just written, or is not in key order"));
+            return Err(
+                self.unsuitable(check, "the listing lacks objects that were just written, or is not in key order")
+            );
         }
         let check = "delete an object";
         let last = &expected[RACES - 1];
         self.bucket.delete(last).await.map_err(|e| self.error(check, &e))?;
         if self.read(check, last).await?.is_some() || !listed(&expected[RACES - 2], 2).await?.is_empty() {
-            return Err(self.unfit(check, "a deleted object is still there"));
+            return Err(self.unsuitable(check, "a deleted object is still there"));
         }
         Ok(())
     }

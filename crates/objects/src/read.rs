@@ -3,7 +3,7 @@
 use crate::bucket::{Bucket, ErrorKind, Listed, StoreError};
 use crate::format::{Fault, FormatError};
 use crate::manifest::ManifestError;
-use crate::settle::Tries;
+use crate::settle::Backoff;
 use bytes::Bytes;
 use netsy_api::ids::ChunkSeq;
 use std::future::Future;
@@ -88,7 +88,7 @@ where
     F: FnMut() -> Fut,
     Fut: Future<Output = Result<T, StoreError>>,
 {
-    let mut tries = Tries::new(bucket.retry_policy());
+    let mut tries = Backoff::new(bucket.retry_policy());
     loop {
         match call().await {
             Err(e) if e.kind != ErrorKind::Refused => {

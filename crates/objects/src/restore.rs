@@ -19,7 +19,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 /// Restore paths to try before giving up. Each failed one identifies another bad or deleted object.
-const WAYS_MAX: usize = 256;
+const PATHS_MAX: usize = 256;
 
 /// An error from a [`RestoreSink`].
 #[derive(Clone, Debug, thiserror::Error)]
@@ -85,36 +85,36 @@ impl From<StoreError> for RestoreError {
 /// Restores the whole state into `sink`, from the newest snapshot that has a usable log after it.
 pub async fn restore(log: &ObjectLog, sink: &mut dyn RestoreSink) -> Result<Restored, RestoreError> {
     let mut search = Search::new(log);
-    let mut followed: Option<Way> = None;
-    for _ in 0..WAYS_MAX {
+    let mut followed: Option<RestorePath> = None;
+    for _ in 0..PATHS_MAX {
         // Resume after what the sink already has, if possible. Other nodes merge and delete chunks during a restore.
         let goes_on = match followed.take() {
-            Some(way) => search.go_on(way).await?,
+            Some(path) => search.resume(path).await?,
             None => None,
         };
         let found = match goes_on {
-            Some(way) => Some(way),
+            Some(path) => Some(path),
             None => search.find().await?,
         };
-        let Some(mut way) = found else { continue };
-        match follow(log, &mut way, sink).await {
-            Ok(end) if end.last_index >= way.reach => {
-                return Ok(Restored { snapshot: way.snapshot, end, passed_over: search.wrong.passed_over });
+        let Some(mut path) = found else { continue };
+        match follow(log, &mut path, sink).await {
+            Ok(end) if end.last_index >= path.reach => {
+                return Ok(Restored { snapshot: path.snapshot, end, passed_over: search.bad_objects.passed_over });
             }
             // A snapshot appeared after the log was listed: list again, once.
             Ok(end) if !search.too_short => {
-                tracing::debug!(end = %end.last_index, reach = %way.reach, "the log was listed too early");
+                tracing::debug!(end = %end.last_index, reach = %path.reach, "the log was listed too early");
                 search.too_short = true;
             }
-            Ok(end) => return Err(search.ends_early(&end, way.reach)),
+            Ok(end) => return Err(search.ends_early(&end, path.reach)),
             Err(RestoreError::Read(error)) => {
-                search.wrong.note(error)?;
+                search.bad_objects.note(error)?;
             }
             Err(error) => return Err(error),
         }
-        followed = Some(way);
+        followed = Some(path);
     }
-    Err(search.give_up(format!("{WAYS_MAX} restore paths were tried")))
+    Err(search.give_up(format!("{PATHS_MAX} restore paths were tried")))
 }
 
 /// The result of [`catch_up`].
@@ -146,9 +146,9 @@ pub async fn catch_up(
     listed: Option<LogListing>,
     sink: &mut dyn RestoreSink,
 ) -> Result<CaughtUp, RestoreError> {
-    let mut wrong = Wrong::default();
+    let mut bad_objects = BadObjects::default();
     let mut listed = listed.filter(|listing| listing.end() >= from.seq);
-    for _ in 0..WAYS_MAX {
+    for _ in 0..PATHS_MAX {
         // List segments only if the chunks do not suffice. They always do for a replica that takes over after following
         // its Primary to the end.
         let before = listed_after(from.seq);
@@ -156,20 +156,20 @@ pub async fn catch_up(
             Some(listing) => listing,
             None => log.list_chunks(before).await?,
         };
-        if listing.end() < from.seq || listing.plan(from.seq, &wrong.bad).is_err() {
+        if listing.end() < from.seq || listing.plan(from.seq, &bad_objects.bad).is_err() {
             log.list_segments(before, &mut listing).await?;
         }
         if listing.end() < from.seq {
             return Ok(CaughtUp::Shorter);
         }
-        let plan = match listing.plan(from.seq, &wrong.bad) {
+        let plan = match listing.plan(from.seq, &bad_objects.bad) {
             Err(ReadError::Gap { .. }) => {
                 // A snapshot that covers only entries which this node has is an equally good starting point.
                 let Some(point) = snapshot_within(log, last).await?.filter(|point| point.seq > from.seq) else {
                     return Ok(CaughtUp::NeedsSnapshot);
                 };
                 from = point;
-                match listing.plan(from.seq, &wrong.bad) {
+                match listing.plan(from.seq, &bad_objects.bad) {
                     Err(ReadError::Gap { .. }) => return Ok(CaughtUp::NeedsSnapshot),
                     plan => plan?,
                 }
@@ -178,7 +178,7 @@ pub async fn catch_up(
         };
         match read_plan(log, &plan, &mut from, sink).await {
             Ok(()) => {
-                for wrong in &wrong.passed_over {
+                for wrong in &bad_objects.passed_over {
                     tracing::warn!(
                         event = "object_wrong_in_log",
                         %wrong,
@@ -188,7 +188,7 @@ pub async fn catch_up(
                 return Ok(CaughtUp::End(from));
             }
             Err(RestoreError::Read(error)) => {
-                wrong.note(error)?;
+                bad_objects.note(error)?;
             }
             Err(error) => return Err(error),
         }
@@ -204,54 +204,54 @@ async fn snapshot_within(log: &ObjectLog, last: LogIndex) -> Result<Option<LogPo
 }
 
 /// A restore path: an optional snapshot, and the log objects after it.
-struct Way {
+struct RestorePath {
     snapshot: Option<Arc<SnapshotManifest>>,
     plan: Vec<Source>,
     /// The end of what the sink has received; `None` until the whole snapshot is loaded.
-    taken: Option<LogPoint>,
+    restored_to: Option<LogPoint>,
     /// The state is known to reach at least this far.
     reach: LogIndex,
 }
 
 /// Objects that could not be read.
 #[derive(Default)]
-struct Wrong {
+struct BadObjects {
     /// Keys to avoid.
     bad: HashSet<String>,
     /// Keys that were found missing once.
-    gone: HashSet<String>,
+    missing_once: HashSet<String>,
     /// The errors of the keys in `bad`.
     passed_over: Vec<ReadError>,
 }
 
 /// How to proceed after an object could not be read.
 #[derive(PartialEq, Eq)]
-enum Noted {
+enum Next {
     /// Look for a path that avoids it.
     Bad,
     /// The listing is stale: list again.
-    LookAgain,
+    Relist,
 }
 
-impl Wrong {
+impl BadObjects {
     /// Records a bad object. Other errors end the search.
     ///
     /// An object counts as bad only when it is found missing a second time. The first time, another node may have
     /// garbage-collected it after the listing, because another object covers it, so the caller must list again. If it
     /// is then neither listed nor covered, the log has a gap.
-    fn note(&mut self, error: ReadError) -> Result<Noted, RestoreError> {
+    fn note(&mut self, error: ReadError) -> Result<Next, RestoreError> {
         if let ReadError::Missing { key } = &error
-            && self.gone.insert(key.clone())
+            && self.missing_once.insert(key.clone())
         {
             tracing::debug!(%error, "listing again to check whether the object is deleted or unreferenced");
-            return Ok(Noted::LookAgain);
+            return Ok(Next::Relist);
         }
         match error.key() {
             Some(key) if self.bad.insert(key.to_string()) => {
                 // Debug level: the caller reports it once, however many paths are tried.
                 tracing::debug!(%error, "looking for an alternative restore path");
                 self.passed_over.push(error);
-                Ok(Noted::Bad)
+                Ok(Next::Bad)
             }
             _ => Err(error.into()),
         }
@@ -261,19 +261,19 @@ impl Wrong {
 /// Searches for a restore path that avoids the known bad objects.
 struct Search<'a> {
     log: &'a ObjectLog,
-    wrong: Wrong,
+    bad_objects: BadObjects,
     manifests: HashMap<LogIndex, Arc<SnapshotManifest>>,
     too_short: bool,
 }
 
 impl<'a> Search<'a> {
     fn new(log: &'a ObjectLog) -> Self {
-        Self { log, wrong: Wrong::default(), manifests: HashMap::new(), too_short: false }
+        Self { log, bad_objects: BadObjects::default(), manifests: HashMap::new(), too_short: false }
     }
 
     /// Finds the newest snapshot from which the log is complete, falling back to the log alone. Returns `None` if an
     /// object was deleted during the search.
-    async fn find(&mut self) -> Result<Option<Way>, RestoreError> {
+    async fn find(&mut self) -> Result<Option<RestorePath>, RestoreError> {
         // List the log before the snapshots: whatever garbage collection deletes in between is then covered by a listed
         // snapshot.
         let mut listing = self.log.list(ChunkSeq(0)).await?;
@@ -283,8 +283,8 @@ impl<'a> Search<'a> {
         for &index in snapshots.iter().rev() {
             let manifest = match self.manifest(index).await? {
                 Ok(manifest) => manifest,
-                Err(Noted::Bad) => continue,
-                Err(Noted::LookAgain) => return Ok(None),
+                Err(Next::Bad) => continue,
+                Err(Next::Relist) => return Ok(None),
             };
             if manifest.seq > listing.end() {
                 // The snapshot was written after the log was listed. Its chunk, or a later one, always exists.
@@ -303,46 +303,50 @@ impl<'a> Search<'a> {
                 )
                 .into());
             }
-            if let Some(part) = manifest.parts.iter().find(|part| self.wrong.bad.contains(&part.key)) {
+            if let Some(part) = manifest.parts.iter().find(|part| self.bad_objects.bad.contains(&part.key)) {
                 tracing::debug!(%index, part = %part.key, "snapshot skipped");
                 continue;
             }
             match self.plan(&listing, manifest.seq) {
-                Ok(plan) => return Ok(Some(Way { snapshot: Some(manifest), plan, taken: None, reach })),
+                Ok(plan) => return Ok(Some(RestorePath { snapshot: Some(manifest), plan, restored_to: None, reach })),
                 Err(error) => gap = gap.or(Some(error)),
             }
         }
         match self.plan(&listing, ChunkSeq(0)) {
-            Ok(plan) => Ok(Some(Way { snapshot: None, plan, taken: None, reach })),
+            Ok(plan) => Ok(Some(RestorePath { snapshot: None, plan, restored_to: None, reach })),
             Err(error) => {
                 let error = gap.unwrap_or(error);
-                if self.wrong.passed_over.is_empty() { Err(error.into()) } else { Err(self.give_up(error.to_string())) }
+                if self.bad_objects.passed_over.is_empty() {
+                    Err(error.into())
+                } else {
+                    Err(self.give_up(error.to_string()))
+                }
             }
         }
     }
 
-    /// Plans the rest of `way` from the end of what the sink has received, if that is possible.
-    async fn go_on(&mut self, way: Way) -> Result<Option<Way>, RestoreError> {
-        let Some(taken) = way.taken else { return Ok(None) };
-        let listing = self.log.list(listed_after(taken.seq)).await?;
+    /// Plans the rest of `path` from the end of what the sink has received, if that is possible.
+    async fn resume(&mut self, path: RestorePath) -> Result<Option<RestorePath>, RestoreError> {
+        let Some(restored_to) = path.restored_to else { return Ok(None) };
+        let listing = self.log.list(listed_after(restored_to.seq)).await?;
         // Garbage collection deletes the chunks that the oldest snapshot covers, and whatever was written to their keys
         // since is not part of the log. List snapshots after the log, so that the check covers every such object in the
         // listing.
         let oldest = list_snapshots(&**self.log.bucket()).await?.first().copied();
-        if listing.end() < taken.seq || oldest.is_some_and(|oldest| oldest > taken.last_index) {
+        if listing.end() < restored_to.seq || oldest.is_some_and(|oldest| oldest > restored_to.last_index) {
             return Ok(None);
         }
-        Ok(self.plan(&listing, taken.seq).ok().map(|plan| Way { plan, ..way }))
+        Ok(self.plan(&listing, restored_to.seq).ok().map(|plan| RestorePath { plan, ..path }))
     }
 
     fn plan(&self, listing: &LogListing, after: ChunkSeq) -> Result<Vec<Source>, ReadError> {
-        listing.plan(after, &self.wrong.bad)
+        listing.plan(after, &self.bad_objects.bad)
     }
 
     /// A snapshot's manifest, or how to proceed if it is unreadable.
-    async fn manifest(&mut self, index: LogIndex) -> Result<Result<Arc<SnapshotManifest>, Noted>, RestoreError> {
-        if self.wrong.bad.contains(&keys::snapshot_manifest(index)) {
-            return Ok(Err(Noted::Bad));
+    async fn manifest(&mut self, index: LogIndex) -> Result<Result<Arc<SnapshotManifest>, Next>, RestoreError> {
+        if self.bad_objects.bad.contains(&keys::snapshot_manifest(index)) {
+            return Ok(Err(Next::Bad));
         }
         if let Some(manifest) = self.manifests.get(&index) {
             return Ok(Ok(manifest.clone()));
@@ -353,15 +357,15 @@ impl<'a> Search<'a> {
                 self.manifests.insert(index, manifest.clone());
                 Ok(Ok(manifest))
             }
-            Err(error) => self.wrong.note(error).map(Err),
+            Err(error) => self.bad_objects.note(error).map(Err),
         }
     }
 
     fn give_up(&mut self, otherwise: String) -> RestoreError {
-        if self.wrong.passed_over.is_empty() {
+        if self.bad_objects.passed_over.is_empty() {
             return RestoreError::Read(ReadError::bad(keys::LOG, otherwise));
         }
-        RestoreError::NoWay { bad: self.wrong.passed_over.swap_remove(0), otherwise }
+        RestoreError::NoWay { bad: self.bad_objects.passed_over.swap_remove(0), otherwise }
     }
 
     fn ends_early(&mut self, end: &LogPoint, reach: LogIndex) -> RestoreError {
@@ -370,21 +374,21 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Follows `way`, resuming where it stopped.
-async fn follow(log: &ObjectLog, way: &mut Way, sink: &mut dyn RestoreSink) -> Result<LogPoint, RestoreError> {
-    let mut point = match way.taken {
-        Some(taken) => taken,
-        None => load(log, way, sink).await?,
+/// Follows `path`, resuming where it stopped.
+async fn follow(log: &ObjectLog, path: &mut RestorePath, sink: &mut dyn RestoreSink) -> Result<LogPoint, RestoreError> {
+    let mut point = match path.restored_to {
+        Some(restored_to) => restored_to,
+        None => load(log, path, sink).await?,
     };
-    let followed = read_plan(log, &way.plan, &mut point, sink).await;
-    way.taken = Some(point);
+    let followed = read_plan(log, &path.plan, &mut point, sink).await;
+    path.restored_to = Some(point);
     followed.map(|()| point)
 }
 
 /// Starts `sink` and loads the snapshot, if any. Returns the log point to continue from.
-async fn load(log: &ObjectLog, way: &Way, sink: &mut dyn RestoreSink) -> Result<LogPoint, RestoreError> {
-    let snapshot = way.snapshot.as_deref();
-    sink.begin(snapshot, way.plan.iter().map(Source::bytes).sum()).await?;
+async fn load(log: &ObjectLog, path: &RestorePath, sink: &mut dyn RestoreSink) -> Result<LogPoint, RestoreError> {
+    let snapshot = path.snapshot.as_deref();
+    sink.begin(snapshot, path.plan.iter().map(Source::bytes).sum()).await?;
     let Some(manifest) = snapshot else { return Ok(LogPoint::START) };
     let mut parts = load_snapshot(log.bucket().clone(), manifest);
     while let Some(rows) = parts.next().await {

@@ -4,7 +4,7 @@
 use crate::format::{ChunkFile, ChunkInfo, encode_segment};
 use crate::keys;
 use crate::log_reader::LogFile;
-use crate::low_priority::upkeep;
+use crate::low_priority::spawn_throttled;
 use crate::object_log::{ListedChunk, ListedSegment, LogListing, ObjectLog, Source};
 use crate::read::{ReadError, get, twice};
 use crate::settle::{Settled, create_settled};
@@ -15,7 +15,7 @@ use netsy_runtime::simulation::is_mutant;
 use std::collections::HashSet;
 
 /// How many objects may disappear during a merge before that is an error.
-const LOOKS_MAX: usize = 64;
+const RELISTS_MAX: usize = 64;
 
 /// Which chunks to merge into segments.
 #[derive(Clone, Copy, Debug)]
@@ -90,11 +90,11 @@ pub fn plan_folds(listing: &LogListing, above: ChunkSeq, policy: &FoldPolicy) ->
         while let Some(segment) = segments.next_if(|segment| segment.first <= chunk.seq) {
             covered = covered.max(segment.last);
         }
-        let folds = chunk.seq > above
+        let is_eligible = chunk.seq > above
             && chunk.seq > covered
             && Some(chunk.seq) != newest
             && chunk.bytes <= policy.chunk_bytes_max;
-        if !folds {
+        if !is_eligible {
             runs.extend(open.take());
             continue;
         }
@@ -128,38 +128,38 @@ pub struct Unfolded {
 
 /// Merges every eligible run that it can.
 pub async fn fold_all(log: &ObjectLog, policy: &FoldPolicy) -> Result<Vec<CheckedSegment>, Unfolded> {
-    let (mut gone, mut folded) = (HashSet::new(), Vec::new());
+    let (mut gone, mut merged) = (HashSet::new(), Vec::new());
     loop {
-        match fold_listed(log, policy, &mut folded).await {
-            Ok(None) => return Ok(folded),
-            Ok(Some(error)) => return Err(Unfolded { folded, error }),
+        match merge_listed(log, policy, &mut merged).await {
+            Ok(None) => return Ok(merged),
+            Ok(Some(error)) => return Err(Unfolded { folded: merged, error }),
             // Another node may have merged it since the listing, or a snapshot may cover it. It is really missing only
             // if it is listed again.
-            Err(ReadError::Missing { key }) if gone.len() < LOOKS_MAX && gone.insert(key.clone()) => {
+            Err(ReadError::Missing { key }) if gone.len() < RELISTS_MAX && gone.insert(key.clone()) => {
                 tracing::debug!(%key, "an object was deleted while chunks were merged: listing again");
             }
-            Err(error) => return Err(Unfolded { folded, error }),
+            Err(error) => return Err(Unfolded { folded: merged, error }),
         }
     }
 }
 
 /// Lists the log and merges the eligible runs. Skips runs with a damaged chunk, and returns the first such error.
-async fn fold_listed(
+async fn merge_listed(
     log: &ObjectLog,
     policy: &FoldPolicy,
-    folded: &mut Vec<CheckedSegment>,
+    merged: &mut Vec<CheckedSegment>,
 ) -> Result<Option<ReadError>, ReadError> {
     let above = oldest_snapshot_seq(log).await?;
     let listing = log.list(above).await?;
-    let mut wrong = None;
+    let mut first_error = None;
     for run in plan_folds(&listing, above, policy) {
-        match fold(log, run, policy, folded).await {
+        match fold(log, run, policy, merged).await {
             Ok(()) => {}
             Err(error @ (ReadError::Store(_) | ReadError::Missing { .. })) => return Err(error),
-            Err(error) => wrong = wrong.or(Some(error)),
+            Err(error) => first_error = first_error.or(Some(error)),
         }
     }
-    Ok(wrong)
+    Ok(first_error)
 }
 
 /// The last chunk that the oldest snapshot covers. Garbage collection deletes unmerged chunks only up to there.
@@ -170,35 +170,35 @@ async fn oldest_snapshot_seq(log: &ObjectLog) -> Result<ChunkSeq, ReadError> {
     Ok(oldest.map_or(ChunkSeq(0), |manifest| manifest.seq))
 }
 
-/// Merges a run into a segment, verifies it by reading it back, and appends it to `folded`.
+/// Merges a run into a segment, verifies it by reading it back, and appends it to `merged`.
 ///
 /// Writes several segments if the run's decoded size is too large for one.
 pub async fn fold(
     log: &ObjectLog,
     run: FoldRun,
     policy: &FoldPolicy,
-    folded: &mut Vec<CheckedSegment>,
+    merged: &mut Vec<CheckedSegment>,
 ) -> Result<(), ReadError> {
     let seqs = (run.first.0..=run.last.0).map(ChunkSeq);
     let sources = seqs.map(|seq| Source::Chunk(ListedChunk { seq, bytes: policy.chunk_bytes_max })).collect();
     let mut objects = log.read_objects(sources);
-    let (mut chunks, mut unpacked) = (Vec::new(), 0);
+    let (mut chunks, mut decoded_bytes) = (Vec::new(), 0);
     while let Some(read) = objects.next().await {
         let read = read?;
         let LogFile::Chunk(chunk) = read.file else { continue };
-        if unpacked + read.unpacked > policy.unpacked_bytes_max {
+        if decoded_bytes + read.decoded_bytes > policy.unpacked_bytes_max {
             // A single chunk is left unmerged, like one with too many stored bytes.
             if chunks.len() > 1 {
-                folded.push(write_segment(log, std::mem::take(&mut chunks)).await?);
+                merged.push(write_segment(log, std::mem::take(&mut chunks)).await?);
             }
-            (chunks, unpacked) = (Vec::new(), 0);
+            (chunks, decoded_bytes) = (Vec::new(), 0);
         }
-        unpacked += read.unpacked;
+        decoded_bytes += read.decoded_bytes;
         chunks.push(chunk);
     }
     // A short remainder waits for more chunks, like any short run.
     if chunks.len() >= policy.run_chunks_min.max(2) {
-        folded.push(write_segment(log, chunks).await?);
+        merged.push(write_segment(log, chunks).await?);
     }
     Ok(())
 }
@@ -209,7 +209,7 @@ async fn write_segment(log: &ObjectLog, chunks: Vec<ChunkFile>) -> Result<Checke
     let key = keys::segment(first, last);
     let infos: Vec<ChunkInfo> = chunks.iter().map(ChunkInfo::of).collect();
     check_continues(log, &infos).await?;
-    let (_, encoded) = upkeep(chunks, |chunks| encode_segment(chunks))
+    let (_, encoded) = spawn_throttled(chunks, |chunks| encode_segment(chunks))
         .await
         .map_err(|e| ReadError::bad(&key, format!("merging was aborted: {e}")))?;
     let encoded = encoded.map_err(|e| ReadError::bad(&key, format!("its chunks cannot be merged: {e}")))?;
@@ -235,7 +235,7 @@ async fn check_continues(log: &ObjectLog, run: &[ChunkInfo]) -> Result<(), ReadE
     let next = last.seq.next();
     let after = match log.read_chunk(next).await? {
         Some(chunk) => Some(ChunkInfo::of(&chunk)),
-        None => folded(log, next).await?,
+        None => merged_chunk_info(log, next).await?,
     };
     let after = after.ok_or(ReadError::Missing { key: keys::chunk(next) })?;
     if after.first_index != last.last_index.next() || after.term < last.term {
@@ -249,7 +249,7 @@ async fn check_continues(log: &ObjectLog, run: &[ChunkInfo]) -> Result<(), ReadE
 }
 
 /// Looks up a chunk that has already been merged into a segment.
-async fn folded(log: &ObjectLog, seq: ChunkSeq) -> Result<Option<ChunkInfo>, ReadError> {
+async fn merged_chunk_info(log: &ObjectLog, seq: ChunkSeq) -> Result<Option<ChunkInfo>, ReadError> {
     let listing = log.list(ChunkSeq(seq.0.saturating_sub(1))).await?;
     let holds = listing.segments.iter().find(|segment| segment.first <= seq && seq <= segment.last);
     let Some(segment) = holds else { return Ok(None) };

@@ -14,7 +14,7 @@ use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
 
 use crate::bucket::{Bucket, CreateOutcome, ErrorKind, Object, Result, RetryPolicy, StoreError, SwapOutcome, Version};
-use crate::provider::{is_throttled, time_for};
+use crate::provider::{is_throttled, timeout_for};
 
 /// How long a small write may go without a response before a copy is sent on another connection.
 const HEDGE_DELAY: Duration = Duration::from_secs(2);
@@ -127,7 +127,7 @@ async fn settle(
     let started = Instant::now();
     // One budget for all tries, so that a congested link is eventually left to a single request.
     let mut hedges_left = if mode == Mode::Hedged { HEDGES_MAX } else { 0 };
-    let mut tries = Tries::new(bucket.retry_policy());
+    let mut tries = Backoff::new(bucket.retry_policy());
     let mut unclear = false;
     let mut false_conflicts = 0;
     let is_unchanged = |found: &Object| Some(&found.version) == expected && !is_mine(&found.bytes);
@@ -146,7 +146,7 @@ async fn settle(
                     let kind = if persists { ErrorKind::Refused } else { ErrorKind::Unavailable };
                     StoreError::new(kind, "swap", key, FALSE_CONFLICT)
                 }
-                Ok(found) => return Ok(judge(found, unclear, is_mine)),
+                Ok(found) => return Ok(classify(found, unclear, is_mine)),
                 Err(e) => e,
             },
             Err(e) if e.kind == ErrorKind::Unclear => {
@@ -155,21 +155,21 @@ async fn settle(
                     // Unchanged so far: retry with the same bytes.
                     Ok(None) if expected.is_none() => e,
                     Ok(Some(found)) if is_unchanged(&found) => e,
-                    Ok(found) => return Ok(judge(found, unclear, is_mine)),
+                    Ok(found) => return Ok(classify(found, unclear, is_mine)),
                     Err(e) => e,
                 }
             }
             Err(e) => e,
         };
         if error.kind == ErrorKind::Refused {
-            return Err(with_doubt(error, unclear));
+            return Err(with_unknown_outcome(error, unclear));
         }
         tracing::debug!(key, error = %error.reason, tries = tries.count, "conditional write not settled yet");
         if is_throttled(&error) && started.elapsed() < THROTTLE_WINDOW {
             tries.pause = THROTTLE_PAUSE;
         }
         if !tries.pause().await {
-            return Err(with_doubt(error, unclear));
+            return Err(with_unknown_outcome(error, unclear));
         }
         bucket.repeats(key);
     }
@@ -185,7 +185,7 @@ async fn write_hedged(
     hedges_left: &mut u32,
 ) -> Result<Option<Version>> {
     let write = || write_once(bucket, key, expected, bytes.clone());
-    let delay = time_for(HEDGE_DELAY, bytes.len() as u64);
+    let delay = timeout_for(HEDGE_DELAY, bytes.len() as u64);
     let mut in_flight = FuturesUnordered::from_iter([write()]);
     loop {
         tokio::select! {
@@ -229,7 +229,7 @@ async fn write_once(
     }
 }
 
-fn judge(found: Option<Object>, ours_unclear: bool, is_mine: &(dyn Fn(&[u8]) -> bool + Send + Sync)) -> Settled {
+fn classify(found: Option<Object>, ours_unclear: bool, is_mine: &(dyn Fn(&[u8]) -> bool + Send + Sync)) -> Settled {
     match found {
         None => Settled::Missing,
         Some(object) if is_mine(&object.bytes) => Settled::Mine(object.version),
@@ -238,7 +238,7 @@ fn judge(found: Option<Object>, ours_unclear: bool, is_mine: &(dyn Fn(&[u8]) -> 
 }
 
 /// Keeps a later attempt's error from hiding that an earlier attempt may have been applied.
-fn with_doubt(mut error: StoreError, unclear: bool) -> StoreError {
+fn with_unknown_outcome(mut error: StoreError, unclear: bool) -> StoreError {
     if unclear && error.kind != ErrorKind::Unclear {
         error.reason = format!("{} (an earlier attempt got no response and may have succeeded)", error.reason);
         error.kind = ErrorKind::Unclear;
@@ -247,16 +247,16 @@ fn with_doubt(mut error: StoreError, unclear: bool) -> StoreError {
 }
 
 /// Exponential backoff with jitter and an overall deadline.
-pub(crate) struct Tries {
+pub(crate) struct Backoff {
     policy: RetryPolicy,
     deadline: Instant,
     pause: Duration,
     pub(crate) count: u32,
 }
 
-impl Tries {
+impl Backoff {
     pub(crate) fn new(policy: RetryPolicy) -> Self {
-        Tries { policy, deadline: Instant::now() + policy.max_age, pause: policy.pause_min, count: 1 }
+        Backoff { policy, deadline: Instant::now() + policy.max_age, pause: policy.pause_min, count: 1 }
     }
 
     /// Sleeps before the next attempt. Returns false if the deadline allows no further one.

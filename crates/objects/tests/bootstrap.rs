@@ -46,7 +46,7 @@ fn log(bucket: &Arc<MemBucket>) -> ObjectLog {
 }
 
 /// A bucket whose node wrote the bootstrap chunk, then exited before it created the cluster.
-async fn broken_off(value: &'static str) -> Arc<MemBucket> {
+async fn interrupted(value: &'static str) -> Arc<MemBucket> {
     let bucket = MemBucket::new();
     bucket.put(keys::BOOTSTRAP, file(value));
     assert_eq!(begin(&log(&bucket)).await.expect("begun"), BEGUN);
@@ -66,11 +66,11 @@ async fn the_file_is_not_read_if_a_log_exists() {
 #[tokio::test]
 async fn a_bootstrap_interrupted_at_any_call_is_resumed() {
     let mut calls = 0;
-    for lands in [false, true] {
+    for applies in [false, true] {
         for stop_at in 1.. {
             let bucket = MemBucket::new();
             bucket.put(keys::BOOTSTRAP, file("a"));
-            bucket.last_call_lands.store(lands, SeqCst);
+            bucket.last_call_applies.store(applies, SeqCst);
             bucket.stop_at.store(stop_at, SeqCst);
             let ended = begin(&log(&bucket)).await;
             bucket.stop_at.store(0, SeqCst);
@@ -90,7 +90,7 @@ async fn a_bootstrap_interrupted_at_any_call_is_resumed() {
 
 #[tokio::test]
 async fn a_file_replaced_during_bootstrap_is_an_error() {
-    let bucket = broken_off("a").await;
+    let bucket = interrupted("a").await;
     bucket.put(keys::BOOTSTRAP, file("b"));
     let error = begin(&log(&bucket)).await.expect_err("the intended file is ambiguous").to_string();
     let first = keys::chunk(ChunkSeq(1));
@@ -106,7 +106,7 @@ async fn a_file_replaced_during_bootstrap_is_an_error() {
 
 #[tokio::test]
 async fn a_reencoded_file_with_the_same_entries_is_accepted() {
-    let bucket = broken_off("a").await;
+    let bucket = interrupted("a").await;
     bucket.put(keys::BOOTSTRAP, made_at(2, "a"));
     assert_eq!(begin(&log(&bucket)).await.expect("nothing is to be decided"), BEGUN);
 }

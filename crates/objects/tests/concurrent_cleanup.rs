@@ -30,21 +30,21 @@ enum Late {
 
 /// Delays every call by a few scheduler turns, and replays some writes much later.
 #[derive(Debug)]
-struct Weather {
+struct FlakyBucket {
     inner: Arc<MemBucket>,
     seed: u64,
     calls: AtomicU64,
     late: Mutex<Vec<(u64, Late)>>,
 }
 
-impl Weather {
+impl FlakyBucket {
     fn roll(&self) -> u64 {
         let call = self.calls.fetch_add(1, SeqCst);
-        self.land_late(call);
+        self.replay_late(call);
         mix(self.seed ^ call.wrapping_mul(0x9e37_79b9))
     }
 
-    fn land_late(&self, now: u64) {
+    fn replay_late(&self, now: u64) {
         let mut late = self.late.lock().unwrap();
         late.retain(|(at, what)| {
             if *at > now {
@@ -74,7 +74,7 @@ impl Weather {
 }
 
 #[async_trait]
-impl Bucket for Weather {
+impl Bucket for FlakyBucket {
     async fn get(&self, key: &str) -> Result<Option<Object>> {
         self.delay().await;
         self.inner.get(key).await
@@ -165,7 +165,7 @@ fn survives(row: &Row, compaction: u64) -> bool {
     lasts(row) || mix((row.position.0 / 9) ^ (compaction << 40)).is_multiple_of(2)
 }
 
-const FOLD: FoldPolicy = FoldPolicy {
+const MERGE: FoldPolicy = FoldPolicy {
     chunk_bytes_max: 1_000,
     run_chunks_min: 3,
     run_chunks_max: 6,
@@ -199,7 +199,7 @@ impl World {
     }
 
     /// An independent node that merges, writes snapshots and collects garbage.
-    async fn keep_house(&self, seed: u64) {
+    async fn maintain(&self, seed: u64) {
         let log = ObjectLog::new(self.bucket.clone(), CLUSTER);
         let mut cleaner = Cleaner::new(log.clone());
         let mut known: Option<CheckedSnapshot> = None;
@@ -207,7 +207,7 @@ impl World {
         while !self.done.load(SeqCst) {
             round += 1;
             match mix(seed ^ round) % 4 {
-                0 => drop(fold_all(&log, &FOLD).await),
+                0 => drop(fold_all(&log, &MERGE).await),
                 1 => {
                     let state = self.states.lock().unwrap().values().last().cloned();
                     let Some(state) = state else { continue };
@@ -293,7 +293,7 @@ impl World {
 
 async fn run(seed: u64) -> u64 {
     let memory = MemBucket::new();
-    let weather = Weather { inner: memory.clone(), seed, calls: AtomicU64::new(0), late: Mutex::new(Vec::new()) };
+    let weather = FlakyBucket { inner: memory.clone(), seed, calls: AtomicU64::new(0), late: Mutex::new(Vec::new()) };
     let world = World {
         bucket: Arc::new(weather),
         writer: tokio::sync::Mutex::new(Writer::new(&memory)),
@@ -303,7 +303,7 @@ async fn run(seed: u64) -> u64 {
         checked: Mutex::default(),
         snapshots: AtomicU64::new(0),
     };
-    tokio::join!(world.append(seed), world.keep_house(seed + 1), world.keep_house(seed + 2), world.watch());
+    tokio::join!(world.append(seed), world.maintain(seed + 1), world.maintain(seed + 2), world.watch());
     world.check().await;
     let writer = world.writer.lock().await;
     let mut sink = Collect::default();

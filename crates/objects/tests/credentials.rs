@@ -171,15 +171,15 @@ async fn an_instance_role_from_the_metadata_service() {
     });
     let who = Case::new().await.env("AWS_METADATA_ENDPOINT", &service.endpoint).run().await.unwrap();
     assert!(who.contains("Credential=AKROLE/") && who.ends_with(" role"), "{who}");
-    assert!(service.asked()[0].0.starts_with("PUT "), "IMDSv2 starts with a session: {:?}", service.asked());
+    assert!(service.requests()[0].0.starts_with("PUT "), "IMDSv2 starts with a session: {:?}", service.requests());
 
     // The variables that AWS's own tools read.
     let case =
         Case::new().await.env("AWS_METADATA_ENDPOINT", "").env("AWS_EC2_METADATA_SERVICE_ENDPOINT", &service.endpoint);
-    let requests = service.asked().len();
+    let requests = service.requests().len();
     let error = case.run().await.unwrap_err();
     assert!(error.contains("AWS_ACCESS_KEY_ID"), "{error}");
-    assert_eq!(service.asked().len(), requests, "AWS_EC2_METADATA_DISABLED was ignored");
+    assert_eq!(service.requests().len(), requests, "AWS_EC2_METADATA_DISABLED was ignored");
     let who = case.env("AWS_EC2_METADATA_DISABLED", "false").run().await.unwrap();
     assert!(who.contains("Credential=AKROLE/") && who.contains("/us-east-1/s3/"), "{who}");
 }
@@ -252,10 +252,10 @@ mod profiles {
 
     #[tokio::test]
     async fn a_credential_process() {
-        let answer = format!(
+        let response = format!(
             r#"{{"Version":1,"AccessKeyId":"AKPROC","SecretAccessKey":"s","SessionToken":"p","Expiration":"{EXPIRES}"}}"#
         );
-        let case = Case::new().await.file("answer.json", &answer);
+        let case = Case::new().await.file("answer.json", &response);
         let config = format!("[default]\ncredential_process = cat {}\n", case.path("answer.json"));
         let who = case.file(".aws/config", &config).run().await.unwrap();
         assert!(who.contains("Credential=AKPROC/") && who.ends_with(" p"), "{who}");
@@ -277,7 +277,7 @@ mod profiles {
         let case = Case::new().await.env("AWS_PROFILE", "second").env("AWS_ENDPOINT_URL_STS", &sts.endpoint);
         let who = case.file(".aws/credentials", KEYS).file(".aws/config", config).run().await.unwrap();
         assert!(who.contains("Credential=AKSECOND/") && who.ends_with(" sts"), "{who}");
-        assert_eq!(sts.asked().len(), 2, "{:?}", sts.asked());
+        assert_eq!(sts.requests().len(), 2, "{:?}", sts.requests());
     }
 
     #[tokio::test]

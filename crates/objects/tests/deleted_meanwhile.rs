@@ -27,50 +27,50 @@ const SMALL_PARTS: SnapshotOptions = SnapshotOptions { part_bytes_target: 600, p
 /// Retains only the newest two snapshots.
 const NO_RETENTION: CleanupPolicy = CleanupPolicy { retention_ms: 0, now: UnixMillis(1_000_000) };
 
-fn fold_policy() -> FoldPolicy {
+fn merge_policy() -> FoldPolicy {
     FoldPolicy { run_chunks_min: 2, run_chunks_max: 4, ..FoldPolicy::default() }
 }
 
 /// What another node does just before an object is read.
-type Deed = BoxFuture<'static, ()>;
+type Action = BoxFuture<'static, ()>;
 
 /// A bucket that runs another node's action before the first read of one key, or lists an object that reads as missing.
-struct Meanwhile {
+struct InterleavingBucket {
     inner: Arc<MemBucket>,
-    deed: Mutex<Option<(String, Deed)>>,
+    action: Mutex<Option<(String, Action)>>,
     unreadable: Option<String>,
 }
 
-impl fmt::Debug for Meanwhile {
+impl fmt::Debug for InterleavingBucket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Meanwhile")
     }
 }
 
-impl Meanwhile {
-    fn log(w: &Writer, key: String, deed: impl Future<Output = ()> + Send + 'static) -> ObjectLog {
-        let deed = Mutex::new(Some((key, Box::pin(deed) as Deed)));
-        ObjectLog::new(Arc::new(Self { inner: w.bucket.clone(), deed, unreadable: None }), CLUSTER)
+impl InterleavingBucket {
+    fn log(w: &Writer, key: String, action: impl Future<Output = ()> + Send + 'static) -> ObjectLog {
+        let action = Mutex::new(Some((key, Box::pin(action) as Action)));
+        ObjectLog::new(Arc::new(Self { inner: w.bucket.clone(), action, unreadable: None }), CLUSTER)
     }
 
     fn without(w: &Writer, key: String) -> ObjectLog {
-        let this = Self { inner: w.bucket.clone(), deed: Mutex::default(), unreadable: Some(key) };
+        let this = Self { inner: w.bucket.clone(), action: Mutex::default(), unreadable: Some(key) };
         ObjectLog::new(Arc::new(this), CLUSTER)
     }
 
     async fn before(&self, key: &str) {
-        let deed = {
-            let mut deed = self.deed.lock().unwrap();
-            deed.take_if(|(of, _)| of == key)
+        let action = {
+            let mut action = self.action.lock().unwrap();
+            action.take_if(|(of, _)| of == key)
         };
-        if let Some((_, deed)) = deed {
-            deed.await;
+        if let Some((_, action)) = action {
+            action.await;
         }
     }
 }
 
 #[async_trait]
-impl Bucket for Meanwhile {
+impl Bucket for InterleavingBucket {
     async fn get(&self, key: &str) -> Result<Option<Object>> {
         self.before(key).await;
         if self.unreadable.as_deref() == Some(key) {
@@ -113,13 +113,13 @@ impl Bucket for Meanwhile {
 }
 
 /// A sink that drops duplicate entries.
-struct FirstTime {
+struct DedupSink {
     collect: Collect,
     through: LogIndex,
 }
 
 #[async_trait]
-impl RestoreSink for FirstTime {
+impl RestoreSink for DedupSink {
     async fn begin(&mut self, _: Option<&SnapshotManifest>, _: u64) -> std::result::Result<(), SinkError> {
         panic!("a node that catches up begins with what it has")
     }
@@ -154,10 +154,10 @@ async fn snapshot(w: &Writer, known: Option<&CheckedSnapshot>) -> CheckedSnapsho
 }
 
 /// Another node merges chunks and deletes them.
-fn folds(w: &Writer) -> impl Future<Output = ()> + Send + 'static {
+fn merges(w: &Writer) -> impl Future<Output = ()> + Send + 'static {
     let log = w.log.clone();
     async move {
-        assert!(!fold_all(&log, &fold_policy()).await.unwrap().is_empty());
+        assert!(!fold_all(&log, &merge_policy()).await.unwrap().is_empty());
         let report = Cleaner::new(log).run(None, &NO_RETENTION).await.unwrap();
         assert!(report.chunks > 0 && report.bad.is_empty(), "{report:?}");
     }
@@ -166,10 +166,10 @@ fn folds(w: &Writer) -> impl Future<Output = ()> + Send + 'static {
 /// Another node writes two more snapshots, and deletes what they cover.
 async fn covers(w: &mut Writer, newest: &CheckedSnapshot) -> (CheckedSnapshot, impl Future<Output = ()> + use<>) {
     // Written to a copy, and moved into the bucket when the action runs.
-    let aside = w.bucket.copy_of();
+    let side_bucket = w.bucket.copy_of();
     let (bucket, log) = (w.bucket.clone(), w.log.clone());
-    w.bucket = aside.clone();
-    w.log = ObjectLog::new(aside.clone(), CLUSTER);
+    w.bucket = side_bucket.clone();
+    w.log = ObjectLog::new(side_bucket.clone(), CLUSTER);
     let mut newest = newest.clone();
     for _ in 0..2 {
         w.append(3).await;
@@ -179,18 +179,18 @@ async fn covers(w: &mut Writer, newest: &CheckedSnapshot) -> (CheckedSnapshot, i
     w.bucket = bucket.clone();
     w.log = log.clone();
     let known = newest.clone();
-    let deed = async move {
-        for key in aside.keys() {
-            bucket.put(&key, aside.bytes(&key));
+    let action = async move {
+        for key in side_bucket.keys() {
+            bucket.put(&key, side_bucket.bytes(&key));
         }
         let report = Cleaner::new(log).run(Some(&known), &NO_RETENTION).await.unwrap();
         assert!(report.chunks > 0 && report.snapshots > 0, "{report:?}");
     };
-    (newest, deed)
+    (newest, action)
 }
 
 /// Asserts a complete restore without warnings. Returns how often the sink was started.
-async fn restores_without_a_word(w: &Writer, log: &ObjectLog) -> usize {
+async fn restores_without_warnings(w: &Writer, log: &ObjectLog) -> usize {
     let mut sink = Collect::default();
     let restored = restore(log, &mut sink).await.unwrap_or_else(|error| panic!("{error}"));
     assert!(sink.rows == w.rows(), "{} rows of {}", sink.rows.len(), w.rows().len());
@@ -203,8 +203,8 @@ async fn restores_without_a_word(w: &Writer, log: &ObjectLog) -> usize {
 async fn chunks_merged_during_a_restore() {
     for seq in [2, 7, 14] {
         let w = written(16).await;
-        let log = Meanwhile::log(&w, keys::chunk(ChunkSeq(seq)), folds(&w));
-        assert_eq!(restores_without_a_word(&w, &log).await, 1, "the restore resumes without restarting");
+        let log = InterleavingBucket::log(&w, keys::chunk(ChunkSeq(seq)), merges(&w));
+        assert_eq!(restores_without_warnings(&w, &log).await, 1, "the restore resumes without restarting");
         // The other node did delete the chunk.
         assert!(!w.bucket.keys().contains(&keys::chunk(ChunkSeq(seq))));
     }
@@ -217,10 +217,10 @@ async fn chunks_merged_during_a_catch_up() {
     for _ in 0..10 {
         w.append(2).await;
     }
-    let log = Meanwhile::log(&w, keys::chunk(ChunkSeq(7)), folds(&w));
+    let log = InterleavingBucket::log(&w, keys::chunk(ChunkSeq(7)), merges(&w));
     let before = w.entries.len() - 20;
     let collect = Collect { next_position: from.next_position.0, ..Collect::default() };
-    let mut sink = FirstTime { collect, through: from.last_index };
+    let mut sink = DedupSink { collect, through: from.last_index };
     match catch_up(&log, from, from.last_index, None, &mut sink).await.unwrap() {
         CaughtUp::End(end) => assert_eq!(end, w.at),
         other => panic!("{other:?}"),
@@ -248,9 +248,9 @@ async fn objects_superseded_by_snapshots_during_a_restore() {
             runs: w.runs.clone(),
         };
         w.append(1).await;
-        let (_, deed) = covers(&mut w, &second).await;
-        let log = Meanwhile::log(&w, key, deed);
-        restores_without_a_word(&w, &log).await;
+        let (_, action) = covers(&mut w, &second).await;
+        let log = InterleavingBucket::log(&w, key, action);
+        restores_without_warnings(&w, &log).await;
     }
 }
 
@@ -271,7 +271,7 @@ async fn a_copy_whose_segments_are_newer_than_its_log() {
         w.append(1).await;
     }
     let chunk_bytes_max = w.bucket.bytes(&keys::chunk(large)).len() as u64 - 1;
-    fold_all(&w.log, &FoldPolicy { chunk_bytes_max, ..fold_policy() }).await.unwrap();
+    fold_all(&w.log, &FoldPolicy { chunk_bytes_max, ..merge_policy() }).await.unwrap();
     copied(&w, keys::SEGMENTS);
 
     // The copy lacks the large chunk, but its segments hold the later ones.
@@ -295,26 +295,26 @@ async fn a_copy_whose_segments_are_newer_than_its_log() {
 #[tokio::test]
 async fn chunks_that_another_node_merges_first() {
     let w = written(16).await;
-    let log = Meanwhile::log(&w, keys::chunk(ChunkSeq(6)), folds(&w));
-    fold_all(&log, &fold_policy()).await.unwrap();
+    let log = InterleavingBucket::log(&w, keys::chunk(ChunkSeq(6)), merges(&w));
+    fold_all(&log, &merge_policy()).await.unwrap();
     assert!(!w.bucket.keys().contains(&keys::chunk(ChunkSeq(6))));
-    restores_without_a_word(&w, &w.log).await;
+    restores_without_warnings(&w, &w.log).await;
 }
 
 #[tokio::test]
 async fn an_object_listed_and_absent_twice_is_missing() {
     let w = written(16).await;
     let key = keys::chunk(ChunkSeq(6));
-    let log = Meanwhile::without(&w, key.clone());
+    let log = InterleavingBucket::without(&w, key.clone());
     let missing = restore(&log, &mut Collect::default()).await.unwrap_err().to_string();
     assert!(missing.contains(&format!("{key} is missing")), "{missing}");
-    let missing = fold_all(&log, &fold_policy()).await.unwrap_err();
+    let missing = fold_all(&log, &merge_policy()).await.unwrap_err();
     assert!(matches!(missing.error, ReadError::Missing { .. }), "{missing:?}");
 
     // It is reported even if the restore can bypass it.
-    fold_all(&w.log, &fold_policy()).await.unwrap();
+    fold_all(&w.log, &merge_policy()).await.unwrap();
     let key = keys::segment(ChunkSeq(5), ChunkSeq(8));
-    let log = Meanwhile::without(&w, key.clone());
+    let log = InterleavingBucket::without(&w, key.clone());
     let restored = restore(&log, &mut Collect::default()).await.unwrap();
     assert_eq!(restored.passed_over[0].key(), Some(key.as_str()));
     let mut cleaner = Cleaner::new(log);
@@ -327,7 +327,7 @@ async fn an_object_listed_and_absent_twice_is_missing() {
 async fn a_chunk_deleted_outside_netsy_is_missing() {
     let w = written(16).await;
     let (bucket, key) = (w.bucket.clone(), keys::chunk(ChunkSeq(6)));
-    let log = Meanwhile::log(&w, key.clone(), async move { bucket.remove(&key) });
+    let log = InterleavingBucket::log(&w, key.clone(), async move { bucket.remove(&key) });
     let missing = restore(&log, &mut Collect::default()).await.unwrap_err().to_string();
     assert!(missing.contains("chunks 6 to 6 are missing"), "{missing}");
 }

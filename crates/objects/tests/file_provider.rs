@@ -12,7 +12,7 @@ use common::sim_fs::SimFs;
 use common::{Effort, Versions};
 use netsy_objects::{Bucket, CreateOutcome, ErrorKind, StorageConfig, SwapOutcome, open, open_over};
 
-const CHILD_FOLDER: &str = "NETSY_TEST_COUNTER_FOLDER";
+const CHILD_DIR: &str = "NETSY_TEST_COUNTER_FOLDER";
 const PROCESSES: usize = 4;
 const STEPS: usize = 100;
 
@@ -38,8 +38,8 @@ async fn conforms_below_a_prefix() {
 /// Does nothing unless another test runs it as a child process.
 #[tokio::test]
 async fn child_counts() {
-    let Some(folder) = std::env::var_os(CHILD_FOLDER) else { return };
-    let bucket = bucket(folder.as_ref()).await;
+    let Some(directory) = std::env::var_os(CHILD_DIR) else { return };
+    let bucket = bucket(directory.as_ref()).await;
     let me = std::process::id();
     for step in 0..STEPS {
         while !common::increment(&*bucket, "counter", &format!("{me}.{step}")).await {}
@@ -62,7 +62,7 @@ async fn several_processes_lose_no_update() {
         .map(|_| {
             Command::new(std::env::current_exe().unwrap())
                 .args(["--exact", "child_counts"])
-                .env(CHILD_FOLDER, dir.path())
+                .env(CHILD_DIR, dir.path())
                 .stdout(Stdio::null())
                 .spawn()
                 .unwrap()
@@ -85,7 +85,7 @@ async fn killed_writers_leave_complete_objects_and_no_temporary_files() {
     for round in 0..20 {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "child_counts"])
-            .env(CHILD_FOLDER, dir.path())
+            .env(CHILD_DIR, dir.path())
             .stdout(Stdio::null())
             .spawn()
             .unwrap();
@@ -209,11 +209,11 @@ async fn an_unusable_directory_is_refused_with_the_reason() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("file");
     std::fs::write(&file, "").unwrap();
-    for (path, says) in
+    for (path, expected_text) in
         [(file.join("below"), "below"), (file.clone(), "file"), (std::path::PathBuf::new(), "storage.path is empty")]
     {
         let e = open(&StorageConfig::file(&path)).await.unwrap_err();
-        assert!(e.to_string().contains(says), "{e}");
+        assert!(e.to_string().contains(expected_text), "{e}");
     }
     let config = StorageConfig { key_prefix: "../up".into(), ..StorageConfig::file(dir.path()) };
     assert!(open(&config).await.unwrap_err().to_string().contains("storage.key_prefix"));

@@ -18,8 +18,8 @@ use std::path::Path;
 
 /// The fixtures whose names start with one of `prefixes`.
 fn fixtures(prefixes: &[&str]) -> Vec<Vec<u8>> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
-    let mut names: Vec<_> = std::fs::read_dir(&folder).unwrap().map(|item| item.unwrap().path()).collect();
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
+    let mut names: Vec<_> = std::fs::read_dir(&directory).unwrap().map(|item| item.unwrap().path()).collect();
     names.sort();
     let name = |path: &Path| path.file_name().unwrap().to_string_lossy().into_owned();
     names.retain(|path| prefixes.iter().any(|prefix| name(path).starts_with(prefix)));

@@ -82,7 +82,7 @@ async fn what_is_read_ahead_is_bounded_by_decoded_size() {
 async fn a_segment_is_bounded_by_decoded_size() {
     let _alone = ALONE.lock().await;
     let w = compressible(12).await;
-    let folded = fold_all(&w.log, &FoldPolicy { run_chunks_min: 2, ..FoldPolicy::default() }).await.unwrap();
-    let chunks: Vec<usize> = folded.iter().map(|segment| segment.chunks().len()).collect();
+    let merged = fold_all(&w.log, &FoldPolicy { run_chunks_min: 2, ..FoldPolicy::default() }).await.unwrap();
+    let chunks: Vec<usize> = merged.iter().map(|segment| segment.chunks().len()).collect();
     assert_eq!(chunks, [3, 3, 3, 2], "of 32 MiB each, but for the newest");
 }

@@ -15,13 +15,13 @@ use support::*;
 
 const SMALL_PARTS: SnapshotOptions = SnapshotOptions { part_bytes_target: 600, parallel: 3 };
 
-fn fold_all_policy() -> FoldPolicy {
+fn merge_all_policy() -> FoldPolicy {
     FoldPolicy { run_chunks_min: 2, run_chunks_max: 4, ..FoldPolicy::default() }
 }
 
-async fn fold_run(w: &Writer, first: u64, last: u64) -> Result<(), ReadError> {
+async fn merge_run(w: &Writer, first: u64, last: u64) -> Result<(), ReadError> {
     let run = FoldRun { first: ChunkSeq(first), last: ChunkSeq(last), bytes: 0 };
-    fold(&w.log, run, &fold_all_policy(), &mut vec![]).await
+    fold(&w.log, run, &merge_all_policy(), &mut vec![]).await
 }
 
 async fn snapshot(w: &Writer, known: Option<&CheckedSnapshot>) -> CheckedSnapshot {
@@ -77,7 +77,7 @@ async fn the_log_alone_restores() {
 async fn a_create_whose_response_was_lost_resolves_as_uploaded() {
     let mut w = written(3).await;
     let chunk = w.next(w.make(2));
-    w.bucket.lose_answers.store(3, SeqCst);
+    w.bucket.lose_responses.store(3, SeqCst);
     assert!(matches!(w.log.create(&chunk).await.unwrap(), Created::Landed));
     // A retry by the same process finds its own bytes.
     assert!(matches!(w.log.create(&chunk).await.unwrap(), Created::Landed));
@@ -300,9 +300,9 @@ async fn a_snapshot_that_reaches_beyond_the_log_is_refused() {
 #[tokio::test]
 async fn segments_restore_with_and_without_their_chunks() {
     let mut w = written(20).await;
-    let folded = fold_all(&w.log, &fold_all_policy()).await.unwrap();
-    assert_eq!(folded.iter().map(|segment| segment.chunks().len()).sum::<usize>(), 19);
-    assert!(fold_all(&w.log, &fold_all_policy()).await.unwrap().is_empty(), "chunks are merged only once");
+    let merged = fold_all(&w.log, &merge_all_policy()).await.unwrap();
+    assert_eq!(merged.iter().map(|segment| segment.chunks().len()).sum::<usize>(), 19);
+    assert!(fold_all(&w.log, &merge_all_policy()).await.unwrap().is_empty(), "chunks are merged only once");
     restores_whole(&w).await;
     for seq in [2, 3, 4, 7, 8, 12, 19] {
         w.bucket.remove(&keys::chunk(ChunkSeq(seq)));
@@ -317,7 +317,7 @@ async fn segments_restore_with_and_without_their_chunks() {
 #[tokio::test]
 async fn segments_and_chunks_substitute_for_each_other_when_damaged() {
     let w = written(20).await;
-    fold_all(&w.log, &fold_all_policy()).await.unwrap();
+    fold_all(&w.log, &merge_all_policy()).await.unwrap();
     let segment = keys::segment(ChunkSeq(5), ChunkSeq(8));
     let good = w.bucket.bytes(&segment);
     w.bucket.change(&segment, flip);
@@ -333,7 +333,7 @@ async fn segments_and_chunks_substitute_for_each_other_when_damaged() {
 #[tokio::test]
 async fn a_void_seal_within_a_segments_range_is_ignored() {
     let w = written(20).await;
-    fold_all(&w.log, &fold_all_policy()).await.unwrap();
+    fold_all(&w.log, &merge_all_policy()).await.unwrap();
     let mut late = Writer::new(&w.bucket);
     late.at.seq = ChunkSeq(5);
     late.session = Session(1234);
@@ -350,17 +350,17 @@ async fn a_void_seal_is_not_merged() {
     }
     // One node merges chunks 5 to 9 and deletes them. A stalled Primary then seals at what it saw as the log's end.
     // Another node, which listed chunks 4 to 6 earlier, reads chunk 6 only now.
-    fold_run(&w, 5, 9).await.unwrap();
+    merge_run(&w, 5, 9).await.unwrap();
     let mut late = Writer::new(&w.bucket);
     (late.at, late.term, late.session) = (end, w.term, Session(1234));
     w.bucket.put(&keys::chunk(ChunkSeq(6)), NewMeta::seal_at(&late));
     for seq in 7..=9 {
         w.bucket.remove(&keys::chunk(ChunkSeq(seq)));
     }
-    let error = fold_run(&w, 4, 6).await.unwrap_err().to_string();
+    let error = merge_run(&w, 4, 6).await.unwrap_err().to_string();
     assert!(error.contains("it does not belong to the log"), "{error}");
     // A run whose next chunk is already in a segment can still be merged.
-    fold_run(&w, 3, 4).await.unwrap();
+    merge_run(&w, 3, 4).await.unwrap();
     restores_whole(&w).await;
 }
 
@@ -372,7 +372,7 @@ async fn a_snapshot_in_the_middle_of_a_segment_restores() {
         w.append(2).await;
     }
     // The segment starts before the snapshot, as when a snapshot appears during a merge.
-    fold_run(&w, 4, 12).await.unwrap();
+    merge_run(&w, 4, 12).await.unwrap();
     for seq in 1..=12 {
         w.bucket.remove(&keys::chunk(ChunkSeq(seq)));
     }

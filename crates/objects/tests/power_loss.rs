@@ -17,17 +17,17 @@ use parking_lot::Mutex;
 const KEYS: [&str; 6] = ["cluster.json", "log/1", "log/2", "nodes/a/deep.json", "part/x", "part/y"];
 /// The keys that the history also deletes.
 const DELETED: [&str; 2] = ["nodes/a/deep.json", "part/y"];
-const LUCK: u64 = 6;
+const SEEDS_PER_CUT: u64 = 6;
 
 async fn bucket(fs: &SimFs, config: &StorageConfig) -> Option<Arc<dyn Bucket>> {
     Some(open_over(config, Arc::new(fs.clone())).await.ok()?.data)
 }
 
 /// The acknowledged state of each key: its body, or `None` if it was deleted.
-type Promised = BTreeMap<&'static str, Option<&'static str>>;
+type Acknowledged = BTreeMap<&'static str, Option<&'static str>>;
 
 /// Runs every kind of write. Stops at the first failure and returns its key.
-async fn history(b: &dyn Bucket, promised: &Mutex<Promised>) -> Option<&'static str> {
+async fn history(b: &dyn Bucket, promised: &Mutex<Acknowledged>) -> Option<&'static str> {
     let promise = |key, body| promised.lock().insert(key, body);
     for (key, body) in
         [("cluster.json", "c1"), ("log/1", "l1"), ("log/2", "l2"), ("nodes/a/deep.json", "n1"), ("part/y", "y1")]
@@ -92,19 +92,19 @@ async fn contents(b: &dyn Bucket) -> BTreeMap<&'static str, Option<Bytes>> {
 
 /// How another process observes the store just before the power fails.
 #[derive(Clone, Copy, Debug)]
-enum Look {
+enum Observation {
     Get,
     List,
     Create,
 }
 
 /// Returns the history's number of operations, if it finished before the cut.
-async fn run(cut: u64, look: Look) -> Option<u64> {
+async fn run(cut: u64, observation: Observation) -> Option<u64> {
     let dir = tempfile::tempdir().unwrap();
     let config = StorageConfig::file(dir.path());
     let fs = SimFs::new();
     // The observer opens the store first.
-    let onlooker = bucket(&fs.bystander(), &config).await.unwrap();
+    let observer = bucket(&fs.bystander(), &config).await.unwrap();
     let seen: Arc<Mutex<Vec<&'static str>>> = Arc::default();
     {
         let (seen, runtime) = (Arc::clone(&seen), tokio::runtime::Handle::current());
@@ -112,13 +112,13 @@ async fn run(cut: u64, look: Look) -> Option<u64> {
         fs.cut_before(cut, move || {
             let looking = async move {
                 for key in KEYS {
-                    let there = match look {
-                        Look::Get => onlooker.get(key).await.unwrap().is_some(),
-                        Look::List => onlooker.list("", None, 100).await.unwrap().iter().any(|l| l.key == key),
+                    let there = match observation {
+                        Observation::Get => observer.get(key).await.unwrap().is_some(),
+                        Observation::List => observer.list("", None, 100).await.unwrap().iter().any(|l| l.key == key),
                         // Only for existing keys, as the create would otherwise write one.
-                        Look::Create => {
+                        Observation::Create => {
                             disk.stat(&root.join(key)).is_ok_and(|s| s.is_file)
-                                && onlooker.create(key, Bytes::new()).await.unwrap() == CreateOutcome::Exists
+                                && observer.create(key, Bytes::new()).await.unwrap() == CreateOutcome::Exists
                         }
                     };
                     if there {
@@ -130,19 +130,19 @@ async fn run(cut: u64, look: Look) -> Option<u64> {
             std::thread::spawn(move || runtime.block_on(looking)).join().unwrap();
         });
     }
-    let promised = Mutex::new(Promised::new());
+    let promised = Mutex::new(Acknowledged::new());
     let failed = match bucket(&fs, &config).await {
         Some(b) => history(&*b, &promised).await,
         None => Some("(opening)"),
     };
     let promised = promised.into_inner();
-    for luck in 0..LUCK {
-        let after = fs.after_power_cut(cut * LUCK + luck);
+    for seed in 0..SEEDS_PER_CUT {
+        let after = fs.after_power_cut(cut * SEEDS_PER_CUT + seed);
         let b = bucket(&after, &config).await.expect("opening after the power came back");
         let found = contents(&*b).await;
         for key in KEYS {
             let body = found[key].as_deref().map(|b| std::str::from_utf8(b).unwrap());
-            let case = format!("cut before operation {cut}, luck {luck}, {look:?}: {key} is {body:?}");
+            let case = format!("cut before operation {cut}, luck {seed}, {observation:?}: {key} is {body:?}");
             // An object that exists is complete.
             assert!(body.is_none_or(|b| bodies(key).contains(&b)), "torn: {case}");
             if failed != Some(key) {
@@ -156,24 +156,24 @@ async fn run(cut: u64, look: Look) -> Option<u64> {
             assert!(!seen.lock().contains(&key) || body.is_some() || DELETED.contains(&key), "seen, then gone: {case}");
         }
         // The store accepts writes again, despite the dead writer's temporary files.
-        let more = luck > 0 || history_goes_on(&*b).await;
-        assert!(more, "cut before operation {cut}, luck {luck}: the store does not work any more");
+        let more = seed > 0 || history_goes_on(&*b).await;
+        assert!(more, "cut before operation {cut}, luck {seed}: the store does not work any more");
     }
     failed.is_none().then(|| fs.operations())
 }
 
 async fn history_goes_on(b: &dyn Bucket) -> bool {
-    let promised = Mutex::new(Promised::new());
+    let promised = Mutex::new(Acknowledged::new());
     b.delete_many(&KEYS.map(String::from)).await.unwrap();
     history(b, &promised).await.is_none()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn power_loss_at_any_operation_loses_nothing_acknowledged() {
-    for look in [Look::Get, Look::List, Look::Create] {
+    for observation in [Observation::Get, Observation::List, Observation::Create] {
         let mut cut = 0;
         let operations = loop {
-            if let Some(operations) = run(cut, look).await {
+            if let Some(operations) = run(cut, observation).await {
                 break operations;
             }
             cut += 1;

@@ -37,7 +37,7 @@ fn put_fault(kind: FaultKind) -> Fault {
     Fault::new(Calls::new(Op::Put, KEY), kind).once()
 }
 
-fn kept(fake: &FakeStore) -> String {
+fn stored(fake: &FakeStore) -> String {
     fake.object(KEY).map_or_else(|| "(nothing)".into(), |b| String::from_utf8_lossy(&b).into_owned())
 }
 
@@ -67,7 +67,7 @@ fn before() -> Vec<FaultKind> {
 }
 
 /// Runs one case on every dialect at once.
-async fn both<F, R>(case: F)
+async fn on_every_dialect<F, R>(case: F)
 where
     F: Fn(FakeStore, Arc<dyn Bucket>) -> R,
     R: Future<Output = ()>,
@@ -82,10 +82,10 @@ where
 #[tokio::test(flavor = "multi_thread")]
 async fn an_applied_create_with_a_lost_response_resolves_as_ours() {
     for kind in after() {
-        both(async |fake, bucket| {
+        on_every_dialect(async |fake, bucket| {
             let hits = fake.inject(put_fault(kind.clone()));
             let version = mine(create(&*bucket, "mine").await);
-            assert_eq!((hits.hits(), kept(&fake).as_str()), (1, "mine"), "{kind:?}");
+            assert_eq!((hits.hits(), stored(&fake).as_str()), (1, "mine"), "{kind:?}");
             assert_eq!(bucket.get(KEY).await.unwrap().unwrap().version, version);
             assert_eq!(puts(&fake), 1, "{kind:?}: written again before it was looked for");
         })
@@ -96,11 +96,11 @@ async fn an_applied_create_with_a_lost_response_resolves_as_ours() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_applied_swap_with_a_lost_response_resolves_as_ours() {
     for kind in after() {
-        both(async |fake, bucket| {
+        on_every_dialect(async |fake, bucket| {
             let first = mine(create(&*bucket, "first").await);
             let hits = fake.inject(put_fault(kind.clone()));
             let second = mine(swap(&*bucket, &first, "second").await);
-            assert_eq!((hits.hits(), kept(&fake).as_str()), (1, "second"), "{kind:?}");
+            assert_eq!((hits.hits(), stored(&fake).as_str()), (1, "second"), "{kind:?}");
             assert_eq!(bucket.get(KEY).await.unwrap().unwrap().version, second);
             assert_eq!(puts(&fake), 2, "{kind:?}: written again before it was looked for");
             // The version from the read-back works for the next swap.
@@ -113,13 +113,13 @@ async fn an_applied_swap_with_a_lost_response_resolves_as_ours() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_that_was_not_applied_is_retried() {
     for kind in before() {
-        both(async |fake, bucket| {
+        on_every_dialect(async |fake, bucket| {
             let hits = fake.inject(put_fault(kind.clone()));
             let first = mine(create(&*bucket, "first").await);
-            assert_eq!((hits.hits(), kept(&fake).as_str()), (1, "first"), "{kind:?}");
+            assert_eq!((hits.hits(), stored(&fake).as_str()), (1, "first"), "{kind:?}");
             let hits = fake.inject(put_fault(kind.clone()));
             mine(swap(&*bucket, &first, "second").await);
-            assert_eq!((hits.hits(), kept(&fake).as_str()), (1, "second"), "{kind:?}");
+            assert_eq!((hits.hits(), stored(&fake).as_str()), (1, "second"), "{kind:?}");
             assert_eq!(puts(&fake), 4);
         })
         .await;
@@ -130,7 +130,7 @@ async fn a_write_that_was_not_applied_is_retried() {
 /// object.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_409_is_not_a_lost_race() {
-    both(async |fake, bucket| {
+    on_every_dialect(async |fake, bucket| {
         let conflict = || put_fault(FaultKind::StatusBefore(409)).times(2);
         fake.inject(conflict());
         let raw = bucket.create(KEY, Bytes::from_static(b"x")).await.unwrap_err();
@@ -140,7 +140,7 @@ async fn a_409_is_not_a_lost_race() {
         let raw = bucket.swap(KEY, Some(&first), Bytes::from_static(b"x")).await.unwrap_err();
         assert_eq!(raw.kind, ErrorKind::Unavailable, "mistaken for a lost race");
         mine(swap(&*bucket, &first, "second").await);
-        assert_eq!((kept(&fake).as_str(), puts(&fake)), ("second", 6));
+        assert_eq!((stored(&fake).as_str(), puts(&fake)), ("second", 6));
     })
     .await;
 }
@@ -153,7 +153,7 @@ async fn another_writers_object_is_returned() {
         Some(FaultKind::StatusAfter(500)),
         Some(FaultKind::StallBefore(TIMEOUT * 2)),
     ] {
-        both(async |fake, bucket| {
+        on_every_dialect(async |fake, bucket| {
             fake.put_object(KEY, "theirs");
             let unclear = kind.is_some();
             if let Some(kind) = &kind {
@@ -168,7 +168,7 @@ async fn another_writers_object_is_returned() {
             }
             let Settled::Theirs(now) = swap(&*bucket, &theirs, "mine").await.unwrap() else { panic!("won") };
             assert_eq!(&now.object.bytes[..], b"theirs still");
-            assert_eq!(kept(&fake), "theirs still");
+            assert_eq!(stored(&fake), "theirs still");
         })
         .await;
     }
@@ -177,7 +177,7 @@ async fn another_writers_object_is_returned() {
 /// A conflict followed by no object means that it was garbage-collected. The caller lists again.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_object_deleted_before_the_read_back_is_missing() {
-    both(async |fake, bucket| {
+    on_every_dialect(async |fake, bucket| {
         fake.inject(put_fault(FaultKind::StatusBefore(412)));
         assert!(matches!(create(&*bucket, "mine").await.unwrap(), Settled::Missing));
         let first = mine(create(&*bucket, "first").await);
@@ -192,7 +192,7 @@ async fn an_object_deleted_before_the_read_back_is_missing() {
 /// nonce in every body prevents that.
 #[tokio::test(flavor = "multi_thread")]
 async fn equal_bodies_have_equal_versions_on_s3_and_nonces_keep_them_apart() {
-    both(async |fake, bucket| {
+    on_every_dialect(async |fake, bucket| {
         let first = mine(create(&*bucket, "a").await);
         let second = mine(swap(&*bucket, &first, "b").await);
         let third = mine(swap(&*bucket, &second, "a").await);
@@ -266,11 +266,11 @@ async fn no_connection_is_unavailable_and_certainly_not_written() {
 async fn a_create_applied_late_takes_effect_once() {
     // Applied before the retry, and after it.
     for late in [TIMEOUT + TIMEOUT / 20, TIMEOUT * 3] {
-        both(async |fake, bucket| {
+        on_every_dialect(async |fake, bucket| {
             fake.inject(put_fault(FaultKind::ApplyLate(late)));
             mine(create(&*bucket, "mine").await);
             tokio::time::sleep(late).await;
-            assert_eq!(kept(&fake), "mine");
+            assert_eq!(stored(&fake), "mine");
         })
         .await;
     }
@@ -278,14 +278,14 @@ async fn a_create_applied_late_takes_effect_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_swap_applied_late_undoes_nothing() {
-    both(async |fake, bucket| {
+    on_every_dialect(async |fake, bucket| {
         let first = mine(create(&*bucket, "first").await);
         let late = TIMEOUT * 3;
         fake.inject(put_fault(FaultKind::ApplyLate(late)));
         let second = mine(swap(&*bucket, &first, "second").await);
         mine(swap(&*bucket, &second, "third").await);
         tokio::time::sleep(late).await;
-        assert_eq!(kept(&fake), "third", "the late one came through");
+        assert_eq!(stored(&fake), "third", "the late one came through");
     })
     .await;
 }
@@ -307,7 +307,7 @@ async fn a_create_applied_after_the_caller_gave_up_is_found_by_a_retry() {
         assert_eq!(error.kind, ErrorKind::Unclear, "{error}");
         assert!(fake.object(KEY).is_none(), "applied too early for this test");
         tokio::time::sleep(late).await;
-        assert_eq!(kept(&fake), "mine");
+        assert_eq!(stored(&fake), "mine");
         fake.clear_faults();
         mine(create(&*bucket, "mine").await);
         // Another writer does not mistake it for its own.
@@ -319,13 +319,13 @@ async fn a_create_applied_after_the_caller_gave_up_is_found_by_a_retry() {
 /// Permanent errors are returned immediately, with the remedy.
 #[tokio::test(flavor = "multi_thread")]
 async fn permanent_errors_are_not_retried() {
-    both(async |fake, bucket| {
-        for (status, says) in [(403, "permission"), (400, "400"), (501, "501")] {
+    on_every_dialect(async |fake, bucket| {
+        for (status, expected_text) in [(403, "permission"), (400, "400"), (501, "501")] {
             let hits = fake.inject(Fault::new(Calls::new(Op::Put, KEY), FaultKind::StatusBefore(status)));
             let started = Instant::now();
             let error = create(&*bucket, "mine").await.unwrap_err();
             assert_eq!((error.kind, hits.hits()), (ErrorKind::Refused, 1), "{error}");
-            assert!(error.to_string().contains(says), "{error}");
+            assert!(error.to_string().contains(expected_text), "{error}");
             assert!(started.elapsed() < RETRY_MAX_AGE / 2);
             fake.clear_faults();
         }
@@ -377,7 +377,7 @@ async fn an_expired_token_is_a_transient_error() {
 /// `object_store` fails a whole listing for one key that is not a valid path.
 #[tokio::test(flavor = "multi_thread")]
 async fn listings_skip_foreign_keys() {
-    both(async |fake, bucket| {
+    on_every_dialect(async |fake, bucket| {
         let strange = ["log/", "log//1", "log/1//2", "log/1/", "log/../1", "log/1&2", "log/a b"];
         for key in strange.into_iter().chain(["log/1", "log/1-2", "log/3"]) {
             fake.put_object(key, "x");
@@ -404,7 +404,7 @@ async fn large_objects_are_read_whole() {
 /// Reads and listings retry automatically, even in the middle of a body or between pages.
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_survive_interruptions() {
-    both(async |fake, bucket| {
+    on_every_dialect(async |fake, bucket| {
         let bytes: Vec<u8> = (0..3_000_000_u32).map(|n| (n % 241) as u8).collect();
         fake.put_object("big", bytes.clone());
         let get = |kind| Fault::new(Calls::new(Op::Get, "big"), kind).once();
@@ -443,7 +443,7 @@ async fn reads_survive_interruptions() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn streaming_uploads_survive_interruptions() {
-    both(async |fake, bucket| {
+    on_every_dialect(async |fake, bucket| {
         let bytes: Vec<u8> = (0..20_000_000_u32).map(|n| (n % 239) as u8).collect();
         for (n, (op, kind)) in [
             (Op::Part, FaultKind::StatusBefore(503)),
@@ -495,7 +495,7 @@ async fn any_fault_on_any_write_gives_the_same_final_state() {
             assert_eq!(hits.hits(), 1);
             assert_eq!(fake.object("log/1").unwrap(), "chunk 1", "{dialect:?} {kind:?} {nth}");
             assert_eq!(fake.object("log/2").unwrap(), "chunk 2", "{dialect:?} {kind:?} {nth}");
-            assert_eq!(kept(&fake), "manifest, nonce 2", "{dialect:?} {kind:?} {nth}");
+            assert_eq!(stored(&fake), "manifest, nonce 2", "{dialect:?} {kind:?} {nth}");
             // The key remains taken.
             assert_eq!(b.create("log/1", Bytes::new()).await.unwrap(), CreateOutcome::Exists);
         }))
@@ -541,7 +541,7 @@ async fn a_throttled_write_is_retried_without_back_off_at_first() {
 /// Callers repeat a lost race at once, so they would spin.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_swap_that_is_always_refused_from_the_current_version_is_an_error() {
-    both(async |fake, bucket| {
+    on_every_dialect(async |fake, bucket| {
         let version = mine(create(&*bucket, "first").await);
         fake.set_conditions(Conditions::SwapRefused);
         let error = swap(&*bucket, &version, "second").await.unwrap_err();
@@ -553,13 +553,13 @@ async fn a_swap_that_is_always_refused_from_the_current_version_is_an_error() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_swap_that_is_briefly_refused_from_the_current_version_succeeds() {
-    both(async |fake, bucket| {
+    on_every_dialect(async |fake, bucket| {
         let version = mine(create(&*bucket, "first").await);
         // Only the 412s count towards the limit.
         fake.inject(put_fault(FaultKind::StatusBefore(409)).times(3));
         fake.inject(put_fault(FaultKind::StatusBefore(412)).times(3));
         mine(swap(&*bucket, &version, "second").await);
-        assert_eq!(kept(&fake), "second");
+        assert_eq!(stored(&fake), "second");
     })
     .await;
 }

@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use support::*;
 
 const SMALL_PARTS: SnapshotOptions = SnapshotOptions { part_bytes_target: 600, parallel: 3 };
-const FOLD: FoldPolicy = FoldPolicy {
+const MERGE: FoldPolicy = FoldPolicy {
     chunk_bytes_max: 1_000,
     run_chunks_min: 2,
     run_chunks_max: 6,
@@ -39,7 +39,7 @@ async fn snapshot(w: &Writer, known: Option<&CheckedSnapshot>) -> CheckedSnapsho
     snapshot_of(w, w.rows(), known, 0).await
 }
 
-async fn clean(w: &Writer, newest: &CheckedSnapshot) -> CleanupReport {
+async fn collect_garbage(w: &Writer, newest: &CheckedSnapshot) -> CleanupReport {
     let report = Cleaner::new(w.log.clone()).run(Some(newest), &NO_RETENTION).await.unwrap();
     assert!(report.bad.is_empty(), "{:?}", report.bad);
     report
@@ -176,7 +176,7 @@ async fn only_one_of_two_concurrent_snapshots_passes_its_check() {
     w.append(1).await;
     let next = snapshot(&w, Some(&base)).await;
     assert_eq!(next.manifest().base, None);
-    clean(&w, &next).await;
+    collect_garbage(&w, &next).await;
     assert_restores(&w.bucket, &w, "cleaned").await;
     assert!(check_snapshot(&dynamic(&w.bucket), CLUSTER, next.index(), None).await.is_ok());
 }
@@ -252,7 +252,7 @@ fn seals(w: &Writer) -> Vec<String> {
 #[tokio::test]
 async fn seals_and_the_newest_chunk_stay() {
     let mut w = history().await;
-    fold_all(&w.log, &FOLD).await.unwrap();
+    fold_all(&w.log, &MERGE).await.unwrap();
     Cleaner::new(w.log.clone()).run(None, &NO_RETENTION).await.unwrap();
     assert_restores(&w.bucket, &w, "folded").await;
     let newest = |w: &Writer| keys::chunk(w.at.seq);
@@ -265,7 +265,7 @@ async fn seals_and_the_newest_chunk_stay() {
     let mut known = None;
     for _ in 0..3 {
         let checked = snapshot(&w, known.as_ref()).await;
-        clean(&w, &checked).await;
+        collect_garbage(&w, &checked).await;
         assert_restores(&w.bucket, &w, "cleaned").await;
         known = Some(checked);
         w.append(3).await;
@@ -278,8 +278,8 @@ async fn seals_and_the_newest_chunk_stay() {
     assert_eq!(list_snapshots(&*w.bucket).await.unwrap().len(), 2);
     // The newest chunk stays even when the snapshot covers the whole log.
     let checked = snapshot(&w, known.as_ref()).await;
-    clean(&w, &checked).await;
-    clean(&w, &checked).await;
+    collect_garbage(&w, &checked).await;
+    collect_garbage(&w, &checked).await;
     assert!(w.bucket.keys_below(keys::LOG).contains(&newest(&w)));
 }
 
@@ -288,10 +288,10 @@ async fn a_seal_alone_at_the_end_stays_as_well() {
     let mut w = history().await;
     w.seal(5).await;
     let checked = snapshot(&w, None).await;
-    clean(&w, &checked).await;
-    clean(&w, &checked).await;
+    collect_garbage(&w, &checked).await;
+    collect_garbage(&w, &checked).await;
     w.seal(6).await;
-    clean(&w, &checked).await;
+    collect_garbage(&w, &checked).await;
     let seals: Vec<String> = [1, 14, 24, 25].map(|seq| keys::chunk(ChunkSeq(seq))).to_vec();
     assert_eq!(w.bucket.keys_below(keys::LOG), seals);
     assert_restores(&w.bucket, &w, "only seals").await;
@@ -327,7 +327,7 @@ async fn an_interrupted_garbage_collection_makes_progress() {
     let log = ObjectLog::new(Arc::new(refuses), CLUSTER);
     assert!(Cleaner::new(log).run(Some(&checked), &NO_RETENTION).await.is_err());
     assert_eq!(w.bucket.keys_below(keys::LOG).len(), 100);
-    clean(&w, &checked).await;
+    collect_garbage(&w, &checked).await;
     assert_eq!(w.bucket.keys_below(keys::LOG).len(), 1, "the newest");
 }
 
@@ -346,7 +346,7 @@ async fn garbage_collection_keeps_referenced_parts_and_those_being_written() {
         let index = LogIndex(checked.index().0 + 1);
         let unfinished = keys::snapshot_part(index, netsy_api::ids::Position(1), &"ab".repeat(32));
         w.bucket.put(&unfinished, "part");
-        clean(&w, &checked).await;
+        collect_garbage(&w, &checked).await;
         assert!(w.bucket.keys().contains(&unfinished));
         check_snapshot(&dynamic(&w.bucket), CLUSTER, checked.index(), None).await.unwrap();
         let mut sink = Collect::default();
@@ -371,7 +371,7 @@ async fn garbage_collection_keeps_referenced_parts_and_those_being_written() {
 #[tokio::test]
 async fn a_damaged_segment_keeps_its_chunks() {
     let w = history().await;
-    fold_all(&w.log, &FOLD).await.unwrap();
+    fold_all(&w.log, &MERGE).await.unwrap();
     let segment = w.bucket.keys_below(keys::SEGMENTS)[0].clone();
     w.bucket.change(&segment, |bytes| bytes[70] ^= 1);
     let report = Cleaner::new(w.log.clone()).run(None, &NO_RETENTION).await.unwrap();
@@ -439,7 +439,7 @@ async fn a_conflict_with_a_deleted_chunk_is_reported_as_deleted() {
 async fn background(bucket: &Arc<MemBucket>, w: &Writer, known: Option<&CheckedSnapshot>) -> Option<CheckedSnapshot> {
     let log = ObjectLog::new(bucket.clone(), CLUSTER);
     let mut cleaner = Cleaner::new(log.clone());
-    fold_all(&log, &FOLD).await.ok()?;
+    fold_all(&log, &MERGE).await.ok()?;
     cleaner.run(known, &NO_RETENTION).await.ok()?;
     let checked = match write_snapshot(&dynamic(bucket), w.spec(0), stream_of(w.rows()), known, SMALL_PARTS).await {
         Ok(checked) => checked,
@@ -485,12 +485,12 @@ async fn a_stop_at_any_call_leaves_a_bucket_that_restores() {
         calls
     };
     assert!(calls > 50, "{calls}");
-    for lands in [false, true] {
+    for applies in [false, true] {
         for stop in 1..=calls {
-            let context = format!("stopped at call {stop} of {calls}, which lands: {lands}");
+            let context = format!("stopped at call {stop} of {calls}, which lands: {applies}");
             let bucket = before.copy_of();
             bucket.stop_at.store(stop, SeqCst);
-            bucket.last_call_lands.store(lands, SeqCst);
+            bucket.last_call_applies.store(applies, SeqCst);
             assert!(background(&bucket, &w, Some(&second)).await.is_none(), "{context}");
             bucket.stop_at.store(0, SeqCst);
             assert_restores(&bucket, &w, &context).await;
@@ -501,8 +501,8 @@ async fn a_stop_at_any_call_leaves_a_bucket_that_restores() {
             check_snapshot(&dynamic(&bucket), CLUSTER, checked.index(), None).await.unwrap();
             let newest = keys::chunk(w.at.seq);
             let deleted = bucket.deleted.lock().unwrap().clone();
-            let sacred = seals(&w).into_iter().chain([newest]);
-            for key in sacred {
+            let protected = seals(&w).into_iter().chain([newest]);
+            for key in protected {
                 assert!(!deleted.contains(&key), "{context}: {key} was deleted");
             }
         }

@@ -3,7 +3,7 @@
 //! The history is everything that the bucket holds beside the newest snapshot: the log, and the parts that only older
 //! snapshots name. The limit only expires snapshots earlier than their age would, so the rules for deleting are unchanged.
 
-use super::{Cleaner, CleanupPolicy, Kept, SNAPSHOTS_MIN};
+use super::{Cleaner, CleanupPolicy, SNAPSHOTS_MIN, SnapshotInfo};
 use crate::bucket::StoreError;
 use crate::object_log::LogListing;
 use crate::read::ReadError;
@@ -42,7 +42,7 @@ impl Cleaner {
     pub async fn history_size(&mut self) -> Result<HistorySize, StoreError> {
         let (indexes, _) = self.list_snapshots().await?;
         for index in indexes {
-            if let Err(ReadError::Store(error)) = self.kept(index).await {
+            if let Err(ReadError::Store(error)) = self.snapshot_info(index).await {
                 return Err(error);
             }
         }
@@ -60,12 +60,12 @@ impl Cleaner {
 pub(super) fn apply(
     limit: u64,
     log: &LogListing,
-    older: &[(LogIndex, &Kept)],
-    newest: &Kept,
+    older: &[(LogIndex, &SnapshotInfo)],
+    newest: &SnapshotInfo,
     policy: &CleanupPolicy,
     expired: &mut Vec<LogIndex>,
 ) -> bool {
-    let mut kept: Vec<(LogIndex, &Kept)> = Vec::new();
+    let mut kept: Vec<(LogIndex, &SnapshotInfo)> = Vec::new();
     for &(index, snapshot) in older {
         // Age thins snapshots out by time. Under heavy writes that would leave none to shorten the history to.
         let distance =
@@ -96,7 +96,7 @@ pub(super) fn apply(
 }
 
 /// The bytes of the parts that `snapshots` name and `newest` does not.
-fn parts_bytes<'a>(snapshots: impl Iterator<Item = &'a Kept>, newest: &Kept) -> u64 {
+fn parts_bytes<'a>(snapshots: impl Iterator<Item = &'a SnapshotInfo>, newest: &SnapshotInfo) -> u64 {
     let parts = snapshots.flat_map(|snapshot| &snapshot.parts).filter(|(key, _)| !newest.parts.contains_key(*key));
     parts.collect::<HashMap<_, _>>().into_values().sum()
 }

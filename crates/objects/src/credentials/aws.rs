@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredentialProvider};
 
-use super::{env, outlasting_sleep, retry};
+use super::{env, rebuilt_after_suspend, retry};
 use crate::bucket::{Result, StoreError};
 use crate::provider::{Wire, chain, dns_suffix};
 
@@ -49,7 +49,7 @@ pub(crate) async fn provider(builder: &AmazonS3Builder, wire: &Wire) -> Result<F
     if let Some(endpoint) = env("AWS_METADATA_ENDPOINT").or_else(|| env("AWS_EC2_METADATA_SERVICE_ENDPOINT")) {
         builder = builder.with_metadata_endpoint(endpoint.trim_end_matches('/'));
     }
-    let provider = outlasting_sleep(move || {
+    let provider = rebuilt_after_suspend(move || {
         let store = builder.clone().build().map_err(|e| StoreError::refused("open", "", chain(&e)))?;
         Ok(Arc::clone(store.credentials()))
     })?;

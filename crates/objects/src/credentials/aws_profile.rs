@@ -30,7 +30,7 @@ const EXPIRY_MARGIN: Duration = Duration::from_secs(300);
 /// Credentials without an expiry time are refreshed after this long.
 const UNDATED_AGE_MAX: Duration = Duration::from_secs(900);
 /// Size limit for a token service's response.
-const ANSWER_BYTES_MAX: usize = 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
 /// The selected profile's region. Reads files only.
 pub(crate) async fn region() -> Option<String> {
@@ -48,7 +48,7 @@ pub(crate) async fn provider(why: &str, region: Option<String>, wire: &Wire) -> 
         return Err(StoreError::refused("open", "", format_args!("{why}, but it provides no credentials")));
     };
     Ok(Found {
-        provider: Arc::new(Bridge { provider, why: why.to_string(), kept: Mutex::new(None) }),
+        provider: Arc::new(Bridge { provider, why: why.to_string(), cached: Mutex::new(None) }),
         region: config.region().map(|r| r.as_ref().to_string()),
     })
 }
@@ -57,7 +57,7 @@ pub(crate) async fn provider(why: &str, region: Option<String>, wire: &Wire) -> 
 struct Bridge {
     provider: SharedCredentialsProvider,
     why: String,
-    kept: Mutex<Option<(Arc<AwsCredential>, SystemTime)>>,
+    cached: Mutex<Option<(Arc<AwsCredential>, SystemTime)>>,
 }
 
 #[async_trait]
@@ -66,9 +66,9 @@ impl CredentialProvider for Bridge {
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
         // The lock is held during the fetch, so that one fetch serves all waiters.
-        let mut kept = self.kept.lock().await;
+        let mut cached = self.cached.lock().await;
         let now = SystemTime::now();
-        if let Some((credential, until)) = &*kept
+        if let Some((credential, until)) = &*cached
             && *until > now
         {
             return Ok(Arc::clone(credential));
@@ -87,7 +87,7 @@ impl CredentialProvider for Bridge {
             Some(expiry) => (expiry - EXPIRY_MARGIN).max(now + expiry.duration_since(now).unwrap_or_default() / 2),
             None => now + UNDATED_AGE_MAX,
         };
-        *kept = Some((Arc::clone(&credential), until));
+        *cached = Some((Arc::clone(&credential), until));
         Ok(credential)
     }
 }
@@ -112,17 +112,17 @@ impl HttpConnector for Client {
             let request = http::Request::from_parts(parts, body);
             let mut request = reqwest::Request::try_from(request).map_err(|e| ConnectorError::user(Box::new(e)))?;
             *request.timeout_mut() = Some(TIMEOUT);
-            let answer = client.execute(request).await.map_err(|e| {
+            let response = client.execute(request).await.map_err(|e| {
                 let timed_out = e.is_timeout();
                 let e = Box::new(e.without_url());
                 if timed_out { ConnectorError::timeout(e) } else { ConnectorError::io(e) }
             })?;
-            let answer: http::Response<reqwest::Body> = answer.into();
-            let (parts, body) = answer.into_parts();
-            let body = http_body_util::Limited::new(body, ANSWER_BYTES_MAX);
+            let response: http::Response<reqwest::Body> = response.into();
+            let (parts, body) = response.into_parts();
+            let body = http_body_util::Limited::new(body, RESPONSE_BYTES_MAX);
             let body = body.collect().await.map_err(ConnectorError::io)?.to_bytes();
-            let answer = http::Response::from_parts(parts, SdkBody::from(body));
-            HttpResponse::try_from(answer).map_err(|e| ConnectorError::other(Box::new(e), None))
+            let response = http::Response::from_parts(parts, SdkBody::from(body));
+            HttpResponse::try_from(response).map_err(|e| ConnectorError::other(Box::new(e), None))
         })
     }
 }

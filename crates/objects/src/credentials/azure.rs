@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use object_store::azure::{AzureConfigKey, AzureCredentialProvider, MicrosoftAzureBuilder};
 
-use super::{env, outlasting_sleep, retry};
+use super::{env, rebuilt_after_suspend, retry};
 use crate::bucket::{Result, StoreError};
 use crate::provider::{Wire, chain};
 
@@ -57,7 +57,7 @@ pub(crate) fn provider(wire: &Wire) -> Result<AzureCredentialProvider> {
         .with_container_name("unused")
         .with_retry(retry())
         .with_http_connector(wire.clone());
-    outlasting_sleep(move || {
+    rebuilt_after_suspend(move || {
         let store =
             builder.clone().build().map_err(|e| refuse(format!("check the AZURE_* credentials: {}", chain(&e))))?;
         Ok(Arc::clone(store.credentials()))

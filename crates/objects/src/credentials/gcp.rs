@@ -11,7 +11,7 @@ use std::sync::Arc;
 use object_store::StaticCredentialProvider;
 use object_store::gcp::{GcpCredential, GcpCredentialProvider, GoogleCloudStorageBuilder};
 
-use super::{env, outlasting_sleep, retry};
+use super::{env, rebuilt_after_suspend, retry};
 use crate::bucket::{Result, StoreError};
 use crate::provider::{Wire, chain};
 
@@ -23,10 +23,10 @@ pub(crate) async fn provider(endpoint: Option<&str>, wire: &Wire) -> Result<GcpC
     if let Some((path, kind)) = file_kind()?
         && !matches!(kind.as_str(), "service_account" | "authorized_user")
     {
-        return outlasting_sleep(move || other_kind(&path, &kind));
+        return rebuilt_after_suspend(move || other_kind(&path, &kind));
     }
     let wire = wire.clone();
-    outlasting_sleep(move || {
+    rebuilt_after_suspend(move || {
         let built = GoogleCloudStorageBuilder::from_env()
             .with_bucket_name("unused")
             .with_retry(retry())

@@ -18,13 +18,13 @@ use crate::provider::chain;
 
 /// How long credentials stay usable after a provider returned them: providers refresh at least four minutes before
 /// expiry. With shorter-lived credentials, a call may be rejected and is then retried.
-const GOOD_FOR: Duration = Duration::from_secs(180);
+const VALID_FOR: Duration = Duration::from_secs(180);
 /// Backoff after a failed refresh.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 type Last<T> = Mutex<Option<(Arc<T>, Instant)>>;
 
-struct Kept<T> {
+struct Fallback<T> {
     inner: Arc<dyn CredentialProvider<Credential = T>>,
     /// The credentials that `inner` last returned, and when.
     last: Arc<Last<T>>,
@@ -33,33 +33,33 @@ struct Kept<T> {
 }
 
 /// Wraps `inner`, falling back to its last credentials when it cannot return any immediately.
-pub(crate) fn kept<T: Send + Sync + 'static>(
+pub(crate) fn with_fallback<T: Send + Sync + 'static>(
     inner: Arc<dyn CredentialProvider<Credential = T>>,
 ) -> Arc<dyn CredentialProvider<Credential = T>> {
-    Arc::new(Kept { inner, last: Arc::default(), failed: Arc::default() })
+    Arc::new(Fallback { inner, last: Arc::default(), failed: Arc::default() })
 }
 
 /// Omits the credentials.
-impl<T> fmt::Debug for Kept<T> {
+impl<T> fmt::Debug for Fallback<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Kept").finish_non_exhaustive()
     }
 }
 
 #[async_trait]
-impl<T: Send + Sync + 'static> CredentialProvider for Kept<T> {
+impl<T: Send + Sync + 'static> CredentialProvider for Fallback<T> {
     type Credential = T;
 
     async fn get_credential(&self) -> object_store::Result<Arc<T>> {
-        let last = self.last.lock().clone().filter(|(_, given)| given.elapsed() < GOOD_FOR);
-        let Some((last, _)) = last else { return ask(&*self.inner, &self.last).await };
+        let last = self.last.lock().clone().filter(|(_, given)| given.elapsed() < VALID_FOR);
+        let Some((last, _)) = last else { return fetch(&*self.inner, &self.last).await };
         let Ok(mut failed) = Arc::clone(&self.failed).try_lock_owned() else { return Ok(last) };
         if failed.is_some_and(|at| at.elapsed() < RETRY_PAUSE) {
             return Ok(last);
         }
-        let (inner, kept) = (Arc::clone(&self.inner), Arc::clone(&self.last));
-        let mut asked = async move {
-            *failed = match ask(&*inner, &kept).await {
+        let (inner, cached) = (Arc::clone(&self.inner), Arc::clone(&self.last));
+        let mut refresh = async move {
+            *failed = match fetch(&*inner, &cached).await {
                 Ok(_) => None,
                 Err(error) => {
                     tracing::warn!(
@@ -73,15 +73,15 @@ impl<T: Send + Sync + 'static> CredentialProvider for Kept<T> {
         }
         .boxed();
         // Usually `inner` has them cached. Otherwise the fetch continues in the background.
-        if (&mut asked).now_or_never().is_none() {
-            tokio::spawn(asked);
+        if (&mut refresh).now_or_never().is_none() {
+            tokio::spawn(refresh);
         }
         let newest = self.last.lock().as_ref().map(|(credential, _)| Arc::clone(credential));
         Ok(newest.unwrap_or(last))
     }
 }
 
-async fn ask<T>(inner: &dyn CredentialProvider<Credential = T>, last: &Last<T>) -> object_store::Result<Arc<T>> {
+async fn fetch<T>(inner: &dyn CredentialProvider<Credential = T>, last: &Last<T>) -> object_store::Result<Arc<T>> {
     let found = inner.get_credential().await.map_err(|error| classified(&error))?;
     *last.lock() = Some((Arc::clone(&found), Instant::now()));
     Ok(found)
@@ -118,11 +118,11 @@ mod tests {
     /// The credentials returned as the service goes through `steps`. 0 stands for an error.
     async fn given(steps: &[Now]) -> Vec<u8> {
         let service = Arc::new(Service(Mutex::new(Now::Fails)));
-        let kept = kept::<u8>(service.clone());
+        let cached = with_fallback::<u8>(service.clone());
         let mut all = Vec::new();
         for &step in steps {
             *service.0.lock() = step;
-            let got = tokio::time::timeout(Duration::from_secs(10), kept.get_credential()).await;
+            let got = tokio::time::timeout(Duration::from_secs(10), cached.get_credential()).await;
             all.push(got.expect("nobody waits for the service").map_or(0, |number| *number));
         }
         all

@@ -14,8 +14,8 @@ use std::time::Duration;
 use object_store::RetryConfig;
 
 pub(crate) use self::failure::failure_kind;
-pub(crate) use self::keep::kept;
-use self::sleep::outlasting_sleep;
+pub(crate) use self::keep::with_fallback;
+use self::sleep::rebuilt_after_suspend;
 
 /// Timeout of one call to a token or metadata service.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);

@@ -14,19 +14,19 @@ use parking_lot::Mutex;
 use crate::bucket::Result;
 
 /// Shorter suspends do not matter, because tokens are refreshed minutes before they expire.
-const SLEPT_MIN: Duration = Duration::from_secs(60);
+const SUSPEND_MIN: Duration = Duration::from_secs(60);
 
 type Provider<T> = Arc<dyn CredentialProvider<Credential = T>>;
 type Make<T> = Box<dyn Fn() -> Result<Provider<T>> + Send + Sync>;
 
 /// Wraps the provider that `make` builds, and rebuilds it, with an empty token cache, after a suspend.
-pub(crate) fn outlasting_sleep<T: Send + Sync + 'static>(
+pub(crate) fn rebuilt_after_suspend<T: Send + Sync + 'static>(
     make: impl Fn() -> Result<Provider<T>> + Send + Sync + 'static,
 ) -> Result<Provider<T>> {
-    Ok(Arc::new(Awake::new(make)?))
+    Ok(Arc::new(SuspendAware::new(make)?))
 }
 
-struct Awake<T> {
+struct SuspendAware<T> {
     make: Make<T>,
     made: Mutex<Made<T>>,
 }
@@ -44,21 +44,21 @@ impl<T> Made<T> {
     }
 
     /// Also true after a step of the wall clock, where a new token does no harm.
-    fn slept_since(&self) -> bool {
-        self.wall.elapsed().unwrap_or_default().abs_diff(self.at.elapsed()) >= SLEPT_MIN
+    fn was_suspended(&self) -> bool {
+        self.wall.elapsed().unwrap_or_default().abs_diff(self.at.elapsed()) >= SUSPEND_MIN
     }
 }
 
-impl<T> Awake<T> {
+impl<T> SuspendAware<T> {
     fn new(make: impl Fn() -> Result<Provider<T>> + Send + Sync + 'static) -> Result<Self> {
         let made = Mutex::new(Made::now(make()?));
-        Ok(Awake { make: Box::new(make), made })
+        Ok(SuspendAware { make: Box::new(make), made })
     }
 
     fn provider(&self) -> Provider<T> {
         let mut made = self.made.lock();
         // If rebuilding fails (a file is missing, say), the old provider reports it once its token is rejected.
-        if made.slept_since()
+        if made.was_suspended()
             && let Ok(provider) = (self.make)()
         {
             *made = Made::now(provider);
@@ -68,14 +68,14 @@ impl<T> Awake<T> {
 }
 
 /// Omits the credentials.
-impl<T> fmt::Debug for Awake<T> {
+impl<T> fmt::Debug for SuspendAware<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Awake").finish_non_exhaustive()
     }
 }
 
 #[async_trait]
-impl<T: Send + Sync + 'static> CredentialProvider for Awake<T> {
+impl<T: Send + Sync + 'static> CredentialProvider for SuspendAware<T> {
     type Credential = T;
 
     async fn get_credential(&self) -> object_store::Result<Arc<T>> {
@@ -98,7 +98,7 @@ mod tests {
         let make = move || -> Result<Provider<u8>> {
             Ok(Arc::new(StaticCredentialProvider::new(tokens.fetch_add(1, Ordering::Relaxed))))
         };
-        let awake = Awake::new(make).unwrap();
+        let awake = SuspendAware::new(make).unwrap();
         assert_eq!(*awake.get_credential().await.unwrap(), 0);
         assert_eq!(*awake.get_credential().await.unwrap(), 0);
         // Simulate an hour's suspend, during which only the wall clock advances.

@@ -13,7 +13,7 @@ pub fn checksum(bytes: &[u8]) -> u64 {
     digest.finalize()
 }
 
-const MASK_TURN: u32 = 27;
+const MASK_ROTATION: u32 = 27;
 const MASK_ADD: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// Masks a frame's checksum for storage.
@@ -22,7 +22,7 @@ const MASK_ADD: u64 = 0x9e37_79b9_7f4a_7c15;
 /// only on the lengths of its records, and two records of equal length could be swapped undetected. Rotating and adding
 /// a constant prevents that.
 pub fn mask(crc: u64) -> u64 {
-    crc.rotate_right(MASK_TURN).wrapping_add(MASK_ADD)
+    crc.rotate_right(MASK_ROTATION).wrapping_add(MASK_ADD)
 }
 
 /// The CRC of a concatenation, from those of its halves and the length of the second in bytes.

@@ -202,7 +202,7 @@ pub(super) fn read_header(bytes: &Bytes) -> Result<(FileHeader, usize), FormatEr
 }
 
 /// The memory that a chunk's or segment's entries need once decoded, in bytes, according to its header.
-pub(crate) fn unpacked_bytes(bytes: &Bytes) -> Result<u64, FormatError> {
+pub(crate) fn decoded_size(bytes: &Bytes) -> Result<u64, FormatError> {
     let (header, _) = read_header(bytes)?;
     let mutations = header.last_position.saturating_add(1).saturating_sub(header.first_position);
     let structs = (header.records_count as u64 * size_of::<Entry>() as u64)
@@ -224,48 +224,48 @@ pub(crate) struct FileReader {
 ///
 /// Faulting in fresh memory costs more than decompressing into it.
 #[derive(Default)]
-pub struct Rooms(Mutex<Vec<Vec<u8>>>);
+pub struct BufferPool(Mutex<Vec<Vec<u8>>>);
 
 /// Maximum number of idle buffers.
-const ROOMS_MAX: usize = 4;
+const IDLE_BUFFERS_MAX: usize = 4;
 /// Minimum capacity of a buffer, in bytes. Nearly all snapshot parts fit into half of it.
-const ROOM_BYTES: usize = 64 << 20;
+const BUFFER_BYTES_MIN: usize = 64 << 20;
 
-impl Rooms {
+impl BufferPool {
     /// Returns an empty buffer with a capacity of at least `bytes`.
     fn take(&self, bytes: usize) -> Result<Vec<u8>, TryReserveError> {
-        let mut kept = self.0.lock();
+        let mut idle = self.0.lock();
         // Prefer the most recently used buffer, which may still be in the CPU cache.
-        let fits = kept.iter().rposition(|room| room.capacity() >= bytes);
-        if let Some(room) = fits.map(|at| kept.remove(at)) {
-            return Ok(room);
+        let fits = idle.iter().rposition(|buffer| buffer.capacity() >= bytes);
+        if let Some(buffer) = fits.map(|at| idle.remove(at)) {
+            return Ok(buffer);
         }
-        let mut room = Vec::new();
+        let mut buffer = Vec::new();
         // Large enough to be reused for other files. Unused capacity costs only address space.
-        room.try_reserve_exact(bytes.max(ROOM_BYTES))?;
-        Ok(room)
+        buffer.try_reserve_exact(bytes.max(BUFFER_BYTES_MIN))?;
+        Ok(buffer)
     }
 }
 
 /// A body that returns its buffer to the pool when its last slice is dropped.
-struct Lent {
+struct PooledBuffer {
     body: Vec<u8>,
-    rooms: Arc<Rooms>,
+    pool: Arc<BufferPool>,
 }
 
-impl AsRef<[u8]> for Lent {
+impl AsRef<[u8]> for PooledBuffer {
     fn as_ref(&self) -> &[u8] {
         &self.body
     }
 }
 
-impl Drop for Lent {
+impl Drop for PooledBuffer {
     fn drop(&mut self) {
         let mut body = std::mem::take(&mut self.body);
         body.clear();
-        let mut kept = self.rooms.0.lock();
-        if kept.len() < ROOMS_MAX {
-            kept.push(body);
+        let mut idle = self.pool.0.lock();
+        if idle.len() < IDLE_BUFFERS_MAX {
+            idle.push(body);
         }
     }
 }
@@ -275,9 +275,9 @@ impl FileReader {
         Self::open_in(bytes, expected, None)
     }
 
-    /// Like `open`, but decompresses into a buffer from `rooms`, if given.
-    pub(super) fn open_in(bytes: &Bytes, expected: Kind, rooms: Option<&Arc<Rooms>>) -> Result<Self, FormatError> {
-        let reader = Self::open_any(bytes, rooms)?;
+    /// Like `open`, but decompresses into a buffer from `pool`, if given.
+    pub(super) fn open_in(bytes: &Bytes, expected: Kind, pool: Option<&Arc<BufferPool>>) -> Result<Self, FormatError> {
+        let reader = Self::open_any(bytes, pool)?;
         if reader.header.kind != expected as i32 {
             return Err(FormatError::invalid(format!(
                 "a {} was expected, this is kind {} ({})",
@@ -289,8 +289,8 @@ impl FileReader {
         Ok(reader)
     }
 
-    fn open_any(bytes: &Bytes, rooms: Option<&Arc<Rooms>>) -> Result<Self, FormatError> {
-        let checksum = check_whole(bytes)?;
+    fn open_any(bytes: &Bytes, pool: Option<&Arc<BufferPool>>) -> Result<Self, FormatError> {
+        let checksum = verify_file_checksum(bytes)?;
         let (header, header_bytes) = read_header(bytes)?;
         let end = bytes.len() - CRC_BYTES;
         if header_bytes > end {
@@ -299,7 +299,7 @@ impl FileReader {
         let stored = bytes.slice(header_bytes..end);
         let body = match Compression::try_from(header.compression) {
             Ok(Compression::None) => stored,
-            Ok(Compression::Zstd) => decompress(&stored, header.body_bytes, rooms)?,
+            Ok(Compression::Zstd) => decompress(&stored, header.body_bytes, pool)?,
             _ => return Err(FormatError::unsupported(format!("compression number {}", header.compression))),
         };
         if body.len() as u64 != header.body_bytes {
@@ -313,10 +313,10 @@ impl FileReader {
     }
 
     /// A lenient `open` for `netsy inspect`: continues past errors, and returns them.
-    pub(crate) fn open_faulty(bytes: &Bytes) -> Result<(Self, Vec<FormatError>), FormatError> {
+    pub(crate) fn open_lenient(bytes: &Bytes) -> Result<(Self, Vec<FormatError>), FormatError> {
         let mut faults = Vec::new();
         let (header, header_bytes) = read_header(bytes)?;
-        let checksum = check_whole(bytes).unwrap_or_else(|fault| {
+        let checksum = verify_file_checksum(bytes).unwrap_or_else(|fault| {
             faults.push(fault);
             0
         });
@@ -387,7 +387,7 @@ impl FileReader {
 }
 
 /// Verifies the checksum of the whole file, and returns it.
-fn check_whole(bytes: &Bytes) -> Result<u64, FormatError> {
+fn verify_file_checksum(bytes: &Bytes) -> Result<u64, FormatError> {
     if bytes.len() < FRAME_BYTES_MIN + CRC_BYTES {
         return Err(FormatError::damaged(format!("only {} bytes: truncated or not a netsy file", bytes.len())));
     }
@@ -408,7 +408,7 @@ fn check_whole(bytes: &Bytes) -> Result<u64, FormatError> {
     )))
 }
 
-fn decompress(stored: &[u8], body_bytes: u64, rooms: Option<&Arc<Rooms>>) -> Result<Bytes, FormatError> {
+fn decompress(stored: &[u8], body_bytes: u64, pool: Option<&Arc<BufferPool>>) -> Result<Bytes, FormatError> {
     // Require exactly one frame, whose declared content size matches the header. That size determines the allocation,
     // which is at most a few times as large.
     let frame_bytes = zstd::zstd_safe::find_frame_compressed_size(stored)
@@ -426,14 +426,14 @@ fn decompress(stored: &[u8], body_bytes: u64, rooms: Option<&Arc<Rooms>>) -> Res
         )));
     }
     let mut exact = Vec::new();
-    let room = match rooms {
-        Some(rooms) => rooms.take(body_bytes as usize),
+    let buffer = match pool {
+        Some(pool) => pool.take(body_bytes as usize),
         None => exact.try_reserve_exact(body_bytes as usize).map(|()| exact),
     };
-    let mut body = room.map_err(|_| FormatError::too_large(format!("no memory for a body of {body_bytes} bytes")))?;
+    let mut body = buffer.map_err(|_| FormatError::too_large(format!("no memory for a body of {body_bytes} bytes")))?;
     decompress_to(stored, &mut body).map_err(|e| FormatError::damaged(format!("the compressed body: {e}")))?;
-    Ok(match rooms {
-        Some(rooms) => Bytes::from_owner(Lent { body, rooms: rooms.clone() }),
+    Ok(match pool {
+        Some(pool) => Bytes::from_owner(PooledBuffer { body, pool: pool.clone() }),
         None => body.into(),
     })
 }

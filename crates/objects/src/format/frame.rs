@@ -76,12 +76,12 @@ impl FrameReader {
         let damaged = |reason: String| FormatError::damaged(format!("{} at byte {}: {reason}", what(), self.at));
         let (len, len_bytes) =
             read_varint(rest).ok_or_else(|| damaged("its length is truncated or not a number".to_string()))?;
-        let room = rest
+        let available = rest
             .len()
             .checked_sub(len_bytes + CRC_BYTES)
             .ok_or_else(|| damaged(format!("only {} bytes are left", rest.len())))?;
-        if len > room as u64 {
-            return Err(damaged(format!("it should have {len} bytes, {room} are left")));
+        if len > available as u64 {
+            return Err(damaged(format!("it should have {len} bytes, {available} are left")));
         }
         if len > len_max as u64 {
             return Err(FormatError::too_large(format!(

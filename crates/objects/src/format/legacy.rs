@@ -137,9 +137,9 @@ pub(super) fn crc(message: &impl Message) -> u64 {
 fn next(bytes: &Bytes, at: &mut usize) -> Result<Bytes, String> {
     let rest = &bytes[*at..];
     let (len, len_bytes) = read_varint(rest).ok_or("its length is cut off or not a number")?;
-    let room = rest.len() - len_bytes;
-    if len > room as u64 {
-        return Err(format!("it should have {len} bytes, {room} are left"));
+    let available = rest.len() - len_bytes;
+    if len > available as u64 {
+        return Err(format!("it should have {len} bytes, {available} are left"));
     }
     if len > MESSAGE_BYTES_MAX as u64 {
         return Err(format!("it has {len} bytes, at most {MESSAGE_BYTES_MAX} are read"));

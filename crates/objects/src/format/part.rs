@@ -4,7 +4,7 @@
 //! its SHA-256 and reused by later snapshots.
 
 use super::error::FormatError;
-use super::file::{Body, BodyWriter, EncodedFile, FileReader, Rooms, assemble};
+use super::file::{Body, BodyWriter, BufferPool, EncodedFile, FileReader, assemble};
 use super::record::read_row;
 use crate::low_priority::in_pieces;
 use bytes::Bytes;
@@ -170,8 +170,8 @@ pub fn decode_part(bytes: &Bytes) -> Result<PartFile, FormatError> {
 }
 
 /// Like [`decode_part`], but decompresses into a pooled buffer, which stays in use until all the rows are dropped.
-pub(crate) fn decode_part_in(bytes: &Bytes, rooms: &Arc<Rooms>) -> Result<PartFile, FormatError> {
-    decode_opened(bytes, FileReader::open_in(bytes, Kind::SnapshotPart, Some(rooms))?)
+pub(crate) fn decode_part_in(bytes: &Bytes, pool: &Arc<BufferPool>) -> Result<PartFile, FormatError> {
+    decode_opened(bytes, FileReader::open_in(bytes, Kind::SnapshotPart, Some(pool))?)
 }
 
 fn decode_opened(bytes: &Bytes, mut file: FileReader) -> Result<PartFile, FormatError> {
@@ -272,17 +272,17 @@ mod tests {
 
     #[test]
     fn consecutive_parts_reuse_pooled_buffers() {
-        let rooms = Arc::default();
-        let first = decode_part_in(&part(1).file.bytes, &rooms).expect("the first");
-        let second = decode_part_in(&part(2).file.bytes, &rooms).expect("the second");
-        let (room, rows) = (first.body.as_ptr(), first.rows.clone());
-        assert_ne!(room, second.body.as_ptr());
+        let pool = Arc::default();
+        let first = decode_part_in(&part(1).file.bytes, &pool).expect("the first");
+        let second = decode_part_in(&part(2).file.bytes, &pool).expect("the second");
+        let (buffer, rows) = (first.body.as_ptr(), first.rows.clone());
+        assert_ne!(buffer, second.body.as_ptr());
         drop(first);
-        let third = decode_part_in(&part(3).file.bytes, &rooms).expect("the third");
-        assert_ne!(room, third.body.as_ptr(), "the first one's rows are still there");
+        let third = decode_part_in(&part(3).file.bytes, &pool).expect("the third");
+        assert_ne!(buffer, third.body.as_ptr(), "the first one's rows are still there");
         drop(rows);
-        let fourth = decode_part_in(&part(4).file.bytes, &rooms).expect("the fourth");
-        assert_eq!(room, fourth.body.as_ptr());
+        let fourth = decode_part_in(&part(4).file.bytes, &pool).expect("the fourth");
+        assert_eq!(buffer, fourth.body.as_ptr());
         assert_eq!((third.sha256(), fourth.sha256()), (part(3).sha256, part(4).sha256));
     }
 }

@@ -49,7 +49,7 @@ pub fn inspect(name: &str, bytes: &Bytes, format: InspectFormat, out: &mut dyn W
 }
 
 fn inspect_file(bytes: &Bytes, lines: &mut Lines<'_>) -> io::Result<Inspection> {
-    let (mut file, mut faults) = match FileReader::open_faulty(bytes) {
+    let (mut file, mut faults) = match FileReader::open_lenient(bytes) {
         Ok(opened) => opened,
         Err(fault) => return Ok(Inspection { kind: "unknown", faults: vec![fault.to_string()] }),
     };

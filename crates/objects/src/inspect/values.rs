@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 use std::fmt::Write;
 
 /// Characters of a value that the text format prints.
-const VALUE_CHARS_SHOWN: usize = 80;
+const VALUE_CHARS_MAX: usize = 80;
 
 pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
@@ -17,7 +17,7 @@ pub(super) fn hex(bytes: &[u8]) -> String {
 
 /// Quotes `text`, truncating it if it is long.
 pub(super) fn escaped(text: &str) -> String {
-    match text.char_indices().nth(VALUE_CHARS_SHOWN) {
+    match text.char_indices().nth(VALUE_CHARS_MAX) {
         Some((end, _)) => format!("{:?}… ({} bytes)", &text[..end], text.len()),
         None => format!("{text:?}"),
     }

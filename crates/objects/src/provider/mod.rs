@@ -18,7 +18,7 @@ pub(crate) use cloud::{Wire, chain, dns_suffix, is_list_query, is_not_implemente
 const SLOWEST_BYTES_PER_SECOND: u64 = 1 << 20;
 
 /// The timeout for one call that transfers `bytes`.
-pub(crate) fn time_for(timeout: Duration, bytes: u64) -> Duration {
+pub(crate) fn timeout_for(timeout: Duration, bytes: u64) -> Duration {
     timeout + Duration::from_millis(bytes.saturating_mul(1_000) / SLOWEST_BYTES_PER_SECOND)
 }
 

@@ -156,7 +156,7 @@ impl Auditor {
         let first = all.partition_point(|part| Some(part.last_position) <= self.part_cursor);
         let numbers: Vec<_> = (first..all.len()).chain(0..first).take_while(|&n| budget.spend(all[n].bytes)).collect();
         let fully_read = numbers.len() == all.len();
-        let mut parts = read_parts(log.bucket().clone(), manifest, numbers, Check::Name);
+        let mut parts = read_parts(log.bucket().clone(), manifest, numbers, Check::Sha256);
         while let Some(part) = parts.next().await {
             self.part_cursor = Some(part?.summary.last_position);
         }

@@ -114,7 +114,7 @@ async fn check_parts(
         known.iter().flat_map(|known| &known.manifest.parts).map(|part| part.key.as_str()).collect();
     let unread = manifest.parts.iter().enumerate().filter(|(_, part)| !checked.contains(part.key.as_str()));
     let unread = unread.map(|(number, _)| number).collect();
-    let mut parts = read_parts(bucket.clone(), manifest.clone(), unread, Check::Name);
+    let mut parts = read_parts(bucket.clone(), manifest.clone(), unread, Check::Sha256);
     while let Some(part) = parts.next().await {
         part?;
     }

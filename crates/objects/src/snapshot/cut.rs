@@ -39,12 +39,12 @@ impl Cutter {
         }
         // The probability is `row_bytes / target`, and the draw depends only on the position.
         let threshold = (u64::MAX / self.target as u64).saturating_mul(row_bytes as u64);
-        scatter(position.0) <= threshold
+        hash_position(position.0) <= threshold
     }
 }
 
 /// Hashes with SplitMix64, in which every output bit depends on every input bit.
-fn scatter(number: u64) -> u64 {
+fn hash_position(number: u64) -> u64 {
     SplitMix64::seed_from_u64(number).next_u64()
 }
 

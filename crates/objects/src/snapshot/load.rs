@@ -1,12 +1,12 @@
 //! Reads snapshots: fetches parts in parallel and yields rows in order, with bounded memory.
 
 use crate::bucket::Bucket;
-use crate::format::file::Rooms;
+use crate::format::file::BufferPool;
 use crate::format::part::decode_part_in;
 use crate::format::{FormatError, PartFile};
 use crate::keys::{self, SnapshotKey};
 use crate::log_reader::{self, ReadBudget};
-use crate::low_priority::upkeep;
+use crate::low_priority::spawn_throttled;
 use crate::manifest::{JsonObject, SnapshotManifest, SnapshotPart};
 use crate::read::{ReadError, decode_twice, get, list_all, twice};
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 /// Parts fetched concurrently.
 pub(super) const PARTS_PARALLEL: usize = 8;
 /// Parts decoded ahead of the consumer, which is single-threaded and slower than decoding.
-const UNPACKED_AHEAD: usize = 2;
+const DECODED_AHEAD: usize = 2;
 /// Limit on the stored plus uncompressed bytes of parts that are fetched but not yet consumed. A larger part is
 /// admitted alone.
 const LOAD_BYTES_MAX: u64 = 128 << 20;
@@ -103,7 +103,7 @@ pub(super) enum Check {
     /// Everything except the SHA-256. For restores.
     Rows,
     /// The SHA-256 too, because later snapshots reuse parts by it. Throttled, as the node is serving meanwhile.
-    Name,
+    Sha256,
 }
 
 /// Streams the parts with the given numbers, in that order.
@@ -113,30 +113,30 @@ pub(super) fn read_parts(
     numbers: Vec<usize>,
     check: Check,
 ) -> BoxStream<'static, Result<PartFile, ReadError>> {
-    let (budget, rooms) = (ReadBudget::new(LOAD_BYTES_MAX), Arc::new(Rooms::default()));
-    let read = Read { bucket, manifest, check, rooms };
+    let (budget, pool) = (ReadBudget::new(LOAD_BYTES_MAX), Arc::new(BufferPool::default()));
+    let read = PartReader { bucket, manifest, check, pool };
     let fetcher = read.clone();
     // Memory permits are acquired in order. The fetches are yielded as futures and then run concurrently.
     #[allow(clippy::async_yields_async)]
     let fetches = stream::iter(numbers).then(move |number| {
         let (read, budget) = (fetcher.clone(), budget.clone());
         async move {
-            let room = match read.manifest.parts.get(number) {
-                Some(part) => budget.take(part.bytes.saturating_add(part.rows_bytes)).await,
+            let permit = match read.manifest.parts.get(number) {
+                Some(part) => budget.acquire(part.bytes.saturating_add(part.rows_bytes)).await,
                 None => None,
             };
-            async move { (number, read.fetch(number).await, room) }
+            async move { (number, read.fetch(number).await, permit) }
         }
     });
     let mut failed = false;
     fetches
         .buffered(PARTS_PARALLEL)
-        .map(move |(number, fetched, room)| {
+        .map(move |(number, fetched, permit)| {
             let read = read.clone();
             // Spawned, because the stream is not polled while the consumer processes a part.
             let decoded = netsy_runtime::spawn(async move {
                 let part = read.decode_fetched(number, fetched?).await;
-                part.map(|part| (part, room))
+                part.map(|part| (part, permit))
             });
             async move {
                 decoded.await.unwrap_or_else(|e| {
@@ -144,64 +144,64 @@ pub(super) fn read_parts(
                 })
             }
         })
-        .buffered(UNPACKED_AHEAD)
+        .buffered(DECODED_AHEAD)
         // The permit is released on delivery, so memory that the consumer holds is not bounded here.
-        .map(|part| part.map(|(part, _room)| part))
+        .map(|part| part.map(|(part, _permit)| part))
         .take_while(move |part| {
-            let go_on = !failed;
+            let proceed = !failed;
             failed = part.is_err();
-            std::future::ready(go_on)
+            std::future::ready(proceed)
         })
         .boxed()
 }
 
 /// State shared by the reads of one snapshot's parts.
 #[derive(Clone)]
-struct Read {
+struct PartReader {
     bucket: Arc<dyn Bucket>,
     manifest: Arc<SnapshotManifest>,
     check: Check,
-    rooms: Arc<Rooms>,
+    pool: Arc<BufferPool>,
 }
 
-impl Read {
-    fn named(&self, number: usize) -> Result<&SnapshotPart, ReadError> {
+impl PartReader {
+    fn manifest_entry(&self, number: usize) -> Result<&SnapshotPart, ReadError> {
         self.manifest.parts.get(number).ok_or_else(|| {
             ReadError::bad(keys::snapshot_manifest(self.manifest.last_index), format!("it has no part {number}"))
         })
     }
 
     async fn fetch(&self, number: usize) -> Result<Bytes, ReadError> {
-        get(&*self.bucket, &self.named(number)?.key).await
+        get(&*self.bucket, &self.manifest_entry(number)?.key).await
     }
 
     /// Decodes a fetched part, and fetches it again if it is invalid.
     async fn decode_fetched(&self, number: usize, fetched: Bytes) -> Result<PartFile, ReadError> {
-        let named = self.named(number)?;
-        decode_twice(fetched, || self.fetch(number), |bytes| self.decode(named, bytes)).await
+        let manifest_entry = self.manifest_entry(number)?;
+        decode_twice(fetched, || self.fetch(number), |bytes| self.decode(manifest_entry, bytes)).await
     }
 
-    async fn decode(&self, named: &SnapshotPart, bytes: Bytes) -> Result<PartFile, ReadError> {
-        let rooms = self.rooms.clone();
+    async fn decode(&self, manifest_entry: &SnapshotPart, bytes: Bytes) -> Result<PartFile, ReadError> {
+        let pool = self.pool.clone();
         let decoded = match self.check {
             Check::Rows => {
-                let decode = move |bytes: &Bytes| Ok((decode_part_in(bytes, &rooms)?, None));
+                let decode = move |bytes: &Bytes| Ok((decode_part_in(bytes, &pool)?, None));
                 log_reader::decode(bytes, decode).await
             }
-            Check::Name => {
+            Check::Sha256 => {
                 let decode = move |bytes: &mut Bytes| {
-                    let part = decode_part_in(bytes, &rooms)?;
+                    let part = decode_part_in(bytes, &pool)?;
                     let sha256 = part.sha256();
                     Ok((part, Some(sha256)))
                 };
                 // Even a small part goes to another thread: throttling sleeps, which an async thread must not.
-                let decoded = upkeep(bytes, decode).await;
+                let decoded = spawn_throttled(bytes, decode).await;
                 decoded.map(|(_, decoded)| decoded).map_err(|e| format!("decoding was aborted: {e}"))
             }
         };
-        let decoded = decoded.map_err(|e| ReadError::bad(&named.key, e))?;
-        let (part, sha256) = decoded.map_err(|e: FormatError| ReadError::format(&named.key, &e))?;
-        check_part(&self.manifest, named, &part, sha256)?;
+        let decoded = decoded.map_err(|e| ReadError::bad(&manifest_entry.key, e))?;
+        let (part, sha256) = decoded.map_err(|e: FormatError| ReadError::format(&manifest_entry.key, &e))?;
+        check_part(&self.manifest, manifest_entry, &part, sha256)?;
         Ok(part)
     }
 }
@@ -209,19 +209,20 @@ impl Read {
 /// Checks that an intact part is the one that the manifest references, and that its rows match the snapshot's log.
 fn check_part(
     manifest: &SnapshotManifest,
-    named: &SnapshotPart,
+    manifest_entry: &SnapshotPart,
     part: &PartFile,
     sha256: Option<String>,
 ) -> Result<(), ReadError> {
-    let bad = |reason: String| Err(ReadError::bad(&named.key, reason));
+    let bad = |reason: String| Err(ReadError::bad(&manifest_entry.key, reason));
     if part.cluster_id != manifest.cluster_id {
         return bad(format!("it belongs to cluster {}", part.cluster_id));
     }
     let found = &part.summary;
-    let same = sha256.is_none_or(|sha256| sha256 == named.sha256)
-        && part.bytes == named.bytes
-        && (found.first_position, found.last_position) == (named.first_position, named.last_position)
-        && (found.rows, found.rows_crc, found.rows_bytes) == (named.rows, named.rows_crc, named.rows_bytes);
+    let same = sha256.is_none_or(|sha256| sha256 == manifest_entry.sha256)
+        && part.bytes == manifest_entry.bytes
+        && (found.first_position, found.last_position) == (manifest_entry.first_position, manifest_entry.last_position)
+        && (found.rows, found.rows_crc, found.rows_bytes)
+            == (manifest_entry.rows, manifest_entry.rows_crc, manifest_entry.rows_bytes);
     if !same {
         return bad(format!("it is intact, but not the part that snapshot {} names", manifest.last_index));
     }

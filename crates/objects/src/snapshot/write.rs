@@ -7,7 +7,7 @@ use crate::bucket::{Bucket, StoreError};
 use crate::format::part::FinishedPart;
 use crate::format::{FormatError, PartBuilder, crc, decode_part};
 use crate::keys;
-use crate::low_priority::upkeep;
+use crate::low_priority::spawn_throttled;
 use crate::manifest::{JsonObject, ManifestError, SCHEMA_VERSION, SnapshotManifest, SnapshotPart, TermRun};
 use crate::object_log::LogPoint;
 use crate::read::ReadError;
@@ -211,14 +211,14 @@ async fn create_manifest(bucket: &Arc<dyn Bucket>, manifest: &SnapshotManifest) 
 const FILL_INLINE_ROWS: usize = 64;
 
 /// Splits rows into parts.
-struct Filler {
+struct PartSplitter {
     cluster_id: String,
     covers: LogPoint,
     cutter: Cutter,
     part: Option<PartBuilder>,
 }
 
-impl Filler {
+impl PartSplitter {
     /// Appends `rows`, and returns the parts that they complete.
     fn fill(&mut self, rows: &[Row]) -> Result<Vec<FinishedPart>, FormatError> {
         let mut finished = Vec::new();
@@ -251,7 +251,7 @@ struct PartsWriter<'a> {
     base: HashMap<&'a str, &'a SnapshotPart>,
     parallel: usize,
     /// `None` while it is lent to a blocking thread.
-    filler: Option<Filler>,
+    filler: Option<PartSplitter>,
     uploads: FuturesUnordered<tokio::task::JoinHandle<Result<(usize, SnapshotPart), WriteError>>>,
     parts: Vec<Option<SnapshotPart>>,
 }
@@ -264,7 +264,7 @@ impl<'a> PartsWriter<'a> {
         options: SnapshotOptions,
     ) -> Self {
         let base = base.into_iter().flat_map(|base| &base.parts).map(|part| (part.sha256.as_str(), part)).collect();
-        let filler = Filler {
+        let filler = PartSplitter {
             cluster_id: spec.cluster_id.clone(),
             covers: spec.covers,
             cutter: Cutter::new(options.part_bytes_target),
@@ -290,18 +290,18 @@ impl<'a> PartsWriter<'a> {
             filler.fill(&rows)
         } else {
             let (filled, finished) =
-                upkeep(filler, move |filler| filler.fill(&rows)).await.map_err(|e| broken_off(index, &e))?;
+                spawn_throttled(filler, move |filler| filler.fill(&rows)).await.map_err(|e| aborted(index, &e))?;
             filler = filled;
             finished
         };
         self.filler = Some(filler);
         for part in finished.map_err(|error| WriteError::Format { index, error })? {
-            self.take_in(part).await?;
+            self.reuse_or_upload(part).await?;
         }
         Ok(())
     }
 
-    async fn take_in(&mut self, finished: FinishedPart) -> Result<(), WriteError> {
+    async fn reuse_or_upload(&mut self, finished: FinishedPart) -> Result<(), WriteError> {
         if let Some(&part) = self.base.get(finished.sha256()) {
             self.parts.push(Some(part.clone()));
             return Ok(());
@@ -309,16 +309,16 @@ impl<'a> PartsWriter<'a> {
         let number = self.parts.len();
         self.parts.push(None);
         while self.uploads.len() >= self.parallel {
-            self.take_upload().await?;
+            self.wait_for_upload().await?;
         }
         let (bucket, index) = (self.bucket.clone(), self.index);
         self.uploads.push(netsy_runtime::spawn(async move { Ok((number, upload(&*bucket, index, finished).await?)) }));
         Ok(())
     }
 
-    async fn take_upload(&mut self) -> Result<(), WriteError> {
+    async fn wait_for_upload(&mut self) -> Result<(), WriteError> {
         let Some(done) = self.uploads.next().await else { return Ok(()) };
-        let (number, part) = done.map_err(|e| broken_off(self.index, &e))??;
+        let (number, part) = done.map_err(|e| aborted(self.index, &e))??;
         if let Some(slot) = self.parts.get_mut(number) {
             *slot = Some(part);
         }
@@ -328,13 +328,13 @@ impl<'a> PartsWriter<'a> {
     async fn finish(mut self) -> Result<Vec<SnapshotPart>, WriteError> {
         let index = self.index;
         if let Some(filler) = self.filler.take() {
-            let (_, last) = upkeep(filler, |filler| filler.finish()).await.map_err(|e| broken_off(index, &e))?;
+            let (_, last) = spawn_throttled(filler, |filler| filler.finish()).await.map_err(|e| aborted(index, &e))?;
             if let Some(part) = last.map_err(|error| WriteError::Format { index, error })? {
-                self.take_in(part).await?;
+                self.reuse_or_upload(part).await?;
             }
         }
         while !self.uploads.is_empty() {
-            self.take_upload().await?;
+            self.wait_for_upload().await?;
         }
         Ok(std::mem::take(&mut self.parts).into_iter().flatten().collect())
     }
@@ -347,12 +347,12 @@ impl Drop for PartsWriter<'_> {
     }
 }
 
-fn broken_off(index: LogIndex, error: &tokio::task::JoinError) -> WriteError {
+fn aborted(index: LogIndex, error: &tokio::task::JoinError) -> WriteError {
     WriteError::Rows { index, reason: format!("an upload was aborted: {error}") }
 }
 
 async fn upload(bucket: &dyn Bucket, index: LogIndex, part: FinishedPart) -> Result<SnapshotPart, WriteError> {
-    let (_, encoded) = upkeep(part, |part| part.encode()).await.map_err(|e| broken_off(index, &e))?;
+    let (_, encoded) = spawn_throttled(part, |part| part.encode()).await.map_err(|e| aborted(index, &e))?;
     let key = keys::snapshot_part(index, encoded.rows.first_position, &encoded.sha256);
     let mut bytes = encoded.file.bytes.len() as u64;
     let is_mine = |found: &[u8]| found == &encoded.file.bytes[..];

@@ -22,12 +22,12 @@ struct Inode {
 type Change = (String, Option<u64>);
 
 #[derive(Debug, Clone, Default)]
-struct Folder {
+struct Directory {
     durable: BTreeMap<String, u64>,
     changes: Vec<Change>,
 }
 
-impl Folder {
+impl Directory {
     fn now(&self) -> BTreeMap<String, u64> {
         let mut names = self.durable.clone();
         apply(&mut names, &self.changes);
@@ -47,7 +47,7 @@ fn apply(names: &mut BTreeMap<String, u64>, changes: &[Change]) {
 #[derive(Debug, Clone, Default)]
 struct Disk {
     inodes: BTreeMap<u64, Inode>,
-    folders: BTreeMap<u64, Folder>,
+    directories: BTreeMap<u64, Directory>,
     last_inode: u64,
     unsynced_max: usize,
 }
@@ -87,7 +87,7 @@ fn error(kind: io::ErrorKind) -> io::Error {
 impl SimFs {
     pub fn new() -> SimFs {
         let mut disk = Disk { last_inode: ROOT, ..Disk::default() };
-        disk.folders.insert(ROOT, Folder::default());
+        disk.directories.insert(ROOT, Directory::default());
         disk.inodes.insert(ROOT, Inode { bytes: None, synced: None, modified_ns: 0, pending: false });
         SimFs { disk: Arc::new(Mutex::new(disk)), power: Arc::default(), counts: true, pause: Duration::ZERO }
     }
@@ -122,10 +122,10 @@ impl SimFs {
         let mut random = netsy_fuzz::Random::new(seed);
         let mut chance = move |n: u64| random.below(n);
         let mut disk = self.disk.lock().clone();
-        for folder in disk.folders.values_mut() {
-            let kept = chance(folder.changes.len() as u64 + 1) as usize;
-            apply(&mut folder.durable, &folder.changes[..kept]);
-            folder.changes.clear();
+        for directory in disk.directories.values_mut() {
+            let kept = chance(directory.changes.len() as u64 + 1) as usize;
+            apply(&mut directory.durable, &directory.changes[..kept]);
+            directory.changes.clear();
         }
         for inode in disk.inodes.values_mut().filter(|i| i.bytes.is_some() && i.bytes != i.synced) {
             let written = inode.bytes.clone().unwrap_or_default();
@@ -163,17 +163,17 @@ impl SimFs {
 }
 
 impl Disk {
-    fn folder(&self, path: &Path) -> io::Result<u64> {
+    fn directory(&self, path: &Path) -> io::Result<u64> {
         let inode = self.find(path)?;
-        if self.folders.contains_key(&inode) { Ok(inode) } else { Err(error(io::ErrorKind::NotADirectory)) }
+        if self.directories.contains_key(&inode) { Ok(inode) } else { Err(error(io::ErrorKind::NotADirectory)) }
     }
 
     fn find(&self, path: &Path) -> io::Result<u64> {
         let mut at = ROOT;
         for part in path.components().skip(1) {
-            let folder = self.folders.get(&at).ok_or_else(|| error(io::ErrorKind::NotADirectory))?;
+            let directory = self.directories.get(&at).ok_or_else(|| error(io::ErrorKind::NotADirectory))?;
             let name = part.as_os_str().to_string_lossy().into_owned();
-            at = *folder.now().get(&name).ok_or_else(|| error(io::ErrorKind::NotFound))?;
+            at = *directory.now().get(&name).ok_or_else(|| error(io::ErrorKind::NotFound))?;
         }
         Ok(at)
     }
@@ -191,8 +191,8 @@ impl Disk {
     }
 
     fn change(&mut self, path: &Path, inode: Option<u64>) -> io::Result<()> {
-        let folder = self.folder(path.parent().unwrap())?;
-        self.folders.get_mut(&folder).unwrap().changes.push((name(path), inode));
+        let directory = self.directory(path.parent().unwrap())?;
+        self.directories.get_mut(&directory).unwrap().changes.push((name(path), inode));
         Ok(())
     }
 
@@ -204,7 +204,7 @@ impl Disk {
         self.change(path, Some(inode))?;
         self.last_inode = inode;
         if node.bytes.is_none() {
-            self.folders.insert(inode, Folder::default());
+            self.directories.insert(inode, Directory::default());
         }
         self.inodes.insert(inode, node);
         Ok(inode)
@@ -288,8 +288,8 @@ impl FsOps for SimFs {
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
         self.step()?;
         let mut disk = self.disk.lock();
-        let folder = disk.folder(path)?;
-        if !disk.folders[&folder].now().is_empty() {
+        let directory = disk.directory(path)?;
+        if !disk.directories[&directory].now().is_empty() {
             return Err(error(io::ErrorKind::DirectoryNotEmpty));
         }
         disk.change(path, None)
@@ -298,20 +298,20 @@ impl FsOps for SimFs {
     fn sync_dir(&self, path: &Path) -> io::Result<u64> {
         self.step()?;
         let mut disk = self.disk.lock();
-        let inode = disk.folder(path)?;
-        let folder = disk.folders.get_mut(&inode).unwrap();
-        folder.durable = folder.now();
-        folder.changes.clear();
+        let inode = disk.directory(path)?;
+        let directory = disk.directories.get_mut(&inode).unwrap();
+        directory.durable = directory.now();
+        directory.changes.clear();
         Ok(inode)
     }
 
     fn read_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
         let disk = self.disk.lock();
-        let folder = &disk.folders[&disk.folder(path)?];
-        Ok(folder
+        let directory = &disk.directories[&disk.directory(path)?];
+        Ok(directory
             .now()
             .into_iter()
-            .map(|(name, inode)| DirEntry { name, is_dir: disk.folders.contains_key(&inode) })
+            .map(|(name, inode)| DirEntry { name, is_dir: disk.directories.contains_key(&inode) })
             .collect())
     }
 }

@@ -7,34 +7,34 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 /// The request line and body of each request.
-pub type Asked = Vec<(String, String)>;
+pub type Requests = Vec<(String, String)>;
 
 pub struct TokenServer {
     pub endpoint: String,
-    asked: Arc<Mutex<Asked>>,
+    requests: Arc<Mutex<Requests>>,
 }
 
 impl TokenServer {
-    /// `answer` maps a request line and body to a content type and body, or to `None` for a 404. The server's thread
+    /// `respond` maps a request line and body to a content type and body, or to `None` for a 404. The server's thread
     /// runs until the test binary exits.
-    pub fn start(answer: impl Fn(&str, &str) -> Option<(&'static str, String)> + Send + 'static) -> TokenServer {
-        Self::failing_first(0, (500, ""), answer)
+    pub fn start(respond: impl Fn(&str, &str) -> Option<(&'static str, String)> + Send + 'static) -> TokenServer {
+        Self::failing_first(0, (500, ""), respond)
     }
 
     /// Responds to the first `times` requests with the status and body of `failure`.
     pub fn failing_first(
         times: usize,
         failure: (u16, &'static str),
-        answer: impl Fn(&str, &str) -> Option<(&'static str, String)> + Send + 'static,
+        respond: impl Fn(&str, &str) -> Option<(&'static str, String)> + Send + 'static,
     ) -> TokenServer {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
-        let asked: Arc<Mutex<Asked>> = Arc::default();
-        let noted = Arc::clone(&asked);
+        let requests: Arc<Mutex<Requests>> = Arc::default();
+        let noted = Arc::clone(&requests);
         std::thread::spawn(move || {
             for socket in listener.incoming() {
                 let Some((line, body, socket)) = socket.ok().and_then(read) else { continue };
-                let response = match answer(&line, &body) {
+                let response = match respond(&line, &body) {
                     _ if noted.lock().len() < times => (failure.0, "text/plain", failure.1.to_string()),
                     Some((kind, body)) => (200, kind, body),
                     None => (404, "text/plain", String::new()),
@@ -43,11 +43,11 @@ impl TokenServer {
                 reply(socket, response);
             }
         });
-        TokenServer { endpoint, asked }
+        TokenServer { endpoint, requests }
     }
 
-    pub fn asked(&self) -> Asked {
-        self.asked.lock().clone()
+    pub fn requests(&self) -> Requests {
+        self.requests.lock().clone()
     }
 }
 

@@ -30,9 +30,9 @@ pub struct MemBucket {
     /// The first call that fails; 0 for none.
     pub stop_at: AtomicI64,
     /// Whether that call still takes effect.
-    pub last_call_lands: std::sync::atomic::AtomicBool,
+    pub last_call_applies: std::sync::atomic::AtomicBool,
     /// The number of creates that are applied but lose their response.
-    pub lose_answers: AtomicI64,
+    pub lose_responses: AtomicI64,
     /// Keys in the order they were deleted.
     pub deleted: Mutex<Vec<String>>,
 }
@@ -40,7 +40,7 @@ pub struct MemBucket {
 enum Fate {
     Fine,
     /// The call is applied, but the caller gets an error.
-    LandsUnheard,
+    AppliedWithoutResponse,
     Dead,
 }
 
@@ -87,7 +87,7 @@ impl MemBucket {
         match self.stop_at.load(SeqCst) {
             0 => Fate::Fine,
             stop if call < stop => Fate::Fine,
-            stop if call == stop && self.last_call_lands.load(SeqCst) => Fate::LandsUnheard,
+            stop if call == stop && self.last_call_applies.load(SeqCst) => Fate::AppliedWithoutResponse,
             _ => Fate::Dead,
         }
     }
@@ -101,7 +101,7 @@ impl MemBucket {
         let stopped = || StoreError::refused(op, key, "stopped");
         match self.fate() {
             Fate::Fine => Ok(act(&mut self.objects.lock().unwrap())),
-            Fate::LandsUnheard => {
+            Fate::AppliedWithoutResponse => {
                 act(&mut self.objects.lock().unwrap());
                 Err(stopped())
             }
@@ -139,7 +139,7 @@ impl Bucket for MemBucket {
             objects.insert(key.to_string(), (bytes, version));
             CreateOutcome::Created(Version::new(version.to_string()))
         })?;
-        if self.lose_answers.fetch_sub(1, SeqCst) > 0 {
+        if self.lose_responses.fetch_sub(1, SeqCst) > 0 {
             return Err(StoreError::unclear("create", key, "the answer is lost"));
         }
         Ok(outcome)

@@ -3,7 +3,7 @@
 use http::StatusCode;
 use object_store::Error;
 
-use super::wire::{Fate, FateNote, chain};
+use super::wire::{Outcome, OutcomeSlot, chain};
 use crate::bucket::{ErrorKind, StoreError};
 use crate::credentials;
 
@@ -15,14 +15,16 @@ pub(crate) enum NotWritten {
 }
 
 /// Classifies the error of a conditional write, which is sent only once.
-pub(crate) fn of_conditional(op: &'static str, key: &str, e: &Error, note: &FateNote) -> NotWritten {
+pub(crate) fn classify_conditional(op: &'static str, key: &str, e: &Error, note: &OutcomeSlot) -> NotWritten {
     let text = chain(e);
     let error = |kind| NotWritten::Error(StoreError::new(kind, op, key, explain(&text)));
     let status = match note.get() {
         // Never sent: no connection, or no credentials.
-        None | Some(Fate::NotSent) => return error(credentials::failure_kind(&text).unwrap_or(ErrorKind::Unavailable)),
-        Some(Fate::Unanswered) => return error(ErrorKind::Unclear),
-        Some(Fate::Answered(status)) => status,
+        None | Some(Outcome::NotSent) => {
+            return error(credentials::failure_kind(&text).unwrap_or(ErrorKind::Unavailable));
+        }
+        Some(Outcome::NoResponse) => return error(ErrorKind::Unclear),
+        Some(Outcome::Responded(status)) => status,
     };
     match status {
         // Azure reports these as 409 or 412, although no other writer won.
@@ -47,8 +49,8 @@ pub(crate) fn of_conditional(op: &'static str, key: &str, e: &Error, note: &Fate
     }
 }
 
-/// Classifies the error of any other call. `late` is the kind to use if there was no definite response.
-pub(crate) fn of_plain(op: &'static str, key: &str, e: &Error, late: ErrorKind) -> StoreError {
+/// Classifies the error of any other call. `timeout_kind` is the kind to use if there was no definite response.
+pub(crate) fn classify(op: &'static str, key: &str, e: &Error, timeout_kind: ErrorKind) -> StoreError {
     let text = chain(e);
     let kind = match e {
         Error::PermissionDenied { .. } | Error::Unauthenticated { .. } if transient(StatusCode::FORBIDDEN, &text) => {
@@ -61,15 +63,15 @@ pub(crate) fn of_plain(op: &'static str, key: &str, e: &Error, late: ErrorKind) 
         Error::NotImplemented { .. } | Error::NotSupported { .. } | Error::UnknownConfigurationKey { .. } => {
             ErrorKind::Refused
         }
-        _ => return of_text(op, key, &text, late),
+        _ => return classify_text(op, key, &text, timeout_kind),
     };
     StoreError::new(kind, op, key, explain(&text))
 }
 
-/// [`of_plain`] for an error that is only known by its message.
-pub(crate) fn of_text(op: &'static str, key: &str, text: &str, late: ErrorKind) -> StoreError {
+/// [`classify`] for an error that is only known by its message.
+pub(crate) fn classify_text(op: &'static str, key: &str, text: &str, timeout_kind: ErrorKind) -> StoreError {
     let permanent = (text.contains("status code: 4") && !transient_text(text)) || text.contains(OTHER_REGION);
-    let kind = credentials::failure_kind(text).unwrap_or(if permanent { ErrorKind::Refused } else { late });
+    let kind = credentials::failure_kind(text).unwrap_or(if permanent { ErrorKind::Refused } else { timeout_kind });
     StoreError::new(kind, op, key, explain(text))
 }
 
@@ -101,7 +103,7 @@ fn transient(status: StatusCode, text: &str) -> bool {
 }
 
 fn transient_text(text: &str) -> bool {
-    token_ended(text)
+    token_expired(text)
         || corrupted_in_transit(text)
         || [REQUEST_TIMEOUT, "ExpiredToken", "TokenRefreshRequired", "SlowDown", "status code: 408", "status code: 429"]
             .iter()
@@ -110,7 +112,7 @@ fn transient_text(text: &str) -> bool {
 
 /// Google's error codes, with status 401, for a token that is no longer valid. The next token may work. S3-compatible
 /// stores use other codes for wrong keys, which are permanent errors.
-fn token_ended(text: &str) -> bool {
+fn token_expired(text: &str) -> bool {
     text.contains("AuthenticationRequired") || text.contains("InvalidAuthentication")
 }
 
@@ -167,7 +169,7 @@ fn explain(text: &str) -> String {
         "Object Lock requires upload checksums: set AWS_CHECKSUM_ALGORITHM=sha256"
     } else if text.contains(NOT_IMPLEMENTED) {
         "the store does not implement this request: netsy needs conditional writes (If-None-Match and If-Match)"
-    } else if token_ended(text) {
+    } else if token_expired(text) {
         "the store rejected the token: it has expired or was revoked"
     } else if from_store && (text.contains("AccessDenied") || text.contains("status code: 403")) {
         "the credentials lack the permission: reading, writing, listing and deleting objects are needed"
@@ -182,11 +184,11 @@ fn explain(text: &str) -> String {
 }
 
 /// The most bytes of an error body that a message quotes.
-const TOLD_BYTES_MAX: usize = 4 * 1024;
+const QUOTED_BYTES_MAX: usize = 4 * 1024;
 
 /// The elements of an XML error that messages may quote. The others echo the request, including its signature and
 /// session token, and messages reach the log and the health endpoint.
-const TOLD: [&str; 12] = [
+const QUOTED_ELEMENTS: [&str; 12] = [
     "Code",
     "Message",
     "Details",
@@ -202,20 +204,20 @@ const TOLD: [&str; 12] = [
 ];
 
 /// Redacts and truncates an error body for use in messages.
-pub(crate) fn for_messages(body: &str) -> String {
+pub(crate) fn redacted(body: &str) -> String {
     let element = |name: &&str| {
         let end = format!("</{name}>");
         let from = body.find(&format!("<{name}>"))?;
         let to = from + body[from..].find(&end)? + end.len();
         Some(&body[from..to])
     };
-    let mut told = match body.contains("<Error") {
-        true => format!("<Error>{}</Error>", TOLD.iter().filter_map(element).collect::<String>()),
+    let mut quoted = match body.contains("<Error") {
+        true => format!("<Error>{}</Error>", QUOTED_ELEMENTS.iter().filter_map(element).collect::<String>()),
         false => body.to_owned(),
     };
-    told.truncate(told.floor_char_boundary(TOLD_BYTES_MAX));
+    quoted.truncate(quoted.floor_char_boundary(QUOTED_BYTES_MAX));
     // Azure's messages span several lines.
-    told.replace(char::is_control, " ")
+    quoted.replace(char::is_control, " ")
 }
 
 #[cfg(test)]
@@ -228,18 +230,18 @@ mod tests {
                     signature does not match.</Message><AWSAccessKeyId>ASIA1</AWSAccessKeyId><SignatureProvided>5ec7e7\
                     </SignatureProvided><CanonicalRequest>PUT\n/b/k\n\nx-amz-security-token:5ec7e7\n</CanonicalRequest>\
                     <Token-0>5ec7e7</Token-0><RequestId>R1</RequestId></Error>";
-        let told = for_messages(body);
+        let quoted = redacted(body);
         let known = "<Error><Code>SignatureDoesNotMatch</Code><Message>The signature does not match.</Message>\
                      <RequestId>R1</RequestId></Error>";
-        assert_eq!(told, known);
-        assert!(explain(&told).starts_with("the credentials are wrong"), "the remedy survives redaction");
+        assert_eq!(quoted, known);
+        assert!(explain(&quoted).starts_with("the credentials are wrong"), "the remedy survives redaction");
     }
 
     #[test]
     fn other_bodies_are_quoted_verbatim_up_to_a_limit() {
-        assert_eq!(for_messages("{\"error\":\"invalid_grant\"}"), "{\"error\":\"invalid_grant\"}");
-        assert_eq!(for_messages(""), "");
-        let long = for_messages(&"é".repeat(TOLD_BYTES_MAX));
-        assert_eq!(long.len(), TOLD_BYTES_MAX);
+        assert_eq!(redacted("{\"error\":\"invalid_grant\"}"), "{\"error\":\"invalid_grant\"}");
+        assert_eq!(redacted(""), "");
+        let long = redacted(&"é".repeat(QUOTED_BYTES_MAX));
+        assert_eq!(long.len(), QUOTED_BYTES_MAX);
     }
 }

@@ -26,7 +26,7 @@ pub(crate) async fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) ->
     let endpoint = config.endpoint.clone().or_else(emulator);
     let prefix = prefix_of(config)?;
     let credentials = credentials::gcp::provider(endpoint.as_deref(), &Wire::new(credentials::TIMEOUT, None)?).await?;
-    let credentials = credentials::kept(credentials);
+    let credentials = credentials::with_fallback(credentials);
     let headers = object_headers(config)?;
     let bucket = |limits: Limits, class| {
         let wire =
@@ -82,7 +82,7 @@ fn bucket(
     Ok(CloudBucket {
         dialect: Dialect::Gcs,
         once: build(limits.once())?,
-        patient: build(limits.patient())?,
+        retrying: build(limits.retrying())?,
         prefix: prefix.to_string(),
         class: Some(class.into()),
         policy: limits.policy,

@@ -6,23 +6,23 @@ use futures::StreamExt;
 use object_store::Error;
 use object_store::path::Path;
 
-use super::errors::of_plain;
+use super::errors::classify;
 use super::{CloudBucket, Dialect};
-use crate::bucket::{ErrorKind, Listed, Result, StoreError, check_prefix, key_fault};
+use crate::bucket::{ErrorKind, Listed, Result, StoreError, check_prefix, key_error};
 use crate::keys;
 
 impl CloudBucket {
     pub(super) async fn list_once(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>> {
         check_prefix("list", prefix)?;
-        let fail = |e: &Error| of_plain("list", prefix, e, ErrorKind::Unavailable);
+        let fail = |e: &Error| classify("list", prefix, e, ErrorKind::Unavailable);
         let from =
             Path::parse(format!("{}{prefix}", self.prefix).trim_end_matches('/')).map_err(|e| fail(&e.into()))?;
         let from = (!from.as_ref().is_empty()).then_some(&from);
         // An offset before the prefix excludes nothing, and makes older SeaweedFS versions return an empty listing.
         let mut objects = match after.filter(|after| *after >= prefix) {
-            None => self.patient.list(from),
+            None => self.retrying.list(from),
             // Not validated as a key: `after` may be any string.
-            Some(after) => self.patient.list_with_offset(from, &Path::from(format!("{}{after}", self.prefix))),
+            Some(after) => self.retrying.list_with_offset(from, &Path::from(format!("{}{after}", self.prefix))),
         };
         let mut listed: Vec<Listed> = Vec::new();
         // Without order, the smallest `limit` of all that come.
@@ -32,7 +32,7 @@ impl CloudBucket {
             let meta = meta.map_err(|e| fail(&e))?;
             let Some(key) = meta.location.as_ref().strip_prefix(&self.prefix) else { continue };
             // Skip foreign objects, and keys that are not after the offset.
-            if key_fault(key).is_some() || after.is_some_and(|a| key <= a) {
+            if key_error(key).is_some() || after.is_some_and(|a| key <= a) {
                 continue;
             }
             if matches!(self.dialect, Dialect::S3Express) {

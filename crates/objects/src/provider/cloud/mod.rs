@@ -30,12 +30,12 @@ use object_store::{
     PutOptions, PutPayload, RetryConfig, UpdateVersion,
 };
 
-use self::errors::{NotWritten, no_object, of_conditional, of_plain};
+use self::errors::{NotWritten, classify, classify_conditional, no_object};
 use self::upload::CloudUpload;
-use self::wire::FateNote;
+use self::wire::OutcomeSlot;
 use crate::bucket::{
     Bucket, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, StoreError, SwapOutcome, Upload,
-    Version, check_key, key_fault,
+    Version, check_key, key_error,
 };
 use crate::config::{Provider, StorageConfig};
 use crate::format::FILE_BYTES_MAX;
@@ -96,7 +96,7 @@ impl Limits {
     }
 
     /// The retry settings for reads, listings, deletes and upload parts.
-    fn patient(&self) -> RetryConfig {
+    fn retrying(&self) -> RetryConfig {
         RetryConfig {
             backoff: BackoffConfig {
                 init_backoff: self.policy.pause_min,
@@ -110,7 +110,7 @@ impl Limits {
     }
 
     fn once(&self) -> RetryConfig {
-        RetryConfig { max_retries: 0, ..self.patient() }
+        RetryConfig { max_retries: 0, ..self.retrying() }
     }
 }
 
@@ -118,7 +118,7 @@ impl Limits {
 pub(crate) struct CloudBucket {
     dialect: Dialect,
     once: Arc<dyn ObjectStore>,
-    patient: Arc<dyn ObjectStore>,
+    retrying: Arc<dyn ObjectStore>,
     /// Empty, or ends in `/`.
     prefix: String,
     /// Storage class of what is written.
@@ -156,7 +156,7 @@ impl CloudBucket {
 
     async fn put(&self, op: &'static str, key: &str, mode: PutMode, bytes: Bytes) -> Result<Option<Version>> {
         let path = self.path(op, key)?;
-        let note = FateNote::default();
+        let note = OutcomeSlot::default();
         let mut options = PutOptions { mode, attributes: self.attributes(), ..PutOptions::default() };
         options.extensions.insert(note.clone());
         match self.once.put_opts(&path, PutPayload::from_bytes(bytes), options).await {
@@ -164,7 +164,7 @@ impl CloudBucket {
                 Some(version) => Ok(Some(version)),
                 None => Err(StoreError::unclear(op, key, "the store's response to the write has no version")),
             },
-            Err(e) => match of_conditional(op, key, &e, &note) {
+            Err(e) => match classify_conditional(op, key, &e, &note) {
                 NotWritten::Condition => Ok(None),
                 NotWritten::Error(e) => Err(e),
             },
@@ -174,22 +174,22 @@ impl CloudBucket {
     /// `None` if there is no such object.
     async fn get_with(&self, op: &'static str, key: &str, options: GetOptions) -> Result<Option<GetResult>> {
         let path = self.path(op, key)?;
-        match self.patient.get_opts(&path, options).await {
+        match self.retrying.get_opts(&path, options).await {
             Ok(found) => Ok(Some(found)),
             Err(e @ Error::NotFound { .. }) if no_object(&chain(&e)) => Ok(None),
-            Err(e) => Err(of_plain(op, key, &e, ErrorKind::Unavailable)),
+            Err(e) => Err(classify(op, key, &e, ErrorKind::Unavailable)),
         }
     }
 
     /// The object's size in bytes; `None` if there is no such object.
     async fn size(&self, key: &str) -> Result<Option<u64>> {
-        match self.patient.head(&self.path("get", key)?).await {
+        match self.retrying.head(&self.path("get", key)?).await {
             Ok(meta) => Ok(Some(meta.size)),
             // The response to a HEAD has no body, so only a GET shows who sent the 404 and what is missing.
             Err(Error::NotFound { .. }) => {
                 Ok(self.get_with("get", key, GetOptions::default()).await?.map(|found| found.meta.size))
             }
-            Err(e) => Err(of_plain("get", key, &e, ErrorKind::Unavailable)),
+            Err(e) => Err(classify("get", key, &e, ErrorKind::Unavailable)),
         }
     }
 
@@ -208,10 +208,10 @@ impl CloudBucket {
         if let Dialect::Azure(client) = &self.dialect {
             return retried(self, || client.delete(key, &path)).await;
         }
-        match self.patient.delete(&path).await {
+        match self.retrying.delete(&path).await {
             Ok(()) => Ok(()),
             Err(e @ Error::NotFound { .. }) if no_object(&chain(&e)) => Ok(()),
-            Err(e) => Err(of_plain("delete", key, &e, ErrorKind::Unclear)),
+            Err(e) => Err(classify("delete", key, &e, ErrorKind::Unclear)),
         }
     }
 }
@@ -225,23 +225,23 @@ async fn collect(op: &'static str, key: &str, found: GetResult) -> Result<Bytes>
     }
     let mut body = found.into_stream();
     let mut whole: Option<Bytes> = None;
-    let mut many = BytesMut::new();
-    while let Some(piece) = body.try_next().await.map_err(|e| of_plain(op, key, &e, ErrorKind::Unavailable))? {
+    let mut joined = BytesMut::new();
+    while let Some(piece) = body.try_next().await.map_err(|e| classify(op, key, &e, ErrorKind::Unavailable))? {
         // Most bodies arrive as one piece, which needs no copy.
         match whole.take() {
-            None if many.is_empty() => whole = Some(piece),
-            None => many.extend_from_slice(&piece),
+            None if joined.is_empty() => whole = Some(piece),
+            None => joined.extend_from_slice(&piece),
             Some(first) => {
-                many.reserve(expected as usize);
-                many.extend_from_slice(&first);
-                many.extend_from_slice(&piece);
+                joined.reserve(expected as usize);
+                joined.extend_from_slice(&first);
+                joined.extend_from_slice(&piece);
             }
         }
-        if (many.len() as u64) > expected {
+        if (joined.len() as u64) > expected {
             break;
         }
     }
-    let bytes = whole.unwrap_or_else(|| many.freeze());
+    let bytes = whole.unwrap_or_else(|| joined.freeze());
     if bytes.len() as u64 != expected {
         return Err(StoreError::unavailable(op, key, format_args!("{} bytes arrived of {expected}", bytes.len())));
     }
@@ -284,7 +284,7 @@ impl Bucket for CloudBucket {
             None => PutMode::Create,
             Some(v) => PutMode::Update(match &self.dialect {
                 Dialect::S3 { unquoted_etags } if unquoted_etags.load(Ordering::Relaxed) => {
-                    UpdateVersion { e_tag: Some(v.bare().into()), version: None }
+                    UpdateVersion { e_tag: Some(v.unquoted().into()), version: None }
                 }
                 Dialect::S3 { .. } | Dialect::S3Express | Dialect::Azure(_) => {
                     UpdateVersion { e_tag: Some(v.as_str().into()), version: None }
@@ -313,19 +313,19 @@ impl Bucket for CloudBucket {
     }
 
     async fn delete_many(&self, keys: &[String]) -> Result<()> {
-        let mut under_way = FuturesUnordered::new();
+        let mut in_flight = FuturesUnordered::new();
         for key in keys {
-            if under_way.len() == DELETES_MAX {
-                under_way.try_next().await?;
+            if in_flight.len() == DELETES_MAX {
+                in_flight.try_next().await?;
             }
-            under_way.push(self.delete_path(key));
+            in_flight.push(self.delete_path(key));
         }
-        under_way.try_collect::<()>().await
+        in_flight.try_collect::<()>().await
     }
 
     async fn upload(&self, key: &str) -> Result<Box<dyn Upload>> {
         let path = self.path("upload", key)?;
-        Ok(Box::new(CloudUpload::new(Arc::clone(&self.patient), path, key, self.attributes(), self.policy)))
+        Ok(Box::new(CloudUpload::new(Arc::clone(&self.retrying), path, key, self.attributes(), self.policy)))
     }
 
     async fn download(&self, key: &str) -> Result<Option<Download>> {
@@ -333,7 +333,7 @@ impl Bucket for CloudBucket {
         let version = self.version_of("download", key, &found)?;
         let size = found.meta.size;
         let key = key.to_string();
-        let body = found.into_stream().map_err(move |e| of_plain("download", &key, &e, ErrorKind::Unavailable)).boxed();
+        let body = found.into_stream().map_err(move |e| classify("download", &key, &e, ErrorKind::Unavailable)).boxed();
         Ok(Some(Download { size, version, body }))
     }
 
@@ -379,7 +379,7 @@ fn prefix_of(config: &StorageConfig) -> Result<String> {
     if config.key_prefix.is_empty() {
         return Ok(String::new());
     }
-    match key_fault(&config.key_prefix) {
+    match key_error(&config.key_prefix) {
         Some(fault) => {
             Err(StoreError::refused("open", "", format_args!("storage.key_prefix {:?}: {fault}", config.key_prefix)))
         }

@@ -30,7 +30,7 @@ pub(crate) async fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) ->
     let found = credentials::aws::provider(&setup.plain_builder(), &setup.wire_for(credentials::TIMEOUT)?).await?;
     setup.region = setup.region.or(found.region);
     setup.check_partition()?;
-    let provider = credentials::kept(found.provider);
+    let provider = credentials::with_fallback(found.provider);
     // Small and rewritten all the time: not for a class that bills by the month.
     let control = |setup: &Setup<'_>| setup.bucket(Limits::control(config), &provider, None, metrics);
     if let Some(variable) = setup.conflicting_endpoint() {
@@ -224,7 +224,7 @@ impl<'a> Setup<'a> {
         Ok(CloudBucket {
             dialect: self.dialect.clone(),
             once: build(limits.once())?,
-            patient: build(limits.patient())?,
+            retrying: build(limits.retrying())?,
             prefix: self.prefix.clone(),
             class: class.or_else(|| self.standard_class()),
             policy: limits.policy,

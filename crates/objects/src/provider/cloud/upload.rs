@@ -12,9 +12,9 @@ use object_store::{
     PutPayloadMut, UploadPart,
 };
 
-use super::errors::of_plain;
+use super::errors::classify;
 use crate::bucket::{ErrorKind, Result, RetryPolicy, StoreError, Upload};
-use crate::settle::Tries;
+use crate::settle::Backoff;
 
 /// S3 requires at least 5 MiB per part and allows 10,000 parts, so an object is limited to about 80 GiB.
 const PART_BYTES: usize = 8 * 1024 * 1024;
@@ -29,8 +29,8 @@ pub(super) struct CloudUpload {
     policy: RetryPolicy,
     part: PutPayloadMut,
     /// The multipart upload. Starts only when a second part is needed; a smaller object takes a single PUT.
-    many: Option<Box<dyn MultipartUpload>>,
-    under_way: FuturesUnordered<UploadPart>,
+    multipart: Option<Box<dyn MultipartUpload>>,
+    in_flight: FuturesUnordered<UploadPart>,
     /// Bytes accepted so far.
     total: u64,
 }
@@ -50,24 +50,24 @@ impl CloudUpload {
             attributes,
             policy,
             part: PutPayloadMut::new(),
-            many: None,
-            under_way: FuturesUnordered::new(),
+            multipart: None,
+            in_flight: FuturesUnordered::new(),
             total: 0,
         }
     }
 
     fn error(&self, e: &object_store::Error) -> StoreError {
-        of_plain("upload", &self.key, e, ErrorKind::Unavailable)
+        classify("upload", &self.key, e, ErrorKind::Unavailable)
     }
 
     /// Starts the multipart upload. Retries here, because `object_store` does not after a lost response. A retry may
     /// leave an extra, empty upload open.
     async fn start(&mut self) -> Result<Box<dyn MultipartUpload>> {
-        let mut tries = Tries::new(self.policy);
+        let mut tries = Backoff::new(self.policy);
         loop {
             let options = PutMultipartOptions { attributes: self.attributes.clone(), ..PutMultipartOptions::default() };
             let error = match self.store.put_multipart_opts(&self.path, options).await {
-                Ok(many) => return Ok(many),
+                Ok(multipart) => return Ok(multipart),
                 Err(e) => self.error(&e),
             };
             if !error.is_retryable() || !tries.pause().await {
@@ -77,14 +77,14 @@ impl CloudUpload {
     }
 
     async fn send_part(&mut self) -> Result<()> {
-        if self.many.is_none() {
-            self.many = Some(self.start().await?);
+        if self.multipart.is_none() {
+            self.multipart = Some(self.start().await?);
         }
-        while self.under_way.len() >= PARTS_MAX {
-            self.under_way.try_next().await.map_err(|e| self.error(&e))?;
+        while self.in_flight.len() >= PARTS_MAX {
+            self.in_flight.try_next().await.map_err(|e| self.error(&e))?;
         }
-        if let Some(many) = &mut self.many {
-            self.under_way.push(many.put_part(std::mem::take(&mut self.part).into()));
+        if let Some(multipart) = &mut self.multipart {
+            self.in_flight.push(multipart.put_part(std::mem::take(&mut self.part).into()));
         }
         Ok(())
     }
@@ -99,28 +99,28 @@ impl Upload for CloudUpload {
             if self.part.content_length() == PART_BYTES {
                 self.send_part().await?;
             }
-            let room = PART_BYTES - self.part.content_length();
-            let piece = bytes.split_to(room.min(bytes.len()));
+            let free_bytes = PART_BYTES - self.part.content_length();
+            let piece = bytes.split_to(free_bytes.min(bytes.len()));
             self.part.extend_from_slice(&piece);
         }
         Ok(())
     }
 
     async fn finish(mut self: Box<Self>) -> Result<()> {
-        if self.many.is_none() {
+        if self.multipart.is_none() {
             let whole: PutPayload = std::mem::take(&mut self.part).into();
             let options = PutOptions { attributes: self.attributes.clone(), ..PutOptions::default() };
             let put = self.store.put_opts(&self.path, whole, options).await;
-            return put.map(drop).map_err(|e| of_plain("upload", &self.key, &e, ErrorKind::Unclear));
+            return put.map(drop).map_err(|e| classify("upload", &self.key, &e, ErrorKind::Unclear));
         }
         if self.part.content_length() > 0 {
             self.send_part().await?;
         }
-        while let Some(part) = self.under_way.next().await {
+        while let Some(part) = self.in_flight.next().await {
             part.map_err(|e| self.error(&e))?;
         }
-        let Some(mut many) = self.many.take() else { return Ok(()) };
-        let Err(e) = many.complete().await else { return Ok(()) };
+        let Some(mut multipart) = self.multipart.take() else { return Ok(()) };
+        let Err(e) = multipart.complete().await else { return Ok(()) };
         // If the response to a successful completion is lost, the retry finds no such upload. The object's size
         // decides, because nobody writes different bytes to this key.
         if let Ok(found) = self.store.head(&self.path).await
@@ -129,16 +129,18 @@ impl Upload for CloudUpload {
             return Ok(());
         }
         // Whether or not it completed, the parts are no longer needed.
-        if let Err(e) = many.abort().await {
+        if let Err(e) = multipart.abort().await {
             tracing::debug!(key = %self.key, error = %e, "could not remove the parts of a failed upload");
         }
         Err(StoreError { kind: ErrorKind::Unclear, ..self.error(&e) })
     }
 
     async fn abort(mut self: Box<Self>) -> Result<()> {
-        self.under_way.clear();
-        match self.many.take() {
-            Some(mut many) => many.abort().await.map_err(|e| of_plain("upload", &self.key, &e, ErrorKind::Unclear)),
+        self.in_flight.clear();
+        match self.multipart.take() {
+            Some(mut multipart) => {
+                multipart.abort().await.map_err(|e| classify("upload", &self.key, &e, ErrorKind::Unclear))
+            }
             None => Ok(()),
         }
     }
@@ -147,10 +149,12 @@ impl Upload for CloudUpload {
 impl Drop for CloudUpload {
     fn drop(&mut self) {
         // The store keeps, and bills, the parts of an abandoned upload.
-        let (Some(mut many), Ok(runtime)) = (self.many.take(), tokio::runtime::Handle::try_current()) else { return };
+        let (Some(mut multipart), Ok(runtime)) = (self.multipart.take(), tokio::runtime::Handle::try_current()) else {
+            return;
+        };
         let key = std::mem::take(&mut self.key);
         runtime.spawn(async move {
-            if let Err(e) = many.abort().await {
+            if let Err(e) = multipart.abort().await {
                 tracing::debug!(key, error = %e, "could not remove the parts of an abandoned upload");
             }
         });

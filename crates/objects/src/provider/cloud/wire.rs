@@ -19,8 +19,8 @@ use object_store::path::Path;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::super::time_for;
-use super::errors::{FOREIGN_404, for_messages, is_stores_404};
+use super::super::timeout_for;
+use super::errors::{FOREIGN_404, is_stores_404, redacted};
 use super::{checksum, trust};
 use crate::bucket::{Result, StoreError};
 use crate::calls::StoreMetrics;
@@ -34,20 +34,20 @@ const ERROR_BODY_BYTES_MAX: usize = 64 * 1024;
 
 /// The outcome of a request, as far as the client knows.
 #[derive(Debug, Clone)]
-pub(crate) enum Fate {
+pub(crate) enum Outcome {
     /// The connection failed, so the store never saw the request.
     NotSent,
-    Answered(StatusCode),
+    Responded(StatusCode),
     /// Sent, wholly or in part, without a response.
-    Unanswered,
+    NoResponse,
 }
 
 /// A request extension that passes through `object_store` and is filled in by [`Wire`].
 #[derive(Debug, Clone, Default)]
-pub(crate) struct FateNote(Arc<Mutex<Option<Fate>>>);
+pub(crate) struct OutcomeSlot(Arc<Mutex<Option<Outcome>>>);
 
-impl FateNote {
-    pub fn get(&self) -> Option<Fate> {
+impl OutcomeSlot {
+    pub fn get(&self) -> Option<Outcome> {
         self.0.lock().clone()
     }
 }
@@ -118,15 +118,15 @@ impl HttpConnector for Wire {
 impl HttpService for Wire {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (parts, body) = request.into_parts();
-        let note = parts.extensions.get::<FateNote>().cloned();
+        let note = parts.extensions.get::<OutcomeSlot>().cloned();
         let set = |fate| {
             if let Some(note) = &note {
                 *note.0.lock() = Some(fate);
             }
         };
-        let ended = |answer| {
+        let ended = |response| {
             if let Some(metrics) = &self.metrics {
-                metrics.requests.ended(&parts.method, parts.uri.query().unwrap_or_default(), answer);
+                metrics.requests.ended(&parts.method, parts.uri.query().unwrap_or_default(), response);
             }
         };
         let length = body.content_length() as u64;
@@ -134,7 +134,7 @@ impl HttpService for Wire {
             parts.uri.to_string().parse::<reqwest::Url>().map_err(|e| HttpError::new(HttpErrorKind::Unknown, e))?;
         let mut request = reqwest::Request::new(parts.method.clone(), url);
         *request.headers_mut() = parts.headers;
-        if makes_object(&parts.method, parts.uri.query().unwrap_or_default()) {
+        if creates_object(&parts.method, parts.uri.query().unwrap_or_default()) {
             request.headers_mut().extend(self.object_headers.clone());
         }
         if self.goog_hash && parts.method == Method::PUT {
@@ -143,13 +143,14 @@ impl HttpService for Wire {
         }
         *request.body_mut() = Some(reqwest::Body::wrap(body));
 
-        set(Fate::Unanswered);
-        let answer = match tokio::time::timeout(time_for(self.timeout, length), self.client.execute(request)).await {
-            Ok(Ok(answer)) => answer,
+        set(Outcome::NoResponse);
+        let response = match tokio::time::timeout(timeout_for(self.timeout, length), self.client.execute(request)).await
+        {
+            Ok(Ok(response)) => response,
             Ok(Err(e)) => {
                 ended(None);
                 if e.is_connect() {
-                    set(Fate::NotSent);
+                    set(Outcome::NotSent);
                 }
                 return Err(http_error(e));
             }
@@ -158,23 +159,26 @@ impl HttpService for Wire {
                 return Err(HttpError::new(HttpErrorKind::Timeout, TimedOut(self.timeout)));
             }
         };
-        ended(Some(answer.status()));
-        set(Fate::Answered(answer.status()));
-        let answer: http::Response<reqwest::Body> = answer.into();
-        let (mut parts_back, body) = answer.into_parts();
+        ended(Some(response.status()));
+        set(Outcome::Responded(response.status()));
+        let response: http::Response<reqwest::Body> = response.into();
+        let (mut parts_back, body) = response.into_parts();
         // Error bodies are sanitized below. `object_store` would otherwise report an oversized or non-text body instead
         // of the status.
         let plain = parts_back.status.is_success() || parts.method == Method::HEAD;
-        let body = Watched { body, idle: Box::pin(tokio::time::sleep(self.timeout)), timeout: self.timeout };
+        let body = IdleTimeoutBody { body, idle: Box::pin(tokio::time::sleep(self.timeout)), timeout: self.timeout };
         let lists = parts.method == Method::GET && parts.uri.query().is_some_and(is_list_query);
         if plain && lists {
             let page = http_body_util::BodyExt::collect(body).await?.to_bytes();
             if let Some(format) = listing_format(&page) {
-                return Ok(HttpResponse::from_parts(parts_back, HttpResponseBody::from(listable(&page, format))));
+                return Ok(HttpResponse::from_parts(
+                    parts_back,
+                    HttpResponseBody::from(without_foreign_keys(&page, format)),
+                ));
             }
             // Report it as a server error, so that it is retried.
             parts_back.status = StatusCode::INTERNAL_SERVER_ERROR;
-            let text = for_messages(&String::from_utf8_lossy(&page));
+            let text = redacted(&String::from_utf8_lossy(&page));
             return Ok(HttpResponse::from_parts(parts_back, HttpResponseBody::from(text)));
         }
         if plain {
@@ -185,7 +189,7 @@ impl HttpService for Wire {
             // Proxies such as Traefik respond with 404 while they have no healthy backend. As a 502 it is retried, and
             // no layer above can take it for a missing object.
             parts_back.status = StatusCode::BAD_GATEWAY;
-            set(Fate::Answered(parts_back.status));
+            set(Outcome::Responded(parts_back.status));
             text = format!("{FOREIGN_404}: {text}");
         }
         Ok(HttpResponse::from_parts(parts_back, HttpResponseBody::from(text)))
@@ -193,7 +197,7 @@ impl HttpService for Wire {
 }
 
 /// Whether the request writes an object or starts a multipart upload.
-fn makes_object(method: &Method, query: &str) -> bool {
+fn creates_object(method: &Method, query: &str) -> bool {
     match method.as_str() {
         "PUT" => !query.contains("uploadId="),
         "POST" => query.starts_with("uploads"),
@@ -201,11 +205,11 @@ fn makes_object(method: &Method, query: &str) -> bool {
     }
 }
 
-async fn error_text(body: Watched) -> String {
+async fn error_text(body: IdleTimeoutBody) -> String {
     use http_body_util::BodyExt;
     let limited = http_body_util::Limited::new(body, ERROR_BODY_BYTES_MAX);
     match limited.collect().await {
-        Ok(whole) => for_messages(&String::from_utf8_lossy(&whole.to_bytes())),
+        Ok(whole) => redacted(&String::from_utf8_lossy(&whole.to_bytes())),
         Err(e) => format!("(the response body cannot be read: {e})"),
     }
 }
@@ -240,7 +244,7 @@ fn listing_format(page: &[u8]) -> Option<&'static ListingFormat> {
 ///
 /// A key that is not a valid `object_store` path, such as `a//b`, would fail the whole listing, and a directory marker,
 /// `a/`, would be reported as `a`.
-fn listable(page: &Bytes, format: &ListingFormat) -> Bytes {
+fn without_foreign_keys(page: &Bytes, format: &ListingFormat) -> Bytes {
     let (start, end) = format.object;
     let Ok(mut rest) = std::str::from_utf8(page) else { return page.clone() };
     // Control characters are escaped as `&#…;`.
@@ -289,13 +293,13 @@ pub(crate) fn chain(e: &dyn std::error::Error) -> String {
 struct TimedOut(Duration);
 
 /// A response body with an idle timeout.
-struct Watched {
+struct IdleTimeoutBody {
     body: reqwest::Body,
     idle: Pin<Box<tokio::time::Sleep>>,
     timeout: Duration,
 }
 
-impl Body for Watched {
+impl Body for IdleTimeoutBody {
     type Data = Bytes;
     type Error = HttpError;
 

@@ -58,10 +58,10 @@ const NETWORK_FUSE: &[&str] = &[
     "nfs",
 ];
 
-/// The name of the network file system that `folder` is on, if it is on one.
+/// The name of the network file system that `dir` is on, if it is on one.
 #[cfg(target_os = "linux")]
-pub(crate) fn network_file_system(folder: &Path) -> std::io::Result<Option<String>> {
-    let stat = rustix::fs::statfs(folder)?;
+pub(crate) fn network_file_system(dir: &Path) -> std::io::Result<Option<String>> {
+    let stat = rustix::fs::statfs(dir)?;
     // The type of f_type differs between platforms; only its low 32 bits are ever used.
     let magic = stat.f_type as u64 & 0xffff_ffff;
     if let Some((_, name)) = NETWORK_MAGIC.iter().find(|(m, _)| *m == magic) {
@@ -70,19 +70,19 @@ pub(crate) fn network_file_system(folder: &Path) -> std::io::Result<Option<Strin
     if magic != FUSE_MAGIC {
         return Ok(None);
     }
-    let folder = folder.canonicalize()?;
+    let dir = dir.canonicalize()?;
     let mounts = read_text(Path::new("/proc/self/mountinfo"))?;
-    Ok(network_fuse(&mounts, &folder))
+    Ok(network_fuse(&mounts, &dir))
 }
 
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn network_file_system(_folder: &Path) -> std::io::Result<Option<String>> {
+pub(crate) fn network_file_system(_dir: &Path) -> std::io::Result<Option<String>> {
     Ok(None)
 }
 
-/// The type of the mount that contains `folder`, if it is a network FUSE file system. `mounts` is the text of
+/// The type of the mount that contains `dir`, if it is a network FUSE file system. `mounts` is the text of
 /// `mountinfo` (proc(5)).
-fn network_fuse(mounts: &str, folder: &Path) -> Option<String> {
+fn network_fuse(mounts: &str, dir: &Path) -> Option<String> {
     let mut best: Option<(usize, &str)> = None;
     for line in mounts.lines() {
         let (before, after) = line.split_once(" - ")?;
@@ -90,7 +90,7 @@ fn network_fuse(mounts: &str, folder: &Path) -> Option<String> {
         let kind = after.split(' ').next()?;
         let depth = Path::new(&point).components().count();
         // The later of two mounts on one point hides the earlier.
-        if folder.starts_with(&point) && best.is_none_or(|(d, _)| depth >= d) {
+        if dir.starts_with(&point) && best.is_none_or(|(d, _)| depth >= d) {
             best = Some((depth, kind));
         }
     }

@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::fs_ops::FsOps;
-use super::time_for;
+use super::timeout_for;
 use crate::bucket::{
     Bucket, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, StoreError, SwapOutcome, Upload,
     Version, check_key, check_prefix,
@@ -74,24 +74,31 @@ impl FileBucket {
         }
     }
 
-    /// Runs a file operation on a blocking thread. `late` is the error kind after a timeout, when a write may still
-    /// complete.
-    async fn run<T, F>(&self, op: &'static str, key: &str, late: ErrorKind, work: F) -> Result<T>
+    /// Runs a file operation on a blocking thread. `timeout_kind` is the error kind after a timeout, when a write may
+    /// still complete.
+    async fn run<T, F>(&self, op: &'static str, key: &str, timeout_kind: ErrorKind, work: F) -> Result<T>
     where
         T: Send + 'static,
         F: FnOnce(&Root) -> Result<T> + Send + 'static,
     {
-        self.run_for(0, op, key, late, work).await
+        self.run_for(0, op, key, timeout_kind, work).await
     }
 
     /// Like `run`, with the timeout extended for a transfer of `bytes`.
-    async fn run_for<T, F>(&self, bytes: u64, op: &'static str, key: &str, late: ErrorKind, work: F) -> Result<T>
+    async fn run_for<T, F>(
+        &self,
+        bytes: u64,
+        op: &'static str,
+        key: &str,
+        timeout_kind: ErrorKind,
+        work: F,
+    ) -> Result<T>
     where
         T: Send + 'static,
         F: FnOnce(&Root) -> Result<T> + Send + 'static,
     {
         let root = Arc::clone(&self.root);
-        run_blocking(&self.ops, time_for(self.timeout, bytes), op, key, late, move || work(&root)).await
+        run_blocking(&self.ops, timeout_for(self.timeout, bytes), op, key, timeout_kind, move || work(&root)).await
     }
 
     /// The cached object, if its version is still current. A `stat` takes about a microsecond, so it runs inline.
@@ -119,7 +126,7 @@ async fn run_blocking<T, F>(
     timeout: Duration,
     op: &'static str,
     key: &str,
-    late: ErrorKind,
+    timeout_kind: ErrorKind,
     work: F,
 ) -> Result<T>
 where
@@ -142,10 +149,15 @@ where
     });
     match tokio::time::timeout(timeout, task).await {
         Ok(Ok(done)) => done,
-        Ok(Err(e)) => Err(StoreError::new(late, op, key, format_args!("the file operation did not finish: {e}"))),
-        Err(_) => {
-            Err(StoreError::new(late, op, key, format_args!("the file system did not finish within {timeout:?}")))
+        Ok(Err(e)) => {
+            Err(StoreError::new(timeout_kind, op, key, format_args!("the file operation did not finish: {e}")))
         }
+        Err(_) => Err(StoreError::new(
+            timeout_kind,
+            op,
+            key,
+            format_args!("the file system did not finish within {timeout:?}"),
+        )),
     }
 }
 
@@ -192,8 +204,9 @@ impl Bucket for FileBucket {
             });
         };
         // Wait for the lock for at most half the timeout, leaving the rest for the write.
-        let (name, patience) = (key.to_string(), self.timeout / 2);
-        self.run("swap", key, ErrorKind::Unclear, move |root| ops::swap(root, &name, &expected, &bytes, patience)).await
+        let (name, lock_timeout) = (key.to_string(), self.timeout / 2);
+        self.run("swap", key, ErrorKind::Unclear, move |root| ops::swap(root, &name, &expected, &bytes, lock_timeout))
+            .await
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>> {
@@ -213,8 +226,9 @@ impl Bucket for FileBucket {
         }
         // Delete in batches, so that each finishes within the timeout.
         for some in keys.chunks(256) {
-            let (names, patience) = (some.to_vec(), self.timeout / 2);
-            self.run("delete", &some[0], ErrorKind::Unclear, move |root| ops::delete(root, &names, patience)).await?;
+            let (names, lock_timeout) = (some.to_vec(), self.timeout / 2);
+            self.run("delete", &some[0], ErrorKind::Unclear, move |root| ops::delete(root, &names, lock_timeout))
+                .await?;
         }
         Ok(())
     }
@@ -251,6 +265,6 @@ impl Bucket for FileBucket {
     }
 }
 
-fn describe(folder: &Path) -> String {
-    format!("file://{}", folder.display())
+fn describe(dir: &Path) -> String {
+    format!("file://{}", dir.display())
 }

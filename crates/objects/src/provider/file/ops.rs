@@ -16,9 +16,9 @@ use super::super::fs_ops::{NewFile, ReadFile, Stat};
 use super::root::Root;
 use super::run_blocking;
 use crate::bucket::{
-    CreateOutcome, ErrorKind, Listed, Object, Result, StoreError, SwapOutcome, Upload, Version, key_fault,
+    CreateOutcome, ErrorKind, Listed, Object, Result, StoreError, SwapOutcome, Upload, Version, key_error,
 };
-use crate::low_priority::{self, REST_MIN, give_way, in_pieces, with_rests};
+use crate::low_priority::{self, SLEEP_MIN, give_way, in_pieces, with_sleeps};
 
 /// Bytes of a large object that are written between two syncs.
 const SYNCED_BYTES: usize = 256 << 10;
@@ -32,7 +32,7 @@ pub(crate) fn version_of(stat: &Stat) -> Version {
 }
 
 /// Classifies the error of an operation that changed nothing.
-fn untouched(op: &'static str, key: &str, e: &io::Error) -> StoreError {
+fn unchanged_error(op: &'static str, key: &str, e: &io::Error) -> StoreError {
     use io::ErrorKind as K;
     let kind = match e.kind() {
         K::PermissionDenied | K::ReadOnlyFilesystem | K::NotADirectory | K::IsADirectory | K::CrossesDevices => {
@@ -56,19 +56,19 @@ pub(crate) fn open_durable(root: &Root, op: &'static str, key: &str) -> Result<O
     match root.check_dirs_of(&path) {
         Ok(()) => {}
         Err(e) if absent(&e) => return Ok(None),
-        Err(e) => return Err(untouched(op, key, &e)),
+        Err(e) => return Err(unchanged_error(op, key, &e)),
     }
     let file = match root.fs.open(&path) {
         Ok(file) => file,
         Err(e) if absent(&e) => return Ok(None),
-        Err(e) => return Err(untouched(op, key, &e)),
+        Err(e) => return Err(unchanged_error(op, key, &e)),
     };
-    let stat = file.stat().map_err(|e| untouched(op, key, &e))?;
+    let stat = file.stat().map_err(|e| unchanged_error(op, key, &e))?;
     if !stat.is_file {
         return Ok(None); // a directory, not an object
     }
     if stat.is_pending {
-        make_durable(root, &path).map_err(|e| untouched(op, key, &e))?;
+        make_durable(root, &path).map_err(|e| unchanged_error(op, key, &e))?;
     }
     Ok(Some((file, stat)))
 }
@@ -92,7 +92,7 @@ fn make_durable(root: &Root, path: &Path) -> io::Result<()> {
 /// those of a node's log, and so all its writes, by up to half a second. `unsynced` counts the bytes written since the
 /// last sync.
 fn write_in_pieces(file: &mut dyn NewFile, bytes: &[u8], unsynced: &mut usize) -> io::Result<()> {
-    with_rests(REST_MIN, || {
+    with_sleeps(SLEEP_MIN, || {
         in_pieces(bytes).try_for_each(|piece| {
             file.write_all(piece)?;
             *unsynced += piece.len();
@@ -108,7 +108,7 @@ fn write_in_pieces(file: &mut dyn NewFile, bytes: &[u8], unsynced: &mut usize) -
 fn read_exactly(file: &dyn ReadFile, offset: u64, len: u64) -> io::Result<Bytes> {
     let len = usize::try_from(len).map_err(io::Error::other)?;
     let mut buffer = Vec::with_capacity(len);
-    with_rests(REST_MIN, || {
+    with_sleeps(SLEEP_MIN, || {
         while buffer.len() < len {
             let got = buffer.len();
             buffer.resize(len.min(got + low_priority::PIECE_BYTES), 0);
@@ -142,14 +142,14 @@ pub(crate) fn get(root: &Root, key: &str) -> Result<Option<Found>> {
 }
 
 pub(crate) fn read(key: &str, file: &dyn ReadFile, stat: &Stat) -> Result<Object> {
-    let bytes = read_exactly(file, 0, stat.size).map_err(|e| untouched("get", key, &e))?;
+    let bytes = read_exactly(file, 0, stat.size).map_err(|e| unchanged_error("get", key, &e))?;
     Ok(Object { bytes, version: version_of(stat) })
 }
 
 pub(crate) fn get_range(root: &Root, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
     let Some((file, stat)) = open_durable(root, "get", key)? else { return Ok(None) };
     let (start, end) = (range.start.min(stat.size), range.end.min(stat.size));
-    let bytes = read_exactly(&*file, start, end.saturating_sub(start)).map_err(|e| untouched("get", key, &e))?;
+    let bytes = read_exactly(&*file, start, end.saturating_sub(start)).map_err(|e| unchanged_error("get", key, &e))?;
     Ok(Some(bytes))
 }
 
@@ -191,7 +191,7 @@ fn discard(root: &Root, temporary: &Path) {
 
 pub(crate) fn create(root: &Root, key: &str, bytes: &[u8]) -> Result<CreateOutcome> {
     let path = root.path_of(key);
-    let plain = |e: io::Error| untouched("create", key, &e);
+    let plain = |e: io::Error| unchanged_error("create", key, &e);
     // Fast path that avoids the write. The rename below is authoritative.
     if exists_durably(root, key, &path)? {
         return Ok(CreateOutcome::Exists);
@@ -203,7 +203,7 @@ pub(crate) fn create(root: &Root, key: &str, bytes: &[u8]) -> Result<CreateOutco
         && let Some(dir) = path.parent()
     {
         // A concurrent delete emptied the directory and removed it.
-        moved = root.make_dir_anew(dir).and_then(|()| root.fs.publish(&written.path, &path));
+        moved = root.recreate_dir(dir).and_then(|()| root.fs.publish(&written.path, &path));
     }
     match moved {
         Ok(()) => {}
@@ -226,7 +226,7 @@ pub(crate) fn create(root: &Root, key: &str, bytes: &[u8]) -> Result<CreateOutco
 fn exists_durably(root: &Root, key: &str, path: &Path) -> Result<bool> {
     match root.fs.stat(path) {
         Err(e) if absent(&e) => Ok(false),
-        Err(e) => Err(untouched("create", key, &e)),
+        Err(e) => Err(unchanged_error("create", key, &e)),
         Ok(stat) if stat.is_dir => Err(StoreError::refused(
             "create",
             key,
@@ -234,7 +234,7 @@ fn exists_durably(root: &Root, key: &str, path: &Path) -> Result<bool> {
         )),
         Ok(stat) => {
             if stat.is_pending {
-                make_durable(root, path).map_err(|e| untouched("create", key, &e))?;
+                make_durable(root, path).map_err(|e| unchanged_error("create", key, &e))?;
             }
             Ok(true)
         }
@@ -246,16 +246,16 @@ pub(crate) fn swap(
     key: &str,
     expected: &Version,
     bytes: &[u8],
-    patience: Duration,
+    lock_timeout: Duration,
 ) -> Result<SwapOutcome> {
     let path = root.path_of(key);
-    let plain = |e: io::Error| untouched("swap", key, &e);
+    let plain = |e: io::Error| unchanged_error("swap", key, &e);
     let current = |root: &Root| match root.fs.stat(&path) {
         Ok(stat) => Ok(Some(stat)),
         Err(e) if absent(&e) => Ok(None),
         Err(e) => Err(plain(e)),
     };
-    let _lock = root.lock(key, patience).map_err(plain)?;
+    let _lock = root.lock(key, lock_timeout).map_err(plain)?;
     let Some(before) = current(root)?.filter(|s| s.is_file && version_of(s) == *expected) else {
         return Ok(SwapOutcome::Conflict);
     };
@@ -269,12 +269,12 @@ pub(crate) fn swap(
     Ok(SwapOutcome::Swapped(written.version))
 }
 
-pub(crate) fn delete(root: &Root, keys: &[String], patience: Duration) -> Result<()> {
+pub(crate) fn delete(root: &Root, keys: &[String], lock_timeout: Duration) -> Result<()> {
     let mut dirs: HashSet<PathBuf> = HashSet::new();
     for key in keys {
         let path = root.path_of(key);
         // Without the lock, a swap that has passed its comparison could recreate the deleted object.
-        let _lock = root.lock(key, patience).map_err(|e| StoreError::unclear("delete", key, e))?;
+        let _lock = root.lock(key, lock_timeout).map_err(|e| StoreError::unclear("delete", key, e))?;
         match root.fs.stat(&path) {
             Ok(stat) if stat.is_dir => continue,
             Err(e) if absent(&e) => continue,
@@ -283,7 +283,7 @@ pub(crate) fn delete(root: &Root, keys: &[String], patience: Duration) -> Result
         match root.fs.remove(&path) {
             Ok(()) => dirs.extend(path.parent().map(Path::to_path_buf)),
             Err(e) if absent(&e) => {}
-            Err(e) => return Err(StoreError { kind: ErrorKind::Unclear, ..untouched("delete", key, &e) }),
+            Err(e) => return Err(StoreError { kind: ErrorKind::Unclear, ..unchanged_error("delete", key, &e) }),
         }
     }
     for dir in &dirs {
@@ -305,7 +305,7 @@ pub(crate) fn delete(root: &Root, keys: &[String], patience: Duration) -> Result
 pub(crate) fn list(root: &Root, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>> {
     let mut keys = Vec::new();
     let start = root.path_of(prefix.trim_end_matches('/'));
-    walk(root, &start, prefix, after, &mut keys).map_err(|e| untouched("list", prefix, &e))?;
+    walk(root, &start, prefix, after, &mut keys).map_err(|e| unchanged_error("list", prefix, &e))?;
     keys.sort_unstable();
     let mut listed = Vec::with_capacity(limit.min(keys.len()));
     let mut synced: HashSet<PathBuf> = HashSet::new();
@@ -317,7 +317,7 @@ pub(crate) fn list(root: &Root, prefix: &str, after: Option<&str>, limit: usize)
         let stat = match root.fs.stat(&path) {
             Ok(stat) => stat,
             Err(e) if absent(&e) => continue, // removed since
-            Err(e) => return Err(untouched("list", &key, &e)),
+            Err(e) => return Err(unchanged_error("list", &key, &e)),
         };
         if !stat.is_file {
             continue;
@@ -326,7 +326,7 @@ pub(crate) fn list(root: &Root, prefix: &str, after: Option<&str>, limit: usize)
             && let Some(dir) = path.parent()
             && synced.insert(dir.to_path_buf())
         {
-            root.sync_name(&path).map_err(|e| untouched("list", &key, &e))?;
+            root.sync_name(&path).map_err(|e| unchanged_error("list", &key, &e))?;
         }
         listed.push(Listed { key, size: stat.size });
     }
@@ -342,7 +342,7 @@ fn walk(root: &Root, dir: &Path, prefix: &str, after: Option<&str>, keys: &mut V
     };
     for entry in entries {
         // Skip `.netsy` and foreign files.
-        if key_fault(&entry.name).is_some() {
+        if key_error(&entry.name).is_some() {
             continue;
         }
         let key = format!("{prefix}{}", entry.name);
@@ -367,7 +367,7 @@ pub(crate) struct UploadFile {
 
 pub(crate) fn start_upload(root: &Root) -> Result<UploadFile> {
     let path = root.new_temporary();
-    let file = root.fs.create_new(&path).map_err(|e| untouched("upload", "", &e))?;
+    let file = root.fs.create_new(&path).map_err(|e| unchanged_error("upload", "", &e))?;
     Ok(UploadFile { path, file, unsynced: 0 })
 }
 
@@ -400,7 +400,8 @@ impl Upload for FileUpload {
         let mut file = self.take()?;
         let key = self.key.clone();
         let written = run_blocking(&self.ops, self.timeout, "upload", &self.key, ErrorKind::Unavailable, move || {
-            write_in_pieces(&mut *file.file, &bytes, &mut file.unsynced).map_err(|e| untouched("upload", &key, &e))?;
+            write_in_pieces(&mut *file.file, &bytes, &mut file.unsynced)
+                .map_err(|e| unchanged_error("upload", &key, &e))?;
             Ok(file)
         });
         self.file = Some(written.await?);
@@ -409,19 +410,19 @@ impl Upload for FileUpload {
 
     async fn finish(mut self: Box<Self>) -> Result<()> {
         let mut file = self.take()?;
-        let (root, key, patience) = (Arc::clone(&self.root), self.key.clone(), self.timeout / 2);
+        let (root, key, lock_timeout) = (Arc::clone(&self.root), self.key.clone(), self.timeout / 2);
         run_blocking(&self.ops, self.timeout, "upload", &self.key, ErrorKind::Unclear, move || {
             let path = root.path_of(&key);
-            let plain = |e: io::Error| untouched("upload", &key, &e);
+            let plain = |e: io::Error| unchanged_error("upload", &key, &e);
             root.ensure_dir_of(&path).map_err(plain)?;
-            let _lock = root.lock(&key, patience).map_err(plain)?;
+            let _lock = root.lock(&key, lock_timeout).map_err(plain)?;
             let before = root.fs.stat(&path).ok().map(|s| s.modified_ns);
             finish_file(&root, &mut *file.file, before).map_err(plain)?;
             let mut moved = root.fs.replace(&file.path, &path);
             if matches!(&moved, Err(e) if e.kind() == io::ErrorKind::NotFound)
                 && let Some(dir) = path.parent()
             {
-                moved = root.make_dir_anew(dir).and_then(|()| root.fs.replace(&file.path, &path));
+                moved = root.recreate_dir(dir).and_then(|()| root.fs.replace(&file.path, &path));
             }
             moved.map_err(plain)?;
             make_durable(&root, &path).map_err(|e| StoreError::unclear("upload", key.as_str(), e))
@@ -464,7 +465,7 @@ impl FileDownload {
             let (file, key) = (Arc::clone(&this.file), this.key.clone());
             let piece =
                 run_blocking(&this.ops, this.timeout, "download", &this.key, ErrorKind::Unavailable, move || {
-                    read_exactly(&*file, offset, len).map_err(|e| untouched("download", &key, &e))
+                    read_exactly(&*file, offset, len).map_err(|e| unchanged_error("download", &key, &e))
                 });
             match piece.await {
                 Ok(bytes) => {

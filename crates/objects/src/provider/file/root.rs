@@ -20,14 +20,14 @@ use parking_lot::Mutex;
 
 use super::super::fs_ops::FsOps;
 use super::host;
-use crate::bucket::{Result, StoreError, key_fault};
+use crate::bucket::{Result, StoreError, key_error};
 
 const LOCKS: u64 = 64;
 /// Backoff while another process or task holds a lock.
 const LOCK_PAUSE_MIN: Duration = Duration::from_micros(100);
 const LOCK_PAUSE_MAX: Duration = Duration::from_millis(10);
 /// The coarsest timestamp resolution that can distinguish versions, in nanoseconds.
-const TIME_GRAIN_MAX: i64 = 1_000;
+const RESOLUTION_NS_MAX: i64 = 1_000;
 
 pub(crate) struct Root {
     pub fs: Arc<dyn FsOps>,
@@ -39,7 +39,7 @@ pub(crate) struct Root {
     alive: Option<File>,
     next_temporary: AtomicU64,
     /// The file system's timestamp resolution, in nanoseconds.
-    grain: i64,
+    resolution_ns: i64,
     /// Random generator state for the low bits of modification times, which separate versions within one millisecond.
     spread: AtomicU64,
     /// Directories under `objects` that are known to be durable. The inode reveals one that another process removed and
@@ -63,7 +63,7 @@ impl Root {
             return Err(refuse("storage.path is empty: set the directory the cluster keeps its data in".into()));
         }
         if !key_prefix.is_empty()
-            && let Some(fault) = key_fault(key_prefix)
+            && let Some(fault) = key_error(key_prefix)
         {
             return Err(refuse(format!("storage.key_prefix {key_prefix:?}: {fault}")));
         }
@@ -85,10 +85,11 @@ impl Root {
         check_locking(&lock_path(&locks, 0))
             .map_err(|why| refuse(format!("storage.path {}: {why}", path.display())))?;
         let (temporary, alive) = claim_temporary(&all_temporary).map_err(|e| fail("cannot hold temporary files", e))?;
-        let grain = time_grain(&*fs, &temporary.join("grain")).map_err(|e| fail("cannot be written", e))?;
-        if grain > TIME_GRAIN_MAX {
+        let resolution_ns =
+            timestamp_resolution(&*fs, &temporary.join("grain")).map_err(|e| fail("cannot be written", e))?;
+        if resolution_ns > RESOLUTION_NS_MAX {
             return Err(refuse(format!(
-                "storage.path {}: its file system has a timestamp resolution of {grain} ns, too coarse to \
+                "storage.path {}: its file system has a timestamp resolution of {resolution_ns} ns, too coarse to \
                  distinguish versions of an object: use ext4, xfs, btrfs or another with nanosecond timestamps",
                 path.display()
             )));
@@ -105,7 +106,7 @@ impl Root {
             temporary,
             alive: Some(alive),
             next_temporary: AtomicU64::new(0),
-            grain,
+            resolution_ns,
             spread: AtomicU64::new(u64::from_le_bytes(seed)),
             known_dirs: Mutex::default(),
         };
@@ -124,7 +125,7 @@ impl Root {
             temporary: "/dev/null".into(),
             alive: None,
             next_temporary: AtomicU64::new(0),
-            grain: 1,
+            resolution_ns: 1,
             spread: AtomicU64::new(0),
             known_dirs: Mutex::default(),
         })
@@ -158,12 +159,12 @@ impl Root {
         let n = self.spread.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
         let mixed = (n ^ (n >> 31)).wrapping_mul(0xbf58_476d_1ce4_e5b9) >> 32;
         let fresh = (now & !(SPREAD_NS as i64 - 1)) | (mixed % SPREAD_NS) as i64;
-        let next = before.map_or(fresh, |b| fresh.max(b.saturating_add(self.grain)));
-        next - next.rem_euclid(self.grain)
+        let next = before.map_or(fresh, |b| fresh.max(b.saturating_add(self.resolution_ns)));
+        next - next.rem_euclid(self.resolution_ns)
     }
 
     /// Serialises swaps and deletes of an object between tasks and processes.
-    pub fn lock(&self, key: &str, patience: Duration) -> io::Result<File> {
+    pub fn lock(&self, key: &str, timeout: Duration) -> io::Result<File> {
         // FNV-1a, because every build of netsy that shares the directory must choose the same lock.
         let hash = self
             .path_of(key)
@@ -172,7 +173,7 @@ impl Root {
             .iter()
             .fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3));
         let file = open_lock(&lock_path(&self.locks, hash % LOCKS))?;
-        let give_up = Instant::now() + patience;
+        let give_up = Instant::now() + timeout;
         let mut pause = LOCK_PAUSE_MIN;
         loop {
             match file.try_lock() {
@@ -181,7 +182,7 @@ impl Root {
                 Err(TryLockError::WouldBlock) if Instant::now() >= give_up => {
                     return Err(io::Error::new(
                         io::ErrorKind::TimedOut,
-                        format!("another process has held its lock for {patience:?}"),
+                        format!("another process has held its lock for {timeout:?}"),
                     ));
                 }
                 Err(TryLockError::WouldBlock) => std::thread::sleep(pause),
@@ -196,11 +197,11 @@ impl Root {
         if dir == self.objects || self.known_dirs.lock().contains_key(dir) {
             return Ok(());
         }
-        self.make_dir_anew(dir)
+        self.recreate_dir(dir)
     }
 
     /// Durably creates the directory, even if it is cached as existing.
-    pub fn make_dir_anew(&self, dir: &Path) -> io::Result<()> {
+    pub fn recreate_dir(&self, dir: &Path) -> io::Result<()> {
         self.known_dirs.lock().remove(dir);
         make_dirs(&*self.fs, dir)?;
         self.check_dirs(dir)?;
@@ -374,12 +375,12 @@ fn remove_stale_temporary(all: &Path) {
 }
 
 /// The file system's timestamp resolution, in nanoseconds.
-fn time_grain(fs: &dyn FsOps, scratch: &Path) -> io::Result<i64> {
+fn timestamp_resolution(fs: &dyn FsOps, scratch: &Path) -> io::Result<i64> {
     let mut file = fs.create_new(scratch)?;
     // 999,999,999 ns past an even second: the amount that is truncated reveals the resolution.
-    let asked = 1_700_000_000 * 1_000_000_000 + 999_999_999;
-    file.set_modified(asked)?;
+    let requested = 1_700_000_000 * 1_000_000_000 + 999_999_999;
+    file.set_modified(requested)?;
     let kept = file.stat()?.modified_ns;
     fs.remove(scratch)?;
-    Ok((asked - kept).saturating_add(1).max(1))
+    Ok((requested - kept).saturating_add(1).max(1))
 }

@@ -10,7 +10,7 @@ use object_store::client::{
 use object_store::path::Path;
 
 use super::super::checksum;
-use super::super::errors::{no_object, of_text};
+use super::super::errors::{classify_text, no_object};
 use super::super::wire::{Wire, chain};
 use super::account::Account;
 use crate::bucket::{ErrorKind, Result, StoreError};
@@ -31,7 +31,7 @@ impl AzureClient {
         let url = format!("{}/{}/{}", self.account.url, self.container, path.as_ref().replace('+', "%2B"));
         let request = http::Request::delete(url).header("content-length", 0).body(HttpRequestBody::empty());
         let request = request.map_err(|e| StoreError::refused("delete", key, e))?;
-        let fail = |text: String| of_text("delete", key, &text, ErrorKind::Unclear);
+        let fail = |text: String| classify_text("delete", key, &text, ErrorKind::Unclear);
         let response = self.call(request).await.map_err(|e| fail(chain(&e)))?;
         let status = response.status();
         let body = response.into_body().bytes().await.map_err(|e| fail(chain(&e)))?;

@@ -27,7 +27,8 @@ pub(crate) fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) -> Resul
              AZURE_STORAGE_ACCOUNT_NAME",
         )
     })?;
-    let credentials = credentials::kept(credentials::azure::provider(&Wire::new(credentials::TIMEOUT, None)?)?);
+    let credentials =
+        credentials::with_fallback(credentials::azure::provider(&Wire::new(credentials::TIMEOUT, None)?)?);
     let open = |limits: Limits| {
         let client = AzureClient {
             wire: Wire::new(limits.timeout, None)?.for_store(metrics),
@@ -72,7 +73,7 @@ fn bucket(config: &StorageConfig, limits: Limits, client: AzureClient) -> Result
     let prefix = prefix_of(config)?;
     Ok(CloudBucket {
         once: build(limits.once())?,
-        patient: build(limits.patient())?,
+        retrying: build(limits.retrying())?,
         dialect: Dialect::Azure(Box::new(client)),
         class: access_tier(config)?,
         policy: limits.policy,
