@@ -28,9 +28,9 @@ const CODE_INTERNAL: u32 = 13;
 /// A larger response is sent in parts of this size, so that it fits the message limit and does not block other calls.
 const PART_BYTES: usize = 1 << 20;
 /// The maximum size of a response, which is gRPC's message limit.
-const ANSWER_BYTES_MAX: usize = i32::MAX as usize;
+const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 
-type Answer = Result<(Vec<Bytes>, Forwarded), Lost>;
+type CallResult = Result<(Vec<Bytes>, Forwarded), Lost>;
 
 /// The client side of the call stream.
 pub(crate) struct Caller {
@@ -46,7 +46,7 @@ struct Table {
 }
 
 struct Waiting {
-    answer: oneshot::Sender<Answer>,
+    response: oneshot::Sender<CallResult>,
     /// The parts of the response received so far.
     parts: Vec<Bytes>,
 }
@@ -59,19 +59,19 @@ impl Caller {
     /// Forwards a client's request at most once, and waits for the outcome.
     pub(crate) async fn forward(&self, request: Box<ForwardRequest>) -> Result<Outcome, CallError> {
         let deadline = request.deadline;
-        let (mut call, mut answer) = Call::register(self)?;
+        let (mut call, mut response) = Call::register(self)?;
         let offset = match self.send(call.id, *request)? {
             Sent::At(offset) => offset,
             // This case is rare, so box it to keep every call's future small.
             Sent::Full(message) => Box::pin(self.send_later(message, deadline)).await?,
         };
         call.sent = true;
-        let answered = match timeout_at(deadline, &mut answer).await {
+        let received = match timeout_at(deadline, &mut response).await {
             // The request finished in time, and its response is still arriving.
-            Err(_) if self.has_begun(call.id) => Ok(answer.await),
-            answered => answered,
+            Err(_) if self.response_started(call.id) => Ok(response.await),
+            received => received,
         };
-        match answered {
+        match received {
             Err(_) => Err(Unanswered::Deadline.into()),
             // The sender was dropped with the call table, so the connection has ended.
             Ok(Err(_)) => Err(Unanswered::Lost(Lost::Closed("the connection was dropped".into())).into()),
@@ -120,7 +120,7 @@ impl Caller {
     async fn send_later(&self, mut message: CallRequest, deadline: Instant) -> Result<u64, NotSent> {
         loop {
             // `try_send` reports an expired deadline.
-            let _ = timeout_at(deadline, self.outbox.room()).await;
+            let _ = timeout_at(deadline, self.outbox.wait_for_space()).await;
             match self.try_send(message, deadline)? {
                 Sent::At(offset) => return Ok(offset),
                 Sent::Full(again) => message = again,
@@ -151,7 +151,7 @@ impl Caller {
     }
 
     /// Whether at least a part of the response has arrived.
-    fn has_begun(&self, id: u64) -> bool {
+    fn response_started(&self, id: u64) -> bool {
         self.table.lock().waiting.get(&id).is_none_or(|waiting| !waiting.parts.is_empty())
     }
 
@@ -161,14 +161,14 @@ impl Caller {
             match inbox.next::<CallResponse>().await {
                 Ok(Some(CallResponse { id, kind: Some(call_response::Kind::Forwarded(forwarded)) })) => {
                     let waiting = self.table.lock().waiting.remove(&id);
-                    if let Some(Waiting { answer, parts }) = waiting {
+                    if let Some(Waiting { response, parts }) = waiting {
                         // This fails if the call was just cancelled.
-                        let _ = answer.send(Ok((parts, forwarded)));
+                        let _ = response.send(Ok((parts, forwarded)));
                     }
                 }
                 Ok(Some(CallResponse { id, kind: Some(call_response::Kind::Part(part)) })) => {
                     if let Some(waiting) = self.table.lock().waiting.get_mut(&id) {
-                        if part.len() != PART_BYTES || waiting.parts.len() >= ANSWER_BYTES_MAX / PART_BYTES {
+                        if part.len() != PART_BYTES || waiting.parts.len() >= RESPONSE_BYTES_MAX / PART_BYTES {
                             let parts = waiting.parts.len();
                             return Lost::Malformed(format!("a part of {} bytes after {parts} others", part.len()));
                         }
@@ -201,7 +201,7 @@ impl Caller {
             std::mem::take(&mut table.waiting)
         };
         for (_, waiting) in waiting {
-            let _ = waiting.answer.send(Err(lost.clone()));
+            let _ = waiting.response.send(Err(lost.clone()));
         }
     }
 }
@@ -222,15 +222,15 @@ struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
-    fn register(caller: &'a Caller) -> Result<(Self, oneshot::Receiver<Answer>), NotSent> {
-        let (answer, receive) = oneshot::channel();
+    fn register(caller: &'a Caller) -> Result<(Self, oneshot::Receiver<CallResult>), NotSent> {
+        let (response, receive) = oneshot::channel();
         let mut table = caller.table.lock();
         if let Some(lost) = &table.lost {
             return Err(NotSent::Lost(lost.clone()));
         }
         let id = table.next_id;
         table.next_id += 1;
-        table.waiting.insert(id, Waiting { answer, parts: vec![] });
+        table.waiting.insert(id, Waiting { response, parts: vec![] });
         Ok((Self { caller, id, sent: false }, receive))
     }
 }
@@ -249,7 +249,7 @@ impl Drop for Call<'_> {
 }
 
 /// The server side of the call stream: runs the calls of one peer.
-pub(crate) struct Answering {
+pub(crate) struct CallServer {
     pub(crate) remote: Arc<Remote>,
     pub(crate) handler: Arc<dyn Handler>,
     pub(crate) outbox: Arc<Outbox>,
@@ -257,9 +257,9 @@ pub(crate) struct Answering {
     calls_max: usize,
     calls_bytes_max: usize,
     running: Mutex<Running>,
-    fewer: Notify,
+    call_ended: Notify,
     /// Serializes multi-part responses, so that the peer buffers at most the first part of any other.
-    long: AsyncMutex<()>,
+    multipart: AsyncMutex<()>,
 }
 
 /// The running calls, by ID.
@@ -284,7 +284,7 @@ impl Running {
     }
 }
 
-impl Answering {
+impl CallServer {
     /// The last argument bounds the number of concurrent calls and their total request size.
     pub(crate) fn new(
         remote: Arc<Remote>,
@@ -301,8 +301,8 @@ impl Answering {
             calls_max,
             calls_bytes_max,
             running: Mutex::default(),
-            fewer: Notify::new(),
-            long: AsyncMutex::new(()),
+            call_ended: Notify::new(),
+            multipart: AsyncMutex::new(()),
         })
     }
 
@@ -311,7 +311,7 @@ impl Answering {
         loop {
             // Backpressure: further requests stay unread, so flow control blocks the peer.
             while self.is_full() {
-                self.fewer.notified().await;
+                self.call_ended.notified().await;
             }
             let request = match inbox.next::<CallRequest>().await {
                 Ok(Some(request)) => request,
@@ -329,7 +329,7 @@ impl Answering {
                     if let Some(running) = self.running.lock().remove(request.id) {
                         running.abort();
                     }
-                    self.fewer.notify_one();
+                    self.call_ended.notify_one();
                 }
                 None => return Lost::Malformed("a request of unknown kind".to_owned()),
             }
@@ -380,40 +380,41 @@ impl Answering {
                 }
             };
             let outcome = match reply {
-                ForwardReply::Answer(bytes) => this.begin_answer(id, bytes).await.map(forwarded::Outcome::Answer),
+                ForwardReply::Answer(bytes) => this.send_parts(id, bytes).await.map(forwarded::Outcome::Answer),
                 ForwardReply::Status(status) => Some(forwarded::Outcome::Status(status)),
                 ForwardReply::NotRun(why) => Some(forwarded::Outcome::NotRun(why)),
             };
             if outcome.is_some() {
-                this.answer(id, Forwarded { outcome }).await;
+                this.respond(id, Forwarded { outcome }).await;
             }
             this.running.lock().remove(id);
-            this.fewer.notify_one();
+            this.call_ended.notify_one();
         }));
         Ok(())
     }
 
     /// Sends all but the last part of a large response, and returns that part for the final message.
     ///
-    /// Returns `None` if the call was cancelled or the connection closed. A response above `ANSWER_BYTES_MAX`, or to a
-    /// peer that does not support parts, is returned whole, and fails later if it exceeds the message limit.
-    async fn begin_answer(&self, id: u64, mut answer: Bytes) -> Option<Bytes> {
+    /// Returns `None` if the call was cancelled or the connection closed. A response above `RESPONSE_BYTES_MAX`, or to
+    /// a peer that does not support parts, is returned whole, and fails later if it exceeds the message limit.
+    async fn send_parts(&self, id: u64, mut response: Bytes) -> Option<Bytes> {
         let mut turn = None;
-        while (PART_BYTES + 1..=ANSWER_BYTES_MAX).contains(&answer.len()) && self.remote.version >= VERSION_OF_PARTS {
-            let part = CallResponse { id, kind: Some(call_response::Kind::Part(answer.split_to(PART_BYTES))) };
+        while (PART_BYTES + 1..=RESPONSE_BYTES_MAX).contains(&response.len()) && self.remote.version >= VERSION_OF_PARTS
+        {
+            let part = CallResponse { id, kind: Some(call_response::Kind::Part(response.split_to(PART_BYTES))) };
             if !self.running.lock().calls.contains_key(&id) {
                 return None;
             }
             self.outbox.push_wait(&part).await.ok()?;
             if turn.is_none() {
                 // Lock only after the first part, which shows the peer that the request finished before its deadline.
-                turn = Some(self.long.lock().await);
+                turn = Some(self.multipart.lock().await);
             }
         }
-        Some(answer)
+        Some(response)
     }
 
-    async fn answer(&self, id: u64, forwarded: Forwarded) {
+    async fn respond(&self, id: u64, forwarded: Forwarded) {
         let response = CallResponse { id, kind: Some(call_response::Kind::Forwarded(forwarded)) };
         match self.outbox.push_wait(&response).await {
             Ok(_) => {}

@@ -34,7 +34,7 @@ pub(crate) const SEND_BUFFER_BYTES: usize = 256 << 10;
 /// The maximum size of a stream's headers.
 pub(crate) const HEADER_BYTES_MAX: u32 = 4 << 10;
 /// How long a graceful close may take to send its last frames.
-const FAREWELL_MAX: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The HTTP/2 connection.
 pub(crate) enum Io {
@@ -104,7 +104,7 @@ impl Driver {
         let (lost, by_us) = poll_fn(|cx| self.poll(cx)).await;
         if by_us {
             leaving(&lost);
-            if self.tasks.is_greeted()
+            if self.tasks.is_established()
                 && let Some(reason) = reason_for_goodbye(&lost)
             {
                 // If the outbox is full, the peer sees a crash instead, which is harmless.
@@ -114,8 +114,8 @@ impl Driver {
             }
             // Best effort: without it, the close looks like a crash to the peer.
             let mut shut = false;
-            let farewell = poll_fn(|cx| self.poll_farewell(cx, &mut shut));
-            let _ = tokio::time::timeout(FAREWELL_MAX, farewell).await;
+            let close = poll_fn(|cx| self.poll_close(cx, &mut shut));
+            let _ = tokio::time::timeout(CLOSE_TIMEOUT, close).await;
         }
         lost
     }
@@ -184,7 +184,7 @@ impl Driver {
     }
 
     /// Sends the rest of the session stream, and lets the peer read it before the socket closes.
-    fn poll_farewell(&mut self, cx: &mut Context<'_>, shut: &mut bool) -> Poll<()> {
+    fn poll_close(&mut self, cx: &mut Context<'_>, shut: &mut bool) -> Poll<()> {
         self.tasks.register(cx.waker());
         if self.poll_work(cx).is_ready() {
             self.read_rest(cx);

@@ -9,10 +9,10 @@ use crate::error::{DialError, Lost};
 use crate::handler::{Direction, PeerEvent, Remote};
 use crate::hub::{Hub, Slot};
 use crate::inbox::Inbox;
-use crate::link::{Asking, CALLS_PATH, Link, SESSION_PATH, open_call};
+use crate::link::{CALLS_PATH, ClientSide, Link, SESSION_PATH, open_call};
 use crate::net::{Address, Socket, Stream, Target, Url};
 use crate::outbox::{Outbox, pump};
-use crate::session::{check_identity, hello, judge_answer, receive};
+use crate::session::{check_identity, hello, receive, validate_welcome};
 use crate::socket::prepare;
 use crate::tasks::Tasks;
 use crate::tls::PeerTls;
@@ -37,18 +37,18 @@ use tokio::time::{Instant, timeout, timeout_at};
 const PANICKED: &str = "a panic in its task, which is a bug: please report it";
 
 /// Maintains the connection until the slot loses its address or this node stops.
-pub(crate) async fn keep(hub: Arc<Hub>, slot: Arc<Slot>) {
+pub(crate) async fn maintain(hub: Arc<Hub>, slot: Arc<Slot>) {
     let mut addresses = slot.address.subscribe();
     let mut stopping = hub.stopping.subscribe();
     let mut failures = 0u32;
     // Counts consecutive short-lived connections.
-    let mut lost_at_once = 0u32;
+    let mut short_lived = 0u32;
     let mut last_error: Option<DialError> = None;
     loop {
         let Some(address) = addresses.borrow_and_update().clone() else {
-            let mut kept = slot.kept.lock();
+            let mut is_dialing = slot.is_dialing.lock();
             if slot.address.borrow().is_none() {
-                *kept = false;
+                *is_dialing = false;
                 return;
             }
             continue;
@@ -56,7 +56,7 @@ pub(crate) async fn keep(hub: Arc<Hub>, slot: Arc<Slot>) {
         let dialled = tokio::select! {
             biased;
             _ = stopping.wait_for(Option::is_some) => return,
-            () = other_address(&mut addresses, &address) => {
+            () = address_changed(&mut addresses, &address) => {
                 failures = 0;
                 continue;
             }
@@ -73,7 +73,7 @@ pub(crate) async fn keep(hub: Arc<Hub>, slot: Arc<Slot>) {
                 let lost = tokio::select! {
                     biased;
                     lost = &mut connection => lost,
-                    () = other_address(&mut addresses, &address) => {
+                    () = address_changed(&mut addresses, &address) => {
                         link.tasks.end(Lost::Closed("it is not to be called there any more".into()));
                         connection.await
                     }
@@ -82,8 +82,8 @@ pub(crate) async fn keep(hub: Arc<Hub>, slot: Arc<Slot>) {
                 tracing::info!(event = "peer_outgoing_ended", peer = %slot.node_id, address, %lost, "connection lost");
                 // Reconnect immediately, unless connections keep being short-lived.
                 let lasted = since.elapsed() >= hub.config.backoff_max;
-                lost_at_once = if lasted { 0 } else { lost_at_once.saturating_add(1) };
-                failures = lost_at_once;
+                short_lived = if lasted { 0 } else { short_lived.saturating_add(1) };
+                failures = short_lived;
             }
             Err(error) => {
                 failures = failures.saturating_add(1);
@@ -103,22 +103,22 @@ pub(crate) async fn keep(hub: Arc<Hub>, slot: Arc<Slot>) {
         }
         tokio::select! {
             biased;
-            () = tokio::time::sleep(pause(&hub, failures)) => {}
+            () = tokio::time::sleep(backoff(&hub, failures)) => {}
             // A nudge does not shorten the backoff after a short-lived connection.
             () = slot.nudge.notified(), if !was_up => {}
-            () = other_address(&mut addresses, &address) => failures = 0,
+            () = address_changed(&mut addresses, &address) => failures = 0,
             _ = stopping.wait_for(Option::is_some) => return,
         }
     }
 }
 
-async fn other_address(addresses: &mut tokio::sync::watch::Receiver<Option<String>>, address: &str) {
+async fn address_changed(addresses: &mut tokio::sync::watch::Receiver<Option<String>>, address: &str) {
     // An error means that the slot was dropped, which also ends the loop.
     let _ = addresses.wait_for(|now| now.as_deref() != Some(address)).await;
 }
 
 /// Exponential backoff, with jitter so that nodes do not reconnect in lockstep.
-fn pause(hub: &Hub, failures: u32) -> Duration {
+fn backoff(hub: &Hub, failures: u32) -> Duration {
     if failures == 0 {
         return Duration::ZERO;
     }
@@ -130,13 +130,14 @@ fn pause(hub: &Hub, failures: u32) -> Duration {
 async fn dial(hub: &Arc<Hub>, slot: &Arc<Slot>, address: &str) -> Result<(Arc<Link>, JoinHandle<Lost>), DialError> {
     let stream = connect_to(hub.tls.as_ref(), address, hub.config.connect_timeout).await?;
     let deadline = Instant::now() + hub.config.greeting_timeout;
-    let greeting = |error: String| DialError::Greeting { address: address.to_owned(), error };
+    let handshake_error = |error: String| DialError::Greeting { address: address.to_owned(), error };
     let addr = match &stream {
-        Stream::Tcp(tcp) => tcp.peer_addr().map_err(|e| greeting(e.to_string()))?,
+        Stream::Tcp(tcp) => tcp.peer_addr().map_err(|e| handshake_error(e.to_string()))?,
         Stream::Unix(_) | Stream::Simulated(_) => Address::UNIX,
     };
-    prepare(&stream, hub.config.keepalive_after + hub.config.keepalive_timeout).map_err(|e| greeting(e.to_string()))?;
-    let too_late = || greeting(format!("no response within {} ms", hub.config.greeting_timeout.as_millis()));
+    prepare(&stream, hub.config.keepalive_after + hub.config.keepalive_timeout)
+        .map_err(|e| handshake_error(e.to_string()))?;
+    let too_late = || handshake_error(format!("no response within {} ms", hub.config.greeting_timeout.as_millis()));
     let socket = match &hub.tls {
         None => Socket::Plain(stream),
         Some(tls) => {
@@ -161,7 +162,7 @@ async fn dial(hub: &Arc<Hub>, slot: &Arc<Slot>, address: &str) -> Result<(Arc<Li
         .enable_push(false)
         .handshake::<_, Bytes>(wire.clone())
         .await
-        .map_err(|e| greeting(e.to_string()))?;
+        .map_err(|e| handshake_error(e.to_string()))?;
     let tasks = Tasks::new();
     let session = Outbox::new(hub.config.backlog_bytes_max, hub.config.message_bytes_max);
     let times = KeepaliveTimes { after: hub.config.keepalive_after, timeout: hub.config.keepalive_timeout };
@@ -171,7 +172,7 @@ async fn dial(hub: &Arc<Hub>, slot: &Arc<Slot>, address: &str) -> Result<(Arc<Li
         Box::new(move |took| hub.handler.event(PeerEvent::RoundTrip { node_id: node_id.clone(), took }))
     };
     let driver = Driver::new(Io::Client(h2), wire, tasks.clone(), None, session.clone(), times, Some(round_trip));
-    let (greeted_send, greeted) = oneshot::channel();
+    let (handshake_done_send, handshake_done) = oneshot::channel();
     let established = Arc::new(Mutex::new(None));
     let opening = Opening {
         hub: hub.clone(),
@@ -182,7 +183,7 @@ async fn dial(hub: &Arc<Hub>, slot: &Arc<Slot>, address: &str) -> Result<(Arc<Li
         counted,
         established: established.clone(),
     };
-    let work = opening.run(tasks.clone(), session, greeted_send);
+    let work = opening.run(tasks.clone(), session, handshake_done_send);
     tasks.spawn(Box::pin(work));
     // A separate task, so that the end of an established connection is reported even if this future is dropped.
     let connection = netsy_runtime::spawn({
@@ -191,7 +192,7 @@ async fn dial(hub: &Arc<Hub>, slot: &Arc<Slot>, address: &str) -> Result<(Arc<Li
             let up = established.clone();
             let leaving = move |lost: &Lost| {
                 if let Some(link) = &*up.lock() {
-                    link.leave(lost);
+                    link.stop_calls(lost);
                 }
             };
             let ended = AssertUnwindSafe(driver.run(leaving)).catch_unwind().await;
@@ -204,17 +205,17 @@ async fn dial(hub: &Arc<Hub>, slot: &Arc<Slot>, address: &str) -> Result<(Arc<Li
         }
     });
     // Close the connection if this future is dropped, because nothing else would.
-    let mut unless_greeted = EndOnDrop { hub: hub.clone(), tasks: Some(tasks) };
-    match timeout_at(deadline, greeted).await {
+    let mut end_on_failure = EndOnDrop { hub: hub.clone(), tasks: Some(tasks) };
+    match timeout_at(deadline, handshake_done).await {
         Ok(Ok(Ok(link))) => {
-            unless_greeted.tasks = None;
+            end_on_failure.tasks = None;
             Ok((link, connection))
         }
         Ok(Ok(Err(error))) => Err(error),
         // The sender was dropped because the connection ended. The driver has the reason.
-        Ok(Err(_)) => {
-            Err(greeting(connection.await.unwrap_or_else(|_| Lost::Closed("its task was ended".into())).to_string()))
-        }
+        Ok(Err(_)) => Err(handshake_error(
+            connection.await.unwrap_or_else(|_| Lost::Closed("its task was ended".into())).to_string(),
+        )),
         Err(_) => Err(too_late()),
     }
 }
@@ -267,7 +268,7 @@ async fn connect(address: &str, limit: Duration) -> Result<Stream, DialError> {
         if found.is_empty() {
             return Err(unresolved("the name has no address".to_owned()));
         }
-        first_to_answer(found, deadline, TcpStream::connect::<SocketAddr>).await.map(Stream::Tcp)
+        connect_first(found, deadline, TcpStream::connect::<SocketAddr>).await.map(Stream::Tcp)
     };
     connected.map_err(|error| match error.kind() {
         io::ErrorKind::ConnectionRefused => DialError::ConnectionRefused { address: address.to_owned() },
@@ -278,7 +279,7 @@ async fn connect(address: &str, limit: Duration) -> Result<Stream, DialError> {
 
 /// Tries the addresses in turn, each with a share of the remaining time. One that never responds, such as an unrouted
 /// IPv6 address, thus leaves time for the rest.
-async fn first_to_answer<T, F: Future<Output = io::Result<T>>>(
+async fn connect_first<T, F: Future<Output = io::Result<T>>>(
     found: Vec<SocketAddr>,
     deadline: Instant,
     connect: impl Fn(SocketAddr) -> F,
@@ -320,24 +321,24 @@ impl Opening {
         self,
         tasks: Arc<Tasks>,
         session: Arc<Outbox>,
-        greeted: oneshot::Sender<Result<Arc<Link>, DialError>>,
+        handshake_done: oneshot::Sender<Result<Arc<Link>, DialError>>,
     ) {
-        let (link, session_inbox, calls_inbox) = match self.greet(&tasks, &session).await {
+        let (link, session_inbox, calls_inbox) = match self.exchange_hello(&tasks, &session).await {
             Ok(opened) => opened,
             Err(error) => {
                 // The receiver is gone if the handshake timed out.
-                let _ = greeted.send(Err(error));
+                let _ = handshake_done.send(Err(error));
                 return;
             }
         };
-        if greeted.send(Ok(link.clone())).is_err() {
+        if handshake_done.send(Ok(link.clone())).is_err() {
             // The dial was abandoned, so nothing would notice this connection's end.
             return;
         }
         *self.established.lock() = Some(link.clone());
         self.hub.up(&self.slot, &link);
-        if let (Some(asking), (response, message_bytes_max)) = (&link.asking, calls_inbox) {
-            let caller = asking.caller.clone();
+        if let (Some(client_side), (response, message_bytes_max)) = (&link.client_side, calls_inbox) {
+            let caller = client_side.caller.clone();
             let ended = tasks.clone();
             tasks.spawn(Box::pin(async move {
                 let lost = match response.await {
@@ -351,34 +352,37 @@ impl Opening {
         tasks.end(lost);
     }
 
-    async fn greet(
+    async fn exchange_hello(
         &self,
         tasks: &Arc<Tasks>,
         session: &Arc<Outbox>,
     ) -> Result<(Arc<Link>, Inbox, (h2::client::ResponseFuture, usize)), DialError> {
         let config = &self.hub.config;
-        let greeting = |error: String| DialError::Greeting { address: self.address.clone(), error };
+        let handshake_error = |error: String| DialError::Greeting { address: self.address.clone(), error };
         let (response, send) = open_call(&self.requests, SESSION_PATH, self.hub.handler.cluster_uid())
             .await
-            .map_err(|e| greeting(e.to_string()))?;
+            .map_err(|e| handshake_error(e.to_string()))?;
         session
             .push(&hello(&self.hub.local, &self.slot.node_id, &config.software))
-            .map_err(|e| greeting(e.to_string()))?;
+            .map_err(|e| handshake_error(e.to_string()))?;
         spawn_pump(tasks, session, send);
-        let response = response.await.map_err(|e| greeting(e.to_string()))?;
+        let response = response.await.map_err(|e| handshake_error(e.to_string()))?;
         if response.status() != http::StatusCode::OK {
-            return Err(greeting(format!("it returned HTTP status {}: it is not a netsy node", response.status())));
+            return Err(handshake_error(format!(
+                "it returned HTTP status {}: it is not a netsy node",
+                response.status()
+            )));
         }
         let mut inbox = Inbox::new(response.into_body(), config.message_bytes_max);
-        let answer = inbox
+        let reply = inbox
             .next::<SessionFrame>()
             .await
-            .map_err(|e| greeting(e.to_string()))?
-            .ok_or_else(|| greeting("it ended the session".to_owned()))?;
-        let remote = judge_answer(&self.slot.node_id, &self.address, self.addr, answer)?;
-        self.hub.handler.admit(&remote).await.map_err(greeting)?;
+            .map_err(|e| handshake_error(e.to_string()))?
+            .ok_or_else(|| handshake_error("it ended the session".to_owned()))?;
+        let remote = validate_welcome(&self.slot.node_id, &self.address, self.addr, reply)?;
+        self.hub.handler.admit(&remote).await.map_err(handshake_error)?;
         let (calls_response, calls_send) =
-            open_call(&self.requests, CALLS_PATH, None).await.map_err(|e| greeting(e.to_string()))?;
+            open_call(&self.requests, CALLS_PATH, None).await.map_err(|e| handshake_error(e.to_string()))?;
         let calls = Outbox::new(config.backlog_bytes_max, config.message_bytes_max);
         spawn_pump(tasks, &calls, calls_send);
         let link = Arc::new(Link {
@@ -388,7 +392,7 @@ impl Opening {
             tasks: tasks.clone(),
             session: session.clone(),
             counted: self.counted.clone(),
-            asking: Some(Asking {
+            client_side: Some(ClientSide {
                 caller: Arc::new(Caller::new(calls, config.message_bytes_max)),
                 requests: self.requests.clone(),
                 backlog_bytes_max: config.backlog_bytes_max,
@@ -415,7 +419,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_unresponsive_address_leaves_time_for_the_next() {
-        let [silent, refuses, answers] = [1, 2, 3].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        let [silent, refuses, accepts] = [1, 2, 3].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let connect = async |found: Vec<SocketAddr>| {
             let one = |addr: SocketAddr| async move {
                 if addr == silent {
@@ -424,9 +428,9 @@ mod tests {
                 if addr == refuses { Err(io::Error::from(io::ErrorKind::ConnectionRefused)) } else { Ok(addr) }
             };
             let deadline = Instant::now() + Duration::from_millis(200);
-            first_to_answer(found, deadline, one).await.map_err(|error| error.kind())
+            connect_first(found, deadline, one).await.map_err(|error| error.kind())
         };
-        assert_eq!(connect(vec![silent, refuses, answers]).await, Ok(answers));
+        assert_eq!(connect(vec![silent, refuses, accepts]).await, Ok(accepts));
         assert_eq!(connect(vec![refuses]).await, Err(io::ErrorKind::ConnectionRefused));
         assert_eq!(
             connect(vec![silent, refuses]).await,

@@ -34,7 +34,7 @@ pub struct Framing {
     /// The unconsumed part of the latest input.
     chunk: Bytes,
     /// The received part of a message that spans frames.
-    gathered: BytesMut,
+    partial: BytesMut,
     message_bytes_max: usize,
     /// The highest flag value that is accepted.
     flag_max: u8,
@@ -43,7 +43,7 @@ pub struct Framing {
 impl Framing {
     /// Accepts uncompressed messages of at most `message_bytes_max` bytes.
     pub fn new(message_bytes_max: usize) -> Self {
-        Self { chunk: Bytes::new(), gathered: BytesMut::new(), message_bytes_max, flag_max: 0 }
+        Self { chunk: Bytes::new(), partial: BytesMut::new(), message_bytes_max, flag_max: 0 }
     }
 
     /// Like [`new`](Self::new), but also accepts compressed messages. The limit applies to the compressed size.
@@ -58,12 +58,12 @@ impl Framing {
 
     /// Whether no partial message is buffered, so that the stream may end here.
     pub fn is_between_messages(&self) -> bool {
-        self.gathered.is_empty()
+        self.partial.is_empty()
     }
 
     /// The number of buffered bytes of a partial message.
     pub fn partial_bytes(&self) -> usize {
-        self.gathered.len()
+        self.partial.len()
     }
 
     /// Returns the next complete message, or buffers the remaining input and returns `None`.
@@ -73,7 +73,7 @@ impl Framing {
         &mut self,
         mut hold: impl FnMut(usize) -> Result<(), E>,
     ) -> Result<Option<Message>, E> {
-        if self.gathered.is_empty() {
+        if self.partial.is_empty() {
             if self.chunk.is_empty() {
                 return Ok(None);
             }
@@ -86,19 +86,19 @@ impl Framing {
             }
         }
         while !self.chunk.is_empty() {
-            let wanted = match self.length(&self.gathered)? {
-                Some(length) => PREFIX_BYTES + length - self.gathered.len(),
-                None => PREFIX_BYTES - self.gathered.len(),
+            let wanted = match self.length(&self.partial)? {
+                Some(length) => PREFIX_BYTES + length - self.partial.len(),
+                None => PREFIX_BYTES - self.partial.len(),
             };
             let part = self.chunk.split_to(wanted.min(self.chunk.len()));
             hold(part.len())?;
-            self.gathered.extend_from_slice(&part);
-            if let Some(length) = self.length(&self.gathered)?
-                && self.gathered.len() == PREFIX_BYTES + length
+            self.partial.extend_from_slice(&part);
+            if let Some(length) = self.length(&self.partial)?
+                && self.partial.len() == PREFIX_BYTES + length
             {
-                let compressed = self.gathered.get_u8() == 1;
-                self.gathered.advance(PREFIX_BYTES - 1);
-                return Ok(Some(Message { compressed, bytes: std::mem::take(&mut self.gathered).freeze() }));
+                let compressed = self.partial.get_u8() == 1;
+                self.partial.advance(PREFIX_BYTES - 1);
+                return Ok(Some(Message { compressed, bytes: std::mem::take(&mut self.partial).freeze() }));
             }
         }
         Ok(None)

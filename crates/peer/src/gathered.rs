@@ -160,9 +160,9 @@ mod tests {
         let sizes = Gathering { write: 10, held_max: 25, kept_max: 8 };
         let mut socket = Gathered::new(Narrow { room: 0, got: vec![] }, sizes);
         let cx = &mut Context::from_waker(Waker::noop());
-        let (all, mut taken, mut told): (Vec<u8>, _, _) = ((0..=255).collect(), 0, 0);
+        let (all, mut taken, mut reported): (Vec<u8>, _, _) = ((0..=255).collect(), 0, 0);
         while taken < all.len() {
-            match socket.poll_take(cx, &all[taken..], |n| told += n) {
+            match socket.poll_take(cx, &all[taken..], |n| reported += n) {
                 Poll::Ready(n) => taken += n.expect("no error"),
                 Poll::Pending => {
                     assert!(socket.is_full(), "{} bytes are pending", socket.pending());
@@ -171,9 +171,9 @@ mod tests {
             }
             assert!(socket.pending() < 25 + 10, "{} bytes are pending", socket.pending());
         }
-        assert!(socket.poll_empty(cx, |n| told += n).is_pending());
+        assert!(socket.poll_empty(cx, |n| reported += n).is_pending());
         socket.socket.room = 1_000;
-        assert!(socket.poll_empty(cx, |n| told += n).is_ready());
-        assert_eq!((socket.pending(), socket.out.capacity(), socket.socket.got, told), (0, 0, all, 256));
+        assert!(socket.poll_empty(cx, |n| reported += n).is_ready());
+        assert_eq!((socket.pending(), socket.out.capacity(), socket.socket.got, reported), (0, 0, all, 256));
     }
 }

@@ -37,12 +37,12 @@ pub(crate) struct Slot {
     links: Mutex<Links>,
     /// Held while a connection event is delivered, to keep events in order. Otherwise one connection's `Down` could
     /// follow the next one's `Up`.
-    telling: Mutex<()>,
+    event_order: Mutex<()>,
     pub(crate) traffic: Arc<Traffic>,
     /// The address to dial. With `None` the peer is not dialed, but may still connect.
     pub(crate) address: watch::Sender<Option<String>>,
     /// Whether a task is maintaining the outgoing connection.
-    pub(crate) kept: Mutex<bool>,
+    pub(crate) is_dialing: Mutex<bool>,
     /// Interrupts the backoff between connection attempts.
     pub(crate) nudge: Notify,
 }
@@ -71,10 +71,10 @@ impl Slot {
         Arc::new(Self {
             node_id,
             links: Mutex::new(Links::default()),
-            telling: Mutex::new(()),
+            event_order: Mutex::new(()),
             traffic: Arc::default(),
             address: watch::channel(None).0,
-            kept: Mutex::new(false),
+            is_dialing: Mutex::new(false),
             nudge: Notify::new(),
         })
     }
@@ -86,7 +86,7 @@ impl Slot {
 
     /// The newest connection. The older one may be dead, as after the peer lost power and restarted, and only the
     /// keepalive would notice.
-    pub(crate) fn any(&self) -> Option<Arc<Link>> {
+    pub(crate) fn newest(&self) -> Option<Arc<Link>> {
         self.links.lock().all().max_by_key(|link| link.id).cloned()
     }
 
@@ -141,9 +141,9 @@ impl Hub {
 
     /// Registers an established connection.
     pub(crate) fn up(&self, slot: &Slot, link: &Arc<Link>) {
-        link.tasks.greeted();
+        link.tasks.set_established();
         link.counted.belongs_to(&slot.traffic);
-        let _in_order = slot.telling.lock();
+        let _in_order = slot.event_order.lock();
         let older = slot.links.lock().of(link.direction).replace(link.clone());
         if let Some(older) = older {
             older.tasks.end(Lost::Superseded);
@@ -167,7 +167,7 @@ impl Hub {
         if matches!(lost, Lost::Malformed(_)) {
             slot.traffic.undecodable.fetch_add(1, Ordering::Relaxed);
         }
-        let _in_order = slot.telling.lock();
+        let _in_order = slot.event_order.lock();
         let last = {
             let mut links = slot.links.lock();
             let place = links.of(link.direction);
@@ -182,8 +182,8 @@ impl Hub {
 
     /// Reports a failed connection attempt.
     pub(crate) fn unreachable(&self, slot: &Slot, error: DialError) {
-        let _in_order = slot.telling.lock();
-        let connected = slot.any().is_some();
+        let _in_order = slot.event_order.lock();
+        let connected = slot.newest().is_some();
         self.handler.event(PeerEvent::Unreachable { node_id: slot.node_id.clone(), error, connected });
     }
 
@@ -213,7 +213,7 @@ mod tests {
 
     /// Records events. On a peer's last `Down` it first signals `begun`, then blocks for a while.
     struct Notes {
-        told: Mutex<Vec<&'static str>>,
+        events: Mutex<Vec<&'static str>>,
         begun: mpsc::Sender<()>,
     }
 
@@ -239,7 +239,7 @@ mod tests {
                 }
                 _ => return,
             };
-            self.told.lock().push(what);
+            self.events.lock().push(what);
         }
     }
 
@@ -249,7 +249,7 @@ mod tests {
 
     fn hub() -> (Arc<Hub>, Arc<Slot>, Arc<Notes>, mpsc::Receiver<()>) {
         let (begun, begins) = mpsc::channel();
-        let notes = Arc::new(Notes { told: Mutex::default(), begun });
+        let notes = Arc::new(Notes { events: Mutex::default(), begun });
         let local = LocalNode {
             cluster_id: "c".to_owned(),
             node_id: node_id("a"),
@@ -277,7 +277,7 @@ mod tests {
             tasks: Tasks::new(),
             session: Outbox::new(1 << 10, 1 << 10),
             counted: Counted::default(),
-            asking: None,
+            client_side: None,
         })
     }
 
@@ -295,7 +295,7 @@ mod tests {
             begins.recv().expect("it is told");
             hub.up(&slot, &link(&hub, 1, Direction::Incoming));
         });
-        assert_eq!(*notes.told.lock(), ["up", "gone", "up"]);
+        assert_eq!(*notes.events.lock(), ["up", "gone", "up"]);
     }
 
     #[test]
@@ -319,7 +319,7 @@ mod tests {
                 hub.up(&slot, &link);
                 link
             });
-            let used = || slot.any().map(|link| link.id);
+            let used = || slot.newest().map(|link| link.id);
             assert_eq!(used(), Some(now.id), "{directions:?}");
             hub.down(&now, broken());
             assert_eq!(used(), Some(before.id), "{directions:?}");
@@ -329,7 +329,7 @@ mod tests {
     #[test]
     fn a_restarted_peer_is_not_down_when_its_old_connection_ends() {
         // The new process's connection ends either before or after the old process's is detected as dead.
-        for (next_ends_first, told) in [(false, ["one less", "gone"]), (true, ["gone", "gone"])] {
+        for (next_ends_first, events) in [(false, ["one less", "gone"]), (true, ["gone", "gone"])] {
             let (hub, slot, notes, _begins) = hub();
             let mut links = [link(&hub, 1, Direction::Outgoing), link(&hub, 2, Direction::Incoming)];
             links.iter().for_each(|link| hub.up(&slot, link));
@@ -337,7 +337,7 @@ mod tests {
                 links.reverse();
             }
             links.iter().for_each(|link| hub.down(link, broken()));
-            assert_eq!(notes.told.lock()[2..], told);
+            assert_eq!(notes.events.lock()[2..], events);
         }
     }
 }

@@ -34,11 +34,11 @@ pub(crate) struct Link {
     pub(crate) session: Arc<Outbox>,
     pub(crate) counted: Counted,
     /// Set only on outgoing connections.
-    pub(crate) asking: Option<Asking>,
+    pub(crate) client_side: Option<ClientSide>,
 }
 
 /// The state for sending requests, which only the dialing side does.
-pub(crate) struct Asking {
+pub(crate) struct ClientSide {
     pub(crate) caller: Arc<Caller>,
     pub(crate) requests: SendRequest<Bytes>,
     pub(crate) backlog_bytes_max: usize,
@@ -54,30 +54,30 @@ impl Link {
 
     /// Opens a replication stream to the Primary.
     pub(crate) async fn follow(&self) -> Result<PrimaryStream, SendError> {
-        let asking = self.asking.as_ref().ok_or(SendError::Closed)?;
+        let client_side = self.client_side.as_ref().ok_or(SendError::Closed)?;
         let (response, send) =
-            open_call(&asking.requests, REPLICATE_PATH, None).await.map_err(|_| SendError::Closed)?;
-        let outbox = Outbox::new(asking.backlog_bytes_max, asking.message_bytes_max);
+            open_call(&client_side.requests, REPLICATE_PATH, None).await.map_err(|_| SendError::Closed)?;
+        let outbox = Outbox::new(client_side.backlog_bytes_max, client_side.message_bytes_max);
         let pumped = outbox.clone();
         self.tasks.spawn(Box::pin(async move {
             // The stream's reader gets the error.
             let _ = pump(pumped, send, false).await;
         }));
-        Ok(PrimaryStream::new(outbox, Body::Expected { response, message_bytes_max: asking.message_bytes_max }))
+        Ok(PrimaryStream::new(outbox, Body::Expected { response, message_bytes_max: client_side.message_bytes_max }))
     }
 
     /// Stops sending requests, because the connection is about to close.
-    pub(crate) fn leave(&self, lost: &Lost) {
-        if let Some(asking) = &self.asking {
-            asking.caller.freeze(lost);
+    pub(crate) fn stop_calls(&self, lost: &Lost) {
+        if let Some(client_side) = &self.client_side {
+            client_side.caller.freeze(lost);
         }
     }
 
     /// Closes the session and fails all pending calls.
     pub(crate) fn close(&self, lost: &Lost) {
         self.session.close();
-        if let Some(asking) = &self.asking {
-            asking.caller.close(lost);
+        if let Some(client_side) = &self.client_side {
+            client_side.caller.close(lost);
         }
     }
 }

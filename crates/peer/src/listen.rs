@@ -1,6 +1,6 @@
 //! Accepts the connections of other nodes.
 
-use crate::calls::Answering;
+use crate::calls::CallServer;
 use crate::connection::{
     Accept, CONNECTION_WINDOW_BYTES, Driver, FRAME_BYTES_MAX, HEADER_BYTES_MAX, Io, KeepaliveTimes, SEND_BUFFER_BYTES,
     STREAM_WINDOW_BYTES, STREAMS_MAX,
@@ -16,7 +16,7 @@ use crate::newcomers::{Newcomer, Newcomers};
 use crate::outbox::{Outbox, pump};
 use crate::replicate::{Body, FollowerStream};
 use crate::seldom::Seldom;
-use crate::session::{judge_hello, no_hello, receive, stopping};
+use crate::session::{no_hello, receive, stopping, validate_hello};
 use crate::socket::prepare;
 use crate::tasks::Tasks;
 use crate::tls::PeerTls;
@@ -54,7 +54,7 @@ pub(crate) async fn run(hub: Arc<Hub>, listeners: Listeners) {
             biased;
             _ = stopping.wait_for(Option::is_some) => break,
             Some(ended) = connections.join_next(), if !connections.is_empty() => {
-                note_end(ended);
+                log_panic(ended);
                 continue;
             }
             // Above the cap, a dismissed connection has yet to release its descriptor.
@@ -89,11 +89,11 @@ pub(crate) async fn run(hub: Arc<Hub>, listeners: Listeners) {
     // Evict unfinished handshakes, or shutdown would wait for their timeout.
     while newcomers.dismiss_first() {}
     while let Some(ended) = connections.join_next().await {
-        note_end(ended);
+        log_panic(ended);
     }
 }
 
-fn note_end(ended: Result<(), tokio::task::JoinError>) {
+fn log_panic(ended: Result<(), tokio::task::JoinError>) {
     if ended.is_err_and(|error| error.is_panic()) {
         // The panic's own log line has its message.
         tracing::error!(
@@ -106,13 +106,13 @@ fn note_end(ended: Result<(), tokio::task::JoinError>) {
 async fn serve(hub: Arc<Hub>, connection: Connection, newcomer: Newcomer) {
     let addr = connection.remote;
     let deadline = Instant::now() + hub.config.greeting_timeout;
-    let greeted = tokio::select! {
+    let handshaken = tokio::select! {
         biased;
-        greeted = timeout_at(deadline, greet(&hub, connection)) => greeted,
+        handshaken = timeout_at(deadline, accept_handshake(&hub, connection)) => handshaken,
         () = newcomer.dismissed() => Ok(Err(io::Error::other("evicted by a newer connection"))),
     };
     let stops = hub.stopping.borrow().is_some();
-    match greeted {
+    match handshaken {
         Err(_) => tracing::debug!(%addr, "a connection to the peer port did not complete its handshake in time"),
         Ok(Err(_)) if stops => {
             tracing::debug!(%addr, "a connection to the peer port did not complete its handshake before shutdown")
@@ -132,7 +132,7 @@ async fn serve(hub: Arc<Hub>, connection: Connection, newcomer: Newcomer) {
                 );
             }
         }
-        Ok(Ok(greeted)) => drive(hub, greeted, addr, deadline, newcomer).await,
+        Ok(Ok(handshaken)) => drive(hub, handshaken, addr, deadline, newcomer).await,
     }
 }
 
@@ -140,10 +140,10 @@ fn is_not_http2(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|cause| cause.is::<h2::Error>())
 }
 
-type Greeted = (Wire<Socket>, h2::server::Connection<Wire<Socket>, Bytes>, Option<Identity>);
+type Handshaken = (Wire<Socket>, h2::server::Connection<Wire<Socket>, Bytes>, Option<Identity>);
 
 /// Runs the TLS and HTTP/2 handshakes.
-async fn greet(hub: &Hub, connection: Connection) -> io::Result<Greeted> {
+async fn accept_handshake(hub: &Hub, connection: Connection) -> io::Result<Handshaken> {
     prepare(&connection.stream, hub.config.keepalive_after + hub.config.keepalive_timeout)?;
     let (socket, identity) = match &hub.tls {
         None => (Socket::Plain(connection.stream), None),
@@ -171,7 +171,13 @@ async fn greet(hub: &Hub, connection: Connection) -> io::Result<Greeted> {
     Ok((wire, h2, identity))
 }
 
-async fn drive(hub: Arc<Hub>, (wire, h2, identity): Greeted, addr: SocketAddr, deadline: Instant, newcomer: Newcomer) {
+async fn drive(
+    hub: Arc<Hub>,
+    (wire, h2, identity): Handshaken,
+    addr: SocketAddr,
+    deadline: Instant,
+    newcomer: Newcomer,
+) {
     let tasks = Tasks::new();
     let session = Outbox::new(hub.config.backlog_bytes_max, hub.config.message_bytes_max);
     let accepting = Arc::new(Accepting {
@@ -297,10 +303,10 @@ impl Accepting {
                 let Some(()) = self.open(&mut respond, outbox.clone(), true) else { return };
                 let handler = self.hub.handler.clone();
                 let limits = (config.calls_max, config.calls_bytes_max);
-                let answering = Answering::new(remote, handler, outbox, self.tasks.clone(), limits);
+                let call_server = CallServer::new(remote, handler, outbox, self.tasks.clone(), limits);
                 let tasks = self.tasks.clone();
                 self.tasks.spawn(Box::pin(async move {
-                    let lost = answering.serve(inbox).await;
+                    let lost = call_server.serve(inbox).await;
                     tasks.end(lost);
                 }));
             }
@@ -352,12 +358,12 @@ impl Accepting {
             Err(_) => return self.tasks.end(Lost::Closed("timed out waiting for Hello".into())),
             Ok(_) => None,
         };
-        let judged = match first {
+        let validated = match first {
             None => Err(no_hello(&config.software)),
             Some(_) if self.hub.stopping.borrow().is_some() => Err(stopping(&self.hub.local, &config.software)),
-            Some(hello) => judge_hello(&self.hub.local, &config.software, self.identity.as_ref(), self.addr, hello),
+            Some(hello) => validate_hello(&self.hub.local, &config.software, self.identity.as_ref(), self.addr, hello),
         };
-        let (remote, welcome) = match judged {
+        let (remote, welcome) = match validated {
             Ok(accepted) => accepted,
             Err(refusal) => return self.refuse(refusal),
         };
@@ -406,7 +412,7 @@ impl Accepting {
             tasks: self.tasks.clone(),
             session: self.session.clone(),
             counted: self.counted.clone(),
-            asking: None,
+            client_side: None,
         });
         self.state.lock().link = Some(link.clone());
         self.hub.up(&slot, &link);

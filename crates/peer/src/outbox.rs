@@ -18,16 +18,16 @@ use tokio::sync::Notify;
 
 /// A body of at least this size is queued without copying. A smaller one is copied after its head, which is cheaper
 /// than a separate frame.
-const APART_BYTES: usize = 4 << 10;
+const ZERO_COPY_BYTES_MIN: usize = 4 << 10;
 /// The most that is passed to HTTP/2 at once, so that other streams are not starved.
 const PIECE_BYTES_MAX: usize = 64 << 10;
 /// The minimum growth of the buffer for small messages.
-const ROOM_BYTES: usize = 8 << 10;
+const RESERVE_BYTES: usize = 8 << 10;
 
 /// The queue of one stream's sending half.
 pub(crate) struct Outbox {
     inner: Mutex<Inner>,
-    room: Notify,
+    space_freed: Notify,
     backlog_bytes_max: usize,
     message_bytes_max: usize,
 }
@@ -69,7 +69,7 @@ impl Outbox {
                 state: State::Open,
                 pump: None,
             }),
-            room: Notify::new(),
+            space_freed: Notify::new(),
             backlog_bytes_max,
             message_bytes_max,
         })
@@ -79,7 +79,7 @@ impl Outbox {
     pub(crate) fn push<M: Message>(&self, message: &M) -> Result<u64, SendError> {
         let length = message.encoded_len();
         self.push_with(length, |inner| {
-            inner.make_room(PREFIX_BYTES + length);
+            inner.reserve(PREFIX_BYTES + length);
             put_prefix(&mut inner.tail, length);
             // Encoding cannot fail, because the buffer grows.
             message.encode_raw(&mut inner.tail);
@@ -90,8 +90,8 @@ impl Outbox {
     pub(crate) fn push_parts(&self, head: &[u8], body: &Bytes) -> Result<u64, SendError> {
         let length = head.len() + body.len();
         self.push_with(length, |inner| {
-            let apart = body.len() >= APART_BYTES;
-            inner.make_room(PREFIX_BYTES + head.len() + if apart { 0 } else { body.len() });
+            let apart = body.len() >= ZERO_COPY_BYTES_MIN;
+            inner.reserve(PREFIX_BYTES + head.len() + if apart { 0 } else { body.len() });
             put_prefix(&mut inner.tail, length);
             inner.tail.extend_from_slice(head);
             if apart {
@@ -114,8 +114,8 @@ impl Outbox {
             if inner.state != State::Open {
                 return Err(SendError::Closed);
             }
-            // Whenever `room` reports free space, accept a message of any size. Otherwise a large one would never fit,
-            // and its sender would spin.
+            // Whenever `wait_for_space` reports free space, accept a message of any size. Otherwise a large one would
+            // never fit, and its sender would spin.
             if inner.queued > self.backlog_bytes_max / 2 && inner.queued + total > self.backlog_bytes_max {
                 return Err(SendError::Full);
             }
@@ -132,9 +132,9 @@ impl Outbox {
     }
 
     /// Completes when the queue is at most half full, or no longer accepts messages.
-    pub(crate) async fn room(&self) {
+    pub(crate) async fn wait_for_space(&self) {
         loop {
-            let notified = self.room.notified();
+            let notified = self.space_freed.notified();
             let mut notified = std::pin::pin!(notified);
             // Register before checking, so that no notification in between is missed.
             notified.as_mut().enable();
@@ -153,7 +153,7 @@ impl Outbox {
     pub(crate) async fn push_wait<M: Message>(&self, message: &M) -> Result<u64, SendError> {
         loop {
             match self.push(message) {
-                Err(SendError::Full) => self.room().await,
+                Err(SendError::Full) => self.wait_for_space().await,
                 other => return other,
             }
         }
@@ -206,7 +206,7 @@ impl Outbox {
             inner.awaited = false;
             inner.pump.take()
         };
-        self.room.notify_waiters();
+        self.space_freed.notify_waiters();
         if let Some(pump) = pump {
             pump.wake();
         }
@@ -244,7 +244,7 @@ impl Outbox {
         inner.queued -= first.len().min(inner.queued);
         if inner.awaited && inner.queued <= self.backlog_bytes_max / 2 {
             inner.awaited = false;
-            self.room.notify_waiters();
+            self.space_freed.notify_waiters();
         }
         first
     }
@@ -257,9 +257,9 @@ enum Queued {
 }
 
 impl Inner {
-    fn make_room(&mut self, bytes: usize) {
+    fn reserve(&mut self, bytes: usize) {
         if self.tail.capacity() - self.tail.len() < bytes {
-            self.tail.reserve(bytes.max(ROOM_BYTES));
+            self.tail.reserve(bytes.max(RESERVE_BYTES));
         }
     }
 }
@@ -272,9 +272,9 @@ fn put_prefix(out: &mut BytesMut, length: usize) {
 
 /// Passes the outbox's bytes to HTTP/2 until the outbox or the stream ends.
 ///
-/// Returns the reason if the peer or the connection ended the stream. `answers` marks the response half, which ends
+/// Returns the reason if the peer or the connection ended the stream. `is_response` marks the response half, which ends
 /// with gRPC trailers.
-pub(crate) async fn pump(outbox: Arc<Outbox>, mut stream: SendStream<Bytes>, answers: bool) -> Option<Lost> {
+pub(crate) async fn pump(outbox: Arc<Outbox>, mut stream: SendStream<Bytes>, is_response: bool) -> Option<Lost> {
     let lost = poll_fn(|cx| {
         loop {
             match stream.poll_reset(cx) {
@@ -289,7 +289,7 @@ pub(crate) async fn pump(outbox: Arc<Outbox>, mut stream: SendStream<Bytes>, ans
                 Poll::Ready(Queued::Bytes(queued)) => queued,
                 Poll::Ready(Queued::End) => {
                     // An error means that the stream has already ended.
-                    let _ = match answers {
+                    let _ = match is_response {
                         true => stream.send_trailers(ok_trailers()),
                         false => stream.send_data(Bytes::new(), true),
                     };
@@ -301,19 +301,19 @@ pub(crate) async fn pump(outbox: Arc<Outbox>, mut stream: SendStream<Bytes>, ans
                 }
             };
             stream.reserve_capacity(queued.min(PIECE_BYTES_MAX));
-            let mut room = stream.capacity();
-            if room == 0 {
-                room = match stream.poll_capacity(cx) {
+            let mut capacity = stream.capacity();
+            if capacity == 0 {
+                capacity = match stream.poll_capacity(cx) {
                     Poll::Pending => return Poll::Pending,
-                    Poll::Ready(Some(Ok(room))) => room,
+                    Poll::Ready(Some(Ok(capacity))) => capacity,
                     Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Lost::Broken(error.to_string()))),
                     Poll::Ready(None) => return Poll::Ready(Some(Lost::Broken("the call ended".to_owned()))),
                 };
-                if room == 0 {
+                if capacity == 0 {
                     continue;
                 }
             }
-            let piece = outbox.take(room.min(PIECE_BYTES_MAX));
+            let piece = outbox.take(capacity.min(PIECE_BYTES_MAX));
             if piece.is_empty() {
                 continue;
             }
@@ -349,7 +349,7 @@ mod tests {
     #[test]
     fn messages_leave_in_order_whatever_their_size() {
         let outbox = Outbox::new(1 << 20, 1 << 20);
-        let large = Bytes::from(vec![7u8; APART_BYTES]);
+        let large = Bytes::from(vec![7u8; ZERO_COPY_BYTES_MIN]);
         let small = Bytes::from_static(b"small");
         let mut expected = vec![];
         for (head, body) in [(&b"h"[..], &small), (b"head", &large), (b"", &small), (b"x", &large)] {
@@ -379,10 +379,10 @@ mod tests {
         let outbox = Outbox::new(100, 1000);
         let large = Bytes::from(vec![1u8; 500]);
         outbox.push_parts(b"", &Bytes::from_static(b"small")).expect("room");
-        assert!(outbox.room().now_or_never().is_some());
+        assert!(outbox.wait_for_space().now_or_never().is_some());
         assert_eq!(outbox.push_parts(b"", &large), Ok(10));
         assert_eq!(outbox.push_parts(b"", &large), Err(SendError::Full));
-        assert!(outbox.room().now_or_never().is_none());
+        assert!(outbox.wait_for_space().now_or_never().is_none());
     }
 
     #[test]
@@ -409,7 +409,7 @@ mod tests {
         outbox.freeze();
         assert!(outbox.poll_queued(cx).is_pending());
         assert_eq!(outbox.push_parts(b"", &Bytes::new()), Err(SendError::Closed));
-        assert!(outbox.room().now_or_never().is_some(), "freezing wakes tasks that wait for space");
+        assert!(outbox.wait_for_space().now_or_never().is_some(), "freezing wakes tasks that wait for space");
         outbox.close();
         assert!(matches!(outbox.poll_queued(cx), Poll::Ready(Queued::Closed)));
         assert!(!outbox.is_taken(waits));
@@ -421,7 +421,7 @@ mod tests {
         outbox.push_parts(b"", &Bytes::from(vec![1u8; 500])).expect("room");
         let waiting = tokio::spawn({
             let outbox = outbox.clone();
-            async move { outbox.room().await }
+            async move { outbox.wait_for_space().await }
         });
         tokio::task::yield_now().await;
         assert!(!waiting.is_finished());
@@ -430,7 +430,7 @@ mod tests {
         outbox.push_parts(b"", &Bytes::from(vec![1u8; 500])).expect("room");
         let waiting = tokio::spawn({
             let outbox = outbox.clone();
-            async move { outbox.room().await }
+            async move { outbox.wait_for_space().await }
         });
         tokio::task::yield_now().await;
         outbox.close();

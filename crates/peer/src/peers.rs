@@ -106,13 +106,13 @@ impl Peers {
                 *now = Some(address);
                 other
             });
-            let mut kept = slot.kept.lock();
-            if !std::mem::replace(&mut *kept, true) {
-                drop(kept);
+            let mut is_dialing = slot.is_dialing.lock();
+            if !std::mem::replace(&mut *is_dialing, true) {
+                drop(is_dialing);
                 let mut tasks = self.0.tasks.lock();
                 // Reap finished tasks.
                 while tasks.try_join_next().is_some() {}
-                tasks.spawn_on(schedulable(dial::keep(hub.clone(), slot)), &self.0.runtime);
+                tasks.spawn_on(schedulable(dial::maintain(hub.clone(), slot)), &self.0.runtime);
             }
         }
     }
@@ -124,13 +124,13 @@ impl Peers {
 
     /// The peers with a connection in either direction.
     pub fn connected(&self) -> Vec<Arc<Remote>> {
-        self.0.hub.slots().iter().filter_map(|slot| slot.any()).map(|link| link.remote.clone()).collect()
+        self.0.hub.slots().iter().filter_map(|slot| slot.newest()).map(|link| link.remote.clone()).collect()
     }
 
     /// The traffic counters of each peer that is dialed or connected.
     pub fn traffic(&self) -> Vec<(NodeId, Arc<Traffic>)> {
         let slots = self.0.hub.slots();
-        let known = slots.iter().filter(|slot| slot.address.borrow().is_some() || slot.any().is_some());
+        let known = slots.iter().filter(|slot| slot.address.borrow().is_some() || slot.newest().is_some());
         known.map(|slot| (slot.node_id.clone(), slot.traffic.clone())).collect()
     }
 
@@ -170,7 +170,7 @@ impl Peer {
 
     /// The connected process, or `None` if there is no connection.
     pub fn remote(&self) -> Option<Arc<Remote>> {
-        self.0.any().map(|link| link.remote.clone())
+        self.0.newest().map(|link| link.remote.clone())
     }
 
     /// Whether requests can be sent, which needs the outgoing connection to be up.
@@ -191,7 +191,7 @@ impl Peer {
 
     /// See [`Peers::send_engine`].
     pub fn send_engine(&self, message: Bytes) -> Result<(), SendError> {
-        self.0.any().ok_or(SendError::Closed)?.send_engine(message)
+        self.0.newest().ok_or(SendError::Closed)?.send_engine(message)
     }
 
     /// Forwards a client's request at most once. The error shows whether it was sent.
@@ -202,8 +202,8 @@ impl Peer {
         if link.remote.version < VERSION_OF_TRACES {
             request.trace.clear();
         }
-        let asking = link.asking.as_ref().ok_or(NotSent::NotConnected)?;
-        asking.caller.forward(request).await
+        let client_side = link.client_side.as_ref().ok_or(NotSent::NotConnected)?;
+        client_side.caller.forward(request).await
     }
 
     /// Opens a replication stream on which this node follows the peer. The first frame sent must be a

@@ -69,7 +69,7 @@ impl<Out: Message> FrameSender<Out> {
 
     /// Completes when at least half of the queue is free, or the stream has ended.
     pub async fn room(&self) {
-        self.outbox.room().await;
+        self.outbox.wait_for_space().await;
     }
 
     /// The number of queued bytes.
@@ -89,7 +89,7 @@ impl FrameSender<PrimaryFrame> {
     pub async fn append(&self, head: &Append, entries: &EncodedEntries) -> Result<(), SendError> {
         loop {
             match self.try_append(head, entries) {
-                Err(SendError::Full) => self.outbox.room().await,
+                Err(SendError::Full) => self.outbox.wait_for_space().await,
                 other => return other,
             }
         }

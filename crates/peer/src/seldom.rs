@@ -14,23 +14,23 @@ pub struct Seldom(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     logged: Option<Instant>,
-    since: u64,
+    suppressed: u64,
 }
 
 impl Seldom {
     /// Returns `None` if this line must be suppressed, or else the number suppressed since the last one.
     pub fn not_logged(&self) -> Option<u64> {
-        self.not_logged_at(Instant::now())
+        self.allow_at(Instant::now())
     }
 
-    fn not_logged_at(&self, now: Instant) -> Option<u64> {
+    fn allow_at(&self, now: Instant) -> Option<u64> {
         let mut state = self.0.lock();
         if state.logged.is_some_and(|at| now < at + EVERY) {
-            state.since += 1;
+            state.suppressed += 1;
             return None;
         }
         state.logged = Some(now);
-        Some(std::mem::take(&mut state.since))
+        Some(std::mem::take(&mut state.suppressed))
     }
 }
 
@@ -41,8 +41,8 @@ mod tests {
     #[test]
     fn one_line_per_second_is_logged_with_the_suppressed_count() {
         let (seldom, begin) = (Seldom::default(), Instant::now());
-        let at = |ms| seldom.not_logged_at(begin + Duration::from_millis(ms));
-        let told = [0, 1, 999, 1000, 1001, 5000].map(at);
-        assert_eq!(told, [Some(0), None, None, Some(2), None, Some(1)]);
+        let at = |ms| seldom.allow_at(begin + Duration::from_millis(ms));
+        let results = [0, 1, 999, 1000, 1001, 5000].map(at);
+        assert_eq!(results, [Some(0), None, None, Some(2), None, Some(1)]);
     }
 }

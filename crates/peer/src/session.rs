@@ -37,7 +37,7 @@ pub(crate) fn refuse(kind: refusal::Kind, text: String, software: &str) -> Refus
 }
 
 /// Validates a Hello. With TLS, `certified` is the identity in the peer's certificate.
-pub(crate) fn judge_hello(
+pub(crate) fn validate_hello(
     local: &LocalNode,
     software: &str,
     certified: Option<&Identity>,
@@ -52,8 +52,8 @@ pub(crate) fn judge_hello(
              run releases that have a version in common",
             local.node_id,
             Versions::OWN,
-            shown(&hello.node_id),
-            shown(&hello.software),
+            escaped(&hello.node_id),
+            escaped(&hello.software),
         );
         return Err(refuse(refusal::Kind::Version, text, software));
     };
@@ -66,7 +66,7 @@ pub(crate) fn judge_hello(
             "{} belongs to cluster {:?}, and {node_id} to {}: one of them has the wrong configuration or address",
             local.node_id,
             local.cluster_id,
-            shown(&hello.cluster_id)
+            escaped(&hello.cluster_id)
         );
         return Err(refuse(refusal::Kind::Cluster, text, software));
     }
@@ -78,7 +78,7 @@ pub(crate) fn judge_hello(
         return Err(identity(format!(
             "this is {}, but {node_id} expected {} here: the address belonged to another node",
             local.node_id,
-            shown(&hello.to_node_id)
+            escaped(&hello.to_node_id)
         )));
     }
     if node_id == local.node_id {
@@ -107,21 +107,21 @@ pub(crate) fn check_identity(certified: &Identity, cluster_id: &str, node_id: &N
 }
 
 /// Validates the response to a Hello.
-pub(crate) fn judge_answer(
+pub(crate) fn validate_welcome(
     expected: &NodeId,
     address: &str,
     addr: SocketAddr,
-    answer: SessionFrame,
+    reply: SessionFrame,
 ) -> Result<Remote, DialError> {
-    let greeting = |error: &str| DialError::Greeting { address: address.to_owned(), error: error.to_owned() };
-    match answer.kind {
+    let handshake_error = |error: &str| DialError::Greeting { address: address.to_owned(), error: error.to_owned() };
+    match reply.kind {
         Some(session_frame::Kind::Welcome(welcome)) => {
             let theirs = Versions { min: welcome.version, max: welcome.version };
             if Versions::OWN.agree(theirs) != Some(welcome.version) {
                 return Err(DialError::Version {
                     address: address.to_owned(),
                     node: expected.clone(),
-                    software: shown(&welcome.software),
+                    software: escaped(&welcome.software),
                     theirs,
                     ours: Versions::OWN,
                 });
@@ -130,13 +130,15 @@ pub(crate) fn judge_answer(
                 return Err(DialError::Refused {
                     address: address.to_owned(),
                     stopping: false,
-                    text: format!("the node there is {}, not {expected}", shown(&welcome.node_id)),
+                    text: format!("the node there is {}, not {expected}", escaped(&welcome.node_id)),
                 });
             }
             Ok(Remote {
                 node_id: expected.clone(),
-                incarnation: token(&welcome.incarnation).map(Incarnation).ok_or_else(|| greeting("no incarnation"))?,
-                session: token(&welcome.session).map(Session).ok_or_else(|| greeting("no session"))?,
+                incarnation: token(&welcome.incarnation)
+                    .map(Incarnation)
+                    .ok_or_else(|| handshake_error("no incarnation"))?,
+                session: token(&welcome.session).map(Session).ok_or_else(|| handshake_error("no session"))?,
                 version: welcome.version,
                 software: bounded(welcome.software),
                 addr,
@@ -146,7 +148,7 @@ pub(crate) fn judge_answer(
             Err(DialError::Version {
                 address: address.to_owned(),
                 node: expected.clone(),
-                software: shown(&refusal.software),
+                software: escaped(&refusal.software),
                 theirs: Versions { min: refusal.version_min, max: refusal.version_max },
                 ours: Versions::OWN,
             })
@@ -156,7 +158,7 @@ pub(crate) fn judge_answer(
             stopping: refusal.kind() == refusal::Kind::Stopping,
             text: bounded(refusal.text),
         }),
-        _ => Err(greeting("it did not respond with a Welcome")),
+        _ => Err(handshake_error("it did not respond with a Welcome")),
     }
 }
 
@@ -195,6 +197,6 @@ fn bounded(text: String) -> String {
 }
 
 /// Escapes and truncates a peer's string, so that it is one short line in a log.
-fn shown(text: &str) -> String {
+fn escaped(text: &str) -> String {
     format!("{:?}", text.chars().take(100).collect::<String>())
 }

@@ -16,13 +16,13 @@ pub(crate) struct Tasks {
 struct Inner {
     new: Vec<BoxFuture<'static, ()>>,
     end: Option<Lost>,
-    greeted: bool,
+    established: bool,
 }
 
 impl Tasks {
     pub(crate) fn new() -> Arc<Self> {
         Arc::new(Self {
-            inner: Mutex::new(Inner { new: Vec::new(), end: None, greeted: false }),
+            inner: Mutex::new(Inner { new: Vec::new(), end: None, established: false }),
             driver: AtomicWaker::new(),
         })
     }
@@ -47,12 +47,12 @@ impl Tasks {
     }
 
     /// Marks the handshake as complete. From then on, a deliberate close sends a Goodbye.
-    pub(crate) fn greeted(&self) {
-        self.inner.lock().greeted = true;
+    pub(crate) fn set_established(&self) {
+        self.inner.lock().established = true;
     }
 
-    pub(crate) fn is_greeted(&self) -> bool {
-        self.inner.lock().greeted
+    pub(crate) fn is_established(&self) -> bool {
+        self.inner.lock().established
     }
 
     /// The reason to end the connection, once there is one.

@@ -10,7 +10,7 @@ use netsy_peer::{DialError, Direction, Identity, PeerConfig, PeerEvent, VERSION_
 use rcgen::ExtendedKeyUsagePurpose;
 use support::pki::{Ca, Leaf};
 use support::raw::{RawClient, framed, framed_bytes, hello, hello_frame};
-use support::{CLUSTER, PATIENCE, Setup, TestNode, node_id, request};
+use support::{CLUSTER, Setup, TIMEOUT, TestNode, node_id, request};
 use tempfile::TempDir;
 
 async fn refused(node: &TestNode, hello: Hello) -> Refusal {
@@ -18,7 +18,7 @@ async fn refused(node: &TestNode, hello: Hello) -> Refusal {
     let (frame, _send, mut body) = client.session(framed(&hello_frame(hello))).await.expect("an answer");
     let Some(session_frame::Kind::Refusal(refusal)) = frame.kind else { panic!("{frame:?}") };
     // Nothing follows, and the connection ends.
-    let end = tokio::time::timeout(PATIENCE, body.data()).await.expect("it ends");
+    let end = tokio::time::timeout(TIMEOUT, body.data()).await.expect("it ends");
     assert!(!matches!(end, Some(Ok(data)) if !data.is_empty()));
     refusal
 }
@@ -67,14 +67,14 @@ async fn a_hello_with_a_wrong_cluster_or_identity_is_refused() {
     assert_eq!(refusal.kind(), refusal::Kind::Identity, "{}", refusal.text);
     let refusal = refused(&node, hello("b", "b")).await;
     assert_eq!(refusal.kind(), refusal::Kind::Identity, "{}", refusal.text);
-    for spoil in [
+    for corrupt in [
         |h: &mut Hello| h.node_id = "No Name".into(),
         |h: &mut Hello| h.node_id = String::new(),
         |h: &mut Hello| h.incarnation = Bytes::from_static(b"short"),
         |h: &mut Hello| h.session = Bytes::new(),
     ] {
         let mut bad = hello("a", "b");
-        spoil(&mut bad);
+        corrupt(&mut bad);
         let refusal = refused(&node, bad).await;
         assert_eq!(refusal.kind(), refusal::Kind::Malformed, "{}", refusal.text);
     }
@@ -118,7 +118,7 @@ async fn after_the_handshake_calls_are_served_and_a_second_session_is_refused() 
 #[tokio::test]
 async fn silent_connections_do_not_lock_out_peers() {
     use tokio::io::AsyncReadExt;
-    let config = PeerConfig { connections_max: 2, greeting_timeout: PATIENCE * 4, ..support::quiet() };
+    let config = PeerConfig { connections_max: 2, greeting_timeout: TIMEOUT * 4, ..support::quiet() };
     let node = Setup { config, ..Setup::new("b") }.start().await;
     let mut silent = vec![];
     for _ in 0..3 {
@@ -127,14 +127,14 @@ async fn silent_connections_do_not_lock_out_peers() {
     // A connection that completes the HTTP/2 handshake but sends no Hello is evictable too.
     let _nameless = RawClient::connect(node.peers.addr()).await;
     let other = Setup::new("a").start().await;
-    other.calls(&[&node]);
+    other.dials(&[&node]);
     other.up(Direction::Outgoing).await;
     for _ in 0..3 {
         silent.push(tokio::net::TcpStream::connect(node.peers.addr()).await.expect("it listens"));
     }
     // This one is evicted by a later one, while the established connection stays.
     let mut greeting = vec![];
-    let closed = tokio::time::timeout(PATIENCE, silent[3].read_to_end(&mut greeting)).await;
+    let closed = tokio::time::timeout(TIMEOUT, silent[3].read_to_end(&mut greeting)).await;
     assert!(closed.is_ok(), "the silent connection was not evicted");
     other.peers.send_engine(&node.id, Bytes::from_static(b"still here")).expect("connected");
     assert_eq!(node.message().await.1, "still here");
@@ -143,12 +143,12 @@ async fn silent_connections_do_not_lock_out_peers() {
 #[tokio::test]
 async fn a_silent_connection_does_not_delay_shutdown() {
     use tokio::io::AsyncReadExt;
-    let config = PeerConfig { greeting_timeout: PATIENCE * 4, ..support::quiet() };
+    let config = PeerConfig { greeting_timeout: TIMEOUT * 4, ..support::quiet() };
     let node = Setup { config, ..Setup::new("b") }.start().await;
     let mut silent = tokio::net::TcpStream::connect(node.peers.addr()).await.expect("it listens");
     // The server's HTTP/2 preface shows that the connection was accepted.
     silent.read_u8().await.expect("a byte");
-    tokio::time::timeout(PATIENCE, node.peers.stop("over")).await.expect("it stops");
+    tokio::time::timeout(TIMEOUT, node.peers.stop("over")).await.expect("it stops");
 }
 
 /// The client's data and its close have both arrived before the connection is first polled.
@@ -161,14 +161,14 @@ async fn a_connection_that_closes_after_its_preface_leaks_nothing() {
     drop(gone);
     // This connection is accepted later and needs several round trips, so the first has been handled by then.
     let other = Setup::new("a").start().await;
-    other.calls(&[&node]);
+    other.dials(&[&node]);
     node.up(Direction::Incoming).await;
     let TestNode { peers, events, .. } = node;
     peers.stop("over").await;
     drop(peers);
     // The event channel closes once nothing references the handler.
     let mut events = events.into_inner();
-    let ended = tokio::time::timeout(PATIENCE, async { while events.recv().await.is_some() {} }).await;
+    let ended = tokio::time::timeout(TIMEOUT, async { while events.recv().await.is_some() {} }).await;
     assert!(ended.is_ok(), "a connection leaked its state");
 }
 
@@ -177,10 +177,10 @@ async fn garbage_bytes_end_only_their_own_connection() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let node = Setup::new("b").start().await;
     let other = Setup::new("a").start().await;
-    other.calls(&[&node]);
+    other.dials(&[&node]);
     other.up(Direction::Outgoing).await;
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
-    let mut spoilt: Vec<Vec<u8>> =
+    let mut corrupted: Vec<Vec<u8>> =
         vec![b"GET / HTTP/1.1\r\n\r\n".to_vec(), vec![0; 1000], vec![0xff; 1000], b"\x16\x03\x01\x02\x00".to_vec()];
     for seed in 0..200u64 {
         let mut bytes = preface.clone();
@@ -191,15 +191,15 @@ async fn garbage_bytes_end_only_their_own_connection() {
             state ^= state << 17;
             bytes.push(state as u8);
         }
-        spoilt.push(bytes);
+        corrupted.push(bytes);
     }
-    for bytes in spoilt {
+    for bytes in corrupted {
         let mut tcp = tokio::net::TcpStream::connect(node.peers.addr()).await.expect("it listens");
         // An error means that the node closed the connection before everything was written.
         let _ = tcp.write_all(&bytes).await;
         let _ = tcp.shutdown().await;
         let mut answer = vec![];
-        let _ = tokio::time::timeout(PATIENCE, tcp.read_to_end(&mut answer)).await.expect("it is thrown out");
+        let _ = tokio::time::timeout(TIMEOUT, tcp.read_to_end(&mut answer)).await.expect("it is thrown out");
     }
     other.peers.send_engine(&node.id, Bytes::from_static(b"still here")).expect("room");
     assert_eq!(node.message().await.1, "still here");
@@ -208,7 +208,7 @@ async fn garbage_bytes_end_only_their_own_connection() {
 #[tokio::test]
 async fn malformed_messages_end_only_their_own_connection() {
     let node = Setup::new("b").start().await;
-    let spoilt = [
+    let corrupted = [
         framed_bytes(&[0xff; 40]),
         framed_bytes(b""),
         Bytes::from_static(b"\x01\x00\x00\x00\x01x"),
@@ -216,7 +216,7 @@ async fn malformed_messages_end_only_their_own_connection() {
         Bytes::from_static(b"\x07"),
     ];
     for path in ["Session", "Calls", "Replicate"] {
-        for bytes in &spoilt {
+        for bytes in &corrupted {
             let client = RawClient::connect(node.peers.addr()).await;
             let opened = client.session(framed(&hello_frame(hello("a", "b")))).await;
             let (_, mut session, session_body) = opened.expect("an answer");
@@ -235,7 +235,7 @@ async fn malformed_messages_end_only_their_own_connection() {
                 }
             };
             let end = async { while let Some(Ok(_)) = body.data().await {} };
-            tokio::time::timeout(PATIENCE, end).await.unwrap_or_else(|_| panic!("{path} with {bytes:?}"));
+            tokio::time::timeout(TIMEOUT, end).await.unwrap_or_else(|_| panic!("{path} with {bytes:?}"));
         }
     }
     let client = RawClient::connect(node.peers.addr()).await;
@@ -252,7 +252,7 @@ async fn unreachable(node: &TestNode) -> DialError {
 }
 
 /// Starts a fake peer that responds to every session with `answer`.
-async fn impostor(answer: SessionFrame) -> String {
+async fn fake_peer(answer: SessionFrame) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("an address").to_string();
     tokio::spawn(async move {
@@ -281,9 +281,9 @@ async fn a_handshake_response_with_a_wrong_version_or_node_id_fails_the_dial() {
         session: vec![2; 16].into(),
         software: "netsy 9".into(),
     };
-    let welcome = |spoil: fn(&mut Welcome)| {
+    let welcome = |corrupt: fn(&mut Welcome)| {
         let mut welcome = sound.clone();
-        spoil(&mut welcome);
+        corrupt(&mut welcome);
         SessionFrame { kind: Some(session_frame::Kind::Welcome(welcome)) }
     };
     let refusal = Refusal {
@@ -295,7 +295,7 @@ async fn a_handshake_response_with_a_wrong_version_or_node_id_fails_the_dial() {
     };
     let node = Setup::new("a").start().await;
     let dial = async |answer| {
-        node.peers.set_addresses([(node_id("b"), impostor(answer).await)]);
+        node.peers.set_addresses([(node_id("b"), fake_peer(answer).await)]);
         let error = unreachable(&node).await;
         node.peers.set_addresses([]);
         error
@@ -320,7 +320,7 @@ async fn a_handshake_response_with_a_wrong_version_or_node_id_fails_the_dial() {
 }
 
 /// The request that a node forwards to a peer whose Welcome selects `version`.
-async fn passed_on_in(version: u32) -> Forward {
+async fn forwarded_in(version: u32) -> Forward {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let node = Setup::new("a").start().await;
     node.peers.set_addresses([(node_id("b"), listener.local_addr().expect("an address").to_string())]);
@@ -362,8 +362,8 @@ async fn passed_on_in(version: u32) -> Forward {
 
 #[tokio::test]
 async fn a_node_of_version_1_is_sent_no_trace() {
-    assert!(passed_on_in(1).await.trace.is_empty());
-    assert_eq!(passed_on_in(2).await.trace["traceparent"], "00-1-2-01");
+    assert!(forwarded_in(1).await.trace.is_empty());
+    assert_eq!(forwarded_in(2).await.trace["traceparent"], "00-1-2-01");
 }
 
 #[tokio::test]
@@ -374,7 +374,7 @@ async fn a_wrong_node_cluster_or_host_name_is_reported() {
     let error = unreachable(&a).await;
     assert!(matches!(&error, DialError::Refused { text, .. } if text.contains("expected \"c\" here")), "{error}");
     let other = Setup { cluster: "other", ..Setup::new("d") }.start().await;
-    other.calls(&[&b]);
+    other.dials(&[&b]);
     let error = unreachable(&other).await;
     assert!(matches!(&error, DialError::Refused { text, .. } if text.contains("cluster")), "{error}");
     a.peers.set_addresses([(node_id("e"), "nowhere.invalid:1".into())]);
@@ -400,7 +400,7 @@ async fn a_peer_that_refuses_connections_counts_as_connected_if_it_dialed_in() {
     };
     a.peers.set_addresses([(b.id.clone(), closed.to_string())]);
     assert!(!connected_when_refused().await);
-    b.calls(&[&a]);
+    b.dials(&[&a]);
     a.up(Direction::Incoming).await;
     assert!(connected_when_refused().await);
 }
@@ -411,8 +411,8 @@ async fn addresses_may_come_from_any_thread() {
     let a = Setup::new("a").start().await;
     let b = Setup::new("b").start().await;
     let (peers, address) = (a.peers.clone(), b.peers.addr().to_string());
-    let told = std::thread::spawn(move || peers.set_addresses([(node_id("b"), address)]));
-    tokio::task::spawn_blocking(move || told.join()).await.expect("waited").expect("no panic");
+    let setter = std::thread::spawn(move || peers.set_addresses([(node_id("b"), address)]));
+    tokio::task::spawn_blocking(move || setter.join()).await.expect("waited").expect("no panic");
     a.event(|event| match event {
         PeerEvent::Up { remote, .. } if remote.node_id == node_id("b") => Some(()),
         _ => None,
@@ -424,7 +424,7 @@ async fn addresses_may_come_from_any_thread() {
 async fn stop_is_idempotent_and_later_calls_fail() {
     let a = Setup::new("a").start().await;
     let b = Setup::new("b").start().await;
-    a.calls(&[&b]);
+    a.dials(&[&b]);
     a.up(Direction::Outgoing).await;
     b.peers.stop("over").await;
     b.peers.stop("twice is once").await;
@@ -595,13 +595,13 @@ async fn a_tls_dial_accepts_only_the_expected_node() {
     // The node has the expected ID, but a certificate from another CA.
     let stranger = Certified::new();
     let b = stranger.setup("b").start().await;
-    a.calls(&[&b]);
+    a.dials(&[&b]);
     let error = unreachable(&a).await;
     assert!(matches!(&error, DialError::Tls { error, .. } if error.contains("UnknownIssuer")), "{error}");
     a.peers.set_addresses([]);
     // The node does not use TLS.
     let b = Setup::new("b").start().await;
-    a.calls(&[&b]);
+    a.dials(&[&b]);
     let error = unreachable(&a).await;
     assert!(matches!(&error, DialError::Tls { .. } | DialError::Greeting { .. }), "{error}");
     assert!(a.peers.connected().is_empty());

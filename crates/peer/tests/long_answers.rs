@@ -31,7 +31,7 @@ fn of_wanted_length() -> ForwardFn {
     Box::new(move |request| async move { ForwardReply::Answer(long(length(&request.body))) }.boxed())
 }
 
-async fn answering() -> TestNode {
+async fn responder() -> TestNode {
     let config = PeerConfig { message_bytes_max: MESSAGE_BYTES_MAX, ..quiet() };
     Setup { config, forward: of_wanted_length(), ..Setup::new("b") }.start().await
 }
@@ -39,8 +39,8 @@ async fn answering() -> TestNode {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_responses_arrive_complete_and_do_not_block_others() {
     let config = PeerConfig { message_bytes_max: MESSAGE_BYTES_MAX, ..quiet() };
-    let (a, b) = (Setup { config, ..Setup::new("a") }.start().await, answering().await);
-    a.calls(&[&b]);
+    let (a, b) = (Setup { config, ..Setup::new("a") }.start().await, responder().await);
+    a.dials(&[&b]);
     a.up(Direction::Outgoing).await;
     let lengths = [PART_BYTES, PART_BYTES + 1, 3 * PART_BYTES, 50 * PART_BYTES + 7, 40 * PART_BYTES, 0, 10];
     let calls = lengths.map(|length| {
@@ -59,21 +59,21 @@ async fn large_responses_arrive_complete_and_do_not_block_others() {
 /// A raw client plays a node of an earlier release.
 #[tokio::test]
 async fn an_oversized_response_fails_for_a_peer_that_does_not_support_parts() {
-    let b = answering().await;
+    let b = responder().await;
     let client = RawClient::connect(b.peers.addr()).await;
     let (frame, _send, _body) = client.session(framed(&hello_frame(hello("a", "b")))).await.expect("an answer");
     assert!(matches!(frame.kind, Some(session_frame::Kind::Welcome(Welcome { version: 1, .. }))));
     let (response, mut calls) = client.open("Calls").await;
-    let mut answers = None;
+    let mut responses = None;
     let mut response = Some(response);
     for (id, length) in [(1, PART_BYTES + 1), (2, MESSAGE_BYTES_MAX)] {
         let forward = Forward { body: length.to_string().into(), timeout_us: 30_000_000, ..Forward::default() };
-        let ask = CallRequest { id, kind: Some(call_request::Kind::Forward(forward)) };
-        calls.send_data(framed(&ask), false).expect("open");
+        let call_message = CallRequest { id, kind: Some(call_request::Kind::Forward(forward)) };
+        calls.send_data(framed(&call_message), false).expect("open");
         if let Some(response) = response.take() {
-            answers = Some(response.await.expect("open").into_body());
+            responses = Some(response.await.expect("open").into_body());
         }
-        let answer: CallResponse = raw::read(answers.as_mut().expect("open")).await.expect("an answer");
+        let answer: CallResponse = raw::read(responses.as_mut().expect("open")).await.expect("an answer");
         let Some(call_response::Kind::Forwarded(Forwarded { outcome: Some(outcome) })) = answer.kind else {
             panic!("a part, or nothing");
         };
@@ -97,8 +97,8 @@ async fn slow(pause: Duration) -> String {
         let mut open = vec![];
         while let Some(Ok((request, mut respond))) = h2.accept().await {
             let mut send = respond.send_response(http::Response::new(()), false).expect("open");
-            let mut asked = request.into_parts();
-            if !asked.0.uri.path().ends_with("Calls") {
+            let mut request_parts = request.into_parts();
+            if !request_parts.0.uri.path().ends_with("Calls") {
                 let welcome = Welcome {
                     version: VERSION_MAX,
                     node_id: "b".into(),
@@ -108,11 +108,11 @@ async fn slow(pause: Duration) -> String {
                 };
                 let frame = SessionFrame { kind: Some(session_frame::Kind::Welcome(welcome)) };
                 send.send_data(framed(&frame), false).expect("open");
-                open.push((send, asked.1));
+                open.push((send, request_parts.1));
                 continue;
             }
             tokio::spawn(async move {
-                let CallRequest { id, .. } = raw::read(&mut asked.1).await.expect("a call");
+                let CallRequest { id, .. } = raw::read(&mut request_parts.1).await.expect("a call");
                 let part = call_response::Kind::Part(long(PART_BYTES));
                 send.send_data(framed(&CallResponse { id, kind: Some(part) }), false).expect("open");
                 tokio::time::sleep(pause).await;

@@ -104,8 +104,8 @@ async fn a_server_without_an_identity_is_verified_by_host_name() {
     let tls = OperatorTls::load_for_any(&files.ca_cert, &files.client_cert, &files.client_key).expect("any will do");
     for (host, taken) in [("localhost", true), ("127.0.0.1", true), ("example.com", false)] {
         let tcp = tokio::net::TcpStream::connect(address).await.expect("it listens");
-        let greeted = tls.connect_to(&format!("{host}:{}", address.port()), tcp).await;
-        assert_eq!(greeted.is_ok(), taken, "{host}");
+        let established = tls.connect_to(&format!("{host}:{}", address.port()), tcp).await;
+        assert_eq!(established.is_ok(), taken, "{host}");
     }
     server.abort();
 }
@@ -155,7 +155,7 @@ async fn certificates_change_without_a_restart_and_without_losing_a_connection()
     let store_b = old.node(dir.path(), CLUSTER, "b");
     let a = Setup { tls: Some(store_a.clone()), ..Setup::new("a") }.start().await;
     let b = Setup { tls: Some(store_b.clone()), ..Setup::new("b") }.start().await;
-    a.calls(&[&b]);
+    a.dials(&[&b]);
     a.up(Direction::Outgoing).await;
     b.up(Direction::Incoming).await;
     assert_eq!((store_a.reload(), store_b.reload()), (Reload::Unchanged, Reload::Unchanged));
@@ -167,7 +167,7 @@ async fn certificates_change_without_a_restart_and_without_losing_a_connection()
     assert!(matches!(store_b.reload(), Reload::Rejected(_)));
     assert!(matches!(store_b.reload(), Reload::Rejected(_)));
     let c = Setup { tls: Some(old.node(dir.path(), CLUSTER, "c")), ..Setup::new("c") }.start().await;
-    c.calls(&[&b]);
+    c.dials(&[&b]);
     c.up(Direction::Outgoing).await;
     std::fs::write(&key, sound_key).expect("written");
     assert_eq!(store_b.reload(), Reload::Unchanged);
@@ -181,7 +181,7 @@ async fn certificates_change_without_a_restart_and_without_losing_a_connection()
         assert_eq!(to.message().await.1, "still");
     }
     let d = Setup { tls: Some(old.node(dir.path(), CLUSTER, "d")), ..Setup::new("d") }.start().await;
-    d.calls(&[&b]);
+    d.dials(&[&b]);
     d.event(|event| matches!(event, PeerEvent::Unreachable { .. }).then_some(())).await;
     // d moves to the new CA too, and can then connect.
     replace(&new, &dir.path().join("d"), &Leaf::of("netsy://test/peer/d"));
@@ -189,7 +189,7 @@ async fn certificates_change_without_a_restart_and_without_losing_a_connection()
         TlsStore::load(new.write(&dir.path().join("d"), &Leaf::of("netsy://test/peer/d")), CLUSTER, &node_id("d"));
     assert!(store_d.is_ok());
     let d = Setup { tls: Some(store_d.expect("valid")), ..Setup::new("d") }.start().await;
-    d.calls(&[&b]);
+    d.dials(&[&b]);
     d.up(Direction::Outgoing).await;
 }
 
@@ -201,7 +201,7 @@ async fn changed_files_are_reloaded_automatically() {
     let b = Setup { tls: Some(new.node(dir.path(), CLUSTER, "b")), ..Setup::new("b") }.start().await;
     let a = Setup { tls: Some(store_a.clone()), ..Setup::new("a") }.start().await;
     let watching = tokio::spawn(store_a.watch(Duration::from_millis(20)));
-    a.calls(&[&b]);
+    a.dials(&[&b]);
     a.event(|event| matches!(event, PeerEvent::Unreachable { .. }).then_some(())).await;
     replace(&new, &dir.path().join("a"), &Leaf::of("netsy://test/peer/a"));
     a.up(Direction::Outgoing).await;

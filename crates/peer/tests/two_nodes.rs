@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use support::pki::Ca;
-use support::{CLUSTER, ForwardFn, PATIENCE, ReplicateFn, Setup, TestNode, quiet, request, whole};
+use support::{CLUSTER, ForwardFn, ReplicateFn, Setup, TIMEOUT, TestNode, quiet, request, whole};
 use tempfile::TempDir;
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::time::Instant;
@@ -43,7 +43,7 @@ impl Tls {
     async fn pair(&self, config: PeerConfig, forward: ForwardFn, replicate: ReplicateFn) -> (TestNode, TestNode) {
         let a = Setup { config: config.clone(), ..self.setup("a") }.start().await;
         let b = Setup { config, forward, replicate, ..self.setup("b") }.start().await;
-        a.calls(&[&b]);
+        a.dials(&[&b]);
         let seen = a.up(Direction::Outgoing).await;
         assert_eq!(seen.node_id, b.id);
         assert_eq!(seen.version, VERSION_MAX);
@@ -100,10 +100,10 @@ async fn traffic_is_counted_per_peer_across_connections() {
             assert_eq!(counted(&b), [(a.id.clone(), 0, times)]);
             if times == 1 {
                 // The counters survive when another connection replaces this one.
-                b.calls(&[&a]);
+                b.dials(&[&a]);
                 b.up(Direction::Outgoing).await;
                 a.up(Direction::Incoming).await;
-                a.calls(&[]);
+                a.dials(&[]);
                 b.event(|event| matches!(event, PeerEvent::Down { direction: Direction::Incoming, .. }).then_some(()))
                     .await;
                 a.event(|event| matches!(event, PeerEvent::Down { .. }).then_some(())).await;
@@ -231,7 +231,7 @@ async fn a_replica_that_does_not_read_blocks_only_its_own_stream() {
         let (a, b) = tls.pair(quiet(), forward, replicate).await;
         let mut stream = a.peer(&b).follow().await.expect("connected");
         stream.sender.try_send(&follow()).expect("room");
-        let count = tokio::time::timeout(PATIENCE, sent.recv()).await.expect("it is held up").expect("a count");
+        let count = tokio::time::timeout(TIMEOUT, sent.recv()).await.expect("it is held up").expect("a count");
         let bytes = count * (256 << 10);
         assert!((8 << 20..80 << 20).contains(&bytes), "{bytes} bytes were taken");
         // Calls and engine messages on the same connection are not blocked.
@@ -300,7 +300,7 @@ async fn forwarded_requests_return_a_response_a_status_or_not_run() {
                         assert!(request.require_leader);
                         assert_eq!(request.trace["traceparent"], "00-1-2-01");
                         assert!(request.deadline > Instant::now());
-                        assert!(request.deadline <= Instant::now() + PATIENCE);
+                        assert!(request.deadline <= Instant::now() + TIMEOUT);
                         ForwardReply::Answer(request.body)
                     }
                     "/status" => ForwardReply::Status(CallStatus {
@@ -383,7 +383,7 @@ impl Watched {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, reached).await.unwrap_or_else(|_| panic!("{begun} begun, {dropped} dropped"));
+        tokio::time::timeout(TIMEOUT, reached).await.unwrap_or_else(|_| panic!("{begun} begun, {dropped} dropped"));
     }
 }
 
@@ -431,7 +431,7 @@ async fn calls_max_bounds_concurrent_calls() {
         call.abort();
     }
     a.peers.stop("the test is over").await;
-    tokio::time::timeout(PATIENCE, async {
+    tokio::time::timeout(TIMEOUT, async {
         while watched.0.0.load(Ordering::SeqCst) != watched.0.1.load(Ordering::SeqCst) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -461,7 +461,7 @@ async fn calls_bytes_max_bounds_running_calls_and_the_rest_run_later() {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, reached).await.unwrap_or_else(|_| panic!("not {count}"));
+        tokio::time::timeout(TIMEOUT, reached).await.unwrap_or_else(|_| panic!("not {count}"));
     };
     let config = PeerConfig { calls_bytes_max: 2 << 20, ..quiet() };
     let (a, b) = Tls(None).pair(config, forward, no_log()).await;
@@ -484,12 +484,12 @@ async fn calls_bytes_max_bounds_running_calls_and_the_rest_run_later() {
 }
 
 /// A node in its own runtime, which a test can shut down to simulate a crash.
-struct Doomed {
+struct Crashable {
     runtime: Option<tokio::runtime::Runtime>,
     node: TestNode,
 }
 
-impl Doomed {
+impl Crashable {
     fn start(setup: Setup) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("one");
         let node = std::thread::scope(|s| s.spawn(|| runtime.block_on(setup.start())).join().expect("started"));
@@ -506,8 +506,8 @@ async fn a_crash_is_noticed_at_once_and_sent_calls_have_an_unknown_outcome() {
     both(async |tls| {
         let a = tls.setup("a").start().await;
         let watched = Watched::default();
-        let mut b = Doomed::start(Setup { forward: watched.forward(), ..tls.setup("b") });
-        a.calls(&[&b.node]);
+        let mut b = Crashable::start(Setup { forward: watched.forward(), ..tls.setup("b") });
+        a.dials(&[&b.node]);
         let first = a.up(Direction::Outgoing).await;
         let peer = a.peer(&b.node);
         let call = tokio::spawn({
@@ -544,7 +544,7 @@ async fn a_crash_is_noticed_at_once_and_sent_calls_have_an_unknown_outcome() {
         .await;
         // A new process replaces it, at another address.
         let b = tls.setup("b").start().await;
-        a.calls(&[&b]);
+        a.dials(&[&b]);
         let second = a.up(Direction::Outgoing).await;
         assert_ne!(first.session, second.session);
         a.peers.send_engine(&b.id, Bytes::from_static(b"again")).expect("room");
@@ -557,7 +557,7 @@ async fn a_crash_is_noticed_at_once_and_sent_calls_have_an_unknown_outcome() {
 async fn a_graceful_stop_sends_a_goodbye() {
     both(async |tls| {
         let (a, b) = tls.pair(quiet(), never(), no_log()).await;
-        b.calls(&[&a]);
+        b.dials(&[&a]);
         b.up(Direction::Outgoing).await;
         let call = tokio::spawn({
             let peer = a.peer(&b);
@@ -589,7 +589,7 @@ async fn the_keepalive_closes_a_silent_connection() {
     let a = Setup { config: config.clone(), ..Setup::new("a") }.start().await;
     let b = Setup { config, ..Setup::new("b") }.start().await;
     let swallow = Arc::new(AtomicBool::new(false));
-    let through = between(b.peers.addr(), swallow.clone(), swallow.clone()).await;
+    let through = proxy(b.peers.addr(), swallow.clone(), swallow.clone()).await;
     a.peers.set_addresses([(b.id.clone(), through.to_string())]);
     a.up(Direction::Outgoing).await;
     b.up(Direction::Incoming).await;
@@ -621,7 +621,7 @@ async fn a_request_on_a_closing_connection_counts_as_not_sent() {
     let a = Setup::new("a").start().await;
     let b = Setup::new("b").start().await;
     let swallow = Arc::new(AtomicBool::new(false));
-    let through = between(b.peers.addr(), Arc::default(), swallow.clone()).await;
+    let through = proxy(b.peers.addr(), Arc::default(), swallow.clone()).await;
     a.peers.set_addresses([(b.id.clone(), through.to_string())]);
     a.up(Direction::Outgoing).await;
     b.up(Direction::Incoming).await;
@@ -635,7 +635,7 @@ async fn a_request_on_a_closing_connection_counts_as_not_sent() {
 }
 
 /// Starts a proxy to `target` that blackholes each direction once its flag is set.
-async fn between(target: SocketAddr, there: Arc<AtomicBool>, back: Arc<AtomicBool>) -> SocketAddr {
+async fn proxy(target: SocketAddr, there: Arc<AtomicBool>, back: Arc<AtomicBool>) -> SocketAddr {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let through = listener.local_addr().expect("an address");
     tokio::spawn(async move {
@@ -677,8 +677,8 @@ async fn short_lived_connections_are_redialed_with_backoff() {
     let first = Setup { config: patient(), ..Setup::new("b") }.start().await;
     let second = Setup { config: patient(), ..Setup::new("b") }.start().await;
     let began = Instant::now();
-    first.calls(&[&a]);
-    second.calls(&[&a]);
+    first.dials(&[&a]);
+    second.dials(&[&a]);
     for _ in 0..12 {
         a.up(Direction::Incoming).await;
     }

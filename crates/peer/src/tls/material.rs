@@ -79,9 +79,9 @@ impl Material {
         let server_chain = certificates(&files.server_cert, &contents.server_cert)?;
         let client_chain = certificates(&files.client_cert, &contents.client_cert)?;
         let expiry = Expiry {
-            server: end(&files.server_cert, &server_chain)?,
-            client: end(&files.client_cert, &client_chain)?,
-            ca: end(&files.ca_cert, &authorities)?,
+            server: earliest_expiry(&files.server_cert, &server_chain)?,
+            client: earliest_expiry(&files.client_cert, &client_chain)?,
+            ca: earliest_expiry(&files.ca_cert, &authorities)?,
         };
         let check = OwnCheck { roots: &roots, provider: &provider, owner };
         check.own(&files.server_cert, &server_chain, Use::Server)?;
@@ -149,7 +149,7 @@ fn first<'a>(path: &Path, chain: &'a [CertificateDer<'static>]) -> Result<&'a Ce
 }
 
 /// The earliest expiry of `certificates`, in seconds of Unix time.
-pub(super) fn end(path: &Path, certificates: &[CertificateDer<'static>]) -> Result<i64, TlsError> {
+pub(super) fn earliest_expiry(path: &Path, certificates: &[CertificateDer<'static>]) -> Result<i64, TlsError> {
     let mut first = i64::MAX;
     for certificate in certificates {
         let (_, parsed) = x509_parser::parse_x509_certificate(certificate)

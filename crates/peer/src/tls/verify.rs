@@ -40,7 +40,7 @@ pub(super) struct Admission {
 
 impl Admission {
     /// Checks the cluster and role of a certificate whose chain is already verified.
-    pub(super) fn judge(&self, certificate: &CertificateDer<'_>) -> Result<Identity, Error> {
+    pub(super) fn check(&self, certificate: &CertificateDer<'_>) -> Result<Identity, Error> {
         let identity = identity_of(certificate).map_err(refused)?;
         if identity.cluster_id != self.cluster_id {
             return Err(refused(format!("{identity} does not belong to cluster {:?}", self.cluster_id)));
@@ -106,7 +106,7 @@ impl ClientCertVerifier for IncomingVerifier {
             return plain.verify_client_cert(end_entity, intermediates, now);
         }
         let verified = self.chain.verify_client_cert(end_entity, intermediates, now)?;
-        self.admission.judge(end_entity)?;
+        self.admission.check(end_entity)?;
         Ok(verified)
     }
 
@@ -158,7 +158,7 @@ impl ServerCertVerifier for OutgoingVerifier {
     ) -> Result<ServerCertVerified, Error> {
         let parsed = ParsedCertificate::try_from(end_entity)?;
         verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, self.algorithms.all)?;
-        self.admission.judge(end_entity)?;
+        self.admission.check(end_entity)?;
         Ok(ServerCertVerified::assertion())
     }
 

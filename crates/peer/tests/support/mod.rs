@@ -20,7 +20,7 @@ use tokio::sync::{Mutex, mpsc};
 
 pub const CLUSTER: &str = "test";
 /// A deadline that is generous on any machine. Only a failing test reaches it.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub type ForwardFn = Box<dyn Fn(ForwardRequest) -> BoxFuture<'static, ForwardReply> + Send + Sync>;
 pub type ReplicateFn = Box<dyn Fn(Arc<Remote>, FollowerStream) -> BoxFuture<'static, ()> + Send + Sync>;
@@ -112,7 +112,7 @@ impl Setup {
 }
 
 impl TestNode {
-    pub fn calls(&self, others: &[&TestNode]) {
+    pub fn dials(&self, others: &[&TestNode]) {
         self.peers.set_addresses(others.iter().map(|o| (o.id.clone(), o.peers.addr().to_string())));
     }
 
@@ -123,7 +123,7 @@ impl TestNode {
     /// Waits for the next event for which `pick` returns a value.
     pub async fn event<T>(&self, mut pick: impl FnMut(&PeerEvent) -> Option<T>) -> T {
         let mut events = self.events.lock().await;
-        tokio::time::timeout(PATIENCE, async {
+        tokio::time::timeout(TIMEOUT, async {
             loop {
                 let event = events.recv().await.expect("the node runs");
                 if let Some(found) = pick(&event) {
@@ -145,7 +145,7 @@ impl TestNode {
 
     pub async fn message(&self) -> (Arc<Remote>, Bytes) {
         let mut engine = self.engine.lock().await;
-        tokio::time::timeout(PATIENCE, engine.recv()).await.expect("a message came").expect("the node runs")
+        tokio::time::timeout(TIMEOUT, engine.recv()).await.expect("a message came").expect("the node runs")
     }
 }
 
@@ -154,7 +154,7 @@ pub fn request(path: &str, body: &[u8]) -> Box<ForwardRequest> {
     Box::new(ForwardRequest {
         path: path.to_owned(),
         body: Bytes::copy_from_slice(body),
-        deadline: tokio::time::Instant::now() + PATIENCE,
+        deadline: tokio::time::Instant::now() + TIMEOUT,
         client: String::new(),
         require_leader: false,
         token: String::new(),

@@ -4,7 +4,7 @@ use super::config::{Allowed, EtcdTlsConfig, KeyPairFiles, Side};
 use super::suites::Protocols;
 use super::verify::{Trust, Verifier};
 use crate::tls::files::{TlsError, certificates, key, read, read_bytes};
-use crate::tls::material::{Expiry, end};
+use crate::tls::material::{Expiry, earliest_expiry};
 use crate::tls::provider::provider;
 use rustls::client::Resumption;
 use rustls::pki_types::CertificateRevocationListDer;
@@ -80,14 +80,17 @@ impl Loaded {
         let server_key = contents.server.parse()?;
         let outgoing = contents.outgoing.as_ref().unwrap_or(&contents.server);
         let outgoing_key = outgoing.parse()?;
-        let server_end = end(&config.server.cert, &server_key.cert)?;
-        let mut expiry =
-            Expiry { server: server_end, client: end(&outgoing.files.cert, &outgoing_key.cert)?, ca: server_end };
+        let server_end = earliest_expiry(&config.server.cert, &server_key.cert)?;
+        let mut expiry = Expiry {
+            server: server_end,
+            client: earliest_expiry(&outgoing.files.cert, &outgoing_key.cert)?,
+            ca: server_end,
+        };
 
         let verifier = match config.trusted_ca.as_deref().zip(contents.trusted_ca.as_deref()) {
             Some((path, pem)) => {
                 let authorities = certificates(path, pem)?;
-                expiry.ca = end(path, &authorities)?;
+                expiry.ca = earliest_expiry(path, &authorities)?;
                 let crl = config.crl.as_deref().zip(contents.crl.as_deref());
                 let revoked = crl.map(|(path, bytes)| revoked_serials(path, bytes)).transpose()?.unwrap_or_default();
                 let trust = Trust::new(authorities).map_err(|e| TlsError::new(path, e))?;
