@@ -4,7 +4,7 @@ use crate::scan::Batch;
 use crate::timeline::Base;
 use netsy_api::ids::{Position, Revision};
 use netsy_api::log::{Mutation, Row, RowMeta};
-use netsy_mvcc::{ApplyError, LoadEnd, RowWhat, Store, StoreConfig};
+use netsy_mvcc::{ApplyError, LoadEnd, RowMutation, Store, StoreConfig};
 
 /// Keys per step of a compaction.
 const COMPACTION_KEYS: usize = 1 << 16;
@@ -24,9 +24,9 @@ impl Replica {
     pub(crate) fn load(&mut self, row: &Row) -> Result<(), ApplyError> {
         let what = match row.mutation {
             Mutation::Put { ref key, create_revision, version, lease, .. } if row.mutation.is_key_change() => {
-                RowWhat::Put { key, create_revision, version, lease }
+                RowMutation::Put { key, create_revision, version, lease }
             }
-            ref other => RowWhat::Other(other),
+            ref other => RowMutation::Other(other),
         };
         let Row { position, index, term, time, revision, sub, .. } = *row;
         self.store.load_row(RowMeta { position, index, term, time, revision, sub, what }, None)

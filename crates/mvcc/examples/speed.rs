@@ -7,7 +7,7 @@ use bytes::Bytes;
 use netsy_api::etcdserverpb::{PutRequest, RangeRequest};
 use netsy_api::ids::{Position, Revision, Term, UnixMillis};
 use netsy_mvcc::watch_match::Matcher;
-use netsy_mvcc::{KeyRange, LoadEnd, RangeReader, RowMeta, RowWhat, Store, StoreConfig, ValueSource, WriteRequest};
+use netsy_mvcc::{KeyRange, LoadEnd, RangeReader, RowMeta, RowMutation, Store, StoreConfig, ValueSource, WriteRequest};
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -201,7 +201,8 @@ fn rebuild(keys: u64, config: StoreConfig) {
     for n in 0..keys {
         let key = key(n);
         let (position, index, revision) = (Position(n + 1), netsy_api::ids::LogIndex(n + 1), Revision(n as i64 + 2));
-        let what = RowWhat::Put { key: &key, create_revision: revision, version: 1, lease: netsy_api::ids::LeaseId(0) };
+        let what =
+            RowMutation::Put { key: &key, create_revision: revision, version: 1, lease: netsy_api::ids::LeaseId(0) };
         let row = RowMeta { position, index, term: Term(1), time: UnixMillis(1), revision, sub: 0, what };
         store.load_row(row, None).expect("a row");
     }

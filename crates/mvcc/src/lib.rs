@@ -48,7 +48,7 @@ pub use error::{ApplyError, Error, ErrorKind};
 pub use hash_kv::HashKv;
 pub use key_range::KeyRange;
 pub use lease_view::{LeaseInfo, Renewal};
-pub use load::{LoadEnd, RowMeta, RowWhat};
+pub use load::{LoadEnd, RowMeta, RowMutation, RowWhat};
 pub use pins::Pin;
 pub use prefix_usage::{PrefixScan, PrefixUsage};
 pub use range_reader::{RangeReader, RangeResult};

@@ -9,11 +9,11 @@ use netsy_api::log::Mutation;
 use std::sync::Arc;
 
 /// A stored row without its value.
-pub type RowMeta<'a> = netsy_api::log::RowMeta<RowWhat<'a>>;
+pub type RowMeta<'a> = netsy_api::log::RowMeta<RowMutation<'a>>;
 
 /// The effect of a row.
 #[derive(Clone, Copy, Debug)]
-pub enum RowWhat<'a> {
+pub enum RowMutation<'a> {
     /// A put of a key.
     Put {
         /// The key.
@@ -33,6 +33,9 @@ pub enum RowWhat<'a> {
     /// Any other effect, including a system record; key changes are taken, too.
     Other(&'a Mutation),
 }
+
+/// Deprecated: the former name of [`RowMutation`].
+pub use self::RowMutation as RowWhat;
 
 /// The end of the loaded log. The rows do not determine it, because compaction may have removed the last ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,11 +72,11 @@ impl Store {
             });
         }
         match row.what {
-            RowWhat::Put { key, create_revision, version, lease } => {
+            RowMutation::Put { key, create_revision, version, lease } => {
                 self.load_put(&row, key, (create_revision, version, lease), value)?;
             }
-            RowWhat::Delete { key } => self.load_delete(&row, key),
-            RowWhat::Other(mutation) => self.load_other(&row, mutation, value)?,
+            RowMutation::Delete { key } => self.load_delete(&row, key),
+            RowMutation::Other(mutation) => self.load_other(&row, mutation, value)?,
         }
         self.loaded = row.position;
         self.head.index = row.index;

@@ -228,12 +228,18 @@ impl RangeReader {
 
     /// Continues the read in `store`, which has replaced the previous store. Fails if the read revision is not readable
     /// there, for example because it is compacted.
-    pub fn go_on_in(&mut self, store: &Store) -> Result<(), Error> {
+    pub fn resume_in(&mut self, store: &Store) -> Result<(), Error> {
         if let Some(started) = &mut self.started {
             store.check_revision(started.at)?;
             started.pin = Some(store.pins.pin(started.at));
         }
         Ok(())
+    }
+
+    /// The former name of [`resume_in`](Self::resume_in).
+    #[deprecated(note = "renamed to `resume_in`")]
+    pub fn go_on_in(&mut self, store: &Store) -> Result<(), Error> {
+        self.resume_in(store)
     }
 
     /// Reads all, over at most `keys_max` keys, without letting go of the lock; returns the scan cost.

@@ -248,7 +248,7 @@ fn reload(h: &Harness) -> Store {
     let mut store = Store::new(StoreConfig::default());
     for row in h.db.rows.values() {
         let Row { position, index, term, time, revision, sub, .. } = *row;
-        let what = netsy_mvcc::RowWhat::Other(&row.mutation);
+        let what = netsy_mvcc::RowMutation::Other(&row.mutation);
         match row.mutation.as_record() {
             Some(_) => store.load_row(netsy_mvcc::RowMeta { position, index, term, time, revision, sub, what }, None),
             None => load(&mut store, row, false),

@@ -217,10 +217,10 @@ pub fn load(store: &mut Store, row: &Row, values: bool) -> Result<(), ApplyError
     let what = match &row.mutation {
         Mutation::Put { key, value, create_revision, version, lease } => {
             given = values.then(|| value.clone());
-            RowWhat::Put { key, create_revision: *create_revision, version: *version, lease: *lease }
+            RowMutation::Put { key, create_revision: *create_revision, version: *version, lease: *lease }
         }
-        Mutation::Delete { key } => RowWhat::Delete { key },
-        other => RowWhat::Other(other),
+        Mutation::Delete { key } => RowMutation::Delete { key },
+        other => RowMutation::Other(other),
     };
     let Row { position, index, term, time, revision, sub, .. } = *row;
     store.load_row(RowMeta { position, index, term, time, revision, sub, what }, given)

@@ -120,10 +120,10 @@ fn load_rows(end: localdb::LogEnd, readers: &localdb::Readers, config: StoreConf
 fn load_row(store: &mut Store, row: RowMeta<'_>) -> Result<(), StartError> {
     let what = match row.what {
         RowWhat::Put { key, create_revision, version, lease, .. } => {
-            netsy_mvcc::RowWhat::Put { key, create_revision, version, lease }
+            netsy_mvcc::RowMutation::Put { key, create_revision, version, lease }
         }
-        RowWhat::Delete { key } => netsy_mvcc::RowWhat::Delete { key },
-        RowWhat::Other(mutation) => netsy_mvcc::RowWhat::Other(mutation),
+        RowWhat::Delete { key } => netsy_mvcc::RowMutation::Delete { key },
+        RowWhat::Other(mutation) => netsy_mvcc::RowMutation::Other(mutation),
     };
     let meta = row.with(what);
     store.load_row(meta, None).map_err(|e| StartError::Local(format!("local database, row {}: {e}", row.position)))

@@ -81,7 +81,7 @@ impl RangePages {
             let next = {
                 let store = self.source.state.store.read();
                 if store.generation() != epoch.state() {
-                    reader.go_on_in(&store)?;
+                    reader.resume_in(&store)?;
                 }
                 self.done = reader.step(&store, keys.clamp(1, KEYS_PER_STEP))?;
                 store.epoch()
