@@ -4,7 +4,7 @@ use crate::bolt::{FilePlan, TreePlan};
 use crate::etcd_schema::{StoredLease, StoredRole, StoredUser, revision_key};
 use netsy_api::authpb::UserAddOptions;
 use netsy_api::mvccpb::KeyValue;
-use netsy_localdb::RowWhat;
+use netsy_localdb::RowMutation;
 use netsy_mvcc::auth::AuthState;
 use netsy_node::export::{KeyChange, StateExport};
 use prost::Message;
@@ -67,7 +67,7 @@ impl EtcdSnapshot {
 /// A tombstone's key ends with `t`.
 fn change_key(change: &KeyChange<'_>) -> Vec<u8> {
     let mut key = revision_key(change.revision, change.sub);
-    key.extend(matches!(change.what, RowWhat::Delete { .. }).then_some(b't'));
+    key.extend(matches!(change.what, RowMutation::Delete { .. }).then_some(b't'));
     key
 }
 
@@ -76,14 +76,14 @@ fn change_key(change: &KeyChange<'_>) -> Vec<u8> {
 fn encode_change(change: &KeyChange<'_>, out: &mut Vec<u8>) -> usize {
     out.clear();
     let (key, create_revision, version, lease, value_bytes, value) = match change.what {
-        RowWhat::Put { key, create_revision, version, lease, value_bytes, value } => {
+        RowMutation::Put { key, create_revision, version, lease, value_bytes, value } => {
             (key, create_revision.0, version, lease.0, value_bytes as usize, value)
         }
-        RowWhat::Delete { key } => {
+        RowMutation::Delete { key } => {
             KeyValue { key: key.to_vec().into(), ..KeyValue::default() }.encode_raw(out);
             return 0;
         }
-        RowWhat::Other(_) => return 0,
+        RowMutation::Other(_) => return 0,
     };
     KeyValue {
         key: key.to_vec().into(),

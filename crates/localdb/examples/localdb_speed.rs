@@ -6,7 +6,9 @@
 use bytes::Bytes;
 use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term, UnixMillis};
 use netsy_api::log::{Entry, Mutation};
-use netsy_localdb::{Batch, Error, LocalDb, LogEnd, OpenOptions, RestoreEnd, RowWhat, ScanOptions, Uploaded, Writer};
+use netsy_localdb::{
+    Batch, Error, LocalDb, LogEnd, OpenOptions, RestoreEnd, RowMutation, ScanOptions, Uploaded, Writer,
+};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -122,7 +124,7 @@ fn reads(dir: &Path, rows: u64, value_bytes: usize) -> Result<(), Error> {
         let mut bytes = 0;
         let options = ScanOptions { threads, values_after: values.then_some(Position(0)), ..ScanOptions::default() };
         readers.scan::<Error>(options, |row| {
-            if let RowWhat::Put { key, value, .. } = row.what {
+            if let RowMutation::Put { key, value, .. } = row.what {
                 bytes += key.len() + value.map_or(0, <[u8]>::len);
             }
             Ok(())

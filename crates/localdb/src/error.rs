@@ -164,8 +164,14 @@ impl Error {
     }
 
     /// Whether the error is transient (a full disk or a busy database), so that the call can be retried.
-    pub fn may_pass(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         self.is_disk_full() || self.is_busy()
+    }
+
+    /// The former name of [`is_transient`](Self::is_transient).
+    #[deprecated(note = "renamed to `is_transient`")]
+    pub fn may_pass(&self) -> bool {
+        self.is_transient()
     }
 
     /// Whether the disk failed. Its content is then unknown, even if a later sync succeeds.

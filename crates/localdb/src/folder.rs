@@ -155,7 +155,7 @@ mod tests {
         let stop_before = |name: &str| {
             let obstacle = quarantine_dir.join(name);
             std::fs::create_dir_all(&obstacle).expect("a folder");
-            assert!(LocalDb::set_aside(&data, &quarantine_dir).is_err());
+            assert!(LocalDb::quarantine(&data, &quarantine_dir).is_err());
             std::fs::remove_dir(&obstacle).expect("removed");
         };
         stop_before("db.sqlite3");

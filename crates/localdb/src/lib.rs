@@ -49,6 +49,6 @@ pub use open::{Identity, LocalDb, OpenOptions};
 pub use progress::{LogEnd, Progress, TermRun, Uploaded};
 pub use readers::Readers;
 pub use restore::{Restore, RestoreEnd, Restored};
-pub use scan::{RowMeta, RowWhat, ScanEnd, ScanOptions};
+pub use scan::{RowMeta, RowMutation, RowWhat, ScanEnd, ScanOptions};
 pub use stable_scan::StableScan;
 pub use writer::{Batch, DELETE_ROWS_MAX, VacuumStep, Writer};

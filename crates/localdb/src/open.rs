@@ -166,16 +166,22 @@ impl LocalDb {
     ///
     /// # Errors
     /// [`Error::InUse`] and file system errors. A crash during the move leaves either a database that opens, or none.
-    pub fn set_aside(dir: &Path, quarantine_dir: &Path) -> Result<(), Error> {
+    pub fn quarantine(dir: &Path, quarantine_dir: &Path) -> Result<(), Error> {
         let dir = DataDir::lock(dir)?;
         std::fs::create_dir_all(quarantine_dir).map_err(|e| Error::io(quarantine_dir, "creating the directory", e))?;
         dir.move_database(quarantine_dir)
     }
 
+    /// The former name of [`quarantine`](Self::quarantine).
+    #[deprecated(note = "renamed to `quarantine`")]
+    pub fn set_aside(dir: &Path, quarantine_dir: &Path) -> Result<(), Error> {
+        Self::quarantine(dir, quarantine_dir)
+    }
+
     /// Removes the database in `dir`, which must not be open. Meant for a database that holds no data.
     ///
     /// # Errors
-    /// As [`set_aside`](Self::set_aside).
+    /// As [`quarantine`](Self::quarantine).
     pub fn remove(dir: &Path) -> Result<(), Error> {
         DataDir::lock(dir)?.remove_database()
     }

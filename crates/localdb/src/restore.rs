@@ -139,7 +139,7 @@ impl Writer {
             self.stopped = Some(format!("installing a restore: {e}"));
         }
         self.can_retry_reopen =
-            opened.as_ref().is_err_and(Error::may_pass) && switched.as_ref().err().is_none_or(Error::may_pass);
+            opened.as_ref().is_err_and(Error::is_transient) && switched.as_ref().err().is_none_or(Error::is_transient);
         switched.and(opened)
     }
 

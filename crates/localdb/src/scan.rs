@@ -41,11 +41,11 @@ impl Default for ScanOptions<'_> {
 }
 
 /// A scanned row, with or without its value.
-pub type RowMeta<'a> = netsy_api::log::RowMeta<RowWhat<'a>>;
+pub type RowMeta<'a> = netsy_api::log::RowMeta<RowMutation<'a>>;
 
 /// The effect of a row.
 #[derive(Clone, Copy, Debug)]
-pub enum RowWhat<'a> {
+pub enum RowMutation<'a> {
     /// A put of a key.
     Put {
         /// The key.
@@ -69,6 +69,9 @@ pub enum RowWhat<'a> {
     /// Any other mutation.
     Other(&'a Mutation),
 }
+
+/// Deprecated: the former name of [`RowMutation`].
+pub use self::RowMutation as RowWhat;
 
 /// The summary of a finished scan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -282,7 +285,7 @@ impl Stored {
     fn view<'a>(&'a self, bytes: &'a [u8]) -> RowMeta<'a> {
         let slice = |(start, end): (u32, u32)| &bytes[start as usize..end as usize];
         let what = match &self.what {
-            StoredMutation::Put { key, create_revision, version, lease, value_bytes, value } => RowWhat::Put {
+            StoredMutation::Put { key, create_revision, version, lease, value_bytes, value } => RowMutation::Put {
                 key: slice(*key),
                 create_revision: *create_revision,
                 version: *version,
@@ -290,8 +293,8 @@ impl Stored {
                 value_bytes: *value_bytes,
                 value: value.map(slice),
             },
-            StoredMutation::Delete { key } => RowWhat::Delete { key: slice(*key) },
-            StoredMutation::Other(mutation) => RowWhat::Other(mutation),
+            StoredMutation::Delete { key } => RowMutation::Delete { key: slice(*key) },
+            StoredMutation::Other(mutation) => RowMutation::Other(mutation),
         };
         let head = &self.head;
         RowMeta {

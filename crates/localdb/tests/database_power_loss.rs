@@ -7,7 +7,9 @@ use bytes::Bytes;
 use netsy_api::ids::{ChunkSeq, LeaseId, LogIndex, Position, Revision, Term, UnixMillis};
 use netsy_api::log::{Entry, Mutation};
 use netsy_localdb::crash_vfs::{self, Loss, drop_unsynced};
-use netsy_localdb::{Batch, Error, LocalDb, OpenOptions, Readers, RestoreEnd, RowWhat, ScanOptions, Uploaded, Writer};
+use netsy_localdb::{
+    Batch, Error, LocalDb, OpenOptions, Readers, RestoreEnd, RowMutation, ScanOptions, Uploaded, Writer,
+};
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -152,7 +154,7 @@ fn generation(readers: &Readers) -> u64 {
     readers
         .scan::<Error>(options, |row| {
             rows += 1;
-            if let RowWhat::Put { value: Some(value), .. } = row.what
+            if let RowMutation::Put { value: Some(value), .. } = row.what
                 && row.position.0 % 2 == 1
             {
                 let text = String::from_utf8_lossy(value);
@@ -340,7 +342,7 @@ fn check_commits(dir: &Path, acknowledged: u64, when: &str) {
             }
             assert_eq!(row.position.0, expected, "{when}");
             let n = expected.div_ceil(2);
-            if let RowWhat::Put { value, .. } = row.what
+            if let RowMutation::Put { value, .. } = row.what
                 && expected % 2 == 1
             {
                 assert_eq!(value, Some(value_of(n, 0).as_ref()), "{when}, entry {n}");

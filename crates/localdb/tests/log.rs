@@ -4,8 +4,8 @@ use bytes::Bytes;
 use netsy_api::ids::{ChunkSeq, LeaseId, LogIndex, Position, Revision, Term, UnixMillis};
 use netsy_api::log::{AlarmKind, Entry, Mutation, Row};
 use netsy_localdb::{
-    Batch, DELETE_ROWS_MAX, Error, LocalDb, LogEnd, OpenOptions, Readers, RestoreEnd, RowWhat, ScanOptions, TermRun,
-    Uploaded, Writer,
+    Batch, DELETE_ROWS_MAX, Error, LocalDb, LogEnd, OpenOptions, Readers, RestoreEnd, RowMutation, ScanOptions,
+    TermRun, Uploaded, Writer,
 };
 use std::sync::Arc;
 
@@ -313,7 +313,7 @@ fn a_scan_returns_every_row_in_order() {
         let options = ScanOptions { threads, values_after: Some(Position(20_000)), ..ScanOptions::default() };
         let end = readers
             .scan::<Error>(options, |row| {
-                let RowWhat::Put { key, value, value_bytes, version: 1, .. } = row.what else {
+                let RowMutation::Put { key, value, value_bytes, version: 1, .. } = row.what else {
                     panic!("row {} is no put", row.position)
                 };
                 assert_eq!(key, format!("key/{:06}", row.position.0).as_bytes());

@@ -2,7 +2,7 @@
 
 use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term, UnixMillis};
 use netsy_api::log::{Entry, Mutation, Record};
-use netsy_localdb::{Batch, DigestPoint, Error, LocalDb, OpenOptions, Readers, RowWhat, ScanOptions, Writer};
+use netsy_localdb::{Batch, DigestPoint, Error, LocalDb, OpenOptions, Readers, RowMutation, ScanOptions, Writer};
 use std::sync::Arc;
 use tempfile::TempDir;
 
@@ -58,9 +58,9 @@ fn a_scan_without_values_returns_whole_records() {
     let (mut others, mut puts) = (vec![], vec![]);
     let scan = readers.scan(ScanOptions::default(), |row| {
         match row.what {
-            RowWhat::Other(mutation) => others.push(mutation.clone()),
-            RowWhat::Put { value, .. } => puts.push(value.is_some()),
-            RowWhat::Delete { .. } => panic!("the log deletes no key"),
+            RowMutation::Other(mutation) => others.push(mutation.clone()),
+            RowMutation::Put { value, .. } => puts.push(value.is_some()),
+            RowMutation::Delete { .. } => panic!("the log deletes no key"),
         }
         Ok::<_, Error>(())
     });

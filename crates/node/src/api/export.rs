@@ -6,7 +6,7 @@ use crate::error::NodeError;
 use crate::host::clock::boot_millis;
 use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term};
 use netsy_api::log::{Mutation, RowMeta};
-use netsy_localdb::{RowWhat, ScanOptions};
+use netsy_localdb::{RowMutation, ScanOptions};
 use netsy_mvcc::auth::AuthState;
 use netsy_mvcc::{LeaseInfo, Pin};
 use std::io;
@@ -36,8 +36,8 @@ pub struct StateExport {
     _pin: Pin,
 }
 
-/// A put or a delete; never [`RowWhat::Other`].
-pub type KeyChange<'a> = RowMeta<RowWhat<'a>>;
+/// A put or a delete; never [`RowMutation::Other`].
+pub type KeyChange<'a> = RowMeta<RowMutation<'a>>;
 
 /// Lets a scan fail with either its own error or its callback's.
 struct ScanError(io::Error);
@@ -93,7 +93,7 @@ impl StateExport {
             for row in &rows {
                 let what = match &row.mutation {
                     other if !other.is_key_change() => continue,
-                    &Mutation::Put { ref key, ref value, create_revision, version, lease } => RowWhat::Put {
+                    &Mutation::Put { ref key, ref value, create_revision, version, lease } => RowMutation::Put {
                         key,
                         create_revision,
                         version,
@@ -101,7 +101,7 @@ impl StateExport {
                         value_bytes: value.len() as u32,
                         value: Some(value),
                     },
-                    Mutation::Delete { key } => RowWhat::Delete { key },
+                    Mutation::Delete { key } => RowMutation::Delete { key },
                     _ => continue,
                 };
                 let netsy_api::log::Row { position, index, term, time, revision, sub, .. } = *row;
@@ -121,12 +121,12 @@ impl StateExport {
     fn includes(&self, row: &KeyChange<'_>) -> bool {
         match row.what {
             _ if row.index > self.index => false,
-            RowWhat::Other(_) => false,
+            RowMutation::Other(_) => false,
             _ if row.revision >= self.compact_revision => true,
-            RowWhat::Put { key, .. } => {
+            RowMutation::Put { key, .. } => {
                 self.node.0.state.store.read().is_live_at(key, row.position, self.compact_revision)
             }
-            RowWhat::Delete { .. } => false,
+            RowMutation::Delete { .. } => false,
         }
     }
 

@@ -6,7 +6,7 @@ use crate::host::blocking;
 use crate::log::entries::before_entry;
 use netsy_api::ids::{LogIndex, Position};
 use netsy_localdb as localdb;
-use netsy_localdb::{RowMeta, RowWhat, ScanOptions};
+use netsy_localdb::{RowMeta, RowMutation, ScanOptions};
 use netsy_mvcc::{LoadEnd, Store, StoreConfig};
 use netsy_objects::low_priority::{at_low_priority, give_way, gives_way_alike, is_left_out};
 use tokio::time::Instant;
@@ -119,11 +119,11 @@ fn load_rows(end: localdb::LogEnd, readers: &localdb::Readers, config: StoreConf
 
 fn load_row(store: &mut Store, row: RowMeta<'_>) -> Result<(), StartError> {
     let what = match row.what {
-        RowWhat::Put { key, create_revision, version, lease, .. } => {
+        RowMutation::Put { key, create_revision, version, lease, .. } => {
             netsy_mvcc::RowMutation::Put { key, create_revision, version, lease }
         }
-        RowWhat::Delete { key } => netsy_mvcc::RowMutation::Delete { key },
-        RowWhat::Other(mutation) => netsy_mvcc::RowMutation::Other(mutation),
+        RowMutation::Delete { key } => netsy_mvcc::RowMutation::Delete { key },
+        RowMutation::Other(mutation) => netsy_mvcc::RowMutation::Other(mutation),
     };
     let meta = row.with(what);
     store.load_row(meta, None).map_err(|e| StartError::Local(format!("local database, row {}: {e}", row.position)))

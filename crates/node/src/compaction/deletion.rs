@@ -156,7 +156,7 @@ impl RowDeleter {
                         break;
                     }
                     Ok(Ok(None)) => return Ok(false),
-                    Ok(Err(error)) if error.may_pass() => {
+                    Ok(Err(error)) if error.is_transient() => {
                         // Keep retrying: the rows are already out of the index, so nothing else would delete them.
                         tracing::warn!(
                             event = "compaction_waits",

@@ -61,7 +61,7 @@ pub(super) async fn save_idle_progress(
         }
         let (point, applied) = (local.uploaded(), state.applied_index());
         match log_thread.with(move |db| save_progress(db, &point, applied)).await {
-            Ok(Err(error)) if !error.may_pass() => return driver.halt(format!("local database: {error}")),
+            Ok(Err(error)) if !error.is_transient() => return driver.halt(format!("local database: {error}")),
             // A transient error is retried.
             Ok(_) => {}
             Err(LogStopped) => return,

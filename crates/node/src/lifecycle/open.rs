@@ -303,7 +303,7 @@ pub(crate) async fn set_aside(config: &NodeConfig, incarnation: Incarnation) -> 
         folder = %aside.display(),
         "quarantined the local database; restoring from the bucket"
     );
-    blocking(move || localdb::LocalDb::set_aside(&data_dir, &aside)).await?.map_err(Into::into)
+    blocking(move || localdb::LocalDb::quarantine(&data_dir, &aside)).await?.map_err(Into::into)
 }
 
 pub(super) async fn open(

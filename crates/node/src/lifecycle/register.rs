@@ -301,15 +301,15 @@ mod tests {
         let backup = folder.path().join("backup");
         copy_files(&config.data_dir, &backup);
         start().await.expect("the second start");
-        localdb::LocalDb::set_aside(&config.data_dir, &folder.path().join("newer")).expect("quarantined");
+        localdb::LocalDb::quarantine(&config.data_dir, &folder.path().join("newer")).expect("quarantined");
         copy_files(&backup, &config.data_dir);
         for _ in 0..3 {
             assert!(matches!(start().await, Err(StartError::Behind)));
         }
         // The same holds after the node was wiped and has registered another database.
-        localdb::LocalDb::set_aside(&config.data_dir, &folder.path().join("again")).expect("quarantined");
+        localdb::LocalDb::quarantine(&config.data_dir, &folder.path().join("again")).expect("quarantined");
         start().await.expect("a wiped node");
-        localdb::LocalDb::set_aside(&config.data_dir, &folder.path().join("wiped")).expect("quarantined");
+        localdb::LocalDb::quarantine(&config.data_dir, &folder.path().join("wiped")).expect("quarantined");
         copy_files(&backup, &config.data_dir);
         assert!(matches!(start().await, Err(StartError::Behind)));
     }

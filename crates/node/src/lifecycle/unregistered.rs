@@ -128,7 +128,7 @@ impl PendingRegistration {
         // The node is serving, so it outlasts a store that refuses requests, as a registered node does.
         let is_transient = |error: &StartError| match error {
             StartError::Probe(_) | StartError::Store(_) | StartError::Manifest(ManifestStoreError::Store(_)) => true,
-            StartError::Database(error) => error.may_pass(),
+            StartError::Database(error) => error.is_transient(),
             _ => false,
         };
         match wait_for_storage(|| self.register(&config, &registry, &log_thread), is_transient).await {

@@ -210,13 +210,13 @@ impl LogWorker {
                     self.clear_disk_full();
                     return Ok(());
                 }
-                Err(error) if error.may_pass() && !self.handle.host.is_ended() => self.back_off(&error).await,
+                Err(error) if error.is_transient() && !self.handle.host.is_ended() => self.back_off(&error).await,
                 Err(error) => return Err(error.to_string()),
             }
         }
     }
 
-    /// Waits before a retry after a [transient](localdb::Error::may_pass) error.
+    /// Waits before a retry after a [transient](localdb::Error::is_transient) error.
     async fn back_off(&mut self, error: &localdb::Error) {
         if error.is_busy() { wait_for_database_lock(error).await } else { self.wait_for_disk_space(error).await }
     }
@@ -344,7 +344,7 @@ impl LogWorker {
             simulation::delay(Work::DiskWrite).await;
             match self.db.commit(&batch) {
                 Ok(()) => break self.metrics.usage.commit(),
-                Err(error) if error.may_pass() => {
+                Err(error) if error.is_transient() => {
                     self.back_off(&error).await;
                     if self.handle.host.is_ended() {
                         return Err(NotStored);

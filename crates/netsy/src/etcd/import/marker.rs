@@ -76,5 +76,5 @@ pub fn retire_database(data_dir: &Path, import: &ImportRecord) -> anyhow::Result
         folder = %aside.display(),
         "quarantined the local database, which is older than the restored etcd snapshot"
     );
-    Ok(LocalDb::set_aside(data_dir, &aside)?)
+    Ok(LocalDb::quarantine(data_dir, &aside)?)
 }
