@@ -159,8 +159,8 @@ impl Drop for WriteTimer<'_> {
     fn drop(&mut self) {
         let path = self.metrics.path(self.primary.write_path());
         match self.end {
-            End::Committed => path.committed.took(self.began.elapsed()),
-            End::Failed => path.failed.took(self.began.elapsed()),
+            End::Committed => path.committed.observe_duration(self.began.elapsed()),
+            End::Failed => path.failed.observe_duration(self.began.elapsed()),
             End::NoEntry => {}
         }
     }

@@ -26,14 +26,17 @@ const LOG_READ_FROM_BYTES: u64 = 256 << 20;
 
 /// A summary of a cluster's initial data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Begun {
+pub struct InitialData {
     /// Number of entries.
     pub entries: u64,
     /// The revision after the last entry.
     pub revision: Revision,
 }
 
-impl Begun {
+/// Deprecated: the former name of [`InitialData`].
+pub use self::InitialData as Begun;
+
+impl InitialData {
     fn with(entries: &[Arc<Entry>]) -> Self {
         Self { entries: entries.len() as u64, revision: entries.last().map_or(Revision(1), |entry| entry.revision) }
     }
@@ -41,17 +44,20 @@ impl Begun {
 
 /// How the object log starts, for a cluster that is about to be created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Beginning {
+pub enum LogStart {
     /// There is neither a log nor a bootstrap file.
     Nothing,
     /// The log holds the bootstrap file's entries.
-    Keys(Begun),
+    Keys(InitialData),
     /// A log exists that holds more than a bootstrap file produces. The cluster continues from it.
     Log {
         /// Whether there is also a bootstrap file, which is ignored.
         file: bool,
     },
 }
+
+/// Deprecated: the former name of [`LogStart`].
+pub use self::LogStart as Beginning;
 
 /// Encodes a bootstrap file. The entries must start at index 1 and have the term [`TERM`].
 pub fn encode(entries: &[Arc<Entry>], created_at: UnixMillis) -> Result<Bytes, FormatError> {
@@ -78,40 +84,40 @@ fn meta(cluster_id: &str, created_at: UnixMillis) -> Result<ChunkMeta, FormatErr
 /// # Errors
 /// Fails if the file is unusable, or differs from the one that the log started with. A cluster must not be created
 /// without its intended initial data.
-pub async fn begin(log: &ObjectLog) -> Result<Beginning, ReadError> {
+pub async fn begin(log: &ObjectLog) -> Result<LogStart, ReadError> {
     let bucket = &**log.bucket();
     let before = existing_log(log).await?;
     if before == ExistingLog::Log {
         // `cluster.json` was lost. The file is irrelevant, and may be large or damaged by now, so do not read it.
         let there = retried(bucket, || bucket.get_range(keys::BOOTSTRAP, 0..1)).await?.is_some();
-        return Ok(Beginning::Log { file: there });
+        return Ok(LogStart::Log { file: there });
     }
     let (entries, created_at) = match twice(|| read_file(bucket)).await.map_err(with_remedy)? {
         Some(read) => read,
-        None if before == ExistingLog::Nothing => return Ok(Beginning::Nothing),
+        None if before == ExistingLog::Nothing => return Ok(LogStart::Nothing),
         // The file has been removed, but what is in the log stays committed (R3).
         None => {
             return Ok(match log.read_chunk(ChunkSeq(1)).await? {
-                Some(chunk) => Beginning::Keys(Begun::with(&chunk.entries)),
-                None => Beginning::Log { file: false },
+                Some(chunk) => LogStart::Keys(InitialData::with(&chunk.entries)),
+                None => LogStart::Log { file: false },
             });
         }
     };
-    let begun = Begun::with(&entries);
+    let begun = InitialData::with(&entries);
     let (name, content) = (log.cluster_id().to_string(), entries.clone());
     let encode = move || meta(&name, created_at).and_then(|meta| NewChunk::encode(meta, &content));
     let chunk = blocking(encode).await?.map_err(|e| ReadError::format(keys::BOOTSTRAP, &e))?;
     // Check again, as the read may have taken minutes. A cluster may exist by now and have merged chunk 1 into a
     // segment, and the vacated key must not be reused.
     if existing_log(log).await? == ExistingLog::Log {
-        return Ok(Beginning::Log { file: true });
+        return Ok(LogStart::Log { file: true });
     }
     match log.create(&chunk).await? {
         // Also the result if another node, or an earlier start, wrote the identical chunk.
-        Created::Landed => Ok(Beginning::Keys(begun)),
+        Created::Landed => Ok(LogStart::Keys(begun)),
         // Another zstd release may compress the same content to different bytes.
         Created::Taken(found) if is_bootstrap_chunk(&found.meta) && found.entries == entries => {
-            Ok(Beginning::Keys(begun))
+            Ok(LogStart::Keys(begun))
         }
         Created::Taken(found) if is_bootstrap_chunk(&found.meta) => Err(ReadError::bad(
             keys::BOOTSTRAP,
@@ -122,7 +128,7 @@ pub async fn begin(log: &ObjectLog) -> Result<Beginning, ReadError> {
                 keys::chunk(ChunkSeq(1))
             ),
         )),
-        Created::Taken(_) | Created::CleanedUp => Ok(Beginning::Log { file: true }),
+        Created::Taken(_) | Created::CleanedUp => Ok(LogStart::Log { file: true }),
     }
 }
 

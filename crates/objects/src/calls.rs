@@ -72,7 +72,7 @@ impl ObjectKind {
 /// The outcome of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum CallEnd {
+pub enum CallOutcome {
     /// The call succeeded.
     Success,
     /// Reads only: the object does not exist.
@@ -89,7 +89,10 @@ pub enum CallEnd {
     Abandoned,
 }
 
-impl CallEnd {
+/// Deprecated: the former name of [`CallOutcome`].
+pub use self::CallOutcome as CallEnd;
+
+impl CallOutcome {
     const COUNT: usize = 7;
     /// The possible outcomes of a read.
     pub const OF_READS: &[Self] = &[Self::Success, Self::Missing, Self::Unavailable, Self::Refused, Self::Abandoned];
@@ -112,7 +115,7 @@ impl CallEnd {
     }
 }
 
-impl From<ErrorKind> for CallEnd {
+impl From<ErrorKind> for CallOutcome {
     fn from(kind: ErrorKind) -> Self {
         match kind {
             ErrorKind::Unclear => Self::Unknown,
@@ -125,7 +128,7 @@ impl From<ErrorKind> for CallEnd {
 /// Statistics of one operation on one kind of object.
 #[derive(Debug, Default)]
 pub struct CallCounts {
-    ends: [AtomicU64; CallEnd::COUNT],
+    ends: [AtomicU64; CallOutcome::COUNT],
     /// Duration of each call, whatever its outcome.
     pub seconds: Histogram<histogram::Calls>,
     /// Bytes transferred by each successful read or write.
@@ -134,11 +137,17 @@ pub struct CallCounts {
 
 impl CallCounts {
     /// The number of calls with this outcome.
-    pub fn ended(&self, end: CallEnd) -> u64 {
+    pub fn count_of(&self, end: CallOutcome) -> u64 {
         self.ends.get(end as usize).map_or(0, |count| count.load(Ordering::Relaxed))
     }
 
-    fn count(&self, end: CallEnd) {
+    /// The former name of [`count_of`](Self::count_of).
+    #[deprecated(note = "renamed to `count_of`")]
+    pub fn ended(&self, end: CallOutcome) -> u64 {
+        self.count_of(end)
+    }
+
+    fn count(&self, end: CallOutcome) {
         if let Some(count) = self.ends.get(end as usize) {
             count.fetch_add(1, Ordering::Relaxed);
         }
@@ -218,15 +227,15 @@ struct Call<'a> {
     counts: &'a CallCounts,
     began: Instant,
     /// The outcome to count. Starts as that of a cancelled call.
-    end: CallEnd,
+    end: CallOutcome,
 }
 
 impl Call<'_> {
-    fn ended(mut self, end: CallEnd) {
+    fn ended(mut self, end: CallOutcome) {
         self.end = end;
     }
 
-    fn ended_with(self, end: CallEnd, bytes: usize) {
+    fn ended_with(self, end: CallOutcome, bytes: usize) {
         self.counts.bytes.observe(bytes as u64);
         self.ended(end);
     }
@@ -235,7 +244,7 @@ impl Call<'_> {
 impl Drop for Call<'_> {
     fn drop(&mut self) {
         self.counts.count(self.end);
-        self.counts.seconds.took(self.began.elapsed());
+        self.counts.seconds.observe_duration(self.began.elapsed());
     }
 }
 
@@ -261,11 +270,11 @@ impl CountedBucket {
         call: impl Future<Output = Result<Option<T>>> + Send,
         bytes: impl Fn(&T) -> usize + Send,
     ) -> Result<Option<T>> {
-        let counted = Call { counts: &self.of(key).reads, began: Instant::now(), end: CallEnd::Abandoned };
+        let counted = Call { counts: &self.of(key).reads, began: Instant::now(), end: CallOutcome::Abandoned };
         let found = call.await;
         match &found {
-            Ok(Some(found)) => counted.ended_with(CallEnd::Success, bytes(found)),
-            Ok(None) => counted.ended(CallEnd::Missing),
+            Ok(Some(found)) => counted.ended_with(CallOutcome::Success, bytes(found)),
+            Ok(None) => counted.ended(CallOutcome::Missing),
             Err(error) => counted.ended(error.kind.into()),
         }
         found
@@ -278,11 +287,11 @@ impl CountedBucket {
         call: impl Future<Output = Result<T>> + Send,
         applied: impl Fn(&T) -> bool + Send,
     ) -> Result<T> {
-        let counted = Call { counts: &self.of(key).writes, began: Instant::now(), end: CallEnd::Unknown };
+        let counted = Call { counts: &self.of(key).writes, began: Instant::now(), end: CallOutcome::Unknown };
         let written = call.await;
         match &written {
-            Ok(outcome) if applied(outcome) => counted.ended_with(CallEnd::Success, bytes),
-            Ok(_) => counted.ended(CallEnd::Conflict),
+            Ok(outcome) if applied(outcome) => counted.ended_with(CallOutcome::Success, bytes),
+            Ok(_) => counted.ended(CallOutcome::Conflict),
             Err(error) => counted.ended(error.kind.into()),
         }
         written
@@ -310,22 +319,22 @@ impl Bucket for CountedBucket {
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>> {
-        let counted = Call { counts: &self.of(prefix).reads, began: Instant::now(), end: CallEnd::Abandoned };
+        let counted = Call { counts: &self.of(prefix).reads, began: Instant::now(), end: CallOutcome::Abandoned };
         let listed = self.inner.list(prefix, after, limit).await;
-        counted.ended(listed.as_ref().map_or_else(|error| error.kind.into(), |_| CallEnd::Success));
+        counted.ended(listed.as_ref().map_or_else(|error| error.kind.into(), |_| CallOutcome::Success));
         listed
     }
 
     async fn delete(&self, key: &str) -> Result<()> {
         let done = self.inner.delete(key).await;
-        self.of(key).deletes.count(done.as_ref().map_or_else(|error| error.kind.into(), |()| CallEnd::Success));
+        self.of(key).deletes.count(done.as_ref().map_or_else(|error| error.kind.into(), |()| CallOutcome::Success));
         done
     }
 
     async fn delete_many(&self, keys: &[String]) -> Result<()> {
         let done = self.inner.delete_many(keys).await;
         // After an error, any of them may have been deleted.
-        let end = done.as_ref().map_or(CallEnd::Unknown, |()| CallEnd::Success);
+        let end = done.as_ref().map_or(CallOutcome::Unknown, |()| CallOutcome::Success);
         for key in keys {
             self.of(key).deletes.count(end);
         }
@@ -387,9 +396,9 @@ struct UploadStats {
 
 impl UploadStats {
     fn ended(&self, done: &Result<()>) {
-        let counted = Call { counts: &self.metrics.of(self.kind).writes, began: self.began, end: CallEnd::Unknown };
+        let counted = Call { counts: &self.metrics.of(self.kind).writes, began: self.began, end: CallOutcome::Unknown };
         match done {
-            Ok(()) => counted.ended_with(CallEnd::Success, self.bytes),
+            Ok(()) => counted.ended_with(CallOutcome::Success, self.bytes),
             Err(error) => counted.ended(error.kind.into()),
         }
     }

@@ -34,14 +34,17 @@ const COVERED_PER_STEP: usize = 1000;
 
 /// How much history to retain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CleanupPolicy {
+pub struct GcPolicy {
     /// Every state within this many milliseconds of `now` stays restorable.
     pub retention_ms: i64,
     /// The current time. A wrong clock retains too much or too little history, but never harms the newest state.
     pub now: UnixMillis,
 }
 
-impl CleanupPolicy {
+/// Deprecated: the former name of [`GcPolicy`].
+pub use self::GcPolicy as CleanupPolicy;
+
+impl GcPolicy {
     /// The oldest time that must stay restorable.
     fn horizon(&self) -> UnixMillis {
         UnixMillis(self.now.0.saturating_sub(self.retention_ms.max(0)))
@@ -50,7 +53,7 @@ impl CleanupPolicy {
 
 /// What was deleted.
 #[derive(Clone, Debug, Default)]
-pub struct CleanupReport {
+pub struct GcReport {
     /// Number of chunks.
     pub chunks: usize,
     /// Number of segments.
@@ -62,6 +65,9 @@ pub struct CleanupReport {
     /// Invalid objects. What they should have covered was not deleted.
     pub bad: Vec<ReadError>,
 }
+
+/// Deprecated: the former name of [`GcReport`].
+pub use self::GcReport as CleanupReport;
 
 /// What garbage collection needs from a remaining snapshot's manifest.
 #[derive(Clone, Debug)]
@@ -81,7 +87,7 @@ impl SnapshotInfo {
 
 /// The garbage collector. Caches immutable facts between runs.
 #[derive(Debug)]
-pub struct Cleaner {
+pub struct GarbageCollector {
     log: ObjectLog,
     /// Cached, as manifests never change.
     manifests: BTreeMap<LogIndex, SnapshotInfo>,
@@ -95,7 +101,10 @@ pub struct Cleaner {
     has_shortened: bool,
 }
 
-impl Cleaner {
+/// Deprecated: the former name of [`GarbageCollector`].
+pub use self::GarbageCollector as Cleaner;
+
+impl GarbageCollector {
     /// Creates a collector for this log and the snapshots in its bucket.
     pub fn new(log: ObjectLog) -> Self {
         Self {
@@ -113,13 +122,9 @@ impl Cleaner {
     ///
     /// `newest` is the newest snapshot that this process has checked. Without it, only chunks that segments contain are
     /// deleted.
-    pub async fn run(
-        &mut self,
-        newest: Option<&CheckedSnapshot>,
-        policy: &CleanupPolicy,
-    ) -> Result<CleanupReport, StoreError> {
+    pub async fn run(&mut self, newest: Option<&CheckedSnapshot>, policy: &GcPolicy) -> Result<GcReport, StoreError> {
         self.missing_before = std::mem::take(&mut self.missing);
-        let mut report = CleanupReport::default();
+        let mut report = GcReport::default();
         self.has_shortened = false;
         let (mut covered, mut is_limited) = (ChunkSeq(0), false);
         if let Some(newest) = newest {
@@ -136,7 +141,7 @@ impl Cleaner {
     }
 
     /// Adds an error to the report. A missing object counts only if it was also missing in the previous run.
-    fn report_error(&mut self, report: &mut CleanupReport, error: ReadError) {
+    fn report_error(&mut self, report: &mut GcReport, error: ReadError) {
         match &error {
             ReadError::Missing { key } if !self.missing_before.contains(key) => {
                 tracing::debug!(%error, "garbage collection: an object was deleted after it was listed");
@@ -151,8 +156,8 @@ impl Cleaner {
     async fn expire_snapshots(
         &mut self,
         newest: &CheckedSnapshot,
-        policy: &CleanupPolicy,
-        report: &mut CleanupReport,
+        policy: &GcPolicy,
+        report: &mut GcReport,
     ) -> Result<bool, StoreError> {
         let (indexes, _) = self.list_snapshots().await?;
         let mut older = Vec::new();
@@ -193,7 +198,7 @@ impl Cleaner {
         &mut self,
         newest: &CheckedSnapshot,
         horizon: UnixMillis,
-        report: &mut CleanupReport,
+        report: &mut GcReport,
     ) -> Result<ChunkSeq, StoreError> {
         // This LIST must start after the manifest deletes, so that it returns every manifest that can protect a part.
         let (indexes, parts) = self.list_snapshots().await?;
@@ -252,7 +257,7 @@ impl Cleaner {
         &mut self,
         listing: &LogListing,
         covered: ChunkSeq,
-        report: &mut CleanupReport,
+        report: &mut GcReport,
     ) -> Result<(), StoreError> {
         let mut unneeded = Vec::new();
         for segment in &listing.segments {
@@ -308,7 +313,7 @@ impl Cleaner {
         &mut self,
         listing: &LogListing,
         covered: ChunkSeq,
-        report: &mut CleanupReport,
+        report: &mut GcReport,
     ) -> Result<(), StoreError> {
         let newest = listing.chunks.last().map(|chunk| chunk.seq).filter(|_| !is_mutant("GcNewest"));
         let chunks: Vec<ChunkSeq> = listing
@@ -323,11 +328,7 @@ impl Cleaner {
         Ok(())
     }
 
-    async fn delete_except_seals(
-        &mut self,
-        chunks: Vec<ChunkSeq>,
-        report: &mut CleanupReport,
-    ) -> Result<(), StoreError> {
+    async fn delete_except_seals(&mut self, chunks: Vec<ChunkSeq>, report: &mut GcReport) -> Result<(), StoreError> {
         let log = &self.log;
         let mut headers =
             stream::iter(chunks).map(|seq| async move { (seq, is_seal(log, seq).await) }).buffered(HEADERS_PARALLEL);
@@ -366,7 +367,7 @@ async fn is_seal(log: &ObjectLog, seq: ChunkSeq) -> Result<Option<bool>, ReadErr
 ///
 /// Keeps the last snapshot from before the retention period (the anchor), because restores to later times start from
 /// it. After the anchor it keeps one per time step, and always the newest [`SNAPSHOTS_MIN`].
-fn expired(older: &[(LogIndex, UnixMillis)], newest: UnixMillis, policy: &CleanupPolicy) -> Vec<LogIndex> {
+fn expired(older: &[(LogIndex, UnixMillis)], newest: UnixMillis, policy: &GcPolicy) -> Vec<LogIndex> {
     let retention = policy.retention_ms.max(0);
     let horizon = policy.horizon().0;
     let step = (retention / SNAPSHOTS_PER_RETENTION).unsigned_abs();
@@ -401,7 +402,7 @@ mod tests {
 
     fn left(times: &[i64], newest: i64, retention_ms: i64, now: i64) -> Vec<i64> {
         let older: Vec<_> = times.iter().enumerate().map(|(i, &t)| (LogIndex(i as u64 + 1), UnixMillis(t))).collect();
-        let gone = expired(&older, UnixMillis(newest), &CleanupPolicy { retention_ms, now: UnixMillis(now) });
+        let gone = expired(&older, UnixMillis(newest), &GcPolicy { retention_ms, now: UnixMillis(now) });
         older.iter().filter(|(index, _)| !gone.contains(index)).map(|(_, t)| t.0).collect()
     }
 

@@ -86,8 +86,14 @@ impl<U: Unit> Histogram<U> {
     }
 
     /// Records a duration. For time units only.
-    pub fn took(&self, time: Duration) {
+    pub fn observe_duration(&self, time: Duration) {
         self.observe(u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
+    }
+
+    /// The former name of [`observe_duration`](Self::observe_duration).
+    #[deprecated(note = "renamed to `observe_duration`")]
+    pub fn took(&self, time: Duration) {
+        self.observe_duration(time);
     }
 
     /// The number of observations.
@@ -96,9 +102,15 @@ impl<U: Unit> Histogram<U> {
     }
 
     /// Each bucket's upper bound, in the exported unit, with its cumulative count.
-    pub fn up_to(&self) -> impl Iterator<Item = (f64, u64)> {
+    pub fn cumulative_buckets(&self) -> impl Iterator<Item = (f64, u64)> {
         let buckets = self.metric().get_histogram().get_bucket().to_vec();
         buckets.into_iter().map(|bucket| (bucket.upper_bound(), bucket.cumulative_count()))
+    }
+
+    /// The former name of [`cumulative_buckets`](Self::cumulative_buckets).
+    #[deprecated(note = "renamed to `cumulative_buckets`")]
+    pub fn up_to(&self) -> impl Iterator<Item = (f64, u64)> {
+        self.cumulative_buckets()
     }
 
     /// A consistent copy of all buckets, for a scrape.
@@ -122,12 +134,12 @@ mod tests {
         for size in [0, 1_000, 1_001, 100_000_000, 100_000_001] {
             sizes.observe(size);
         }
-        let counts: Vec<u64> = sizes.up_to().map(|(_, count)| count).collect();
+        let counts: Vec<u64> = sizes.cumulative_buckets().map(|(_, count)| count).collect();
         assert_eq!(counts, [2, 3, 3, 3, 3, 4]);
         assert_eq!((sizes.count(), sizes.sum()), (5, 200_002_002.0));
         let times = Histogram::<Calls>::default();
-        times.took(Duration::from_micros(1_500));
+        times.observe_duration(Duration::from_micros(1_500));
         assert_eq!(times.sum(), 0.0015);
-        assert_eq!(times.up_to().find(|(_, count)| *count > 0), Some((0.0025, 1)));
+        assert_eq!(times.cumulative_buckets().find(|(_, count)| *count > 0), Some((0.0025, 1)));
     }
 }

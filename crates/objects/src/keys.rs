@@ -78,18 +78,24 @@ pub fn parse_segment(key: &str) -> Option<(ChunkSeq, ChunkSeq)> {
 }
 
 /// The key prefix of a snapshot, with its trailing slash.
-pub fn snapshot_folder(index: LogIndex) -> String {
+pub fn snapshot_prefix(index: LogIndex) -> String {
     format!("{SNAPSHOTS}{:020}/", index.0)
+}
+
+/// The former name of [`snapshot_prefix`].
+#[deprecated(note = "renamed to `snapshot_prefix`")]
+pub fn snapshot_folder(index: LogIndex) -> String {
+    snapshot_prefix(index)
 }
 
 /// A snapshot's manifest, written last.
 pub fn snapshot_manifest(index: LogIndex) -> String {
-    format!("{}{MANIFEST}", snapshot_folder(index))
+    format!("{}{MANIFEST}", snapshot_prefix(index))
 }
 
 /// A snapshot part, named by the position of its first row and the SHA-256 of its content.
 pub fn snapshot_part(index: LogIndex, first: Position, sha256: &str) -> String {
-    format!("{}{:020}-{sha256}{SUFFIX}", snapshot_folder(index), first.0)
+    format!("{}{:020}-{sha256}{SUFFIX}", snapshot_prefix(index), first.0)
 }
 
 /// What a key below [`SNAPSHOTS`] names.

@@ -18,7 +18,10 @@ pub const READ_PARALLEL: usize = 32;
 /// Limit on the stored bytes of objects that are fetched but not yet decoded. A larger object is admitted alone.
 pub const READ_BYTES_MAX: u64 = 64 << 20;
 /// Limit on the memory of decoded objects that have not been dropped, in bytes. A larger object is admitted alone.
-pub const UNPACKED_BYTES_MAX: u64 = 256 << 20;
+pub const DECODED_BYTES_MAX: u64 = 256 << 20;
+/// The former name of [`DECODED_BYTES_MAX`].
+#[deprecated(note = "renamed to `DECODED_BYTES_MAX`")]
+pub const UNPACKED_BYTES_MAX: u64 = DECODED_BYTES_MAX;
 /// Objects whose decoded size exceeds this many bytes are decoded off the async threads.
 const DECODE_INLINE_BYTES: u64 = 128 << 10;
 
@@ -47,7 +50,7 @@ impl ReadBudget {
 }
 
 /// Runs a decoder without stalling other tasks. Large input goes to a low-priority thread, unless the read is
-/// [`Awaited`](crate::low_priority::Awaited).
+/// [`Urgent`](crate::low_priority::Urgent).
 pub(crate) async fn decode<T: Send + 'static>(
     bytes: Bytes,
     decoder: impl Fn(&Bytes) -> T + Send + Sync + 'static,
@@ -135,7 +138,7 @@ impl ObjectLog {
     }
 
     pub(crate) fn read_objects(&self, sources: Vec<Source>) -> BoxStream<'static, Result<ReadObject, ReadError>> {
-        let (stored, decoded_budget) = (ReadBudget::new(READ_BYTES_MAX), ReadBudget::new(UNPACKED_BYTES_MAX));
+        let (stored, decoded_budget) = (ReadBudget::new(READ_BYTES_MAX), ReadBudget::new(DECODED_BYTES_MAX));
         let (fetcher, decoder) = (self.clone(), self.clone());
         // Memory permits are acquired in order. The fetches are yielded as futures and then run concurrently.
         #[allow(clippy::async_yields_async)]

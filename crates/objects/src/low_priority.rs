@@ -27,14 +27,14 @@ const RUN_MAX: Duration = Duration::from_micros(250);
 const SLEEP: Duration = Duration::from_micros(150);
 /// The shortest sleep that timers allow, for work that others wait for.
 pub(crate) const SLEEP_MIN: Duration = Duration::from_micros(1);
-/// Bytes processed between two calls of [`give_way`].
+/// Bytes processed between two calls of [`yield_point`].
 pub(crate) const PIECE_BYTES: usize = 64 << 10;
 
 static SLOTS: LazyLock<Slots> =
     LazyLock::new(|| Slots::new(available_parallelism().map_or(1, |processors| processors.get().saturating_sub(1))));
 static STARVATION: Mutex<Starvation> =
     Mutex::new(Starvation { took: Duration::ZERO, cpu_time: Duration::ZERO, until: None });
-/// The number of live [`Awaited`] guards.
+/// The number of live [`Urgent`] guards.
 static URGENT: AtomicUsize = AtomicUsize::new(0);
 static THROTTLED: AtomicBool = AtomicBool::new(true);
 
@@ -60,9 +60,12 @@ pub(crate) fn is_throttled() -> bool {
 
 /// A guard that marks a restore as urgent, because others wait for it. While one exists, new work runs at normal
 /// priority.
-pub struct Awaited(());
+pub struct Urgent(());
 
-impl Awaited {
+/// Deprecated: the former name of [`Urgent`].
+pub use self::Urgent as Awaited;
+
+impl Urgent {
     /// Creates the guard.
     pub fn begin() -> Self {
         URGENT.fetch_add(1, Ordering::Relaxed);
@@ -70,13 +73,13 @@ impl Awaited {
     }
 }
 
-impl Drop for Awaited {
+impl Drop for Urgent {
     fn drop(&mut self) {
         URGENT.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// Runs `work` on an idle-priority thread and blocks until it ends. While an [`Awaited`] exists, runs it on the calling
+/// Runs `work` on an idle-priority thread and blocks until it ends. While an [`Urgent`] exists, runs it on the calling
 /// thread instead.
 ///
 /// # Errors
@@ -125,7 +128,7 @@ pub(crate) async fn spawn_low_priority<S: Send + 'static, T: Send + 'static>(
     netsy_runtime::spawn_blocking(work).await
 }
 
-/// Like [`spawn_low_priority`], but also [limited to half a CPU](with_long_rests).
+/// Like [`spawn_low_priority`], but also [limited to half a CPU](throttled).
 ///
 /// # Errors
 /// As for [`spawn_low_priority`].
@@ -133,26 +136,38 @@ pub(crate) async fn spawn_throttled<S: Send + 'static, T: Send + 'static>(
     on: S,
     work: impl Fn(&mut S) -> T + Send + Sync + 'static,
 ) -> Result<(S, T), JoinError> {
-    spawn_low_priority(on, move |on| with_long_rests(|| work(on))).await
+    spawn_low_priority(on, move |on| throttled(|| work(on))).await
 }
 
 /// Whether the calling thread runs at idle priority and is starved of CPU time.
 ///
 /// Long work should poll this: once starved, it finishes sooner if it aborts and restarts on the thread that requested
 /// it.
-pub fn is_left_out() -> bool {
+pub fn is_starved() -> bool {
     IDLE_SINCE.get().is_some_and(|since| is_starved_share(since.elapsed(), total_cpu_time()))
 }
 
-/// Runs `work` on this thread, sleeping half of the time in its calls of [`give_way`]. Blocks.
+/// The former name of [`is_starved`].
+#[deprecated(note = "renamed to `is_starved`")]
+pub fn is_left_out() -> bool {
+    is_starved()
+}
+
+/// Runs `work` on this thread, sleeping half of the time in its calls of [`yield_point`]. Blocks.
 ///
 /// For maintenance on a serving node. A container's CPU quota counts low-priority work too, and a container that
 /// exceeds its quota stalls for up to 100 ms.
-pub fn with_long_rests<T>(work: impl FnOnce() -> T) -> T {
+pub fn throttled<T>(work: impl FnOnce() -> T) -> T {
     with_sleeps(RUN_MAX, work)
 }
 
-/// Runs `work` on this thread, sleeping for `rest` in [`give_way`] after each run of work. Blocks.
+/// The former name of [`throttled`].
+#[deprecated(note = "renamed to `throttled`")]
+pub fn with_long_rests<T>(work: impl FnOnce() -> T) -> T {
+    throttled(work)
+}
+
+/// Runs `work` on this thread, sleeping for `rest` in [`yield_point`] after each run of work. Blocks.
 pub(crate) fn with_sleeps<T>(rest: Duration, work: impl FnOnce() -> T) -> T {
     struct Before(Option<Duration>);
     impl Drop for Before {
@@ -166,10 +181,16 @@ pub(crate) fn with_sleeps<T>(rest: Duration, work: impl FnOnce() -> T) -> T {
 
 /// A yield point: sleeps if the calling thread is throttled and has run for long enough. Long work should call it
 /// several times per millisecond.
-pub fn give_way() {
+pub fn yield_point() {
     if let Some(rest) = SLEEP_TIME.get() {
         sleep_if_due(rest);
     }
+}
+
+/// The former name of [`yield_point`].
+#[deprecated(note = "renamed to `yield_point`")]
+pub fn give_way() {
+    yield_point();
 }
 
 fn sleep_if_due(rest: Duration) -> bool {
@@ -181,10 +202,10 @@ fn sleep_if_due(rest: Duration) -> bool {
     due
 }
 
-/// Returns a yield point for one helper thread, which throttles it as [`give_way`] does the calling thread.
+/// Returns a yield point for one helper thread, which throttles it as [`yield_point`] does the calling thread.
 ///
 /// Returns `None` if the calling thread is not throttled.
-pub fn gives_way_alike() -> Option<impl Fn() + Send + Sync> {
+pub fn helper_yield_point() -> Option<impl Fn() + Send + Sync> {
     let rest = SLEEP_TIME.get()?;
     let helped = Arc::new(AtomicU64::new(0));
     HELPER_CPU_NANOS.set(Some(helped.clone()));
@@ -196,9 +217,15 @@ pub fn gives_way_alike() -> Option<impl Fn() + Send + Sync> {
     })
 }
 
+/// The former name of [`helper_yield_point`].
+#[deprecated(note = "renamed to `helper_yield_point`")]
+pub fn gives_way_alike() -> Option<impl Fn() + Send + Sync> {
+    helper_yield_point()
+}
+
 /// Splits `bytes` into pieces, with a yield point before each.
 pub(crate) fn in_pieces(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
-    bytes.chunks(PIECE_BYTES).inspect(|_| give_way())
+    bytes.chunks(PIECE_BYTES).inspect(|_| yield_point())
 }
 
 /// Detects whether idle-priority work is starved of CPU time.
@@ -307,7 +334,7 @@ mod tests {
         };
         assert_eq!(policy_of_work(), libc::SCHED_IDLE);
         assert_eq!(policy(), before);
-        let awaited = Awaited::begin();
+        let awaited = Urgent::begin();
         assert_eq!(at_low_priority(policy).expect("it needs none"), before, "others wait for it");
         drop(awaited);
         assert_eq!(policy_of_work(), libc::SCHED_IDLE);
@@ -317,7 +344,7 @@ mod tests {
         scope(|scope| {
             let waits = scope.spawn(|| at_low_priority(policy).expect("a thread"));
             std::thread::sleep(Duration::from_millis(20));
-            let _awaited = Awaited::begin();
+            let _awaited = Urgent::begin();
             drop(taken);
             assert_eq!(waits.join().expect("no panic"), before);
         });
@@ -348,12 +375,12 @@ mod tests {
 
     #[test]
     fn only_an_idle_priority_thread_counts_as_starved() {
-        assert!(!is_left_out());
+        assert!(!is_starved());
         IDLE_SINCE.set(Some(Instant::now()));
-        assert!(!is_left_out(), "it has just begun");
+        assert!(!is_starved(), "it has just begun");
         // Simulate wall time passing without CPU time.
         IDLE_SINCE.set(Instant::now().checked_sub(STARVED_AFTER));
-        assert!(is_left_out());
+        assert!(is_starved());
     }
 
     #[test]
@@ -372,13 +399,13 @@ mod tests {
     fn throttled_work_sleeps_after_each_run() {
         let stretches = 20;
         let begun = Instant::now();
-        with_long_rests(|| {
+        throttled(|| {
             for _ in 0..stretches {
                 let run_started = Instant::now();
                 while run_started.elapsed() < RUN_MAX {
                     std::hint::spin_loop();
                 }
-                give_way();
+                yield_point();
             }
         });
         assert!(begun.elapsed() >= RUN_MAX * (2 * stretches - 1));
@@ -387,9 +414,9 @@ mod tests {
 
     #[test]
     fn cpu_time_includes_the_helper_thread() {
-        assert!(gives_way_alike().is_none(), "this thread is not throttled");
-        with_long_rests(|| {
-            let alike = gives_way_alike().expect("it is throttled");
+        assert!(helper_yield_point().is_none(), "this thread is not throttled");
+        throttled(|| {
+            let alike = helper_yield_point().expect("it is throttled");
             let worked_there = Duration::from_millis(5);
             scope(|scope| {
                 scope.spawn(|| {

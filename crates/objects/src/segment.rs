@@ -19,7 +19,7 @@ const RELISTS_MAX: usize = 64;
 
 /// Which chunks to merge into segments.
 #[derive(Clone, Copy, Debug)]
-pub struct FoldPolicy {
+pub struct MergePolicy {
     /// Chunks with more stored bytes than this are not merged.
     pub chunk_bytes_max: u64,
     /// A shorter run of chunks waits for more.
@@ -32,7 +32,10 @@ pub struct FoldPolicy {
     pub unpacked_bytes_max: u64,
 }
 
-impl Default for FoldPolicy {
+/// Deprecated: the former name of [`MergePolicy`].
+pub use self::MergePolicy as FoldPolicy;
+
+impl Default for MergePolicy {
     fn default() -> Self {
         Self {
             chunk_bytes_max: 256 << 10,
@@ -46,7 +49,7 @@ impl Default for FoldPolicy {
 
 /// Consecutive chunks to merge into a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FoldRun {
+pub struct MergeRun {
     /// The first chunk.
     pub first: ChunkSeq,
     /// The last chunk.
@@ -55,7 +58,10 @@ pub struct FoldRun {
     pub bytes: u64,
 }
 
-impl FoldRun {
+/// Deprecated: the former name of [`MergeRun`].
+pub use self::MergeRun as FoldRun;
+
+impl MergeRun {
     fn chunks(&self) -> usize {
         usize::try_from(self.last.0 - self.first.0 + 1).unwrap_or(usize::MAX)
     }
@@ -63,7 +69,7 @@ impl FoldRun {
 
 /// A segment that was read back and verified, so that its chunks may be deleted, except seals and the newest chunk.
 ///
-/// Only [`fold`] and [`check_segment`] create one.
+/// Only [`merge`] and [`check_segment`] create one.
 #[derive(Clone, Debug)]
 pub struct CheckedSegment {
     chunks: Vec<ChunkInfo>,
@@ -80,10 +86,10 @@ impl CheckedSegment {
 ///
 /// Skips the newest chunk. At or below `above`, garbage collection may have left gaps into which a late seal was
 /// written.
-pub fn plan_folds(listing: &LogListing, above: ChunkSeq, policy: &FoldPolicy) -> Vec<FoldRun> {
+pub fn plan_merges(listing: &LogListing, above: ChunkSeq, policy: &MergePolicy) -> Vec<MergeRun> {
     let newest = listing.chunks.last().map(|chunk| chunk.seq);
-    let mut runs: Vec<FoldRun> = Vec::new();
-    let mut open: Option<FoldRun> = None;
+    let mut runs: Vec<MergeRun> = Vec::new();
+    let mut open: Option<MergeRun> = None;
     let mut segments = listing.segments.iter().peekable();
     let mut covered = ChunkSeq(0);
     for chunk in &listing.chunks {
@@ -104,11 +110,11 @@ pub fn plan_folds(listing: &LogListing, above: ChunkSeq, policy: &FoldPolicy) ->
                     && run.chunks() < policy.run_chunks_max
                     && run.bytes + chunk.bytes <= policy.run_bytes_max =>
             {
-                Some(FoldRun { last: chunk.seq, bytes: run.bytes + chunk.bytes, ..run })
+                Some(MergeRun { last: chunk.seq, bytes: run.bytes + chunk.bytes, ..run })
             }
             done => {
                 runs.extend(done);
-                Some(FoldRun { first: chunk.seq, last: chunk.seq, bytes: chunk.bytes })
+                Some(MergeRun { first: chunk.seq, last: chunk.seq, bytes: chunk.bytes })
             }
         };
     }
@@ -117,43 +123,58 @@ pub fn plan_folds(listing: &LogListing, above: ChunkSeq, policy: &FoldPolicy) ->
     runs
 }
 
+/// The former name of [`plan_merges`].
+#[deprecated(note = "renamed to `plan_merges`")]
+pub fn plan_folds(listing: &LogListing, above: ChunkSeq, policy: &MergePolicy) -> Vec<MergeRun> {
+    plan_merges(listing, above, policy)
+}
+
 /// A merge that failed at least in part.
 #[derive(Debug)]
-pub struct Unfolded {
+pub struct MergeError {
     /// The segments that were written nonetheless.
     pub folded: Vec<CheckedSegment>,
     /// The first error.
     pub error: ReadError,
 }
 
+/// Deprecated: the former name of [`MergeError`].
+pub use self::MergeError as Unfolded;
+
 /// Merges every eligible run that it can.
-pub async fn fold_all(log: &ObjectLog, policy: &FoldPolicy) -> Result<Vec<CheckedSegment>, Unfolded> {
+pub async fn merge_all(log: &ObjectLog, policy: &MergePolicy) -> Result<Vec<CheckedSegment>, MergeError> {
     let (mut gone, mut merged) = (HashSet::new(), Vec::new());
     loop {
         match merge_listed(log, policy, &mut merged).await {
             Ok(None) => return Ok(merged),
-            Ok(Some(error)) => return Err(Unfolded { folded: merged, error }),
+            Ok(Some(error)) => return Err(MergeError { folded: merged, error }),
             // Another node may have merged it since the listing, or a snapshot may cover it. It is really missing only
             // if it is listed again.
             Err(ReadError::Missing { key }) if gone.len() < RELISTS_MAX && gone.insert(key.clone()) => {
                 tracing::debug!(%key, "an object was deleted while chunks were merged: listing again");
             }
-            Err(error) => return Err(Unfolded { folded: merged, error }),
+            Err(error) => return Err(MergeError { folded: merged, error }),
         }
     }
+}
+
+/// The former name of [`merge_all`].
+#[deprecated(note = "renamed to `merge_all`")]
+pub async fn fold_all(log: &ObjectLog, policy: &MergePolicy) -> Result<Vec<CheckedSegment>, MergeError> {
+    merge_all(log, policy).await
 }
 
 /// Lists the log and merges the eligible runs. Skips runs with a damaged chunk, and returns the first such error.
 async fn merge_listed(
     log: &ObjectLog,
-    policy: &FoldPolicy,
+    policy: &MergePolicy,
     merged: &mut Vec<CheckedSegment>,
 ) -> Result<Option<ReadError>, ReadError> {
     let above = oldest_snapshot_seq(log).await?;
     let listing = log.list(above).await?;
     let mut first_error = None;
-    for run in plan_folds(&listing, above, policy) {
-        match fold(log, run, policy, merged).await {
+    for run in plan_merges(&listing, above, policy) {
+        match merge(log, run, policy, merged).await {
             Ok(()) => {}
             Err(error @ (ReadError::Store(_) | ReadError::Missing { .. })) => return Err(error),
             Err(error) => first_error = first_error.or(Some(error)),
@@ -173,10 +194,10 @@ async fn oldest_snapshot_seq(log: &ObjectLog) -> Result<ChunkSeq, ReadError> {
 /// Merges a run into a segment, verifies it by reading it back, and appends it to `merged`.
 ///
 /// Writes several segments if the run's decoded size is too large for one.
-pub async fn fold(
+pub async fn merge(
     log: &ObjectLog,
-    run: FoldRun,
-    policy: &FoldPolicy,
+    run: MergeRun,
+    policy: &MergePolicy,
     merged: &mut Vec<CheckedSegment>,
 ) -> Result<(), ReadError> {
     let seqs = (run.first.0..=run.last.0).map(ChunkSeq);
@@ -201,6 +222,17 @@ pub async fn fold(
         merged.push(write_segment(log, chunks).await?);
     }
     Ok(())
+}
+
+/// The former name of [`merge`].
+#[deprecated(note = "renamed to `merge`")]
+pub async fn fold(
+    log: &ObjectLog,
+    run: MergeRun,
+    policy: &MergePolicy,
+    merged: &mut Vec<CheckedSegment>,
+) -> Result<(), ReadError> {
+    merge(log, run, policy, merged).await
 }
 
 async fn write_segment(log: &ObjectLog, chunks: Vec<ChunkFile>) -> Result<CheckedSegment, ReadError> {
@@ -277,14 +309,14 @@ mod tests {
                 .map(|&(first, last)| ListedSegment { first: ChunkSeq(first), last: ChunkSeq(last), bytes: 1 })
                 .collect(),
         };
-        let policy = FoldPolicy {
+        let policy = MergePolicy {
             chunk_bytes_max: 10,
             run_chunks_min: 2,
             run_chunks_max: 4,
             run_bytes_max: 30,
-            ..FoldPolicy::default()
+            ..MergePolicy::default()
         };
-        plan_folds(&listing, ChunkSeq(above), &policy).iter().map(|run| (run.first.0, run.last.0)).collect()
+        plan_merges(&listing, ChunkSeq(above), &policy).iter().map(|run| (run.first.0, run.last.0)).collect()
     }
 
     #[test]

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use netsy_api::file::FileHeader;
 use netsy_api::ids::{ChunkSeq, LeaseId, LogIndex, Revision, UnixMillis};
 use netsy_api::log::{Entry, Mutation};
-use netsy_objects::bootstrap::{self, Beginning, Begun, begin};
+use netsy_objects::bootstrap::{self, InitialData, LogStart, begin};
 use netsy_objects::calls::ObjectKind;
 use netsy_objects::format::crc;
 use netsy_objects::object_log::ObjectLog;
@@ -39,7 +39,7 @@ fn made_at(time: i64, value: &'static str) -> Bytes {
     bootstrap::encode(&[Arc::new(entry)], UnixMillis(time)).expect("a file")
 }
 
-const BEGUN: Beginning = Beginning::Keys(Begun { entries: 1, revision: Revision(70) });
+const BEGUN: LogStart = LogStart::Keys(InitialData { entries: 1, revision: Revision(70) });
 
 fn log(bucket: &Arc<MemBucket>) -> ObjectLog {
     ObjectLog::new(bucket.clone(), CLUSTER)
@@ -57,10 +57,10 @@ async fn interrupted(value: &'static str) -> Arc<MemBucket> {
 async fn the_file_is_not_read_if_a_log_exists() {
     let mut w = Writer::new(&MemBucket::new());
     w.seal(1).await;
-    assert_eq!(begin(&w.log).await.expect("a seal is not a bootstrap chunk"), Beginning::Log { file: false });
+    assert_eq!(begin(&w.log).await.expect("a seal is not a bootstrap chunk"), LogStart::Log { file: false });
     w.append(3).await;
     w.bucket.put(keys::BOOTSTRAP, "left there for years, and damaged by now");
-    assert_eq!(begin(&w.log).await.expect("it does not count"), Beginning::Log { file: true });
+    assert_eq!(begin(&w.log).await.expect("it does not count"), LogStart::Log { file: true });
 }
 
 #[tokio::test]
@@ -155,6 +155,6 @@ async fn a_foreign_file_is_not_read_whole() {
 #[tokio::test]
 async fn without_a_file_a_cluster_starts_empty() {
     let bucket = MemBucket::new();
-    assert_eq!(begin(&log(&bucket)).await.expect("nothing"), Beginning::Nothing);
+    assert_eq!(begin(&log(&bucket)).await.expect("nothing"), LogStart::Nothing);
     assert!(bucket.keys().is_empty());
 }

@@ -9,15 +9,15 @@ use bytes::Bytes;
 use common::fake::{DIALECTS, start};
 use netsy_fakestore::{Calls, Fault, FaultKind, Op};
 use netsy_objects::StorageConfig;
-use netsy_objects::calls::{CallCounts, CallEnd, ObjectKind};
+use netsy_objects::calls::{CallCounts, CallOutcome, ObjectKind};
 use netsy_objects::settle::{Settled, create_settled};
 
 const KEY: &str = "log/00000000000000000001.netsy";
 
 /// The non-zero counts, by outcome.
 fn ends(counts: &CallCounts) -> Vec<(&'static str, u64)> {
-    let all = CallEnd::OF_READS.iter().chain(CallEnd::OF_WRITES);
-    let found: BTreeMap<&str, u64> = all.map(|end| (end.label(), counts.ended(*end))).collect();
+    let all = CallOutcome::OF_READS.iter().chain(CallOutcome::OF_WRITES);
+    let found: BTreeMap<&str, u64> = all.map(|end| (end.label(), counts.count_of(*end))).collect();
     found.into_iter().filter(|(_, count)| *count > 0).collect()
 }
 
@@ -58,5 +58,5 @@ async fn each_kind_of_object_is_counted_separately() {
     }
     // A cancelled write may have been applied.
     drop(futures::FutureExt::now_or_never(buckets.data.create(KEY, Bytes::from_static(b"x"))));
-    assert_eq!(buckets.metrics.of(ObjectKind::Chunk).writes.ended(CallEnd::Unknown), 1);
+    assert_eq!(buckets.metrics.of(ObjectKind::Chunk).writes.count_of(CallOutcome::Unknown), 1);
 }

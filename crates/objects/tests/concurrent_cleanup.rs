@@ -10,10 +10,10 @@ use bytes::Bytes;
 use futures::StreamExt;
 use netsy_api::ids::{LogIndex, UnixMillis};
 use netsy_api::log::Row;
-use netsy_objects::cleanup::{Cleaner, CleanupPolicy};
+use netsy_objects::cleanup::{GarbageCollector, GcPolicy};
 use netsy_objects::object_log::{Created, ObjectLog};
 use netsy_objects::restore::restore;
-use netsy_objects::segment::{FoldPolicy, fold_all};
+use netsy_objects::segment::{MergePolicy, merge_all};
 use netsy_objects::snapshot::{CheckedSnapshot, SnapshotOptions, WriteError, check_snapshot, write_snapshot};
 use netsy_objects::{Bucket, CreateOutcome, Download, Listed, Object, Result, SwapOutcome, Upload, Version, keys};
 use std::collections::BTreeMap;
@@ -165,7 +165,7 @@ fn survives(row: &Row, compaction: u64) -> bool {
     lasts(row) || mix((row.position.0 / 9) ^ (compaction << 40)).is_multiple_of(2)
 }
 
-const MERGE: FoldPolicy = FoldPolicy {
+const MERGE: MergePolicy = MergePolicy {
     chunk_bytes_max: 1_000,
     run_chunks_min: 3,
     run_chunks_max: 6,
@@ -201,20 +201,20 @@ impl World {
     /// An independent node that merges, writes snapshots and collects garbage.
     async fn maintain(&self, seed: u64) {
         let log = ObjectLog::new(self.bucket.clone(), CLUSTER);
-        let mut cleaner = Cleaner::new(log.clone());
+        let mut cleaner = GarbageCollector::new(log.clone());
         let mut known: Option<CheckedSnapshot> = None;
         let mut round = 0;
         while !self.done.load(SeqCst) {
             round += 1;
             match mix(seed ^ round) % 4 {
-                0 => drop(fold_all(&log, &MERGE).await),
+                0 => drop(merge_all(&log, &MERGE).await),
                 1 => {
                     let state = self.states.lock().unwrap().values().last().cloned();
                     let Some(state) = state else { continue };
                     known = self.snapshot(state, known.as_ref(), mix(seed ^ round << 20) % 3).await.or(known);
                 }
                 2 => {
-                    let keep = CleanupPolicy { retention_ms: 0, now: UnixMillis(1) };
+                    let keep = GcPolicy { retention_ms: 0, now: UnixMillis(1) };
                     // A restarted node first checks the newest snapshot.
                     if mix(seed ^ round << 9).is_multiple_of(3) {
                         let newest = netsy_objects::snapshot::list_snapshots(&*self.bucket).await.unwrap();

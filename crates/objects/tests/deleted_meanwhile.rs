@@ -9,13 +9,13 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use netsy_api::ids::{ChunkSeq, LogIndex, UnixMillis};
 use netsy_api::log::{Entry, Row};
-use netsy_objects::cleanup::{Cleaner, CleanupPolicy};
+use netsy_objects::cleanup::{GarbageCollector, GcPolicy};
 use netsy_objects::format::ChunkInfo;
 use netsy_objects::manifest::SnapshotManifest;
 use netsy_objects::object_log::{LogPoint, ObjectLog};
 use netsy_objects::read::ReadError;
 use netsy_objects::restore::{CaughtUp, RestoreError, RestoreSink, SinkError, catch_up, restore};
-use netsy_objects::segment::{FoldPolicy, fold_all};
+use netsy_objects::segment::{MergePolicy, merge_all};
 use netsy_objects::snapshot::{CheckedSnapshot, SnapshotOptions, write_snapshot};
 use netsy_objects::{Bucket, CreateOutcome, Download, Listed, Object, Result, SwapOutcome, Upload, Version, keys};
 use std::fmt;
@@ -25,10 +25,10 @@ use support::*;
 
 const SMALL_PARTS: SnapshotOptions = SnapshotOptions { part_bytes_target: 600, parallel: 3 };
 /// Retains only the newest two snapshots.
-const NO_RETENTION: CleanupPolicy = CleanupPolicy { retention_ms: 0, now: UnixMillis(1_000_000) };
+const NO_RETENTION: GcPolicy = GcPolicy { retention_ms: 0, now: UnixMillis(1_000_000) };
 
-fn merge_policy() -> FoldPolicy {
-    FoldPolicy { run_chunks_min: 2, run_chunks_max: 4, ..FoldPolicy::default() }
+fn merge_policy() -> MergePolicy {
+    MergePolicy { run_chunks_min: 2, run_chunks_max: 4, ..MergePolicy::default() }
 }
 
 /// What another node does just before an object is read.
@@ -157,8 +157,8 @@ async fn snapshot(w: &Writer, known: Option<&CheckedSnapshot>) -> CheckedSnapsho
 fn merges(w: &Writer) -> impl Future<Output = ()> + Send + 'static {
     let log = w.log.clone();
     async move {
-        assert!(!fold_all(&log, &merge_policy()).await.unwrap().is_empty());
-        let report = Cleaner::new(log).run(None, &NO_RETENTION).await.unwrap();
+        assert!(!merge_all(&log, &merge_policy()).await.unwrap().is_empty());
+        let report = GarbageCollector::new(log).run(None, &NO_RETENTION).await.unwrap();
         assert!(report.chunks > 0 && report.bad.is_empty(), "{report:?}");
     }
 }
@@ -183,7 +183,7 @@ async fn covers(w: &mut Writer, newest: &CheckedSnapshot) -> (CheckedSnapshot, i
         for key in side_bucket.keys() {
             bucket.put(&key, side_bucket.bytes(&key));
         }
-        let report = Cleaner::new(log).run(Some(&known), &NO_RETENTION).await.unwrap();
+        let report = GarbageCollector::new(log).run(Some(&known), &NO_RETENTION).await.unwrap();
         assert!(report.chunks > 0 && report.snapshots > 0, "{report:?}");
     };
     (newest, action)
@@ -271,7 +271,7 @@ async fn a_copy_whose_segments_are_newer_than_its_log() {
         w.append(1).await;
     }
     let chunk_bytes_max = w.bucket.bytes(&keys::chunk(large)).len() as u64 - 1;
-    fold_all(&w.log, &FoldPolicy { chunk_bytes_max, ..merge_policy() }).await.unwrap();
+    merge_all(&w.log, &MergePolicy { chunk_bytes_max, ..merge_policy() }).await.unwrap();
     copied(&w, keys::SEGMENTS);
 
     // The copy lacks the large chunk, but its segments hold the later ones.
@@ -296,7 +296,7 @@ async fn a_copy_whose_segments_are_newer_than_its_log() {
 async fn chunks_that_another_node_merges_first() {
     let w = written(16).await;
     let log = InterleavingBucket::log(&w, keys::chunk(ChunkSeq(6)), merges(&w));
-    fold_all(&log, &merge_policy()).await.unwrap();
+    merge_all(&log, &merge_policy()).await.unwrap();
     assert!(!w.bucket.keys().contains(&keys::chunk(ChunkSeq(6))));
     restores_without_warnings(&w, &w.log).await;
 }
@@ -308,16 +308,16 @@ async fn an_object_listed_and_absent_twice_is_missing() {
     let log = InterleavingBucket::without(&w, key.clone());
     let missing = restore(&log, &mut Collect::default()).await.unwrap_err().to_string();
     assert!(missing.contains(&format!("{key} is missing")), "{missing}");
-    let missing = fold_all(&log, &merge_policy()).await.unwrap_err();
+    let missing = merge_all(&log, &merge_policy()).await.unwrap_err();
     assert!(matches!(missing.error, ReadError::Missing { .. }), "{missing:?}");
 
     // It is reported even if the restore can bypass it.
-    fold_all(&w.log, &merge_policy()).await.unwrap();
+    merge_all(&w.log, &merge_policy()).await.unwrap();
     let key = keys::segment(ChunkSeq(5), ChunkSeq(8));
     let log = InterleavingBucket::without(&w, key.clone());
     let restored = restore(&log, &mut Collect::default()).await.unwrap();
     assert_eq!(restored.passed_over[0].key(), Some(key.as_str()));
-    let mut cleaner = Cleaner::new(log);
+    let mut cleaner = GarbageCollector::new(log);
     assert!(cleaner.run(None, &NO_RETENTION).await.unwrap().bad.is_empty());
     // Listed and missing for the second time.
     assert_eq!(cleaner.run(None, &NO_RETENTION).await.unwrap().bad[0].key(), Some(key.as_str()));

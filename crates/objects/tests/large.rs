@@ -8,7 +8,7 @@ use futures::StreamExt;
 use netsy_api::ids::{ChunkSeq, LeaseId, Revision, UnixMillis};
 use netsy_api::log::{Entry, Mutation};
 use netsy_objects::object_log::Created;
-use netsy_objects::segment::{FoldPolicy, fold_all};
+use netsy_objects::segment::{MergePolicy, merge_all};
 use std::sync::Arc;
 use std::time::Duration;
 use support::*;
@@ -82,7 +82,7 @@ async fn what_is_read_ahead_is_bounded_by_decoded_size() {
 async fn a_segment_is_bounded_by_decoded_size() {
     let _alone = ALONE.lock().await;
     let w = compressible(12).await;
-    let merged = fold_all(&w.log, &FoldPolicy { run_chunks_min: 2, ..FoldPolicy::default() }).await.unwrap();
+    let merged = merge_all(&w.log, &MergePolicy { run_chunks_min: 2, ..MergePolicy::default() }).await.unwrap();
     let chunks: Vec<usize> = merged.iter().map(|segment| segment.chunks().len()).collect();
     assert_eq!(chunks, [3, 3, 3, 2], "of 32 MiB each, but for the newest");
 }

@@ -6,7 +6,7 @@ use netsy_api::ids::{ChunkSeq, LogIndex, Session, Term};
 use netsy_objects::object_log::{Created, ListedChunk, LogPoint, ObjectLog};
 use netsy_objects::read::ReadError;
 use netsy_objects::restore::{CaughtUp, RestoreError, Restored, catch_up, listed_after, restore};
-use netsy_objects::segment::{FoldPolicy, FoldRun, fold, fold_all};
+use netsy_objects::segment::{MergePolicy, MergeRun, merge, merge_all};
 use netsy_objects::snapshot::{CheckedSnapshot, SnapshotOptions, write_snapshot};
 use netsy_objects::{keys, object_log};
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use support::*;
 
 const SMALL_PARTS: SnapshotOptions = SnapshotOptions { part_bytes_target: 600, parallel: 3 };
 
-fn merge_all_policy() -> FoldPolicy {
-    FoldPolicy { run_chunks_min: 2, run_chunks_max: 4, ..FoldPolicy::default() }
+fn merge_all_policy() -> MergePolicy {
+    MergePolicy { run_chunks_min: 2, run_chunks_max: 4, ..MergePolicy::default() }
 }
 
 async fn merge_run(w: &Writer, first: u64, last: u64) -> Result<(), ReadError> {
-    let run = FoldRun { first: ChunkSeq(first), last: ChunkSeq(last), bytes: 0 };
-    fold(&w.log, run, &merge_all_policy(), &mut vec![]).await
+    let run = MergeRun { first: ChunkSeq(first), last: ChunkSeq(last), bytes: 0 };
+    merge(&w.log, run, &merge_all_policy(), &mut vec![]).await
 }
 
 async fn snapshot(w: &Writer, known: Option<&CheckedSnapshot>) -> CheckedSnapshot {
@@ -300,9 +300,9 @@ async fn a_snapshot_that_reaches_beyond_the_log_is_refused() {
 #[tokio::test]
 async fn segments_restore_with_and_without_their_chunks() {
     let mut w = written(20).await;
-    let merged = fold_all(&w.log, &merge_all_policy()).await.unwrap();
+    let merged = merge_all(&w.log, &merge_all_policy()).await.unwrap();
     assert_eq!(merged.iter().map(|segment| segment.chunks().len()).sum::<usize>(), 19);
-    assert!(fold_all(&w.log, &merge_all_policy()).await.unwrap().is_empty(), "chunks are merged only once");
+    assert!(merge_all(&w.log, &merge_all_policy()).await.unwrap().is_empty(), "chunks are merged only once");
     restores_whole(&w).await;
     for seq in [2, 3, 4, 7, 8, 12, 19] {
         w.bucket.remove(&keys::chunk(ChunkSeq(seq)));
@@ -317,7 +317,7 @@ async fn segments_restore_with_and_without_their_chunks() {
 #[tokio::test]
 async fn segments_and_chunks_substitute_for_each_other_when_damaged() {
     let w = written(20).await;
-    fold_all(&w.log, &merge_all_policy()).await.unwrap();
+    merge_all(&w.log, &merge_all_policy()).await.unwrap();
     let segment = keys::segment(ChunkSeq(5), ChunkSeq(8));
     let good = w.bucket.bytes(&segment);
     w.bucket.change(&segment, flip);
@@ -333,7 +333,7 @@ async fn segments_and_chunks_substitute_for_each_other_when_damaged() {
 #[tokio::test]
 async fn a_void_seal_within_a_segments_range_is_ignored() {
     let w = written(20).await;
-    fold_all(&w.log, &merge_all_policy()).await.unwrap();
+    merge_all(&w.log, &merge_all_policy()).await.unwrap();
     let mut late = Writer::new(&w.bucket);
     late.at.seq = ChunkSeq(5);
     late.session = Session(1234);

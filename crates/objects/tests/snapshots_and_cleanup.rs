@@ -4,13 +4,13 @@ mod support;
 
 use netsy_api::ids::{ChunkSeq, LogIndex, Session, UnixMillis};
 use netsy_api::log::Row;
-use netsy_objects::cleanup::{Cleaner, CleanupPolicy, CleanupReport};
+use netsy_objects::cleanup::{GarbageCollector, GcPolicy, GcReport};
 use netsy_objects::fault::{BucketFault, BucketOp, FaultBucket};
 use netsy_objects::keys;
 use netsy_objects::object_log::{Created, ObjectLog};
 use netsy_objects::read::ReadError;
 use netsy_objects::restore::restore;
-use netsy_objects::segment::{FoldPolicy, fold_all};
+use netsy_objects::segment::{MergePolicy, merge_all};
 use netsy_objects::snapshot::{
     CheckedSnapshot, NotChecked, SnapshotOptions, WriteError, check_snapshot, list_snapshots, write_snapshot,
 };
@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use support::*;
 
 const SMALL_PARTS: SnapshotOptions = SnapshotOptions { part_bytes_target: 600, parallel: 3 };
-const MERGE: FoldPolicy = FoldPolicy {
+const MERGE: MergePolicy = MergePolicy {
     chunk_bytes_max: 1_000,
     run_chunks_min: 2,
     run_chunks_max: 6,
@@ -29,7 +29,7 @@ const MERGE: FoldPolicy = FoldPolicy {
 };
 
 /// Retains only the newest two snapshots.
-const NO_RETENTION: CleanupPolicy = CleanupPolicy { retention_ms: 0, now: UnixMillis(1_000_000) };
+const NO_RETENTION: GcPolicy = GcPolicy { retention_ms: 0, now: UnixMillis(1_000_000) };
 
 async fn snapshot_of(w: &Writer, rows: Vec<Row>, known: Option<&CheckedSnapshot>, at: i64) -> CheckedSnapshot {
     write_snapshot(&dynamic(&w.bucket), w.spec(at), stream_of(rows), known, SMALL_PARTS).await.unwrap()
@@ -39,8 +39,8 @@ async fn snapshot(w: &Writer, known: Option<&CheckedSnapshot>) -> CheckedSnapsho
     snapshot_of(w, w.rows(), known, 0).await
 }
 
-async fn collect_garbage(w: &Writer, newest: &CheckedSnapshot) -> CleanupReport {
-    let report = Cleaner::new(w.log.clone()).run(Some(newest), &NO_RETENTION).await.unwrap();
+async fn collect_garbage(w: &Writer, newest: &CheckedSnapshot) -> GcReport {
+    let report = GarbageCollector::new(w.log.clone()).run(Some(newest), &NO_RETENTION).await.unwrap();
     assert!(report.bad.is_empty(), "{:?}", report.bad);
     report
 }
@@ -252,8 +252,8 @@ fn seals(w: &Writer) -> Vec<String> {
 #[tokio::test]
 async fn seals_and_the_newest_chunk_stay() {
     let mut w = history().await;
-    fold_all(&w.log, &MERGE).await.unwrap();
-    Cleaner::new(w.log.clone()).run(None, &NO_RETENTION).await.unwrap();
+    merge_all(&w.log, &MERGE).await.unwrap();
+    GarbageCollector::new(w.log.clone()).run(None, &NO_RETENTION).await.unwrap();
     assert_restores(&w.bucket, &w, "folded").await;
     let newest = |w: &Writer| keys::chunk(w.at.seq);
     let mut expected = seals(&w);
@@ -300,14 +300,14 @@ async fn a_seal_alone_at_the_end_stays_as_well() {
 #[tokio::test]
 async fn history_within_the_retention_stays() {
     let mut w = history().await;
-    let policy = CleanupPolicy { retention_ms: 1_000, now: UnixMillis(10_000) };
+    let policy = GcPolicy { retention_ms: 1_000, now: UnixMillis(10_000) };
     let first = snapshot_of(&w, w.rows(), None, 9_500).await;
     w.append(2).await;
     let second = snapshot_of(&w, w.rows(), Some(&first), 9_900).await;
-    let mut cleaner = Cleaner::new(w.log.clone());
+    let mut cleaner = GarbageCollector::new(w.log.clone());
     cleaner.run(Some(&second), &policy).await.unwrap();
     assert_eq!(w.bucket.keys_below(keys::LOG).len(), 24, "no snapshot is old enough");
-    let later = CleanupPolicy { now: UnixMillis(10_600), ..policy };
+    let later = GcPolicy { now: UnixMillis(10_600), ..policy };
     cleaner.run(Some(&second), &later).await.unwrap();
     assert_eq!(w.bucket.keys_below(keys::LOG).len(), 3, "seals and the newest");
     assert_eq!(list_snapshots(&*w.bucket).await.unwrap().len(), 2, "the first is the anchor");
@@ -325,7 +325,7 @@ async fn an_interrupted_garbage_collection_makes_progress() {
     let refuses = FaultBucket::new(dynamic(&w.bucket));
     refuses.inject(BucketOp::Get, &keys::chunk(ChunkSeq(1_050)), 0, u64::MAX, BucketFault::Refused);
     let log = ObjectLog::new(Arc::new(refuses), CLUSTER);
-    assert!(Cleaner::new(log).run(Some(&checked), &NO_RETENTION).await.is_err());
+    assert!(GarbageCollector::new(log).run(Some(&checked), &NO_RETENTION).await.is_err());
     assert_eq!(w.bucket.keys_below(keys::LOG).len(), 100);
     collect_garbage(&w, &checked).await;
     assert_eq!(w.bucket.keys_below(keys::LOG).len(), 1, "the newest");
@@ -371,10 +371,10 @@ async fn garbage_collection_keeps_referenced_parts_and_those_being_written() {
 #[tokio::test]
 async fn a_damaged_segment_keeps_its_chunks() {
     let w = history().await;
-    fold_all(&w.log, &MERGE).await.unwrap();
+    merge_all(&w.log, &MERGE).await.unwrap();
     let segment = w.bucket.keys_below(keys::SEGMENTS)[0].clone();
     w.bucket.change(&segment, |bytes| bytes[70] ^= 1);
-    let report = Cleaner::new(w.log.clone()).run(None, &NO_RETENTION).await.unwrap();
+    let report = GarbageCollector::new(w.log.clone()).run(None, &NO_RETENTION).await.unwrap();
     assert_eq!(report.bad[0].key(), Some(segment.as_str()));
     assert!(report.chunks > 0);
     assert_restores(&w.bucket, &w, "damaged segment").await;
@@ -438,8 +438,8 @@ async fn a_conflict_with_a_deleted_chunk_is_reported_as_deleted() {
 /// One round of all background work: merge, garbage collection and snapshot.
 async fn background(bucket: &Arc<MemBucket>, w: &Writer, known: Option<&CheckedSnapshot>) -> Option<CheckedSnapshot> {
     let log = ObjectLog::new(bucket.clone(), CLUSTER);
-    let mut cleaner = Cleaner::new(log.clone());
-    fold_all(&log, &MERGE).await.ok()?;
+    let mut cleaner = GarbageCollector::new(log.clone());
+    merge_all(&log, &MERGE).await.ok()?;
     cleaner.run(known, &NO_RETENTION).await.ok()?;
     let checked = match write_snapshot(&dynamic(bucket), w.spec(0), stream_of(w.rows()), known, SMALL_PARTS).await {
         Ok(checked) => checked,
@@ -510,7 +510,7 @@ async fn a_stop_at_any_call_leaves_a_bucket_that_restores() {
 }
 
 /// Nothing is old enough to go.
-const LONG_RETENTION: CleanupPolicy = CleanupPolicy { retention_ms: 1_000_000, now: UnixMillis(1_000) };
+const LONG_RETENTION: GcPolicy = GcPolicy { retention_ms: 1_000_000, now: UnixMillis(1_000) };
 
 /// Appends `chunks` chunks, then writes a snapshot.
 async fn grow(w: &mut Writer, chunks: usize, known: Option<&CheckedSnapshot>) -> CheckedSnapshot {
@@ -524,9 +524,9 @@ async fn grow(w: &mut Writer, chunks: usize, known: Option<&CheckedSnapshot>) ->
 async fn the_size_limit_deletes_only_the_oldest_history() {
     let mut w = Writer::new(&MemBucket::new());
     let mut newest = grow(&mut w, 10, None).await;
-    let round = Cleaner::new(w.log.clone()).history_size().await.unwrap().bytes;
+    let round = GarbageCollector::new(w.log.clone()).history_size().await.unwrap().bytes;
     let limit = round * 4;
-    let mut cleaner = Cleaner::new(w.log.clone()).limit_history(Some(limit));
+    let mut cleaner = GarbageCollector::new(w.log.clone()).limit_history(Some(limit));
     let mut shortened = vec![];
     for _ in 0..12 {
         newest = grow(&mut w, 10, Some(&newest)).await;
@@ -555,7 +555,7 @@ async fn the_size_limit_leaves_two_snapshots_and_a_bucket_that_restores_after_ev
     for calls in 1.. {
         let copy = w.bucket.copy_of();
         copy.stop_at.store(calls, SeqCst);
-        let mut cleaner = Cleaner::new(ObjectLog::new(copy.clone(), CLUSTER)).limit_history(Some(1));
+        let mut cleaner = GarbageCollector::new(ObjectLog::new(copy.clone(), CLUSTER)).limit_history(Some(1));
         let ended = cleaner.run(Some(&newest), &LONG_RETENTION).await.is_ok();
         let left = copy.copy_of();
         assert_restores(&left, &w, &format!("stopped after {calls} calls")).await;

@@ -68,7 +68,7 @@ pub(crate) async fn snapshot(
         sent = send => sent?,
         () = service.draining() => return Err(server_stopped()),
     }
-    service.node.metrics().etcd.snapshot_transfers.took(cx.started.elapsed());
+    service.node.metrics().etcd.snapshot_transfers.observe_duration(cx.started.elapsed());
     let written = writing.await.map_err(io::Error::other).flatten();
     written.map_err(|error| Status::new(Code::Unavailable, format!("netsy: the snapshot is incomplete: {error}")))
 }

@@ -17,7 +17,7 @@ use netsy_api::log::{Entry, Mutation};
 use netsy_localdb as localdb;
 use netsy_mvcc::Event;
 use netsy_mvcc::StoreConfig;
-use netsy_objects::low_priority::Awaited;
+use netsy_objects::low_priority::Urgent;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -210,7 +210,7 @@ impl Applier {
 
     async fn load(&self, end: localdb::LogEnd, driver: &dyn ApplyEvents) -> Result<(), String> {
         let loaded = {
-            let _awaited = driver.is_elected().then(Awaited::begin);
+            let _awaited = driver.is_elected().then(Urgent::begin);
             // The previous state's compaction must not delete rows that this one is reading.
             let _no_deletions = self.local.deletions.lock().await;
             simulation::delay(Work::Load).await;

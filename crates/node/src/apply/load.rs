@@ -8,7 +8,7 @@ use netsy_api::ids::{LogIndex, Position};
 use netsy_localdb as localdb;
 use netsy_localdb::{RowMeta, RowMutation, ScanOptions};
 use netsy_mvcc::{LoadEnd, Store, StoreConfig};
-use netsy_objects::low_priority::{at_low_priority, give_way, gives_way_alike, is_left_out};
+use netsy_objects::low_priority::{at_low_priority, helper_yield_point, is_starved, yield_point};
 use tokio::time::Instant;
 
 /// Threads that read the database while this one builds the index.
@@ -81,7 +81,7 @@ fn end_at(db: &localdb::Writer, readers: &localdb::Readers, visible: LogIndex) -
 fn load_rows(end: localdb::LogEnd, readers: &localdb::Readers, config: StoreConfig) -> Result<Store, StartError> {
     let started = Instant::now();
     let mut store = Store::new(config);
-    let throttle = gives_way_alike();
+    let throttle = helper_yield_point();
     let options = ScanOptions {
         threads: if throttle.is_some() { 1 } else { SCAN_THREADS },
         after_row: throttle.as_ref().map(|throttle| throttle as &(dyn Fn() + Sync)),
@@ -90,8 +90,8 @@ fn load_rows(end: localdb::LogEnd, readers: &localdb::Readers, config: StoreConf
     let mut seen = 0_u64;
     let scanned = readers.scan(options, |row| {
         seen += 1;
-        give_way();
-        if seen.is_multiple_of(STARVATION_CHECK_ROWS) && is_left_out() {
+        yield_point();
+        if seen.is_multiple_of(STARVATION_CHECK_ROWS) && is_starved() {
             return Err(StartError::LeftOut);
         }
         if row.index > end.index { Ok(()) } else { load_row(&mut store, row) }

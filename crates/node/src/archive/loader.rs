@@ -17,7 +17,7 @@ use crate::telemetry::{BucketHealth, settle};
 use crate::write::LogThread;
 use crate::write::queue::Payload;
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Term};
-use netsy_objects::low_priority::Awaited;
+use netsy_objects::low_priority::Urgent;
 use netsy_objects::object_log::{ListedChunk, LogListing, LogPoint, NewChunk, ObjectLog};
 use netsy_objects::restore::{CaughtUp, catch_up, listed_after, restore};
 use netsy_protocol::event::{CallId, ChunkFact, LocalSeq, LogPiece, StoreResult};
@@ -165,7 +165,7 @@ impl Loader {
 
     /// Loads the part of the object log that the local database lacks.
     pub(crate) async fn load_log(&self, driver: &dyn LoadEvents, call: CallId) -> StoreResult {
-        let _awaited = driver.is_elected().then(Awaited::begin);
+        let _awaited = driver.is_elected().then(Urgent::begin);
         let mut waiting = self.health.log.call();
         let began = Instant::now();
         let loaded = self.load_whole(driver, call, &mut waiting).await;

@@ -14,7 +14,7 @@ use netsy_api::ids::{LogIndex, Position, Term};
 use netsy_api::log::{Entry, Row};
 use netsy_localdb as localdb;
 use netsy_objects::format::ChunkInfo;
-use netsy_objects::low_priority::{at_low_priority, give_way};
+use netsy_objects::low_priority::{at_low_priority, yield_point};
 use netsy_objects::manifest::SnapshotManifest;
 use netsy_objects::object_log::LogPoint;
 use netsy_objects::restore::{RestoreError, RestoreSink, SinkError};
@@ -83,7 +83,7 @@ impl Building {
                 next = Position(next.0 + entry.mutations.len() as u64);
             }
             self.built.push_entries(&positioned)?;
-            give_way();
+            yield_point();
         }
         self.covers = Covers::Log(end);
         Ok(())
@@ -205,7 +205,7 @@ impl<'a, 'c> EngineSink<'a, 'c> {
         let pushed = in_background(move || {
             for batch in rows.chunks(ITEMS_PER_YIELD) {
                 building.built.push_rows(batch)?;
-                give_way();
+                yield_point();
             }
             Ok::<_, localdb::Error>(building)
         });

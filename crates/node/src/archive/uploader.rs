@@ -235,7 +235,7 @@ impl Uploader {
         let waiting = primary.uploads.chunk_uploaded();
         tracing::debug!(seq = next.seq.0, entries = entry_count, waiting, ?call, "chunk uploaded");
         batching.landed(Instant::now(), call, entry_count, waiting);
-        self.metrics.chunk_creates.took(call);
+        self.metrics.chunk_creates.observe_duration(call);
         self.metrics.chunks.fetch_add(1, Ordering::Relaxed);
         self.metrics.chunk_bytes.fetch_add(size, Ordering::Relaxed);
         self.local.observe_uploaded(next);

@@ -11,7 +11,7 @@ use crate::host::random::nonce;
 use crate::log::LocalLog;
 use crate::telemetry::{BucketHealth, settle};
 use netsy_api::ids::{Incarnation, NodeId, Nonce};
-use netsy_objects::bootstrap::Beginning;
+use netsy_objects::bootstrap::LogStart;
 use netsy_objects::manifest::Registration;
 use netsy_objects::object_log::ObjectLog;
 use netsy_objects::reach::LogReach;
@@ -278,21 +278,21 @@ impl ControlCalls {
 }
 
 /// Call it only once the cluster is created; until then the outcome may change.
-fn log_bootstrap(beginning: Beginning) {
+fn log_bootstrap(beginning: LogStart) {
     match beginning {
-        Beginning::Keys(begun) => tracing::info!(
+        LogStart::Keys(begun) => tracing::info!(
             event = "bootstrapped",
             entries = begun.entries,
             revision = begun.revision.0,
             "bootstrapping a new cluster from {}",
             keys::BOOTSTRAP
         ),
-        Beginning::Log { file: true } => tracing::warn!(
+        LogStart::Log { file: true } => tracing::warn!(
             event = "bootstrap_not_used",
             "the bucket already has an object log, which the cluster keeps using: {} is ignored",
             keys::BOOTSTRAP
         ),
-        Beginning::Log { file: false } | Beginning::Nothing => {}
+        LogStart::Log { file: false } | LogStart::Nothing => {}
     }
 }
 
@@ -338,7 +338,7 @@ pub(crate) async fn mark_stopped(
 mod tests {
     use super::*;
     use crate::api::Node;
-    use netsy_objects::calls::{CallEnd, ObjectKind};
+    use netsy_objects::calls::{CallOutcome, ObjectKind};
     use std::time::Duration;
 
     #[tokio::test]
@@ -349,7 +349,7 @@ mod tests {
         let file = folder.path().join("store").join(keys::BOOTSTRAP);
         std::fs::write(&file, "no such file").expect("put there");
         let metrics = buckets.metrics.clone();
-        let reads = || metrics.of(ObjectKind::Other).reads.ended(CallEnd::Success);
+        let reads = || metrics.of(ObjectKind::Other).reads.count_of(CallOutcome::Success);
         let config = crate::config::tests::config(&folder.path().join("node"));
         let node = Node::start(config, buckets, None).await.expect("starts");
         let before = reads();

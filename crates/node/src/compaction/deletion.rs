@@ -66,7 +66,7 @@ impl RowDeleter {
                     Err(_) if self.host.is_stopping() || self.host.is_ended() => return,
                     Err(reason) => {
                         tracing::error!(event = "compaction_failed", %reason, "compaction: could not delete rows; retrying");
-                        self.metrics.compactions.failed.took(began.elapsed());
+                        self.metrics.compactions.failed.observe_duration(began.elapsed());
                         self.metrics.background_failures.fetch_add(1, Ordering::Relaxed);
                         tokio::time::sleep(Duration::from_secs(1)).await;
                     }
@@ -84,8 +84,8 @@ impl RowDeleter {
                     seconds,
                     "compaction: rows deleted"
                 );
-                self.metrics.compactions.done.took(took);
-                self.metrics.etcd.db_compactions.took(took);
+                self.metrics.compactions.done.observe_duration(took);
+                self.metrics.etcd.db_compactions.observe_duration(took);
                 self.metrics.etcd.compacted_versions.fetch_add(versions, Ordering::Relaxed);
                 // Update the size first: a waiter may want to use the freed space.
                 self.local.measure_size().await;
@@ -151,7 +151,7 @@ impl RowDeleter {
                 match deleted.await {
                     Ok(Ok(Some((took, freed)))) => {
                         released.footprint -= freed;
-                        self.metrics.etcd.db_compaction_pauses.took(took);
+                        self.metrics.etcd.db_compaction_pauses.observe_duration(took);
                         *batch_rows = next_batch_rows(*batch_rows, took);
                         break;
                     }

@@ -118,7 +118,7 @@ impl RowDeleter {
             total += step.removed.len();
             rows.extend(step.removed);
             if step.done {
-                self.metrics.etcd.index_compaction_pauses.took(locked);
+                self.metrics.etcd.index_compaction_pauses.observe_duration(locked);
                 let cause = Cause::Compacted { revision, began, rows: total, versions };
                 self.enqueue(queue, state, logged, rows, cause).await?;
                 return Ok(true);

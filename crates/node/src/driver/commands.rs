@@ -133,7 +133,7 @@ impl Driver {
     pub(super) fn begin_serving(&self, primary: &Arc<Primary>) {
         if self.role.serve(primary) {
             if let Some(millis) = self.query(|engine, now| engine.elected_for(now)) {
-                self.context.metrics.take_overs.took(Duration::from_millis(millis));
+                self.context.metrics.take_overs.observe_duration(Duration::from_millis(millis));
             }
             let me = &self.context.registry.me;
             tracing::info!(

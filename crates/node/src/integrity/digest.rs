@@ -5,7 +5,7 @@ use crate::integrity::Integrity;
 use netsy_api::ids::{LogIndex, NodeId, Revision};
 use netsy_api::peer::{DigestRequest, DigestResponse, NotRun};
 use netsy_localdb::DigestPoint;
-use netsy_objects::low_priority::{give_way, with_long_rests};
+use netsy_objects::low_priority::{throttled, yield_point};
 use netsy_peer::{ForwardReply, ForwardRequest};
 use prost::Message;
 use std::sync::Arc;
@@ -35,10 +35,10 @@ impl Integrity {
         let wanted = Arc::new(());
         let still_wanted = Arc::downgrade(&wanted);
         let proceed = move || {
-            give_way();
+            yield_point();
             still_wanted.strong_count() > 0
         };
-        let scanned = blocking(move || with_long_rests(|| scan.state_digest(point, proceed))).await.ok()?;
+        let scanned = blocking(move || throttled(|| scan.state_digest(point, proceed))).await.ok()?;
         let digest = scanned.inspect_err(|error| tracing::debug!(%error, "could not compute the state digest")).ok()?;
         digest.filter(|_| !self.state.store.is_replaced(state))
     }

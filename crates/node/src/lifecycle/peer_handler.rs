@@ -162,7 +162,7 @@ impl Handler for PeerHandler {
     fn event(&self, event: PeerEvent) {
         let Some(node) = self.node.upgrade() else { return };
         match event {
-            PeerEvent::RoundTrip { node_id, took } => node.metrics.round_trips(&node_id).took(took),
+            PeerEvent::RoundTrip { node_id, took } => node.metrics.round_trips(&node_id).observe_duration(took),
             PeerEvent::Up { remote, direction } => {
                 tracing::info!(event = "peer_up", peer = %remote.node_id, ?direction, "connected");
                 node.peers.peer_up(&remote.node_id);

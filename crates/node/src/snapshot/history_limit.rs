@@ -2,7 +2,7 @@
 
 use super::{Last, Snapshotter};
 use netsy_api::ids::ChunkSeq;
-use netsy_objects::cleanup::{Cleaner, SNAPSHOTS_PER_LIMIT};
+use netsy_objects::cleanup::{GarbageCollector, SNAPSHOTS_PER_LIMIT};
 use netsy_objects::snapshot::check_snapshot;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,7 +14,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 impl Snapshotter {
     /// Measures the history that was written before this node took over the snapshots. Returns whether garbage collection
     /// is due.
-    pub(super) async fn adopt_history(&self, cleaner: &mut Cleaner, last: &mut Last) -> Result<bool, String> {
+    pub(super) async fn adopt_history(&self, cleaner: &mut GarbageCollector, last: &mut Last) -> Result<bool, String> {
         let Some(limit) = self.history_bytes_max else { return Ok(false) };
         let size = cleaner.history_size().await.map_err(|e| format!("measuring the history: {e}"))?;
         *self.metrics.history_bytes.lock() = Some(size.bytes);
@@ -47,7 +47,7 @@ impl Snapshotter {
     /// Publishes the result of a garbage collection. `warned` is the time of the last warning.
     pub(super) async fn report_history(
         &self,
-        cleaner: &mut Cleaner,
+        cleaner: &mut GarbageCollector,
         warned: &mut Option<Instant>,
     ) -> Result<(), String> {
         let Some(limit) = self.history_bytes_max else { return Ok(()) };

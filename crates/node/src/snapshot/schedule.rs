@@ -5,9 +5,9 @@ use crate::host::clock::unix_millis;
 use crate::host::{Host, failpoint};
 use crate::snapshot::Snapshotter;
 use netsy_api::ids::ChunkSeq;
-use netsy_objects::cleanup::{Cleaner, CleanupPolicy};
+use netsy_objects::cleanup::{GarbageCollector, GcPolicy};
 use netsy_objects::object_log::LogPoint;
-use netsy_objects::segment::{FoldPolicy, fold_all};
+use netsy_objects::segment::{MergePolicy, merge_all};
 use netsy_objects::snapshot::CheckedSnapshot;
 use netsy_runtime::simulation::limit;
 use std::sync::Arc;
@@ -32,9 +32,9 @@ const GC_INTERVAL: Duration = Duration::from_secs(3600);
 
 impl Snapshotter {
     pub(crate) async fn run(self: Arc<Self>, host: Arc<Host>) {
-        let usual = FoldPolicy::default();
-        let policy = limit(usual, FoldPolicy { run_chunks_min: 3, run_chunks_max: 12, ..usual });
-        let mut cleaner = Cleaner::new(self.object_log.clone()).limit_history(self.history_bytes_max);
+        let usual = MergePolicy::default();
+        let policy = limit(usual, MergePolicy { run_chunks_min: 3, run_chunks_max: 12, ..usual });
+        let mut cleaner = GarbageCollector::new(self.object_log.clone()).limit_history(self.history_bytes_max);
         self.metrics.history_bytes_max.store(self.history_bytes_max.unwrap_or(0), Ordering::Relaxed);
         let (mut knows_history, mut history_warned) = (false, None);
         let mut last: Option<Last> = None;
@@ -83,7 +83,7 @@ impl Snapshotter {
                 }
                 if tail.seq.0.saturating_sub(merged_to.0) > policy.run_chunks_min as u64 {
                     failpoint::hit("segment.before-fold");
-                    let (segments, failed) = match fold_all(&self.object_log, &policy).await {
+                    let (segments, failed) = match merge_all(&self.object_log, &policy).await {
                         Ok(segments) => (segments, None),
                         Err(partial) => (partial.folded, Some(partial.error)),
                     };
@@ -157,9 +157,12 @@ impl Snapshotter {
         records > 0 && ((reaches_threshold && Instant::now() >= last.next) || self.history_needs_snapshot(last, bytes))
     }
 
-    async fn collect_garbage(&self, cleaner: &mut Cleaner, newest: Option<&CheckedSnapshot>) -> Result<(), String> {
-        let policy =
-            CleanupPolicy { retention_ms: self.config.snapshot_retention.as_millis() as i64, now: unix_millis() };
+    async fn collect_garbage(
+        &self,
+        cleaner: &mut GarbageCollector,
+        newest: Option<&CheckedSnapshot>,
+    ) -> Result<(), String> {
+        let policy = GcPolicy { retention_ms: self.config.snapshot_retention.as_millis() as i64, now: unix_millis() };
         let report = cleaner.run(newest, &policy).await.map_err(|e| format!("garbage collection: {e}"))?;
         failpoint::hit(if newest.is_some() { "snapshot.cleaned" } else { "segment.cleaned" });
         for wrong in &report.bad {

@@ -12,7 +12,7 @@ use futures::Stream;
 use netsy_api::ids::{Position, Revision};
 use netsy_api::log::Row;
 use netsy_localdb as localdb;
-use netsy_objects::low_priority::{give_way, with_long_rests};
+use netsy_objects::low_priority::{throttled, yield_point};
 use netsy_objects::manifest::SnapshotManifest;
 use netsy_objects::object_log::LogPoint;
 use netsy_objects::snapshot::{
@@ -200,7 +200,7 @@ impl Snapshotter {
             let store = self.state.store.clone();
             async move {
                 let reading = scan.clone();
-                let read = netsy_runtime::spawn_blocking(move || with_long_rests(|| read_rows(&reading)));
+                let read = netsy_runtime::spawn_blocking(move || throttled(|| read_rows(&reading)));
                 let rows = read.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
                 // The snapshot records this state's compaction revision. An installed snapshot may have compacted
                 // further and removed rows.
@@ -222,7 +222,7 @@ fn read_rows(scan: &localdb::StableScan) -> Result<Vec<Row>, localdb::Error> {
             break;
         }
         rows.extend(page);
-        give_way();
+        yield_point();
     }
     Ok(rows)
 }

@@ -95,8 +95,8 @@ mod tests {
     #[test]
     fn buckets_double_and_are_in_the_metrics_unit() {
         let pauses = EtcdMetrics::default().index_compaction_pauses;
-        pauses.took(Duration::from_micros(1_500));
-        let buckets: Vec<_> = pauses.up_to().collect();
+        pauses.observe_duration(Duration::from_micros(1_500));
+        let buckets: Vec<_> = pauses.cumulative_buckets().collect();
         assert_eq!((&buckets[..3], buckets[13]), (&[(0.5, 0), (1.0, 0), (2.0, 1)][..], (4096.0, 1)));
     }
 

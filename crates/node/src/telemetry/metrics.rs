@@ -5,7 +5,7 @@ use super::quota::Usage;
 use crate::error::{NodeError, Unavailable};
 use netsy_api::ids::NodeId;
 use netsy_mvcc::Outcome;
-pub use netsy_objects::calls::{CallCounts, CallEnd, KindCounts, ObjectKind, StoreMetrics};
+pub use netsy_objects::calls::{CallCounts, CallOutcome, KindCounts, ObjectKind, StoreMetrics};
 pub use netsy_objects::histogram::{Bytes, Calls, Histogram, Unit};
 use netsy_objects::histogram::{Count, Work};
 use netsy_peer::CallError;
@@ -84,7 +84,7 @@ impl ElectionMetrics {
 
     pub(crate) fn end(&self, end: ElectionEnd, promised: usize, refused: usize, silent: usize) {
         if let Some(began) = self.began.lock().take() {
-            self.ended(end).took(began.elapsed());
+            self.ended(end).observe_duration(began.elapsed());
         }
         self.promised.fetch_add(promised as u64, Ordering::Relaxed);
         self.refused.fetch_add(refused as u64, Ordering::Relaxed);
@@ -104,7 +104,7 @@ pub struct WorkMetrics {
 impl WorkMetrics {
     pub(crate) fn ended<T, E>(&self, began: Instant, result: &Result<T, E>) {
         let which = if result.is_ok() { &self.done } else { &self.failed };
-        which.took(began.elapsed());
+        which.observe_duration(began.elapsed());
     }
 }
 
@@ -135,7 +135,7 @@ impl PassedOnMetrics {
             Err(CallError::NotSent(_)) => &self.not_run,
             Err(CallError::Unknown(_)) => &self.unknown,
         };
-        which.took(began.elapsed());
+        which.observe_duration(began.elapsed());
     }
 }
 
@@ -278,8 +278,8 @@ impl Metrics {
     }
 
     pub(crate) fn local_commit(&self, took: Duration, sync: Duration, entries: usize, bytes: usize) {
-        self.local_commits.took(took);
-        self.local_syncs.took(sync);
+        self.local_commits.observe_duration(took);
+        self.local_syncs.observe_duration(sync);
         self.batches.observe(entries as u64);
         self.entry_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.entries.fetch_add(entries as u64, Ordering::Relaxed);

@@ -184,13 +184,13 @@ impl LogWorker {
                 let end = localdb::RestoreEnd { visible_index, uploaded: snapshot.uploaded };
                 let sync_began = Instant::now();
                 let restored = self.db.complete_restore(snapshot.built, &end).map_err(|e| e.to_string())?;
-                self.metrics.etcd.snapshot_syncs.took(sync_began.elapsed());
+                self.metrics.etcd.snapshot_syncs.observe_duration(sync_began.elapsed());
                 self.applier.installing(snapshot_end);
                 // Report it before it is durable, so that the Primary knows before it gets a receipt for the snapshot's
                 // entries.
                 self.driver.installing();
                 self.write_with_retry(|db| db.install(&restored)).await?;
-                self.metrics.etcd.snapshot_saves.took(snapshot.began.elapsed());
+                self.metrics.etcd.snapshot_saves.observe_duration(snapshot.began.elapsed());
             }
             Op::Missing(what) => return Err(what),
             Op::Store(_) => {}

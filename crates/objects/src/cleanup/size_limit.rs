@@ -3,7 +3,7 @@
 //! The history is everything that the bucket holds beside the newest snapshot: the log, and the parts that only older
 //! snapshots name. The limit only expires snapshots earlier than their age would, so the rules for deleting are unchanged.
 
-use super::{Cleaner, CleanupPolicy, SNAPSHOTS_MIN, SnapshotInfo};
+use super::{GarbageCollector, GcPolicy, SNAPSHOTS_MIN, SnapshotInfo};
 use crate::bucket::StoreError;
 use crate::object_log::LogListing;
 use crate::read::ReadError;
@@ -25,7 +25,7 @@ pub struct HistorySize {
 }
 
 #[doc(hidden)]
-impl Cleaner {
+impl GarbageCollector {
     /// Deletes the oldest history beyond `bytes`, whatever its age. The newest [`SNAPSHOTS_MIN`] snapshots and the log after
     /// them always stay.
     #[must_use]
@@ -62,7 +62,7 @@ pub(super) fn apply(
     log: &LogListing,
     older: &[(LogIndex, &SnapshotInfo)],
     newest: &SnapshotInfo,
-    policy: &CleanupPolicy,
+    policy: &GcPolicy,
     expired: &mut Vec<LogIndex>,
 ) -> bool {
     let mut kept: Vec<(LogIndex, &SnapshotInfo)> = Vec::new();

@@ -5,7 +5,7 @@ use super::error::FormatError;
 use super::frame::{CRC_BYTES, FRAME_BYTES_MIN, FrameReader, put_frame};
 use super::record::{entry_len, put_entry, put_row, row_len};
 use super::{BODY_BYTES_MAX, COMPRESS_ABOVE_BYTES, HEADER_BYTES_MAX, SCHEMA_VERSION, crc};
-use crate::low_priority::{give_way, in_pieces};
+use crate::low_priority::{in_pieces, yield_point};
 use bytes::Bytes;
 use netsy_api::file::{ChunkInfo, Compression, FileFooter, FileHeader};
 use netsy_api::log::{Entry, Mutation, Row};
@@ -52,13 +52,13 @@ impl BodyWriter {
     }
 
     pub(super) fn entry(&mut self, entry: &Entry) {
-        give_way();
+        yield_point();
         put_frame(&mut self.buf, entry_len(entry), |buf| put_entry(buf, entry));
         self.records += 1;
     }
 
     pub(super) fn row(&mut self, row: &Row) {
-        give_way();
+        yield_point();
         put_frame(&mut self.buf, row_len(row), |buf| put_row(buf, row));
         self.records += 1;
     }
@@ -150,7 +150,7 @@ fn compress_with(context: &mut CCtx<'_>, mut bytes: &[u8], level: i32) -> Result
             break;
         }
         bytes = rest;
-        give_way();
+        yield_point();
     }
     Ok(compressed)
 }
@@ -353,7 +353,7 @@ impl FileReader {
         if self.records == self.records_count() {
             return Ok(None);
         }
-        give_way();
+        yield_point();
         let number = self.records;
         let message = self.frames.next(|| format!("record {number}"), BODY_BYTES_MAX)?;
         self.records += 1;
@@ -456,7 +456,7 @@ fn decompress_to(mut stored: &[u8], body: &mut Vec<u8>) -> std::io::Result<()> {
             return Err(std::io::ErrorKind::UnexpectedEof.into());
         }
         stored = &stored[piece.pos()..];
-        give_way();
+        yield_point();
     }
     Ok(())
 }
@@ -465,7 +465,7 @@ fn decompress_to(mut stored: &[u8], body: &mut Vec<u8>) -> std::io::Result<()> {
 #[cfg(target_os = "linux")]
 mod tests {
     use super::*;
-    use crate::low_priority::with_long_rests;
+    use crate::low_priority::throttled;
 
     /// The calling thread's voluntary context switches, which include its sleeps.
     fn rests() -> i64 {
@@ -482,7 +482,7 @@ mod tests {
         let packed = zstd::bulk::compress(&text, 1).expect("packed");
         assert!(packed.len() < ZSTD_BLOCK_BYTES_MAX);
         let (mut body, before) = (Vec::with_capacity(text.len()), rests());
-        with_long_rests(|| decompress_to(&packed, &mut body)).expect("unpacked");
+        throttled(|| decompress_to(&packed, &mut body)).expect("unpacked");
         // The work takes milliseconds, with a sleep every 250 µs.
         assert!(rests() - before >= 3, "{} sleeps", rests() - before);
         assert!(body == text);

@@ -140,7 +140,7 @@ impl Bucket for MemBucket {
             CreateOutcome::Created(Version::new(version.to_string()))
         })?;
         if self.lose_responses.fetch_sub(1, SeqCst) > 0 {
-            return Err(StoreError::unclear("create", key, "the answer is lost"));
+            return Err(StoreError::outcome_unknown("create", key, "the answer is lost"));
         }
         Ok(outcome)
     }

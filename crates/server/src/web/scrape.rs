@@ -9,7 +9,9 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 use netsy_api::log::AlarmKind;
 use netsy_node::figures::{ElectionEnd, Expiry, Figures, Health, Role};
-use netsy_node::metrics::{CallCounts, CallEnd, KindCounts, Metrics, ObjectKind, SET_ASIDE, StoreMetrics, WritePath};
+use netsy_node::metrics::{
+    CallCounts, CallOutcome, KindCounts, Metrics, ObjectKind, SET_ASIDE, StoreMetrics, WritePath,
+};
 use netsy_node::trace::SPANS;
 use netsy_service::{Service, alarm_name, versions};
 use prometheus::proto::MetricType;
@@ -382,14 +384,14 @@ fn object_storage(store: &StoreMetrics, page: &mut Page) {
     let kinds = || ObjectKind::ALL.into_iter().map(move |kind| (kind.label(), store.of(kind)));
     let (writes, reads, deletes): (Of, Of, Of) = (|of| &of.writes, |of| &of.reads, |of| &of.deletes);
     for (name, help, calls, ends) in [
-        ("netsy_object_storage_writes_total", "Object writes.", writes, CallEnd::OF_WRITES),
-        ("netsy_object_storage_reads_total", "Object reads and lists.", reads, CallEnd::OF_READS),
-        ("netsy_object_storage_deletes_total", "Objects deleted.", deletes, CallEnd::OF_DELETES),
+        ("netsy_object_storage_writes_total", "Object writes.", writes, CallOutcome::OF_WRITES),
+        ("netsy_object_storage_reads_total", "Object reads and lists.", reads, CallOutcome::OF_READS),
+        ("netsy_object_storage_deletes_total", "Objects deleted.", deletes, CallOutcome::OF_DELETES),
     ] {
         page.head(MetricType::COUNTER, name, help);
         for (kind, counts) in kinds() {
             for end in ends {
-                page.sample(&[("kind", kind), ("result", end.label())], calls(counts).ended(*end));
+                page.sample(&[("kind", kind), ("result", end.label())], calls(counts).count_of(*end));
             }
         }
     }

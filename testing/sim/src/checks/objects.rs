@@ -163,7 +163,7 @@ mod tests {
     use netsy_api::ids::{LeaseId, LogIndex, Position, Session, Term, UnixMillis};
     use netsy_objects::format::ChunkMeta;
     use netsy_objects::object_log::{NewChunk, ObjectLog};
-    use netsy_objects::segment::{FoldPolicy, FoldRun, fold};
+    use netsy_objects::segment::{MergePolicy, MergeRun, merge};
     use netsy_protocol::mutant::Mutant;
 
     /// Chunk `n` with entry `n`, or a seal in its place.
@@ -191,16 +191,16 @@ mod tests {
         simulate(Scenario::scripted(1, 1, -1, 0, &[]), mutant, false, |world| async move {
             let process = Process::new(&world, 0);
             let log = ObjectLog::new(buckets(&process).data, CLUSTER_ID);
-            let merge = async move {
+            let merging = async move {
                 for n in 1..=4 {
                     log.create(&chunk(n, false)).await.unwrap();
                 }
                 log.bucket().delete(&keys::chunk(ChunkSeq(3))).await.unwrap();
                 log.create(&chunk(3, true)).await.unwrap();
-                let run = FoldRun { first: ChunkSeq(1), last: ChunkSeq(3), bytes: 0 };
-                fold(&log, run, &FoldPolicy { run_chunks_min: 2, ..FoldPolicy::default() }, &mut vec![]).await
+                let run = MergeRun { first: ChunkSeq(1), last: ChunkSeq(3), bytes: 0 };
+                merge(&log, run, &MergePolicy { run_chunks_min: 2, ..MergePolicy::default() }, &mut vec![]).await
             };
-            assert!(process.run(merge).await.unwrap().is_err());
+            assert!(process.run(merging).await.unwrap().is_err());
             Finding::default()
         })
     }

@@ -86,9 +86,9 @@ impl Client {
         if is_lost || is_late || world.chance(weather.store_unanswered) {
             drop(applied);
             sleep(timeout).await;
-            return Err(StoreError::unclear(op, key, "no response"));
+            return Err(StoreError::outcome_unknown(op, key, "no response"));
         }
-        let result = applied.await.map_err(|_| StoreError::unclear(op, key, "the run has ended"))?;
+        let result = applied.await.map_err(|_| StoreError::outcome_unknown(op, key, "the run has ended"))?;
         self.respond(key).await;
         result
     }

@@ -162,7 +162,7 @@ impl CloudBucket {
         match self.once.put_opts(&path, PutPayload::from_bytes(bytes), options).await {
             Ok(put) => match self.version(put.e_tag, put.version) {
                 Some(version) => Ok(Some(version)),
-                None => Err(StoreError::unclear(op, key, "the store's response to the write has no version")),
+                None => Err(StoreError::outcome_unknown(op, key, "the store's response to the write has no version")),
             },
             Err(e) => match classify_conditional(op, key, &e, &note) {
                 NotWritten::Condition => Ok(None),

@@ -18,7 +18,7 @@ use super::run_blocking;
 use crate::bucket::{
     CreateOutcome, ErrorKind, Listed, Object, Result, StoreError, SwapOutcome, Upload, Version, key_error,
 };
-use crate::low_priority::{self, SLEEP_MIN, give_way, in_pieces, with_sleeps};
+use crate::low_priority::{self, SLEEP_MIN, in_pieces, with_sleeps, yield_point};
 
 /// Bytes of a large object that are written between two syncs.
 const SYNCED_BYTES: usize = 256 << 10;
@@ -119,7 +119,7 @@ fn read_exactly(file: &dyn ReadFile, offset: u64, len: u64) -> io::Result<Bytes>
                 let cut = format!("the file is truncated: {got} of {len} bytes");
                 return Err(io::Error::new(io::ErrorKind::UnexpectedEof, cut));
             }
-            give_way();
+            yield_point();
         }
         Ok(())
     })?;
@@ -218,7 +218,7 @@ pub(crate) fn create(root: &Root, key: &str, bytes: &[u8]) -> Result<CreateOutco
         }
     }
     make_durable(root, &path)
-        .map_err(|e| StoreError::unclear("create", key, format_args!("its directory cannot be synced: {e}")))?;
+        .map_err(|e| StoreError::outcome_unknown("create", key, format_args!("its directory cannot be synced: {e}")))?;
     Ok(CreateOutcome::Created(written.version))
 }
 
@@ -265,7 +265,7 @@ pub(crate) fn swap(
         return Err(plain(e));
     }
     make_durable(root, &path)
-        .map_err(|e| StoreError::unclear("swap", key, format_args!("its directory cannot be synced: {e}")))?;
+        .map_err(|e| StoreError::outcome_unknown("swap", key, format_args!("its directory cannot be synced: {e}")))?;
     Ok(SwapOutcome::Swapped(written.version))
 }
 
@@ -274,7 +274,7 @@ pub(crate) fn delete(root: &Root, keys: &[String], lock_timeout: Duration) -> Re
     for key in keys {
         let path = root.path_of(key);
         // Without the lock, a swap that has passed its comparison could recreate the deleted object.
-        let _lock = root.lock(key, lock_timeout).map_err(|e| StoreError::unclear("delete", key, e))?;
+        let _lock = root.lock(key, lock_timeout).map_err(|e| StoreError::outcome_unknown("delete", key, e))?;
         match root.fs.stat(&path) {
             Ok(stat) if stat.is_dir => continue,
             Err(e) if absent(&e) => continue,
@@ -290,7 +290,7 @@ pub(crate) fn delete(root: &Root, keys: &[String], lock_timeout: Duration) -> Re
         match root.fs.sync_dir(dir) {
             Ok(_) => {}
             Err(e) if absent(&e) => {}
-            Err(e) => return Err(StoreError::unclear("delete", keys[0].as_str(), e)),
+            Err(e) => return Err(StoreError::outcome_unknown("delete", keys[0].as_str(), e)),
         }
     }
     for key in keys {
@@ -425,7 +425,7 @@ impl Upload for FileUpload {
                 moved = root.recreate_dir(dir).and_then(|()| root.fs.replace(&file.path, &path));
             }
             moved.map_err(plain)?;
-            make_durable(&root, &path).map_err(|e| StoreError::unclear("upload", key.as_str(), e))
+            make_durable(&root, &path).map_err(|e| StoreError::outcome_unknown("upload", key.as_str(), e))
         })
         .await
     }
