@@ -1,6 +1,6 @@
 //! Forwarded requests and their responses, multiplexed on one stream by call ID.
 
-use crate::error::{CallError, Lost, NotSent, Outcome, SendError, Unanswered};
+use crate::error::{CallError, Lost, NoResponse, NotSent, Outcome, SendError};
 use crate::handler::{ForwardReply, ForwardRequest, Handler, Remote};
 use crate::inbox::Inbox;
 use crate::outbox::Outbox;
@@ -72,13 +72,13 @@ impl Caller {
             received => received,
         };
         match received {
-            Err(_) => Err(Unanswered::Deadline.into()),
+            Err(_) => Err(NoResponse::Deadline.into()),
             // The sender was dropped with the call table, so the connection has ended.
-            Ok(Err(_)) => Err(Unanswered::Lost(Lost::Closed("the connection was dropped".into())).into()),
+            Ok(Err(_)) => Err(NoResponse::Lost(Lost::Closed("the connection was dropped".into())).into()),
             Ok(Ok(Err(lost))) => {
                 call.sent = false;
                 if self.outbox.is_taken(offset) {
-                    Err(Unanswered::Lost(lost).into())
+                    Err(NoResponse::Lost(lost).into())
                 } else {
                     Err(NotSent::Lost(lost).into())
                 }
@@ -95,7 +95,7 @@ impl Caller {
                     }
                     Some(forwarded::Outcome::Status(status)) => Ok(Outcome::Status(status)),
                     Some(forwarded::Outcome::NotRun(why)) => Err(NotSent::NotRun(why).into()),
-                    None => Err(Unanswered::Malformed.into()),
+                    None => Err(NoResponse::Malformed.into()),
                 }
             }
         }

@@ -108,7 +108,7 @@ pub enum CallError {
     NotSent(#[from] NotSent),
     /// The request was sent and no response arrived. It may have taken effect, or may still do so.
     #[error("sent, outcome unknown: {0}")]
-    Unknown(#[from] Unanswered),
+    Unknown(#[from] NoResponse),
 }
 
 /// Why a call was not sent, or was not executed.
@@ -138,7 +138,7 @@ pub enum NotSent {
 
 /// Why a call that was sent has no response.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum Unanswered {
+pub enum NoResponse {
     /// The connection broke.
     #[error("{0}")]
     Lost(Lost),
@@ -149,6 +149,9 @@ pub enum Unanswered {
     #[error("the response cannot be decoded")]
     Malformed,
 }
+
+/// Deprecated: the former name of [`NoResponse`].
+pub use self::NoResponse as Unanswered;
 
 /// Why a message cannot be queued.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]

@@ -5,9 +5,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::AsyncWrite;
 
-/// The sizes of a [`Gathered`] write buffer, in bytes.
+/// The sizes of a [`WriteBuffer`], in bytes.
 #[derive(Clone, Copy, Debug)]
-pub struct Gathering {
+pub struct WriteBufferSizes {
     /// A buffer of this size is written without waiting for more.
     pub write: usize,
     /// The buffer accepts no more once it reaches this size while the socket is blocked.
@@ -16,25 +16,31 @@ pub struct Gathering {
     pub kept_max: usize,
 }
 
+/// Deprecated: the former name of [`WriteBufferSizes`].
+pub use self::WriteBufferSizes as Gathering;
+
 /// A socket with a write buffer. Methods that write call `wrote` with the size of each write to the socket.
 #[derive(Debug)]
-pub struct Gathered<S> {
+pub struct WriteBuffer<S> {
     /// The socket. Read from it directly, but write only through the buffer.
     pub socket: S,
-    sizes: Gathering,
+    sizes: WriteBufferSizes,
     out: Vec<u8>,
     sent: usize,
     /// The socket may still be buffering written data, as TLS does while the underlying socket is blocked.
     unflushed: bool,
 }
 
-impl<S> Gathered<S> {
+/// Deprecated: the former name of [`WriteBuffer`].
+pub use self::WriteBuffer as Gathered;
+
+impl<S> WriteBuffer<S> {
     /// Wraps `socket` with an empty buffer.
-    pub fn new(socket: S, sizes: Gathering) -> Self {
+    pub fn new(socket: S, sizes: WriteBufferSizes) -> Self {
         Self { socket, sizes, out: Vec::new(), sent: 0, unflushed: false }
     }
 
-    /// Whether [`poll_empty`](Self::poll_empty) has work to do: buffered bytes, or written ones that are not flushed.
+    /// Whether [`poll_drain`](Self::poll_drain) has work to do: buffered bytes, or written ones that are not flushed.
     #[inline]
     pub fn has_pending(&self) -> bool {
         self.pending() > 0 || self.unflushed
@@ -52,12 +58,18 @@ impl<S> Gathered<S> {
         self.pending() >= self.sizes.held_max
     }
 
-    /// Reserves a total capacity of `room` bytes in one allocation, unless the capacity already reaches `write`.
+    /// Reserves a total capacity of `capacity` bytes in one allocation, unless the capacity already reaches `write`.
     #[inline]
-    pub fn make_room(&mut self, room: usize) {
+    pub fn reserve(&mut self, capacity: usize) {
         if self.out.capacity() < self.sizes.write {
-            self.out.reserve_exact(room.saturating_sub(self.out.len()));
+            self.out.reserve_exact(capacity.saturating_sub(self.out.len()));
         }
+    }
+
+    /// The former name of [`reserve`](Self::reserve).
+    #[deprecated(note = "renamed to `reserve`")]
+    pub fn make_room(&mut self, capacity: usize) {
+        self.reserve(capacity);
     }
 
     /// Appends `bytes` even if the buffer is full. Use it only for small amounts.
@@ -66,10 +78,10 @@ impl<S> Gathered<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> Gathered<S> {
+impl<S: AsyncWrite + Unpin> WriteBuffer<S> {
     /// Buffers a prefix of `bytes` and returns its length. If the buffer has reached `write`, it is written first.
     #[inline]
-    pub fn poll_take(
+    pub fn poll_buffer(
         &mut self,
         cx: &mut Context<'_>,
         bytes: &[u8],
@@ -91,8 +103,19 @@ impl<S: AsyncWrite + Unpin> Gathered<S> {
         Poll::Ready(Ok(taken.len()))
     }
 
+    /// The former name of [`poll_buffer`](Self::poll_buffer).
+    #[deprecated(note = "renamed to `poll_buffer`")]
+    pub fn poll_take(
+        &mut self,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+        wrote: impl FnMut(usize),
+    ) -> Poll<io::Result<usize>> {
+        self.poll_buffer(cx, bytes, wrote)
+    }
+
     /// Writes and flushes everything, then frees a large buffer.
-    pub fn poll_empty(&mut self, cx: &mut Context<'_>, wrote: impl FnMut(usize)) -> Poll<io::Result<()>> {
+    pub fn poll_drain(&mut self, cx: &mut Context<'_>, wrote: impl FnMut(usize)) -> Poll<io::Result<()>> {
         ready!(self.poll_write_out(cx, wrote))?;
         if self.out.capacity() > self.sizes.kept_max {
             self.out = Vec::new();
@@ -100,9 +123,15 @@ impl<S: AsyncWrite + Unpin> Gathered<S> {
         Poll::Ready(Ok(()))
     }
 
-    /// Like [`poll_empty`](Self::poll_empty), then shuts the socket down.
+    /// The former name of [`poll_drain`](Self::poll_drain).
+    #[deprecated(note = "renamed to `poll_drain`")]
+    pub fn poll_empty(&mut self, cx: &mut Context<'_>, wrote: impl FnMut(usize)) -> Poll<io::Result<()>> {
+        self.poll_drain(cx, wrote)
+    }
+
+    /// Like [`poll_drain`](Self::poll_drain), then shuts the socket down.
     pub fn poll_shutdown(&mut self, cx: &mut Context<'_>, wrote: impl FnMut(usize)) -> Poll<io::Result<()>> {
-        ready!(self.poll_empty(cx, wrote))?;
+        ready!(self.poll_drain(cx, wrote))?;
         Pin::new(&mut self.socket).poll_shutdown(cx)
     }
 
@@ -129,19 +158,19 @@ mod tests {
     use super::*;
     use std::task::Waker;
 
-    /// A socket that accepts `room` bytes and then blocks.
+    /// A socket that accepts `capacity` bytes and then blocks.
     struct Narrow {
-        room: usize,
+        capacity: usize,
         got: Vec<u8>,
     }
 
     impl AsyncWrite for Narrow {
         fn poll_write(mut self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-            let n = bytes.len().min(self.room);
+            let n = bytes.len().min(self.capacity);
             if n == 0 {
                 return Poll::Pending;
             }
-            self.room -= n;
+            self.capacity -= n;
             self.got.extend_from_slice(&bytes[..n]);
             Poll::Ready(Ok(n))
         }
@@ -157,23 +186,23 @@ mod tests {
 
     #[test]
     fn bytes_are_written_in_order_and_the_buffer_is_bounded() {
-        let sizes = Gathering { write: 10, held_max: 25, kept_max: 8 };
-        let mut socket = Gathered::new(Narrow { room: 0, got: vec![] }, sizes);
+        let sizes = WriteBufferSizes { write: 10, held_max: 25, kept_max: 8 };
+        let mut socket = WriteBuffer::new(Narrow { capacity: 0, got: vec![] }, sizes);
         let cx = &mut Context::from_waker(Waker::noop());
         let (all, mut taken, mut reported): (Vec<u8>, _, _) = ((0..=255).collect(), 0, 0);
         while taken < all.len() {
-            match socket.poll_take(cx, &all[taken..], |n| reported += n) {
+            match socket.poll_buffer(cx, &all[taken..], |n| reported += n) {
                 Poll::Ready(n) => taken += n.expect("no error"),
                 Poll::Pending => {
                     assert!(socket.is_full(), "{} bytes are pending", socket.pending());
-                    socket.socket.room += 7;
+                    socket.socket.capacity += 7;
                 }
             }
             assert!(socket.pending() < 25 + 10, "{} bytes are pending", socket.pending());
         }
-        assert!(socket.poll_empty(cx, |n| reported += n).is_pending());
-        socket.socket.room = 1_000;
-        assert!(socket.poll_empty(cx, |n| reported += n).is_ready());
+        assert!(socket.poll_drain(cx, |n| reported += n).is_pending());
+        socket.socket.capacity = 1_000;
+        assert!(socket.poll_drain(cx, |n| reported += n).is_ready());
         assert_eq!((socket.pending(), socket.out.capacity(), socket.socket.got, reported), (0, 0, all, 256));
     }
 }

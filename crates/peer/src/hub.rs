@@ -4,7 +4,7 @@ use crate::config::PeerConfig;
 use crate::error::{DialError, Lost};
 use crate::handler::{Direction, Handler, LocalNode, PeerEvent};
 use crate::link::Link;
-use crate::seldom::Seldom;
+use crate::seldom::LogRateLimit;
 use crate::tls::PeerTls;
 use crate::traffic::Traffic;
 use netsy_api::ids::NodeId;
@@ -24,7 +24,7 @@ pub(crate) struct Hub {
     pub(crate) handler: Arc<dyn Handler>,
     pub(crate) tls: Option<PeerTls>,
     /// Rate-limits the logging of failed TLS and HTTP/2 handshakes.
-    pub(crate) refusals: Seldom,
+    pub(crate) refusals: LogRateLimit,
     slots: RwLock<BTreeMap<NodeId, Arc<Slot>>>,
     next_link: AtomicU64,
     /// The reason to give to peers, set once this node is shutting down.
@@ -107,7 +107,7 @@ impl Hub {
             config,
             handler,
             tls,
-            refusals: Seldom::default(),
+            refusals: LogRateLimit::default(),
             slots: RwLock::new(BTreeMap::new()),
             next_link: AtomicU64::new(1),
             stopping: watch::channel(None).0,

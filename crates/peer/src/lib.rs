@@ -44,16 +44,16 @@ pub mod witness_wire;
 
 pub use config::PeerConfig;
 pub use describe::describe;
-pub use error::{CallError, DialError, Lost, NotSent, Outcome, SendError, StartError, Unanswered};
-pub use gathered::{Gathered, Gathering};
+pub use error::{CallError, DialError, Lost, NoResponse, NotSent, Outcome, SendError, StartError, Unanswered};
+pub use gathered::{Gathered, Gathering, WriteBuffer, WriteBufferSizes};
 pub use handler::{Direction, ForwardReply, ForwardRequest, Handler, LocalNode, PeerEvent, Remote};
 pub use identity::{CLIENT_NAME_BYTES_MAX, Identity, InvalidIdentity, Role, SCHEME};
-pub use newcomers::{Newcomer, Newcomers};
+pub use newcomers::{Newcomer, Newcomers, PendingHandshake, PendingHandshakes};
 pub use peers::{Peer, Peers};
 pub use replicate::{
     EncodedEntries, FollowerStream, FrameReceiver, FrameSender, FrameStream, PrimaryStream, append_frame,
     decode_entries,
 };
-pub use seldom::Seldom;
+pub use seldom::{LogRateLimit, Seldom};
 pub use traffic::Traffic;
 pub use version::{VERSION_MAX, VERSION_MIN, Versions};

@@ -12,10 +12,10 @@ use crate::identity::Identity;
 use crate::inbox::Inbox;
 use crate::link::{CALLS_PATH, CLUSTER_UID_HEADER, DESCRIBE_PATH, Link, REPLICATE_PATH, SESSION_PATH};
 use crate::net::{Connection, Listeners, Socket};
-use crate::newcomers::{Newcomer, Newcomers};
+use crate::newcomers::{PendingHandshake, PendingHandshakes};
 use crate::outbox::{Outbox, pump};
 use crate::replicate::{Body, FollowerStream};
-use crate::seldom::Seldom;
+use crate::seldom::LogRateLimit;
 use crate::session::{no_hello, receive, stopping, validate_hello};
 use crate::socket::prepare;
 use crate::tasks::Tasks;
@@ -48,7 +48,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) async fn run(hub: Arc<Hub>, listeners: Listeners) {
     let mut stopping = hub.stopping.subscribe();
     let mut connections = JoinSet::new();
-    let (newcomers, full) = (Newcomers::default(), Seldom::default());
+    let (pending_handshakes, full) = (PendingHandshakes::default(), LogRateLimit::default());
     loop {
         let accepted = tokio::select! {
             biased;
@@ -64,8 +64,8 @@ pub(crate) async fn run(hub: Arc<Hub>, listeners: Listeners) {
             Ok(connection) => {
                 let addr = connection.remote;
                 let is_full = connections.len() >= hub.config.connections_max;
-                let refused = is_full && !newcomers.dismiss_first();
-                if is_full && let Some(not_logged) = full.not_logged() {
+                let refused = is_full && !pending_handshakes.evict_oldest();
+                if is_full && let Some(not_logged) = full.allow() {
                     tracing::warn!(
                         event = "peer_connections_full",
                         %addr,
@@ -76,7 +76,11 @@ pub(crate) async fn run(hub: Arc<Hub>, listeners: Listeners) {
                     );
                 }
                 if !refused {
-                    connections.spawn(netsy_runtime::schedulable(serve(hub.clone(), connection, newcomers.add())));
+                    connections.spawn(netsy_runtime::schedulable(serve(
+                        hub.clone(),
+                        connection,
+                        pending_handshakes.add(),
+                    )));
                 }
             }
             Err(error) => {
@@ -87,7 +91,7 @@ pub(crate) async fn run(hub: Arc<Hub>, listeners: Listeners) {
     }
     drop(listeners);
     // Evict unfinished handshakes, or shutdown would wait for their timeout.
-    while newcomers.dismiss_first() {}
+    while pending_handshakes.evict_oldest() {}
     while let Some(ended) = connections.join_next().await {
         log_panic(ended);
     }
@@ -103,13 +107,13 @@ fn log_panic(ended: Result<(), tokio::task::JoinError>) {
     }
 }
 
-async fn serve(hub: Arc<Hub>, connection: Connection, newcomer: Newcomer) {
+async fn serve(hub: Arc<Hub>, connection: Connection, pending: PendingHandshake) {
     let addr = connection.remote;
     let deadline = Instant::now() + hub.config.greeting_timeout;
     let handshaken = tokio::select! {
         biased;
         handshaken = timeout_at(deadline, accept_handshake(&hub, connection)) => handshaken,
-        () = newcomer.dismissed() => Ok(Err(io::Error::other("evicted by a newer connection"))),
+        () = pending.evicted() => Ok(Err(io::Error::other("evicted by a newer connection"))),
     };
     let stops = hub.stopping.borrow().is_some();
     match handshaken {
@@ -122,7 +126,7 @@ async fn serve(hub: Arc<Hub>, connection: Connection, newcomer: Newcomer) {
             tracing::debug!(%addr, %error, "a connection to the peer port did not speak HTTP/2");
         }
         Ok(Err(error)) => {
-            if let Some(not_logged) = hub.refusals.not_logged() {
+            if let Some(not_logged) = hub.refusals.allow() {
                 tracing::warn!(
                     event = "peer_connection_refused",
                     %addr,
@@ -132,7 +136,7 @@ async fn serve(hub: Arc<Hub>, connection: Connection, newcomer: Newcomer) {
                 );
             }
         }
-        Ok(Ok(handshaken)) => drive(hub, handshaken, addr, deadline, newcomer).await,
+        Ok(Ok(handshaken)) => drive(hub, handshaken, addr, deadline, pending).await,
     }
 }
 
@@ -176,7 +180,7 @@ async fn drive(
     (wire, h2, identity): Handshaken,
     addr: SocketAddr,
     deadline: Instant,
-    newcomer: Newcomer,
+    pending: PendingHandshake,
 ) {
     let tasks = Tasks::new();
     let session = Outbox::new(hub.config.backlog_bytes_max, hub.config.message_bytes_max);
@@ -188,7 +192,7 @@ async fn drive(
         identity,
         addr,
         deadline,
-        newcomer,
+        pending,
         state: Mutex::new(State::default()),
     });
     let accept: Accept = {
@@ -210,7 +214,7 @@ async fn drive(
         biased;
         ended = AssertUnwindSafe(driver.run(|_| ())).catch_unwind() => ended,
         // Skip the graceful close, which takes time.
-        () = accepting.newcomer.dismissed() => Ok(evicted()),
+        () = accepting.pending.evicted() => Ok(evicted()),
     };
     let lost = match ended {
         Ok(lost) => lost,
@@ -253,7 +257,7 @@ struct Accepting {
     addr: SocketAddr,
     deadline: Instant,
     /// Keeps the connection evictable until its Hello is accepted.
-    newcomer: Newcomer,
+    pending: PendingHandshake,
     state: Mutex<State>,
 }
 
@@ -389,7 +393,7 @@ impl Accepting {
             );
             return self.tasks.end(Lost::Closed("too many nodes".into()));
         };
-        if !self.newcomer.stays() {
+        if !self.pending.complete() {
             return self.tasks.end(evicted());
         }
         let remote = Arc::new(remote);

@@ -10,7 +10,10 @@ use tokio::sync::Notify;
 
 /// One port's connections with a pending handshake. Clones share the set.
 #[derive(Clone, Debug, Default)]
-pub struct Newcomers(Arc<Mutex<Inner>>);
+pub struct PendingHandshakes(Arc<Mutex<Inner>>);
+
+/// Deprecated: the former name of [`PendingHandshakes`].
+pub use self::PendingHandshakes as Newcomers;
 
 #[derive(Debug, Default)]
 struct Inner {
@@ -18,46 +21,68 @@ struct Inner {
     waiting: BTreeMap<u64, Arc<Notify>>,
 }
 
-impl Newcomers {
+impl PendingHandshakes {
     /// Registers a connection until it is dropped or completes its handshake.
-    pub fn add(&self) -> Newcomer {
+    pub fn add(&self) -> PendingHandshake {
         let mut inner = self.0.lock();
         let (number, dismissed) = (inner.next, Arc::new(Notify::new()));
         inner.next += 1;
         inner.waiting.insert(number, dismissed.clone());
-        Newcomer { all: self.clone(), number, dismissed }
+        PendingHandshake { all: self.clone(), number, dismissed }
     }
 
     /// Evicts the oldest connection. Returns false if there is none.
-    pub fn dismiss_first(&self) -> bool {
+    pub fn evict_oldest(&self) -> bool {
         let first = self.0.lock().waiting.pop_first();
         first.inspect(|(_, dismissed)| dismissed.notify_one()).is_some()
+    }
+
+    /// The former name of [`evict_oldest`](Self::evict_oldest).
+    #[deprecated(note = "renamed to `evict_oldest`")]
+    pub fn dismiss_first(&self) -> bool {
+        self.evict_oldest()
     }
 }
 
 /// A connection with a pending handshake.
 #[derive(Debug)]
-pub struct Newcomer {
-    all: Newcomers,
+pub struct PendingHandshake {
+    all: PendingHandshakes,
     number: u64,
     dismissed: Arc<Notify>,
 }
 
-impl Newcomer {
+/// Deprecated: the former name of [`PendingHandshake`].
+pub use self::PendingHandshake as Newcomer;
+
+impl PendingHandshake {
     /// Completes when the connection is evicted. It must then close immediately.
-    pub async fn dismissed(&self) {
+    pub async fn evicted(&self) {
         self.dismissed.notified().await;
+    }
+
+    /// The former name of [`evicted`](Self::evicted).
+    #[deprecated(note = "renamed to `evicted`")]
+    pub async fn dismissed(&self) {
+        self.evicted().await;
     }
 
     /// Marks the handshake as complete, which protects the connection from eviction. Returns false if it was already
     /// evicted.
     #[must_use]
-    pub fn stays(&self) -> bool {
+    pub fn complete(&self) -> bool {
         self.all.0.lock().waiting.remove(&self.number).is_some()
+    }
+
+    /// The former name of [`complete`](Self::complete).
+    #[deprecated(note = "renamed to `complete`")]
+    #[must_use]
+    pub fn stays(&self) -> bool {
+        self.complete()
     }
 }
 
-impl Drop for Newcomer {
+impl Drop for PendingHandshake {
     fn drop(&mut self) {
         self.all.0.lock().waiting.remove(&self.number);
     }
@@ -70,15 +95,15 @@ mod tests {
 
     #[test]
     fn the_oldest_pending_handshake_is_evicted_and_a_completed_one_is_not() {
-        let newcomers = Newcomers::default();
-        let [known, first, second, gone] = [(); 4].map(|()| newcomers.add());
-        assert!(known.stays());
-        assert!(newcomers.dismiss_first());
-        let dismissed = [&known, &first, &second].map(|one| one.dismissed().now_or_never().is_some());
+        let pending_handshakes = PendingHandshakes::default();
+        let [known, first, second, gone] = [(); 4].map(|()| pending_handshakes.add());
+        assert!(known.complete());
+        assert!(pending_handshakes.evict_oldest());
+        let dismissed = [&known, &first, &second].map(|one| one.evicted().now_or_never().is_some());
         assert_eq!(dismissed, [false, true, false]);
-        assert!(!first.stays());
+        assert!(!first.complete());
         drop(gone);
-        assert!(newcomers.dismiss_first());
-        assert!(!newcomers.dismiss_first());
+        assert!(pending_handshakes.evict_oldest());
+        assert!(!pending_handshakes.evict_oldest());
     }
 }

@@ -68,8 +68,14 @@ impl<Out: Message> FrameSender<Out> {
     }
 
     /// Completes when at least half of the queue is free, or the stream has ended.
-    pub async fn room(&self) {
+    pub async fn wait_for_space(&self) {
         self.outbox.wait_for_space().await;
+    }
+
+    /// The former name of [`wait_for_space`](Self::wait_for_space).
+    #[deprecated(note = "renamed to `wait_for_space`")]
+    pub async fn room(&self) {
+        self.wait_for_space().await;
     }
 
     /// The number of queued bytes.

@@ -9,7 +9,10 @@ const EVERY: Duration = Duration::from_secs(1);
 
 /// A log rate limiter that allows one line per second and counts the suppressed ones.
 #[derive(Debug, Default)]
-pub struct Seldom(Mutex<State>);
+pub struct LogRateLimit(Mutex<State>);
+
+/// Deprecated: the former name of [`LogRateLimit`].
+pub use self::LogRateLimit as Seldom;
 
 #[derive(Debug, Default)]
 struct State {
@@ -17,10 +20,16 @@ struct State {
     suppressed: u64,
 }
 
-impl Seldom {
+impl LogRateLimit {
     /// Returns `None` if this line must be suppressed, or else the number suppressed since the last one.
-    pub fn not_logged(&self) -> Option<u64> {
+    pub fn allow(&self) -> Option<u64> {
         self.allow_at(Instant::now())
+    }
+
+    /// The former name of [`allow`](Self::allow).
+    #[deprecated(note = "renamed to `allow`")]
+    pub fn not_logged(&self) -> Option<u64> {
+        self.allow()
     }
 
     fn allow_at(&self, now: Instant) -> Option<u64> {
@@ -40,8 +49,8 @@ mod tests {
 
     #[test]
     fn one_line_per_second_is_logged_with_the_suppressed_count() {
-        let (seldom, begin) = (Seldom::default(), Instant::now());
-        let at = |ms| seldom.allow_at(begin + Duration::from_millis(ms));
+        let (limit, begin) = (LogRateLimit::default(), Instant::now());
+        let at = |ms| limit.allow_at(begin + Duration::from_millis(ms));
         let results = [0, 1, 999, 1000, 1001, 5000].map(at);
         assert_eq!(results, [Some(0), None, None, Some(2), None, Some(1)]);
     }

@@ -4,7 +4,7 @@
 //! call. System calls and wake-ups are most of a small message's cost. The HTTP/2 library fills the buffer and the
 //! driver drains it in the same task, so the lock is never contended.
 
-use crate::gathered::{Gathered, Gathering};
+use crate::gathered::{WriteBuffer, WriteBufferSizes};
 use crate::traffic::Counted;
 use parking_lot::Mutex;
 use std::io;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-const SIZES: Gathering = Gathering { write: 64 << 10, held_max: 256 << 10, kept_max: 128 << 10 };
+const SIZES: WriteBufferSizes = WriteBufferSizes { write: 64 << 10, held_max: 256 << 10, kept_max: 128 << 10 };
 
 /// Handle to the wrapped socket; clones are the same socket.
 pub(crate) struct Wire<S>(Arc<Mutex<Inner<S>>>);
@@ -25,7 +25,7 @@ impl<S> Clone for Wire<S> {
 }
 
 struct Inner<S> {
-    socket: Gathered<S>,
+    socket: WriteBuffer<S>,
     reads: u64,
     counted: Counted,
 }
@@ -33,7 +33,7 @@ struct Inner<S> {
 impl<S> Wire<S> {
     pub(crate) fn new(stream: S) -> Self {
         let counted = Counted::default();
-        Self(Arc::new(Mutex::new(Inner { socket: Gathered::new(stream, SIZES), reads: 0, counted })))
+        Self(Arc::new(Mutex::new(Inner { socket: WriteBuffer::new(stream, SIZES), reads: 0, counted })))
     }
 
     /// The connection's traffic counters.
@@ -51,7 +51,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
     /// Writes out what is buffered.
     pub(crate) fn poll_drain(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Inner { socket, counted, .. } = &mut *self.0.lock();
-        socket.poll_empty(cx, |sent| counted.sent(sent))
+        socket.poll_drain(cx, |sent| counted.sent(sent))
     }
 }
 
@@ -69,7 +69,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Wire<S> {
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Wire<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let Inner { socket, counted, .. } = &mut *self.0.lock();
-        socket.poll_take(cx, bytes, |sent| counted.sent(sent))
+        socket.poll_buffer(cx, bytes, |sent| counted.sent(sent))
     }
 
     /// Does nothing, so that writes coalesce. The driver drains the buffer.

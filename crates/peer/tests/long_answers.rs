@@ -8,7 +8,7 @@ use netsy_api::peer::{
     CallRequest, CallResponse, Forward, Forwarded, SessionFrame, Welcome, call_request, call_response, forwarded,
     session_frame,
 };
-use netsy_peer::{CallError, Direction, ForwardReply, Outcome, PeerConfig, Unanswered, VERSION_MAX};
+use netsy_peer::{CallError, Direction, ForwardReply, NoResponse, Outcome, PeerConfig, VERSION_MAX};
 use std::time::Duration;
 use support::raw::{self, RawClient, framed, hello, hello_frame};
 use support::{ForwardFn, Setup, TestNode, node_id, quiet, request, whole};
@@ -135,6 +135,6 @@ async fn a_response_that_starts_before_the_deadline_is_awaited() {
     let mut late = request("/s/m", b"");
     late.deadline = Instant::now() + Duration::from_secs(2);
     let outcome = peer.forward(late).await;
-    assert!(!matches!(outcome, Err(CallError::Unknown(Unanswered::Deadline))));
+    assert!(!matches!(outcome, Err(CallError::Unknown(NoResponse::Deadline))));
     assert!(matches!(&outcome, Ok(Outcome::Answer { begin, rest }) if begin.len() == PART_BYTES && *rest == ["end"]));
 }

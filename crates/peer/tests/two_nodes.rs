@@ -10,8 +10,8 @@ use netsy_api::peer::{
     Append, CallStatus, Follow, NotRun, PrimaryFrame, Receipt, ReplicaFrame, not_run, primary_frame, replica_frame,
 };
 use netsy_peer::{
-    CallError, Direction, EncodedEntries, ForwardReply, Lost, NotSent, Outcome, PeerConfig, PeerEvent, SendError,
-    Unanswered, VERSION_MAX, append_frame, decode_entries,
+    CallError, Direction, EncodedEntries, ForwardReply, Lost, NoResponse, NotSent, Outcome, PeerConfig, PeerEvent,
+    SendError, VERSION_MAX, append_frame, decode_entries,
 };
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -208,7 +208,9 @@ async fn a_replica_that_does_not_read_blocks_only_its_own_stream() {
                         match stream.sender.try_append(&head, &batch) {
                             Ok(()) => count += 1,
                             Err(SendError::Full) => {
-                                let _ = tokio::time::timeout(Duration::from_millis(300), stream.sender.room()).await;
+                                let _ =
+                                    tokio::time::timeout(Duration::from_millis(300), stream.sender.wait_for_space())
+                                        .await;
                                 if stream.sender.try_append(&head, &batch).is_err() {
                                     break;
                                 }
@@ -395,7 +397,7 @@ async fn calls_are_cancelled_at_their_deadline_or_when_dropped() {
         let peer = a.peer(&b);
         let mut late = request("/s/m", b"");
         late.deadline = Instant::now() + Duration::from_millis(50);
-        assert_eq!(peer.forward(late).await, Err(CallError::Unknown(Unanswered::Deadline)));
+        assert_eq!(peer.forward(late).await, Err(CallError::Unknown(NoResponse::Deadline)));
         watched.until(1, 1).await;
         let mut too_late = request("/s/m", b"");
         too_late.deadline = Instant::now();
@@ -529,7 +531,7 @@ async fn a_crash_is_noticed_at_once_and_sent_calls_have_an_unknown_outcome() {
             .await;
         assert!(matches!(lost, Lost::Broken(_)), "{lost:?}");
         let outcome = call.await.expect("no panic");
-        assert!(matches!(outcome, Err(CallError::Unknown(Unanswered::Lost(Lost::Broken(_))))), "{outcome:?}");
+        assert!(matches!(outcome, Err(CallError::Unknown(NoResponse::Lost(Lost::Broken(_))))), "{outcome:?}");
         let outcome = peer.forward(request("/s/m", b"")).await;
         assert_eq!(outcome, Err(CallError::NotSent(NotSent::NotConnected)));
         assert!(peer.follow().await.is_err());
@@ -574,7 +576,7 @@ async fn a_graceful_stop_sends_a_goodbye() {
             assert_eq!(lost, Lost::Goodbye("maintenance".into()));
         }
         let outcome = call.await.expect("no panic");
-        assert!(matches!(outcome, Err(CallError::Unknown(Unanswered::Lost(Lost::Goodbye(_))) | CallError::NotSent(_))));
+        assert!(matches!(outcome, Err(CallError::Unknown(NoResponse::Lost(Lost::Goodbye(_))) | CallError::NotSent(_))));
     })
     .await;
 }
@@ -603,7 +605,7 @@ async fn the_keepalive_closes_a_silent_connection() {
     assert!(round_trip().await + round_trip().await > Duration::ZERO);
     // An idle connection is kept.
     tokio::time::sleep(Duration::from_millis(1000)).await;
-    assert!(a.peer(&b).can_ask());
+    assert!(a.peer(&b).can_request());
     swallow.store(true, Ordering::SeqCst);
     for node in [&a, &b] {
         let lost = node
@@ -699,14 +701,14 @@ async fn a_node_removed_from_the_addresses_is_no_longer_dialed() {
         .await;
     assert!(matches!(lost, Lost::Goodbye(_)), "no crash: {lost:?}");
     a.event(|event| matches!(event, PeerEvent::Down { last: true, .. }).then_some(())).await;
-    assert!(!peer.can_ask());
+    assert!(!peer.can_request());
     // Dialing resumes, and the earlier handle still works. The node's own address is ignored.
     a.peers.set_addresses([
         (b.id.clone(), format!("http://{}/", b.peers.addr())),
         (a.id.clone(), a.peers.addr().to_string()),
     ]);
     a.up(Direction::Outgoing).await;
-    assert!(peer.can_ask());
+    assert!(peer.can_request());
     assert_eq!(a.peers.connected().len(), 1);
 }
 
@@ -725,5 +727,5 @@ async fn a_frame_of_unknown_kind_is_delivered_and_keeps_the_connection() {
     let mut stream = a.peer(&b).follow().await.expect("connected");
     stream.sender.try_send(&follow()).expect("room");
     assert_eq!(stream.receiver.next().await, Ok(Some(PrimaryFrame { kind: None })));
-    assert!(a.peer(&b).can_ask());
+    assert!(a.peer(&b).can_request());
 }

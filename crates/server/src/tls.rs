@@ -3,7 +3,7 @@
 use crate::endpoint::{Security, Tls};
 use crate::transport::handshake::Handshake;
 use crate::transport::listener::{Accepted, Acceptor};
-use netsy_peer::Seldom;
+use netsy_peer::LogRateLimit;
 use netsy_peer::net::{Connection, Socket, Stream};
 use netsy_peer::tls::{ClientTls, Presented};
 use netsy_service::Certificate;
@@ -20,7 +20,7 @@ const TLS_HANDSHAKE_RECORD: u8 = 0x16;
 #[derive(Clone)]
 pub struct Mutual {
     tls: ClientTls,
-    refusals: Arc<Seldom>,
+    refusals: Arc<LogRateLimit>,
 }
 
 impl Mutual {
@@ -44,12 +44,12 @@ impl Acceptor for Mutual {
 /// Applies to each connection the [`Security`] of the listener that accepted it.
 pub(crate) struct PerListener {
     security: Vec<Security>,
-    refusals: Seldom,
+    refusals: LogRateLimit,
 }
 
 impl PerListener {
     pub(crate) fn new(security: Vec<Security>) -> Self {
-        Self { security, refusals: Seldom::default() }
+        Self { security, refusals: LogRateLimit::default() }
     }
 
     /// Whether every client has a certificate. Members in etcd mode may differ in their flags, so they never promise it.
@@ -88,8 +88,8 @@ async fn starts_tls(stream: &Stream) -> io::Result<bool> {
     Ok(first == [TLS_HANDSHAKE_RECORD])
 }
 
-fn log_refusal(refusals: &Seldom, addr: Option<SocketAddr>, error: &io::Error) {
-    let Some(not_logged) = refusals.not_logged() else { return };
+fn log_refusal(refusals: &LogRateLimit, addr: Option<SocketAddr>, error: &io::Error) {
+    let Some(not_logged) = refusals.allow() else { return };
     let addr = addr.map(|addr| addr.to_string()).unwrap_or_default();
     tracing::warn!(event = "client_refused", addr, %error, not_logged, "client TLS handshake failed");
 }

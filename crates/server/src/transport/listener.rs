@@ -8,7 +8,7 @@ use super::wire::Wire;
 use super::{Routes, accept_queue};
 use crate::metrics::{ConnectionGauge, Traffic};
 use netsy_peer::net::{Connection, Listener, Listeners, Stream};
-use netsy_peer::{Identity, Newcomer, Newcomers, Seldom};
+use netsy_peer::{Identity, LogRateLimit, PendingHandshake, PendingHandshakes};
 use socket2::{SockRef, TcpKeepalive};
 use std::future::{Future, poll_fn};
 use std::io;
@@ -74,7 +74,7 @@ pub(crate) struct Listening<R, A> {
     pub(crate) routes: Arc<R>,
     pub(crate) acceptor: A,
     pub(crate) limits: ConnectionLimits,
-    /// At this limit, a new connection evicts one of the [`Newcomers`], or else is closed immediately.
+    /// At this limit, a new connection evicts one of the [`PendingHandshakes`], or else is closed immediately.
     pub(crate) connections_max: usize,
     /// Whether connections stay evictable after their handshake. For ports with unauthenticated clients and short
     /// requests.
@@ -103,10 +103,10 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
         // after a GOAWAY is refused immediately.
         let (leave, leaving) = watch::channel(false);
         let mut tasks = JoinSet::new();
-        let (newcomers, full) = (Newcomers::default(), Seldom::default());
+        let (newcomers, full) = (PendingHandshakes::default(), LogRateLimit::default());
         let admission = Admission { newcomers, full, leaving };
         {
-            let accept_failures = Seldom::default();
+            let accept_failures = LogRateLimit::default();
             let mut over = pin!(this.over(&listeners, &mut drain));
             loop {
                 let accepted = tokio::select! {
@@ -125,7 +125,7 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
                         debug!(%error, "a connection closed before it was accepted")
                     }
                     Err(error) => {
-                        if accept_failures.not_logged().is_some() {
+                        if accept_failures.allow().is_some() {
                             warn!(
                                 event = "accept_failed",
                                 %error,
@@ -181,8 +181,8 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
     fn admit(self: Arc<Self>, tasks: &mut JoinSet<()>, admission: &Admission, connection: Connection) {
         let Admission { newcomers, full, leaving } = admission;
         let is_full = tasks.len() >= self.connections_max;
-        let refused = is_full && !newcomers.dismiss_first();
-        if is_full && let Some(not_logged) = full.not_logged() {
+        let refused = is_full && !newcomers.evict_oldest();
+        if is_full && let Some(not_logged) = full.allow() {
             warn!(
                 event = "connections_full",
                 addr = %connection.remote,
@@ -199,14 +199,24 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
         }
     }
 
-    async fn connection(self: Arc<Self>, connection: Connection, newcomer: Newcomer, drain: watch::Receiver<bool>) {
+    async fn connection(
+        self: Arc<Self>,
+        connection: Connection,
+        newcomer: PendingHandshake,
+        drain: watch::Receiver<bool>,
+    ) {
         let (_open, peer) = (self.connections.open(), connection.remote);
         if let Err(error) = self.serve(connection, &newcomer, drain).await {
             debug!(addr = %peer, %error, "connection ended");
         }
     }
 
-    async fn serve(&self, connection: Connection, newcomer: &Newcomer, drain: watch::Receiver<bool>) -> io::Result<()> {
+    async fn serve(
+        &self,
+        connection: Connection,
+        newcomer: &PendingHandshake,
+        drain: watch::Receiver<bool>,
+    ) -> io::Result<()> {
         let peer = connection.remote;
         if let Stream::Tcp(socket) = &connection.stream {
             socket.set_nodelay(true)?;
@@ -228,9 +238,9 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
                 greeted.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??
             }
             () = last_call => return Ok(()),
-            () = newcomer.dismissed() => return Err(gave_way()),
+            () = newcomer.evicted() => return Err(gave_way()),
         };
-        if !self.always_new && !newcomer.stays() {
+        if !self.always_new && !newcomer.complete() {
             return Err(gave_way());
         }
         tokio::select! {
@@ -243,15 +253,15 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
                     http1::serve(wire, self.routes.clone(), &self.limits, client, drain).await
                 }
             } => served,
-            () = newcomer.dismissed(), if self.always_new => Err(gave_way()),
+            () = newcomer.evicted(), if self.always_new => Err(gave_way()),
         }
     }
 }
 
 /// The state for admitting new connections.
 struct Admission {
-    newcomers: Newcomers,
-    full: Seldom,
+    newcomers: PendingHandshakes,
+    full: LogRateLimit,
     leaving: watch::Receiver<bool>,
 }
 

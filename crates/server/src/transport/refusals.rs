@@ -3,7 +3,7 @@
 use super::frame_meter::{FrameScanner, TYPE_GOAWAY, TYPE_RST_STREAM};
 use h2::Reason;
 use netsy_mvcc::auth::AuthError;
-use netsy_peer::Seldom;
+use netsy_peer::LogRateLimit;
 use netsy_service::errors::refused;
 use netsy_service::rpc::Rpc;
 use netsy_service::status::{Code, Status};
@@ -14,8 +14,8 @@ use std::sync::LazyLock;
 /// Logs that a request from `addr` was refused. All connections share one rate limit, because anyone who can reach the
 /// port can cause this line.
 pub(crate) fn log_refusal(addr: SocketAddr, reason: &dyn Display) {
-    static RATE_LIMIT: LazyLock<Seldom> = LazyLock::new(Seldom::default);
-    let Some(not_logged) = RATE_LIMIT.not_logged() else { return };
+    static RATE_LIMIT: LazyLock<LogRateLimit> = LazyLock::new(LogRateLimit::default);
+    let Some(not_logged) = RATE_LIMIT.allow() else { return };
     tracing::warn!(event = "request_refused", %addr, %reason, not_logged, "a client request was refused");
 }
 

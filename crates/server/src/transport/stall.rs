@@ -5,7 +5,7 @@
 
 use super::shared::ConnShared;
 use netsy_node::Reservation;
-use netsy_peer::Seldom;
+use netsy_peer::LogRateLimit;
 use std::future::pending;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -44,8 +44,8 @@ pub(super) async fn response_evicted(connection: Arc<ConnShared>) {
 }
 
 fn log_eviction(connection: &ConnShared, closed: &'static str) {
-    static RATE_LIMIT: LazyLock<Seldom> = LazyLock::new(Seldom::default);
-    if let Some(not_logged) = RATE_LIMIT.not_logged() {
+    static RATE_LIMIT: LazyLock<LogRateLimit> = LazyLock::new(LogRateLimit::default);
+    if let Some(not_logged) = RATE_LIMIT.allow() {
         tracing::warn!(
             event = "stalled_response_dropped",
             addr = %connection.peer,

@@ -8,7 +8,7 @@ use super::authority::AuthorityFilter;
 use super::frame_meter::FrameMeter;
 use super::refusals::{RefusalDetector, log_refusal};
 use crate::metrics::Traffic;
-use netsy_peer::{Gathered, Gathering};
+use netsy_peer::{WriteBuffer, WriteBufferSizes};
 use parking_lot::Mutex;
 use std::io;
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Prefers few large writes: each write of a long response may wake the client's thread, which costs more than the
 /// copy.
-const SIZES: Gathering = Gathering { write: 256 << 10, held_max: 512 << 10, kept_max: 16 << 10 };
+const SIZES: WriteBufferSizes = WriteBufferSizes { write: 256 << 10, held_max: 512 << 10, kept_max: 16 << 10 };
 /// The thread yields the CPU after a write of this size. Otherwise the threads that commit and respond to small writes
 /// would wait behind long responses for a whole scheduler time slice.
 const YIELDING_BYTES: usize = 32 << 10;
@@ -40,7 +40,7 @@ impl<S> Clone for Wire<S> {
 }
 
 struct Inner<S> {
-    socket: Gathered<S>,
+    socket: WriteBuffer<S>,
     /// Bytes peeked during protocol detection, which the next reads return again.
     head: Vec<u8>,
     head_read: usize,
@@ -61,7 +61,7 @@ struct Inner<S> {
 impl<S> Wire<S> {
     pub(crate) fn new(stream: S, traffic: Traffic) -> Self {
         Self(Arc::new(Mutex::new(Inner {
-            socket: Gathered::new(stream, SIZES),
+            socket: WriteBuffer::new(stream, SIZES),
             head: Vec::new(),
             head_read: 0,
             turn: TURN_BYTES,
@@ -124,7 +124,7 @@ impl<S> Wire<S> {
 impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
     /// Writes out what is buffered.
     pub(crate) fn poll_drain(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.0.lock().poll_empty(cx)
+        self.0.lock().poll_drain(cx)
     }
 
     /// Reads and discards data until the peer closes. Yields after each read.
@@ -187,8 +187,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Inner<S> {
     }
 
     /// Writes out the buffer, and frees it if it is large.
-    fn poll_empty(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.socket.poll_empty(cx, |n| wrote(&self.traffic, n))
+    fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.socket.poll_drain(cx, |n| wrote(&self.traffic, n))
     }
 }
 
@@ -232,9 +232,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Wire<S> {
             return Poll::Pending;
         }
         if bytes.len() >= LARGE_BYTES {
-            inner.socket.make_room(ROOM_BYTES);
+            inner.socket.reserve(ROOM_BYTES);
         }
-        let taken = ready!(inner.socket.poll_take(cx, bytes, |n| wrote(&inner.traffic, n)))?;
+        let taken = ready!(inner.socket.poll_buffer(cx, bytes, |n| wrote(&inner.traffic, n)))?;
         inner.observe_sent(&bytes[..taken]);
         inner.at_boundary = false;
         inner.turn = inner.turn.saturating_sub(taken);
@@ -245,7 +245,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Wire<S> {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let inner = &mut *self.0.lock();
         inner.at_boundary = true;
-        if inner.through { inner.poll_empty(cx) } else { Poll::Ready(Ok(())) }
+        if inner.through { inner.poll_drain(cx) } else { Poll::Ready(Ok(())) }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -32,7 +32,7 @@ pub(crate) async fn authenticate(
     }
     let Ok(user) = auth.user(&request.name) else {
         // Unlike a wrong password, this costs the client no time.
-        if let Some(not_logged) = service.authenticator.unknown_users.not_logged() {
+        if let Some(not_logged) = service.authenticator.unknown_users.allow() {
             let user = logged_name(&request.name);
             tracing::warn!(event = "login_unknown_user", user, not_logged, "a login named an unknown user");
         }

@@ -59,7 +59,7 @@ pub(crate) struct Authenticator {
     tokens: Tokens,
     passwords: Passwords,
     bucket_auth: bucket::BucketAuth,
-    unknown_users: netsy_peer::Seldom,
+    unknown_users: netsy_peer::LogRateLimit,
 }
 
 impl Authenticator {

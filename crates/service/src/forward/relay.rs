@@ -18,7 +18,7 @@ use netsy_api::etcdserverpb::{CompactionRequest, ResponseHeader};
 use netsy_api::ids::{NodeId, Revision};
 use netsy_node::Reservation;
 use netsy_node::trace::{self, Span};
-use netsy_peer::{CallError, ForwardRequest, Outcome, Unanswered};
+use netsy_peer::{CallError, ForwardRequest, NoResponse, Outcome};
 use netsy_runtime::simulation::is_mutant;
 use prost::Message;
 use std::time::Duration;
@@ -131,7 +131,7 @@ async fn send_on(
             tracing::debug!(%primary, %reason, "a request was not forwarded");
             Passed::Again
         }
-        Err(CallError::Unknown(Unanswered::Deadline)) => Passed::Answered(Err(timed_out())),
+        Err(CallError::Unknown(NoResponse::Deadline)) => Passed::Answered(Err(timed_out())),
         Err(CallError::Unknown(reason)) => {
             tracing::debug!(%primary, %reason, "a forwarded request got no response");
             if is_repeatable(rpc) || is_mutant("ForwardAgain") {

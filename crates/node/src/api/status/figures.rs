@@ -167,7 +167,7 @@ impl Node {
             elector,
             receipt_age: node.streams.receipt_sent_at().filter(|_| follows).map(since),
             peers: peers.collect(),
-            certificates: node.peers.get().and_then(Peers::certificates_end),
+            certificates: node.peers.get().and_then(Peers::certificate_expiry),
         }
     }
 
