@@ -26,6 +26,6 @@ pub(crate) struct Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        let _ = files::remove_if_there(&self.path);
+        let _ = files::remove_if_exists(&self.path);
     }
 }

@@ -16,8 +16,8 @@ mod seldom;
 #[allow(clippy::disallowed_methods, reason = "not simulated")]
 pub mod tls;
 
-pub use gathered::{Gathered, Gathering};
+pub use gathered::{Gathered, Gathering, WriteBuffer, WriteBufferSizes};
 pub use identity::{CLIENT_NAME_BYTES_MAX, Identity, InvalidIdentity, Role, SCHEME};
 pub use net::{Address, Connection, Listener, Listeners, Socket, Stream, Target, Url};
-pub use newcomers::{Newcomer, Newcomers};
-pub use seldom::Seldom;
+pub use newcomers::{Newcomer, Newcomers, PendingHandshake, PendingHandshakes};
+pub use seldom::{LogRateLimit, Seldom};

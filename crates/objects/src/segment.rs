@@ -10,16 +10,16 @@ use crate::settle::{Settled, create_settled};
 use crate::snapshot::{first_readable, list_snapshots};
 use futures::StreamExt;
 use netsy_api::ids::ChunkSeq;
-use netsy_runtime::low_priority::upkeep;
+use netsy_runtime::low_priority::spawn_throttled;
 use netsy_runtime::simulation::is_mutant;
 use std::collections::HashSet;
 
 /// How many objects may disappear during a merge before that is an error.
-const LOOKS_MAX: usize = 64;
+const RELISTS_MAX: usize = 64;
 
 /// Which chunks to merge into segments.
 #[derive(Clone, Copy, Debug)]
-pub struct FoldPolicy {
+pub struct MergePolicy {
     /// Chunks with more stored bytes than this are not merged.
     pub chunk_bytes_max: u64,
     /// A shorter run of chunks waits for more.
@@ -32,7 +32,10 @@ pub struct FoldPolicy {
     pub unpacked_bytes_max: u64,
 }
 
-impl Default for FoldPolicy {
+/// Deprecated: the former name of [`MergePolicy`].
+pub use self::MergePolicy as FoldPolicy;
+
+impl Default for MergePolicy {
     fn default() -> Self {
         Self {
             chunk_bytes_max: 256 << 10,
@@ -46,7 +49,7 @@ impl Default for FoldPolicy {
 
 /// Consecutive chunks to merge into a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FoldRun {
+pub struct MergeRun {
     /// The first chunk.
     pub first: ChunkSeq,
     /// The last chunk.
@@ -55,7 +58,10 @@ pub struct FoldRun {
     pub bytes: u64,
 }
 
-impl FoldRun {
+/// Deprecated: the former name of [`MergeRun`].
+pub use self::MergeRun as FoldRun;
+
+impl MergeRun {
     fn chunks(&self) -> usize {
         usize::try_from(self.last.0 - self.first.0 + 1).unwrap_or(usize::MAX)
     }
@@ -63,7 +69,7 @@ impl FoldRun {
 
 /// A segment that was read back and verified, so that its chunks may be deleted, except seals and the newest chunk.
 ///
-/// Only [`fold`] and [`check_segment`] create one.
+/// Only [`merge`] and [`check_segment`] create one.
 #[derive(Clone, Debug)]
 pub struct CheckedSegment {
     chunks: Vec<ChunkInfo>,
@@ -80,21 +86,21 @@ impl CheckedSegment {
 ///
 /// Skips the newest chunk. At or below `above`, garbage collection may have left gaps into which a late seal was
 /// written.
-pub fn plan_folds(listing: &LogListing, above: ChunkSeq, policy: &FoldPolicy) -> Vec<FoldRun> {
+pub fn plan_merges(listing: &LogListing, above: ChunkSeq, policy: &MergePolicy) -> Vec<MergeRun> {
     let newest = listing.chunks.last().map(|chunk| chunk.seq);
-    let mut runs: Vec<FoldRun> = Vec::new();
-    let mut open: Option<FoldRun> = None;
+    let mut runs: Vec<MergeRun> = Vec::new();
+    let mut open: Option<MergeRun> = None;
     let mut segments = listing.segments.iter().peekable();
     let mut covered = ChunkSeq(0);
     for chunk in &listing.chunks {
         while let Some(segment) = segments.next_if(|segment| segment.first <= chunk.seq) {
             covered = covered.max(segment.last);
         }
-        let folds = chunk.seq > above
+        let is_eligible = chunk.seq > above
             && chunk.seq > covered
             && Some(chunk.seq) != newest
             && chunk.bytes <= policy.chunk_bytes_max;
-        if !folds {
+        if !is_eligible {
             runs.extend(open.take());
             continue;
         }
@@ -104,11 +110,11 @@ pub fn plan_folds(listing: &LogListing, above: ChunkSeq, policy: &FoldPolicy) ->
                     && run.chunks() < policy.run_chunks_max
                     && run.bytes + chunk.bytes <= policy.run_bytes_max =>
             {
-                Some(FoldRun { last: chunk.seq, bytes: run.bytes + chunk.bytes, ..run })
+                Some(MergeRun { last: chunk.seq, bytes: run.bytes + chunk.bytes, ..run })
             }
             done => {
                 runs.extend(done);
-                Some(FoldRun { first: chunk.seq, last: chunk.seq, bytes: chunk.bytes })
+                Some(MergeRun { first: chunk.seq, last: chunk.seq, bytes: chunk.bytes })
             }
         };
     }
@@ -117,49 +123,64 @@ pub fn plan_folds(listing: &LogListing, above: ChunkSeq, policy: &FoldPolicy) ->
     runs
 }
 
+/// The former name of [`plan_merges`].
+#[deprecated(note = "renamed to `plan_merges`")]
+pub fn plan_folds(listing: &LogListing, above: ChunkSeq, policy: &MergePolicy) -> Vec<MergeRun> {
+    plan_merges(listing, above, policy)
+}
+
 /// A merge that failed at least in part.
 #[derive(Debug)]
-pub struct Unfolded {
+pub struct MergeError {
     /// The segments that were written nonetheless.
     pub folded: Vec<CheckedSegment>,
     /// The first error.
     pub error: ReadError,
 }
 
+/// Deprecated: the former name of [`MergeError`].
+pub use self::MergeError as Unfolded;
+
 /// Merges every eligible run that it can.
-pub async fn fold_all(log: &ObjectLog, policy: &FoldPolicy) -> Result<Vec<CheckedSegment>, Unfolded> {
-    let (mut gone, mut folded) = (HashSet::new(), Vec::new());
+pub async fn merge_all(log: &ObjectLog, policy: &MergePolicy) -> Result<Vec<CheckedSegment>, MergeError> {
+    let (mut gone, mut merged) = (HashSet::new(), Vec::new());
     loop {
-        match fold_listed(log, policy, &mut folded).await {
-            Ok(None) => return Ok(folded),
-            Ok(Some(error)) => return Err(Unfolded { folded, error }),
+        match merge_listed(log, policy, &mut merged).await {
+            Ok(None) => return Ok(merged),
+            Ok(Some(error)) => return Err(MergeError { folded: merged, error }),
             // Another node may have merged it since the listing, or a snapshot may cover it. It is really missing only
             // if it is listed again.
-            Err(ReadError::Missing { key }) if gone.len() < LOOKS_MAX && gone.insert(key.clone()) => {
+            Err(ReadError::Missing { key }) if gone.len() < RELISTS_MAX && gone.insert(key.clone()) => {
                 tracing::debug!(%key, "an object was deleted while chunks were merged: listing again");
             }
-            Err(error) => return Err(Unfolded { folded, error }),
+            Err(error) => return Err(MergeError { folded: merged, error }),
         }
     }
 }
 
+/// The former name of [`merge_all`].
+#[deprecated(note = "renamed to `merge_all`")]
+pub async fn fold_all(log: &ObjectLog, policy: &MergePolicy) -> Result<Vec<CheckedSegment>, MergeError> {
+    merge_all(log, policy).await
+}
+
 /// Lists the log and merges the eligible runs. Skips runs with a damaged chunk, and returns the first such error.
-async fn fold_listed(
+async fn merge_listed(
     log: &ObjectLog,
-    policy: &FoldPolicy,
-    folded: &mut Vec<CheckedSegment>,
+    policy: &MergePolicy,
+    merged: &mut Vec<CheckedSegment>,
 ) -> Result<Option<ReadError>, ReadError> {
     let above = oldest_snapshot_seq(log).await?;
     let listing = log.list(above).await?;
-    let mut wrong = None;
-    for run in plan_folds(&listing, above, policy) {
-        match fold(log, run, policy, folded).await {
+    let mut first_error = None;
+    for run in plan_merges(&listing, above, policy) {
+        match merge(log, run, policy, merged).await {
             Ok(()) => {}
             Err(error @ (ReadError::Store(_) | ReadError::Missing { .. })) => return Err(error),
-            Err(error) => wrong = wrong.or(Some(error)),
+            Err(error) => first_error = first_error.or(Some(error)),
         }
     }
-    Ok(wrong)
+    Ok(first_error)
 }
 
 /// The last chunk that the oldest snapshot covers. Garbage collection deletes unmerged chunks only up to there.
@@ -170,37 +191,48 @@ async fn oldest_snapshot_seq(log: &ObjectLog) -> Result<ChunkSeq, ReadError> {
     Ok(oldest.map_or(ChunkSeq(0), |manifest| manifest.seq))
 }
 
-/// Merges a run into a segment, verifies it by reading it back, and appends it to `folded`.
+/// Merges a run into a segment, verifies it by reading it back, and appends it to `merged`.
 ///
 /// Writes several segments if the run's decoded size is too large for one.
-pub async fn fold(
+pub async fn merge(
     log: &ObjectLog,
-    run: FoldRun,
-    policy: &FoldPolicy,
-    folded: &mut Vec<CheckedSegment>,
+    run: MergeRun,
+    policy: &MergePolicy,
+    merged: &mut Vec<CheckedSegment>,
 ) -> Result<(), ReadError> {
     let seqs = (run.first.0..=run.last.0).map(ChunkSeq);
     let sources = seqs.map(|seq| Source::Chunk(ListedChunk { seq, bytes: policy.chunk_bytes_max })).collect();
     let mut objects = log.read_objects(sources);
-    let (mut chunks, mut unpacked) = (Vec::new(), 0);
+    let (mut chunks, mut decoded_bytes) = (Vec::new(), 0);
     while let Some(read) = objects.next().await {
         let read = read?;
         let LogFile::Chunk(chunk) = read.file else { continue };
-        if unpacked + read.unpacked > policy.unpacked_bytes_max {
+        if decoded_bytes + read.decoded_bytes > policy.unpacked_bytes_max {
             // A single chunk is left unmerged, like one with too many stored bytes.
             if chunks.len() > 1 {
-                folded.push(write_segment(log, std::mem::take(&mut chunks)).await?);
+                merged.push(write_segment(log, std::mem::take(&mut chunks)).await?);
             }
-            (chunks, unpacked) = (Vec::new(), 0);
+            (chunks, decoded_bytes) = (Vec::new(), 0);
         }
-        unpacked += read.unpacked;
+        decoded_bytes += read.decoded_bytes;
         chunks.push(chunk);
     }
     // A short remainder waits for more chunks, like any short run.
     if chunks.len() >= policy.run_chunks_min.max(2) {
-        folded.push(write_segment(log, chunks).await?);
+        merged.push(write_segment(log, chunks).await?);
     }
     Ok(())
+}
+
+/// The former name of [`merge`].
+#[deprecated(note = "renamed to `merge`")]
+pub async fn fold(
+    log: &ObjectLog,
+    run: MergeRun,
+    policy: &MergePolicy,
+    merged: &mut Vec<CheckedSegment>,
+) -> Result<(), ReadError> {
+    merge(log, run, policy, merged).await
 }
 
 async fn write_segment(log: &ObjectLog, chunks: Vec<ChunkFile>) -> Result<CheckedSegment, ReadError> {
@@ -209,7 +241,7 @@ async fn write_segment(log: &ObjectLog, chunks: Vec<ChunkFile>) -> Result<Checke
     let key = keys::segment(first, last);
     let infos: Vec<ChunkInfo> = chunks.iter().map(ChunkInfo::of).collect();
     check_continues(log, &infos).await?;
-    let (_, encoded) = upkeep(chunks, |chunks| encode_segment(chunks))
+    let (_, encoded) = spawn_throttled(chunks, |chunks| encode_segment(chunks))
         .await
         .map_err(|e| ReadError::bad(&key, format!("merging was aborted: {e}")))?;
     let encoded = encoded.map_err(|e| ReadError::bad(&key, format!("its chunks cannot be merged: {e}")))?;
@@ -235,7 +267,7 @@ async fn check_continues(log: &ObjectLog, run: &[ChunkInfo]) -> Result<(), ReadE
     let next = last.seq.next();
     let after = match log.read_chunk(next).await? {
         Some(chunk) => Some(ChunkInfo::of(&chunk)),
-        None => folded(log, next).await?,
+        None => merged_chunk_info(log, next).await?,
     };
     let after = after.ok_or(ReadError::Missing { key: keys::chunk(next) })?;
     if after.first_index != last.last_index.next() || after.term < last.term {
@@ -249,7 +281,7 @@ async fn check_continues(log: &ObjectLog, run: &[ChunkInfo]) -> Result<(), ReadE
 }
 
 /// Looks up a chunk that has already been merged into a segment.
-async fn folded(log: &ObjectLog, seq: ChunkSeq) -> Result<Option<ChunkInfo>, ReadError> {
+async fn merged_chunk_info(log: &ObjectLog, seq: ChunkSeq) -> Result<Option<ChunkInfo>, ReadError> {
     let listing = log.list(ChunkSeq(seq.0.saturating_sub(1))).await?;
     let holds = listing.segments.iter().find(|segment| segment.first <= seq && seq <= segment.last);
     let Some(segment) = holds else { return Ok(None) };
@@ -277,14 +309,14 @@ mod tests {
                 .map(|&(first, last)| ListedSegment { first: ChunkSeq(first), last: ChunkSeq(last), bytes: 1 })
                 .collect(),
         };
-        let policy = FoldPolicy {
+        let policy = MergePolicy {
             chunk_bytes_max: 10,
             run_chunks_min: 2,
             run_chunks_max: 4,
             run_bytes_max: 30,
-            ..FoldPolicy::default()
+            ..MergePolicy::default()
         };
-        plan_folds(&listing, ChunkSeq(above), &policy).iter().map(|run| (run.first.0, run.last.0)).collect()
+        plan_merges(&listing, ChunkSeq(above), &policy).iter().map(|run| (run.first.0, run.last.0)).collect()
     }
 
     #[test]

@@ -35,7 +35,7 @@ pub mod witness_wire;
 
 pub use config::PeerConfig;
 pub use describe::describe;
-pub use error::{CallError, DialError, Lost, NotSent, Outcome, SendError, StartError, Unanswered};
+pub use error::{CallError, DialError, Lost, NoResponse, NotSent, Outcome, SendError, StartError, Unanswered};
 pub use handler::{Direction, ForwardReply, ForwardRequest, Handler, LocalNode, PeerEvent, Remote};
 pub use peers::{Peer, Peers};
 pub use replicate::{
@@ -47,8 +47,8 @@ pub use version::{VERSION_MAX, VERSION_MIN, Versions};
 
 // Released paths of items that `netsy_net` defines.
 pub use netsy_net::{
-    CLIENT_NAME_BYTES_MAX, Gathered, Gathering, Identity, InvalidIdentity, Newcomer, Newcomers, Role, SCHEME, Seldom,
-    framing, tls,
+    CLIENT_NAME_BYTES_MAX, Gathered, Gathering, Identity, InvalidIdentity, LogRateLimit, Newcomer, Newcomers,
+    PendingHandshake, PendingHandshakes, Role, SCHEME, Seldom, WriteBuffer, WriteBufferSizes, framing, tls,
 };
 
 /// The socket types of [`netsy_net`].

@@ -1,6 +1,6 @@
 //! Accepts the connections of other nodes.
 
-use crate::calls::Answering;
+use crate::calls::CallServer;
 use crate::connection::{
     Accept, CONNECTION_WINDOW_BYTES, Driver, FRAME_BYTES_MAX, HEADER_BYTES_MAX, Io, KeepaliveTimes, SEND_BUFFER_BYTES,
     STREAM_WINDOW_BYTES, STREAMS_MAX,
@@ -12,7 +12,7 @@ use crate::inbox::Inbox;
 use crate::link::{CALLS_PATH, CLUSTER_UID_HEADER, DESCRIBE_PATH, Link, REPLICATE_PATH, SESSION_PATH};
 use crate::outbox::{Outbox, pump};
 use crate::replicate::{Body, FollowerStream};
-use crate::session::{judge_hello, no_hello, receive, stopping};
+use crate::session::{no_hello, receive, stopping, validate_hello};
 use crate::socket::prepare;
 use crate::tasks::Tasks;
 use crate::traffic::Counted;
@@ -25,7 +25,7 @@ use http::{Request, Response};
 use netsy_api::ids::ClusterUid;
 use netsy_api::peer::{Refusal, SessionFrame, refusal, session_frame};
 use netsy_net::tls::PeerTls;
-use netsy_net::{Connection, Identity, Listeners, Newcomer, Newcomers, Seldom, Socket};
+use netsy_net::{Connection, Identity, Listeners, LogRateLimit, PendingHandshake, PendingHandshakes, Socket};
 use parking_lot::Mutex;
 use std::future::{Future, poll_fn};
 use std::io;
@@ -45,13 +45,13 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) async fn run(hub: Arc<Hub>, listeners: Listeners) {
     let mut stopping = hub.stopping.subscribe();
     let mut connections = JoinSet::new();
-    let (newcomers, full) = (Newcomers::default(), Seldom::default());
+    let (pending_handshakes, full) = (PendingHandshakes::default(), LogRateLimit::default());
     loop {
         let accepted = tokio::select! {
             biased;
             _ = stopping.wait_for(Option::is_some) => break,
             Some(ended) = connections.join_next(), if !connections.is_empty() => {
-                note_end(ended);
+                log_panic(ended);
                 continue;
             }
             // Above the cap, a dismissed connection has yet to release its descriptor.
@@ -61,8 +61,8 @@ pub(crate) async fn run(hub: Arc<Hub>, listeners: Listeners) {
             Ok(connection) => {
                 let addr = connection.remote;
                 let is_full = connections.len() >= hub.config.connections_max;
-                let refused = is_full && !newcomers.dismiss_first();
-                if is_full && let Some(not_logged) = full.not_logged() {
+                let refused = is_full && !pending_handshakes.evict_oldest();
+                if is_full && let Some(not_logged) = full.allow() {
                     tracing::warn!(
                         event = "peer_connections_full",
                         %addr,
@@ -73,7 +73,11 @@ pub(crate) async fn run(hub: Arc<Hub>, listeners: Listeners) {
                     );
                 }
                 if !refused {
-                    connections.spawn(netsy_runtime::schedulable(serve(hub.clone(), connection, newcomers.add())));
+                    connections.spawn(netsy_runtime::schedulable(serve(
+                        hub.clone(),
+                        connection,
+                        pending_handshakes.add(),
+                    )));
                 }
             }
             Err(error) => {
@@ -84,13 +88,13 @@ pub(crate) async fn run(hub: Arc<Hub>, listeners: Listeners) {
     }
     drop(listeners);
     // Evict unfinished handshakes, or shutdown would wait for their timeout.
-    while newcomers.dismiss_first() {}
+    while pending_handshakes.evict_oldest() {}
     while let Some(ended) = connections.join_next().await {
-        note_end(ended);
+        log_panic(ended);
     }
 }
 
-fn note_end(ended: Result<(), tokio::task::JoinError>) {
+fn log_panic(ended: Result<(), tokio::task::JoinError>) {
     if ended.is_err_and(|error| error.is_panic()) {
         // The panic's own log line has its message.
         tracing::error!(
@@ -100,16 +104,16 @@ fn note_end(ended: Result<(), tokio::task::JoinError>) {
     }
 }
 
-async fn serve(hub: Arc<Hub>, connection: Connection, newcomer: Newcomer) {
+async fn serve(hub: Arc<Hub>, connection: Connection, pending: PendingHandshake) {
     let addr = connection.remote;
     let deadline = Instant::now() + hub.config.greeting_timeout;
-    let greeted = tokio::select! {
+    let handshaken = tokio::select! {
         biased;
-        greeted = timeout_at(deadline, greet(&hub, connection)) => greeted,
-        () = newcomer.dismissed() => Ok(Err(io::Error::other("evicted by a newer connection"))),
+        handshaken = timeout_at(deadline, accept_handshake(&hub, connection)) => handshaken,
+        () = pending.evicted() => Ok(Err(io::Error::other("evicted by a newer connection"))),
     };
     let stops = hub.stopping.borrow().is_some();
-    match greeted {
+    match handshaken {
         Err(_) => tracing::debug!(%addr, "a connection to the peer port did not complete its handshake in time"),
         Ok(Err(_)) if stops => {
             tracing::debug!(%addr, "a connection to the peer port did not complete its handshake before shutdown")
@@ -119,7 +123,7 @@ async fn serve(hub: Arc<Hub>, connection: Connection, newcomer: Newcomer) {
             tracing::debug!(%addr, %error, "a connection to the peer port did not speak HTTP/2");
         }
         Ok(Err(error)) => {
-            if let Some(not_logged) = hub.refusals.not_logged() {
+            if let Some(not_logged) = hub.refusals.allow() {
                 tracing::warn!(
                     event = "peer_connection_refused",
                     %addr,
@@ -129,7 +133,7 @@ async fn serve(hub: Arc<Hub>, connection: Connection, newcomer: Newcomer) {
                 );
             }
         }
-        Ok(Ok(greeted)) => drive(hub, greeted, addr, deadline, newcomer).await,
+        Ok(Ok(handshaken)) => drive(hub, handshaken, addr, deadline, pending).await,
     }
 }
 
@@ -137,10 +141,10 @@ fn is_not_http2(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|cause| cause.is::<h2::Error>())
 }
 
-type Greeted = (Wire<Socket>, h2::server::Connection<Wire<Socket>, Bytes>, Option<Identity>);
+type Handshaken = (Wire<Socket>, h2::server::Connection<Wire<Socket>, Bytes>, Option<Identity>);
 
 /// Runs the TLS and HTTP/2 handshakes.
-async fn greet(hub: &Hub, connection: Connection) -> io::Result<Greeted> {
+async fn accept_handshake(hub: &Hub, connection: Connection) -> io::Result<Handshaken> {
     prepare(&connection.stream, hub.config.keepalive_after + hub.config.keepalive_timeout)?;
     let (socket, identity) = match &hub.tls {
         None => (Socket::Plain(connection.stream), None),
@@ -168,7 +172,13 @@ async fn greet(hub: &Hub, connection: Connection) -> io::Result<Greeted> {
     Ok((wire, h2, identity))
 }
 
-async fn drive(hub: Arc<Hub>, (wire, h2, identity): Greeted, addr: SocketAddr, deadline: Instant, newcomer: Newcomer) {
+async fn drive(
+    hub: Arc<Hub>,
+    (wire, h2, identity): Handshaken,
+    addr: SocketAddr,
+    deadline: Instant,
+    pending: PendingHandshake,
+) {
     let tasks = Tasks::new();
     let session = Outbox::new(hub.config.backlog_bytes_max, hub.config.message_bytes_max);
     let accepting = Arc::new(Accepting {
@@ -179,7 +189,7 @@ async fn drive(hub: Arc<Hub>, (wire, h2, identity): Greeted, addr: SocketAddr, d
         identity,
         addr,
         deadline,
-        newcomer,
+        pending,
         state: Mutex::new(State::default()),
     });
     let accept: Accept = {
@@ -201,7 +211,7 @@ async fn drive(hub: Arc<Hub>, (wire, h2, identity): Greeted, addr: SocketAddr, d
         biased;
         ended = AssertUnwindSafe(driver.run(|_| ())).catch_unwind() => ended,
         // Skip the graceful close, which takes time.
-        () = accepting.newcomer.dismissed() => Ok(evicted()),
+        () = accepting.pending.evicted() => Ok(evicted()),
     };
     let lost = match ended {
         Ok(lost) => lost,
@@ -244,7 +254,7 @@ struct Accepting {
     addr: SocketAddr,
     deadline: Instant,
     /// Keeps the connection evictable until its Hello is accepted.
-    newcomer: Newcomer,
+    pending: PendingHandshake,
     state: Mutex<State>,
 }
 
@@ -294,10 +304,10 @@ impl Accepting {
                 let Some(()) = self.open(&mut respond, outbox.clone(), true) else { return };
                 let handler = self.hub.handler.clone();
                 let limits = (config.calls_max, config.calls_bytes_max);
-                let answering = Answering::new(remote, handler, outbox, self.tasks.clone(), limits);
+                let call_server = CallServer::new(remote, handler, outbox, self.tasks.clone(), limits);
                 let tasks = self.tasks.clone();
                 self.tasks.spawn(Box::pin(async move {
-                    let lost = answering.serve(inbox).await;
+                    let lost = call_server.serve(inbox).await;
                     tasks.end(lost);
                 }));
             }
@@ -349,12 +359,12 @@ impl Accepting {
             Err(_) => return self.tasks.end(Lost::Closed("timed out waiting for Hello".into())),
             Ok(_) => None,
         };
-        let judged = match first {
+        let validated = match first {
             None => Err(no_hello(&config.software)),
             Some(_) if self.hub.stopping.borrow().is_some() => Err(stopping(&self.hub.local, &config.software)),
-            Some(hello) => judge_hello(&self.hub.local, &config.software, self.identity.as_ref(), self.addr, hello),
+            Some(hello) => validate_hello(&self.hub.local, &config.software, self.identity.as_ref(), self.addr, hello),
         };
-        let (remote, welcome) = match judged {
+        let (remote, welcome) = match validated {
             Ok(accepted) => accepted,
             Err(refusal) => return self.refuse(refusal),
         };
@@ -380,7 +390,7 @@ impl Accepting {
             );
             return self.tasks.end(Lost::Closed("too many nodes".into()));
         };
-        if !self.newcomer.stays() {
+        if !self.pending.complete() {
             return self.tasks.end(evicted());
         }
         let remote = Arc::new(remote);
@@ -403,7 +413,7 @@ impl Accepting {
             tasks: self.tasks.clone(),
             session: self.session.clone(),
             counted: self.counted.clone(),
-            asking: None,
+            client_side: None,
         });
         self.state.lock().link = Some(link.clone());
         self.hub.up(&slot, &link);

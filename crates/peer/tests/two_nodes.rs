@@ -10,15 +10,15 @@ use netsy_api::peer::{
     Append, CallStatus, Follow, NotRun, PrimaryFrame, Receipt, ReplicaFrame, not_run, primary_frame, replica_frame,
 };
 use netsy_peer::{
-    CallError, Direction, EncodedEntries, ForwardReply, Lost, NotSent, Outcome, PeerConfig, PeerEvent, SendError,
-    Unanswered, VERSION_MAX, append_frame, decode_entries,
+    CallError, Direction, EncodedEntries, ForwardReply, Lost, NoResponse, NotSent, Outcome, PeerConfig, PeerEvent,
+    SendError, VERSION_MAX, append_frame, decode_entries,
 };
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use support::pki::Ca;
-use support::{CLUSTER, ForwardFn, PATIENCE, ReplicateFn, Setup, TestNode, quiet, request, whole};
+use support::{CLUSTER, ForwardFn, ReplicateFn, Setup, TIMEOUT, TestNode, quiet, request, whole};
 use tempfile::TempDir;
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::time::Instant;
@@ -43,7 +43,7 @@ impl Tls {
     async fn pair(&self, config: PeerConfig, forward: ForwardFn, replicate: ReplicateFn) -> (TestNode, TestNode) {
         let a = Setup { config: config.clone(), ..self.setup("a") }.start().await;
         let b = Setup { config, forward, replicate, ..self.setup("b") }.start().await;
-        a.calls(&[&b]);
+        a.dials(&[&b]);
         let seen = a.up(Direction::Outgoing).await;
         assert_eq!(seen.node_id, b.id);
         assert_eq!(seen.version, VERSION_MAX);
@@ -100,10 +100,10 @@ async fn traffic_is_counted_per_peer_across_connections() {
             assert_eq!(counted(&b), [(a.id.clone(), 0, times)]);
             if times == 1 {
                 // The counters survive when another connection replaces this one.
-                b.calls(&[&a]);
+                b.dials(&[&a]);
                 b.up(Direction::Outgoing).await;
                 a.up(Direction::Incoming).await;
-                a.calls(&[]);
+                a.dials(&[]);
                 b.event(|event| matches!(event, PeerEvent::Down { direction: Direction::Incoming, .. }).then_some(()))
                     .await;
                 a.event(|event| matches!(event, PeerEvent::Down { .. }).then_some(())).await;
@@ -208,7 +208,9 @@ async fn a_replica_that_does_not_read_blocks_only_its_own_stream() {
                         match stream.sender.try_append(&head, &batch) {
                             Ok(()) => count += 1,
                             Err(SendError::Full) => {
-                                let _ = tokio::time::timeout(Duration::from_millis(300), stream.sender.room()).await;
+                                let _ =
+                                    tokio::time::timeout(Duration::from_millis(300), stream.sender.wait_for_space())
+                                        .await;
                                 if stream.sender.try_append(&head, &batch).is_err() {
                                     break;
                                 }
@@ -231,7 +233,7 @@ async fn a_replica_that_does_not_read_blocks_only_its_own_stream() {
         let (a, b) = tls.pair(quiet(), forward, replicate).await;
         let mut stream = a.peer(&b).follow().await.expect("connected");
         stream.sender.try_send(&follow()).expect("room");
-        let count = tokio::time::timeout(PATIENCE, sent.recv()).await.expect("it is held up").expect("a count");
+        let count = tokio::time::timeout(TIMEOUT, sent.recv()).await.expect("it is held up").expect("a count");
         let bytes = count * (256 << 10);
         assert!((8 << 20..80 << 20).contains(&bytes), "{bytes} bytes were taken");
         // Calls and engine messages on the same connection are not blocked.
@@ -300,7 +302,7 @@ async fn forwarded_requests_return_a_response_a_status_or_not_run() {
                         assert!(request.require_leader);
                         assert_eq!(request.trace["traceparent"], "00-1-2-01");
                         assert!(request.deadline > Instant::now());
-                        assert!(request.deadline <= Instant::now() + PATIENCE);
+                        assert!(request.deadline <= Instant::now() + TIMEOUT);
                         ForwardReply::Answer(request.body)
                     }
                     "/status" => ForwardReply::Status(CallStatus {
@@ -383,7 +385,7 @@ impl Watched {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, reached).await.unwrap_or_else(|_| panic!("{begun} begun, {dropped} dropped"));
+        tokio::time::timeout(TIMEOUT, reached).await.unwrap_or_else(|_| panic!("{begun} begun, {dropped} dropped"));
     }
 }
 
@@ -395,7 +397,7 @@ async fn calls_are_cancelled_at_their_deadline_or_when_dropped() {
         let peer = a.peer(&b);
         let mut late = request("/s/m", b"");
         late.deadline = Instant::now() + Duration::from_millis(50);
-        assert_eq!(peer.forward(late).await, Err(CallError::Unknown(Unanswered::Deadline)));
+        assert_eq!(peer.forward(late).await, Err(CallError::Unknown(NoResponse::Deadline)));
         watched.until(1, 1).await;
         let mut too_late = request("/s/m", b"");
         too_late.deadline = Instant::now();
@@ -431,7 +433,7 @@ async fn calls_max_bounds_concurrent_calls() {
         call.abort();
     }
     a.peers.stop("the test is over").await;
-    tokio::time::timeout(PATIENCE, async {
+    tokio::time::timeout(TIMEOUT, async {
         while watched.0.0.load(Ordering::SeqCst) != watched.0.1.load(Ordering::SeqCst) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -461,7 +463,7 @@ async fn calls_bytes_max_bounds_running_calls_and_the_rest_run_later() {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, reached).await.unwrap_or_else(|_| panic!("not {count}"));
+        tokio::time::timeout(TIMEOUT, reached).await.unwrap_or_else(|_| panic!("not {count}"));
     };
     let config = PeerConfig { calls_bytes_max: 2 << 20, ..quiet() };
     let (a, b) = Tls(None).pair(config, forward, no_log()).await;
@@ -484,12 +486,12 @@ async fn calls_bytes_max_bounds_running_calls_and_the_rest_run_later() {
 }
 
 /// A node in its own runtime, which a test can shut down to simulate a crash.
-struct Doomed {
+struct Crashable {
     runtime: Option<tokio::runtime::Runtime>,
     node: TestNode,
 }
 
-impl Doomed {
+impl Crashable {
     fn start(setup: Setup) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("one");
         let node = std::thread::scope(|s| s.spawn(|| runtime.block_on(setup.start())).join().expect("started"));
@@ -506,8 +508,8 @@ async fn a_crash_is_noticed_at_once_and_sent_calls_have_an_unknown_outcome() {
     both(async |tls| {
         let a = tls.setup("a").start().await;
         let watched = Watched::default();
-        let mut b = Doomed::start(Setup { forward: watched.forward(), ..tls.setup("b") });
-        a.calls(&[&b.node]);
+        let mut b = Crashable::start(Setup { forward: watched.forward(), ..tls.setup("b") });
+        a.dials(&[&b.node]);
         let first = a.up(Direction::Outgoing).await;
         let peer = a.peer(&b.node);
         let call = tokio::spawn({
@@ -529,7 +531,7 @@ async fn a_crash_is_noticed_at_once_and_sent_calls_have_an_unknown_outcome() {
             .await;
         assert!(matches!(lost, Lost::Broken(_)), "{lost:?}");
         let outcome = call.await.expect("no panic");
-        assert!(matches!(outcome, Err(CallError::Unknown(Unanswered::Lost(Lost::Broken(_))))), "{outcome:?}");
+        assert!(matches!(outcome, Err(CallError::Unknown(NoResponse::Lost(Lost::Broken(_))))), "{outcome:?}");
         let outcome = peer.forward(request("/s/m", b"")).await;
         assert_eq!(outcome, Err(CallError::NotSent(NotSent::NotConnected)));
         assert!(peer.follow().await.is_err());
@@ -544,7 +546,7 @@ async fn a_crash_is_noticed_at_once_and_sent_calls_have_an_unknown_outcome() {
         .await;
         // A new process replaces it, at another address.
         let b = tls.setup("b").start().await;
-        a.calls(&[&b]);
+        a.dials(&[&b]);
         let second = a.up(Direction::Outgoing).await;
         assert_ne!(first.session, second.session);
         a.peers.send_engine(&b.id, Bytes::from_static(b"again")).expect("room");
@@ -557,7 +559,7 @@ async fn a_crash_is_noticed_at_once_and_sent_calls_have_an_unknown_outcome() {
 async fn a_graceful_stop_sends_a_goodbye() {
     both(async |tls| {
         let (a, b) = tls.pair(quiet(), never(), no_log()).await;
-        b.calls(&[&a]);
+        b.dials(&[&a]);
         b.up(Direction::Outgoing).await;
         let call = tokio::spawn({
             let peer = a.peer(&b);
@@ -574,7 +576,7 @@ async fn a_graceful_stop_sends_a_goodbye() {
             assert_eq!(lost, Lost::Goodbye("maintenance".into()));
         }
         let outcome = call.await.expect("no panic");
-        assert!(matches!(outcome, Err(CallError::Unknown(Unanswered::Lost(Lost::Goodbye(_))) | CallError::NotSent(_))));
+        assert!(matches!(outcome, Err(CallError::Unknown(NoResponse::Lost(Lost::Goodbye(_))) | CallError::NotSent(_))));
     })
     .await;
 }
@@ -589,7 +591,7 @@ async fn the_keepalive_closes_a_silent_connection() {
     let a = Setup { config: config.clone(), ..Setup::new("a") }.start().await;
     let b = Setup { config, ..Setup::new("b") }.start().await;
     let swallow = Arc::new(AtomicBool::new(false));
-    let through = between(b.peers.addr(), swallow.clone(), swallow.clone()).await;
+    let through = proxy(b.peers.addr(), swallow.clone(), swallow.clone()).await;
     a.peers.set_addresses([(b.id.clone(), through.to_string())]);
     a.up(Direction::Outgoing).await;
     b.up(Direction::Incoming).await;
@@ -603,7 +605,7 @@ async fn the_keepalive_closes_a_silent_connection() {
     assert!(round_trip().await + round_trip().await > Duration::ZERO);
     // An idle connection is kept.
     tokio::time::sleep(Duration::from_millis(1000)).await;
-    assert!(a.peer(&b).can_ask());
+    assert!(a.peer(&b).can_request());
     swallow.store(true, Ordering::SeqCst);
     for node in [&a, &b] {
         let lost = node
@@ -621,7 +623,7 @@ async fn a_request_on_a_closing_connection_counts_as_not_sent() {
     let a = Setup::new("a").start().await;
     let b = Setup::new("b").start().await;
     let swallow = Arc::new(AtomicBool::new(false));
-    let through = between(b.peers.addr(), Arc::default(), swallow.clone()).await;
+    let through = proxy(b.peers.addr(), Arc::default(), swallow.clone()).await;
     a.peers.set_addresses([(b.id.clone(), through.to_string())]);
     a.up(Direction::Outgoing).await;
     b.up(Direction::Incoming).await;
@@ -635,7 +637,7 @@ async fn a_request_on_a_closing_connection_counts_as_not_sent() {
 }
 
 /// Starts a proxy to `target` that blackholes each direction once its flag is set.
-async fn between(target: SocketAddr, there: Arc<AtomicBool>, back: Arc<AtomicBool>) -> SocketAddr {
+async fn proxy(target: SocketAddr, there: Arc<AtomicBool>, back: Arc<AtomicBool>) -> SocketAddr {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let through = listener.local_addr().expect("an address");
     tokio::spawn(async move {
@@ -677,8 +679,8 @@ async fn short_lived_connections_are_redialed_with_backoff() {
     let first = Setup { config: patient(), ..Setup::new("b") }.start().await;
     let second = Setup { config: patient(), ..Setup::new("b") }.start().await;
     let began = Instant::now();
-    first.calls(&[&a]);
-    second.calls(&[&a]);
+    first.dials(&[&a]);
+    second.dials(&[&a]);
     for _ in 0..12 {
         a.up(Direction::Incoming).await;
     }
@@ -699,14 +701,14 @@ async fn a_node_removed_from_the_addresses_is_no_longer_dialed() {
         .await;
     assert!(matches!(lost, Lost::Goodbye(_)), "no crash: {lost:?}");
     a.event(|event| matches!(event, PeerEvent::Down { last: true, .. }).then_some(())).await;
-    assert!(!peer.can_ask());
+    assert!(!peer.can_request());
     // Dialing resumes, and the earlier handle still works. The node's own address is ignored.
     a.peers.set_addresses([
         (b.id.clone(), format!("http://{}/", b.peers.addr())),
         (a.id.clone(), a.peers.addr().to_string()),
     ]);
     a.up(Direction::Outgoing).await;
-    assert!(peer.can_ask());
+    assert!(peer.can_request());
     assert_eq!(a.peers.connected().len(), 1);
 }
 
@@ -725,5 +727,5 @@ async fn a_frame_of_unknown_kind_is_delivered_and_keeps_the_connection() {
     let mut stream = a.peer(&b).follow().await.expect("connected");
     stream.sender.try_send(&follow()).expect("room");
     assert_eq!(stream.receiver.next().await, Ok(Some(PrimaryFrame { kind: None })));
-    assert!(a.peer(&b).can_ask());
+    assert!(a.peer(&b).can_request());
 }

@@ -21,7 +21,7 @@ use netsy_objects::object_log::{ListedChunk, LogListing, LogPoint, NewChunk, Obj
 use netsy_objects::restore::{CaughtUp, catch_up, listed_after, restore};
 use netsy_protocol::event::{CallId, ChunkFact, LocalSeq, LogPiece, StoreResult};
 use netsy_protocol::reconcile::Run;
-use netsy_runtime::low_priority::Awaited;
+use netsy_runtime::low_priority::Urgent;
 use netsy_runtime::simulation::is_mutant;
 use parking_lot::Mutex;
 use std::path::PathBuf;
@@ -165,7 +165,7 @@ impl Loader {
 
     /// Loads the part of the object log that the local database lacks.
     pub(crate) async fn load_log(&self, driver: &dyn LoadEvents, call: CallId) -> StoreResult {
-        let _awaited = driver.is_elected().then(Awaited::begin);
+        let _awaited = driver.is_elected().then(Urgent::begin);
         let mut waiting = self.health.log.call();
         let began = Instant::now();
         let loaded = self.load_whole(driver, call, &mut waiting).await;

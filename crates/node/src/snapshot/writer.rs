@@ -17,7 +17,7 @@ use netsy_objects::object_log::LogPoint;
 use netsy_objects::snapshot::{
     NotChecked, SnapshotOptions, SnapshotSpec, WriteError, check_snapshot, newest_snapshot, write_snapshot_with_schema,
 };
-use netsy_runtime::low_priority::{give_way, with_long_rests};
+use netsy_runtime::low_priority::{throttled, yield_point};
 use netsy_runtime::simulation::{is_mutant, limit};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -200,7 +200,7 @@ impl Snapshotter {
             let store = self.state.store.clone();
             async move {
                 let reading = scan.clone();
-                let read = netsy_runtime::spawn_blocking(move || with_long_rests(|| read_rows(&reading)));
+                let read = netsy_runtime::spawn_blocking(move || throttled(|| read_rows(&reading)));
                 let rows = read.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
                 // The snapshot records this state's compaction revision. An installed snapshot may have compacted
                 // further and removed rows.
@@ -222,7 +222,7 @@ fn read_rows(scan: &localdb::StableScan) -> Result<Vec<Row>, localdb::Error> {
             break;
         }
         rows.extend(page);
-        give_way();
+        yield_point();
     }
     Ok(rows)
 }
