@@ -2,7 +2,7 @@
 
 use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term, UnixMillis};
 use netsy_api::log::{Entry, Mutation, Record};
-use netsy_localdb::{Batch, DigestPoint, Error, LocalDb, OpenOptions, Readers, RowWhat, ScanOptions, Writer};
+use netsy_localdb::{Batch, DigestPoint, Error, LocalDb, OpenOptions, Readers, RowMutation, ScanOptions, Writer};
 use std::sync::Arc;
 use tempfile::TempDir;
 
@@ -51,6 +51,23 @@ fn database(log: Vec<(i64, Mutation)>) -> (TempDir, Writer, Readers) {
 }
 
 #[test]
+fn the_integrity_check_accepts_records() {
+    let (_directory, _writer, readers) = database(log("second"));
+    assert_eq!(readers.integrity_check().expect("check"), Vec::<String>::new());
+}
+
+#[test]
+fn the_integrity_check_rejects_a_put_that_is_neither_a_key_change_nor_a_record() {
+    for change in ["version = 1", "version = -1", "create_revision = 1", "lease = 1"] {
+        let (directory, _writer, readers) = database(log("second"));
+        let conn = rusqlite::Connection::open(directory.path().join("db.sqlite3")).expect("open");
+        conn.execute(&format!("UPDATE rows SET {change} WHERE position = 1"), []).expect("update");
+        let expected = ["row 1 (kind 1) has columns that do not belong together"];
+        assert_eq!(readers.integrity_check().expect("check"), expected, "{change}");
+    }
+}
+
+#[test]
 fn a_scan_without_values_returns_whole_records() {
     let (directory, writer, readers) = database(log("second"));
     drop((writer, readers));
@@ -58,9 +75,9 @@ fn a_scan_without_values_returns_whole_records() {
     let (mut others, mut puts) = (vec![], vec![]);
     let scan = readers.scan(ScanOptions::default(), |row| {
         match row.what {
-            RowWhat::Other(mutation) => others.push(mutation.clone()),
-            RowWhat::Put { value, .. } => puts.push(value.is_some()),
-            RowWhat::Delete { .. } => panic!("the log deletes no key"),
+            RowMutation::Other(mutation) => others.push(mutation.clone()),
+            RowMutation::Put { value, .. } => puts.push(value.is_some()),
+            RowMutation::Delete { .. } => panic!("the log deletes no key"),
         }
         Ok::<_, Error>(())
     });

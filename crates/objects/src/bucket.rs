@@ -22,14 +22,14 @@ pub struct Version {
 
 impl Version {
     /// The token without quotes. Some stores quote an ETag in one response and not in another.
-    pub(crate) fn bare(&self) -> &str {
+    pub(crate) fn unquoted(&self) -> &str {
         self.token.trim_matches('"')
     }
 }
 
 impl PartialEq for Version {
     fn eq(&self, other: &Self) -> bool {
-        self.bare() == other.bare()
+        self.unquoted() == other.unquoted()
     }
 }
 
@@ -37,7 +37,7 @@ impl Eq for Version {}
 
 impl std::hash::Hash for Version {
     fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
-        self.bare().hash(state);
+        self.unquoted().hash(state);
     }
 }
 
@@ -120,8 +120,14 @@ impl StoreError {
         StoreError { kind, op, key: key.into(), reason: reason.to_string() }
     }
 
-    pub fn unclear(op: &'static str, key: impl Into<String>, reason: impl fmt::Display) -> Self {
+    pub fn outcome_unknown(op: &'static str, key: impl Into<String>, reason: impl fmt::Display) -> Self {
         Self::new(ErrorKind::Unclear, op, key, reason)
+    }
+
+    /// The former name of [`outcome_unknown`](Self::outcome_unknown).
+    #[deprecated(note = "renamed to `outcome_unknown`")]
+    pub fn unclear(op: &'static str, key: impl Into<String>, reason: impl fmt::Display) -> Self {
+        Self::outcome_unknown(op, key, reason)
     }
 
     pub fn unavailable(op: &'static str, key: impl Into<String>, reason: impl fmt::Display) -> Self {
@@ -133,8 +139,14 @@ impl StoreError {
     }
 
     /// Whether the outcome is unknown: the write may have been applied, or may be applied later.
-    pub fn is_unclear(&self) -> bool {
+    pub fn is_outcome_unknown(&self) -> bool {
         self.kind == ErrorKind::Unclear
+    }
+
+    /// The former name of [`is_outcome_unknown`](Self::is_outcome_unknown).
+    #[deprecated(note = "renamed to `is_outcome_unknown`")]
+    pub fn is_unclear(&self) -> bool {
+        self.is_outcome_unknown()
     }
 
     /// Whether a later retry may succeed. Includes [`ErrorKind::Unclear`], because a conditional write can be repeated
@@ -274,7 +286,7 @@ pub const KEY_SEGMENT_BYTES_MAX: usize = 200;
 
 /// Checks a key against the rules documented on [`Bucket`].
 pub fn check_key(op: &'static str, key: &str) -> Result<()> {
-    match key_fault(key) {
+    match key_error(key) {
         None => Ok(()),
         Some(fault) => Err(StoreError::refused(op, key, format_args!("not a valid object key: {fault}"))),
     }
@@ -292,7 +304,7 @@ pub fn check_prefix(op: &'static str, prefix: &str) -> Result<()> {
 }
 
 /// Why the key is invalid, if it is.
-pub(crate) fn key_fault(key: &str) -> Option<String> {
+pub(crate) fn key_error(key: &str) -> Option<String> {
     if key.is_empty() {
         return Some("it is empty".into());
     }

@@ -13,9 +13,9 @@ use http::{Method, StatusCode};
 use crate::bucket::{
     Bucket, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, SwapOutcome, Upload, Version,
 };
-use crate::histogram::{self, Histogram};
 use crate::keys;
 use crate::provider::is_list_query;
+use netsy_runtime::histogram::{self, Histogram};
 
 /// The kind of an object, for metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +72,7 @@ impl ObjectKind {
 /// The outcome of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum CallEnd {
+pub enum CallOutcome {
     /// The call succeeded.
     Success,
     /// Reads only: the object does not exist.
@@ -89,7 +89,10 @@ pub enum CallEnd {
     Abandoned,
 }
 
-impl CallEnd {
+/// Deprecated: the former name of [`CallOutcome`].
+pub use self::CallOutcome as CallEnd;
+
+impl CallOutcome {
     const COUNT: usize = 7;
     /// The possible outcomes of a read.
     pub const OF_READS: &[Self] = &[Self::Success, Self::Missing, Self::Unavailable, Self::Refused, Self::Abandoned];
@@ -112,7 +115,7 @@ impl CallEnd {
     }
 }
 
-impl From<ErrorKind> for CallEnd {
+impl From<ErrorKind> for CallOutcome {
     fn from(kind: ErrorKind) -> Self {
         match kind {
             ErrorKind::Unclear => Self::Unknown,
@@ -125,7 +128,7 @@ impl From<ErrorKind> for CallEnd {
 /// Statistics of one operation on one kind of object.
 #[derive(Debug, Default)]
 pub struct CallCounts {
-    ends: [AtomicU64; CallEnd::COUNT],
+    ends: [AtomicU64; CallOutcome::COUNT],
     /// Duration of each call, whatever its outcome.
     pub seconds: Histogram<histogram::Calls>,
     /// Bytes transferred by each successful read or write.
@@ -134,11 +137,17 @@ pub struct CallCounts {
 
 impl CallCounts {
     /// The number of calls with this outcome.
-    pub fn ended(&self, end: CallEnd) -> u64 {
+    pub fn count_of(&self, end: CallOutcome) -> u64 {
         self.ends.get(end as usize).map_or(0, |count| count.load(Ordering::Relaxed))
     }
 
-    fn count(&self, end: CallEnd) {
+    /// The former name of [`count_of`](Self::count_of).
+    #[deprecated(note = "renamed to `count_of`")]
+    pub fn ended(&self, end: CallOutcome) -> u64 {
+        self.count_of(end)
+    }
+
+    fn count(&self, end: CallOutcome) {
         if let Some(count) = self.ends.get(end as usize) {
             count.fetch_add(1, Ordering::Relaxed);
         }
@@ -176,14 +185,14 @@ impl StoreMetrics {
 
 /// HTTP requests by method and status class, counted individually, as a store bills them.
 #[derive(Debug, Default)]
-pub struct Requests([[AtomicU64; ANSWERS.len()]; METHODS.len()]);
+pub struct Requests([[AtomicU64; STATUS_CLASSES.len()]; METHODS.len()]);
 
 const METHODS: [&str; 7] = ["GET", "LIST", "HEAD", "PUT", "POST", "DELETE", "other"];
-const ANSWERS: [&str; 5] = ["none", "2xx", "3xx", "4xx", "5xx"];
+const STATUS_CLASSES: [&str; 5] = ["none", "2xx", "3xx", "4xx", "5xx"];
 
 impl Requests {
-    /// Counts a finished request. `answer` is the status of its response, if there was one.
-    pub(crate) fn ended(&self, method: &Method, query: &str, answer: Option<StatusCode>) {
+    /// Counts a finished request. `status` is that of its response, if there was one.
+    pub(crate) fn ended(&self, method: &Method, query: &str, status: Option<StatusCode>) {
         let method = match method.as_str() {
             // Billed like a write.
             "GET" if is_list_query(query) => 1,
@@ -194,8 +203,8 @@ impl Requests {
             "DELETE" => 5,
             _ => 6,
         };
-        let answer = answer.map_or(0, |status| usize::from(status.as_u16() / 100).saturating_sub(1));
-        if let Some(count) = self.0.get(method).and_then(|answers| answers.get(answer)) {
+        let class = status.map_or(0, |status| usize::from(status.as_u16() / 100).saturating_sub(1));
+        if let Some(count) = self.0.get(method).and_then(|by_class| by_class.get(class)) {
             count.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -205,10 +214,10 @@ impl Requests {
         METHODS
             .into_iter()
             .zip(&self.0)
-            .flat_map(|(method, answers)| {
-                ANSWERS.into_iter().zip(answers).map(move |(answer, count)| (method, answer, count))
+            .flat_map(|(method, by_class)| {
+                STATUS_CLASSES.into_iter().zip(by_class).map(move |(class, count)| (method, class, count))
             })
-            .map(|(method, answer, count)| (method, answer, count.load(Ordering::Relaxed)))
+            .map(|(method, class, count)| (method, class, count.load(Ordering::Relaxed)))
             .filter(|(_, _, count)| *count > 0)
     }
 }
@@ -218,15 +227,15 @@ struct Call<'a> {
     counts: &'a CallCounts,
     began: Instant,
     /// The outcome to count. Starts as that of a cancelled call.
-    end: CallEnd,
+    end: CallOutcome,
 }
 
 impl Call<'_> {
-    fn ended(mut self, end: CallEnd) {
+    fn ended(mut self, end: CallOutcome) {
         self.end = end;
     }
 
-    fn ended_with(self, end: CallEnd, bytes: usize) {
+    fn ended_with(self, end: CallOutcome, bytes: usize) {
         self.counts.bytes.observe(bytes as u64);
         self.ended(end);
     }
@@ -235,7 +244,7 @@ impl Call<'_> {
 impl Drop for Call<'_> {
     fn drop(&mut self) {
         self.counts.count(self.end);
-        self.counts.seconds.took(self.began.elapsed());
+        self.counts.seconds.observe_duration(self.began.elapsed());
     }
 }
 
@@ -261,11 +270,11 @@ impl CountedBucket {
         call: impl Future<Output = Result<Option<T>>> + Send,
         bytes: impl Fn(&T) -> usize + Send,
     ) -> Result<Option<T>> {
-        let counted = Call { counts: &self.of(key).reads, began: Instant::now(), end: CallEnd::Abandoned };
+        let counted = Call { counts: &self.of(key).reads, began: Instant::now(), end: CallOutcome::Abandoned };
         let found = call.await;
         match &found {
-            Ok(Some(found)) => counted.ended_with(CallEnd::Success, bytes(found)),
-            Ok(None) => counted.ended(CallEnd::Missing),
+            Ok(Some(found)) => counted.ended_with(CallOutcome::Success, bytes(found)),
+            Ok(None) => counted.ended(CallOutcome::Missing),
             Err(error) => counted.ended(error.kind.into()),
         }
         found
@@ -276,13 +285,13 @@ impl CountedBucket {
         key: &str,
         bytes: usize,
         call: impl Future<Output = Result<T>> + Send,
-        landed: impl Fn(&T) -> bool + Send,
+        applied: impl Fn(&T) -> bool + Send,
     ) -> Result<T> {
-        let counted = Call { counts: &self.of(key).writes, began: Instant::now(), end: CallEnd::Unknown };
+        let counted = Call { counts: &self.of(key).writes, began: Instant::now(), end: CallOutcome::Unknown };
         let written = call.await;
         match &written {
-            Ok(outcome) if landed(outcome) => counted.ended_with(CallEnd::Success, bytes),
-            Ok(_) => counted.ended(CallEnd::Conflict),
+            Ok(outcome) if applied(outcome) => counted.ended_with(CallOutcome::Success, bytes),
+            Ok(_) => counted.ended(CallOutcome::Conflict),
             Err(error) => counted.ended(error.kind.into()),
         }
         written
@@ -300,32 +309,32 @@ impl Bucket for CountedBucket {
     }
 
     async fn create(&self, key: &str, bytes: Bytes) -> Result<CreateOutcome> {
-        let landed = |outcome: &CreateOutcome| matches!(outcome, CreateOutcome::Created(_));
-        self.write(key, bytes.len(), self.inner.create(key, bytes), landed).await
+        let applied = |outcome: &CreateOutcome| matches!(outcome, CreateOutcome::Created(_));
+        self.write(key, bytes.len(), self.inner.create(key, bytes), applied).await
     }
 
     async fn swap(&self, key: &str, expected: Option<&Version>, bytes: Bytes) -> Result<SwapOutcome> {
-        let landed = |outcome: &SwapOutcome| matches!(outcome, SwapOutcome::Swapped(_));
-        self.write(key, bytes.len(), self.inner.swap(key, expected, bytes), landed).await
+        let applied = |outcome: &SwapOutcome| matches!(outcome, SwapOutcome::Swapped(_));
+        self.write(key, bytes.len(), self.inner.swap(key, expected, bytes), applied).await
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>> {
-        let counted = Call { counts: &self.of(prefix).reads, began: Instant::now(), end: CallEnd::Abandoned };
+        let counted = Call { counts: &self.of(prefix).reads, began: Instant::now(), end: CallOutcome::Abandoned };
         let listed = self.inner.list(prefix, after, limit).await;
-        counted.ended(listed.as_ref().map_or_else(|error| error.kind.into(), |_| CallEnd::Success));
+        counted.ended(listed.as_ref().map_or_else(|error| error.kind.into(), |_| CallOutcome::Success));
         listed
     }
 
     async fn delete(&self, key: &str) -> Result<()> {
         let done = self.inner.delete(key).await;
-        self.of(key).deletes.count(done.as_ref().map_or_else(|error| error.kind.into(), |()| CallEnd::Success));
+        self.of(key).deletes.count(done.as_ref().map_or_else(|error| error.kind.into(), |()| CallOutcome::Success));
         done
     }
 
     async fn delete_many(&self, keys: &[String]) -> Result<()> {
         let done = self.inner.delete_many(keys).await;
         // After an error, any of them may have been deleted.
-        let end = done.as_ref().map_or(CallEnd::Unknown, |()| CallEnd::Success);
+        let end = done.as_ref().map_or(CallOutcome::Unknown, |()| CallOutcome::Success);
         for key in keys {
             self.of(key).deletes.count(end);
         }
@@ -337,7 +346,7 @@ impl Bucket for CountedBucket {
         match self.inner.upload(key).await {
             Ok(inner) => {
                 let metrics = self.metrics.clone();
-                Ok(Box::new(CountedUpload { inner, written: Written { metrics, kind, began, bytes: 0 } }))
+                Ok(Box::new(CountedUpload { inner, written: UploadStats { metrics, kind, began, bytes: 0 } }))
             }
             Err(error) => {
                 drop(Call { counts: &self.metrics.of(kind).writes, began, end: error.kind.into() });
@@ -375,21 +384,21 @@ impl Bucket for CountedBucket {
 /// A streamed write whose outcome is counted.
 struct CountedUpload {
     inner: Box<dyn Upload>,
-    written: Written,
+    written: UploadStats,
 }
 
-struct Written {
+struct UploadStats {
     metrics: Arc<StoreMetrics>,
     kind: ObjectKind,
     began: Instant,
     bytes: usize,
 }
 
-impl Written {
+impl UploadStats {
     fn ended(&self, done: &Result<()>) {
-        let counted = Call { counts: &self.metrics.of(self.kind).writes, began: self.began, end: CallEnd::Unknown };
+        let counted = Call { counts: &self.metrics.of(self.kind).writes, began: self.began, end: CallOutcome::Unknown };
         match done {
-            Ok(()) => counted.ended_with(CallEnd::Success, self.bytes),
+            Ok(()) => counted.ended_with(CallOutcome::Success, self.bytes),
             Err(error) => counted.ended(error.kind.into()),
         }
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use netsy_api::file::FileHeader;
 use netsy_api::ids::{ChunkSeq, LeaseId, LogIndex, Revision, UnixMillis};
 use netsy_api::log::{Entry, Mutation};
-use netsy_objects::bootstrap::{self, Beginning, Begun, begin};
+use netsy_objects::bootstrap::{self, InitialData, LogStart, begin};
 use netsy_objects::calls::ObjectKind;
 use netsy_objects::format::crc;
 use netsy_objects::object_log::ObjectLog;
@@ -39,14 +39,14 @@ fn made_at(time: i64, value: &'static str) -> Bytes {
     bootstrap::encode(&[Arc::new(entry)], UnixMillis(time)).expect("a file")
 }
 
-const BEGUN: Beginning = Beginning::Keys(Begun { entries: 1, revision: Revision(70) });
+const BEGUN: LogStart = LogStart::Keys(InitialData { entries: 1, revision: Revision(70) });
 
 fn log(bucket: &Arc<MemBucket>) -> ObjectLog {
     ObjectLog::new(bucket.clone(), CLUSTER)
 }
 
 /// A bucket whose node wrote the bootstrap chunk, then exited before it created the cluster.
-async fn broken_off(value: &'static str) -> Arc<MemBucket> {
+async fn interrupted(value: &'static str) -> Arc<MemBucket> {
     let bucket = MemBucket::new();
     bucket.put(keys::BOOTSTRAP, file(value));
     assert_eq!(begin(&log(&bucket)).await.expect("begun"), BEGUN);
@@ -57,20 +57,20 @@ async fn broken_off(value: &'static str) -> Arc<MemBucket> {
 async fn the_file_is_not_read_if_a_log_exists() {
     let mut w = Writer::new(&MemBucket::new());
     w.seal(1).await;
-    assert_eq!(begin(&w.log).await.expect("a seal is not a bootstrap chunk"), Beginning::Log { file: false });
+    assert_eq!(begin(&w.log).await.expect("a seal is not a bootstrap chunk"), LogStart::Log { file: false });
     w.append(3).await;
     w.bucket.put(keys::BOOTSTRAP, "left there for years, and damaged by now");
-    assert_eq!(begin(&w.log).await.expect("it does not count"), Beginning::Log { file: true });
+    assert_eq!(begin(&w.log).await.expect("it does not count"), LogStart::Log { file: true });
 }
 
 #[tokio::test]
 async fn a_bootstrap_interrupted_at_any_call_is_resumed() {
     let mut calls = 0;
-    for lands in [false, true] {
+    for applies in [false, true] {
         for stop_at in 1.. {
             let bucket = MemBucket::new();
             bucket.put(keys::BOOTSTRAP, file("a"));
-            bucket.last_call_lands.store(lands, SeqCst);
+            bucket.last_call_applies.store(applies, SeqCst);
             bucket.stop_at.store(stop_at, SeqCst);
             let ended = begin(&log(&bucket)).await;
             bucket.stop_at.store(0, SeqCst);
@@ -90,7 +90,7 @@ async fn a_bootstrap_interrupted_at_any_call_is_resumed() {
 
 #[tokio::test]
 async fn a_file_replaced_during_bootstrap_is_an_error() {
-    let bucket = broken_off("a").await;
+    let bucket = interrupted("a").await;
     bucket.put(keys::BOOTSTRAP, file("b"));
     let error = begin(&log(&bucket)).await.expect_err("the intended file is ambiguous").to_string();
     let first = keys::chunk(ChunkSeq(1));
@@ -106,7 +106,7 @@ async fn a_file_replaced_during_bootstrap_is_an_error() {
 
 #[tokio::test]
 async fn a_reencoded_file_with_the_same_entries_is_accepted() {
-    let bucket = broken_off("a").await;
+    let bucket = interrupted("a").await;
     bucket.put(keys::BOOTSTRAP, made_at(2, "a"));
     assert_eq!(begin(&log(&bucket)).await.expect("nothing is to be decided"), BEGUN);
 }
@@ -155,6 +155,6 @@ async fn a_foreign_file_is_not_read_whole() {
 #[tokio::test]
 async fn without_a_file_a_cluster_starts_empty() {
     let bucket = MemBucket::new();
-    assert_eq!(begin(&log(&bucket)).await.expect("nothing"), Beginning::Nothing);
+    assert_eq!(begin(&log(&bucket)).await.expect("nothing"), LogStart::Nothing);
     assert!(bucket.keys().is_empty());
 }

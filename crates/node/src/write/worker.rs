@@ -184,13 +184,13 @@ impl LogWorker {
                 let end = localdb::RestoreEnd { visible_index, uploaded: snapshot.uploaded };
                 let sync_began = Instant::now();
                 let restored = self.db.complete_restore(snapshot.built, &end).map_err(|e| e.to_string())?;
-                self.metrics.etcd.snapshot_syncs.took(sync_began.elapsed());
+                self.metrics.etcd.snapshot_syncs.observe_duration(sync_began.elapsed());
                 self.applier.installing(snapshot_end);
                 // Report it before it is durable, so that the Primary knows before it gets a receipt for the snapshot's
                 // entries.
                 self.driver.installing();
                 self.write_with_retry(|db| db.install(&restored)).await?;
-                self.metrics.etcd.snapshot_saves.took(snapshot.began.elapsed());
+                self.metrics.etcd.snapshot_saves.observe_duration(snapshot.began.elapsed());
             }
             Op::Missing(what) => return Err(what),
             Op::Store(_) => {}
@@ -210,13 +210,13 @@ impl LogWorker {
                     self.clear_disk_full();
                     return Ok(());
                 }
-                Err(error) if error.may_pass() && !self.handle.host.is_ended() => self.back_off(&error).await,
+                Err(error) if error.is_transient() && !self.handle.host.is_ended() => self.back_off(&error).await,
                 Err(error) => return Err(error.to_string()),
             }
         }
     }
 
-    /// Waits before a retry after a [transient](localdb::Error::may_pass) error.
+    /// Waits before a retry after a [transient](localdb::Error::is_transient) error.
     async fn back_off(&mut self, error: &localdb::Error) {
         if error.is_busy() { wait_for_database_lock(error).await } else { self.wait_for_disk_space(error).await }
     }
@@ -344,7 +344,7 @@ impl LogWorker {
             simulation::delay(Work::DiskWrite).await;
             match self.db.commit(&batch) {
                 Ok(()) => break self.metrics.usage.commit(),
-                Err(error) if error.may_pass() => {
+                Err(error) if error.is_transient() => {
                     self.back_off(&error).await;
                     if self.handle.host.is_ended() {
                         return Err(NotStored);

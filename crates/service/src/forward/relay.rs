@@ -2,23 +2,23 @@
 
 use super::incoming::encode_token_caller;
 use super::is_operators;
+use crate::Service;
 use crate::auth::certificate::Certificate;
 use crate::body::{Body, PREFIX_BYTES, put_prefix};
 use crate::context::RequestContext;
 use crate::deadline::until;
-use crate::errors::{status, timed_out};
+use crate::errors::{Cause, status, timed_out};
 use crate::kv::encode::PIECE_BYTES;
 use crate::request::decode;
 use crate::rpc::Rpc;
 use crate::status::{Code, Status};
-use crate::{Service, kv};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::FutureExt;
 use netsy_api::etcdserverpb::{CompactionRequest, ResponseHeader};
 use netsy_api::ids::{NodeId, Revision};
 use netsy_node::Reservation;
 use netsy_node::trace::{self, Span};
-use netsy_peer::{CallError, ForwardRequest, Outcome, Unanswered};
+use netsy_peer::{CallError, ForwardRequest, NoResponse, Outcome};
 use netsy_runtime::simulation::is_mutant;
 use prost::Message;
 use std::time::Duration;
@@ -68,7 +68,11 @@ pub(super) async fn pass_on(
         _ => (body, None),
     };
     let passed = send_on(service, cx, rpc, body, primary, result_bytes).await;
-    let compacted = matches!(&passed, Passed::Answered(outcome) if kv::is_compacted(outcome));
+    let compacted = match &passed {
+        Passed::Answered(Ok(_)) => true,
+        Passed::Answered(Err(status)) => Cause::of(status) == Cause::Compacted,
+        Passed::Again => false,
+    };
     if let Some(revision) = physical.filter(|_| compacted)
         && let Err(error) = service.node.compact_wait(revision).await
     {
@@ -131,7 +135,7 @@ async fn send_on(
             tracing::debug!(%primary, %reason, "a request was not forwarded");
             Passed::Again
         }
-        Err(CallError::Unknown(Unanswered::Deadline)) => Passed::Answered(Err(timed_out())),
+        Err(CallError::Unknown(NoResponse::Deadline)) => Passed::Answered(Err(timed_out())),
         Err(CallError::Unknown(reason)) => {
             tracing::debug!(%primary, %reason, "a forwarded request got no response");
             if is_repeatable(rpc) || is_mutant("ForwardAgain") {

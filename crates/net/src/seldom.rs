@@ -9,28 +9,37 @@ const EVERY: Duration = Duration::from_secs(1);
 
 /// A log rate limiter that allows one line per second and counts the suppressed ones.
 #[derive(Debug, Default)]
-pub struct Seldom(Mutex<State>);
+pub struct LogRateLimit(Mutex<State>);
+
+/// Deprecated: the former name of [`LogRateLimit`].
+pub use self::LogRateLimit as Seldom;
 
 #[derive(Debug, Default)]
 struct State {
     logged: Option<Instant>,
-    since: u64,
+    suppressed: u64,
 }
 
-impl Seldom {
+impl LogRateLimit {
     /// Returns `None` if this line must be suppressed, or else the number suppressed since the last one.
-    pub fn not_logged(&self) -> Option<u64> {
-        self.not_logged_at(Instant::now())
+    pub fn allow(&self) -> Option<u64> {
+        self.allow_at(Instant::now())
     }
 
-    fn not_logged_at(&self, now: Instant) -> Option<u64> {
+    /// The former name of [`allow`](Self::allow).
+    #[deprecated(note = "renamed to `allow`")]
+    pub fn not_logged(&self) -> Option<u64> {
+        self.allow()
+    }
+
+    fn allow_at(&self, now: Instant) -> Option<u64> {
         let mut state = self.0.lock();
         if state.logged.is_some_and(|at| now < at + EVERY) {
-            state.since += 1;
+            state.suppressed += 1;
             return None;
         }
         state.logged = Some(now);
-        Some(std::mem::take(&mut state.since))
+        Some(std::mem::take(&mut state.suppressed))
     }
 }
 
@@ -40,9 +49,9 @@ mod tests {
 
     #[test]
     fn one_line_per_second_is_logged_with_the_suppressed_count() {
-        let (seldom, begin) = (Seldom::default(), Instant::now());
-        let at = |ms| seldom.not_logged_at(begin + Duration::from_millis(ms));
-        let told = [0, 1, 999, 1000, 1001, 5000].map(at);
-        assert_eq!(told, [Some(0), None, None, Some(2), None, Some(1)]);
+        let (limit, begin) = (LogRateLimit::default(), Instant::now());
+        let at = |ms| limit.allow_at(begin + Duration::from_millis(ms));
+        let results = [0, 1, 999, 1000, 1001, 5000].map(at);
+        assert_eq!(results, [Some(0), None, None, Some(2), None, Some(1)]);
     }
 }
