@@ -4,7 +4,7 @@ use crate::command::Report;
 use crate::config::Millis;
 use crate::engine::Engine;
 use crate::event::LocalSeq;
-use crate::primary::Phase;
+use crate::replication::primary::Phase;
 
 /// How long the disk may be full before a leadership transfer, and the interval between attempts.
 const FULL_MAX: Millis = 1_000;

@@ -4,32 +4,31 @@
 //! [`Engine::next_command`]. `docs/decisions/0006-protocol-engine.md` specifies how it must execute them.
 //!
 //! [`Engine`] is a set of sub-states. Logic that stays within one of them is a method of that sub-state and borrows
-//! what else it needs. Handlers that span several are `impl Engine` blocks in the file of their rule: `manifest_view`
-//! (R1), `promise` (R2), `take_over` (R4), `primary` (R5, R8), `election` (R6, R12), `streams` and `follower` (R7, R8),
-//! `reads` (R9), `change` and `voter_plan` (R10), `witness` (R11), `lock`, `health`, `hand_over`, `steady` and `disk`
-//! (section 4), `snapshots` and `watch_floor`.
+//! what else it needs. Handlers that span several are `impl Engine` blocks in the folder of their subject: `election`
+//! (R2, R4, R6, R12, section 4), `replication` (R5, R7, R8), `read` (R9) and `membership` (R10, R11). `manifest_view`
+//! has those of R1.
 
 use crate::command::Command;
 use crate::config::{Config, Millis, Start};
 use crate::disk::Disk;
+use crate::election::failover::Failover;
+use crate::election::steady::Steadiness;
 use crate::event::{CallId, Event, LocalSeq, StoreResult, StreamId};
-use crate::failover::Failover;
-use crate::follower::Follower;
 use crate::lifecycle::Lifecycle;
-use crate::local_log::LocalLog;
 use crate::manifest::Manifest;
 use crate::manifest_view::ManifestView;
+use crate::membership::registry::Registry;
 use crate::message::{Message, Receipt, ToPrimary};
 use crate::mutant::mutant;
 use crate::outbox::{Outbox, Purpose};
-use crate::primary::Primary;
 use crate::random::Random;
+use crate::read::index::ReplicaReads;
 use crate::read::{ReadStart, ReadTicket};
-use crate::reads::ReplicaReads;
-use crate::registry::Registry;
-use crate::steady::Steadiness;
+use crate::replication::follower::Follower;
+use crate::replication::local_log::LocalLog;
+use crate::replication::primary::Primary;
+use crate::replication::watch_floor::WatchFloor;
 use crate::store_health::StoreHealth;
-use crate::watch_floor::WatchFloor;
 use crate::witness::Witness;
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Term};
 

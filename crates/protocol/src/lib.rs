@@ -9,23 +9,16 @@
 #![deny(clippy::disallowed_methods, clippy::iter_over_hash_type)]
 #![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::unreachable))]
 
-mod change;
 pub mod command;
-pub mod commit;
 pub mod config;
 mod disk;
 mod election;
 pub mod engine;
 pub mod event;
-mod failover;
-mod follower;
-mod hand_over;
-mod health;
 mod lifecycle;
-mod local_log;
-mod lock;
 pub mod manifest;
 mod manifest_view;
+mod membership;
 pub mod message;
 #[cfg(feature = "mutants")]
 pub mod mutant;
@@ -33,20 +26,11 @@ pub mod mutant;
 mod mutant;
 mod mutant_support;
 mod outbox;
-mod primary;
-mod promise;
-pub mod quorum;
 mod random;
 pub mod read;
-mod reads;
-pub mod reconcile;
-mod registry;
-mod snapshots;
+mod replication;
 pub mod status;
-mod steady;
 mod store_health;
-mod streams;
-mod take_over;
-mod voter_plan;
-mod watch_floor;
-pub mod witness;
+
+pub use membership::{quorum, witness};
+pub use replication::{commit, reconcile};

@@ -1,11 +1,11 @@
 //! Where this process is in its life: the terms it led, a leadership transfer or shutdown in progress, and its exit.
 //!
-//! `hand_over` has the handlers of transfers and shutdowns.
+//! `election::transfer` has the handlers of transfers and shutdowns.
 
 use crate::command::Command;
 use crate::config::Stored;
+use crate::election::transfer::{HandOver, Stop};
 use crate::engine::Engine;
-use crate::hand_over::{HandOver, Stop};
 use netsy_api::ids::{Session, Term};
 
 #[derive(Default)]

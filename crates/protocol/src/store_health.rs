@@ -1,8 +1,8 @@
 //! Whether this node can reach object storage (section 4). Only liveness depends on it.
 
 use crate::config::Millis;
+use crate::election::health::STORE_LOST;
 use crate::event::StoreResult;
-use crate::health::STORE_LOST;
 
 #[derive(Default)]
 pub(crate) struct StoreHealth {

@@ -4,9 +4,9 @@ mod claim;
 
 use crate::command::{Report, StoreCall};
 use crate::config::{Config, Millis};
+use crate::election::failover::Failover;
 use crate::engine::Engine;
 use crate::event::StoreResult;
-use crate::failover::Failover;
 use crate::manifest::{ElectorLock, ProcessId};
 use crate::message::{ElectorBeat, Message};
 use crate::outbox::Purpose;

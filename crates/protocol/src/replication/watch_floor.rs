@@ -7,8 +7,8 @@ use crate::command::Command;
 use crate::config::Millis;
 use crate::engine::Engine;
 use crate::outbox::Outbox;
-use crate::primary::Phase;
 use crate::quorum::Voter;
+use crate::replication::primary::Phase;
 use netsy_api::ids::Revision;
 
 /// This node's own watches, as the driver reports them.

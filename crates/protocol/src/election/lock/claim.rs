@@ -2,8 +2,8 @@
 
 use super::{CHALLENGE_RESPONSE, READ_MISSED, STOOD_STILL};
 use crate::config::{Config, Millis};
+use crate::election::failover::Failover;
 use crate::engine::Engine;
-use crate::failover::Failover;
 use crate::manifest::ElectorLock;
 use crate::message::Message;
 use netsy_api::ids::{NodeId, Session};

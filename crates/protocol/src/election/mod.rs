@@ -1,4 +1,15 @@
 //! Elections (R6), the creation of the first manifest (R1), and recovery from quorum loss (R12).
+//!
+//! The submodules cover the rest of a change of Primary: the elector lock, failure detection, promises (R2), the
+//! takeover (R4) and leadership transfers.
+
+pub(crate) mod failover;
+pub(crate) mod health;
+pub(crate) mod lock;
+mod promise;
+pub(crate) mod steady;
+mod take_over;
+pub(crate) mod transfer;
 
 use crate::command::{Command, ElectionEnd, Report, StoreCall};
 use crate::config::Millis;
@@ -360,7 +371,7 @@ impl Engine {
             return;
         }
         // Any election quorum is safe, so leave out undesirable candidates as long as the rest still form one.
-        let reaches = |p: &&Promise| p.store_age.is_some_and(|age| age <= crate::health::STORE_LOST);
+        let reaches = |p: &&Promise| p.store_age.is_some_and(|age| age <= crate::election::health::STORE_LOST);
         let avoided = |p: &&Promise| election.avoid.as_ref() == Some(&p.process.node_id);
         let mut among = eligible.clone();
         let narrowed: [Vec<&Promise>; 3] = [
@@ -605,7 +616,7 @@ impl Engine {
         }
         // This node must be able to swap the manifest. Otherwise the promises would bind the Primary without electing a
         // successor.
-        let fresh = |age: Option<u64>| age.is_some_and(|age| age <= crate::health::STORE_LOST);
+        let fresh = |age: Option<u64>| age.is_some_and(|age| age <= crate::election::health::STORE_LOST);
         let writes = self.store.wrote_recently(self.now);
         match reason {
             HandOverReason::Planned if writes || is_successor && !is_write_expected && !self.store.is_failing() => {
@@ -655,7 +666,7 @@ impl Engine {
         let waits = primary.tracker.as_ref().is_some_and(|tracker| tracker.only_object_log());
         // Nor do failed uploads plus one slow request then mean that the bucket is unreachable.
         let failing_since = if waits { self.store.failing_since() } else { self.store.calls_failing_since() };
-        let failing = lasts(failing_since, crate::health::STORE_LOST)
+        let failing = lasts(failing_since, crate::election::health::STORE_LOST)
             || waits && lasts(primary.uploads_failing_since, UPLOADS_LOST);
         let refused = primary.refused_since.is_some_and(|at| now.saturating_sub(at) >= interval);
         let reason = if (bound || refused) && !left {

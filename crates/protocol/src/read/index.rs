@@ -10,9 +10,9 @@ use crate::manifest_view::READ_STALLED;
 use crate::message::Message;
 use crate::mutant::mutant;
 use crate::outbox::Purpose;
-use crate::primary::Phase;
 use crate::quorum::Voter;
 use crate::read::{ReadId, ReadProof, ReadStart, ReadTicket};
+use crate::replication::primary::Phase;
 use netsy_api::ids::{Incarnation, LogIndex, NodeId, Session, Term};
 use std::collections::{BTreeSet, VecDeque};
 

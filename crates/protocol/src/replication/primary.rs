@@ -1,21 +1,21 @@
 //! The Primary's state, its commit index (R5), and committing through the bucket when the quorum is late (R8).
 
-use crate::change::Change;
 use crate::command::{Command, Report};
 use crate::commit::{CommitTracker, Electorate};
 use crate::config::Millis;
 use crate::engine::Engine;
 use crate::event::StreamId;
 use crate::manifest::Manifest;
+use crate::membership::change::Change;
 use crate::message::Hello;
 #[cfg(feature = "mutants")]
 use crate::mutant::mutant;
 use crate::quorum::Voter;
+use crate::read::index::{RemoteAsk, Round};
 use crate::read::{ReadId, ReadLease};
-use crate::reads::{RemoteAsk, Round};
-use crate::snapshots::SnapshotMaker;
-use crate::streams::Replica;
-use crate::watch_floor::FloorRound;
+use crate::replication::snapshots::SnapshotMaker;
+use crate::replication::streams::Replica;
+use crate::replication::watch_floor::FloorRound;
 use crate::witness::Stamped;
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Revision, Session, Term};
 use std::collections::BTreeMap;
@@ -111,7 +111,7 @@ pub(crate) struct Primary {
     pub(crate) removing: Vec<NodeId>,
     /// When each node's vote last moved to a new incarnation.
     pub(crate) replaced: BTreeMap<NodeId, Millis>,
-    pub(crate) wanted: crate::change::Wanted,
+    pub(crate) wanted: crate::membership::change::Wanted,
     /// The replica that writes the snapshots, or `None` if this node does.
     pub(crate) snapshot_maker: Option<SnapshotMaker>,
     pub(crate) stamped: Stamped,

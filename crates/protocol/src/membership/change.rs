@@ -10,7 +10,7 @@ use crate::event::StoreResult;
 use crate::manifest::Manifest;
 use crate::mutant::mutant;
 use crate::outbox::Purpose;
-use crate::primary::Phase;
+use crate::replication::primary::Phase;
 use netsy_api::ids::{LogIndex, Nonce};
 
 /// A change whose swap has not been sent is cancelled after this long, unless the node is shutting down.

@@ -7,9 +7,9 @@ use crate::event::{Event, StoreResult};
 use crate::manifest::ProcessId;
 use crate::message::{HandOverReason, Message};
 use crate::outbox::Purpose;
-use crate::primary::Phase;
 use crate::read::ReadLease;
 use crate::reconcile::Run;
+use crate::replication::primary::Phase;
 use netsy_api::ids::{LogIndex, NodeId, Term};
 
 /// A transfer is abandoned after this long, and the Primary continues.

@@ -7,9 +7,9 @@ use crate::event::StoreResult;
 use crate::message::Message;
 use crate::mutant::mutant;
 use crate::outbox::Purpose;
-use crate::primary::{Phase, Primary};
 use crate::read::ReadLease;
 use crate::reconcile::Run;
+use crate::replication::primary::{Phase, Primary};
 use netsy_api::ids::{ChunkSeq, LogIndex, Term};
 
 /// Delay before retrying a failed object storage request of the takeover.

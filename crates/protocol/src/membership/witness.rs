@@ -16,8 +16,8 @@ use crate::event::LocalSeq;
 use crate::manifest::ProcessId;
 use crate::message::Message;
 use crate::mutant::mutant;
-use crate::primary::Primary;
 use crate::quorum::Voter;
+use crate::replication::primary::Primary;
 use netsy_api::ids::{LogIndex, NodeId, Session, Term};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,7 +6,7 @@
 use crate::config::Millis;
 use crate::engine::Engine;
 use crate::event::StreamId;
-use crate::primary::{Phase, Primary};
+use crate::replication::primary::{Phase, Primary};
 use netsy_api::ids::NodeId;
 
 /// A replica that has lagged for this long loses the task.

@@ -6,9 +6,9 @@ use crate::engine::Engine;
 use crate::manifest::{ProcessId, Recovered, usual_member_id};
 use crate::message::Message;
 use crate::outbox::Purpose;
-use crate::primary::{Phase, Primary};
 use crate::quorum::{QuorumRule, Voter};
-use crate::streams::Replica;
+use crate::replication::primary::{Phase, Primary};
+use crate::replication::streams::Replica;
 use netsy_api::ids::{LogIndex, NodeId};
 use std::collections::BTreeMap;
 

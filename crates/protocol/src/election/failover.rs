@@ -5,11 +5,11 @@
 use crate::command::{ElectionEnd, Report};
 use crate::config::{Config, Millis};
 use crate::election::Election;
-use crate::health::Peers;
-use crate::lock::Lock;
+use crate::election::health::Peers;
+use crate::election::lock::Lock;
+use crate::election::promise::PromiseAnswer;
 use crate::message::Message;
 use crate::outbox::Outbox;
-use crate::promise::PromiseAnswer;
 use crate::status::QuorumLost;
 
 pub(crate) struct Failover {

@@ -3,8 +3,8 @@
 //! Only liveness depends on it. Any sign of trouble restores the usual intervals at once.
 
 use crate::config::Millis;
+use crate::election::health::STORE_LOST;
 use crate::engine::Engine;
-use crate::health::STORE_LOST;
 use crate::message::NodeReport;
 use netsy_api::ids::NodeId;
 

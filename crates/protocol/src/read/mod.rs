@@ -1,5 +1,7 @@
 //! The conditions under which a Primary may serve a linearizable read (R9).
 
+pub(crate) mod index;
+
 use crate::quorum::{QuorumRule, Voter};
 
 /// The ID of a waiting read. IDs increase in arrival order, so one ID also stands for all earlier reads.
