@@ -107,7 +107,7 @@ pub(crate) struct Config {
 }
 
 impl Config {
-    pub(crate) fn silence(&self) -> Millis {
+    pub(crate) fn heartbeat_timeout(&self) -> Millis {
         self.settings.silence()
     }
 }

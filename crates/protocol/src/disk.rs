@@ -9,10 +9,10 @@ use crate::replication::primary::Phase;
 /// How long the disk may be full before a leadership transfer, and the interval between attempts.
 const FULL_MAX: Millis = 1_000;
 /// How long an operation may wait for the disk. It allows for two syncs, as one may be running when it is queued.
-const HANGS_MAX: Millis = 4_000;
+const STALL_TIMEOUT: Millis = 4_000;
 /// A gap between ticks that exceeds both this and the heartbeat interval means that the whole process was paused,
 /// including its log thread. That time does not count against the disk.
-const STOOD_STILL: Millis = 1_000;
+const PROCESS_PAUSE_MIN: Millis = 1_000;
 
 /// The disk work that the log thread is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,9 +31,9 @@ pub(crate) struct Disk {
     /// The log thread's current task, other than the engine's operations.
     task: Option<u64>,
     /// The pending work, and since when it has been pending.
-    waits: Option<(Work, Millis)>,
+    pending: Option<(Work, Millis)>,
     /// The work that was reported as stalled.
-    hangs: Option<Work>,
+    stalled: Option<Work>,
     /// The time of the last tick.
     ticked: Millis,
 }
@@ -54,26 +54,26 @@ impl Engine {
     pub(crate) fn tick_disk(&mut self) {
         let now = self.now;
         let unseen = now.saturating_sub(std::mem::replace(&mut self.disk.ticked, now));
-        if unseen > STOOD_STILL.max(self.config.settings.heartbeat_interval)
-            && let Some((_, since)) = &mut self.disk.waits
+        if unseen > PROCESS_PAUSE_MIN.max(self.config.settings.heartbeat_interval)
+            && let Some((_, since)) = &mut self.disk.pending
         {
             *since = since.saturating_add(unseen).min(now);
         }
-        let waits = self.disk.task.map(Work::Task).or(self.log.waits_for().map(Work::Op));
-        if waits != self.disk.waits.map(|(work, _)| work) {
-            self.disk.waits = waits.map(|work| (work, now));
+        let pending = self.disk.task.map(Work::Task).or(self.log.first_pending().map(Work::Op));
+        if pending != self.disk.pending.map(|(work, _)| work) {
+            self.disk.pending = pending.map(|work| (work, now));
         }
         let full = self.disk.full.is_some_and(|since| now.saturating_sub(since) >= FULL_MAX);
-        let hangs = self.disk.waits.is_some_and(|(_, since)| now.saturating_sub(since) >= HANGS_MAX);
-        if self.disk.hangs.is_some() && self.disk.hangs != waits {
-            self.disk.hangs = None;
+        let stalled = self.disk.pending.is_some_and(|(_, since)| now.saturating_sub(since) >= STALL_TIMEOUT);
+        if self.disk.stalled.is_some() && self.disk.stalled != pending {
+            self.disk.stalled = None;
             self.outbox.report(Report::DiskHangs(false));
         }
-        if hangs && self.disk.hangs.is_none() {
-            self.disk.hangs = waits;
+        if stalled && self.disk.stalled.is_none() {
+            self.disk.stalled = pending;
             self.outbox.report(Report::DiskHangs(true));
         }
-        let Some(primary) = self.primary.as_ref().filter(|_| full || hangs) else { return };
+        let Some(primary) = self.primary.as_ref().filter(|_| full || stalled) else { return };
         if primary.phase != Phase::Ready {
             // Loading the object log stores large batches, so a slow operation then is not a stall.
             let stuck = full || primary.phase == Phase::Starting;
@@ -84,12 +84,12 @@ impl Engine {
             }
             return;
         }
-        if primary.change.is_some() || self.lifecycle.is_stepping_down() || self.is_bound() {
+        if primary.change.is_some() || self.lifecycle.is_stepping_down() || self.promised_later_term() {
             return;
         }
         // Restart both timers, so that a failed transfer is retried after the same delay.
         self.disk.full = self.disk.full.map(|_| now);
-        self.disk.waits = waits.map(|work| (work, now));
-        self.start_hand_over(None, false);
+        self.disk.pending = pending.map(|work| (work, now));
+        self.start_transfer(None, false);
     }
 }

@@ -185,14 +185,14 @@ impl Engine {
         match message {
             Message::Beat(beat) => self.on_beat(from, beat),
             Message::Report(report) => self.on_report(from, report),
-            Message::PromiseAsk { election, term } => self.on_promise_ask(from, election, term),
+            Message::PromiseAsk { election, term } => self.on_promise_request(from, election, term),
             promised @ Message::Promised { .. } => self.on_promise_message(from, promised, vec![]),
             Message::PromiseRefused { election, promised } => self.on_promise_refused(from, election, promised),
-            Message::HearsAsk { query, term } => self.on_hears_ask(from, query, term),
+            Message::HearsAsk { query, term } => self.on_hears_request(from, query, term),
             Message::Hears { query, incarnation, hears, primary_store_age } => {
                 self.on_hears(from, query, incarnation, hears, primary_store_age);
             }
-            Message::ElectorGoneAsk { query, session } => self.on_elector_gone_ask(from, query, session),
+            Message::ElectorGoneAsk { query, session } => self.on_elector_gone_request(from, query, session),
             Message::ElectorGone { query, gone } => self.on_elector_gone(from, query, gone),
             Message::ElectorResigns { session } => self.on_elector_resigns(session),
             Message::Elected { term, primary } => {
@@ -202,11 +202,11 @@ impl Engine {
                 }
                 self.on_elected(term, primary);
             }
-            Message::HandOver { term, to, reason } => self.on_hand_over_wish(from, term, to, reason),
+            Message::HandOver { term, to, reason } => self.on_transfer_request(from, term, to, reason),
             Message::Confirm { term, round } => self.on_confirm(from, term, round),
             Message::Confirmed { term, round, incarnation } => self.on_confirmed(from, term, round, incarnation),
             Message::HigherTerm { term, exists } => self.on_higher_term(term, exists),
-            Message::ReadIndexAsk { id, session } => self.on_read_index_ask(from, id, session),
+            Message::ReadIndexAsk { id, session } => self.on_read_index_request(from, id, session),
             Message::ReadIndex { id, term, index } => self.on_read_index(id, index, term),
             Message::ReadIndexRefused { id } => self.on_read_index_refused(id),
             Message::Leave { process } => self.on_leave(from, process),
@@ -226,7 +226,7 @@ impl Engine {
         self.tick_primary();
         self.tick_change();
         self.tick_disk();
-        self.tick_hand_over();
+        self.tick_transfer();
         self.tick_stop();
         self.tick_reads();
         self.tick_watch_floor();
@@ -239,16 +239,16 @@ impl Engine {
         let Some(purpose) = self.outbox.complete(call) else { return };
         self.store.record(self.now, &result);
         match purpose {
-            Purpose::Learn => {
+            Purpose::RefreshManifest => {
                 self.on_manifest_read(&result);
                 self.manifest.refresh_if_behind(self.now, &mut self.outbox);
                 if self.primary.as_ref().is_some_and(|primary| !primary.leaving.is_empty()) {
                     self.plan_voters();
                 }
             }
-            Purpose::ReadProof { term, covers, sent } => {
+            Purpose::ReadConfirmation { term, covers, sent } => {
                 self.on_manifest_read(&result);
-                self.on_read_proof(term, covers, sent, &result);
+                self.on_manifest_confirmation(term, covers, sent, &result);
             }
             Purpose::ChangeSwap(nonce) => self.on_change_swap(nonce, result),
             Purpose::ChangeRead(nonce) => self.on_change_read(nonce, result),
@@ -277,7 +277,7 @@ impl Engine {
     pub fn may_create(&self, term: Term) -> Creating {
         match &self.primary {
             Some(primary) if primary.term == term && primary.serves() => {
-                if self.is_bound() || self.lifecycle.has_left() {
+                if self.promised_later_term() || self.lifecycle.has_left() {
                     return Creating::No;
                 }
                 let paused = mutant!(self, LeaseWaitForWritesOnly) && self.now < primary.lease_wait_until
@@ -331,7 +331,8 @@ impl Engine {
     /// Whether a new chunk may be uploaded in `term` (R2, R3). Check it before each chunk, but not before a retry.
     pub fn may_start_chunk(&self, term: Term) -> bool {
         let primary = self.primary.as_ref();
-        primary.is_some_and(|p| p.term == term && p.uploads() && self.now >= p.doubted_until) && !self.is_bound()
+        primary.is_some_and(|p| p.term == term && p.uploads() && self.now >= p.uploads_paused_until)
+            && !self.promised_later_term()
     }
 
     /// Reports that chunk `seq` of `term`, which ends at index `last`, was uploaded.
@@ -339,7 +340,7 @@ impl Engine {
         self.now = self.now.max(now);
         if !self.lifecycle.ended {
             self.store.record_success(self.now);
-            self.on_chunk_landed(term, seq, last);
+            self.on_chunk_uploaded(term, seq, last);
             self.drain_loopback();
         }
     }
@@ -379,7 +380,7 @@ impl Engine {
     /// it.
     pub fn read_end(&self, now: Millis, ticket: ReadTicket) -> bool {
         let now = self.now.max(now);
-        let Some(primary) = self.primary.as_ref().filter(|_| !self.is_bound()) else { return false };
+        let Some(primary) = self.primary.as_ref().filter(|_| !self.promised_later_term()) else { return false };
         match ticket {
             ReadTicket::Own(term) => primary.term == term,
             ReadTicket::Lease(term) => primary.term == term && primary.lease.holds(now),
@@ -400,7 +401,7 @@ impl Engine {
     pub fn committed(&self) -> LogIndex {
         match &self.primary {
             Some(primary) => primary.committed(),
-            None => self.follower.told_commit.max(self.log.visible()),
+            None => self.follower.primary_commit.max(self.log.applied()),
         }
     }
 

@@ -4,7 +4,7 @@
 
 use crate::command::Command;
 use crate::config::Stored;
-use crate::election::transfer::{HandOver, Stop};
+use crate::election::transfer::{Stop, Transfer};
 use crate::engine::Engine;
 use netsy_api::ids::{Session, Term};
 
@@ -14,7 +14,7 @@ pub(crate) struct Lifecycle {
     pub(crate) lease_waited_by: Option<Session>,
     /// The greatest term that this process led or stepped down from.
     pub(crate) last_led: Term,
-    pub(crate) hand_over: Option<HandOver>,
+    pub(crate) transfer: Option<Transfer>,
     pub(crate) stop: Option<Stop>,
     /// The engine ignores all further events.
     pub(crate) ended: bool,
@@ -34,11 +34,11 @@ impl Lifecycle {
 
     /// Whether a leadership transfer or a shutdown is in progress.
     pub(crate) fn is_stepping_down(&self) -> bool {
-        self.hand_over.is_some() || self.stop.is_some()
+        self.transfer.is_some() || self.stop.is_some()
     }
 
     pub(crate) fn writes_paused(&self) -> bool {
-        self.hand_over.as_ref().is_some_and(|h| h.paused) || self.stop.as_ref().is_some_and(|stop| stop.paused)
+        self.transfer.as_ref().is_some_and(|h| h.paused) || self.stop.as_ref().is_some_and(|stop| stop.paused)
     }
 
     /// Whether this process is shutting down and the cluster no longer needs it.
@@ -62,7 +62,7 @@ impl Engine {
     pub(crate) fn terminate(&mut self) {
         if let Some(primary) = self.primary.take() {
             self.abandon_take_over();
-            self.outbox.push(Command::StepDown { term: primary.term, shown: self.log.visible() });
+            self.outbox.push(Command::StepDown { term: primary.term, shown: self.log.applied() });
         }
         self.outbox.push(Command::ReadsFailed { through: self.reads.last });
         self.lifecycle.ended = true;

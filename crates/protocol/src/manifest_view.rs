@@ -82,12 +82,12 @@ impl ManifestView {
     /// Reads the manifest, unless a read is in flight and has not stalled.
     pub(crate) fn refresh(&mut self, now: Millis, outbox: &mut Outbox) {
         self.next_refresh = now + if self.latest.is_none() { READ_STALLED } else { REFRESH_INTERVAL };
-        if now >= self.refresh_sent + READ_STALLED || !outbox.in_flight(|p| matches!(p, Purpose::Learn)) {
+        if now >= self.refresh_sent + READ_STALLED || !outbox.in_flight(|p| matches!(p, Purpose::RefreshManifest)) {
             self.refresh_sent = now;
             if let Some(term) = self.pending_term.take() {
                 self.refreshed_term = self.refreshed_term.max(term);
             }
-            outbox.store(Purpose::Learn, StoreCall::ReadManifest);
+            outbox.store(Purpose::RefreshManifest, StoreCall::ReadManifest);
         }
     }
 
@@ -123,7 +123,7 @@ impl Engine {
     pub(crate) fn on_manifest_read(&mut self, result: &StoreResult) {
         match result {
             StoreResult::Manifest(Some(manifest)) => self.observe_manifest(manifest.clone()),
-            StoreResult::Manifest(None) => self.no_manifest(),
+            StoreResult::Manifest(None) => self.on_manifest_absent(),
             _ => self.manifest.retry_soon(self.now),
         }
     }
@@ -144,7 +144,7 @@ impl Engine {
             self.step_down();
         }
         if let Some(primary) = self.primary.as_mut().filter(|p| p.term == term) {
-            primary.doubted_until = 0;
+            primary.uploads_paused_until = 0;
         }
         let mine = primary == self.config.me
             || mutant!(self, ResumeTerm)
@@ -169,7 +169,7 @@ impl Engine {
             self.nodes.look_up(self.now, &primary.node_id);
             self.follower.target = Some((term, primary));
             // The back-off built up against the old Primary must not delay following the new one.
-            (self.follower.retry_at, self.follower.pause) = (self.now, 0);
+            (self.follower.retry_at, self.follower.backoff) = (self.now, 0);
             self.leave_old_primary(term);
             self.tick_follower();
         }

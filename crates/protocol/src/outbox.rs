@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, VecDeque};
 /// Why an object storage call was made. It selects the handler of the response.
 #[derive(Clone, Debug)]
 pub(crate) enum Purpose {
-    Learn,
-    ReadProof {
+    RefreshManifest,
+    ReadConfirmation {
         term: Term,
         covers: ReadId,
         sent: Millis,

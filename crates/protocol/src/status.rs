@@ -109,7 +109,7 @@ impl Engine {
 
     /// This node's current view of the cluster.
     pub fn status(&self, now: Millis) -> Status {
-        let silence = self.config.silence();
+        let silence = self.config.heartbeat_timeout();
         let healthy = self.failover.peers.healthy(now.max(self.now), silence);
         let role = match &self.primary {
             None => Role::Replica,
@@ -150,7 +150,7 @@ impl Engine {
             quorum_late: self.primary.as_ref().is_some_and(|p| p.late),
             quorum_lost: self.failover.quorum_lost.clone(),
             committed: self.committed(),
-            visible: self.log.visible(),
+            visible: self.log.applied(),
             end: self.log.end().last_index,
             in_object_log: self.primary.as_ref().map_or(LogIndex(0), |p| p.uploaded),
             nodes: nodes.collect(),

@@ -1,7 +1,7 @@
 //! Whether this node can reach object storage (section 4). Only liveness depends on it.
 
 use crate::config::Millis;
-use crate::election::health::STORE_LOST;
+use crate::election::health::STORE_TIMEOUT;
 use crate::event::StoreResult;
 
 #[derive(Default)]
@@ -76,5 +76,5 @@ impl StoreHealth {
 }
 
 fn is_recent(at: Option<Millis>, now: Millis) -> bool {
-    at.is_some_and(|at| now.saturating_sub(at) <= STORE_LOST)
+    at.is_some_and(|at| now.saturating_sub(at) <= STORE_TIMEOUT)
 }

@@ -7,7 +7,7 @@ use crate::config::{Config, Millis};
 use crate::election::Election;
 use crate::election::health::Peers;
 use crate::election::lock::Lock;
-use crate::election::promise::PromiseAnswer;
+use crate::election::promise::PromiseResponse;
 use crate::message::Message;
 use crate::outbox::Outbox;
 use crate::status::QuorumLost;
@@ -19,13 +19,13 @@ pub(crate) struct Failover {
     pub(crate) election: Option<Box<Election>>,
     pub(crate) quorum_lost: Option<QuorumLost>,
     /// This node's responses to Electors, each waiting until its promise is durable (R2).
-    pub(crate) promise_answers: Vec<PromiseAnswer>,
+    pub(crate) promise_responses: Vec<PromiseResponse>,
 }
 
 impl Failover {
     pub(crate) fn new(now: Millis) -> Self {
         let (lock, peers) = (Lock::new(now), Peers::new(now));
-        Self { lock, peers, election: None, quorum_lost: None, promise_answers: vec![] }
+        Self { lock, peers, election: None, quorum_lost: None, promise_responses: vec![] }
     }
 
     /// Whether this node is running an election other than a recovery, which needs no lock.
@@ -67,7 +67,7 @@ impl Failover {
         if !self.lock.held {
             return;
         }
-        for node in self.peers.healthy(now, config.silence()) {
+        for node in self.peers.healthy(now, config.heartbeat_timeout()) {
             if node != config.me.node_id {
                 outbox.send(&node, Message::ElectorResigns { session: config.me.session });
             }

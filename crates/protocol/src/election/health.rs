@@ -11,17 +11,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The initial delay before a suspected Primary that was kept is checked again. It doubles each time. A voter that
 /// reported hearing the Primary may not have noticed its failure yet.
-const SPARED_FIRST: Millis = 100;
+const RECHECK_DELAY_MIN: Millis = 100;
 /// How long the Elector leaves another node's election alone.
 const OTHER_ELECTION_WAIT: Millis = 500;
 /// How long to wait for voters to report whether they hear the Primary.
 const HEARS_WAIT: Millis = 200;
 /// A Primary-elect that has not started its takeover after this long is replaced.
-const TAKES_OVER_WITHIN: Millis = 3_000;
+const TAKEOVER_TIMEOUT: Millis = 3_000;
 /// An election starts once a node's promise has kept it from following the Primary for this long.
 const AHEAD_MAX: Millis = 1_500;
 /// A node is considered cut off from object storage after this long without a successful response.
-pub(crate) const STORE_LOST: Millis = 2_000;
+pub(crate) const STORE_TIMEOUT: Millis = 2_000;
 
 /// The reason for an election when the last Primary has left the cluster but still responds.
 const HAS_LEFT: &str = "the Primary has left, and other nodes have joined";
@@ -32,11 +32,11 @@ struct Suspicion {
     term: Term,
     since: Millis,
     /// When to repeat the query to voters that have not responded.
-    ask_at: Millis,
+    retry_at: Millis,
     why: &'static str,
     query: u64,
-    asked: BTreeSet<NodeId>,
-    answers: BTreeMap<NodeId, (Incarnation, bool, Option<u64>)>,
+    queried: BTreeSet<NodeId>,
+    responses: BTreeMap<NodeId, (Incarnation, bool, Option<u64>)>,
     /// The Primary must be replaced, whether or not the voters hear it.
     certain: bool,
     avoid: bool,
@@ -60,18 +60,18 @@ pub(crate) struct Peers {
     /// When each running node was first seen.
     first_seen: BTreeMap<NodeId, Millis>,
     /// The time of the last health check. `hears_since` is when this process last resumed from a pause.
-    listened: Millis,
+    checked_at: Millis,
     hears_since: Millis,
 }
 
 impl Peers {
     pub(crate) fn new(now: Millis) -> Self {
-        Self { elected_at: now, next_deregister: now, listened: now, hears_since: now, ..Self::default() }
+        Self { elected_at: now, next_deregister: now, checked_at: now, hears_since: now, ..Self::default() }
     }
 
     /// Detects a pause of this process, which must not count as silence of its peers.
-    fn listen(&mut self, now: Millis, silence: Millis) {
-        if now.saturating_sub(std::mem::replace(&mut self.listened, now)) > silence {
+    fn detect_pause(&mut self, now: Millis, silence: Millis) {
+        if now.saturating_sub(std::mem::replace(&mut self.checked_at, now)) > silence {
             self.hears_since = now;
         }
     }
@@ -130,7 +130,7 @@ impl Engine {
     }
 
     /// Sends this node's current state to the Elector.
-    pub(crate) fn tell_elector(&mut self) {
+    pub(crate) fn report_to_elector(&mut self) {
         if let Some(elector) = self.failover.lock.elector().filter(|e| **e != self.config.me.node_id).cloned() {
             let report = self.my_report();
             self.outbox.send(&elector, Message::Report(report));
@@ -165,7 +165,7 @@ impl Engine {
             };
             self.nodes.merge(vec![node], &mut self.outbox);
             if self.failover.lock.held {
-                self.beat_nodes();
+                self.send_heartbeats();
             }
         }
         if self.failover.quorum_lost.as_ref().is_some_and(|lost| lost.missing.contains(&from))
@@ -181,18 +181,18 @@ impl Engine {
     }
 
     /// The time since the Primary last reached object storage, according to its heartbeats.
-    fn told_store_age(&self) -> Option<u64> {
+    fn primary_store_age(&self) -> Option<u64> {
         self.follower.primary_store.map(|(age, at)| age.saturating_add(self.now.saturating_sub(at)))
     }
 
-    pub(crate) fn on_hears_ask(&mut self, from: NodeId, query: u64, term: Term) {
-        let leads = self.primary.as_ref().is_some_and(|p| p.term == term && p.serves()) && !self.is_bound();
+    pub(crate) fn on_hears_request(&mut self, from: NodeId, query: u64, term: Term) {
+        let leads = self.primary.as_ref().is_some_and(|p| p.term == term && p.serves()) && !self.promised_later_term();
         let hears = self.hears(term) || leads;
         if self.witness.unregistered && !(hears && self.witness.counts_in(term)) {
             // A response would make the Elector expect a promise.
             return;
         }
-        let primary_store_age = if leads { self.store.age(self.now) } else { self.told_store_age() };
+        let primary_store_age = if leads { self.store.age(self.now) } else { self.primary_store_age() };
         let incarnation = self.config.me.incarnation;
         self.outbox.send(&from, Message::Hears { query, incarnation, hears, primary_store_age });
     }
@@ -206,28 +206,28 @@ impl Engine {
         primary_store_age: Option<u64>,
     ) {
         if let Some(suspicion) = self.failover.peers.suspicion.as_mut().filter(|s| s.query == query) {
-            suspicion.answers.insert(from, (incarnation, hears, primary_store_age));
+            suspicion.responses.insert(from, (incarnation, hears, primary_store_age));
             self.tick_health();
         }
     }
 
     /// Why the manifest's Primary should be replaced, if it should: (reason, is certain, prefer another node).
-    fn against_primary(&self) -> Option<(&'static str, bool, bool)> {
+    fn reason_to_depose(&self) -> Option<(&'static str, bool, bool)> {
         let manifest = self.manifest.latest()?;
         let primary = &manifest.primary;
-        let (now, silence) = (self.now, self.config.silence());
+        let (now, silence) = (self.now, self.config.heartbeat_timeout());
         let since = self.failover.peers.elected_at.max(self.failover.lock.since).max(self.failover.peers.hears_since);
         let waited = now.saturating_sub(since);
         // The last Primary to shut down accepts no more writes, but may take long to drain its requests.
         let has_left =
-            manifest.voters.is_empty() && manifest.released == Some(primary.session) && self.somebody_stays();
+            manifest.voters.is_empty() && manifest.released == Some(primary.session) && self.any_node_stays();
         if self.failover.peers.ahead_since.is_some_and(|at| now.saturating_sub(at) >= AHEAD_MAX) {
             return Some(("a node promised a higher term and cannot follow", true, false));
         }
         if *primary == self.config.me {
             return match &self.primary {
                 Some(_) if has_left => Some((HAS_LEFT, true, true)),
-                Some(p) if p.term == manifest.term && !self.is_bound() => None,
+                Some(p) if p.term == manifest.term && !self.promised_later_term() => None,
                 Some(_) => Some(("this node is Primary and promised a higher term", true, false)),
                 None => Some(("this node was elected and cannot act in that term", true, false)),
             };
@@ -249,7 +249,7 @@ impl Engine {
         // Allow a Primary-elect more time. Loading the log keeps it busy, no voter can hear it yet, and a replacement
         // would have to start over.
         let takes_over = report.process.session == primary.session && report.leads == Some((manifest.term, false));
-        let silence = if takes_over { silence.max(TAKES_OVER_WITHIN) } else { silence };
+        let silence = if takes_over { silence.max(TAKEOVER_TIMEOUT) } else { silence };
         if now.saturating_sub(*at) > silence {
             return (waited > silence).then_some(("the Primary's heartbeat timed out", false, true));
         }
@@ -263,22 +263,23 @@ impl Engine {
             return Some((HAS_LEFT, true, true));
         }
         // It reads the manifest at least every two seconds. The factor allows for a slow response.
-        let store_lost = report.store_age.is_none_or(|age| age > 2 * STORE_LOST);
+        let store_lost = report.store_age.is_none_or(|age| age > 2 * STORE_TIMEOUT);
         match report.leads {
-            Some((term, ready)) if term == manifest.term => (!ready && store_lost && waited > TAKES_OVER_WITHIN)
+            Some((term, ready)) if term == manifest.term => (!ready && store_lost && waited > TAKEOVER_TIMEOUT)
                 .then_some(("the new Primary cannot reach object storage", true, true)),
-            _ => (waited > TAKES_OVER_WITHIN).then_some(("the elected Primary has not taken over", true, true)),
+            _ => (waited > TAKEOVER_TIMEOUT).then_some(("the elected Primary has not taken over", true, true)),
         }
     }
 
     /// Whether this node, or a healthy peer, is not shutting down.
-    fn somebody_stays(&self) -> bool {
+    fn any_node_stays(&self) -> bool {
         let stays = |node: &NodeId| self.failover.peers.report_of(node).is_some_and(|(report, _)| !report.stopping);
-        !self.lifecycle.is_stopping() || self.failover.peers.healthy(self.now, self.config.silence()).iter().any(stays)
+        !self.lifecycle.is_stopping()
+            || self.failover.peers.healthy(self.now, self.config.heartbeat_timeout()).iter().any(stays)
     }
 
     pub(crate) fn tick_health(&mut self) {
-        self.failover.peers.listen(self.now, self.config.silence());
+        self.failover.peers.detect_pause(self.now, self.config.heartbeat_timeout());
         if !self.failover.lock.held || self.lifecycle.ended {
             return;
         }
@@ -292,12 +293,12 @@ impl Engine {
         }
         let Some(manifest) = self.manifest.latest() else { return };
         let term = manifest.term;
-        let (now, silence) = (self.now, self.config.silence());
+        let (now, silence) = (self.now, self.config.heartbeat_timeout());
         let ahead = self.failover.peers.reports.iter().any(|(node, (report, at))| {
             !self.failover.peers.is_down(node) && now.saturating_sub(*at) <= silence && report.promised > term
         }) || self.log.promised() > term;
         self.failover.peers.ahead_since = if ahead { self.failover.peers.ahead_since.or(Some(now)) } else { None };
-        let Some((why, certain, avoid)) = self.against_primary() else {
+        let Some((why, certain, avoid)) = self.reason_to_depose() else {
             self.failover.peers.suspicion = None;
             self.failover.peers.spared = 0;
             self.failover.quorum_lost = None;
@@ -307,35 +308,37 @@ impl Engine {
         if stale {
             self.suspect(term, why, certain, avoid);
         }
-        self.judge();
+        self.decide_suspicion();
     }
 
     fn suspect(&mut self, term: Term, why: &'static str, certain: bool, avoid: bool) {
         let Some(manifest) = self.manifest.latest() else { return };
         let primary = manifest.primary.node_id.clone();
-        let asked: BTreeSet<NodeId> = manifest
+        let queried: BTreeSet<NodeId> = manifest
             .waited_for()
             .map(|v| v.node_id.clone())
             .filter(|n| *n != self.config.me.node_id && !self.failover.peers.is_down(n) && (*n != primary || certain))
             .collect();
         self.failover.peers.query += 1;
         let query = self.failover.peers.query;
-        for node in &asked {
+        for node in &queried {
             self.outbox.send(node, Message::HearsAsk { query, term });
         }
-        let (since, ask_at) = (self.now, self.now + HEARS_WAIT);
+        let (since, retry_at) = (self.now, self.now + HEARS_WAIT);
         self.failover.peers.suspicion =
-            Some(Suspicion { term, since, ask_at, why, query, asked, answers: BTreeMap::new(), certain, avoid });
+            Some(Suspicion { term, since, retry_at, why, query, queried, responses: BTreeMap::new(), certain, avoid });
         self.renew_lock();
     }
 
     /// Decides on a suspicion once the voters have responded and the lock was renewed after it arose.
-    fn judge(&mut self) {
+    fn decide_suspicion(&mut self) {
         let Some(manifest) = self.manifest.latest() else { return };
         let Some(suspicion) = &self.failover.peers.suspicion else { return };
         let waited = self.now.saturating_sub(suspicion.since);
-        let open =
-            suspicion.asked.iter().filter(|n| !suspicion.answers.contains_key(*n) && !self.failover.peers.is_down(n));
+        let open = suspicion
+            .queried
+            .iter()
+            .filter(|n| !suspicion.responses.contains_key(*n) && !self.failover.peers.is_down(n));
         let open: Vec<NodeId> = open.cloned().collect();
         let all = open.is_empty();
         if !all && waited < HEARS_WAIT || !self.failover.lock.written_since(suspicion.since) {
@@ -347,34 +350,35 @@ impl Engine {
         let named = |node: &NodeId, incarnation: Incarnation| {
             manifest.voters.iter().any(|v| v.node_id == *node && v.incarnation == incarnation)
         };
-        let voters = || suspicion.answers.iter().filter(|(node, (incarnation, ..))| named(node, *incarnation));
+        let voters = || suspicion.responses.iter().filter(|(node, (incarnation, ..))| named(node, *incarnation));
         let hear =
             voters().filter(|(_, (_, hears, _))| *hears).count() + usize::from(mine && self.hears(suspicion.term));
-        let fresh = self.config.silence().saturating_mul(2).max(STORE_LOST);
-        let own = self.told_store_age();
+        let fresh = self.config.heartbeat_timeout().saturating_mul(2).max(STORE_TIMEOUT);
+        let own = self.primary_store_age();
         let reaches = voters().map(|(_, (_, _, age))| *age).chain([own]).flatten().any(|age| age <= fresh);
         let spared = !suspicion.certain && hear >= rule.commit.unwrap_or(1) && reaches;
         // Everything is in the bucket and every remaining node is shutting down, so no Primary is needed.
-        let over = manifest.voters.is_empty() && !self.somebody_stays();
+        let over = manifest.voters.is_empty() && !self.any_node_stays();
         let (why, avoid) = (suspicion.why, suspicion.avoid.then(|| manifest.primary.node_id.clone()));
         let answer = voters().count() + usize::from(mine);
         let answered: Vec<NodeId> = voters().map(|(n, _)| n.clone()).chain(mine.then(|| me.node_id.clone())).collect();
         if spared || over {
             // Only this node has lost the Primary, or none is needed.
             self.failover.peers.suspicion = None;
-            let pause = SPARED_FIRST << self.failover.peers.spared.min(8);
+            let pause = RECHECK_DELAY_MIN << self.failover.peers.spared.min(8);
             self.failover.peers.spared += 1;
             self.failover.peers.quiet_until = self.now + pause.min(self.config.settings.heartbeat_interval);
             return;
         }
         // R12: the node whose log a recovery kept must respond too.
         let keeps = |v: &Voter| {
-            *v == me || suspicion.answers.get(&v.node_id).is_some_and(|(incarnation, ..)| *incarnation == v.incarnation)
+            *v == me
+                || suspicion.responses.get(&v.node_id).is_some_and(|(incarnation, ..)| *incarnation == v.incarnation)
         };
         let too_few = answer < rule.election || !manifest.kept.as_ref().is_none_or(keeps);
-        if too_few && !all && waited < self.config.silence() {
+        if too_few && !all && waited < self.config.heartbeat_timeout() {
             // Busy voters respond late, so wait for the heartbeat timeout before reporting quorum loss.
-            return self.ask_again(&open);
+            return self.repeat_query(&open);
         }
         if too_few {
             // R12: an election would fail, and its promises would bind the remaining voters.
@@ -389,13 +393,13 @@ impl Engine {
         self.start_election(why, prefer, avoid);
     }
 
-    fn ask_again(&mut self, open: &[NodeId]) {
+    fn repeat_query(&mut self, open: &[NodeId]) {
         let now = self.now;
         let Some(suspicion) = self.failover.peers.suspicion.as_mut() else { return };
-        if now < suspicion.ask_at {
+        if now < suspicion.retry_at {
             return;
         }
-        suspicion.ask_at = now + HEARS_WAIT;
+        suspicion.retry_at = now + HEARS_WAIT;
         let (query, term) = (suspicion.query, suspicion.term);
         for node in open {
             self.outbox.send(node, Message::HearsAsk { query, term });

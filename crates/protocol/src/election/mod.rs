@@ -33,20 +33,20 @@ const GRACE_ALL: Millis = 200;
 /// How long a recovery waits for non-voters, and for a response from the voters that were declared lost.
 const GRACE_RECOVER: Millis = 1_500;
 /// A recovery fails after this long if a voter that was not declared lost has not responded.
-const GIVE_UP_RECOVER: Millis = 10_000;
+const RECOVERY_TIMEOUT: Millis = 10_000;
 /// The retry interval of promise requests.
-const ASK_AGAIN: Millis = 200;
+const REQUEST_RETRY: Millis = 200;
 /// An election without a result is abandoned after this long, because the manifest may have changed.
-const GIVE_UP: Millis = 3_000;
+const ELECTION_TIMEOUT: Millis = 3_000;
 /// Delay before retrying the manifest read that determines a swap's outcome, and the least backoff after a refusal.
 const RETRY: Millis = 200;
 
 /// A Primary that commits through the bucket requests a transfer once its uploads have failed for this long, even if
 /// its other requests succeed.
-const UPLOADS_LOST: Millis = 10_000;
+const UPLOAD_FAILURE_TIMEOUT: Millis = 10_000;
 
 /// The reason that is reported for a recovery's election.
-const RECOVERS: &str = "an operator declared voters lost";
+const RECOVERY_REASON: &str = "an operator declared voters lost";
 
 /// A node's response to a promise request.
 #[derive(Clone, Debug)]
@@ -62,7 +62,7 @@ pub(crate) struct Promise {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Step {
-    Asking,
+    Requesting,
     Swapping,
     ReadAt(Millis),
 }
@@ -76,8 +76,8 @@ pub(crate) struct Election {
     prefer: Option<NodeId>,
     avoid: Option<NodeId>,
     started: Millis,
-    asked: BTreeSet<NodeId>,
-    ask_at: Millis,
+    requested: BTreeSet<NodeId>,
+    retry_at: Millis,
     promises: BTreeMap<NodeId, Promise>,
     /// The stamps of all promises.
     stamps: Stamps,
@@ -85,7 +85,7 @@ pub(crate) struct Election {
     enough_since: Option<Millis>,
     step: Step,
     new: Option<Manifest>,
-    unclear: bool,
+    outcome_was_unknown: bool,
     /// The voters that an operator declared lost (R12). They include the incarnation, because a node that lost its disk
     /// comes back with the same node ID.
     pub(crate) recover: Option<BTreeSet<Voter>>,
@@ -102,7 +102,7 @@ impl Election {
     pub(crate) fn report_end(&self, end: ElectionEnd, why: &'static str, outbox: &mut Outbox) {
         let (promised, refused) = (self.promises.len(), self.refused.len());
         let responded = |n: &&NodeId| self.promises.contains_key(*n) || self.refused.contains(*n);
-        let silent = self.asked.iter().filter(|n| !responded(n)).count();
+        let silent = self.requested.iter().filter(|n| !responded(n)).count();
         outbox.report(Report::ElectionOver { end, promised, refused, silent });
         if end != ElectionEnd::Won {
             outbox.report(Report::ElectionFailed { term: self.term, why });
@@ -119,9 +119,9 @@ impl Engine {
     // ---- the first manifest (R1) ----
 
     /// Handles a missing manifest: the Elector creates the cluster.
-    pub(crate) fn no_manifest(&mut self) {
+    pub(crate) fn on_manifest_absent(&mut self) {
         self.manifest.set_absent(self.now);
-        if !self.failover.lock.held || self.is_making() || self.lifecycle.is_stopping() {
+        if !self.failover.lock.held || self.is_creating_cluster() || self.lifecycle.is_stopping() {
             return;
         }
         let term = Term(1);
@@ -148,7 +148,7 @@ impl Engine {
     }
 
     /// Whether this process is writing the first manifest.
-    pub(crate) fn is_making(&self) -> bool {
+    pub(crate) fn is_creating_cluster(&self) -> bool {
         self.outbox.in_flight(|p| matches!(p, Purpose::FirstManifest(_)))
     }
 
@@ -179,9 +179,9 @@ impl Engine {
         let term = manifest.term.next().max(self.log.promised()).max(self.manifest.logged_term.next());
         let id = self.random.next();
         let rule = manifest.rule();
-        let mut asked: BTreeSet<NodeId> = manifest.waited_for().map(|v| v.node_id.clone()).collect();
+        let mut requested: BTreeSet<NodeId> = manifest.waited_for().map(|v| v.node_id.clone()).collect();
         if rule.election == 0 || recover.is_some() {
-            asked.extend(self.nodes.running().cloned());
+            requested.extend(self.nodes.running().cloned());
         }
         self.failover.end_election(ElectionEnd::Overtaken, "superseded by a recovery", &mut self.outbox);
         self.outbox.report(Report::ElectionBegan { term, why });
@@ -192,15 +192,15 @@ impl Engine {
             prefer,
             avoid,
             started: self.now,
-            asked,
-            ask_at: self.now,
+            requested,
+            retry_at: self.now,
             promises: BTreeMap::new(),
             stamps: Stamps::default(),
             refused: BTreeSet::new(),
             enough_since: None,
-            step: Step::Asking,
+            step: Step::Requesting,
             new: None,
-            unclear: false,
+            outcome_was_unknown: false,
             recover,
         }));
         self.tick_election();
@@ -214,12 +214,12 @@ impl Engine {
         let Some(current) = self.failover.election.as_mut().filter(|e| e.id == election && e.term == term) else {
             return;
         };
-        if promise.process.node_id != from || current.step != Step::Asking {
+        if promise.process.node_id != from || current.step != Step::Requesting {
             return;
         }
         if current.recover.as_ref().is_some_and(|lost| lost.contains(&promise.process.voter())) {
             // R12: a voter that responds must not be treated as lost.
-            return self.decline_recovery(format!(
+            return self.reject_recovery(format!(
                 "node {from} responds with the database that holds its vote: it is not lost"
             ));
         }
@@ -240,7 +240,7 @@ impl Engine {
 
     pub(crate) fn on_promise_refused(&mut self, from: NodeId, election: u64, promised: Term) {
         let Some(current) = self.failover.election.as_mut().filter(|e| e.id == election) else { return };
-        if current.step != Step::Asking || promised <= current.term {
+        if current.step != Step::Requesting || promised <= current.term {
             return;
         }
         current.refused.insert(from);
@@ -255,7 +255,7 @@ impl Engine {
         } else {
             current.term = promised;
             current.promises.clear();
-            current.ask_at = self.now;
+            current.retry_at = self.now;
         }
     }
 
@@ -264,20 +264,20 @@ impl Engine {
         let newer = self.manifest.latest().map(|m| m.nonce);
         let Some(election) = &mut self.failover.election else { return };
         match election.step {
-            Step::Asking => {
+            Step::Requesting => {
                 let other = newer.is_some_and(|nonce| nonce != election.manifest.nonce);
-                let long = now.saturating_sub(election.started) >= GIVE_UP;
+                let long = now.saturating_sub(election.started) >= ELECTION_TIMEOUT;
                 if let Some(lost) = &election.recover
-                    && now.saturating_sub(election.started) >= GIVE_UP_RECOVER
+                    && now.saturating_sub(election.started) >= RECOVERY_TIMEOUT
                 {
                     let needed = election.manifest.waited_for();
                     let left = needed.filter(|v| !lost.contains(v) && promise_of(&election.promises, v).is_none());
                     let silent: BTreeSet<_> = left.map(|v| v.node_id.to_string()).collect();
-                    return self.decline_recovery(format!(
+                    return self.reject_recovery(format!(
                         "of the voters not declared lost, {} did not respond within {} s: restart them, or declare \
                          them lost too",
                         silent.into_iter().collect::<Vec<_>>().join(", "),
-                        GIVE_UP_RECOVER / 1_000
+                        RECOVERY_TIMEOUT / 1_000
                     ));
                 }
                 if election.recover.is_none() && (other || long) {
@@ -298,11 +298,11 @@ impl Engine {
                     self.manifest.refresh(self.now, &mut self.outbox);
                     return;
                 }
-                if now >= election.ask_at {
-                    election.ask_at = now + ASK_AGAIN;
+                if now >= election.retry_at {
+                    election.retry_at = now + REQUEST_RETRY;
                     let (id, term) = (election.id, election.term);
                     let open: Vec<NodeId> =
-                        election.asked.iter().filter(|n| !election.promises.contains_key(*n)).cloned().collect();
+                        election.requested.iter().filter(|n| !election.promises.contains_key(*n)).cloned().collect();
                     for node in open {
                         self.outbox.send(&node, Message::PromiseAsk { election: id, term });
                     }
@@ -324,7 +324,7 @@ impl Engine {
         let (release_stays, nobody_elects) = (mutant!(self, ReleasedLeaseUsed), mutant!(self, NobodyElects));
         let me = self.config.me.node_id.clone();
         let Some(election) = &mut self.failover.election else { return };
-        if election.step != Step::Asking {
+        if election.step != Step::Requesting {
             return;
         }
         let manifest = &election.manifest;
@@ -364,14 +364,14 @@ impl Engine {
             None if everybody => GRACE_ALL,
             None => GRACE,
         };
-        let open = election.asked.iter().any(|n| {
+        let open = election.requested.iter().any(|n| {
             !election.promises.contains_key(n) && !election.refused.contains(n) && !self.failover.peers.is_down(n)
         });
         if open && now.saturating_sub(since) < grace {
             return;
         }
         // Any election quorum is safe, so leave out undesirable candidates as long as the rest still form one.
-        let reaches = |p: &&Promise| p.store_age.is_some_and(|age| age <= crate::election::health::STORE_LOST);
+        let reaches = |p: &&Promise| p.store_age.is_some_and(|age| age <= crate::election::health::STORE_TIMEOUT);
         let avoided = |p: &&Promise| election.avoid.as_ref() == Some(&p.process.node_id);
         let mut among = eligible.clone();
         let narrowed: [Vec<&Promise>; 3] = [
@@ -458,7 +458,7 @@ impl Engine {
             return self.elected();
         }
         // The swap was lost or its outcome is unknown. A read shows whose write took effect.
-        election.unclear |= result == StoreResult::Unknown;
+        election.outcome_was_unknown |= result == StoreResult::Unknown;
         self.read_election();
     }
 
@@ -494,13 +494,13 @@ impl Engine {
                     Some(_) if went_on => {
                         self.outbox.report(Report::Declined(format!("the cluster has moved past term {term}")))
                     }
-                    Some(lost) => self.begin_election(RECOVERS, None, None, Some(lost)),
+                    Some(lost) => self.begin_election(RECOVERY_REASON, None, None, Some(lost)),
                     None => {}
                 }
             }
             StoreResult::Manifest(None) => {
                 self.failover.end_election(ElectionEnd::Overtaken, "the manifest no longer exists", &mut self.outbox);
-                self.no_manifest();
+                self.on_manifest_absent();
             }
             _ => election.step = Step::ReadAt(now + RETRY),
         }
@@ -509,7 +509,7 @@ impl Engine {
     fn elected(&mut self) {
         let Some(election) = self.failover.end_election(ElectionEnd::Won, "", &mut self.outbox) else { return };
         let Some(new) = election.new else { return };
-        if election.unclear {
+        if election.outcome_was_unknown {
             self.outbox.report(Report::LateSwap);
         }
         let (term, primary) = (new.term, new.primary.clone());
@@ -533,8 +533,8 @@ impl Engine {
 
     pub(crate) fn lose_quorum(&mut self, needed: usize, answered: Vec<NodeId>) {
         let Some(manifest) = self.manifest.latest() else { return };
-        let asked: BTreeSet<&NodeId> = manifest.waited_for().map(|v| &v.node_id).collect();
-        let missing: Vec<NodeId> = asked.into_iter().filter(|n| !answered.contains(n)).cloned().collect();
+        let requested: BTreeSet<&NodeId> = manifest.waited_for().map(|v| &v.node_id).collect();
+        let missing: Vec<NodeId> = requested.into_iter().filter(|n| !answered.contains(n)).cloned().collect();
         let lost = QuorumLost { needed, answered, missing };
         if self.failover.quorum_lost.as_ref() != Some(&lost) {
             self.failover.quorum_lost = Some(lost.clone());
@@ -549,19 +549,19 @@ impl Engine {
     /// Handles an operator's declaration that these voters are permanently lost. Any node may run the recovery, and two
     /// concurrent ones are safe.
     pub(crate) fn on_recover(&mut self, lost: Vec<NodeId>) {
-        match self.why_not_recover(&lost) {
+        match self.recovery_rejection(&lost) {
             Some(why) if !mutant!(self, RecoverByTimer) => self.outbox.report(Report::Declined(why)),
             _ => {
                 let voters = self.manifest.latest().into_iter().flat_map(|m| m.waited_for());
                 let lost = voters.filter(|v| lost.contains(&v.node_id)).cloned().collect();
-                self.begin_election(RECOVERS, None, None, Some(lost));
+                self.begin_election(RECOVERY_REASON, None, None, Some(lost));
             }
         }
     }
 
     /// The reason to reject a recovery, judging by what is known now. A later promise from a lost voter also rejects
     /// it.
-    fn why_not_recover(&self, lost: &[NodeId]) -> Option<String> {
+    fn recovery_rejection(&self, lost: &[NodeId]) -> Option<String> {
         let Some(manifest) = self.manifest.latest() else {
             return Some("the manifest has not been read yet".to_string());
         };
@@ -573,7 +573,7 @@ impl Engine {
         if given_up.is_empty() {
             return Some("none of the nodes named is a voter".to_string());
         }
-        let alive = self.failover.peers.healthy(self.now, self.config.silence());
+        let alive = self.failover.peers.healthy(self.now, self.config.heartbeat_timeout());
         let runs = |v: &&&Voter| self.nodes.get(&v.node_id).is_some_and(|n| n.incarnation == v.incarnation);
         if given_up.contains(&&self.config.me.voter()) {
             return Some("this node is among those declared lost".to_string());
@@ -582,7 +582,7 @@ impl Engine {
         there.map(|v| format!("node {} responds with the database that holds its vote: it is not lost", v.node_id))
     }
 
-    fn decline_recovery(&mut self, why: String) {
+    fn reject_recovery(&mut self, why: String) {
         self.failover.end_election(ElectionEnd::Declined, "the recovery was rejected", &mut self.outbox);
         self.outbox.report(Report::Declined(why));
         // The promises already given may bind a Primary, which then needs a regular election.
@@ -591,7 +591,7 @@ impl Engine {
 
     // ---- leadership transfer requests ----
 
-    pub(crate) fn on_hand_over_wish(&mut self, from: NodeId, term: Term, to: Option<NodeId>, reason: HandOverReason) {
+    pub(crate) fn on_transfer_request(&mut self, from: NodeId, term: Term, to: Option<NodeId>, reason: HandOverReason) {
         // A successor needs no lock, as two Electors are safe. This saves a bucket request, because it need not read
         // its own swap (R1).
         let is_successor = reason == HandOverReason::Planned
@@ -616,7 +616,7 @@ impl Engine {
         }
         // This node must be able to swap the manifest. Otherwise the promises would bind the Primary without electing a
         // successor.
-        let fresh = |age: Option<u64>| age.is_some_and(|age| age <= crate::election::health::STORE_LOST);
+        let fresh = |age: Option<u64>| age.is_some_and(|age| age <= crate::election::health::STORE_TIMEOUT);
         let writes = self.store.wrote_recently(self.now);
         match reason {
             HandOverReason::Planned if writes || is_successor && !is_write_expected && !self.store.is_failing() => {
@@ -634,7 +634,7 @@ impl Engine {
                 let reaches = others.into_iter().any(|v| {
                     v.node_id == self.config.me.node_id && fresh(self.store.age(self.now))
                         || self.failover.peers.report_of(&v.node_id).is_some_and(|(report, at)| {
-                            fresh(report.store_age) && self.now.saturating_sub(*at) <= self.config.silence()
+                            fresh(report.store_age) && self.now.saturating_sub(*at) <= self.config.heartbeat_timeout()
                         })
                 });
                 // After an outage for all nodes, the bucket may respond here just before it responds to the Primary.
@@ -647,18 +647,18 @@ impl Engine {
     }
 
     /// Requests an election if this Primary is blocked by a later promise or cannot reach object storage (section 4).
-    pub(crate) fn wish_for_another(&mut self) {
-        if self.lifecycle.hand_over.as_ref().is_some_and(|transfer| transfer.direct) {
+    pub(crate) fn request_transfer_if_needed(&mut self) {
+        if self.lifecycle.transfer.as_ref().is_some_and(|transfer| transfer.direct) {
             return; // The Elector does not know of the successor's election, and would start another.
         }
         let now = self.now;
-        let bound = self.is_bound();
+        let bound = self.promised_later_term();
         let (left, kept) = (mutant!(self, HalfElectionLeft), mutant!(self, StoreLossKept));
         let interval = self.config.settings.heartbeat_interval;
         let lasts = |since: Option<Millis>, least| since.is_some_and(|at| now.saturating_sub(at) >= least);
         let Some(elector) = self.failover.lock.elector().cloned() else { return };
         let Some(primary) = &mut self.primary else { return };
-        if now < primary.next_wish {
+        if now < primary.next_transfer_request {
             return;
         }
         // If a quorum commits writes, failed uploads are no reason to transfer: a successor would have to upload the
@@ -666,8 +666,8 @@ impl Engine {
         let waits = primary.tracker.as_ref().is_some_and(|tracker| tracker.only_object_log());
         // Nor do failed uploads plus one slow request then mean that the bucket is unreachable.
         let failing_since = if waits { self.store.failing_since() } else { self.store.calls_failing_since() };
-        let failing = lasts(failing_since, crate::election::health::STORE_LOST)
-            || waits && lasts(primary.uploads_failing_since, UPLOADS_LOST);
+        let failing = lasts(failing_since, crate::election::health::STORE_TIMEOUT)
+            || waits && lasts(primary.uploads_failing_since, UPLOAD_FAILURE_TIMEOUT);
         let refused = primary.refused_since.is_some_and(|at| now.saturating_sub(at) >= interval);
         let reason = if (bound || refused) && !left {
             HandOverReason::Refused
@@ -676,7 +676,7 @@ impl Engine {
         } else {
             return;
         };
-        primary.next_wish = now + interval;
+        primary.next_transfer_request = now + interval;
         let term = primary.term;
         self.outbox.send(&elector, Message::HandOver { term, to: None, reason });
     }
@@ -688,7 +688,7 @@ impl Engine {
         if let Some(primary) = self.primary.as_mut().filter(|p| p.term < term) {
             if exists {
                 // Pause uploads until a manifest read settles it.
-                primary.doubted_until = now + pause;
+                primary.uploads_paused_until = now + pause;
                 self.manifest.refresh_for(self.now, term, &mut self.outbox);
             } else {
                 primary.refused_since.get_or_insert(now);

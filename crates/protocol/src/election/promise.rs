@@ -10,7 +10,7 @@ use netsy_api::ids::{NodeId, Term};
 
 /// A response that is sent once the promise, and everything accepted before it, is durable.
 #[derive(Clone, Debug)]
-pub(crate) struct PromiseAnswer {
+pub(crate) struct PromiseResponse {
     after: LocalSeq,
     to: NodeId,
     election: u64,
@@ -20,7 +20,7 @@ pub(crate) struct PromiseAnswer {
 }
 
 /// The bound on pending responses. If requests outpace the disk, the oldest are dropped.
-const ANSWERS_MAX: usize = 64;
+const RESPONSES_MAX: usize = 64;
 
 impl Engine {
     /// Raises the promise to `term`. From then on, nothing of an earlier term is accepted.
@@ -44,14 +44,14 @@ impl Engine {
     }
 
     /// Whether this Primary has promised a later term. It then creates no entry, confirms no read and starts no chunk.
-    pub(crate) fn is_bound(&self) -> bool {
+    pub(crate) fn promised_later_term(&self) -> bool {
         if mutant!(self, PrimaryIgnoresOwnPromise) {
             return false;
         }
         self.primary.as_ref().is_some_and(|primary| self.log.promised() > primary.term)
     }
 
-    pub(crate) fn on_promise_ask(&mut self, from: NodeId, election: u64, term: Term) {
+    pub(crate) fn on_promise_request(&mut self, from: NodeId, election: u64, term: Term) {
         // A process that has left is not a voter and cannot lead, so it takes part in no election.
         // R11: an unregistered database may be a backup.
         if self.lifecycle.has_left() || self.witness.unregistered {
@@ -67,24 +67,24 @@ impl Engine {
             self.failover.peers.yield_to_other_election(self.now);
         }
         self.raise_promise(term);
-        self.failover.promise_answers.retain(|a| a.to != from || a.election != election);
-        if self.failover.promise_answers.len() >= ANSWERS_MAX {
-            self.failover.promise_answers.remove(0);
+        self.failover.promise_responses.retain(|a| a.to != from || a.election != election);
+        if self.failover.promise_responses.len() >= RESPONSES_MAX {
+            self.failover.promise_responses.remove(0);
         }
-        self.failover.promise_answers.push(PromiseAnswer {
+        self.failover.promise_responses.push(PromiseResponse {
             after: self.log.last_seq(),
             to: from,
             election,
             term,
             early,
         });
-        self.answer_promises();
+        self.send_durable_promises();
     }
 
-    pub(crate) fn answer_promises(&mut self) {
+    pub(crate) fn send_durable_promises(&mut self) {
         let done = self.log.done_seq();
         let mut ready = vec![];
-        self.failover.promise_answers.retain(|answer| {
+        self.failover.promise_responses.retain(|answer| {
             let durable = answer.after <= done || answer.early.is_some();
             if durable {
                 ready.push(answer.clone());
@@ -110,9 +110,9 @@ impl Engine {
 
     pub(crate) fn on_local_done(&mut self, seq: LocalSeq) {
         self.log.done(seq);
-        self.answer_promises();
+        self.send_durable_promises();
         self.report_stored_stamps();
-        self.own_copy();
+        self.count_own_copy();
         self.send_receipt();
     }
 }

@@ -3,7 +3,7 @@
 //! Only liveness depends on it. Any sign of trouble restores the usual intervals at once.
 
 use crate::config::Millis;
-use crate::election::health::STORE_LOST;
+use crate::election::health::STORE_TIMEOUT;
 use crate::engine::Engine;
 use crate::message::NodeReport;
 use netsy_api::ids::NodeId;
@@ -59,15 +59,18 @@ impl Engine {
         let (peers, me) = (&self.failover.peers, &self.config.me.node_id);
         let reports_well = |(report, at): &(NodeReport, Millis)| {
             let has_role = report.hears == Some(manifest.term) || report.leads == Some((manifest.term, true));
-            let reaches_store = report.store_age.is_some_and(|age| age <= 2 * STORE_LOST);
-            has_role && reaches_store && !report.stopping && self.now.saturating_sub(*at) <= self.config.silence()
+            let reaches_store = report.store_age.is_some_and(|age| age <= 2 * STORE_TIMEOUT);
+            has_role
+                && reaches_store
+                && !report.stopping
+                && self.now.saturating_sub(*at) <= self.config.heartbeat_timeout()
         };
         // Only the Elector gets reports.
         let is_well = |node: &NodeId| {
             node == me
                 || !peers.is_down(node) && (!self.failover.lock.held || peers.report_of(node).is_some_and(reports_well))
         };
-        let serves = self.primary.as_ref().is_some_and(|primary| primary.serves()) && !self.is_bound();
+        let serves = self.primary.as_ref().is_some_and(|primary| primary.serves()) && !self.promised_later_term();
         (serves || self.hears(manifest.term))
             && self.failover.has_elector(self.now, &self.config)
             && self.failover.election.is_none()

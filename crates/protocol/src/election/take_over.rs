@@ -15,7 +15,7 @@ use netsy_api::ids::{ChunkSeq, LogIndex, Term};
 /// Delay before retrying a failed object storage request of the takeover.
 const RETRY: Millis = 200;
 /// After losing the race for the seal this many times, notify the old Primary that it is deposed.
-const SEAL_LOSSES_TOLD: u32 = 1;
+const SEAL_LOSSES_BEFORE_NOTICE: u32 = 1;
 
 impl Engine {
     /// Starts the takeover (R4), once this process has read a manifest that names its own session.
@@ -33,7 +33,7 @@ impl Engine {
         self.primary = Some(Box::new(primary));
         self.load_object_log();
         if mutant!(self, ServeBeforeSeal) {
-            self.answer_waiting_hellos();
+            self.welcome_waiting_replicas();
         }
     }
 
@@ -87,25 +87,25 @@ impl Engine {
             return self.retry_later(RETRY, false);
         };
         // R4: a snapshot that the local log already covers is not read, so only the end may reveal a later term.
-        if let Some(end) = end.filter(|end| !past && self.is_outrun_by(end.term)) {
-            return self.outrun(end.term);
+        if let Some(end) = end.filter(|end| !past && self.is_deposed_by(end.term)) {
+            return self.step_down_for_term(end.term);
         }
         let Some(primary) = self.taking_over(term) else { return };
         (primary.seq, primary.uploaded) = end.map_or((ChunkSeq(0), LogIndex(0)), |end| (end.seq, end.last_index));
-        if self.drop_given_up(term) {
+        if self.truncate_discarded(term) {
             self.create_seal();
         }
     }
 
     /// Whether a chunk of term `chunk` deposes this Primary-elect (R4). Either it is from a later Primary, or the
     /// manifest was lost and recreated, and an earlier Primary led in this same term (R1).
-    pub(crate) fn is_outrun_by(&self, chunk: Term) -> bool {
+    pub(crate) fn is_deposed_by(&self, chunk: Term) -> bool {
         let resumes = mutant!(self, ResumeTerm);
         self.primary.as_ref().is_some_and(|p| chunk > p.term || chunk == p.term && !p.seal_tried && !resumes)
     }
 
     /// Steps down, and makes the next election use a term above `term`, which was found in the object log.
-    pub(crate) fn outrun(&mut self, term: Term) {
+    pub(crate) fn step_down_for_term(&mut self, term: Term) {
         self.manifest.logged_term = self.manifest.logged_term.max(term);
         self.step_down();
         self.manifest.refresh_for(self.now, term, &mut self.outbox);
@@ -115,12 +115,12 @@ impl Engine {
     ///
     /// These are the entries of terms before the recovery that are neither in the kept log nor in the object log, to
     /// which the first Primary after the recovery uploaded its whole log (R4). Returns false if the takeover must stop.
-    fn drop_given_up(&mut self, term: Term) -> bool {
+    fn truncate_discarded(&mut self, term: Term) -> bool {
         let Some(primary) = self.primary.as_ref() else { return false };
         let Some(recovered) = primary.manifest.recovered else { return true };
         let kept = primary.uploaded.max(recovered.index);
         let given_up = self.log.runs().term_at(kept.next()).is_some_and(|first| first < recovered.term);
-        !given_up || mutant!(self, GivenUpComesBack) || self.cut(kept, term)
+        !given_up || mutant!(self, GivenUpComesBack) || self.truncate(kept, term)
     }
 
     fn retry_later(&mut self, pause: Millis, seal: bool) {
@@ -137,7 +137,7 @@ impl Engine {
         let Some(primary) = &mut self.primary else { return };
         // R2: a Primary that promised a later term creates no chunk. It waits to be replaced.
         let (term, seq) = (primary.term, primary.seq.next());
-        if self.is_bound() {
+        if self.promised_later_term() {
             return self.retry_later(RETRY, true);
         }
         if let Some(primary) = &mut self.primary {
@@ -154,7 +154,7 @@ impl Engine {
         match result {
             StoreResult::Sealed(seal) => self.check_seal(seal.seq),
             StoreResult::SealTaken(other) if other.term > term && !past => {
-                self.outrun(other.term);
+                self.step_down_for_term(other.term);
             }
             // Only this process writes in this term, so this is an earlier attempt at the same seal.
             StoreResult::SealTaken(other) if other.term == term => self.check_seal(other.seq),
@@ -163,7 +163,7 @@ impl Engine {
                 primary.uploaded = primary.uploaded.max(other.last_index);
                 primary.seal_losses += 1;
                 let previous = primary.manifest.previous.clone();
-                let tell = primary.seal_losses >= SEAL_LOSSES_TOLD && !untold;
+                let tell = primary.seal_losses >= SEAL_LOSSES_BEFORE_NOTICE && !untold;
                 self.outbox.report(Report::SealTaken(other.seq));
                 if let Some(previous) = previous.filter(|_| tell) {
                     // The old Primary is still uploading. Unless it is notified, it could win the race forever.
@@ -217,11 +217,11 @@ impl Engine {
         if last_index < end {
             self.outbox.push(Command::Flush(end));
         }
-        self.tail_landed();
+        self.advance_after_tail_upload();
     }
 
     /// Completes the takeover once the whole log is uploaded and earlier read leases have expired (R4, R9).
-    pub(crate) fn tail_landed(&mut self) {
+    pub(crate) fn advance_after_tail_upload(&mut self) {
         let skip = mutant!(self, NoTailUpload) || mutant!(self, NoTailNoTermCheck);
         let now = self.now;
         let Some(primary) = &mut self.primary else { return };
@@ -237,7 +237,7 @@ impl Engine {
     }
 
     fn lead(&mut self) {
-        if self.is_bound() {
+        if self.promised_later_term() {
             return self.wait_bound();
         }
         let end = self.log.end().last_index;
@@ -250,10 +250,10 @@ impl Engine {
         let op = self.log.led(self.config.me.session, term);
         self.outbox.local(op);
         let committed = self.committed();
-        self.show(committed);
+        self.apply(committed);
         self.outbox.push(Command::Lead { term });
-        self.own_copy();
-        self.answer_waiting_hellos();
+        self.count_own_copy();
+        self.welcome_waiting_replicas();
         self.update_upload_mode();
     }
 
@@ -268,7 +268,7 @@ impl Engine {
             return;
         };
         primary.phase = Phase::Ready;
-        self.tell_elector();
+        self.report_to_elector();
         self.start_reads();
     }
 
@@ -283,7 +283,7 @@ impl Engine {
                     self.load_object_log();
                 }
             }
-            Phase::LeaseWait if now >= primary.lease_wait_until && !self.is_bound() => self.lead(),
+            Phase::LeaseWait if now >= primary.lease_wait_until && !self.promised_later_term() => self.lead(),
             _ => {}
         }
     }
@@ -297,7 +297,7 @@ impl Engine {
     pub(crate) fn step_down(&mut self) {
         let Some(primary) = self.primary.take() else { return };
         self.abandon_take_over();
-        let (term, shown) = (primary.term, self.log.visible());
+        let (term, shown) = (primary.term, self.log.applied());
         for stream in primary.streams.keys().chain(primary.waiting_hellos.keys()) {
             self.outbox.push(Command::CloseStream(*stream));
         }
@@ -305,13 +305,13 @@ impl Engine {
         for (asker, ask) in &primary.remote_reads {
             self.outbox.send(asker, Message::ReadIndexRefused { id: ask.id });
         }
-        self.hand_over_ended(term);
-        self.follower.verified = self.log.visible();
+        self.clear_transfer(term);
+        self.follower.verified = self.log.applied();
         self.follower.verified_term = Term(0);
-        self.follower.told_commit = self.log.visible();
+        self.follower.primary_commit = self.log.applied();
         self.follower.retry_at = self.now;
-        self.tell_elector();
+        self.report_to_elector();
         self.tick_follower();
-        self.ask_read_index();
+        self.request_read_index();
     }
 }

@@ -13,7 +13,7 @@ use crate::replication::primary::Phase;
 use netsy_api::ids::{LogIndex, NodeId, Term};
 
 /// A transfer is abandoned after this long, and the Primary continues.
-const MOVE_MAX: Millis = 5_000;
+const TRANSFER_TIMEOUT: Millis = 5_000;
 /// A transfer is also abandoned once it has paused writes for this long.
 const PAUSE_MAX: Millis = 2_000;
 /// How long a transfer waits for uploads before it proceeds without them.
@@ -30,19 +30,19 @@ enum Step {
     /// Uploading the log through this index, while writes continue.
     Flushing(LogIndex),
     /// Writes have been paused since this time, while the remaining entries are replicated and uploaded.
-    Settling(Millis),
+    Draining(Millis),
     /// Recording in the manifest that the read lease is released, so that the successor need not wait for it (R9).
     Releasing,
     /// The election was requested.
-    Asked,
+    Requested,
 }
 
 /// A leadership transfer in progress.
 #[derive(Clone, Debug)]
-pub(crate) struct HandOver {
+pub(crate) struct Transfer {
     to: NodeId,
     /// An operator requested it.
-    wished: bool,
+    requested: bool,
     stopping: bool,
     /// The successor runs the election itself, while the last chunk is uploaded.
     pub(crate) direct: bool,
@@ -83,20 +83,22 @@ impl Engine {
     /// Picks the successor among the replicas that have caught up and are not stopping.
     ///
     /// It prefers one whose state is built, as writes would wait for that, then a voter, then the longest durable log.
-    fn successor(&self, wished: Option<&NodeId>) -> Option<NodeId> {
+    fn successor(&self, requested: Option<&NodeId>) -> Option<NodeId> {
         let primary = self.primary.as_ref()?;
-        let silence = self.config.silence();
+        let silence = self.config.heartbeat_timeout();
         primary
             .streams
             .values()
-            .filter(|r| r.held >= primary.end_before && !r.stopping && self.now.saturating_sub(r.last_heard) <= silence)
-            .filter(|r| wished.is_none_or(|wished| *wished == r.process.node_id))
+            .filter(|r| {
+                r.durable >= primary.caught_up_index && !r.stopping && self.now.saturating_sub(r.last_heard) <= silence
+            })
+            .filter(|r| requested.is_none_or(|requested| *requested == r.process.node_id))
             .filter(|r| {
                 // A learner can win only if the election needs no voter's promise.
                 primary.manifest.names(&r.process.voter()) || primary.manifest.rule().election == 0
             })
             .max_by_key(|r| {
-                (!r.building, primary.manifest.names(&r.process.voter()), r.held, r.process.node_id.clone())
+                (!r.building, primary.manifest.names(&r.process.voter()), r.durable, r.process.node_id.clone())
             })
             .map(|r| r.process.node_id.clone())
     }
@@ -108,28 +110,28 @@ impl Engine {
         }
         let why = if !ready {
             "this node is not Primary"
-        } else if self.lifecycle.hand_over.is_some() {
+        } else if self.lifecycle.transfer.is_some() {
             "a leadership transfer is in progress"
         } else if self.successor(to.as_ref()).is_none() {
             NOT_CAUGHT_UP
         } else if !self.failover.has_elector(self.now, &self.config) {
             NO_ELECTOR
         } else {
-            self.start_hand_over(to.as_ref(), false);
-            if let Some(hand_over) = &mut self.lifecycle.hand_over {
-                hand_over.wished = true;
+            self.start_transfer(to.as_ref(), false);
+            if let Some(transfer) = &mut self.lifecycle.transfer {
+                transfer.requested = true;
             }
             return;
         };
         self.outbox.report(Report::Declined(why.into()));
     }
 
-    pub(crate) fn start_hand_over(&mut self, to: Option<&NodeId>, stopping: bool) {
+    pub(crate) fn start_transfer(&mut self, to: Option<&NodeId>, stopping: bool) {
         let Some(to) = self.successor(to) else { return };
         let end = self.log.end().last_index;
-        self.lifecycle.hand_over = Some(HandOver {
+        self.lifecycle.transfer = Some(Transfer {
             to,
-            wished: false,
+            requested: false,
             stopping,
             direct: false,
             paused: false,
@@ -139,86 +141,87 @@ impl Engine {
             repeat_at: self.now,
         });
         self.flush_all();
-        self.hand_over_may_go_on();
+        self.advance_transfer();
     }
 
-    pub(crate) fn tick_hand_over(&mut self) {
+    pub(crate) fn tick_transfer(&mut self) {
         let now = self.now;
-        let Some(hand_over) = &self.lifecycle.hand_over else { return };
-        let paused = hand_over.paused && now.saturating_sub(hand_over.paused_at) >= PAUSE_MAX;
-        if !paused && now.saturating_sub(hand_over.since) < MOVE_MAX {
-            return self.hand_over_may_go_on();
+        let Some(transfer) = &self.lifecycle.transfer else { return };
+        let paused = transfer.paused && now.saturating_sub(transfer.paused_at) >= PAUSE_MAX;
+        if !paused && now.saturating_sub(transfer.since) < TRANSFER_TIMEOUT {
+            return self.advance_transfer();
         }
         // Timed out, so writes resume. If this node has promised a later term meanwhile, it is replaced anyway.
-        let (stopping, wished) = (hand_over.stopping, hand_over.wished);
-        self.lifecycle.hand_over = None;
+        let (stopping, requested) = (transfer.stopping, transfer.requested);
+        self.lifecycle.transfer = None;
         if let Some(primary) = &mut self.primary {
             primary.lease = ReadLease::new(self.config.settings.read_lease);
         }
         match &mut self.lifecycle.stop {
             // Another successor may work.
             Some(stop) if stopping => stop.next_try = now + NEXT_TRY,
-            _ if wished => self.outbox.report(Report::Declined("the leadership transfer timed out".into())),
+            _ if requested => self.outbox.report(Report::Declined("the leadership transfer timed out".into())),
             // The condition that triggered the transfer will trigger another if it persists.
             _ => {}
         }
     }
 
-    pub(crate) fn hand_over_may_go_on(&mut self) {
+    pub(crate) fn advance_transfer(&mut self) {
         let (now, end) = (self.now, self.log.end().last_index);
         let committed = self.committed();
-        let (failing, has_level_2, is_bound) = (self.store.is_failing(), self.has_level_2(), self.is_bound());
-        let Some(hand_over) = &mut self.lifecycle.hand_over else { return };
+        let (failing, has_level_2, promised_later_term) =
+            (self.store.is_failing(), self.has_level_2(), self.promised_later_term());
+        let Some(transfer) = &mut self.lifecycle.transfer else { return };
         let Some(primary) = &mut self.primary else { return };
-        let held = primary.streams.values().filter(|r| r.process.node_id == hand_over.to).map(|r| r.held).max();
-        match hand_over.step {
+        let held = primary.streams.values().filter(|r| r.process.node_id == transfer.to).map(|r| r.durable).max();
+        match transfer.step {
             Step::Flushing(through) => {
-                let over = now.saturating_sub(hand_over.since) >= FLUSH_MAX;
+                let over = now.saturating_sub(transfer.since) >= FLUSH_MAX;
                 // An election needs object storage, so do not pause writes while it is failing.
                 if primary.change.is_some() || failing || primary.uploaded < through && !over {
                     return;
                 }
-                (hand_over.paused, hand_over.paused_at) = (true, now);
-                hand_over.step = Step::Settling(now);
+                (transfer.paused, transfer.paused_at) = (true, now);
+                transfer.step = Step::Draining(now);
                 self.flush_all();
-                self.hand_over_may_go_on();
+                self.advance_transfer();
             }
-            Step::Settling(since) => {
+            Step::Draining(since) => {
                 let over = now.saturating_sub(since) >= FLUSH_MAX;
                 let settled = committed >= end && held.is_some_and(|held| held >= end);
                 let leased = primary.manifest.rule().election == 0 && self.config.settings.read_lease > 0;
                 // Releasing the lease changes the manifest, from which the successor would swap.
-                hand_over.direct = has_level_2 && !leased;
-                if !settled || primary.uploaded < end && !over && !hand_over.direct {
+                transfer.direct = has_level_2 && !leased;
+                if !settled || primary.uploaded < end && !over && !transfer.direct {
                     return;
                 }
                 if leased && primary.manifest.released != Some(self.config.me.session) {
-                    hand_over.step = Step::Releasing;
+                    transfer.step = Step::Releasing;
                     primary.lease = ReadLease::new(0);
                     let session = self.config.me.session;
                     self.begin_change(|m| m.released = Some(session));
                 } else {
-                    hand_over.step = Step::Asked;
-                    self.hand_over_may_go_on();
+                    transfer.step = Step::Requested;
+                    self.advance_transfer();
                 }
             }
             Step::Releasing => {
                 if primary.manifest.released == Some(self.config.me.session) {
-                    hand_over.step = Step::Asked;
-                    self.hand_over_may_go_on();
+                    transfer.step = Step::Requested;
+                    self.advance_transfer();
                 }
             }
-            Step::Asked => {
-                if now < hand_over.repeat_at {
+            Step::Requested => {
+                if now < transfer.repeat_at {
                     return;
                 }
-                let is_repeat = std::mem::replace(&mut hand_over.repeat_at, now + REPEAT) > hand_over.since;
-                let successor = hand_over.direct.then(|| hand_over.to.clone());
+                let is_repeat = std::mem::replace(&mut transfer.repeat_at, now + REPEAT) > transfer.since;
+                let successor = transfer.direct.then(|| transfer.to.clone());
                 // The Elector is the fallback for a successor that has not begun.
-                let asks_elector = !hand_over.direct || is_repeat && !is_bound;
+                let asks_elector = !transfer.direct || is_repeat && !promised_later_term;
                 let elector = self.failover.lock.elector().filter(|_| asks_elector).cloned();
                 for node in successor.into_iter().chain(elector) {
-                    let (term, to, reason) = (primary.term, Some(hand_over.to.clone()), HandOverReason::Planned);
+                    let (term, to, reason) = (primary.term, Some(transfer.to.clone()), HandOverReason::Planned);
                     self.outbox.send(&node, Message::HandOver { term, to, reason });
                 }
             }
@@ -236,8 +239,8 @@ impl Engine {
     }
 
     /// Clears the state of a transfer after this process has stepped down.
-    pub(crate) fn hand_over_ended(&mut self, _term: Term) {
-        self.lifecycle.hand_over = None;
+    pub(crate) fn clear_transfer(&mut self, _term: Term) {
+        self.lifecycle.transfer = None;
         if let Some(stop) = &mut self.lifecycle.stop {
             stop.paused = false;
             stop.flushed = None;
@@ -290,7 +293,7 @@ impl Engine {
             marking: false,
             bucket_check,
         });
-        self.tell_elector();
+        self.report_to_elector();
         self.send_alive();
         self.manifest.refresh(self.now, &mut self.outbox);
         self.tick_stop();
@@ -344,7 +347,9 @@ impl Engine {
         let needed = match self.manifest.latest() {
             Some(manifest) => manifest.waited_for().any(|v| *v == me) || manifest.primary == self.config.me,
             // There is no cluster yet, so this node is needed only if it has entries or may be creating the cluster.
-            None => self.log.end().last_index > LogIndex(0) || self.manifest.creation_in_doubt || self.is_making(),
+            None => {
+                self.log.end().last_index > LogIndex(0) || self.manifest.creation_in_doubt || self.is_creating_cluster()
+            }
         };
         if self.manifest.confirmed_after(since) && !needed {
             return self.leave_done();
@@ -358,7 +363,7 @@ impl Engine {
     fn stop_as_primary(&mut self, waited: Millis) {
         let end = self.log.end().last_index;
         let committed = self.committed();
-        let silence = self.config.silence();
+        let silence = self.config.heartbeat_timeout();
         let Some(primary) = &self.primary else { return };
         let needed = primary.manifest.rule().election > 0 || primary.manifest.kept.is_some();
         if !primary.serves() && !needed && waited >= CATCH_UP_MAX {
@@ -366,7 +371,7 @@ impl Engine {
             self.step_down();
             return self.leave_done();
         }
-        if primary.phase != Phase::Ready || self.lifecycle.hand_over.is_some() || self.is_bound() {
+        if primary.phase != Phase::Ready || self.lifecycle.transfer.is_some() || self.promised_later_term() {
             return;
         }
         if self.successor(None).is_some() && self.lifecycle.stop.as_ref().is_some_and(|s| !s.paused) {
@@ -374,7 +379,7 @@ impl Engine {
             let may = self.lifecycle.stop.as_ref().is_some_and(|s| self.now >= s.next_try)
                 && self.failover.has_elector(self.now, &self.config);
             if may {
-                self.start_hand_over(None, true);
+                self.start_transfer(None, true);
             }
             return;
         }
@@ -424,7 +429,7 @@ impl Engine {
         }
     }
 
-    pub(crate) fn stop_may_go_on(&mut self) {
+    pub(crate) fn advance_shutdown(&mut self) {
         if self.lifecycle.is_stopping() && !self.lifecycle.ended {
             self.tick_stop();
         }

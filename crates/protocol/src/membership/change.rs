@@ -14,13 +14,13 @@ use crate::replication::primary::Phase;
 use netsy_api::ids::{LogIndex, Nonce};
 
 /// A change whose swap has not been sent is cancelled after this long, unless the node is shutting down.
-const WAITS_MAX: Millis = 5_000;
+const CHANGE_TIMEOUT: Millis = 5_000;
 /// Delay before retrying the manifest read that determines a swap's outcome.
 const RETRY: Millis = 300;
 
 /// Manifest changes that were requested and are not in effect yet.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Wanted {
+pub(crate) struct RequestedChanges {
     pub(crate) quorum: Option<i32>,
     pub(crate) copies_min: Option<usize>,
     /// The driver wants a write even if nothing changes.
@@ -49,13 +49,13 @@ pub(crate) struct Change {
     since: Millis,
     step: Step,
     flushed: bool,
-    unclear: bool,
+    outcome_was_unknown: bool,
 }
 
 impl Engine {
     /// Starts a change, in which `apply` edits a copy of the current manifest. Returns false if none may start now.
     pub(crate) fn begin_change(&mut self, apply: impl FnOnce(&mut Manifest)) -> bool {
-        let bound = self.is_bound();
+        let bound = self.promised_later_term();
         let mut nonce = self.random.nonce();
         let target = self.log.end().last_index;
         let (now, committed) = (self.now, self.committed());
@@ -91,7 +91,7 @@ impl Engine {
             since: now,
             step,
             flushed: false,
-            unclear: false,
+            outcome_was_unknown: false,
         });
         // R9 (iii): no read lease until the change has finished. Under the new rule a successor might not wait for it.
         if !mutant!(self, LeaseDuringChange)
@@ -106,14 +106,14 @@ impl Engine {
             tracker.begin_joint(electorate);
         }
         self.outbox.report(Report::ChangeBegan);
-        self.ask_witnesses();
+        self.request_witnesses();
         self.update_upload_mode();
-        self.change_may_go_on();
+        self.advance_change();
         true
     }
 
     /// Whether step (2) is complete: the log as of step (1) is durable under the new rule.
-    fn change_is_held(&self) -> bool {
+    fn change_is_durable(&self) -> bool {
         let Some(primary) = &self.primary else { return false };
         let (Some(change), Some(tracker)) = (&primary.change, &primary.tracker) else {
             return primary.change.is_some() && mutant!(self, ChangeBeforeReady);
@@ -128,9 +128,9 @@ impl Engine {
                 && tracker.counted_by(&electorate).is_some_and(|counted| counted >= change.target)
     }
 
-    pub(crate) fn change_may_go_on(&mut self) {
+    pub(crate) fn advance_change(&mut self) {
         let waiting = self.primary.as_ref().and_then(|p| p.change.as_ref()).is_some_and(|c| c.step == Step::Waiting);
-        if waiting && !self.is_bound() && self.change_is_held() {
+        if waiting && !self.promised_later_term() && self.change_is_durable() {
             self.swap_change();
         }
     }
@@ -158,7 +158,7 @@ impl Engine {
             _ => {
                 // A read determines the outcome. Even `Lost` may be the response to a retry of a swap that succeeded.
                 if let Some(change) = self.change_of(nonce) {
-                    change.unclear |= result == StoreResult::Unknown;
+                    change.outcome_was_unknown |= result == StoreResult::Unknown;
                 }
                 self.read_change(nonce);
             }
@@ -195,7 +195,7 @@ impl Engine {
                 if let Some(primary) = self.primary.as_mut().filter(|p| p.term == term && same) {
                     primary.manifest = found.clone();
                     let electorate = self.electorate(&found);
-                    self.settle(electorate);
+                    self.end_joint(electorate);
                 }
             }
             _ => change.step = Step::ReadAt(now + RETRY),
@@ -207,7 +207,7 @@ impl Engine {
         let Some(change) = self.primary.as_mut().and_then(|p| p.change.take_if(|c| c.new.nonce == nonce)) else {
             return;
         };
-        if change.unclear {
+        if change.outcome_was_unknown {
             self.outbox.report(Report::LateSwap);
         }
         self.outbox.report(Report::ChangeDone);
@@ -220,13 +220,13 @@ impl Engine {
         }
         self.observe_manifest(change.new.clone());
         let electorate = self.electorate(&change.new);
-        self.settle(electorate);
-        self.answer_leavers();
-        self.hand_over_may_go_on();
-        self.stop_may_go_on();
+        self.end_joint(electorate);
+        self.confirm_leaves();
+        self.advance_transfer();
+        self.advance_shutdown();
     }
 
-    fn settle(&mut self, electorate: Electorate) {
+    fn end_joint(&mut self, electorate: Electorate) {
         let Some(primary) = &mut self.primary else { return };
         primary.change = None;
         primary.lease.ended();
@@ -267,10 +267,10 @@ impl Engine {
                     change.flushed = true;
                     self.outbox.push(Command::Flush(target));
                 }
-                if waited >= WAITS_MAX && !self.lifecycle.is_stopping() {
+                if waited >= CHANGE_TIMEOUT && !self.lifecycle.is_stopping() {
                     self.cancel_change();
                 } else {
-                    self.change_may_go_on();
+                    self.advance_change();
                 }
             }
             Step::ReadAt(at) if now >= at => self.read_change(nonce),

@@ -13,10 +13,10 @@ use netsy_api::ids::{LogIndex, NodeId};
 use std::collections::BTreeMap;
 
 /// The interval between two evaluations of the voter set.
-const PLAN_PAUSE: Millis = 100;
+const PLAN_INTERVAL: Millis = 100;
 /// The least interval between two replacements of one node's incarnation in the voters. Two processes started with the
 /// same node ID displace each other's stream until the older one notices and exits, which takes half a minute.
-const REPLACE_PAUSE: Millis = 2_000;
+const REPLACE_INTERVAL: Millis = 2_000;
 /// After an outage, unregistered voters get this long to register before a change revokes their witnesses (R11).
 const REGISTRATION_WAIT: Millis = 10_000;
 
@@ -31,14 +31,14 @@ impl Primary {
     fn caught_up(&self, now: Millis, silence: Millis) -> BTreeMap<&NodeId, &Replica> {
         self.streams
             .values()
-            .filter(|r| r.held >= self.end_before && now.saturating_sub(r.last_heard) <= silence)
+            .filter(|r| r.durable >= self.caught_up_index && now.saturating_sub(r.last_heard) <= silence)
             .map(|r| (&r.process.node_id, r))
             .collect()
     }
 
     /// Discounts time in which this process was paused or taking over, which must not count as silence of the voters.
-    fn listen(&mut self, now: Millis, silence: Millis) {
-        let deaf = now.saturating_sub(std::mem::replace(&mut self.listened, now));
+    fn discount_pause(&mut self, now: Millis, silence: Millis) {
+        let deaf = now.saturating_sub(std::mem::replace(&mut self.checked_at, now));
         if deaf > silence {
             for heard in self.voter_heard.values_mut() {
                 *heard = heard.saturating_add(deaf).min(now);
@@ -58,18 +58,18 @@ impl Engine {
 
     pub(crate) fn plan_voters(&mut self) {
         let now = self.now;
-        let bound = self.is_bound();
-        let silence = self.config.silence();
+        let bound = self.promised_later_term();
+        let silence = self.config.heartbeat_timeout();
         let Some(primary) = &mut self.primary else { return };
         if primary.phase == Phase::Ready {
-            primary.listen(now, silence);
+            primary.discount_pause(now, silence);
         }
         let early = crate::mutant::mutant!(self, ChangeBeforeReady) && primary.uploads();
         if primary.phase != Phase::Ready && !early || primary.change.is_some() || bound || now < primary.next_plan {
             return;
         }
-        primary.next_plan = now + PLAN_PAUSE;
-        if self.lifecycle.hand_over.is_some() || self.lifecycle.stop.as_ref().is_some_and(|stop| stop.paused) {
+        primary.next_plan = now + PLAN_INTERVAL;
+        if self.lifecycle.transfer.is_some() || self.lifecycle.stop.as_ref().is_some_and(|stop| stop.paused) {
             return; // A transfer or shutdown has priority.
         }
         let Some(primary) = &self.primary else { return };
@@ -99,7 +99,7 @@ impl Engine {
         let safe = self.primary.as_ref().is_some_and(|p| p.manifest.kept.is_some());
         let rewrite = wanted.rewrite;
         if !numbers && !other_lease && plan.is_none() && !lease_back && recovered.is_none() && !safe && !rewrite {
-            return self.answer_leavers();
+            return self.confirm_leaves();
         }
         // A swap that is sent into an outage leaves the change joint until the bucket is back, and then both sets of
         // voters are needed. A voter that restarts should not cause that, so the bucket must respond first.
@@ -111,7 +111,7 @@ impl Engine {
             return;
         }
         if let Some(primary) = self.primary.as_mut().filter(|primary| !primary.leaving.is_empty())
-            && self.store.age(now).is_none_or(|age| age > PLAN_PAUSE)
+            && self.store.age(now).is_none_or(|age| age > PLAN_INTERVAL)
         {
             primary.next_plan = now;
             return self.manifest.refresh(now, &mut self.outbox);
@@ -159,7 +159,7 @@ impl Engine {
     fn plan(&self) -> Option<Plan> {
         let primary = self.primary.as_ref()?;
         let manifest = &primary.manifest;
-        let (now, silence) = (self.now, self.config.silence());
+        let (now, silence) = (self.now, self.config.heartbeat_timeout());
         let quorum = primary.wanted.quorum.unwrap_or(manifest.quorum);
         let copies_min = primary.wanted.copies_min.unwrap_or(manifest.copies_min);
         let limit = self.voters_limit(quorum);
@@ -169,7 +169,7 @@ impl Engine {
         let heard = |v: &Voter| primary.voter_heard.get(v).copied().unwrap_or(primary.since);
         let dead = |v: &Voter| *v != me && timeout > 0 && now.saturating_sub(heard(v)) >= timeout;
         let lately =
-            |node: &NodeId| primary.replaced.get(node).is_some_and(|at| now.saturating_sub(*at) < REPLACE_PAUSE);
+            |node: &NodeId| primary.replaced.get(node).is_some_and(|at| now.saturating_sub(*at) < REPLACE_INTERVAL);
         let mut voters: Vec<Voter> = vec![];
         for voter in &manifest.voters {
             let goes = primary.leaving.contains(voter) || primary.removing.contains(&voter.node_id) && *voter != me;
@@ -274,7 +274,7 @@ impl Engine {
 
     /// The durable index of `node`, voter or learner, if it follows this Primary.
     pub fn held_by_replica(&self, node: &NodeId) -> Option<LogIndex> {
-        self.primary.as_ref()?.streams.values().filter(|r| r.process.node_id == *node).map(|r| r.held).max()
+        self.primary.as_ref()?.streams.values().filter(|r| r.process.node_id == *node).map(|r| r.durable).max()
     }
 
     pub(crate) fn on_remove_node(&mut self, node: NodeId) {
@@ -315,12 +315,12 @@ impl Engine {
         }
         primary.next_plan = now;
         self.plan_voters();
-        self.answer_leavers_of(&process);
-        self.stop_may_go_on();
+        self.confirm_leave(&process);
+        self.advance_shutdown();
     }
 
     /// Sends `Left` to the replicas that requested their removal and are no longer voters.
-    pub(crate) fn answer_leavers(&mut self) {
+    pub(crate) fn confirm_leaves(&mut self) {
         let Some(primary) = &self.primary else { return };
         let leavers: Vec<ProcessId> = primary
             .streams
@@ -329,11 +329,11 @@ impl Engine {
             .map(|r| r.process.clone())
             .collect();
         for process in leavers {
-            self.answer_leavers_of(&process);
+            self.confirm_leave(&process);
         }
     }
 
-    fn answer_leavers_of(&mut self, process: &ProcessId) {
+    fn confirm_leave(&mut self, process: &ProcessId) {
         let Some(primary) = &mut self.primary else { return };
         let voter = process.voter();
         // During a joint change, the old rule still needs this voter. Elections also need a node whose log a recovery

@@ -260,7 +260,7 @@ impl Engine {
         }
         self.witness.next_retry = self.now + RETRY_INTERVAL;
         self.request_stamp();
-        self.ask_witnesses();
+        self.request_witnesses();
     }
 
     /// The Primary's welcome has shown that this database still holds everything that it acknowledged in this term.
@@ -285,7 +285,7 @@ impl Engine {
                 let (session, witnesses) = (process.session, BTreeSet::new());
                 let stamped = StampedProcess { stamp, session, stored: false, witnesses, counted: false };
                 primary.stamped.processes.insert(process.node_id.clone(), stamped);
-                self.ask_witnesses();
+                self.request_witnesses();
             }
             _ => {}
         }
@@ -293,7 +293,7 @@ impl Engine {
 
     /// Requests the missing witnesses. The stamped process gets a request too, as its response shows whether it has
     /// registered.
-    pub(crate) fn ask_witnesses(&mut self) {
+    pub(crate) fn request_witnesses(&mut self) {
         let (Some(primary), me) = (&self.primary, self.config.me.voter()) else { return };
         let follows = |stamped: &StampedProcess| primary.streams.values().any(|r| r.process.session == stamped.session);
         for stamped in primary.stamped.processes.values().filter(|stamped| !stamped.counted && follows(stamped)) {
@@ -358,7 +358,7 @@ impl Engine {
         }
         if witness.session == stamped.session && !std::mem::replace(&mut stamped.stored, true) {
             stamped.witnesses.extend(counts_itself.then(|| witness.voter()));
-            return self.ask_witnesses();
+            return self.request_witnesses();
         }
         if witness.node_id == *node || !is_trusted || stamped.counted {
             return;

@@ -17,9 +17,9 @@ use netsy_api::ids::{Incarnation, LogIndex, NodeId, Session, Term};
 use std::collections::{BTreeSet, VecDeque};
 
 /// The retry interval of a replica's read index request.
-const ASK_AGAIN: Millis = 200;
+const REQUEST_RETRY: Millis = 200;
 /// A round that is not confirmed after this long is resent, and the manifest is read as well.
-const ROUND_AGAIN: Millis = 200;
+const ROUND_RETRY: Millis = 200;
 
 /// A leadership confirmation round (R9 i).
 #[derive(Clone, Debug)]
@@ -33,7 +33,7 @@ pub(crate) struct Round {
 
 /// A replica's read index request. It waits for a confirmation that starts after its arrival.
 #[derive(Clone, Debug)]
-pub(crate) struct RemoteAsk {
+pub(crate) struct RemoteRequest {
     pub(crate) id: u64,
     pub(crate) session: Session,
     read: ReadId,
@@ -48,12 +48,12 @@ pub(crate) struct ReplicaReads {
     served: ReadId,
     /// The newest of this node's own reads.
     own: ReadId,
-    asked: Option<Asked>,
-    last_ask: u64,
+    pending: Option<PendingRequest>,
+    last_request: u64,
     /// Read indexes that are not applied yet: the oldest, and all later ones merged. The oldest stays separate so that
     /// new reads cannot starve earlier ones.
     granted: VecDeque<Grant>,
-    ask_at: Millis,
+    retry_at: Millis,
 }
 
 /// Confirmed reads that wait for their read index to be applied.
@@ -69,30 +69,30 @@ struct Grant {
 const GRANTS_MAX: usize = 2;
 
 #[derive(Clone, Copy, Debug)]
-struct Asked {
+struct PendingRequest {
     id: u64,
     covers: ReadId,
     at: Millis,
 }
 
 impl ReplicaReads {
-    /// Request IDs start after `first_ask`. It differs for each process, so that a response to an earlier process is
+    /// Request IDs start after `first_request`. It differs for each process, so that a response to an earlier process is
     /// not mistaken for one to this process.
-    pub(crate) fn new(first_ask: u64) -> Self {
-        Self { last_ask: first_ask, ..Self::default() }
+    pub(crate) fn new(first_request: u64) -> Self {
+        Self { last_request: first_request, ..Self::default() }
     }
 }
 
 impl Engine {
     pub(crate) fn on_read_begin(&mut self) -> ReadStart {
         let now = self.now;
-        let bound = self.is_bound();
+        let bound = self.promised_later_term();
         let me = self.config.me.voter();
         let unchecked = mutant!(self, NoReadCheck);
         let early = mutant!(self, ReadBeforeReady)
             || mutant!(self, LeaseWaitForWritesOnly)
                 && self.primary.as_ref().is_some_and(|p| matches!(p.phase, Phase::LeaseWait | Phase::Starting));
-        let may_lease = !self.settings_forbid_lease();
+        let may_lease = !self.change_forbids_lease();
         if let Some(primary) = &mut self.primary {
             let ready = primary.phase == Phase::Ready || early;
             if !ready || bound && !unchecked {
@@ -126,12 +126,12 @@ impl Engine {
             return ReadStart::NoPrimary;
         }
         let read = self.next_read();
-        self.ask_read_index();
+        self.request_read_index();
         ReadStart::Wait(read)
     }
 
     /// Whether a change is in progress, during which the read lease must not be used (R9 iii).
-    fn settings_forbid_lease(&self) -> bool {
+    fn change_forbids_lease(&self) -> bool {
         let changing = self.primary.as_ref().is_some_and(|p| p.change.is_some());
         changing && !mutant!(self, LeaseDuringChange)
     }
@@ -149,7 +149,7 @@ impl Engine {
 
     /// Starts a leadership confirmation for the waiting reads, by a round or a manifest read, unless one is in flight.
     pub(crate) fn start_reads(&mut self) {
-        let bound = self.is_bound();
+        let bound = self.promised_later_term();
         let counts = self.counts_confirmations();
         let early = mutant!(self, ReadBeforeReady) || mutant!(self, LeaseWaitForWritesOnly);
         let Some(primary) = &mut self.primary else { return };
@@ -160,7 +160,7 @@ impl Engine {
         if counts && primary.round.is_none() {
             self.send_round();
         } else if !counts {
-            self.read_for_proof();
+            self.confirm_by_manifest();
         }
     }
 
@@ -178,7 +178,7 @@ impl Engine {
         for node in self.round_voters() {
             self.outbox.send(&node, Message::Confirm { term, round: number });
         }
-        self.round_may_end();
+        self.advance_round();
     }
 
     /// Resends the round, as messages may be lost. It keeps its number while reads wait for it, or voters slower than
@@ -216,11 +216,11 @@ impl Engine {
             Some(voter) if ignore => current.confirmed.insert(voter),
             _ => current.confirmed.insert(Voter { node_id: from, incarnation }),
         };
-        self.round_may_end();
+        self.advance_round();
     }
 
-    fn round_may_end(&mut self) {
-        if self.is_bound() {
+    fn advance_round(&mut self) {
+        if self.promised_later_term() {
             return;
         }
         let (joint_counts, one_less) = (!mutant!(self, JointReadsOldOnly), mutant!(self, ConfirmQuorumMinusOne));
@@ -244,20 +244,21 @@ impl Engine {
     }
 
     /// Confirms leadership by a manifest read that starts after the waiting reads arrived (R9 ii).
-    fn read_for_proof(&mut self) {
+    fn confirm_by_manifest(&mut self) {
         let (now, covers) = (self.now, self.reads.last);
         let Some(primary) = &self.primary else { return };
         let term = primary.term;
         // One read at a time, unless the newest has stalled.
-        if !self.outbox.in_flight(|p| matches!(p, Purpose::ReadProof { sent, .. } if now < *sent + READ_STALLED)) {
-            self.outbox.store(Purpose::ReadProof { term, covers, sent: now }, StoreCall::ReadManifest);
+        if !self.outbox.in_flight(|p| matches!(p, Purpose::ReadConfirmation { sent, .. } if now < *sent + READ_STALLED))
+        {
+            self.outbox.store(Purpose::ReadConfirmation { term, covers, sent: now }, StoreCall::ReadManifest);
         }
     }
 
-    pub(crate) fn on_read_proof(&mut self, term: Term, covers: ReadId, sent: Millis, result: &StoreResult) {
+    pub(crate) fn on_manifest_confirmation(&mut self, term: Term, covers: ReadId, sent: Millis, result: &StoreResult) {
         let now = self.now;
-        let bound = self.is_bound();
-        let may_lease = !self.settings_forbid_lease();
+        let bound = self.promised_later_term();
+        let may_lease = !self.change_forbids_lease();
         let late = mutant!(self, LeaseFromAnswer);
         let me = self.config.me.session;
         let Some(primary) = self.primary.as_mut().filter(|p| p.term == term) else { return };
@@ -286,15 +287,15 @@ impl Engine {
         if covers > primary.confirmed {
             primary.confirmed = covers;
             let term = primary.term;
-            let mut answers = vec![];
+            let mut responses = vec![];
             primary.remote_reads.retain(|node, ask| {
                 let done = ask.read <= covers;
                 if done {
-                    answers.push((node.clone(), ask.id));
+                    responses.push((node.clone(), ask.id));
                 }
                 !done
             });
-            for (node, id) in answers {
+            for (node, id) in responses {
                 self.outbox.send(&node, Message::ReadIndex { id, term, index });
             }
             self.grant(covers, index, Term(0));
@@ -302,11 +303,11 @@ impl Engine {
         self.start_reads();
     }
 
-    pub(crate) fn on_read_index_ask(&mut self, from: NodeId, id: u64, session: Session) {
-        let bound = self.is_bound();
+    pub(crate) fn on_read_index_request(&mut self, from: NodeId, id: u64, session: Session) {
+        let bound = self.promised_later_term();
         let early = mutant!(self, ReadBeforeReady);
         let now = self.now;
-        let may_lease = !self.settings_forbid_lease();
+        let may_lease = !self.change_forbids_lease();
         let ready = self.primary.as_ref().is_some_and(|p| p.phase == Phase::Ready || early) && !bound;
         if !ready {
             return self.outbox.send(&from, Message::ReadIndexRefused { id });
@@ -328,7 +329,7 @@ impl Engine {
         }
         self.reads.last = ReadId(self.reads.last.0 + 1);
         let read = self.reads.last;
-        primary.remote_reads.insert(from, RemoteAsk { id, session, read });
+        primary.remote_reads.insert(from, RemoteRequest { id, session, read });
         self.start_reads();
     }
 
@@ -350,42 +351,42 @@ impl Engine {
     ///
     /// A request without a response is resent to the current Primary. It keeps its ID, so that a slow confirmation that
     /// started after its first arrival still serves it.
-    pub(crate) fn ask_read_index(&mut self) {
+    pub(crate) fn request_read_index(&mut self) {
         let now = self.now;
-        if self.primary.is_some() || now < self.reads.ask_at {
+        if self.primary.is_some() || now < self.reads.retry_at {
             return;
         }
         let Some((_, primary)) = self.follower.target.clone() else { return };
         if primary.node_id == self.config.me.node_id {
             return;
         }
-        let asked = match self.reads.asked {
-            Some(asked) if now.saturating_sub(asked.at) < ASK_AGAIN => return,
-            Some(asked) => Asked { at: now, ..asked },
+        let pending = match self.reads.pending {
+            Some(pending) if now.saturating_sub(pending.at) < REQUEST_RETRY => return,
+            Some(pending) => PendingRequest { at: now, ..pending },
             None => {
                 let granted = self.reads.granted.back().map_or(self.reads.served, |grant| grant.through);
                 let covers = self.reads.own;
                 if covers <= granted {
                     return;
                 }
-                self.reads.last_ask += 1;
-                Asked { id: self.reads.last_ask, covers, at: now }
+                self.reads.last_request += 1;
+                PendingRequest { id: self.reads.last_request, covers, at: now }
             }
         };
-        self.reads.asked = Some(asked);
-        self.outbox.send(&primary.node_id, Message::ReadIndexAsk { id: asked.id, session: self.config.me.session });
+        self.reads.pending = Some(pending);
+        self.outbox.send(&primary.node_id, Message::ReadIndexAsk { id: pending.id, session: self.config.me.session });
     }
 
     pub(crate) fn on_read_index(&mut self, id: u64, index: LogIndex, term: Term) {
-        if let Some(asked) = self.reads.asked.take_if(|asked| asked.id == id) {
-            self.grant(asked.covers, index, term);
-            self.ask_read_index();
+        if let Some(pending) = self.reads.pending.take_if(|pending| pending.id == id) {
+            self.grant(pending.covers, index, term);
+            self.request_read_index();
         }
     }
 
     pub(crate) fn on_read_index_refused(&mut self, id: u64) {
-        if self.reads.asked.take_if(|asked| asked.id == id).is_some() {
-            self.reads.ask_at = self.now + ASK_AGAIN / 4;
+        if self.reads.pending.take_if(|pending| pending.id == id).is_some() {
+            self.reads.retry_at = self.now + REQUEST_RETRY / 4;
         }
     }
 
@@ -404,7 +405,7 @@ impl Engine {
                 });
             }
         }
-        self.reads_visible();
+        self.release_reads();
     }
 
     /// Releases the reads that are ready. Called when the applied index advances, a read index arrives or the log is
@@ -413,11 +414,11 @@ impl Engine {
     /// The applied state may be past the read index and yet diverge from the Primary's log, if a recovery discarded
     /// entries while this node was away (R12). So a read also waits until the log is verified in the term that
     /// confirmed it.
-    pub(crate) fn reads_visible(&mut self) {
-        let (visible, verified) = (self.log.visible(), self.follower.verified_term);
+    pub(crate) fn release_reads(&mut self) {
+        let (applied, verified) = (self.log.applied(), self.follower.verified_term);
         // A Primary's own log is the reference, and needs no verification.
         let unverified = self.primary.as_ref().is_some_and(|p| p.serves()) || mutant!(self, ReadsUnverified);
-        let ready = |grant: &Grant| grant.index <= visible && (grant.term <= verified || unverified);
+        let ready = |grant: &Grant| grant.index <= applied && (grant.term <= verified || unverified);
         // A later grant also covers all earlier reads. After a recovery (R12), its index may be the lower one.
         let Some(last) = self.reads.granted.iter().rposition(ready) else { return };
         let Some(Grant { through, index, .. }) = self.reads.granted.drain(..=last).next_back() else { return };
@@ -430,11 +431,11 @@ impl Engine {
     pub(crate) fn tick_reads(&mut self) {
         let now = self.now;
         if self.primary.is_none() {
-            return self.ask_read_index();
+            return self.request_read_index();
         }
-        self.reads.asked = None;
+        self.reads.pending = None;
         let me = self.config.me.voter();
-        let may_lease = !self.settings_forbid_lease();
+        let may_lease = !self.change_forbids_lease();
         let Some(primary) = &mut self.primary else { return };
         let proof = ReadProof::needed(primary.manifest.rule(), &primary.manifest.voters, &me);
         let renew = proof == ReadProof::Manifest
@@ -443,19 +444,19 @@ impl Engine {
             && primary.lease_renewed_for_use
             && primary.lease.wants_renewal(now);
         let waiting = self.reads.last > primary.confirmed;
-        let late = primary.round.as_ref().is_some_and(|r| now.saturating_sub(r.sent) >= ROUND_AGAIN);
+        let late = primary.round.as_ref().is_some_and(|r| now.saturating_sub(r.sent) >= ROUND_RETRY);
         if renew {
             primary.lease_renewed_for_use = false;
         }
-        if late && waiting && !self.is_bound() {
+        if late && waiting && !self.promised_later_term() {
             // The voters are slow or gone, so also try to confirm through the manifest (R9 ii).
             self.repeat_round();
-            self.read_for_proof();
+            self.confirm_by_manifest();
         } else if waiting {
             self.start_reads();
         }
         if renew {
-            self.read_for_proof();
+            self.confirm_by_manifest();
         }
     }
 }

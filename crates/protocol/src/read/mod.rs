@@ -57,7 +57,7 @@ impl ReadProof {
 pub struct ReadLease {
     length_ms: u64,
     /// The longest lease that the manifest allows.
-    noted_ms: u64,
+    allowed_ms: u64,
     sent_at_ms: Option<u64>,
 }
 
@@ -67,18 +67,18 @@ const DRIFT_ONE_IN: u64 = 100;
 impl ReadLease {
     /// Creates a lease that is not valid yet. With `length_ms` 0 it never becomes valid.
     pub fn new(length_ms: u64) -> Self {
-        Self { length_ms, noted_ms: 0, sent_at_ms: None }
+        Self { length_ms, allowed_ms: 0, sent_at_ms: None }
     }
 
-    /// Renews the lease after a manifest read, sent at `sent_at_ms`, showed this term and session. `noted_ms` is the
+    /// Renews the lease after a manifest read, sent at `sent_at_ms`, showed this term and session. `allowed_ms` is the
     /// manifest's `read_lease`, which a successor waits out.
-    pub fn renewed(&mut self, sent_at_ms: u64, noted_ms: u64) {
-        self.noted_ms = noted_ms;
+    pub fn renewed(&mut self, sent_at_ms: u64, allowed_ms: u64) {
+        self.allowed_ms = allowed_ms;
         self.sent_at_ms = self.sent_at_ms.max(Some(sent_at_ms));
     }
 
-    fn runs_ms(&self) -> u64 {
-        self.length_ms.min(self.noted_ms)
+    fn duration_ms(&self) -> u64 {
+        self.length_ms.min(self.allowed_ms)
     }
 
     /// Invalidates the lease, because of a later term or a change of the quorum rule (R10). Under the new rule, a
@@ -89,12 +89,12 @@ impl ReadLease {
 
     /// Whether the lease is valid. Check it *after* reading the state.
     pub fn holds(&self, now_ms: u64) -> bool {
-        self.sent_at_ms.is_some_and(|sent| now_ms.saturating_sub(sent) < self.runs_ms())
+        self.sent_at_ms.is_some_and(|sent| now_ms.saturating_sub(sent) < self.duration_ms())
     }
 
     /// Whether a renewal should be sent, so that reads need not wait for one.
     pub fn wants_renewal(&self, now_ms: u64) -> bool {
-        self.length_ms > 0 && self.sent_at_ms.is_none_or(|sent| now_ms.saturating_sub(sent) >= self.runs_ms() / 2)
+        self.length_ms > 0 && self.sent_at_ms.is_none_or(|sent| now_ms.saturating_sub(sent) >= self.duration_ms() / 2)
     }
 
     /// How long a new Primary must wait before serving, after it learns of its election. By then, earlier leases have

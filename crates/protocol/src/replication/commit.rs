@@ -30,8 +30,8 @@ pub struct CommitTracker {
     /// The first index of this term. Counting copies never commits an earlier index by itself (R5 a).
     first_of_term: LogIndex,
     /// Each node's durable index. Includes learners, because they may become voters.
-    held: BTreeMap<Voter, LogIndex>,
-    landed: LogIndex,
+    durable: BTreeMap<Voter, LogIndex>,
+    uploaded: LogIndex,
     committed: LogIndex,
 }
 
@@ -43,8 +43,8 @@ impl CommitTracker {
             current: Electorate { rule, voters },
             joint: None,
             first_of_term: log_end.next(),
-            held: BTreeMap::new(),
-            landed: log_end,
+            durable: BTreeMap::new(),
+            uploaded: log_end,
             committed: log_end,
         }
     }
@@ -56,11 +56,11 @@ impl CommitTracker {
     /// names (R11), are recorded but not counted.
     #[must_use]
     pub fn held(&mut self, voter: &Voter, through: LogIndex) -> Option<LogIndex> {
-        match self.held.get_mut(voter) {
+        match self.durable.get_mut(voter) {
             Some(held) if *held >= through => return None,
             Some(held) => *held = through,
             None => {
-                self.held.insert(voter.clone(), through);
+                self.durable.insert(voter.clone(), through);
             }
         }
         self.advance()
@@ -69,7 +69,7 @@ impl CommitTracker {
     /// Records an uploaded chunk that ends at `last_index` (R5 b). Returns the new commit index if it advanced.
     #[must_use]
     pub fn landed(&mut self, last_index: LogIndex) -> Option<LogIndex> {
-        self.landed = self.landed.max(last_index);
+        self.uploaded = self.uploaded.max(last_index);
         self.advance()
     }
 
@@ -98,13 +98,13 @@ impl CommitTracker {
     pub fn forget(&mut self, voter: &Voter) {
         let joint = self.joint.as_ref().is_some_and(|joint| joint.voters.contains(voter));
         if !joint && !self.current.voters.contains(voter) {
-            self.held.remove(voter);
+            self.durable.remove(voter);
         }
     }
 
     /// The durable index of `voter`, if known.
     pub fn held_by(&self, voter: &Voter) -> Option<LogIndex> {
-        self.held.get(voter).copied()
+        self.durable.get(voter).copied()
     }
 
     /// The greatest index that is durable on a commit quorum of `electorate`, or `None` if only uploads commit.
@@ -112,12 +112,12 @@ impl CommitTracker {
         let quorum = electorate.rule.commit?;
         if electorate.voters.len() == 3 && quorum == 2 {
             // Fast path for the usual cluster, as this runs for every receipt: the median of three.
-            let at = |i: usize| electorate.voters.get(i).and_then(|v| self.held.get(v)).copied().unwrap_or_default();
+            let at = |i: usize| electorate.voters.get(i).and_then(|v| self.durable.get(v)).copied().unwrap_or_default();
             let (a, b, c) = (at(0), at(1), at(2));
             return Some(a.max(b).min(a.min(b).max(c)));
         }
         let mut held: Vec<LogIndex> =
-            electorate.voters.iter().map(|v| self.held.get(v).copied().unwrap_or_default()).collect();
+            electorate.voters.iter().map(|v| self.durable.get(v).copied().unwrap_or_default()).collect();
         held.sort_unstable_by(|a, b| b.cmp(a));
         held.get(quorum.checked_sub(1)?).copied()
     }
@@ -135,7 +135,7 @@ impl CommitTracker {
     fn advance(&mut self) -> Option<LogIndex> {
         // R5 (a): counting commits only entries of the current term. Earlier entries commit with them.
         let counted = self.counted().filter(|index| *index >= self.first_of_term).unwrap_or_default();
-        let committed = counted.max(self.landed);
+        let committed = counted.max(self.uploaded);
         (committed > self.committed).then(|| {
             self.committed = committed;
             committed
@@ -149,7 +149,7 @@ impl CommitTracker {
 
     /// The greatest index known to be uploaded.
     pub fn in_object_log(&self) -> LogIndex {
-        self.landed
+        self.uploaded
     }
 
     /// The term being tracked.
@@ -174,7 +174,7 @@ impl CommitTracker {
 
     #[cfg(feature = "mutants")]
     pub(crate) fn weaken(&mut self, landed: LogIndex, count_all: bool) {
-        (self.landed, self.committed) = (landed, landed);
+        (self.uploaded, self.committed) = (landed, landed);
         if count_all {
             self.first_of_term = LogIndex(0);
         }

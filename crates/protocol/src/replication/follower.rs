@@ -36,12 +36,12 @@ pub(crate) struct Follower {
     pub(crate) target: Option<(Term, ProcessId)>,
     pub(crate) stream: Option<Stream>,
     pub(crate) retry_at: Millis,
-    pub(crate) pause: Millis,
+    pub(crate) backoff: Millis,
     /// The log through this index matches that of the Primary of `verified_term`.
     pub(crate) verified: LogIndex,
     pub(crate) verified_term: Term,
     /// The commit index that the Primary of `verified_term` reported.
-    pub(crate) told_commit: LogIndex,
+    pub(crate) primary_commit: LogIndex,
     /// The index in the last receipt sent on this stream.
     receipted: LogIndex,
     /// The time since the Primary last reached object storage, and when that was reported.
@@ -73,7 +73,10 @@ impl Engine {
     pub(crate) fn hears(&self, term: Term) -> bool {
         self.follower.stream.as_ref().is_some_and(|s| {
             let broken = self.failover.peers.is_down(&s.primary.node_id);
-            s.welcomed && s.term == term && !broken && self.now.saturating_sub(s.last_heard) <= self.config.silence()
+            s.welcomed
+                && s.term == term
+                && !broken
+                && self.now.saturating_sub(s.last_heard) <= self.config.heartbeat_timeout()
         })
     }
 
@@ -95,7 +98,7 @@ impl Engine {
 
     pub(crate) fn tick_follower(&mut self) {
         if let Some(stream) = &self.follower.stream
-            && self.now.saturating_sub(stream.last_heard) > self.config.silence()
+            && self.now.saturating_sub(stream.last_heard) > self.config.heartbeat_timeout()
         {
             self.close_stream(RETRY);
         }
@@ -165,8 +168,8 @@ impl Engine {
     }
 
     fn back_off(&mut self) {
-        self.follower.pause = (self.follower.pause * 2).clamp(RETRY_FIRST, RETRY_MAX);
-        self.follower.retry_at = self.now + self.follower.pause + self.random.below(RETRY.min(self.follower.pause));
+        self.follower.backoff = (self.follower.backoff * 2).clamp(RETRY_FIRST, RETRY_MAX);
+        self.follower.retry_at = self.now + self.follower.backoff + self.random.below(RETRY.min(self.follower.backoff));
     }
 
     pub(crate) fn on_frame(&mut self, stream: StreamId, frame: ToReplica) {
@@ -220,12 +223,12 @@ impl Engine {
         if !ours || !self.accepts(welcome.term) {
             return self.close_stream(RETRY);
         }
-        (self.follower.pause, self.follower.loaded) = (0, false);
+        (self.follower.backoff, self.follower.loaded) = (0, false);
         self.follower.recovered = welcome.recovered;
         let Welcome { term, common, end, commit, .. } = welcome;
         if mutant!(self, CommitUnverified) {
             let shown = commit.min(self.log.durable());
-            self.show(shown);
+            self.apply(shown);
         }
         let own_end = self.log.end().last_index;
         if common > own_end || common > end.last_index {
@@ -245,7 +248,7 @@ impl Engine {
             if self.log.runs().term_at(after.next()).is_some_and(|t| t >= term) {
                 return self.close_stream(RETRY_MAX);
             }
-            if !self.cut(after, term) {
+            if !self.truncate(after, term) {
                 return;
             }
         }
@@ -255,28 +258,28 @@ impl Engine {
         self.failover.peers.up(&stream.primary.node_id);
         self.follower.verified = common;
         self.follower.verified_term = term;
-        self.follower.told_commit = commit;
+        self.follower.primary_commit = commit;
         self.follower.snapshots = false;
         self.follower.receipted = LogIndex(0);
         self.send_alive();
         self.request_stamp();
         self.send_receipt();
-        self.show_told();
-        self.reads_visible();
-        self.ask_read_index();
+        self.apply_committed();
+        self.release_reads();
+        self.request_read_index();
     }
 
     /// Truncates the log after `after`, where it conflicts with the log of term `told` (R7).
     ///
     /// Returns false, and deletes nothing, if an applied entry is affected. The node then halts or rebuilds, or first
     /// reads the manifest of that term.
-    pub(crate) fn cut(&mut self, after: LogIndex, told: Term) -> bool {
-        let visible = self.log.visible();
-        if after < visible {
+    pub(crate) fn truncate(&mut self, after: LogIndex, told: Term) -> bool {
+        let applied = self.log.applied();
+        if after < applied {
             let first = after.next();
             let term = self.log.runs().term_at(first).unwrap_or_default();
             let text = format!(
-                "entry {first} of term {term} was applied as committed (up to {visible}), but is not in the \
+                "entry {first} of term {term} was applied as committed (up to {applied}), but is not in the \
                  cluster's current log"
             );
             let learned = self.manifest.latest();
@@ -292,7 +295,7 @@ impl Engine {
                 self.terminate();
                 self.outbox.push(Command::Rebuild(text));
             } else {
-                self.follower.lost_commits = Some(first..=visible);
+                self.follower.lost_commits = Some(first..=applied);
                 self.halt(text);
             }
             return false;
@@ -316,7 +319,7 @@ impl Engine {
         };
         if let Some(after) = merge.truncate_after {
             let conflicting = self.log.runs().term_at(after.next());
-            if conflicting.is_none_or(|t| t >= append.term) || !self.cut(after, append.term) {
+            if conflicting.is_none_or(|t| t >= append.term) || !self.truncate(after, append.term) {
                 return self.close_stream(RETRY);
             }
         }
@@ -329,15 +332,15 @@ impl Engine {
             }
         }
         self.follower.verified = self.follower.verified.max(append.last().last_index);
-        self.follower.told_commit = self.follower.told_commit.max(append.commit);
+        self.follower.primary_commit = self.follower.primary_commit.max(append.commit);
         self.send_receipt();
-        self.show_told();
+        self.apply_committed();
     }
 
     fn truncate_for_old_message(&mut self, append: &Append) {
         let end = append.last().last_index;
-        if self.log.promised() == append.term && end < self.log.end().last_index && end >= self.log.visible() {
-            self.cut(end, append.term);
+        if self.log.promised() == append.term && end < self.log.end().last_index && end >= self.log.applied() {
+            self.truncate(end, append.term);
         }
     }
 
@@ -346,31 +349,31 @@ impl Engine {
         if !following || self.log.promised() > beat.term {
             return;
         }
-        self.follower.told_commit = self.follower.told_commit.max(beat.commit);
+        self.follower.primary_commit = self.follower.primary_commit.max(beat.commit);
         self.follower.snapshots = beat.snapshots;
         self.follower.primary_store = beat.store_age.map(|age| (age, self.now));
-        self.show_told();
+        self.apply_committed();
         self.watches.on_announced(beat.watch_floor, &mut self.outbox);
     }
 
     /// Applies the entries that the Primary reported as committed, as far as they are verified and durable here (R8).
-    pub(crate) fn show_told(&mut self) {
+    pub(crate) fn apply_committed(&mut self) {
         if self.primary.is_none() {
-            let index = self.follower.told_commit.min(self.follower.verified).min(self.log.durable());
-            self.show(index);
+            let index = self.follower.primary_commit.min(self.follower.verified).min(self.log.durable());
+            self.apply(index);
         }
     }
 
-    pub(crate) fn show(&mut self, index: LogIndex) {
-        if self.log.show(index) {
+    pub(crate) fn apply(&mut self, index: LogIndex) {
+        if self.log.apply(index) {
             self.outbox.push(Command::Show(index));
-            self.reads_visible();
+            self.release_reads();
         }
     }
 
     /// Sends the durable, verified index to the Primary (R5) if it has advanced.
     pub(crate) fn send_receipt(&mut self) {
-        self.show_told();
+        self.apply_committed();
         let Some(stream) = self.follower.stream.as_ref().filter(|s| s.welcomed) else { return };
         let held = if mutant!(self, AckBeforeSync) {
             self.follower.verified
@@ -411,9 +414,9 @@ impl Engine {
         };
         match taking_over {
             // R4: a chunk of a later term, or a snapshot that covers one, deposes this Primary-elect.
-            Some(_) if self.is_outrun_by(chunk_term) && !mutant!(self, SealAfterHigherTerm) => {
+            Some(_) if self.is_deposed_by(chunk_term) && !mutant!(self, SealAfterHigherTerm) => {
                 self.outbox.push(Command::Abandon(call));
-                return self.outrun(chunk_term);
+                return self.step_down_for_term(chunk_term);
             }
             Some(_) => {}
             // R2: accepting anything of a term first raises the promise to it.
@@ -421,8 +424,8 @@ impl Engine {
             None => {}
         }
         let taken = match piece {
-            LogPiece::Chunks { prev, runs, .. } => self.take_chunks(prev, &runs, chunk_term),
-            LogPiece::Snapshot { runs, .. } => self.take_snapshot(runs, chunk_term),
+            LogPiece::Chunks { prev, runs, .. } => self.merge_chunks(prev, &runs, chunk_term),
+            LogPiece::Snapshot { runs, .. } => self.install_snapshot(runs, chunk_term),
         };
         if !taken {
             // Pieces that were already read may arrive before the load is cancelled, and must be rejected too. Their
@@ -431,21 +434,21 @@ impl Engine {
             self.outbox.push(Command::Abandon(call));
         } else if mutant!(self, ReplicaAheadOfPrimary) && taking_over.is_none() {
             let end = self.log.end().last_index;
-            self.show(end);
+            self.apply(end);
         }
     }
 
     /// Reconciles the local log with the object log (R7). Truncates only from where their terms differ.
-    fn take_chunks(&mut self, prev: Run, runs: &[Run], told: Term) -> bool {
+    fn merge_chunks(&mut self, prev: Run, runs: &[Run], told: Term) -> bool {
         let Some(mut merge) = self.log.merge(prev, runs) else { return false };
         if mutant!(self, ReconcileAlwaysTruncates) && merge.store_from.is_none() {
             let last = runs.last().map_or(prev.last_index, |r| r.last_index);
-            if last < self.log.end().last_index && last >= self.log.visible() {
+            if last < self.log.end().last_index && last >= self.log.applied() {
                 merge.truncate_after = Some(last);
             }
         }
         if let Some(after) = merge.truncate_after
-            && !self.cut(after, told)
+            && !self.truncate(after, told)
         {
             return false;
         }
@@ -459,13 +462,13 @@ impl Engine {
         }
     }
 
-    fn take_snapshot(&mut self, runs: Runs, told: Term) -> bool {
+    fn install_snapshot(&mut self, runs: Runs, told: Term) -> bool {
         let met = with_object_log(self.log.runs(), &runs);
         if met.fetch_from.is_none() {
             return true; // The local log already covers the snapshot.
         }
-        if met.common < self.log.visible() && met.delete_from.is_some() {
-            return self.cut(met.common, told);
+        if met.common < self.log.applied() && met.delete_from.is_some() {
+            return self.truncate(met.common, told);
         }
         let op = self.log.install(runs, met.common);
         self.follower.verified = self.follower.verified.min(met.common);

@@ -24,9 +24,9 @@ pub(crate) struct LocalLog {
     promised: Term,
     promised_durable: Term,
     /// The applied index. Entries through it must never be truncated.
-    visible: LogIndex,
-    /// No index between `visible` and this one can be applied, because a snapshot replaced those entries.
-    show_from: LogIndex,
+    applied: LogIndex,
+    /// No index between `applied` and this one can be applied, because a snapshot replaced those entries.
+    apply_from: LogIndex,
     last_seq: LocalSeq,
     done_seq: LocalSeq,
     pending: VecDeque<(LocalSeq, Pending)>,
@@ -53,8 +53,8 @@ impl LocalLog {
             durable: end,
             promised: stored.promised,
             promised_durable: stored.promised,
-            visible: stored.visible,
-            show_from: stored.visible,
+            applied: stored.visible,
+            apply_from: stored.visible,
             last_seq: LocalSeq(0),
             done_seq: LocalSeq(0),
             pending: VecDeque::new(),
@@ -85,8 +85,8 @@ impl LocalLog {
         self.promised
     }
 
-    pub(crate) fn visible(&self) -> LogIndex {
-        self.visible
+    pub(crate) fn applied(&self) -> LogIndex {
+        self.applied
     }
 
     /// The most recently queued operation.
@@ -95,7 +95,7 @@ impl LocalLog {
     }
 
     /// The first operation that is not known to be durable.
-    pub(crate) fn waits_for(&self) -> Option<LocalSeq> {
+    pub(crate) fn first_pending(&self) -> Option<LocalSeq> {
         self.pending.front().map(|(seq, _)| *seq)
     }
 
@@ -111,11 +111,11 @@ impl LocalLog {
     }
 
     /// Advances the applied index to `index` if possible, and returns whether it did.
-    pub(crate) fn show(&mut self, index: LogIndex) -> bool {
-        if index <= self.visible || index < self.show_from {
+    pub(crate) fn apply(&mut self, index: LogIndex) -> bool {
+        if index <= self.applied || index < self.apply_from {
             return false;
         }
-        self.visible = index;
+        self.applied = index;
         true
     }
 
@@ -155,7 +155,7 @@ impl LocalLog {
         let index = runs.end().last_index;
         self.runs = runs;
         self.durable = self.durable.min(common);
-        self.show_from = index;
+        self.apply_from = index;
         self.push(Pending::Truncate(common));
         (self.push(Pending::Store(index)), LocalOp::InstallSnapshot { index })
     }
@@ -287,12 +287,12 @@ mod tests {
     #[test]
     fn no_index_below_an_installed_snapshot_is_applied() {
         let mut log = log(&[(1, 5)]);
-        assert!(log.show(LogIndex(3)));
+        assert!(log.apply(LogIndex(3)));
         let runs = Runs::new([run(1, 9)]).expect("rising");
         let (seq, _) = log.install(runs, LogIndex(5));
-        assert!(!log.show(LogIndex(7)), "the snapshot has only the state at 9");
+        assert!(!log.apply(LogIndex(7)), "the snapshot has only the state at 9");
         log.done(seq);
         assert_eq!(log.durable(), LogIndex(9));
-        assert!(log.show(LogIndex(9)));
+        assert!(log.apply(LogIndex(9)));
     }
 }

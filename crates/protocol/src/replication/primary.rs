@@ -11,9 +11,9 @@ use crate::message::Hello;
 #[cfg(feature = "mutants")]
 use crate::mutant::mutant;
 use crate::quorum::Voter;
-use crate::read::index::{RemoteAsk, Round};
+use crate::read::index::{RemoteRequest, Round};
 use crate::read::{ReadId, ReadLease};
-use crate::replication::snapshots::SnapshotMaker;
+use crate::replication::snapshots::SnapshotWriter;
 use crate::replication::streams::Replica;
 use crate::replication::watch_floor::FloorRound;
 use crate::witness::Stamped;
@@ -21,7 +21,7 @@ use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Revision, Session, Term};
 use std::collections::BTreeMap;
 
 /// If the quorum is late again this soon after it caught up, `in_time_wait` doubles, up to `IN_TIME_WAIT_MAX`.
-const LATE_AGAIN: Millis = 600_000;
+const QUORUM_BACKOFF_WINDOW: Millis = 600_000;
 const IN_TIME_WAIT_MAX: Millis = 60_000;
 
 /// The progress of the takeover (R4).
@@ -70,11 +70,11 @@ pub(crate) struct Primary {
     /// The process that last sent receipts for each node.
     pub(crate) receipts_from: BTreeMap<NodeId, Session>,
     /// When voter liveness was last checked, to detect a pause of this process.
-    pub(crate) listened: Millis,
+    pub(crate) checked_at: Millis,
     next_beat: Millis,
     /// A time, and the then last index, while that index is uncommitted. It measures how long a commit has been
     /// pending.
-    mark: Option<(Millis, LogIndex)>,
+    oldest_uncommitted: Option<(Millis, LogIndex)>,
     /// The quorum is late, so writes commit through the bucket (R8).
     pub(crate) late: bool,
     in_time_since: Option<Millis>,
@@ -83,9 +83,9 @@ pub(crate) struct Primary {
     in_time_at: Option<Millis>,
     upload_at_once: Option<bool>,
     /// A recent end of the log. A replica whose durable index reaches it has caught up.
-    pub(crate) end_before: LogIndex,
-    /// The next value of `end_before`. It is too recent to use: under steady writes, no replica would ever reach it.
-    end_noted: LogIndex,
+    pub(crate) caught_up_index: LogIndex,
+    /// The next value of `caught_up_index`. It is too recent to use: under steady writes, no replica would ever reach it.
+    next_caught_up_index: LogIndex,
     next_end: Millis,
     pub(crate) change: Option<Change>,
     pub(crate) next_plan: Millis,
@@ -95,14 +95,14 @@ pub(crate) struct Primary {
     pub(crate) last_round: u64,
     /// The newest read for which leadership is confirmed.
     pub(crate) confirmed: ReadId,
-    pub(crate) remote_reads: BTreeMap<NodeId, RemoteAsk>,
+    pub(crate) remote_reads: BTreeMap<NodeId, RemoteRequest>,
     /// Since when uploads have been failing. Other object storage requests may still succeed.
     pub(crate) uploads_failing_since: Option<Millis>,
     /// Since when nodes have been refusing this Primary because they promised a later term.
     pub(crate) refused_since: Option<Millis>,
-    pub(crate) next_wish: Millis,
+    pub(crate) next_transfer_request: Millis,
     /// After a report that a later term exists, no chunk starts until this time, or until a manifest read refutes it.
-    pub(crate) doubted_until: Millis,
+    pub(crate) uploads_paused_until: Millis,
     pub(crate) floor: Option<FloorRound>,
     pub(crate) floor_announced: Option<Revision>,
     /// Voters that requested their removal.
@@ -111,9 +111,9 @@ pub(crate) struct Primary {
     pub(crate) removing: Vec<NodeId>,
     /// When each node's vote last moved to a new incarnation.
     pub(crate) replaced: BTreeMap<NodeId, Millis>,
-    pub(crate) wanted: crate::membership::change::Wanted,
+    pub(crate) wanted: crate::membership::change::RequestedChanges,
     /// The replica that writes the snapshots, or `None` if this node does.
-    pub(crate) snapshot_maker: Option<SnapshotMaker>,
+    pub(crate) snapshot_writer: Option<SnapshotWriter>,
     pub(crate) stamped: Stamped,
 }
 
@@ -135,16 +135,16 @@ impl Primary {
             waiting_hellos: BTreeMap::new(),
             voter_heard,
             receipts_from: BTreeMap::new(),
-            listened: now,
+            checked_at: now,
             next_beat: now,
-            mark: None,
+            oldest_uncommitted: None,
             late: false,
             in_time_since: None,
             in_time_wait: 0,
             in_time_at: None,
             upload_at_once: None,
-            end_before: LogIndex(0),
-            end_noted: LogIndex(0),
+            caught_up_index: LogIndex(0),
+            next_caught_up_index: LogIndex(0),
             next_end: now,
             change: None,
             next_plan: now,
@@ -156,15 +156,15 @@ impl Primary {
             remote_reads: BTreeMap::new(),
             uploads_failing_since: None,
             refused_since: None,
-            next_wish: now,
-            doubted_until: 0,
+            next_transfer_request: now,
+            uploads_paused_until: 0,
             floor: None,
             floor_announced: None,
             leaving: vec![],
             removing: vec![],
             replaced: BTreeMap::new(),
             wanted: Default::default(),
-            snapshot_maker: None,
+            snapshot_writer: None,
             stamped: Stamped::default(),
         }
     }
@@ -181,7 +181,7 @@ impl Primary {
 
     pub(crate) fn begin_commits(&mut self, end: LogIndex) {
         self.tracker = Some(CommitTracker::new(self.term, self.manifest.rule(), self.manifest.voters.clone(), end));
-        (self.end_before, self.end_noted) = (end, end);
+        (self.caught_up_index, self.next_caught_up_index) = (end, end);
     }
 
     pub(crate) fn committed(&self) -> LogIndex {
@@ -221,13 +221,13 @@ impl Engine {
     pub(crate) fn on_appended(&mut self, last: LogIndex) {
         let now = self.now;
         if let Some(primary) = &mut self.primary {
-            primary.mark.get_or_insert((now, last));
+            primary.oldest_uncommitted.get_or_insert((now, last));
         }
     }
 
     /// Counts the Primary's own durable index. After it promises a later term it appends nothing, so this never exceeds
     /// what the promise reported (R2).
-    pub(crate) fn own_copy(&mut self) {
+    pub(crate) fn count_own_copy(&mut self) {
         let durable = self.log.durable();
         let me = self.config.me.voter();
         let Some(primary) = self.primary.as_mut() else { return };
@@ -240,15 +240,15 @@ impl Engine {
     pub(crate) fn on_committed(&mut self, committed: LogIndex) {
         let (now, end) = (self.now, self.log.end().last_index);
         if let Some(primary) = &mut self.primary
-            && primary.mark.is_some_and(|(_, index)| index <= committed)
+            && primary.oldest_uncommitted.is_some_and(|(_, index)| index <= committed)
         {
-            primary.mark = (end > committed).then_some((now, end));
+            primary.oldest_uncommitted = (end > committed).then_some((now, end));
         }
-        self.show(committed);
-        self.change_may_go_on();
+        self.apply(committed);
+        self.advance_change();
     }
 
-    pub(crate) fn on_chunk_landed(&mut self, term: Term, seq: ChunkSeq, last: LogIndex) {
+    pub(crate) fn on_chunk_uploaded(&mut self, term: Term, seq: ChunkSeq, last: LogIndex) {
         let Some(primary) = self.primary.as_mut().filter(|p| p.term == term) else { return };
         primary.seq = primary.seq.max(seq);
         primary.uploaded = primary.uploaded.max(last);
@@ -256,9 +256,9 @@ impl Engine {
         if let Some(committed) = primary.tracker.as_mut().and_then(|tracker| tracker.landed(last)) {
             self.on_committed(committed);
         }
-        self.tail_landed();
-        self.change_may_go_on();
-        self.hand_over_may_go_on();
+        self.advance_after_tail_upload();
+        self.advance_change();
+        self.advance_transfer();
     }
 
     pub(crate) fn tick_primary(&mut self) {
@@ -269,7 +269,7 @@ impl Engine {
         }
         if now >= primary.next_beat {
             primary.next_beat = now + self.config.settings.heartbeat_interval;
-            self.beat_replicas();
+            self.send_replica_heartbeats();
             self.announce_during_outage();
         }
         self.drop_silent_replicas();
@@ -278,17 +278,17 @@ impl Engine {
         let Some(primary) = &mut self.primary else { return };
         if now >= primary.next_end {
             primary.next_end = now + self.config.settings.heartbeat_interval / 5;
-            primary.end_before = std::mem::replace(&mut primary.end_noted, end);
+            primary.caught_up_index = std::mem::replace(&mut primary.next_caught_up_index, end);
         }
         // R8: a write whose quorum is late commits through the bucket. It is never rolled back.
-        let waits = primary.mark.is_some_and(|(since, _)| now.saturating_sub(since) >= timeout);
+        let waits = primary.oldest_uncommitted.is_some_and(|(since, _)| now.saturating_sub(since) >= timeout);
         let counts = primary.tracker.as_ref().and_then(CommitTracker::counted);
         if waits && !primary.late && counts.is_some() {
             primary.late = true;
             primary.in_time_since = None;
             // Back off: between rare writes, slow voters appear to have caught up, and each write would wait for them
             // first.
-            let again = primary.in_time_at.is_some_and(|at| now.saturating_sub(at) < LATE_AGAIN);
+            let again = primary.in_time_at.is_some_and(|at| now.saturating_sub(at) < QUORUM_BACKOFF_WINDOW);
             let longer = if again { primary.in_time_wait.saturating_mul(2).min(IN_TIME_WAIT_MAX) } else { 0 };
             primary.in_time_wait = longer.max(timeout);
             self.outbox.report(Report::QuorumLate);
@@ -298,7 +298,8 @@ impl Engine {
             primary.late = false;
         } else if primary.late {
             // Return to quorum commits once `Qc` voters have kept up with the object log for a while.
-            let caught_up = counts.is_some_and(|counted| counted >= primary.end_before && counted >= primary.uploaded);
+            let caught_up =
+                counts.is_some_and(|counted| counted >= primary.caught_up_index && counted >= primary.uploaded);
             // Skip the backoff if the bucket is failing too.
             let wait = if failing { timeout } else { primary.in_time_wait };
             if !caught_up {
@@ -310,7 +311,7 @@ impl Engine {
             }
         }
         self.update_upload_mode();
-        self.wish_for_another();
+        self.request_transfer_if_needed();
     }
 
     /// Uploads are immediate while writes commit through the bucket, by configuration or because the quorum is late.

@@ -16,7 +16,7 @@ const FAILED_PAUSE: Millis = 600_000;
 
 /// The replica that writes the snapshots.
 #[derive(Clone, Debug)]
-pub(crate) struct SnapshotMaker {
+pub(crate) struct SnapshotWriter {
     node: NodeId,
     /// When it was last up to date.
     at: Millis,
@@ -26,7 +26,7 @@ impl Primary {
     /// Whether the replica on `stream` is to write the snapshots.
     pub(crate) fn snapshots_on(&self, stream: StreamId) -> bool {
         let replica = self.streams.get(&stream);
-        replica.is_some_and(|r| self.snapshot_maker.as_ref().is_some_and(|maker| maker.node == r.process.node_id))
+        replica.is_some_and(|r| self.snapshot_writer.as_ref().is_some_and(|maker| maker.node == r.process.node_id))
     }
 }
 
@@ -34,7 +34,7 @@ impl Engine {
     /// Whether this node is currently to write snapshots, and to merge and garbage-collect the object log.
     pub fn makes_snapshots(&self) -> bool {
         match &self.primary {
-            Some(primary) => primary.phase == Phase::Ready && primary.snapshot_maker.is_none(),
+            Some(primary) => primary.phase == Phase::Ready && primary.snapshot_writer.is_none(),
             None => {
                 let asked = self.follower.snapshots && !self.no_snapshots();
                 asked && self.follower.target.as_ref().is_some_and(|(term, _)| self.hears(*term))
@@ -54,27 +54,27 @@ impl Engine {
         self.send_alive();
     }
 
-    pub(crate) fn choose_snapshot_maker(&mut self) {
-        let (now, silence) = (self.now, self.config.silence());
+    pub(crate) fn choose_snapshot_writer(&mut self) {
+        let (now, silence) = (self.now, self.config.heartbeat_timeout());
         let Some(primary) = &mut self.primary else { return };
         let here = |node: &NodeId| {
             let replica = primary.streams.values().find(|r| r.process.node_id == *node)?;
             let fit = !replica.stopping && !replica.no_snapshots;
             (fit && now.saturating_sub(replica.last_heard) <= silence).then_some(replica)
         };
-        if let Some(mut maker) = primary.snapshot_maker.take()
+        if let Some(mut maker) = primary.snapshot_writer.take()
             && let Some(replica) = here(&maker.node)
         {
-            if replica.held >= primary.end_before {
+            if replica.durable >= primary.caught_up_index {
                 maker.at = now;
             }
             if now.saturating_sub(maker.at) <= BEHIND_MAX {
-                primary.snapshot_maker = Some(maker);
+                primary.snapshot_writer = Some(maker);
                 return;
             }
         }
         let names = primary.streams.values().map(|r| &r.process.node_id);
-        let fit = names.filter(|node| here(node).is_some_and(|r| r.held >= primary.end_before)).min().cloned();
-        primary.snapshot_maker = fit.map(|node| SnapshotMaker { node, at: now });
+        let fit = names.filter(|node| here(node).is_some_and(|r| r.durable >= primary.caught_up_index)).min().cloned();
+        primary.snapshot_writer = fit.map(|node| SnapshotWriter { node, at: now });
     }
 }

@@ -19,7 +19,7 @@ const STREAMS_MAX: usize = 256;
 pub(crate) struct Replica {
     pub(crate) process: ProcessId,
     /// Its durable index, according to its receipts.
-    pub(crate) held: LogIndex,
+    pub(crate) durable: LogIndex,
     pub(crate) last_heard: Millis,
     pub(crate) stopping: bool,
     pub(crate) watch_lowest: Option<Revision>,
@@ -55,7 +55,7 @@ impl Engine {
         self.welcome(stream, hello);
     }
 
-    pub(crate) fn answer_waiting_hellos(&mut self) {
+    pub(crate) fn welcome_waiting_replicas(&mut self) {
         let Some(primary) = &mut self.primary else { return };
         for (stream, hello) in std::mem::take(&mut primary.waiting_hellos) {
             self.welcome(stream, hello);
@@ -129,7 +129,7 @@ impl Engine {
             stream,
             Replica {
                 process: hello.process,
-                held: LogIndex(0),
+                durable: LogIndex(0),
                 last_heard: now,
                 stopping: hello.stopping,
                 watch_lowest: None,
@@ -155,8 +155,8 @@ impl Engine {
         }
     }
 
-    pub(crate) fn beat_replicas(&mut self) {
-        self.choose_snapshot_maker();
+    pub(crate) fn send_replica_heartbeats(&mut self) {
+        self.choose_snapshot_writer();
         let streams: Vec<StreamId> = self.primary.iter().flat_map(|p| p.streams.keys().copied()).collect();
         for stream in streams {
             let beat = self.beat(stream);
@@ -176,7 +176,7 @@ impl Engine {
     }
 
     pub(crate) fn drop_silent_replicas(&mut self) {
-        let (now, silence) = (self.now, self.config.silence() * 2);
+        let (now, silence) = (self.now, self.config.heartbeat_timeout() * 2);
         let Some(primary) = &mut self.primary else { return };
         let silent: Vec<StreamId> = primary
             .streams
@@ -210,7 +210,7 @@ impl Engine {
         (replica.watch_lowest, replica.watch_floor) = (alive.watch_lowest, alive.watch_floor);
         (replica.no_snapshots, replica.building) = (alive.no_snapshots, alive.building);
         primary.voter_heard.insert(replica.process.voter(), now);
-        self.floor_may_go_on();
+        self.advance_floor();
     }
 
     /// Records a replica's durable index, verified against this term's Primary (R5).
@@ -226,10 +226,10 @@ impl Engine {
             return;
         }
         replica.last_heard = now;
-        if replica.held == LogIndex(0) {
+        if replica.durable == LogIndex(0) {
             primary.receipts_from.insert(replica.process.node_id.clone(), replica.process.session);
         }
-        replica.held = replica.held.max(receipt.held);
+        replica.durable = replica.durable.max(receipt.held);
         self.count_receipts(stream);
     }
 
@@ -237,7 +237,7 @@ impl Engine {
         let (now, ignore) = (self.now, mutant!(self, IgnoreIncarnation));
         let Some(primary) = &mut self.primary else { return };
         let Some(replica) = primary.streams.get(&stream) else { return };
-        let (mut voter, held) = (replica.process.voter(), replica.held);
+        let (mut voter, held) = (replica.process.voter(), replica.durable);
         if !primary.stamped.admit_receipt(&replica.process, held) {
             return;
         }
@@ -254,10 +254,10 @@ impl Engine {
         if let Some(committed) = committed {
             self.on_committed(committed);
         } else if self.primary.as_ref().is_some_and(|p| p.change.is_some()) {
-            self.change_may_go_on();
+            self.advance_change();
         }
-        if self.lifecycle.hand_over.is_some() {
-            self.hand_over_may_go_on();
+        if self.lifecycle.transfer.is_some() {
+            self.advance_transfer();
         }
     }
 }

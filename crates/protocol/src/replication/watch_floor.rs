@@ -66,7 +66,7 @@ fn lower(wanted: Revision, lowest: Option<Revision>) -> Revision {
 
 impl Engine {
     pub(crate) fn on_compact_wanted(&mut self, wanted: Revision) {
-        let (now, silence) = (self.now, self.config.silence());
+        let (now, silence) = (self.now, self.config.heartbeat_timeout());
         let own = self.watches.lowest();
         let Some(primary) = self.primary.as_mut().filter(|p| p.phase == Phase::Ready && p.floor.is_none()) else {
             return;
@@ -78,7 +78,7 @@ impl Engine {
         primary.floor = Some(FloorRound { floor, begun: now, own: None });
         primary.floor_announced = Some(floor);
         self.outbox.push(Command::RefuseWatchesBelow(floor));
-        self.beat_replicas();
+        self.send_replica_heartbeats();
     }
 
     pub(crate) fn on_watch_floor_set(&mut self, floor: Revision, lowest: Option<Revision>) {
@@ -87,12 +87,12 @@ impl Engine {
             round.own = Some(lowest);
         }
         self.send_alive();
-        self.floor_may_go_on();
+        self.advance_floor();
     }
 
     /// Compacts once every live node has reported that the floor is in force.
-    pub(crate) fn floor_may_go_on(&mut self) {
-        let (now, silence) = (self.now, self.config.silence());
+    pub(crate) fn advance_floor(&mut self) {
+        let (now, silence) = (self.now, self.config.heartbeat_timeout());
         let Some(primary) = &mut self.primary else { return };
         let Some(FloorRound { floor, begun, own: Some(own) }) = primary.floor else { return };
         // A node whose stream has just broken may still have its watches, so give it time to reconnect.
@@ -114,6 +114,6 @@ impl Engine {
     }
 
     pub(crate) fn tick_watch_floor(&mut self) {
-        self.floor_may_go_on();
+        self.advance_floor();
     }
 }

@@ -1,6 +1,6 @@
 //! Decides when a node that does not hold the elector lock may challenge the holder or take over.
 
-use super::{CHALLENGE_RESPONSE, READ_MISSED, STOOD_STILL};
+use super::{CHALLENGE_RESPONSE, LOCK_STALE_AFTER, READ_MISSED};
 use crate::config::{Config, Millis};
 use crate::election::failover::Failover;
 use crate::engine::Engine;
@@ -11,7 +11,7 @@ use netsy_api::ids::{NodeId, Session};
 /// Delay between successive candidates for a takeover, so that one goes first.
 const RANK: Millis = 150;
 /// Interval between requests for votes on whether the holder is gone.
-const ASK_AGAIN: Millis = 100;
+const QUERY_RETRY: Millis = 100;
 
 /// What a node that does not hold the lock may do about it.
 #[derive(PartialEq, Eq)]
@@ -28,13 +28,14 @@ impl Failover {
         if self.lock.held && session == config.me.session {
             return false;
         }
-        let is_lost = |node: &NodeId, at: Millis| self.peers.is_down(node) || now.saturating_sub(at) > config.silence();
+        let is_lost =
+            |node: &NodeId, at: Millis| self.peers.is_down(node) || now.saturating_sub(at) > config.heartbeat_timeout();
         match &self.lock.heard {
             Some((process, _, at)) if process.session == session => is_lost(&process.node_id, *at),
             _ => {
                 // Without a heartbeat so far, the timeout runs from the last change of the lock.
                 let known = self.lock.known.as_ref().filter(|lock| lock.session == session);
-                known.is_none_or(|lock| is_lost(&lock.node_id, self.lock.moved_at))
+                known.is_none_or(|lock| is_lost(&lock.node_id, self.lock.changed_at))
             }
         }
     }
@@ -72,7 +73,7 @@ impl Engine {
         if others.len() <= 1 || by_timeout == Claim::Take {
             return by_timeout;
         }
-        if self.failover.lock.query_at == 0 || now.saturating_sub(self.failover.lock.query_at) >= ASK_AGAIN {
+        if self.failover.lock.query_at == 0 || now.saturating_sub(self.failover.lock.query_at) >= QUERY_RETRY {
             self.failover.lock.query_at = now;
             self.failover.lock.query += 1;
             let query = self.failover.lock.query;
@@ -98,8 +99,8 @@ impl Engine {
     /// What follows from how long `lock` has not been renewed. This node has missed its holder since `missed_since`.
     fn claim_by_timeout(&self, lock: &ElectorLock, missed_since: Millis, is_only_other: bool) -> Claim {
         let state = &self.failover.lock;
-        let timeout = if is_only_other { STOOD_STILL } else { self.config.settings.leader_timeout };
-        let unchanged_since = |since: Millis| state.read_at.saturating_sub(state.moved_at.max(since));
+        let timeout = if is_only_other { LOCK_STALE_AFTER } else { self.config.settings.leader_timeout };
+        let unchanged_since = |since: Millis| state.read_at.saturating_sub(state.changed_at.max(since));
         let take_if = |expired| if expired { Claim::Take } else { Claim::None };
         let Some(steady_after) = self.steadiness.after else { return take_if(unchanged_since(0) >= timeout) };
         let heard = state.heard.as_ref().filter(|(process, ..)| process.session == lock.session);
@@ -110,17 +111,17 @@ impl Engine {
             return take_if(unchanged >= timeout);
         }
         // The holder may be steady, and can then be challenged only through the lock itself.
-        match state.challenged_at.filter(|at| *at >= state.moved_at) {
+        match state.challenged_at.filter(|at| *at >= state.changed_at) {
             Some(at) => take_if(
                 unchanged >= timeout
                     && unchanged_since(at) >= self.holder_read_interval(is_only_other) + CHALLENGE_RESPONSE,
             ),
-            None if unchanged >= STOOD_STILL => Claim::Challenge(lock.clone()),
+            None if unchanged >= LOCK_STALE_AFTER => Claim::Challenge(lock.clone()),
             None => Claim::None,
         }
     }
 
-    pub(crate) fn on_elector_gone_ask(&mut self, from: NodeId, query: u64, session: Session) {
+    pub(crate) fn on_elector_gone_request(&mut self, from: NodeId, query: u64, session: Session) {
         let gone = self.failover.elector_is_gone(self.now, session, &self.config);
         self.outbox.send(&from, Message::ElectorGone { query, gone });
     }
@@ -132,7 +133,7 @@ impl Engine {
             } else {
                 self.failover.lock.gone.remove(&from);
                 // The Elector is alive but sends this node no heartbeats, so it may consider this node stopped.
-                self.tell_elector();
+                self.report_to_elector();
             }
             self.tick_lock();
         }

@@ -15,7 +15,7 @@ use netsy_api::ids::{NodeId, Nonce, Session};
 use std::collections::BTreeSet;
 
 /// The lock's renewal interval. Google Cloud Storage allows one write per second to an object. This interval plus a
-/// request's latency must stay below [`STOOD_STILL`].
+/// request's latency must stay below [`LOCK_STALE_AFTER`].
 const RENEW: Millis = 1_100;
 /// How much later a steady cluster renews the lock, and other nodes read it.
 const STEADY_DELAY: Millis = 300_000;
@@ -29,9 +29,9 @@ const WRITE_INTERVAL: Millis = 1_000;
 const READ: Millis = 2_000;
 const READ_MISSED: Millis = 300;
 /// The only other node may take the lock once its counter has not advanced for this long.
-const STOOD_STILL: Millis = 2_000;
+const LOCK_STALE_AFTER: Millis = 2_000;
 /// Delay before a node that does not hold the lock retries a swap that was rejected or had no response.
-const TAKE_AGAIN: Millis = 300;
+const TAKE_RETRY: Millis = 300;
 /// This node's view of the lock.
 #[derive(Clone, Debug)]
 pub(crate) struct Lock {
@@ -40,7 +40,7 @@ pub(crate) struct Lock {
     known: Option<ElectorLock>,
     absent: bool,
     /// When a change of the counter or the holder was last seen.
-    moved_at: Millis,
+    changed_at: Millis,
     read_at: Millis,
     next_read: Millis,
     next_renew: Millis,
@@ -48,7 +48,7 @@ pub(crate) struct Lock {
     /// The nonce that the last swap tried to write.
     swap_nonce: Option<Nonce>,
     /// A swap succeeded while a read was in flight, so that read may be stale.
-    overtaken: bool,
+    read_is_stale: bool,
     take_at: Millis,
     /// When the last renewal that succeeded was sent.
     renewed: Option<Millis>,
@@ -72,13 +72,13 @@ impl Lock {
             held: false,
             known: None,
             absent: false,
-            moved_at: now,
+            changed_at: now,
             read_at: now,
             next_read: now,
             next_renew: now,
             swap_sent: now,
             swap_nonce: None,
-            overtaken: false,
+            read_is_stale: false,
             take_at: now,
             renewed: None,
             renewed_done: now,
@@ -97,7 +97,7 @@ impl Lock {
     /// Whether a write of the lock succeeded at or after `time`, which shows that this node can write to the bucket.
     /// The write that acquired the lock counts. One sent long before `time` does not: its response may be stale.
     pub(crate) fn written_since(&self, time: Millis) -> bool {
-        self.renewed_done >= time && self.renewed.is_some_and(|sent| sent + STOOD_STILL >= time)
+        self.renewed_done >= time && self.renewed.is_some_and(|sent| sent + LOCK_STALE_AFTER >= time)
     }
 
     /// The Elector's node, as far as known.
@@ -115,7 +115,7 @@ impl Failover {
     /// Whether there is an Elector to receive a leadership transfer request.
     pub(crate) fn has_elector(&self, now: Millis, config: &Config) -> bool {
         let is_alive = |(process, _, at): &(ProcessId, u64, Millis)| {
-            !self.peers.is_down(&process.node_id) && now.saturating_sub(*at) <= config.silence()
+            !self.peers.is_down(&process.node_id) && now.saturating_sub(*at) <= config.heartbeat_timeout()
         };
         self.lock.held || self.lock.heard.as_ref().is_some_and(is_alive)
     }
@@ -144,7 +144,7 @@ impl Engine {
                 }
             }
             if now >= self.failover.lock.next_beat {
-                self.beat_nodes();
+                self.send_heartbeats();
             }
             return;
         }
@@ -174,7 +174,7 @@ impl Engine {
     fn holder_read_interval(&self, is_alone: bool) -> Millis {
         let timeout = self.config.settings.leader_timeout;
         // Often enough that a challenge does not delay a takeover after `leader_timeout`.
-        let longest = timeout.saturating_sub(STOOD_STILL + CHALLENGE_RESPONSE + 2 * READ_MISSED).min(timeout / 2);
+        let longest = timeout.saturating_sub(LOCK_STALE_AFTER + CHALLENGE_RESPONSE + 2 * READ_MISSED).min(timeout / 2);
         if is_alone { READ_ALONE } else { longest.max(READ_ALONE) }
     }
 
@@ -213,14 +213,14 @@ impl Engine {
             // The swap was lost or its outcome is unknown, so read the lock.
             self.failover.lock.next_read = self.now;
             if result != StoreResult::Lost {
-                self.failover.lock.take_at = self.now + TAKE_AGAIN;
+                self.failover.lock.take_at = self.now + TAKE_RETRY;
             }
             if !self.outbox.in_flight(|p| matches!(p, Purpose::LockRead)) {
                 self.outbox.store(Purpose::LockRead, StoreCall::ReadLock);
             }
             return;
         }
-        self.failover.lock.overtaken = self.outbox.in_flight(|p| matches!(p, Purpose::LockRead));
+        self.failover.lock.read_is_stale = self.outbox.in_flight(|p| matches!(p, Purpose::LockRead));
         let is_challenge = lock.session != self.config.me.session;
         self.failover.lock.known = Some(lock);
         if is_challenge {
@@ -238,10 +238,10 @@ impl Engine {
             // Pace from the response, or one late write would get all later ones throttled. The upper bound keeps the
             // counter moving on a slow store.
             let sent = self.failover.lock.swap_sent;
-            let longest = STOOD_STILL.min(self.config.settings.leader_timeout / 2).max(RENEW);
+            let longest = LOCK_STALE_AFTER.min(self.config.settings.leader_timeout / 2).max(RENEW);
             self.failover.lock.next_renew = (self.now + WRITE_INTERVAL).clamp(sent + RENEW, sent + longest);
         }
-        self.failover.lock.moved_at = self.now;
+        self.failover.lock.changed_at = self.now;
         if !self.failover.lock.held {
             self.failover.lock.held = true;
             self.failover.lock.since = self.now;
@@ -253,13 +253,13 @@ impl Engine {
             if !self.outbox.in_flight(|p| matches!(p, Purpose::Nodes)) {
                 self.outbox.store(Purpose::Nodes, StoreCall::ListNodes);
             }
-            self.beat_nodes();
+            self.send_heartbeats();
         }
         self.tick_health();
     }
 
     pub(crate) fn on_lock_read(&mut self, result: StoreResult) {
-        if std::mem::take(&mut self.failover.lock.overtaken) {
+        if std::mem::take(&mut self.failover.lock.read_is_stale) {
             // Read again: a stale result would make this node give up the lock that it has just taken.
             self.outbox.store(Purpose::LockRead, StoreCall::ReadLock);
             return;
@@ -276,7 +276,7 @@ impl Engine {
                     .as_ref()
                     .is_none_or(|k| (k.session, k.counter) != (lock.session, lock.counter));
                 if moved {
-                    self.failover.lock.moved_at = self.now;
+                    self.failover.lock.changed_at = self.now;
                 }
                 let other = self.failover.lock.known.as_ref().is_none_or(|k| k.session != lock.session);
                 if other {
@@ -303,7 +303,7 @@ impl Engine {
                 } else {
                     self.failover.lose_lock(&mut self.outbox);
                     if other {
-                        self.tell_elector();
+                        self.report_to_elector();
                     }
                     self.tick_lock();
                 }
@@ -319,7 +319,7 @@ impl Engine {
         }
     }
 
-    pub(crate) fn beat_nodes(&mut self) {
+    pub(crate) fn send_heartbeats(&mut self) {
         self.failover.lock.next_beat = self.now + self.config.settings.heartbeat_interval;
         let beat = ElectorBeat {
             elector: self.config.me.clone(),
@@ -349,7 +349,7 @@ impl Engine {
         let older = self.failover.lock.heard.as_ref().is_some_and(|(process, counter, at)| {
             *counter > beat.counter
                 && process.session != beat.elector.session
-                && self.now.saturating_sub(*at) <= self.config.silence()
+                && self.now.saturating_sub(*at) <= self.config.heartbeat_timeout()
         });
         if older || mine.is_some_and(|mine| beat.counter <= mine) {
             return;
