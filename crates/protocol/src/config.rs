@@ -57,8 +57,14 @@ impl Default for Settings {
 
 impl Settings {
     /// The heartbeat timeout, after which a node is considered lost.
-    pub fn silence(&self) -> Millis {
+    pub fn heartbeat_timeout(&self) -> Millis {
         self.heartbeat_interval.saturating_mul(u64::from(self.degradation_count.max(1)))
+    }
+
+    /// The former name of [`heartbeat_timeout`](Self::heartbeat_timeout).
+    #[deprecated(note = "renamed to `heartbeat_timeout`")]
+    pub fn silence(&self) -> Millis {
+        self.heartbeat_timeout()
     }
 }
 
@@ -108,7 +114,7 @@ pub(crate) struct Config {
 
 impl Config {
     pub(crate) fn heartbeat_timeout(&self) -> Millis {
-        self.settings.silence()
+        self.settings.heartbeat_timeout()
     }
 }
 

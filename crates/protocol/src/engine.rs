@@ -117,7 +117,7 @@ impl Engine {
 
     fn begin(&mut self) {
         if self.nodes.has_peers() {
-            self.tell_nodes();
+            self.publish_nodes();
         }
         self.tick();
         self.drain_loopback();
@@ -269,8 +269,14 @@ impl Engine {
     // ---- the direct methods ----
 
     /// Issues [`Command::Nodes`] now. Otherwise it is issued when the known nodes change.
-    pub fn tell_nodes(&mut self) {
+    pub fn publish_nodes(&mut self) {
         self.nodes.publish(&mut self.outbox);
+    }
+
+    /// The former name of [`publish_nodes`](Self::publish_nodes).
+    #[deprecated(note = "renamed to `publish_nodes`")]
+    pub fn tell_nodes(&mut self) {
+        self.publish_nodes();
     }
 
     /// Whether the writer may create entries in `term`. Call it before evaluating a batch.
@@ -321,11 +327,17 @@ impl Engine {
     }
 
     /// Records that the Primary of `stream` is alive: part of a frame arrived, or a frame is waiting to be handled.
-    pub fn heard(&mut self, now: Millis, stream: StreamId) {
+    pub fn primary_heard(&mut self, now: Millis, stream: StreamId) {
         self.now = self.now.max(now);
         if let Some(current) = self.follower.stream.as_mut().filter(|s| s.id == stream) {
             current.last_heard = self.now;
         }
+    }
+
+    /// The former name of [`primary_heard`](Self::primary_heard).
+    #[deprecated(note = "renamed to `primary_heard`")]
+    pub fn heard(&mut self, now: Millis, stream: StreamId) {
+        self.primary_heard(now, stream);
     }
 
     /// Whether a new chunk may be uploaded in `term` (R2, R3). Check it before each chunk, but not before a retry.
@@ -336,13 +348,19 @@ impl Engine {
     }
 
     /// Reports that chunk `seq` of `term`, which ends at index `last`, was uploaded.
-    pub fn chunk_landed(&mut self, now: Millis, term: Term, seq: ChunkSeq, last: LogIndex) {
+    pub fn chunk_uploaded(&mut self, now: Millis, term: Term, seq: ChunkSeq, last: LogIndex) {
         self.now = self.now.max(now);
         if !self.lifecycle.ended {
             self.store.record_success(self.now);
             self.on_chunk_uploaded(term, seq, last);
             self.drain_loopback();
         }
+    }
+
+    /// The former name of [`chunk_uploaded`](Self::chunk_uploaded).
+    #[deprecated(note = "renamed to `chunk_uploaded`")]
+    pub fn chunk_landed(&mut self, now: Millis, term: Term, seq: ChunkSeq, last: LogIndex) {
+        self.chunk_uploaded(now, term, seq, last);
     }
 
     /// Reports that another chunk took the next sequence number, which ends `term` (R3). `by` is that chunk's term, or
@@ -383,7 +401,7 @@ impl Engine {
         let Some(primary) = self.primary.as_ref().filter(|_| !self.promised_later_term()) else { return false };
         match ticket {
             ReadTicket::Own(term) => primary.term == term,
-            ReadTicket::Lease(term) => primary.term == term && primary.lease.holds(now),
+            ReadTicket::Lease(term) => primary.term == term && primary.lease.is_valid(now),
         }
     }
 

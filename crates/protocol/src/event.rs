@@ -20,7 +20,7 @@ pub struct StreamId(pub u64);
 
 /// The metadata of a chunk that the protocol uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ChunkFact {
+pub struct ChunkMeta {
     /// The chunk's sequence number.
     pub seq: ChunkSeq,
     /// The term that wrote it.
@@ -29,13 +29,16 @@ pub struct ChunkFact {
     pub last_index: LogIndex,
 }
 
+/// The former name of [`ChunkMeta`].
+pub use self::ChunkMeta as ChunkFact;
+
 /// A part of the object log that was read. Parts are reported in log order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogPiece {
     /// Consecutive chunks, read individually or from a segment.
     Chunks {
         /// In ascending order, without gaps.
-        chunks: Vec<ChunkFact>,
+        chunks: Vec<ChunkMeta>,
         /// The entry before the first of `runs`.
         prev: Run,
         /// The term runs of their entries, continuing from `prev`. Empty if all chunks are seals.
@@ -44,7 +47,7 @@ pub enum LogPiece {
     /// A snapshot's manifest, before its parts are read.
     Snapshot {
         /// The last chunk it covers.
-        covers: ChunkFact,
+        covers: ChunkMeta,
         /// The term runs of all entries through the snapshot's index.
         runs: Runs,
     },
@@ -66,11 +69,11 @@ pub enum StoreResult {
     Nodes(Vec<RegisteredNode>),
     /// `LoadLog` has offered every [`LogPiece`] through this chunk, the last in a LIST that started after the command.
     /// `None` if there are no chunks.
-    Loaded(Option<ChunkFact>),
+    Loaded(Option<ChunkMeta>),
     /// `CreateSeal` created the seal.
-    Sealed(ChunkFact),
+    Sealed(ChunkMeta),
     /// `CreateSeal` found another chunk at that sequence number, and offered it as a [`LogPiece`].
-    SealTaken(ChunkFact),
+    SealTaken(ChunkMeta),
     /// `CreateSeal` conflicted with a chunk that has since been garbage-collected (R3).
     SealCleanedUp,
     /// The result of `CheckSeal`: whether any key exists above the seal.

@@ -86,13 +86,25 @@ impl Manifest {
     }
 
     /// The nodes whose promises an election may need: the voters, and the node whose log a recovery kept.
-    pub fn waited_for(&self) -> impl Iterator<Item = &Voter> {
+    pub fn election_participants(&self) -> impl Iterator<Item = &Voter> {
         self.voters.iter().chain(self.kept.iter().filter(|kept| !self.voters.contains(kept)))
     }
 
+    /// The former name of [`election_participants`](Self::election_participants).
+    #[deprecated(note = "renamed to `election_participants`")]
+    pub fn waited_for(&self) -> impl Iterator<Item = &Voter> {
+        self.election_participants()
+    }
+
     /// Whether `voter` is one of its voters.
-    pub fn names(&self, voter: &Voter) -> bool {
+    pub fn is_voter(&self, voter: &Voter) -> bool {
         self.voters.contains(voter)
+    }
+
+    /// The former name of [`is_voter`](Self::is_voter).
+    #[deprecated(note = "renamed to `is_voter`")]
+    pub fn names(&self, voter: &Voter) -> bool {
+        self.is_voter(voter)
     }
 }
 
@@ -115,10 +127,16 @@ pub struct ElectorLock {
 ///
 /// It is an FNV-1a hash of the cluster and node IDs, so a node knows it before the manifest lists it. It is positive
 /// even if a client reads it as a signed number.
-pub fn usual_member_id(cluster_id: &str, node_id: &NodeId) -> u64 {
+pub fn default_member_id(cluster_id: &str, node_id: &NodeId) -> u64 {
     let text = format!("{cluster_id}/{node_id}");
     let hash = text
         .bytes()
         .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
     (hash >> 1).max(1)
+}
+
+/// The former name of [`default_member_id`].
+#[deprecated(note = "renamed to `default_member_id`")]
+pub fn usual_member_id(cluster_id: &str, node_id: &NodeId) -> u64 {
+    default_member_id(cluster_id, node_id)
 }

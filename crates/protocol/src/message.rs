@@ -31,7 +31,7 @@ pub struct NodeReport {
 
 /// The Elector's heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ElectorBeat {
+pub struct ElectorHeartbeat {
     /// The process that holds the lock.
     pub elector: ProcessId,
     /// Its peer address.
@@ -46,9 +46,12 @@ pub struct ElectorBeat {
     pub quorum_lost: Option<crate::status::QuorumLost>,
 }
 
+/// The former name of [`ElectorHeartbeat`].
+pub use self::ElectorHeartbeat as ElectorBeat;
+
 /// Why a Primary requests a leadership transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HandOverReason {
+pub enum TransferReason {
     /// A shutdown, an operator's request or a failing disk. The successor has the Primary's whole log.
     Planned,
     /// It cannot reach object storage.
@@ -57,11 +60,14 @@ pub enum HandOverReason {
     Refused,
 }
 
+/// The former name of [`TransferReason`].
+pub use self::TransferReason as HandOverReason;
+
 /// A message that is sent outside the replication streams.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
     /// The Elector's heartbeat.
-    Beat(ElectorBeat),
+    Beat(ElectorHeartbeat),
     /// The response to `Beat`. A node also sends it unprompted when it starts or its state changes.
     Report(NodeReport),
     /// The Elector requests a promise (R2).
@@ -146,7 +152,7 @@ pub enum Message {
         /// The preferred successor.
         to: Option<NodeId>,
         /// The reason for the transfer.
-        reason: HandOverReason,
+        reason: TransferReason,
     },
     /// A Primary requests a leadership confirmation (R9 i).
     Confirm {
@@ -264,7 +270,7 @@ impl Append {
 
 /// The Primary's heartbeat. It is also sent when the commit index advances and there are no entries to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Beat {
+pub struct PrimaryHeartbeat {
     /// The Primary's term.
     pub term: Term,
     /// The commit index.
@@ -276,6 +282,9 @@ pub struct Beat {
     /// The recipient is to write the snapshots, and to merge and garbage-collect the object log (section 6).
     pub snapshots: bool,
 }
+
+/// The former name of [`PrimaryHeartbeat`].
+pub use self::PrimaryHeartbeat as Beat;
 
 /// A stream frame from the Primary to a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -295,7 +304,7 @@ pub enum ToReplica {
     /// A batch of entries.
     Append(Append),
     /// A heartbeat.
-    Beat(Beat),
+    Beat(PrimaryHeartbeat),
 }
 
 /// A stream frame from a replica to the Primary.
@@ -304,12 +313,12 @@ pub enum ToPrimary {
     /// Acknowledges entries that are durable and verified against this term's Primary.
     Receipt(Receipt),
     /// A heartbeat.
-    Alive(Alive),
+    Alive(ReplicaHeartbeat),
 }
 
 /// A replica's heartbeat.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Alive {
+pub struct ReplicaHeartbeat {
     /// The lowest revision that its watches need, if any.
     pub watch_lowest: Option<Revision>,
     /// The announced floor for new watches that was in force when `watch_lowest` was measured.
@@ -321,6 +330,9 @@ pub struct Alive {
     /// Its state is still being built from a snapshot.
     pub building: bool,
 }
+
+/// The former name of [`ReplicaHeartbeat`].
+pub use self::ReplicaHeartbeat as Alive;
 
 /// A replica's acknowledgment that entries are durable (R5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

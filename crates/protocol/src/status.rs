@@ -128,12 +128,12 @@ impl Engine {
                     || silent_for.is_some_and(|silent| silent <= silence)
                     || healthy.contains(&node.node_id),
                 silent_for,
-                voter: self.manifest.latest().is_some_and(|m| m.names(&voter)),
+                voter: self.manifest.latest().is_some_and(|m| m.is_voter(&voter)),
                 reported: self.failover.peers.report_of(&node.node_id).and_then(|(report, at)| {
                     (now.saturating_sub(*at) <= silence && report.process.incarnation == node.incarnation)
                         .then_some(report.end)
                 }),
-                held: tracker.and_then(|t| t.held_by(&voter)),
+                held: tracker.and_then(|t| t.durable_index_of(&voter)),
                 node: node.clone(),
             }
         });

@@ -315,7 +315,7 @@ impl Engine {
         let Some(manifest) = self.manifest.latest() else { return };
         let primary = manifest.primary.node_id.clone();
         let queried: BTreeSet<NodeId> = manifest
-            .waited_for()
+            .election_participants()
             .map(|v| v.node_id.clone())
             .filter(|n| *n != self.config.me.node_id && !self.failover.peers.is_down(n) && (*n != primary || certain))
             .collect();
@@ -346,7 +346,7 @@ impl Engine {
         }
         let rule = manifest.rule();
         let me = self.config.me.voter();
-        let mine = manifest.names(&me);
+        let mine = manifest.is_voter(&me);
         let named = |node: &NodeId, incarnation: Incarnation| {
             manifest.voters.iter().any(|v| v.node_id == *node && v.incarnation == incarnation)
         };

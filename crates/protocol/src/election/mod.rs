@@ -16,7 +16,7 @@ use crate::config::Millis;
 use crate::engine::Engine;
 use crate::event::StoreResult;
 use crate::manifest::{Manifest, ProcessId, Recovered};
-use crate::message::{HandOverReason, Message};
+use crate::message::{Message, TransferReason};
 use crate::mutant::mutant;
 use crate::outbox::{Outbox, Purpose};
 use crate::quorum::Voter;
@@ -126,7 +126,7 @@ impl Engine {
         }
         let term = Term(1);
         self.raise_promise(term);
-        let member = crate::manifest::usual_member_id(&self.config.cluster_id, &self.config.me.node_id);
+        let member = crate::manifest::default_member_id(&self.config.cluster_id, &self.config.me.node_id);
         let manifest = Manifest {
             cluster_id: self.config.cluster_id.clone(),
             term,
@@ -179,7 +179,7 @@ impl Engine {
         let term = manifest.term.next().max(self.log.promised()).max(self.manifest.logged_term.next());
         let id = self.random.next();
         let rule = manifest.rule();
-        let mut requested: BTreeSet<NodeId> = manifest.waited_for().map(|v| v.node_id.clone()).collect();
+        let mut requested: BTreeSet<NodeId> = manifest.election_participants().map(|v| v.node_id.clone()).collect();
         if rule.election == 0 || recover.is_some() {
             requested.extend(self.nodes.running().cloned());
         }
@@ -270,7 +270,7 @@ impl Engine {
                 if let Some(lost) = &election.recover
                     && now.saturating_sub(election.started) >= RECOVERY_TIMEOUT
                 {
-                    let needed = election.manifest.waited_for();
+                    let needed = election.manifest.election_participants();
                     let left = needed.filter(|v| !lost.contains(v) && promise_of(&election.promises, v).is_none());
                     let silent: BTreeSet<_> = left.map(|v| v.node_id.to_string()).collect();
                     return self.reject_recovery(format!(
@@ -335,7 +335,7 @@ impl Engine {
         let is_lost = |v: &Voter| election.recover.as_ref().is_some_and(|lost| lost.contains(v));
         let votes = |p: &Promise| {
             everybody && !is_lost(&p.process.voter())
-                || manifest.names(&p.process.voter())
+                || manifest.is_voter(&p.process.voter())
                 || by_name && manifest.voters.iter().any(|v| v.node_id == p.process.node_id)
         };
         let eligible: Vec<&Promise> = election.promises.values().filter(|p| votes(p)).collect();
@@ -533,7 +533,7 @@ impl Engine {
 
     pub(crate) fn lose_quorum(&mut self, needed: usize, answered: Vec<NodeId>) {
         let Some(manifest) = self.manifest.latest() else { return };
-        let requested: BTreeSet<&NodeId> = manifest.waited_for().map(|v| &v.node_id).collect();
+        let requested: BTreeSet<&NodeId> = manifest.election_participants().map(|v| &v.node_id).collect();
         let missing: Vec<NodeId> = requested.into_iter().filter(|n| !answered.contains(n)).cloned().collect();
         let lost = QuorumLost { needed, answered, missing };
         if self.failover.quorum_lost.as_ref() != Some(&lost) {
@@ -552,7 +552,7 @@ impl Engine {
         match self.recovery_rejection(&lost) {
             Some(why) if !mutant!(self, RecoverByTimer) => self.outbox.report(Report::Declined(why)),
             _ => {
-                let voters = self.manifest.latest().into_iter().flat_map(|m| m.waited_for());
+                let voters = self.manifest.latest().into_iter().flat_map(|m| m.election_participants());
                 let lost = voters.filter(|v| lost.contains(&v.node_id)).cloned().collect();
                 self.begin_election(RECOVERY_REASON, None, None, Some(lost));
             }
@@ -569,7 +569,7 @@ impl Engine {
             let primary = &manifest.primary.node_id;
             return Some(format!("the cluster is running with Primary {primary}: there is nothing to recover"));
         }
-        let given_up: Vec<&Voter> = manifest.waited_for().filter(|v| lost.contains(&v.node_id)).collect();
+        let given_up: Vec<&Voter> = manifest.election_participants().filter(|v| lost.contains(&v.node_id)).collect();
         if given_up.is_empty() {
             return Some("none of the nodes named is a voter".to_string());
         }
@@ -591,10 +591,10 @@ impl Engine {
 
     // ---- leadership transfer requests ----
 
-    pub(crate) fn on_transfer_request(&mut self, from: NodeId, term: Term, to: Option<NodeId>, reason: HandOverReason) {
+    pub(crate) fn on_transfer_request(&mut self, from: NodeId, term: Term, to: Option<NodeId>, reason: TransferReason) {
         // A successor needs no lock, as two Electors are safe. This saves a bucket request, because it need not read
         // its own swap (R1).
-        let is_successor = reason == HandOverReason::Planned
+        let is_successor = reason == TransferReason::Planned
             && to.as_ref() == Some(&self.config.me.node_id)
             && self.has_level_2()
             && !self.witness.unregistered;
@@ -619,16 +619,16 @@ impl Engine {
         let fresh = |age: Option<u64>| age.is_some_and(|age| age <= crate::election::health::STORE_TIMEOUT);
         let writes = self.store.wrote_recently(self.now);
         match reason {
-            HandOverReason::Planned if writes || is_successor && !is_write_expected && !self.store.is_failing() => {
+            TransferReason::Planned if writes || is_successor && !is_write_expected && !self.store.is_failing() => {
                 self.start_election("the Primary is transferring leadership", to, Some(from));
                 if is_successor {
                     self.outbox.push(Command::ListAhead);
                 }
             }
             // The Primary repeats its request, and resumes writes if the transfer times out.
-            HandOverReason::Planned => {}
-            HandOverReason::Refused => self.start_election("an election was left incomplete", None, None),
-            HandOverReason::StoreUnreachable => {
+            TransferReason::Planned => {}
+            TransferReason::Refused => self.start_election("an election was left incomplete", None, None),
+            TransferReason::StoreUnreachable => {
                 // Only if another voter reaches object storage, and this node can write to it.
                 let others = manifest.voters.iter().filter(|v| v.node_id != from);
                 let reaches = others.into_iter().any(|v| {
@@ -670,9 +670,9 @@ impl Engine {
             || waits && lasts(primary.uploads_failing_since, UPLOAD_FAILURE_TIMEOUT);
         let refused = primary.refused_since.is_some_and(|at| now.saturating_sub(at) >= interval);
         let reason = if (bound || refused) && !left {
-            HandOverReason::Refused
+            TransferReason::Refused
         } else if failing && !primary.late && !kept {
-            HandOverReason::StoreUnreachable
+            TransferReason::StoreUnreachable
         } else {
             return;
         };

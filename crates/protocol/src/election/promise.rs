@@ -38,7 +38,7 @@ impl Engine {
         if let Some(primary) = &mut self.primary
             && primary.term < term
         {
-            primary.lease.ended();
+            primary.lease.invalidate();
             primary.round = None;
         }
     }

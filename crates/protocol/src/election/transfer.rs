@@ -5,7 +5,7 @@ use crate::config::Millis;
 use crate::engine::Engine;
 use crate::event::{Event, StoreResult};
 use crate::manifest::ProcessId;
-use crate::message::{HandOverReason, Message};
+use crate::message::{Message, TransferReason};
 use crate::outbox::Purpose;
 use crate::read::ReadLease;
 use crate::reconcile::Run;
@@ -95,10 +95,10 @@ impl Engine {
             .filter(|r| requested.is_none_or(|requested| *requested == r.process.node_id))
             .filter(|r| {
                 // A learner can win only if the election needs no voter's promise.
-                primary.manifest.names(&r.process.voter()) || primary.manifest.rule().election == 0
+                primary.manifest.is_voter(&r.process.voter()) || primary.manifest.rule().election == 0
             })
             .max_by_key(|r| {
-                (!r.building, primary.manifest.names(&r.process.voter()), r.durable, r.process.node_id.clone())
+                (!r.building, primary.manifest.is_voter(&r.process.voter()), r.durable, r.process.node_id.clone())
             })
             .map(|r| r.process.node_id.clone())
     }
@@ -221,7 +221,7 @@ impl Engine {
                 let asks_elector = !transfer.direct || is_repeat && !promised_later_term;
                 let elector = self.failover.lock.elector().filter(|_| asks_elector).cloned();
                 for node in successor.into_iter().chain(elector) {
-                    let (term, to, reason) = (primary.term, Some(transfer.to.clone()), HandOverReason::Planned);
+                    let (term, to, reason) = (primary.term, Some(transfer.to.clone()), TransferReason::Planned);
                     self.outbox.send(&node, Message::HandOver { term, to, reason });
                 }
             }
@@ -345,7 +345,7 @@ impl Engine {
         // Use a manifest confirmed after the shutdown began, because a Primary that has since exited may have changed
         // it. R12: elections also need the log that a recovery kept, which may be on a non-voter.
         let needed = match self.manifest.latest() {
-            Some(manifest) => manifest.waited_for().any(|v| *v == me) || manifest.primary == self.config.me,
+            Some(manifest) => manifest.election_participants().any(|v| *v == me) || manifest.primary == self.config.me,
             // There is no cluster yet, so this node is needed only if it has entries or may be creating the cluster.
             None => {
                 self.log.end().last_index > LogIndex(0) || self.manifest.creation_in_doubt || self.is_creating_cluster()

@@ -3,7 +3,7 @@
 //! A change stays joint from its start until the outcome of its manifest swap is known.
 
 use crate::command::{Command, Report, StoreCall};
-use crate::commit::Electorate;
+use crate::commit::VoterConfig;
 use crate::config::Millis;
 use crate::engine::Engine;
 use crate::event::StoreResult;
@@ -97,13 +97,13 @@ impl Engine {
         if !mutant!(self, LeaseDuringChange)
             && let Some(primary) = &mut self.primary
         {
-            primary.lease.ended();
+            primary.lease.invalidate();
         }
-        let electorate = self.electorate(&new);
+        let voter_config = self.voter_config(&new);
         if !mutant!(self, NoJoint)
             && let Some(tracker) = self.primary.as_mut().and_then(|p| p.tracker.as_mut())
         {
-            tracker.begin_joint(electorate);
+            tracker.begin_joint(voter_config);
         }
         self.outbox.report(Report::ChangeBegan);
         self.request_witnesses();
@@ -122,10 +122,10 @@ impl Engine {
         if mutant!(self, ChangeSkipsCatchUp) || mutant!(self, QuorumChangeUnchecked) && same_voters {
             return true;
         }
-        let electorate: Electorate = self.electorate(&change.new);
+        let voter_config: VoterConfig = self.voter_config(&change.new);
         tracker.in_object_log() >= change.target
             || tracker.in_object_log() >= change.upload_target
-                && tracker.counted_by(&electorate).is_some_and(|counted| counted >= change.target)
+                && tracker.quorum_index_of(&voter_config).is_some_and(|counted| counted >= change.target)
     }
 
     pub(crate) fn advance_change(&mut self) {
@@ -194,8 +194,8 @@ impl Engine {
                 self.observe_manifest(found.clone());
                 if let Some(primary) = self.primary.as_mut().filter(|p| p.term == term && same) {
                     primary.manifest = found.clone();
-                    let electorate = self.electorate(&found);
-                    self.end_joint(electorate);
+                    let voter_config = self.voter_config(&found);
+                    self.end_joint(voter_config);
                 }
             }
             _ => change.step = Step::ReadAt(now + RETRY),
@@ -219,20 +219,20 @@ impl Engine {
             }
         }
         self.observe_manifest(change.new.clone());
-        let electorate = self.electorate(&change.new);
-        self.end_joint(electorate);
+        let voter_config = self.voter_config(&change.new);
+        self.end_joint(voter_config);
         self.confirm_leaves();
         self.advance_transfer();
         self.advance_shutdown();
     }
 
-    fn end_joint(&mut self, electorate: Electorate) {
+    fn end_joint(&mut self, voter_config: VoterConfig) {
         let Some(primary) = &mut self.primary else { return };
         primary.change = None;
-        primary.lease.ended();
+        primary.lease.invalidate();
         // Read confirmations collected under the old rule do not count.
         primary.round = None;
-        let committed = primary.tracker.as_mut().and_then(|tracker| tracker.settle(electorate));
+        let committed = primary.tracker.as_mut().and_then(|tracker| tracker.end_joint(voter_config));
         if let Some(committed) = committed {
             self.on_committed(committed);
         }

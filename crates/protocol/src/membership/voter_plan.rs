@@ -194,7 +194,7 @@ impl Engine {
         }
         // If the limit has fallen, the voters furthest behind become learners. This node never does.
         while voters.len() > limit {
-            let held = |v: &Voter| primary.tracker.as_ref().and_then(|t| t.held_by(v)).unwrap_or_default();
+            let held = |v: &Voter| primary.tracker.as_ref().and_then(|t| t.durable_index_of(v)).unwrap_or_default();
             let last = voters.iter().filter(|v| **v != me).min_by_key(|v| held(v)).cloned()?;
             voters.retain(|v| *v != last);
         }
@@ -273,8 +273,14 @@ impl Engine {
     }
 
     /// The durable index of `node`, voter or learner, if it follows this Primary.
-    pub fn held_by_replica(&self, node: &NodeId) -> Option<LogIndex> {
+    pub fn durable_index_of(&self, node: &NodeId) -> Option<LogIndex> {
         self.primary.as_ref()?.streams.values().filter(|r| r.process.node_id == *node).map(|r| r.durable).max()
+    }
+
+    /// The former name of [`durable_index_of`](Self::durable_index_of).
+    #[deprecated(note = "renamed to `durable_index_of`")]
+    pub fn held_by_replica(&self, node: &NodeId) -> Option<LogIndex> {
+        self.durable_index_of(node)
     }
 
     pub(crate) fn on_remove_node(&mut self, node: NodeId) {
@@ -338,7 +344,7 @@ impl Engine {
         let voter = process.voter();
         // During a joint change, the old rule still needs this voter. Elections also need a node whose log a recovery
         // kept, until the manifest clears that record (R12).
-        if primary.change.is_some() || primary.manifest.waited_for().any(|needed| *needed == voter) {
+        if primary.change.is_some() || primary.manifest.election_participants().any(|needed| *needed == voter) {
             return;
         }
         primary.leaving.retain(|v| *v != voter);

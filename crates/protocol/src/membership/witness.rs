@@ -9,7 +9,7 @@
 //! next promise.
 
 use crate::command::Command;
-use crate::commit::Electorate;
+use crate::commit::VoterConfig;
 use crate::config::Millis;
 use crate::engine::Engine;
 use crate::event::LocalSeq;
@@ -172,7 +172,7 @@ impl Stamped {
 
 impl Primary {
     /// The rules in force that count `voter`.
-    fn rules_of<'a>(&'a self, voter: &'a Voter) -> impl Iterator<Item = &'a Electorate> {
+    fn rules_of<'a>(&'a self, voter: &'a Voter) -> impl Iterator<Item = &'a VoterConfig> {
         let rules = self.tracker.iter().flat_map(|tracker| [Some(tracker.current()), tracker.joint()]).flatten();
         rules.filter(|rule| rule.voters.contains(voter))
     }

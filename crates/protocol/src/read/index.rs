@@ -11,7 +11,7 @@ use crate::message::Message;
 use crate::mutant::mutant;
 use crate::outbox::Purpose;
 use crate::quorum::Voter;
-use crate::read::{ReadId, ReadProof, ReadStart, ReadTicket};
+use crate::read::{ReadConfirmation, ReadId, ReadStart, ReadTicket};
 use crate::replication::primary::Phase;
 use netsy_api::ids::{Incarnation, LogIndex, NodeId, Session, Term};
 use std::collections::{BTreeSet, VecDeque};
@@ -99,11 +99,11 @@ impl Engine {
                 return self.wait_or_none();
             }
             let rule = primary.manifest.rule();
-            let proof = ReadProof::needed(rule, &primary.manifest.voters, &me);
-            if (proof == ReadProof::Own && primary.change.is_none()) || unchecked {
+            let proof = ReadConfirmation::needed(rule, &primary.manifest.voters, &me);
+            if (proof == ReadConfirmation::Own && primary.change.is_none()) || unchecked {
                 return ReadStart::Now(ReadTicket::Own(primary.term));
             }
-            if proof == ReadProof::Manifest && may_lease && primary.lease.holds(now) {
+            if proof == ReadConfirmation::Manifest && may_lease && primary.lease.is_valid(now) {
                 primary.lease_renewed_for_use = true;
                 return ReadStart::Now(ReadTicket::Lease(primary.term));
             }
@@ -229,7 +229,7 @@ impl Engine {
         let Some(primary) = &mut self.primary else { return };
         let (Some(round), Some(tracker)) = (&primary.round, &primary.tracker) else { return };
         let yes = |v: &Voter| round.confirmed.contains(v);
-        let enough = |e: &crate::commit::Electorate| {
+        let enough = |e: &crate::commit::VoterConfig| {
             if one_less {
                 return e.rule.commit.is_some_and(|qc| e.voters.iter().filter(|v| yes(v)).count() + 1 >= qc);
             }
@@ -315,9 +315,9 @@ impl Engine {
         let committed = self.committed();
         let me = self.config.me.voter();
         let Some(primary) = &mut self.primary else { return };
-        let proof = ReadProof::needed(primary.manifest.rule(), &primary.manifest.voters, &me);
-        let own = proof == ReadProof::Own && primary.change.is_none();
-        let leased = proof == ReadProof::Manifest && may_lease && primary.lease.holds(now);
+        let proof = ReadConfirmation::needed(primary.manifest.rule(), &primary.manifest.voters, &me);
+        let own = proof == ReadConfirmation::Own && primary.change.is_none();
+        let leased = proof == ReadConfirmation::Manifest && may_lease && primary.lease.is_valid(now);
         if own || leased {
             primary.lease_renewed_for_use |= leased;
             let term = primary.term;
@@ -437,8 +437,8 @@ impl Engine {
         let me = self.config.me.voter();
         let may_lease = !self.change_forbids_lease();
         let Some(primary) = &mut self.primary else { return };
-        let proof = ReadProof::needed(primary.manifest.rule(), &primary.manifest.voters, &me);
-        let renew = proof == ReadProof::Manifest
+        let proof = ReadConfirmation::needed(primary.manifest.rule(), &primary.manifest.voters, &me);
+        let renew = proof == ReadConfirmation::Manifest
             && primary.phase == Phase::Ready
             && may_lease
             && primary.lease_renewed_for_use

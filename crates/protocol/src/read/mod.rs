@@ -30,7 +30,7 @@ pub enum ReadTicket {
 
 /// The kind of leadership confirmation that a Primary needs before it serves a read (R9).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReadProof {
+pub enum ReadConfirmation {
     /// R9 (i) with itself as the only voter: it just checks its own promise.
     Own,
     /// R9 (i): confirmations from `Qc` voters, in a round sent after the read arrived.
@@ -39,7 +39,10 @@ pub enum ReadProof {
     Manifest,
 }
 
-impl ReadProof {
+/// The former name of [`ReadConfirmation`].
+pub use self::ReadConfirmation as ReadProof;
+
+impl ReadConfirmation {
     /// The confirmation that `me` needs under `rule`.
     pub fn needed(rule: QuorumRule, voters: &[Voter], me: &Voter) -> Self {
         match rule.commit {
@@ -83,13 +86,25 @@ impl ReadLease {
 
     /// Invalidates the lease, because of a later term or a change of the quorum rule (R10). Under the new rule, a
     /// successor might not wait for the lease to expire.
-    pub fn ended(&mut self) {
+    pub fn invalidate(&mut self) {
         self.sent_at_ms = None;
     }
 
+    /// The former name of [`invalidate`](Self::invalidate).
+    #[deprecated(note = "renamed to `invalidate`")]
+    pub fn ended(&mut self) {
+        self.invalidate();
+    }
+
     /// Whether the lease is valid. Check it *after* reading the state.
-    pub fn holds(&self, now_ms: u64) -> bool {
+    pub fn is_valid(&self, now_ms: u64) -> bool {
         self.sent_at_ms.is_some_and(|sent| now_ms.saturating_sub(sent) < self.duration_ms())
+    }
+
+    /// The former name of [`is_valid`](Self::is_valid).
+    #[deprecated(note = "renamed to `is_valid`")]
+    pub fn holds(&self, now_ms: u64) -> bool {
+        self.is_valid(now_ms)
     }
 
     /// Whether a renewal should be sent, so that reads need not wait for one.
@@ -112,21 +127,21 @@ mod tests {
     #[test]
     fn a_lease_counts_from_when_the_read_was_sent() {
         let mut lease = ReadLease::new(2000);
-        assert!(!lease.holds(0));
+        assert!(!lease.is_valid(0));
         lease.renewed(1000, 60_000);
-        assert!(lease.holds(2999));
-        assert!(!lease.holds(3000));
+        assert!(lease.is_valid(2999));
+        assert!(!lease.is_valid(3000));
         lease.renewed(500, 60_000);
-        assert!(lease.holds(2999), "a delayed response does not shorten the lease");
-        lease.ended();
-        assert!(!lease.holds(1000));
+        assert!(lease.is_valid(2999), "a delayed response does not shorten the lease");
+        lease.invalidate();
+        assert!(!lease.is_valid(1000));
         let mut off = ReadLease::new(0);
         off.renewed(5, 60_000);
-        assert!(!off.holds(5));
+        assert!(!off.is_valid(5));
         assert!(!off.wants_renewal(5));
         let mut longer = ReadLease::new(10_000);
         longer.renewed(0, 2_000);
-        assert!(longer.holds(1_999) && !longer.holds(2_000), "the manifest's read_lease is the limit");
+        assert!(longer.is_valid(1_999) && !longer.is_valid(2_000), "the manifest's read_lease is the limit");
     }
 
     #[test]
@@ -134,8 +149,11 @@ mod tests {
         let me = Voter { node_id: NodeId::new("a").expect("valid"), incarnation: Incarnation(1) };
         let old = Voter { incarnation: Incarnation(2), ..me.clone() };
         let one = QuorumRule::new(1, -1, 1);
-        assert_eq!(ReadProof::needed(one, std::slice::from_ref(&me), &me), ReadProof::Own);
-        assert_eq!(ReadProof::needed(one, &[old], &me), ReadProof::Round(1));
-        assert_eq!(ReadProof::needed(QuorumRule::new(1, -1, 2), std::slice::from_ref(&me), &me), ReadProof::Manifest);
+        assert_eq!(ReadConfirmation::needed(one, std::slice::from_ref(&me), &me), ReadConfirmation::Own);
+        assert_eq!(ReadConfirmation::needed(one, &[old], &me), ReadConfirmation::Round(1));
+        assert_eq!(
+            ReadConfirmation::needed(QuorumRule::new(1, -1, 2), std::slice::from_ref(&me), &me),
+            ReadConfirmation::Manifest
+        );
     }
 }

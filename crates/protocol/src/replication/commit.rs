@@ -6,14 +6,17 @@ use std::collections::BTreeMap;
 
 /// A voter configuration: the voters and their quorum rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Electorate {
+pub struct VoterConfig {
     /// The quorum sizes.
     pub rule: QuorumRule,
     /// The voters.
     pub voters: Vec<Voter>,
 }
 
-impl Electorate {
+/// The former name of [`VoterConfig`].
+pub use self::VoterConfig as Electorate;
+
+impl VoterConfig {
     /// Whether the voters that satisfy `yes` form a commit quorum.
     pub fn commits(&self, yes: impl Fn(&Voter) -> bool) -> bool {
         self.rule.commit.is_some_and(|quorum| self.voters.iter().filter(|v| yes(v)).count() >= quorum)
@@ -24,9 +27,9 @@ impl Electorate {
 #[derive(Clone, Debug)]
 pub struct CommitTracker {
     term: Term,
-    current: Electorate,
+    current: VoterConfig,
     /// The new configuration during a joint change (R10). A commit needs a quorum of both.
-    joint: Option<Electorate>,
+    joint: Option<VoterConfig>,
     /// The first index of this term. Counting copies never commits an earlier index by itself (R5 a).
     first_of_term: LogIndex,
     /// Each node's durable index. Includes learners, because they may become voters.
@@ -40,7 +43,7 @@ impl CommitTracker {
     pub fn new(term: Term, rule: QuorumRule, voters: Vec<Voter>, log_end: LogIndex) -> Self {
         Self {
             term,
-            current: Electorate { rule, voters },
+            current: VoterConfig { rule, voters },
             joint: None,
             first_of_term: log_end.next(),
             durable: BTreeMap::new(),
@@ -55,7 +58,7 @@ impl CommitTracker {
     /// The Primary reports its own copy the same way. Copies on non-voters, or on another incarnation than the manifest
     /// names (R11), are recorded but not counted.
     #[must_use]
-    pub fn held(&mut self, voter: &Voter, through: LogIndex) -> Option<LogIndex> {
+    pub fn record_durable(&mut self, voter: &Voter, through: LogIndex) -> Option<LogIndex> {
         match self.durable.get_mut(voter) {
             Some(held) if *held >= through => return None,
             Some(held) => *held = through,
@@ -66,15 +69,29 @@ impl CommitTracker {
         self.advance()
     }
 
+    /// The former name of [`record_durable`](Self::record_durable).
+    #[deprecated(note = "renamed to `record_durable`")]
+    #[must_use]
+    pub fn held(&mut self, voter: &Voter, through: LogIndex) -> Option<LogIndex> {
+        self.record_durable(voter, through)
+    }
+
     /// Records an uploaded chunk that ends at `last_index` (R5 b). Returns the new commit index if it advanced.
     #[must_use]
-    pub fn landed(&mut self, last_index: LogIndex) -> Option<LogIndex> {
+    pub fn record_uploaded(&mut self, last_index: LogIndex) -> Option<LogIndex> {
         self.uploaded = self.uploaded.max(last_index);
         self.advance()
     }
 
+    /// The former name of [`record_uploaded`](Self::record_uploaded).
+    #[deprecated(note = "renamed to `record_uploaded`")]
+    #[must_use]
+    pub fn landed(&mut self, last_index: LogIndex) -> Option<LogIndex> {
+        self.record_uploaded(last_index)
+    }
+
     /// R10 (1): from now on, a commit needs a quorum of both the old and the new configuration.
-    pub fn begin_joint(&mut self, new: Electorate) {
+    pub fn begin_joint(&mut self, new: VoterConfig) {
         self.joint = Some(new);
     }
 
@@ -88,10 +105,17 @@ impl CommitTracker {
 
     /// R10 (4): switches to `new` alone. Returns the new commit index if it advanced.
     #[must_use]
-    pub fn settle(&mut self, new: Electorate) -> Option<LogIndex> {
+    pub fn end_joint(&mut self, new: VoterConfig) -> Option<LogIndex> {
         self.current = new;
         self.joint = None;
         self.advance()
+    }
+
+    /// The former name of [`end_joint`](Self::end_joint).
+    #[deprecated(note = "renamed to `end_joint`")]
+    #[must_use]
+    pub fn settle(&mut self, new: VoterConfig) -> Option<LogIndex> {
+        self.end_joint(new)
     }
 
     /// Drops the durable index of a disconnected node, unless it is a voter.
@@ -103,38 +127,57 @@ impl CommitTracker {
     }
 
     /// The durable index of `voter`, if known.
-    pub fn held_by(&self, voter: &Voter) -> Option<LogIndex> {
+    pub fn durable_index_of(&self, voter: &Voter) -> Option<LogIndex> {
         self.durable.get(voter).copied()
     }
 
-    /// The greatest index that is durable on a commit quorum of `electorate`, or `None` if only uploads commit.
-    pub fn counted_by(&self, electorate: &Electorate) -> Option<LogIndex> {
-        let quorum = electorate.rule.commit?;
-        if electorate.voters.len() == 3 && quorum == 2 {
+    /// The former name of [`durable_index_of`](Self::durable_index_of).
+    #[deprecated(note = "renamed to `durable_index_of`")]
+    pub fn held_by(&self, voter: &Voter) -> Option<LogIndex> {
+        self.durable_index_of(voter)
+    }
+
+    /// The greatest index that is durable on a commit quorum of `voter_config`, or `None` if only uploads commit.
+    pub fn quorum_index_of(&self, voter_config: &VoterConfig) -> Option<LogIndex> {
+        let quorum = voter_config.rule.commit?;
+        if voter_config.voters.len() == 3 && quorum == 2 {
             // Fast path for the usual cluster, as this runs for every receipt: the median of three.
-            let at = |i: usize| electorate.voters.get(i).and_then(|v| self.durable.get(v)).copied().unwrap_or_default();
+            let at =
+                |i: usize| voter_config.voters.get(i).and_then(|v| self.durable.get(v)).copied().unwrap_or_default();
             let (a, b, c) = (at(0), at(1), at(2));
             return Some(a.max(b).min(a.min(b).max(c)));
         }
         let mut held: Vec<LogIndex> =
-            electorate.voters.iter().map(|v| self.durable.get(v).copied().unwrap_or_default()).collect();
+            voter_config.voters.iter().map(|v| self.durable.get(v).copied().unwrap_or_default()).collect();
         held.sort_unstable_by(|a, b| b.cmp(a));
         held.get(quorum.checked_sub(1)?).copied()
     }
 
+    /// The former name of [`quorum_index_of`](Self::quorum_index_of).
+    #[deprecated(note = "renamed to `quorum_index_of`")]
+    pub fn counted_by(&self, voter_config: &VoterConfig) -> Option<LogIndex> {
+        self.quorum_index_of(voter_config)
+    }
+
     /// The greatest index that is durable on every quorum in force, or `None` if only uploads commit.
-    pub fn counted(&self) -> Option<LogIndex> {
-        let current = self.counted_by(&self.current)?;
+    pub fn quorum_index(&self) -> Option<LogIndex> {
+        let current = self.quorum_index_of(&self.current)?;
         match &self.joint {
             // R10 (1): a joint change needs both quorums.
-            Some(joint) => Some(current.min(self.counted_by(joint)?)),
+            Some(joint) => Some(current.min(self.quorum_index_of(joint)?)),
             None => Some(current),
         }
     }
 
+    /// The former name of [`quorum_index`](Self::quorum_index).
+    #[deprecated(note = "renamed to `quorum_index`")]
+    pub fn counted(&self) -> Option<LogIndex> {
+        self.quorum_index()
+    }
+
     fn advance(&mut self) -> Option<LogIndex> {
         // R5 (a): counting commits only entries of the current term. Earlier entries commit with them.
-        let counted = self.counted().filter(|index| *index >= self.first_of_term).unwrap_or_default();
+        let counted = self.quorum_index().filter(|index| *index >= self.first_of_term).unwrap_or_default();
         let committed = counted.max(self.uploaded);
         (committed > self.committed).then(|| {
             self.committed = committed;
@@ -163,12 +206,12 @@ impl CommitTracker {
     }
 
     /// The configuration in force. During a joint change, the old one.
-    pub fn current(&self) -> &Electorate {
+    pub fn current(&self) -> &VoterConfig {
         &self.current
     }
 
     /// The new configuration during a joint change.
-    pub fn joint(&self) -> Option<&Electorate> {
+    pub fn joint(&self) -> Option<&VoterConfig> {
         self.joint.as_ref()
     }
 
@@ -199,11 +242,11 @@ mod tests {
     fn a_single_voter_commits_from_its_own_disk_only_with_copies_min_1() {
         let me = voter("a", 1);
         let mut own = CommitTracker::new(Term(1), QuorumRule::new(1, -1, 1), vec![me.clone()], LogIndex(5));
-        assert_eq!(own.held(&me, LogIndex(7)), Some(LogIndex(7)));
+        assert_eq!(own.record_durable(&me, LogIndex(7)), Some(LogIndex(7)));
         let mut bucket = CommitTracker::new(Term(1), QuorumRule::new(1, -1, 2), vec![me.clone()], LogIndex(5));
-        assert_eq!(bucket.held(&me, LogIndex(7)), None);
-        assert_eq!(bucket.landed(LogIndex(6)), Some(LogIndex(6)));
-        assert_eq!(bucket.landed(LogIndex(6)), None);
+        assert_eq!(bucket.record_durable(&me, LogIndex(7)), None);
+        assert_eq!(bucket.record_uploaded(LogIndex(6)), Some(LogIndex(6)));
+        assert_eq!(bucket.record_uploaded(LogIndex(6)), None);
     }
 
     #[test]
@@ -211,12 +254,12 @@ mod tests {
         let (a, b, c) = (voter("a", 1), voter("b", 1), voter("c", 1));
         let voters = vec![a.clone(), b.clone(), c.clone()];
         let mut t = CommitTracker::new(Term(2), QuorumRule::new(3, -1, 2), voters, LogIndex(10));
-        assert_eq!(t.held(&a, LogIndex(12)), None);
-        assert_eq!(t.held(&a, LogIndex(13)), None);
-        assert_eq!(t.held(&voter("b", 9), LogIndex(13)), None, "another incarnation has no vote");
-        assert_eq!(t.held(&b, LogIndex(12)), Some(LogIndex(12)));
-        assert_eq!(t.held(&c, LogIndex(13)), Some(LogIndex(13)));
-        assert_eq!(t.held(&c, LogIndex(3)), None, "a delayed receipt does not lower the index");
+        assert_eq!(t.record_durable(&a, LogIndex(12)), None);
+        assert_eq!(t.record_durable(&a, LogIndex(13)), None);
+        assert_eq!(t.record_durable(&voter("b", 9), LogIndex(13)), None, "another incarnation has no vote");
+        assert_eq!(t.record_durable(&b, LogIndex(12)), Some(LogIndex(12)));
+        assert_eq!(t.record_durable(&c, LogIndex(13)), Some(LogIndex(13)));
+        assert_eq!(t.record_durable(&c, LogIndex(3)), None, "a delayed receipt does not lower the index");
         assert_eq!(t.committed(), LogIndex(13));
     }
 
@@ -225,33 +268,33 @@ mod tests {
         let (a, b, c, d) = (voter("a", 1), voter("b", 1), voter("c", 1), voter("d", 1));
         let old = vec![a.clone(), b.clone(), c.clone()];
         let mut t = CommitTracker::new(Term(2), QuorumRule::new(3, -1, 2), old, LogIndex(10));
-        let new = Electorate { rule: QuorumRule::new(2, -1, 2), voters: vec![a.clone(), d.clone()] };
-        assert_eq!(t.held(&a, LogIndex(12)), None);
+        let new = VoterConfig { rule: QuorumRule::new(2, -1, 2), voters: vec![a.clone(), d.clone()] };
+        assert_eq!(t.record_durable(&a, LogIndex(12)), None);
         t.begin_joint(new.clone());
-        assert_eq!(t.held(&b, LogIndex(12)), None, "the old quorum alone does not commit");
-        assert_eq!(t.held(&d, LogIndex(11)), Some(LogIndex(11)));
-        assert_eq!(t.settle(new), None);
-        assert_eq!(t.held(&c, LogIndex(12)), None, "no longer a voter");
-        assert_eq!(t.held(&d, LogIndex(12)), Some(LogIndex(12)));
-        t.begin_joint(Electorate { rule: QuorumRule::new(2, 0, 2), voters: vec![a.clone(), d.clone()] });
-        assert_eq!(t.held(&a, LogIndex(14)), None);
-        assert_eq!(t.held(&d, LogIndex(14)), None, "the new rule counts no copies");
-        assert_eq!(t.landed(LogIndex(13)), Some(LogIndex(13)));
+        assert_eq!(t.record_durable(&b, LogIndex(12)), None, "the old quorum alone does not commit");
+        assert_eq!(t.record_durable(&d, LogIndex(11)), Some(LogIndex(11)));
+        assert_eq!(t.end_joint(new), None);
+        assert_eq!(t.record_durable(&c, LogIndex(12)), None, "no longer a voter");
+        assert_eq!(t.record_durable(&d, LogIndex(12)), Some(LogIndex(12)));
+        t.begin_joint(VoterConfig { rule: QuorumRule::new(2, 0, 2), voters: vec![a.clone(), d.clone()] });
+        assert_eq!(t.record_durable(&a, LogIndex(14)), None);
+        assert_eq!(t.record_durable(&d, LogIndex(14)), None, "the new rule counts no copies");
+        assert_eq!(t.record_uploaded(LogIndex(13)), Some(LogIndex(13)));
         assert_eq!(t.cancel_joint(), Some(LogIndex(14)));
     }
 
     #[test]
     fn the_three_voter_fast_path_matches_sorting() {
         let names = ["a", "b", "c"].map(|n| voter(n, 1));
-        let three = Electorate { rule: QuorumRule::new(3, -1, 2), voters: names.to_vec() };
+        let three = VoterConfig { rule: QuorumRule::new(3, -1, 2), voters: names.to_vec() };
         for (x, y, z) in [(1, 2, 3), (3, 2, 1), (2, 3, 1), (1, 1, 2), (2, 1, 1), (5, 5, 5), (0, 9, 4), (9, 0, 4)] {
             let mut t = CommitTracker::new(Term(1), three.rule, three.voters.clone(), LogIndex(0));
             for (name, held) in names.iter().zip([x, y, z]) {
-                let _ = t.held(name, LogIndex(held));
+                let _ = t.record_durable(name, LogIndex(held));
             }
             let mut sorted = [x, y, z];
             sorted.sort_unstable();
-            assert_eq!(t.counted_by(&three), Some(LogIndex(sorted[1])));
+            assert_eq!(t.quorum_index_of(&three), Some(LogIndex(sorted[1])));
         }
     }
 
@@ -259,8 +302,8 @@ mod tests {
     fn counting_copies_does_not_commit_entries_of_earlier_terms() {
         let (a, b) = (voter("a", 1), voter("b", 1));
         let mut t = CommitTracker::new(Term(2), QuorumRule::new(2, -1, 2), vec![a.clone(), b.clone()], LogIndex(10));
-        assert_eq!(t.held(&a, LogIndex(9)), None);
-        assert_eq!(t.held(&b, LogIndex(9)), None);
+        assert_eq!(t.record_durable(&a, LogIndex(9)), None);
+        assert_eq!(t.record_durable(&b, LogIndex(9)), None);
         assert_eq!(t.committed(), LogIndex(10));
     }
 }

@@ -5,7 +5,9 @@ use crate::config::Millis;
 use crate::engine::Engine;
 use crate::event::{CallId, LogPiece, StoreResult, StreamId};
 use crate::manifest::{Manifest, ProcessId, Recovered};
-use crate::message::{Alive, Append, Beat, Hello, Message, Receipt, ToPrimary, ToReplica, Welcome};
+use crate::message::{
+    Append, Hello, Message, PrimaryHeartbeat, Receipt, ReplicaHeartbeat, ToPrimary, ToReplica, Welcome,
+};
 use crate::mutant::mutant;
 use crate::outbox::Purpose;
 use crate::reconcile::{Run, Runs, with_object_log};
@@ -114,7 +116,7 @@ impl Engine {
     pub(crate) fn send_alive(&mut self) {
         self.follower.next_alive = self.now + self.config.settings.heartbeat_interval;
         let Some(stream) = self.follower.stream.as_ref().filter(|s| s.welcomed) else { return };
-        let alive = Alive {
+        let alive = ReplicaHeartbeat {
             watch_lowest: self.watches.lowest(),
             watch_floor: self.watches.floor(),
             stopping: self.lifecycle.is_stopping(),
@@ -344,7 +346,7 @@ impl Engine {
         }
     }
 
-    fn on_primary_beat(&mut self, beat: Beat) {
+    fn on_primary_beat(&mut self, beat: PrimaryHeartbeat) {
         let following = self.follower.stream.as_ref().is_some_and(|s| s.welcomed && s.term == beat.term);
         if !following || self.log.promised() > beat.term {
             return;

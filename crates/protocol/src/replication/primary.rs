@@ -1,7 +1,7 @@
 //! The Primary's state, its commit index (R5), and committing through the bucket when the quorum is late (R8).
 
 use crate::command::{Command, Report};
-use crate::commit::{CommitTracker, Electorate};
+use crate::commit::{CommitTracker, VoterConfig};
 use crate::config::Millis;
 use crate::engine::Engine;
 use crate::event::StreamId;
@@ -191,26 +191,26 @@ impl Primary {
 
 impl Engine {
     /// The voter configuration of `manifest`.
-    pub(crate) fn electorate(&self, manifest: &Manifest) -> Electorate {
+    pub(crate) fn voter_config(&self, manifest: &Manifest) -> VoterConfig {
         #[allow(unused_mut)]
         let mut rule = manifest.rule();
         #[cfg(feature = "mutants")]
         if mutant!(self, CommitQuorumMinusOne)
-            || mutant!(self, PrimaryAlwaysCounts) && !manifest.names(&self.config.me.voter())
+            || mutant!(self, PrimaryAlwaysCounts) && !manifest.is_voter(&self.config.me.voter())
         {
             rule.commit = rule.commit.map(|quorum| (quorum - 1).max(1));
         }
-        Electorate { rule, voters: manifest.voters.clone() }
+        VoterConfig { rule, voters: manifest.voters.clone() }
     }
 
     #[cfg(feature = "mutants")]
     pub(crate) fn weaken_commits(&mut self) {
-        let electorate = self.primary.as_ref().map(|p| self.electorate(&p.manifest));
+        let voter_config = self.primary.as_ref().map(|p| self.voter_config(&p.manifest));
         let (no_tail, no_check) = (mutant!(self, NoTailUpload), mutant!(self, NoTailNoTermCheck));
-        if let (Some(primary), Some(electorate)) = (self.primary.as_mut(), electorate) {
+        if let (Some(primary), Some(voter_config)) = (self.primary.as_mut(), voter_config) {
             let uploaded = primary.uploaded;
             if let Some(tracker) = &mut primary.tracker {
-                let _ = tracker.settle(electorate);
+                let _ = tracker.end_joint(voter_config);
                 if no_tail || no_check {
                     tracker.weaken(uploaded, no_check);
                 }
@@ -232,7 +232,7 @@ impl Engine {
         let me = self.config.me.voter();
         let Some(primary) = self.primary.as_mut() else { return };
         let Some(tracker) = &mut primary.tracker else { return };
-        if let Some(committed) = tracker.held(&me, durable) {
+        if let Some(committed) = tracker.record_durable(&me, durable) {
             self.on_committed(committed);
         }
     }
@@ -253,7 +253,7 @@ impl Engine {
         primary.seq = primary.seq.max(seq);
         primary.uploaded = primary.uploaded.max(last);
         primary.uploads_failing_since = None;
-        if let Some(committed) = primary.tracker.as_mut().and_then(|tracker| tracker.landed(last)) {
+        if let Some(committed) = primary.tracker.as_mut().and_then(|tracker| tracker.record_uploaded(last)) {
             self.on_committed(committed);
         }
         self.advance_after_tail_upload();
@@ -282,7 +282,7 @@ impl Engine {
         }
         // R8: a write whose quorum is late commits through the bucket. It is never rolled back.
         let waits = primary.oldest_uncommitted.is_some_and(|(since, _)| now.saturating_sub(since) >= timeout);
-        let counts = primary.tracker.as_ref().and_then(CommitTracker::counted);
+        let counts = primary.tracker.as_ref().and_then(CommitTracker::quorum_index);
         if waits && !primary.late && counts.is_some() {
             primary.late = true;
             primary.in_time_since = None;

@@ -32,7 +32,7 @@ impl Primary {
 
 impl Engine {
     /// Whether this node is currently to write snapshots, and to merge and garbage-collect the object log.
-    pub fn makes_snapshots(&self) -> bool {
+    pub fn writes_snapshots(&self) -> bool {
         match &self.primary {
             Some(primary) => primary.phase == Phase::Ready && primary.snapshot_writer.is_none(),
             None => {
@@ -40,6 +40,12 @@ impl Engine {
                 asked && self.follower.target.as_ref().is_some_and(|(term, _)| self.hears(*term))
             }
         }
+    }
+
+    /// The former name of [`writes_snapshots`](Self::writes_snapshots).
+    #[deprecated(note = "renamed to `writes_snapshots`")]
+    pub fn makes_snapshots(&self) -> bool {
+        self.writes_snapshots()
     }
 
     /// Whether this node recently failed to write a snapshot.

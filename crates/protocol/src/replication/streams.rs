@@ -5,7 +5,7 @@ use crate::config::Millis;
 use crate::engine::Engine;
 use crate::event::StreamId;
 use crate::manifest::ProcessId;
-use crate::message::{Alive, Beat, Hello, Message, Receipt, ToReplica, Welcome};
+use crate::message::{Hello, Message, PrimaryHeartbeat, Receipt, ReplicaHeartbeat, ToReplica, Welcome};
 use crate::mutant::mutant;
 use crate::reconcile::with_object_log;
 use crate::witness::WitnessMessage;
@@ -80,7 +80,7 @@ impl Engine {
         let Some(primary) = &mut self.primary else { return };
         let voter = hello.process.voter();
         // R11: a database that holds less than it acknowledged has lost data, and must not keep its incarnation.
-        let seen = primary.tracker.as_ref().and_then(|t| t.held_by(&voter)).unwrap_or_default();
+        let seen = primary.tracker.as_ref().and_then(|t| t.durable_index_of(&voter)).unwrap_or_default();
         if common < seen && !mutant!(self, IgnoreIncarnation) {
             // A Hello that was delayed can arrive after the same process has sent receipts on a newer stream.
             let forgetful = primary.receipts_from.get(&voter.node_id) != Some(&hello.process.session);
@@ -145,8 +145,8 @@ impl Engine {
 
     /// The Primary's current heartbeat for `stream`. The driver sends it when the commit index advances and there are
     /// no entries to send.
-    pub fn beat(&self, stream: StreamId) -> Beat {
-        Beat {
+    pub fn beat(&self, stream: StreamId) -> PrimaryHeartbeat {
+        PrimaryHeartbeat {
             term: self.primary.as_ref().map(|p| p.term).unwrap_or_default(),
             commit: self.committed(),
             store_age: self.store.age(self.now),
@@ -201,7 +201,7 @@ impl Engine {
         }
     }
 
-    pub(crate) fn on_alive(&mut self, stream: StreamId, alive: Alive) {
+    pub(crate) fn on_alive(&mut self, stream: StreamId, alive: ReplicaHeartbeat) {
         let now = self.now;
         let Some(primary) = &mut self.primary else { return };
         let Some(replica) = primary.streams.get_mut(&stream) else { return };
@@ -250,7 +250,7 @@ impl Engine {
                 primary.voter_heard.insert(voter.clone(), now);
             }
         }
-        let committed = primary.tracker.as_mut().and_then(|tracker| tracker.held(&voter, held));
+        let committed = primary.tracker.as_mut().and_then(|tracker| tracker.record_durable(&voter, held));
         if let Some(committed) = committed {
             self.on_committed(committed);
         } else if self.primary.as_ref().is_some_and(|p| p.change.is_some()) {

@@ -8,7 +8,7 @@ use crate::election::failover::Failover;
 use crate::engine::Engine;
 use crate::event::StoreResult;
 use crate::manifest::{ElectorLock, ProcessId};
-use crate::message::{ElectorBeat, Message};
+use crate::message::{ElectorHeartbeat, Message};
 use crate::outbox::Purpose;
 use claim::Claim;
 use netsy_api::ids::{NodeId, Nonce, Session};
@@ -321,7 +321,7 @@ impl Engine {
 
     pub(crate) fn send_heartbeats(&mut self) {
         self.failover.lock.next_beat = self.now + self.config.settings.heartbeat_interval;
-        let beat = ElectorBeat {
+        let beat = ElectorHeartbeat {
             elector: self.config.me.clone(),
             address: self.config.address.clone(),
             counter: self.failover.lock.known.as_ref().map_or(0, |lock| lock.counter),
@@ -336,7 +336,7 @@ impl Engine {
         }
     }
 
-    pub(crate) fn on_beat(&mut self, from: NodeId, beat: ElectorBeat) {
+    pub(crate) fn on_beat(&mut self, from: NodeId, beat: ElectorHeartbeat) {
         if beat.elector.node_id != from {
             return;
         }
