@@ -7,7 +7,7 @@ use netsy_api::ids::{Incarnation, LogIndex, NodeId, Session, Term};
 use netsy_api::peer;
 use netsy_protocol::config::RegisteredNode;
 use netsy_protocol::manifest::ProcessId;
-use netsy_protocol::message::{ElectorBeat, HandOverReason, Message, NodeReport};
+use netsy_protocol::message::{ElectorHeartbeat, Message, NodeReport, TransferReason};
 use netsy_protocol::reconcile::Run;
 use netsy_protocol::status::QuorumLost;
 use prost::Message as _;
@@ -153,9 +153,9 @@ fn to_kind(message: &Message) -> Kind {
             term: term.0,
             to: to.as_ref().map(|to| to.as_str().to_owned()).unwrap_or_default(),
             reason: match reason {
-                HandOverReason::Planned => wire::hand_over::Reason::Planned,
-                HandOverReason::StoreUnreachable => wire::hand_over::Reason::StoreUnreachable,
-                HandOverReason::Refused => wire::hand_over::Reason::Refused,
+                TransferReason::Planned => wire::hand_over::Reason::Planned,
+                TransferReason::StoreUnreachable => wire::hand_over::Reason::StoreUnreachable,
+                TransferReason::Refused => wire::hand_over::Reason::Refused,
             }
             .into(),
         }),
@@ -209,9 +209,9 @@ fn from_kind(kind: Kind) -> Result<Message, InvalidMessage> {
         Kind::HandOver(m) => Message::HandOver {
             term: term_from_wire(m.term)?,
             reason: match m.reason() {
-                wire::hand_over::Reason::Planned => HandOverReason::Planned,
-                wire::hand_over::Reason::StoreUnreachable => HandOverReason::StoreUnreachable,
-                wire::hand_over::Reason::Refused => HandOverReason::Refused,
+                wire::hand_over::Reason::Planned => TransferReason::Planned,
+                wire::hand_over::Reason::StoreUnreachable => TransferReason::StoreUnreachable,
+                wire::hand_over::Reason::Refused => TransferReason::Refused,
                 wire::hand_over::Reason::Unspecified => {
                     return Err(bad("a leadership transfer with an unknown reason"));
                 }
@@ -265,7 +265,7 @@ fn report_from_wire(report: wire::NodeReport) -> Result<NodeReport, InvalidMessa
     })
 }
 
-fn beat_to_wire(beat: &ElectorBeat) -> wire::ElectorBeat {
+fn beat_to_wire(beat: &ElectorHeartbeat) -> wire::ElectorBeat {
     let names = |nodes: &[NodeId]| nodes.iter().map(|node| node.as_str().to_owned()).collect();
     wire::ElectorBeat {
         elector: Some(process_to_wire(&beat.elector)),
@@ -293,7 +293,7 @@ fn beat_to_wire(beat: &ElectorBeat) -> wire::ElectorBeat {
     }
 }
 
-fn beat_from_wire(beat: wire::ElectorBeat) -> Result<ElectorBeat, InvalidMessage> {
+fn beat_from_wire(beat: wire::ElectorBeat) -> Result<ElectorHeartbeat, InvalidMessage> {
     let primary = match beat.primary {
         None => None,
         Some(primary) => Some((term_from_wire(primary.term)?, process_from_wire(primary.process)?)),
@@ -318,7 +318,7 @@ fn beat_from_wire(beat: wire::ElectorBeat) -> Result<ElectorBeat, InvalidMessage
             missing: node_ids(lost.missing)?,
         }),
     };
-    Ok(ElectorBeat {
+    Ok(ElectorHeartbeat {
         elector: process_from_wire(beat.elector)?,
         address: beat.address,
         counter: beat.counter,
@@ -353,8 +353,8 @@ mod tests {
         }
     }
 
-    fn beat() -> ElectorBeat {
-        ElectorBeat {
+    fn beat() -> ElectorHeartbeat {
+        ElectorHeartbeat {
             elector: process("e"),
             address: "e:1".into(),
             counter: 5,
@@ -388,7 +388,7 @@ mod tests {
         };
         vec![
             Message::Beat(beat()),
-            Message::Beat(ElectorBeat { primary: None, nodes: vec![], quorum_lost: None, ..beat() }),
+            Message::Beat(ElectorHeartbeat { primary: None, nodes: vec![], quorum_lost: None, ..beat() }),
             Message::Report(report()),
             Message::Report(NodeReport { leads: None, hears: None, store_age: None, stopping: false, ..report() }),
             Message::PromiseAsk { election, term },
@@ -402,9 +402,9 @@ mod tests {
             Message::ElectorGone { query, gone: true },
             Message::ElectorResigns { session },
             Message::Elected { term, primary: process("a") },
-            hand_over(None, HandOverReason::Planned),
-            hand_over(Some("b"), HandOverReason::StoreUnreachable),
-            hand_over(None, HandOverReason::Refused),
+            hand_over(None, TransferReason::Planned),
+            hand_over(Some("b"), TransferReason::StoreUnreachable),
+            hand_over(None, TransferReason::Refused),
             Message::Confirm { term, round: 6 },
             Message::Confirmed { term, round: 6, incarnation: Incarnation(2) },
             Message::HigherTerm { term, exists: true },
@@ -460,7 +460,7 @@ mod tests {
                 Message::PromiseRefused { election, promised: term },
                 Message::HigherTerm { term, exists: true },
                 Message::Elected { term, primary: process.clone() },
-                Message::Beat(ElectorBeat { primary: Some((term, process.clone())), ..beat() }),
+                Message::Beat(ElectorHeartbeat { primary: Some((term, process.clone())), ..beat() }),
                 Message::Report(NodeReport { promised: term, ..report() }),
                 Message::Report(NodeReport { hears: Some(term), ..report() }),
                 Message::Report(NodeReport { leads: Some((term, true)), ..report() }),

@@ -30,7 +30,7 @@ pub struct MemberInfo {
 /// and the next Primary serves before it adds itself as the first voter.
 fn is_learner(manifest: Option<&Manifest>, node_id: &NodeId, incarnation: Incarnation) -> bool {
     let database = Voter { node_id: node_id.clone(), incarnation };
-    manifest.is_some_and(|m| !m.voters.is_empty() && !m.names(&database))
+    manifest.is_some_and(|m| !m.voters.is_empty() && !m.is_voter(&database))
 }
 
 impl Node {

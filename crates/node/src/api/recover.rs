@@ -43,7 +43,7 @@ fn word(cluster_id: &str, term: Term, lost: &BTreeSet<&Voter>) -> String {
 
 /// The databases that are declared lost along with these nodes.
 fn given_up<'a>(manifest: &'a Manifest, lost: &[NodeId]) -> BTreeSet<&'a Voter> {
-    manifest.waited_for().filter(|v| lost.contains(&v.node_id)).collect()
+    manifest.election_participants().filter(|v| lost.contains(&v.node_id)).collect()
 }
 
 impl Node {
@@ -164,7 +164,7 @@ fn check(node: &Components, manifest: &Manifest, lost: &[NodeId]) -> Result<(), 
     let names = || {
         let voters = manifest.voters.iter().map(|v| v.node_id.as_str()).collect::<Vec<_>>().join(", ");
         // The cluster also waits for a kept database that is not a voter.
-        let kept = manifest.waited_for().find(|v| !manifest.names(v));
+        let kept = manifest.election_participants().find(|v| !manifest.is_voter(v));
         let kept = kept.map(|v| format!(", and the last recovery kept the log of {}", v.node_id));
         format!("the voters are {voters}{}", kept.unwrap_or_default())
     };
@@ -178,12 +178,12 @@ fn check(node: &Components, manifest: &Manifest, lost: &[NodeId]) -> Result<(), 
     if lost.is_empty() {
         return Err(format!("no node is named: {}", names()));
     }
-    let stranger = lost.iter().find(|name| manifest.waited_for().all(|v| v.node_id != **name));
+    let stranger = lost.iter().find(|name| manifest.election_participants().all(|v| v.node_id != **name));
     if let Some(stranger) = stranger {
         return Err(format!("{stranger} is not a voter: {}", names()));
     }
     let connected = node.peers.connected();
-    let there = manifest.waited_for().filter(|v| lost.contains(&v.node_id)).find(|v| {
+    let there = manifest.election_participants().filter(|v| lost.contains(&v.node_id)).find(|v| {
         let me = v.node_id == node.config.node_id && v.incarnation == node.registry.me.incarnation;
         me || connected.iter().any(|r| r.node_id == v.node_id && r.incarnation == v.incarnation)
     });

@@ -20,7 +20,7 @@ use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Term};
 use netsy_objects::low_priority::Awaited;
 use netsy_objects::object_log::{ListedChunk, LogListing, LogPoint, NewChunk, ObjectLog};
 use netsy_objects::restore::{CaughtUp, catch_up, listed_after, restore};
-use netsy_protocol::event::{CallId, ChunkFact, LocalSeq, LogPiece, StoreResult};
+use netsy_protocol::event::{CallId, ChunkMeta, LocalSeq, LogPiece, StoreResult};
 use netsy_protocol::reconcile::Run;
 use netsy_runtime::simulation::is_mutant;
 use parking_lot::Mutex;
@@ -297,6 +297,6 @@ impl Loader {
     }
 }
 
-pub(super) fn fact(point: &LogPoint) -> ChunkFact {
-    ChunkFact { seq: point.seq, term: point.term, last_index: point.last_index }
+pub(super) fn fact(point: &LogPoint) -> ChunkMeta {
+    ChunkMeta { seq: point.seq, term: point.term, last_index: point.last_index }
 }

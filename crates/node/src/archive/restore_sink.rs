@@ -18,7 +18,7 @@ use netsy_objects::low_priority::{at_low_priority, give_way};
 use netsy_objects::manifest::SnapshotManifest;
 use netsy_objects::object_log::LogPoint;
 use netsy_objects::restore::{RestoreError, RestoreSink, SinkError};
-use netsy_protocol::event::{CallId, ChunkFact, LocalSeq, LogPiece};
+use netsy_protocol::event::{CallId, ChunkMeta, LocalSeq, LogPiece};
 use netsy_protocol::reconcile::Run;
 use netsy_runtime::simulation::limit;
 use std::sync::Arc;
@@ -256,7 +256,7 @@ impl<'a, 'c> EngineSink<'a, 'c> {
         let runs = runs_of(entries);
         let chunks = chunks
             .iter()
-            .map(|chunk| ChunkFact { seq: chunk.seq, term: chunk.term, last_index: chunk.last_index })
+            .map(|chunk| ChunkMeta { seq: chunk.seq, term: chunk.term, last_index: chunk.last_index })
             .collect();
         let prev = Run { term: prev_term, last_index: before };
         let payload = Payload { entries: entries.to_vec(), ..Payload::default() };

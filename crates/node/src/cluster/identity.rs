@@ -2,7 +2,7 @@
 
 use crate::config::NodeConfig;
 use netsy_api::ids::NodeId;
-use netsy_protocol::manifest::usual_member_id;
+use netsy_protocol::manifest::default_member_id;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// This node's names, ids and addresses.
@@ -30,7 +30,7 @@ impl Identity {
             node_id: config.node_id.clone(),
             client_urls: config.advertise_client.clone(),
             peer_urls: config.advertise_peer.clone(),
-            member_id: AtomicU64::new(usual_member_id(&config.cluster_id, &config.node_id)),
+            member_id: AtomicU64::new(default_member_id(&config.cluster_id, &config.node_id)),
         }
     }
 

@@ -17,7 +17,7 @@ use netsy_api::ids::NodeId;
 use netsy_objects::complete_until::CompleteUntil;
 use netsy_objects::manifest::Registration;
 use netsy_objects::member::Membership;
-use netsy_protocol::manifest::{Manifest, ProcessId, usual_member_id};
+use netsy_protocol::manifest::{Manifest, ProcessId, default_member_id};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -87,7 +87,7 @@ impl Registry {
     /// A node's member id: the manifest's, or the one that it will get.
     pub(crate) fn member_id(&self, node_id: &NodeId) -> u64 {
         let known = self.manifest().and_then(|manifest| manifest.members.get(node_id).copied());
-        known.unwrap_or_else(|| usual_member_id(&self.identity.cluster_name, node_id))
+        known.unwrap_or_else(|| default_member_id(&self.identity.cluster_name, node_id))
     }
 
     /// The registrations last read. The engine reads them at least every five minutes.

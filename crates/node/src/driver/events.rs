@@ -21,7 +21,7 @@ use netsy_peer::ForwardReply;
 use netsy_protocol::engine::Creating;
 use netsy_protocol::engine::NotPrimary;
 use netsy_protocol::event::{CallId, Event, LocalSeq, LogPiece, StreamId};
-use netsy_protocol::message::Beat;
+use netsy_protocol::message::PrimaryHeartbeat;
 use netsy_protocol::message::{Hello, ToPrimary, ToReplica};
 use netsy_runtime::simulation::is_mutant;
 use netsy_runtime::simulation::observe;
@@ -99,7 +99,7 @@ impl StreamEvents for Driver {
     }
 
     fn heard(&self, stream: StreamId) {
-        self.step(|engine, now| engine.heard(now, stream));
+        self.step(|engine, now| engine.primary_heard(now, stream));
     }
 
     fn primary_frame(&self, stream: StreamId, frame: ToReplica, entries: Vec<Arc<Entry>>) {
@@ -118,7 +118,7 @@ impl StreamEvents for Driver {
         }
     }
 
-    fn heartbeat(&self, stream: StreamId) -> Beat {
+    fn heartbeat(&self, stream: StreamId) -> PrimaryHeartbeat {
         self.query(|engine, _| engine.beat(stream))
     }
 
@@ -148,7 +148,7 @@ impl UploadEvents for Driver {
             let local = &self.context.local;
             (term, end.seq, end.last_index) = (later.term, local.uploaded().seq.next(), local.durable_index());
         }
-        self.step(|engine, now| engine.chunk_landed(now, term, end.seq, end.last_index));
+        self.step(|engine, now| engine.chunk_uploaded(now, term, end.seq, end.last_index));
     }
 }
 

@@ -63,10 +63,10 @@ fn quorum_lost(status: &Status) -> Option<String> {
     let lost = status.quorum_lost.as_ref()?;
     let manifest = status.manifest.as_ref()?;
     let mut missing = String::new();
-    for voter in manifest.waited_for().filter(|v| lost.missing.contains(&v.node_id)) {
+    for voter in manifest.election_participants().filter(|v| lost.missing.contains(&v.node_id)) {
         let other =
             status.nodes.iter().any(|n| n.node.node_id == voter.node_id && n.node.incarnation != voter.incarnation);
-        let why = match (other, manifest.names(voter)) {
+        let why = match (other, manifest.is_voter(voter)) {
             (true, true) => "runs with a different database than the one that holds its vote",
             (true, false) => "runs with a different database than the one that a recovery kept",
             (false, true) => "does not respond",

@@ -47,7 +47,7 @@ impl Driver {
 
     /// The last entry for which a replica has sent a receipt.
     pub(crate) fn held_by_replica(&self, node_id: &NodeId) -> Option<LogIndex> {
-        self.query(|engine, _| engine.held_by_replica(node_id))
+        self.query(|engine, _| engine.durable_index_of(node_id))
     }
 
     /// R12: why there can be no election, and how many voters are missing.
@@ -101,12 +101,12 @@ impl Driver {
 
     /// Connects to the nodes that the engine announced before this node listened.
     pub(crate) fn peers_started(&self) {
-        self.step(|engine, _| engine.tell_nodes());
+        self.step(|engine, _| engine.publish_nodes());
     }
 
     /// Whether it is this node's task to write snapshots.
     pub(crate) fn makes_snapshots(&self) -> bool {
-        self.query(|engine, _| engine.makes_snapshots())
+        self.query(|engine, _| engine.writes_snapshots())
     }
 
     /// Delegates snapshots to another node, if there is one.

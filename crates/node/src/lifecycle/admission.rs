@@ -66,7 +66,7 @@ fn without_registration(
     let has_namesake = connected.iter().any(|other| other.node_id == remote.node_id && other.session != remote.session);
     let in_manifest = registry.manifest().is_some_and(|manifest| {
         manifest.primary.session == remote.session
-            || manifest.waited_for().any(|voter| voter.incarnation == remote.incarnation)
+            || manifest.election_participants().any(|voter| voter.incarnation == remote.incarnation)
     });
     let is_known = known.is_some_and(|known| known.incarnation == remote.incarnation && !known.is_removed());
     if (in_manifest || is_known) && !has_namesake {

@@ -88,8 +88,9 @@ async fn accepted_level(
 ) -> Result<FeatureLevel, StartError> {
     let (store, level) = (&registry.store, registry.store.feature_level());
     let Some(manifest) = registry.manifest() else { return Ok(level) };
-    let is_active =
-        |member: &Registration| !member.stopped || manifest.waited_for().any(|v| v.node_id == member.node_id);
+    let is_active = |member: &Registration| {
+        !member.stopped || manifest.election_participants().any(|v| v.node_id == member.node_id)
+    };
     let known = registry.registrations();
     let ready = common_level(store, known.iter().filter(|member| is_active(member))) > level;
     *running_members_ready = ready.then(|| running_members_ready.unwrap_or_else(Instant::now));

@@ -66,7 +66,10 @@ pub(crate) async fn check_renamed(
     let removal = Removal::new(config, store);
     while let Some(manifest) = store.read().await?.as_ref().map(from_stored) {
         let is_former = |voter: &&Voter| voter.incarnation == incarnation && voter.node_id != config.node_id;
-        let Some(former) = manifest.waited_for().find(is_former).filter(|_| !bucket_has_all(&manifest)) else { break };
+        let Some(former) = manifest.election_participants().find(is_former).filter(|_| !bucket_has_all(&manifest))
+        else {
+            break;
+        };
         if !removal.request(&former.node_id).await? {
             return Err(StartError::Config(format!(
                 "the database in {} belongs to node {former}, whose vote the cluster needs, and this node is {}: start it \
@@ -93,7 +96,7 @@ pub(crate) async fn remove_stopped_voters(registry: Arc<Registry>, peers: Arc<Pe
             // The engine's own requests report a failing bucket.
             let Ok(Some((registration, _))) = registry.store.registration(&voter.node_id).await else { continue };
             if registration.stopped || registration.is_removed() {
-                let removed = || registry.manifest().filter(|m| !m.names(voter)).map(drop);
+                let removed = || registry.manifest().filter(|m| !m.is_voter(voter)).map(drop);
                 let removal = driver.operate(OperatorRequest::RemoveNode(voter.node_id.clone()), removed);
                 let outcome = tokio::time::timeout(REMOVAL_TIMEOUT, removal).await;
                 tracing::debug!(voter = %voter.node_id, ?outcome, "requested the removal of a stopped voter");

@@ -109,7 +109,8 @@ async fn prove_redundant(
         if let Some(damage) = try_restore(log, committed).await? {
             return Ok(Err(format!("the bucket is damaged too: {damage}")));
         }
-    } else if manifest.waited_for().any(|voter| voter.node_id == *me || voter.incarnation == own.incarnation) {
+    } else if manifest.election_participants().any(|voter| voter.node_id == *me || voter.incarnation == own.incarnation)
+    {
         let reason = "it may hold the only copy of acknowledged writes, and no Primary has shown otherwise; start the \
                       other voters, if there are any";
         return Ok(Err(reason.to_owned()));

@@ -17,7 +17,7 @@ use crate::write::primary::Primary;
 use netsy_api::ids::{LogIndex, Term};
 use netsy_api::log::Entry;
 use netsy_protocol::event::StreamId;
-use netsy_protocol::message::Beat;
+use netsy_protocol::message::PrimaryHeartbeat;
 use netsy_protocol::message::{Hello, ToPrimary, ToReplica};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -38,7 +38,7 @@ pub(crate) trait StreamEvents: Send + Sync {
     fn primary_frame(&self, stream: StreamId, frame: ToReplica, entries: Vec<Arc<Entry>>);
     fn replica_frame(&self, stream: StreamId, frame: ToPrimary);
     /// The current term and commit index for `stream`.
-    fn heartbeat(&self, stream: StreamId) -> Beat;
+    fn heartbeat(&self, stream: StreamId) -> PrimaryHeartbeat;
     fn term_at(&self, index: LogIndex) -> Option<Term>;
     /// This node's own term, from its seal on.
     fn acting(&self) -> Option<Arc<Primary>>;

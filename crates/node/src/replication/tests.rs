@@ -10,7 +10,7 @@ use netsy_api::ids::{Incarnation, LogIndex, NodeId, Session, Term};
 use netsy_mvcc::WriteRequest;
 use netsy_peer::{LocalNode, PeerConfig, Peers, PrimaryStream};
 use netsy_protocol::manifest::ProcessId;
-use netsy_protocol::message::{Alive, Hello, ToPrimary, ToReplica};
+use netsy_protocol::message::{Hello, ReplicaHeartbeat, ToPrimary, ToReplica};
 use netsy_protocol::reconcile::Runs;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -211,7 +211,7 @@ fn heartbeats_continue_while_entries_are_read_back_for_a_replica() {
             if beats == 3 {
                 release = None;
             }
-            let alive = ToPrimary::Alive(Alive::default());
+            let alive = ToPrimary::Alive(ReplicaHeartbeat::default());
             stream.sender.send(&wire::to_primary(&alive)).await.expect("sent");
         }
         assert!(release.is_none(), "it was read before");

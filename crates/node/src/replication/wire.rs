@@ -9,7 +9,9 @@ use netsy_peer::engine_wire::{
     process_to_wire, run_from_wire, run_to_wire, session_from_wire, session_to_wire, term_from_wire,
 };
 use netsy_protocol::manifest::Recovered;
-use netsy_protocol::message::{Alive, Append, Beat, Hello, Receipt, ToPrimary, ToReplica, Welcome};
+use netsy_protocol::message::{
+    Append, Hello, PrimaryHeartbeat, Receipt, ReplicaHeartbeat, ToPrimary, ToReplica, Welcome,
+};
 use netsy_protocol::reconcile::{Run, Runs};
 use std::sync::Arc;
 use thiserror::Error;
@@ -115,7 +117,7 @@ pub(crate) fn from_replica(frame: peer::ReplicaFrame) -> Result<ToPrimary, Malfo
             incarnation: incarnation_from_wire(&receipt.incarnation)?,
             held: index_from_wire(receipt.held)?,
         }),
-        Some(Kind::Alive(alive)) => ToPrimary::Alive(Alive {
+        Some(Kind::Alive(alive)) => ToPrimary::Alive(ReplicaHeartbeat {
             watch_lowest: revision(alive.watch_lowest),
             watch_floor: revision(alive.watch_floor),
             stopping: alive.stopping,
@@ -206,7 +208,7 @@ pub(crate) fn to_replica(frame: peer::PrimaryFrame) -> Result<FromPrimary, Malfo
             (ToReplica::Append(head), entries, log_end)
         }
         Some(Kind::Beat(beat)) => {
-            let message = Beat {
+            let message = PrimaryHeartbeat {
                 term: term_from_wire(beat.term)?,
                 commit: index_from_wire(beat.commit)?,
                 store_age: beat.store_age_ms,
@@ -271,8 +273,9 @@ mod tests {
         };
         assert_eq!(hello(follow(&presented)), Ok(presented));
         let receipt = Receipt { term: Term(5), incarnation: Incarnation(7), held: LogIndex(12) };
-        let alive = Alive { watch_lowest: Some(Revision(4)), no_snapshots: true, ..Alive::default() };
-        let building = Alive { building: true, ..Alive::default() };
+        let alive =
+            ReplicaHeartbeat { watch_lowest: Some(Revision(4)), no_snapshots: true, ..ReplicaHeartbeat::default() };
+        let building = ReplicaHeartbeat { building: true, ..ReplicaHeartbeat::default() };
         for frame in [ToPrimary::Receipt(receipt), ToPrimary::Alive(alive), ToPrimary::Alive(building)] {
             assert_eq!(from_replica(to_primary(&frame)), Ok(frame));
         }
@@ -285,7 +288,7 @@ mod tests {
             recovered: Some(Recovered { term: Term(2), index: LogIndex(1) }),
         });
         let (term, commit, watch_floor) = (Term(5), LogIndex(2), Some(Revision(3)));
-        let beat = Beat { term, commit, store_age: Some(0), watch_floor, snapshots: true };
+        let beat = PrimaryHeartbeat { term, commit, store_age: Some(0), watch_floor, snapshots: true };
         let end = LogPoint { seq: ChunkSeq(4), ..LogPoint::START };
         for frame in [welcome, ToReplica::Beat(beat)] {
             assert_eq!(to_replica(from_primary(&frame, Some(end))), Ok((frame, vec![], Some(end))));
@@ -304,12 +307,12 @@ mod tests {
         let (term, incarnation) = (Term(5), Incarnation(7));
         let receipt = Receipt { term, incarnation, held: LogIndex(u64::MAX) };
         assert!(from_replica(to_primary(&ToPrimary::Receipt(receipt))).is_err());
-        let beat = Beat { term, commit: LogIndex(2), store_age: None, watch_floor: None, snapshots: false };
+        let beat = PrimaryHeartbeat { term, commit: LogIndex(2), store_age: None, watch_floor: None, snapshots: false };
         let frame = ToReplica::Beat(beat.clone());
         let end = LogPoint { last_index: LogIndex(u64::MAX), ..LogPoint::START };
         assert!(to_replica(from_primary(&frame, Some(LogPoint::START))).is_ok());
         assert!(to_replica(from_primary(&frame, Some(end))).is_err());
-        let frame = ToReplica::Beat(Beat { commit: LogIndex(u64::MAX), ..beat });
+        let frame = ToReplica::Beat(PrimaryHeartbeat { commit: LogIndex(u64::MAX), ..beat });
         assert!(to_replica(from_primary(&frame, None)).is_err());
     }
 

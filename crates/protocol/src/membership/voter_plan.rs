@@ -3,7 +3,7 @@
 use crate::command::{Command, Report, StoreCall};
 use crate::config::Millis;
 use crate::engine::Engine;
-use crate::manifest::{ProcessId, Recovered, usual_member_id};
+use crate::manifest::{ProcessId, Recovered, default_member_id};
 use crate::message::Message;
 use crate::outbox::Purpose;
 use crate::quorum::{QuorumRule, Voter};
@@ -134,7 +134,7 @@ impl Engine {
             let Some(plan) = plan else { return };
             m.voters = plan.voters;
             for (node, spare) in plan.members.into_iter().zip(spare) {
-                let usual = usual_member_id(&cluster_id, &node);
+                let usual = default_member_id(&cluster_id, &node);
                 let taken = |m: &crate::manifest::Manifest, id: u64| m.members.values().any(|other| *other == id);
                 let id = if taken(m, usual) { spare } else { usual };
                 // If the fallback ID is 0 (invalid) or also taken, the next plan tries again.

@@ -4,7 +4,7 @@ use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, NodeId, Nonce, Session, Te
 use netsy_protocol::command::{Command, StoreCall};
 use netsy_protocol::config::{RegisteredNode, Settings, Start, Stored};
 use netsy_protocol::engine::Engine;
-use netsy_protocol::event::{CallId, ChunkFact, Event, LocalSeq, LogPiece, StoreResult, StreamId};
+use netsy_protocol::event::{CallId, ChunkMeta, Event, LocalSeq, LogPiece, StoreResult, StreamId};
 use netsy_protocol::manifest::{ElectorLock, Manifest, ProcessId};
 use netsy_protocol::message::{Hello, Message, Receipt, ToPrimary, ToReplica, Welcome};
 use netsy_protocol::mutant::Mutant;
@@ -92,7 +92,7 @@ pub(crate) struct Bench {
     pub(crate) seal_answers: Vec<StoreResult>,
     pub(crate) seals: Vec<ChunkSeq>,
     pub(crate) pieces: Vec<LogPiece>,
-    pub(crate) log_end: ChunkFact,
+    pub(crate) log_end: ChunkMeta,
     /// n0 acquires and keeps the elector lock.
     pub(crate) elector: bool,
     /// Nodes whose registrations are marked as stopped.
@@ -135,7 +135,7 @@ impl Bench {
             pieces: vec![],
             elector: false,
             stopped: vec![],
-            log_end: ChunkFact { seq: ChunkSeq(3), term: Term(1), last_index: LogIndex(uploaded) },
+            log_end: ChunkMeta { seq: ChunkSeq(3), term: Term(1), last_index: LogIndex(uploaded) },
             seen: vec![],
         };
         adjust(&mut bench);
@@ -167,12 +167,12 @@ impl Bench {
                 Command::Local { seq, .. } => self.engine.local_done(self.now, seq),
                 Command::Store { call, what } => self.answer(call, what),
                 Command::StartUploads { term, after, .. } => {
-                    self.log_end = ChunkFact { seq: after, term, ..self.log_end }
+                    self.log_end = ChunkMeta { seq: after, term, ..self.log_end }
                 }
                 Command::Flush(to) if !self.hold_uploads && to > self.log_end.last_index => {
                     self.log_end.seq = self.log_end.seq.next();
                     self.log_end.last_index = to;
-                    self.engine.chunk_landed(self.now, self.log_end.term, self.log_end.seq, to);
+                    self.engine.chunk_uploaded(self.now, self.log_end.term, self.log_end.seq, to);
                 }
                 Command::Lead { term } if self.hold_disk => self.held_lead = Some(term),
                 Command::Lead { term } => self.engine.handle(self.now, Event::Leading(term)),
@@ -220,7 +220,7 @@ impl Bench {
             StoreCall::CreateSeal { .. } if !self.seal_answers.is_empty() => self.seal_answers.remove(0),
             StoreCall::CreateSeal { seq, term } => {
                 self.seals.push(seq);
-                StoreResult::Sealed(ChunkFact { seq, term, last_index: self.log_end.last_index })
+                StoreResult::Sealed(ChunkMeta { seq, term, last_index: self.log_end.last_index })
             }
             StoreCall::CheckSeal { .. } => {
                 let more = if self.after_seal.is_empty() { false } else { self.after_seal.remove(0) };

@@ -116,7 +116,7 @@ fn voters_are_not_removed_after_a_slow_takeover() {
     bench.pass(200_000);
     assert!(!bench.leads());
     let next = bench.log_end.seq.next();
-    bench.engine.chunk_landed(bench.now, Term(5), next, LogIndex(10));
+    bench.engine.chunk_uploaded(bench.now, Term(5), next, LogIndex(10));
     bench.pump();
     assert!(bench.leads());
     bench.pass(300);

@@ -5,7 +5,7 @@ use netsy_api::ids::{Nonce, Term};
 use netsy_protocol::command::{Command, StoreCall};
 use netsy_protocol::event::{Event, StoreResult};
 use netsy_protocol::manifest::{ElectorLock, Manifest};
-use netsy_protocol::message::{HandOverReason, Message};
+use netsy_protocol::message::{Message, TransferReason};
 use netsy_protocol::mutant::Mutant;
 use netsy_protocol::reconcile::Run;
 
@@ -139,7 +139,7 @@ fn elections_began(bench: &Bench) -> bool {
 #[test]
 fn a_bucket_outage_for_all_nodes_deposes_no_primary() {
     let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 5, None, |bench| bench.elector = true);
-    let wish = Message::HandOver { term: Term(5), to: None, reason: HandOverReason::StoreUnreachable };
+    let wish = Message::HandOver { term: Term(5), to: None, reason: TransferReason::StoreUnreachable };
     bench.pass(100);
     bench.out = true;
     // Long enough for a renewal of the lock to fail.

@@ -4,11 +4,15 @@ use crate::bench::{Bench, primary, replica, run};
 use netsy_api::ids::Revision;
 use netsy_protocol::command::Command;
 use netsy_protocol::event::{Event, StreamId};
-use netsy_protocol::message::{Alive, ToPrimary, ToReplica};
+use netsy_protocol::message::{ReplicaHeartbeat, ToPrimary, ToReplica};
 
 /// Delivers a replica's heartbeat, with the lowest revision that its watches need and its current floor.
 fn alive(bench: &mut Bench, stream: u64, lowest: Option<i64>, floor: Option<i64>) {
-    let alive = Alive { watch_lowest: lowest.map(Revision), watch_floor: floor.map(Revision), ..Alive::default() };
+    let alive = ReplicaHeartbeat {
+        watch_lowest: lowest.map(Revision),
+        watch_floor: floor.map(Revision),
+        ..ReplicaHeartbeat::default()
+    };
     bench.tell(Event::FromReplica { stream: StreamId(stream), frame: ToPrimary::Alive(alive) });
 }
 

@@ -3,7 +3,7 @@
 use crate::bench::{Bench, holds, manifest, node, primary, replica, run, runs};
 use netsy_api::ids::{ChunkSeq, LogIndex, Term};
 use netsy_protocol::command::Command;
-use netsy_protocol::event::{ChunkFact, Event, LogPiece, StoreResult};
+use netsy_protocol::event::{ChunkMeta, Event, LogPiece, StoreResult};
 use netsy_protocol::message::{Append, Message, ToPrimary, ToReplica};
 use netsy_protocol::mutant::Mutant;
 use netsy_protocol::reconcile::Run;
@@ -47,7 +47,7 @@ fn an_old_primary_that_races_the_seal_is_notified_and_stops() {
     // Otherwise a busy old Primary could win the race for every sequence number.
     holds(Mutant::SealRaceUntold, |mutant| {
         let bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, mutant, |bench| {
-            let taken = ChunkFact { seq: ChunkSeq(4), term: Term(1), last_index: LogIndex(10) };
+            let taken = ChunkMeta { seq: ChunkSeq(4), term: Term(1), last_index: LogIndex(10) };
             bench.seal_answers = vec![StoreResult::SealTaken(taken)];
         });
         assert!(bench.leads());
@@ -70,12 +70,12 @@ fn an_old_primary_that_races_the_seal_is_notified_and_stops() {
 fn a_higher_term_in_the_log_deposes() {
     // Sealing after a higher term would fence the newer Primary. A chunk or a snapshot can reveal that term.
     let chunk = LogPiece::Chunks {
-        chunks: vec![ChunkFact { seq: ChunkSeq(4), term: Term(6), last_index: LogIndex(10) }],
+        chunks: vec![ChunkMeta { seq: ChunkSeq(4), term: Term(6), last_index: LogIndex(10) }],
         prev: run(1, 10),
         runs: vec![],
     };
     let snapshot = LogPiece::Snapshot {
-        covers: ChunkFact { seq: ChunkSeq(4), term: Term(6), last_index: LogIndex(10) },
+        covers: ChunkMeta { seq: ChunkSeq(4), term: Term(6), last_index: LogIndex(10) },
         runs: runs(&[(1, 10)]),
     };
     for (mutant, piece) in [(Mutant::SealAfterHigherTerm, chunk), (Mutant::SnapshotWithoutTerm, snapshot)] {
@@ -115,7 +115,7 @@ fn adopting_the_object_log_truncates_only_from_the_first_conflict() {
     holds(Mutant::ReconcileAlwaysTruncates, |mutant| {
         let bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 5, mutant, |bench| {
             bench.log_end.last_index = LogIndex(8);
-            let fact = ChunkFact { seq: ChunkSeq(3), term: Term(1), last_index: LogIndex(8) };
+            let fact = ChunkMeta { seq: ChunkSeq(3), term: Term(1), last_index: LogIndex(8) };
             bench.pieces = vec![LogPiece::Chunks { chunks: vec![fact], prev: run(0, 0), runs: vec![run(1, 8)] }];
         });
         bench.engine.log_end() == run(1, 10)

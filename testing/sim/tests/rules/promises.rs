@@ -5,9 +5,9 @@ use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, Session, Term};
 use netsy_protocol::command::{Command, LocalOp};
 use netsy_protocol::engine::Creating;
 use netsy_protocol::event::StreamId;
-use netsy_protocol::event::{ChunkFact, Event, LogPiece, StoreResult};
+use netsy_protocol::event::{ChunkMeta, Event, LogPiece, StoreResult};
 use netsy_protocol::manifest::ProcessId;
-use netsy_protocol::message::{Append, HandOverReason, Hello, Message, ToReplica};
+use netsy_protocol::message::{Append, Hello, Message, ToReplica, TransferReason};
 use netsy_protocol::mutant::Mutant;
 use netsy_protocol::quorum::Voter;
 use netsy_protocol::read::ReadStart;
@@ -56,7 +56,7 @@ fn a_primary_that_promised_requests_completion_of_the_election() {
         bench.message(1, Message::PromiseAsk { election: 1, term: Term(6) });
         bench.pass(500);
         let asks = |c: &Command| {
-            matches!(c, Command::Send { message: Message::HandOver { reason: HandOverReason::Refused, .. }, .. })
+            matches!(c, Command::Send { message: Message::HandOver { reason: TransferReason::Refused, .. }, .. })
         };
         bench.seen.iter().any(asks)
     });
@@ -111,7 +111,7 @@ fn adopting_a_chunk_raises_the_promise() {
     // Otherwise the Primary of an older term could extend or truncate the adopted entries.
     holds(Mutant::AdoptWithoutPromise, |mutant| {
         let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, mutant, |bench| {
-            let fact = ChunkFact { seq: ChunkSeq(4), term: Term(5), last_index: LogIndex(12) };
+            let fact = ChunkMeta { seq: ChunkSeq(4), term: Term(5), last_index: LogIndex(12) };
             bench.pieces = vec![LogPiece::Chunks { chunks: vec![fact], prev: run(1, 10), runs: vec![run(5, 12)] }];
         });
         let stream = bench.seen.iter().find_map(|c| match c {

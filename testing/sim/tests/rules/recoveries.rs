@@ -3,7 +3,7 @@
 use crate::bench::{Bench, election_with, holds, manifest, node, process, run};
 use netsy_api::ids::{ChunkSeq, LogIndex, Term};
 use netsy_protocol::command::{Command, StoreCall};
-use netsy_protocol::event::{ChunkFact, Event, LogPiece};
+use netsy_protocol::event::{ChunkMeta, Event, LogPiece};
 use netsy_protocol::manifest::{Manifest, Recovered};
 use netsy_protocol::message::{Message, ToReplica};
 use netsy_protocol::mutant::Mutant;
@@ -45,7 +45,7 @@ fn the_recovery_index_excludes_entries_that_the_object_log_replaced() {
     // returning node would keep its entries up to there, including discarded ones.
     let mut bench = Bench::with(manifest(5, 0, &[0], -1), &[(1, 20)], 5, None, |bench| {
         bench.manifest.recovered = Some(Recovered { term: Term(5), index: LogIndex(20) });
-        bench.log_end = ChunkFact { seq: ChunkSeq(4), term: Term(3), last_index: LogIndex(12) };
+        bench.log_end = ChunkMeta { seq: ChunkSeq(4), term: Term(3), last_index: LogIndex(12) };
         bench.pieces = vec![LogPiece::Chunks { chunks: vec![bench.log_end], prev: run(1, 10), runs: vec![run(3, 12)] }];
     });
     bench.pass(10_000); // Waits out the previous Primary's read lease.
@@ -97,7 +97,7 @@ fn a_diverged_node_checks_for_a_recovery_before_it_halts() {
         let mut bench = Bench::with(manifest(5, 1, &[1, 2], -1), &[(1, 10), (3, 20)], 20, mutant, |bench| {
             recovered(&mut bench.manifest);
             bench.hold_reads = true;
-            let fact = ChunkFact { seq: ChunkSeq(4), term: Term(5), last_index: LogIndex(30) };
+            let fact = ChunkMeta { seq: ChunkSeq(4), term: Term(5), last_index: LogIndex(30) };
             bench.pieces = vec![LogPiece::Chunks { chunks: vec![fact], prev: run(3, 12), runs: vec![run(5, 30)] }];
         });
         bench.message(1, Message::Elected { term: Term(5), primary: process(1) });
@@ -125,7 +125,7 @@ fn object_log_parts_after_a_rejected_one_are_ignored() {
         recovered(&mut bench.manifest);
         bench.hold_reads = true;
         let part = |seq, prev, last| {
-            let fact = ChunkFact { seq: ChunkSeq(seq), term: Term(5), last_index: LogIndex(last) };
+            let fact = ChunkMeta { seq: ChunkSeq(seq), term: Term(5), last_index: LogIndex(last) };
             LogPiece::Chunks { chunks: vec![fact], prev, runs: vec![run(5, last)] }
         };
         bench.pieces = vec![part(4, run(3, 12), 20), part(5, run(3, 20), 30)];

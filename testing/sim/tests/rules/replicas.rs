@@ -7,7 +7,7 @@ use netsy_api::ids::{LogIndex, Term};
 use netsy_protocol::command::{Command, Report, StoreCall};
 use netsy_protocol::config::Settings;
 use netsy_protocol::event::{Event, StreamId};
-use netsy_protocol::message::{Alive, Beat, ToPrimary, ToReplica};
+use netsy_protocol::message::{PrimaryHeartbeat, ReplicaHeartbeat, ToPrimary, ToReplica};
 
 #[test]
 fn switching_to_quorum_0_clears_the_late_quorum_state() {
@@ -84,7 +84,7 @@ fn a_learner_is_promoted_under_continuous_writes() {
     bench.follow(1, 1, &[(1, 10)], 10);
     bench.follow(2, 2, &[(1, 10)], 10);
     write_on(&mut bench, 12..52);
-    assert!(bench.manifest.names(&process(2).voter()));
+    assert!(bench.manifest.is_voter(&process(2).voter()));
 }
 
 #[test]
@@ -99,17 +99,20 @@ fn snapshots_are_delegated_to_a_live_up_to_date_replica() {
     };
     let mut alone = Bench::new(manifest(5, 0, &[0], -1), &[(1, 10)], 10, None);
     alone.pass(6_000);
-    assert!(alone.engine.makes_snapshots(), "nobody else is there");
+    assert!(alone.engine.writes_snapshots(), "nobody else is there");
     let mut bench = primary(None);
     let alive = |bench: &mut Bench, stream| {
-        bench.tell(Event::FromReplica { stream: StreamId(stream), frame: ToPrimary::Alive(Alive::default()) });
+        bench.tell(Event::FromReplica {
+            stream: StreamId(stream),
+            frame: ToPrimary::Alive(ReplicaHeartbeat::default()),
+        });
     };
     for _ in 0..10 {
         alive(&mut bench, 1);
         alive(&mut bench, 2);
         bench.pass(200);
     }
-    assert!(!bench.engine.makes_snapshots());
+    assert!(!bench.engine.writes_snapshots());
     assert_eq!(told(&bench), [(1, true), (2, false)]);
     bench.tell(Event::StreamClosed(StreamId(1)));
     for _ in 0..10 {
@@ -119,7 +122,7 @@ fn snapshots_are_delegated_to_a_live_up_to_date_replica() {
     assert_eq!(told(&bench)[1], (2, true));
     bench.tell(Event::StreamClosed(StreamId(2)));
     bench.pass(1_000);
-    assert!(bench.engine.makes_snapshots());
+    assert!(bench.engine.writes_snapshots());
 }
 
 #[test]
@@ -130,20 +133,26 @@ fn a_replica_that_cannot_write_snapshots_declines_them() {
     {
         for _ in 0..5 {
             for (stream, can) in [(1, n1), (2, n2)] {
-                let alive = Alive { no_snapshots: !can, ..Alive::default() };
+                let alive = ReplicaHeartbeat { no_snapshots: !can, ..ReplicaHeartbeat::default() };
                 bench.tell(Event::FromReplica { stream: StreamId(stream), frame: ToPrimary::Alive(alive) });
             }
             bench.pass(200);
         }
         let asked = [1, 2].into_iter().find(|stream| bench.engine.beat(StreamId(*stream)).snapshots);
-        assert_eq!((asked, bench.engine.makes_snapshots()), (maker, maker.is_none()), "{n1} {n2}");
+        assert_eq!((asked, bench.engine.writes_snapshots()), (maker, maker.is_none()), "{n1} {n2}");
     }
 
     let (mut bench, stream) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
     let beat = |bench: &mut Bench| {
-        let beat = Beat { term: Term(5), commit: LogIndex(10), store_age: Some(0), watch_floor: None, snapshots: true };
+        let beat = PrimaryHeartbeat {
+            term: Term(5),
+            commit: LogIndex(10),
+            store_age: Some(0),
+            watch_floor: None,
+            snapshots: true,
+        };
         bench.tell(Event::FromPrimary { stream, frame: ToReplica::Beat(beat) });
-        bench.engine.makes_snapshots()
+        bench.engine.writes_snapshots()
     };
     assert!(beat(&mut bench));
     bench.tell(Event::SnapshotsFailed);
@@ -221,7 +230,7 @@ fn a_large_entry_in_transit_counts_as_a_heartbeat() {
     let left = |bench: &Bench| bench.seen.iter().any(|c| matches!(c, Command::CloseStream(id) if *id == stream));
     for _ in 0..30 {
         bench.pass(100);
-        bench.engine.heard(bench.now, stream);
+        bench.engine.primary_heard(bench.now, stream);
     }
     assert!(!left(&bench));
     bench.pass(1_200);

@@ -5,7 +5,7 @@ use netsy_api::ids::{LogIndex, Term};
 use netsy_protocol::command::{Command, Report, StoreCall};
 use netsy_protocol::engine::Creating;
 use netsy_protocol::event::{Event, StoreResult};
-use netsy_protocol::message::{HandOverReason, Message, NodeReport};
+use netsy_protocol::message::{Message, NodeReport, TransferReason};
 
 #[test]
 fn a_node_that_has_left_follows_until_it_exits_but_joins_no_election() {
@@ -49,7 +49,7 @@ fn the_last_primary_that_has_paused_writes_to_stop_waits_for_nobody() {
     // Another node starts while the last entries are being uploaded.
     bench.follow(1, 1, &[(1, 10)], 10);
     let next = bench.log_end.seq.next();
-    bench.engine.chunk_landed(bench.now, Term(5), next, LogIndex(11));
+    bench.engine.chunk_uploaded(bench.now, Term(5), next, LogIndex(11));
     bench.pump();
     bench.pass(500);
     assert!(bench.manifest.voters.is_empty());
@@ -148,7 +148,7 @@ fn stopping_elector() -> Bench {
 fn a_stopping_elector_completes_its_election() {
     let mut bench = stopping_elector();
     // The Primary stops, too.
-    bench.message(1, Message::HandOver { term: Term(5), to: Some(node(2)), reason: HandOverReason::Planned });
+    bench.message(1, Message::HandOver { term: Term(5), to: Some(node(2)), reason: TransferReason::Planned });
     let election = bench.seen.iter().rev().find_map(|c| match c {
         Command::Send { message: Message::PromiseAsk { election, .. }, .. } => Some(*election),
         _ => None,

@@ -6,7 +6,7 @@ use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, NodeId, Term};
 use netsy_protocol::command::{Command, Report};
 use netsy_protocol::engine::Creating;
 use netsy_protocol::event::{Event, StoreResult, StreamId};
-use netsy_protocol::message::{Alive, HandOverReason, Message, NodeReport, ToPrimary};
+use netsy_protocol::message::{Message, NodeReport, ReplicaHeartbeat, ToPrimary, TransferReason};
 use netsy_protocol::mutant::Mutant;
 
 /// The successor that the Primary named in its leadership transfer request.
@@ -40,7 +40,7 @@ fn a_primary_with_a_full_disk_transfers_leadership_to_a_replica() {
 
 /// Delivers a replica's heartbeat, which reports whether it is still building its state.
 pub fn says_building(bench: &mut Bench, stream: u64, building: bool) {
-    let alive = Alive { building, ..Alive::default() };
+    let alive = ReplicaHeartbeat { building, ..ReplicaHeartbeat::default() };
     bench.tell(Event::FromReplica { stream: StreamId(stream), frame: ToPrimary::Alive(alive) });
 }
 
@@ -74,7 +74,7 @@ fn a_transfer_prefers_a_replica_whose_state_is_built() {
 
 #[test]
 fn a_replica_gets_its_vote_once_its_state_is_built_unless_the_primary_is_alone() {
-    let votes = |bench: &Bench, n| bench.manifest.names(&process(n).voter());
+    let votes = |bench: &Bench, n| bench.manifest.is_voter(&process(n).voter());
     // Longer than a new Primary waits for its predecessor's read lease.
     let go_on = |bench: &mut Bench, replicas: &[(u8, bool)]| {
         for _ in 0..40 {
@@ -170,7 +170,7 @@ fn no_transfer_starts_without_an_elector_or_object_storage() {
 pub fn wishes_for_another(bench: &Bench) -> bool {
     bench.seen.iter().any(|c| {
         matches!(c, Command::Send { message: Message::HandOver { reason, .. }, .. }
-            if *reason == HandOverReason::StoreUnreachable)
+            if *reason == TransferReason::StoreUnreachable)
     })
 }
 
@@ -202,7 +202,7 @@ fn failing_uploads_cause_a_transfer_only_if_commits_depend_on_them() {
         for tries in 0..120 {
             bench.engine.chunk_failed(bench.now, Term(5));
             if tries == lands_after {
-                bench.engine.chunk_landed(bench.now, Term(5), ChunkSeq(9), LogIndex(11));
+                bench.engine.chunk_uploaded(bench.now, Term(5), ChunkSeq(9), LogIndex(11));
             }
             bench.pass(100);
             bench.receipt(1, 1, 11);
@@ -242,7 +242,7 @@ fn a_primary_without_the_bucket_is_not_replaced_while_it_is_read_only() {
             bench.pass(100);
         }
         let before = bench.seen.len();
-        bench.message(1, Message::HandOver { term: Term(5), to: None, reason: HandOverReason::StoreUnreachable });
+        bench.message(1, Message::HandOver { term: Term(5), to: None, reason: TransferReason::StoreUnreachable });
         let elects = |c: &Command| matches!(c, Command::Report(Report::ElectionBegan { .. }));
         assert_eq!(bench.seen[before..].iter().any(elects), !read_only);
     }
@@ -260,7 +260,7 @@ fn no_transfer_starts_while_the_bucket_is_read_only() {
             bench.message(1, Message::Report(NodeReport { leads, ..report(1) }));
             bench.pass(100);
         }
-        bench.message(1, Message::HandOver { term: Term(5), to: Some(node(2)), reason: HandOverReason::Planned });
+        bench.message(1, Message::HandOver { term: Term(5), to: Some(node(2)), reason: TransferReason::Planned });
         let elects = |c: &Command| matches!(c, Command::Report(Report::ElectionBegan { .. }));
         assert_eq!(bench.seen.iter().any(elects), !read_only);
     }

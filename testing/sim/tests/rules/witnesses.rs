@@ -185,7 +185,7 @@ fn a_change_waits_for_the_upload_of_what_an_unregistered_voter_acknowledged() {
         bench.receipt(1, 1, 11);
         bench.message(2, Message::Leave { process: process(2) });
         let waited = bench.swaps.is_empty();
-        bench.engine.chunk_landed(bench.now, Term(5), bench.log_end.seq.next(), LogIndex(11));
+        bench.engine.chunk_uploaded(bench.now, Term(5), bench.log_end.seq.next(), LogIndex(11));
         bench.pump();
         waited && bench.manifest.voters.len() == 2
     });

@@ -12,8 +12,9 @@ impl Node {
     pub(super) async fn forget_removed_members(&self) {
         let registry = &self.0.registry;
         let Some(manifest) = registry.manifest() else { return };
-        let is_needed =
-            |node: &NodeId| manifest.waited_for().any(|voter| voter.node_id == *node) || self.is_connected(node);
+        let is_needed = |node: &NodeId| {
+            manifest.election_participants().any(|voter| voter.node_id == *node) || self.is_connected(node)
+        };
         let registrations = registry.registrations();
         let mut removed: Vec<&Registration> = registrations.iter().filter(|r| r.is_removed()).collect();
         removed.sort_by_key(|r| std::cmp::Reverse(r.removed_at()));
