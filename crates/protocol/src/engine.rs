@@ -67,7 +67,6 @@ pub struct Engine {
     pub(crate) reads: ReplicaReads,
     pub(crate) watches: WatchFloor,
     pub(crate) witness: Witness,
-    #[cfg(feature = "mutants")]
     pub(crate) mutant: Option<crate::mutant::Mutant>,
 }
 
@@ -110,7 +109,6 @@ impl Engine {
             watches: WatchFloor::default(),
             witness: Witness::default(),
             config: Config { me, cluster_id, address, settings },
-            #[cfg(feature = "mutants")]
             mutant: None,
         }
     }

@@ -15,6 +15,8 @@ mod disk;
 mod election;
 pub mod engine;
 pub mod event;
+#[cfg(test)]
+mod fixtures;
 mod lifecycle;
 pub mod manifest;
 mod manifest_view;

@@ -1,26 +1,41 @@
 //! Deliberately broken variants of the rules, for the simulator to catch.
 //!
-//! The engine tests for its own with `mutant!`. The other crates use `netsy_runtime::simulation::is_mutant`.
+//! A decision takes the active mutant as an argument and tests it with `is_mutant!`, in an early return above the real
+//! rule. Handlers use `mutant!`. The other crates use `netsy_runtime::simulation::is_mutant`.
 
-/// `mutant!(self, Name)`: whether this engine breaks the rule of that name. Always false without the feature.
-macro_rules! mutant {
-    ($engine:expr, $name:ident) => {{
+/// `is_mutant!(active, Name)`: whether the `Option<Mutant>` is the mutant of that name. Always false without the
+/// feature.
+macro_rules! is_mutant {
+    ($active:expr, $name:ident) => {{
         #[cfg(feature = "mutants")]
         {
-            $engine.mutant == Some($crate::mutant::Mutant::$name)
+            $active == Some($crate::mutant::Mutant::$name)
         }
         #[cfg(not(feature = "mutants"))]
         {
-            $crate::mutant::is_none(stringify!($name))
+            $crate::mutant::is_none($active, stringify!($name))
         }
     }};
 }
+pub(crate) use is_mutant;
+
+/// `mutant!(self, Name)`: whether this engine breaks the rule of that name.
+macro_rules! mutant {
+    ($engine:expr, $name:ident) => {
+        $crate::mutant::is_mutant!($engine.mutant, $name)
+    };
+}
 pub(crate) use mutant;
+
+/// Without the feature there are no mutants, so an `Option<Mutant>` is always `None` and takes no space.
+#[cfg(not(feature = "mutants"))]
+#[derive(Clone, Copy)]
+pub(crate) enum Mutant {}
 
 /// Always false. The name argument keeps clippy from flagging a condition on two mutants as a duplicate.
 #[cfg(not(feature = "mutants"))]
 #[inline(always)]
-pub(crate) const fn is_none(_name: &str) -> bool {
+pub(crate) const fn is_none(_active: Option<Mutant>, _name: &str) -> bool {
     false
 }
 

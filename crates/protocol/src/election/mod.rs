@@ -1,8 +1,9 @@
 //! Elections (R6), the creation of the first manifest (R1), and recovery from quorum loss (R12).
 //!
-//! The submodules cover the rest of a change of Primary: the elector lock, failure detection, promises (R2), the
-//! takeover (R4) and leadership transfers.
+//! `choice` has the decisions. The other submodules cover the rest of a change of Primary: the elector lock, failure
+//! detection, promises (R2), the takeover (R4) and leadership transfers.
 
+mod choice;
 pub(crate) mod failover;
 pub(crate) mod health;
 pub(crate) mod lock;
@@ -15,7 +16,7 @@ use crate::command::{Command, ElectionEnd, Report, StoreCall};
 use crate::config::Millis;
 use crate::engine::Engine;
 use crate::event::StoreResult;
-use crate::manifest::{Manifest, ProcessId, Recovered};
+use crate::manifest::{Manifest, ProcessId};
 use crate::message::{Message, TransferReason};
 use crate::mutant::mutant;
 use crate::outbox::{Outbox, Purpose};
@@ -26,12 +27,6 @@ use crate::witness::{Stamp, Stamps, WitnessMessage};
 use netsy_api::ids::{NodeId, Term};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How long to wait for further promises once there is an election quorum.
-const GRACE: Millis = 40;
-/// The grace period when the election quorum is 0, so that any node is a candidate.
-const GRACE_ALL: Millis = 200;
-/// How long a recovery waits for non-voters, and for a response from the voters that were declared lost.
-const GRACE_RECOVER: Millis = 1_500;
 /// A recovery fails after this long if a voter that was not declared lost has not responded.
 const RECOVERY_TIMEOUT: Millis = 10_000;
 /// The retry interval of promise requests.
@@ -316,119 +311,10 @@ impl Engine {
 
     /// Picks the Primary once there are enough promises and the grace period for more has passed.
     fn elect(&mut self) {
-        let now = self.now;
-        let (index_only, any_one, one_less) =
-            (mutant!(self, PickByIndexOnly), mutant!(self, PickAnyPromiser), mutant!(self, ElectionQuorumMinusOne));
-        let by_name = mutant!(self, IgnoreIncarnation);
-        let (comes_back, forgets_kept) = (mutant!(self, GivenUpComesBack), mutant!(self, KeptForgotten));
-        let (release_stays, nobody_elects) = (mutant!(self, ReleasedLeaseUsed), mutant!(self, NobodyElects));
-        let me = self.config.me.node_id.clone();
         let Some(election) = &mut self.failover.election else { return };
-        if election.step != Step::Requesting {
-            return;
+        if let Some(new) = election.decide(self.now, &self.config.me.node_id, &self.failover.peers, self.mutant) {
+            self.swap_election(new);
         }
-        let manifest = &election.manifest;
-        let rule = manifest.rule();
-        let stuck = nobody_elects && manifest.voters.is_empty();
-        let everybody = rule.election == 0 && !stuck || election.recover.is_some();
-        // R11: a vote belongs to the incarnation that the manifest names.
-        let is_lost = |v: &Voter| election.recover.as_ref().is_some_and(|lost| lost.contains(v));
-        let votes = |p: &Promise| {
-            everybody && !is_lost(&p.process.voter())
-                || manifest.is_voter(&p.process.voter())
-                || by_name && manifest.voters.iter().any(|v| v.node_id == p.process.node_id)
-        };
-        let eligible: Vec<&Promise> = election.promises.values().filter(|p| votes(p)).collect();
-        let needed = if one_less { rule.election.saturating_sub(1) } else { rule.election }.max(1);
-        let needed = match &election.recover {
-            None => needed,
-            // R12: a recovery needs a promise from every voter that was not declared lost.
-            Some(_) => {
-                let all =
-                    manifest.voters.iter().filter(|v| !is_lost(v)).all(|v| promise_of(&election.promises, v).is_some());
-                if all { 1 } else { usize::MAX }
-            }
-        };
-        // R12: the log that an earlier recovery kept may exist only on this node, which need not be a voter.
-        let keeper = manifest.kept.as_ref().filter(|v| !is_lost(v) && !forgets_kept);
-        let keeper = match keeper.map(|v| promise_of(&election.promises, v)) {
-            Some(None) => return,
-            promise => promise.flatten(),
-        };
-        if eligible.len() < needed {
-            return;
-        }
-        let since = *election.enough_since.get_or_insert(now);
-        let grace = match &election.recover {
-            Some(_) => GRACE_RECOVER,
-            None if everybody => GRACE_ALL,
-            None => GRACE,
-        };
-        let open = election.requested.iter().any(|n| {
-            !election.promises.contains_key(n) && !election.refused.contains(n) && !self.failover.peers.is_down(n)
-        });
-        if open && now.saturating_sub(since) < grace {
-            return;
-        }
-        // Any election quorum is safe, so leave out undesirable candidates as long as the rest still form one.
-        let reaches = |p: &&Promise| p.store_age.is_some_and(|age| age <= crate::election::health::STORE_TIMEOUT);
-        let avoided = |p: &&Promise| election.avoid.as_ref() == Some(&p.process.node_id);
-        let mut among = eligible.clone();
-        let narrowed: [Vec<&Promise>; 3] = [
-            eligible.iter().filter(|p| !avoided(p) && !p.stopping && reaches(p)).copied().collect(),
-            eligible.iter().filter(|p| !avoided(p) && !p.stopping).copied().collect(),
-            eligible.iter().filter(|p| !avoided(p)).copied().collect(),
-        ];
-        if election.recover.is_none()
-            && let Some(narrow) = narrowed.into_iter().find(|n| n.len() >= needed)
-        {
-            among = narrow;
-        }
-        // R12: entries that an earlier recovery discarded do not count when logs are ranked.
-        let given_up = election.manifest.recovered.filter(|_| !comes_back);
-        let kept = |end: Run| given_up.map_or(end, |recovered| recovered.kept_of(end));
-        if let Some(keeper) = keeper {
-            let least = kept(keeper.end);
-            // Every term between the kept log's last term and the recovery's term was discarded entirely.
-            let given_up = |end: Run| given_up.is_some_and(|r| end.term < r.term) && end.term != least.term;
-            let at_least = |end: Run| (end.term, end.last_index) >= (least.term, least.last_index);
-            among.retain(|p| !given_up(p.end) && at_least(kept(p.end)));
-            among.push(keeper);
-        }
-        // The greatest (last entry's term, last index) wins. Ties go to a node that is not stopping, is not to be
-        // avoided, is the requested one, reaches the bucket, has built its state (writes would wait for that), and is
-        // not the Elector, in that order.
-        let rank = |p: &&Promise| {
-            let wished = election.prefer.as_ref() == Some(&p.process.node_id);
-            let end = kept(p.end);
-            let end = if index_only { Run { term: Term(0), ..end } } else { end };
-            let end = if any_one { Run::default() } else { end };
-            (
-                (end.term, end.last_index),
-                (!p.stopping, !avoided(p), wished, reaches(p), !p.building, p.process.node_id != me),
-                std::cmp::Reverse(p.process.node_id.clone()),
-            )
-        };
-        let Some(best) = among.into_iter().max_by_key(rank).cloned() else { return };
-        let recovered = Recovered { term: election.term, index: kept(best.end).last_index };
-        let mut new = election.manifest.clone();
-        new.term = election.term;
-        new.previous = Some(new.primary.clone());
-        // R9: keep a lease release only if it is from the term that ends here. An older one says nothing about later
-        // leases: its process may be elected again, and exit before it has waited them out.
-        new.released = new.released.filter(|session| *session == new.primary.session || release_stays);
-        new.primary = best.process.clone();
-        new.config_version += 1;
-        if let Some(lost) = &election.recover {
-            // R12: this is the only swap that may change the term and the voters together.
-            new.voters.retain(|v| !lost.contains(v));
-            if new.voters.is_empty() {
-                new.voters.push(best.process.voter());
-            }
-            new.recovered = Some(recovered);
-            new.kept = Some(best.process.voter());
-        }
-        self.swap_election(new);
     }
 
     fn swap_election(&mut self, mut new: Manifest) {
@@ -703,43 +589,13 @@ impl Engine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Settings, Start, Stored};
-    use crate::reconcile::Runs;
-    use netsy_api::ids::{Incarnation, LogIndex, Nonce, Session};
+    use crate::fixtures::{manifest, process, start};
+    use netsy_api::ids::LogIndex;
 
     /// The node that n1 elects after all three voters promise, given each one's (name, last index, is building).
     fn elected(promises: [(&str, u64, bool); 3]) -> String {
-        let process = |name: &str| ProcessId {
-            node_id: NodeId::new(name).expect("valid"),
-            incarnation: Incarnation(1),
-            session: Session(1),
-        };
-        let start = Start {
-            cluster_id: "c".into(),
-            me: process("n1"),
-            address: String::new(),
-            settings: Settings::default(),
-            stored: Stored { promised: Term(0), runs: Runs::default(), visible: LogIndex(0), led: None },
-            seed: 1,
-            nodes: vec![],
-        };
-        let mut engine = Engine::new(1_000, start);
-        let manifest = Manifest {
-            cluster_id: "c".into(),
-            term: Term(1),
-            primary: process("gone"),
-            previous: None,
-            released: None,
-            voters: promises.iter().map(|(name, ..)| process(name).voter()).collect(),
-            quorum: -1,
-            copies_min: 2,
-            read_lease: None,
-            config_version: 1,
-            nonce: Nonce(1),
-            members: BTreeMap::new(),
-            recovered: None,
-            kept: None,
-        };
+        let mut engine = Engine::new(1_000, start("n1"));
+        let manifest = manifest(&promises.map(|(name, ..)| name), -1);
         engine.manifest.update(engine.now, manifest, &engine.config.settings, &mut engine.outbox);
         engine.start_election("a test", None, None);
         let (id, term) = engine.failover.election.as_ref().map(|e| (e.id, e.term)).expect("it began");

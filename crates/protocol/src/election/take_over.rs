@@ -7,9 +7,10 @@ use crate::event::StoreResult;
 use crate::message::Message;
 use crate::mutant::mutant;
 use crate::outbox::Purpose;
-use crate::read::ReadLease;
+use crate::read::rules::{lease_wait, must_wait_for_lease};
 use crate::reconcile::Run;
 use crate::replication::primary::{Phase, Primary};
+use crate::replication::truncation;
 use netsy_api::ids::{ChunkSeq, LogIndex, Term};
 
 /// Delay before retrying a failed object storage request of the takeover.
@@ -29,35 +30,15 @@ impl Engine {
         self.stop_following();
         self.lifecycle.last_led = term;
         let mut primary = Primary::new(manifest, self.now, self.config.settings.read_lease);
-        primary.lease_wait_until = self.lease_wait(&primary);
+        if must_wait_for_lease(&primary.manifest, &self.config.me, self.lifecycle.lease_waited_by, self.mutant) {
+            let wait = lease_wait(&primary.manifest, self.config.settings.read_lease, self.mutant);
+            primary.lease_wait_until = self.now + wait;
+        }
         self.primary = Some(Box::new(primary));
         self.load_object_log();
         if mutant!(self, ServeBeforeSeal) {
             self.welcome_waiting_replicas();
         }
-    }
-
-    /// The time until which an earlier Primary's read lease may be valid (R9), or 0 if there can be none.
-    fn lease_wait(&self, primary: &Primary) -> Millis {
-        let manifest = &primary.manifest;
-        let recovered_now = manifest.recovered.is_some_and(|r| r.term == manifest.term);
-        if (manifest.rule().election > 0 && !recovered_now) || mutant!(self, NoLeaseWait) {
-            return 0;
-        }
-        let over = match &manifest.previous {
-            None => true,
-            // The previous Primary released its lease, or it was a process of this same database that had itself waited
-            // out all earlier leases. That process has exited, as the data directory is locked exclusively.
-            Some(previous) => {
-                manifest.released == Some(previous.session)
-                    || self.lifecycle.lease_waited_by == Some(previous.session)
-                    || mutant!(self, SameNodeSkipsLeaseWait) && previous.incarnation == self.config.me.incarnation
-            }
-        };
-        // Wait for the longest lease that the manifest allowed, whatever this node's own setting.
-        let own = self.config.settings.read_lease;
-        let longest = manifest.read_lease.filter(|_| !mutant!(self, LeaseWaitByOwnSetting)).unwrap_or(own);
-        if over { 0 } else { self.now + ReadLease::takeover_wait_ms(longest) }
     }
 
     fn taking_over(&mut self, term: Term) -> Option<&mut Box<Primary>> {
@@ -112,15 +93,12 @@ impl Engine {
     }
 
     /// Truncates entries that a recovery discarded, so that they do not return when their holder becomes Primary (R12).
-    ///
-    /// These are the entries of terms before the recovery that are neither in the kept log nor in the object log, to
-    /// which the first Primary after the recovery uploaded its whole log (R4). Returns false if the takeover must stop.
+    /// Returns false if the takeover must stop.
     fn truncate_discarded(&mut self, term: Term) -> bool {
         let Some(primary) = self.primary.as_ref() else { return false };
         let Some(recovered) = primary.manifest.recovered else { return true };
-        let kept = primary.uploaded.max(recovered.index);
-        let given_up = self.log.runs().term_at(kept.next()).is_some_and(|first| first < recovered.term);
-        !given_up || mutant!(self, GivenUpComesBack) || self.truncate(kept, term)
+        truncation::after_recovery(self.log.runs(), primary.uploaded, recovered, self.mutant)
+            .is_none_or(|after| self.truncate(after, term))
     }
 
     fn retry_later(&mut self, pause: Millis, seal: bool) {

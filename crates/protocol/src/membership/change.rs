@@ -8,7 +8,7 @@ use crate::config::Millis;
 use crate::engine::Engine;
 use crate::event::StoreResult;
 use crate::manifest::Manifest;
-use crate::mutant::mutant;
+use crate::mutant::{Mutant, is_mutant, mutant};
 use crate::outbox::Purpose;
 use crate::replication::primary::Phase;
 use netsy_api::ids::{LogIndex, Nonce};
@@ -50,6 +50,26 @@ pub(crate) struct Change {
     step: Step,
     flushed: bool,
     outcome_was_unknown: bool,
+}
+
+impl Change {
+    /// R10 (2): everything in the log as of step (1) must be in the object log, or durable on the new rule's quorum.
+    /// What unregistered voters acknowledged must be in the object log in any case (R11).
+    fn may_swap(
+        &self,
+        old: &Manifest,
+        uploaded: LogIndex,
+        on_new_quorum: Option<LogIndex>,
+        mutant: Option<Mutant>,
+    ) -> bool {
+        if is_mutant!(mutant, ChangeSkipsCatchUp)
+            || is_mutant!(mutant, QuorumChangeUnchecked) && self.new.voters == old.voters
+        {
+            return true;
+        }
+        uploaded >= self.target
+            || uploaded >= self.upload_target && on_new_quorum.is_some_and(|index| index >= self.target)
+    }
 }
 
 impl Engine {
@@ -118,14 +138,8 @@ impl Engine {
         let (Some(change), Some(tracker)) = (&primary.change, &primary.tracker) else {
             return primary.change.is_some() && mutant!(self, ChangeBeforeReady);
         };
-        let same_voters = change.new.voters == primary.manifest.voters;
-        if mutant!(self, ChangeSkipsCatchUp) || mutant!(self, QuorumChangeUnchecked) && same_voters {
-            return true;
-        }
-        let voter_config: VoterConfig = self.voter_config(&change.new);
-        tracker.in_object_log() >= change.target
-            || tracker.in_object_log() >= change.upload_target
-                && tracker.quorum_index_of(&voter_config).is_some_and(|counted| counted >= change.target)
+        let on_new_quorum = tracker.quorum_index_of(&self.voter_config(&change.new));
+        change.may_swap(&primary.manifest, tracker.in_object_log(), on_new_quorum, self.mutant)
     }
 
     pub(crate) fn advance_change(&mut self) {
@@ -276,5 +290,32 @@ impl Engine {
             Step::ReadAt(at) if now >= at => self.read_change(nonce),
             _ => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::manifest;
+
+    #[test]
+    fn a_swap_waits_until_the_log_is_uploaded_or_on_the_new_quorum() {
+        let old = manifest(&["a", "b"], -1);
+        let change = Change {
+            new: manifest(&["a", "b", "c"], -1),
+            from: old.nonce,
+            target: LogIndex(10),
+            upload_target: LogIndex(4),
+            since: 0,
+            step: Step::Waiting,
+            flushed: false,
+            outcome_was_unknown: false,
+        };
+        let may_swap =
+            |uploaded, copies: Option<u64>| change.may_swap(&old, LogIndex(uploaded), copies.map(LogIndex), None);
+        assert!(may_swap(10, None));
+        assert!(may_swap(4, Some(10)));
+        assert!(!may_swap(9, Some(9)));
+        assert!(!may_swap(3, Some(10)), "what unregistered voters acknowledged is not uploaded yet");
     }
 }

@@ -11,6 +11,7 @@ use crate::message::Message;
 use crate::mutant::mutant;
 use crate::outbox::Purpose;
 use crate::quorum::Voter;
+use crate::read::rules::{round_confirms, voters_can_confirm};
 use crate::read::{ReadConfirmation, ReadId, ReadStart, ReadTicket};
 use crate::replication::primary::Phase;
 use netsy_api::ids::{Incarnation, LogIndex, NodeId, Session, Term};
@@ -138,25 +139,16 @@ impl Engine {
 
     // ---- on the Primary ----
 
-    /// Whether voters can confirm leadership. During a joint change, both rules must allow it.
-    fn counts_confirmations(&self) -> bool {
-        let tracker = self.primary.as_ref().and_then(|p| p.tracker.as_ref());
-        tracker.is_some_and(|tracker| {
-            tracker.current().rule.commit.is_some()
-                && (mutant!(self, JointReadsOldOnly) || tracker.joint().is_none_or(|j| j.rule.commit.is_some()))
-        })
-    }
-
     /// Starts a leadership confirmation for the waiting reads, by a round or a manifest read, unless one is in flight.
     pub(crate) fn start_reads(&mut self) {
         let bound = self.promised_later_term();
-        let counts = self.counts_confirmations();
         let early = mutant!(self, ReadBeforeReady) || mutant!(self, LeaseWaitForWritesOnly);
         let Some(primary) = &mut self.primary else { return };
         let ready = primary.phase == Phase::Ready || early;
         if bound || !ready || self.reads.last <= primary.confirmed {
             return;
         }
+        let counts = primary.tracker.as_ref().is_some_and(|tracker| voters_can_confirm(tracker, self.mutant));
         if counts && primary.round.is_none() {
             self.send_round();
         } else if !counts {
@@ -223,20 +215,11 @@ impl Engine {
         if self.promised_later_term() {
             return;
         }
-        let (joint_counts, one_less) = (!mutant!(self, JointReadsOldOnly), mutant!(self, ConfirmQuorumMinusOne));
         let later = mutant!(self, RoundServesLaterReads);
         let last = self.reads.last;
         let Some(primary) = &mut self.primary else { return };
         let (Some(round), Some(tracker)) = (&primary.round, &primary.tracker) else { return };
-        let yes = |v: &Voter| round.confirmed.contains(v);
-        let enough = |e: &crate::commit::VoterConfig| {
-            if one_less {
-                return e.rule.commit.is_some_and(|qc| e.voters.iter().filter(|v| yes(v)).count() + 1 >= qc);
-            }
-            e.commits(yes)
-        };
-        // A joint change needs a quorum of both the old and the new voters.
-        if enough(tracker.current()) && tracker.joint().is_none_or(|joint| enough(joint) || !joint_counts) {
+        if round_confirms(tracker, &round.confirmed, self.mutant) {
             let covers = if later { last } else { round.covers };
             primary.round = None;
             self.confirmed(covers);

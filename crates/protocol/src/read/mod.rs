@@ -1,6 +1,7 @@
 //! The conditions under which a Primary may serve a linearizable read (R9).
 
 pub(crate) mod index;
+pub(crate) mod rules;
 
 use crate::quorum::{QuorumRule, Voter};
 

@@ -1,8 +1,35 @@
 //! The commit rule (R5): tracks durable copies and uploads to advance the commit index.
 
+use crate::manifest::{Manifest, ProcessId};
+use crate::mutant::{Mutant, is_mutant};
 use crate::quorum::{QuorumRule, Voter};
 use netsy_api::ids::{LogIndex, Term};
 use std::collections::BTreeMap;
+
+/// R5: an index is committed when (a) it is durable on a quorum and was created in the current term, or (b) an uploaded
+/// chunk covers it. Entries of earlier terms commit with a later one.
+fn commit_index(on_quorum: Option<LogIndex>, first_of_term: LogIndex, uploaded: LogIndex) -> LogIndex {
+    on_quorum.filter(|index| *index >= first_of_term).unwrap_or_default().max(uploaded)
+}
+
+/// R5 (a): the quorum is the manifest's `Qc` voters, whether or not `primary` is one of them.
+pub(crate) fn commit_rule(manifest: &Manifest, primary: &ProcessId, mutant: Option<Mutant>) -> QuorumRule {
+    let rule = manifest.rule();
+    if is_mutant!(mutant, CommitQuorumMinusOne)
+        || is_mutant!(mutant, PrimaryAlwaysCounts) && !manifest.is_voter(&primary.voter())
+    {
+        return QuorumRule { commit: rule.commit.map(|quorum| (quorum - 1).max(1)), ..rule };
+    }
+    rule
+}
+
+/// R5 (a): a replica acknowledges what it has verified with the Primary and stored durably.
+pub(crate) fn receipt_index(verified: LogIndex, durable: LogIndex, mutant: Option<Mutant>) -> LogIndex {
+    if is_mutant!(mutant, AckBeforeSync) {
+        return verified;
+    }
+    verified.min(durable)
+}
 
 /// A voter configuration: the voters and their quorum rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -176,9 +203,7 @@ impl CommitTracker {
     }
 
     fn advance(&mut self) -> Option<LogIndex> {
-        // R5 (a): counting commits only entries of the current term. Earlier entries commit with them.
-        let counted = self.quorum_index().filter(|index| *index >= self.first_of_term).unwrap_or_default();
-        let committed = counted.max(self.uploaded);
+        let committed = commit_index(self.quorum_index(), self.first_of_term, self.uploaded);
         (committed > self.committed).then(|| {
             self.committed = committed;
             committed
@@ -236,6 +261,26 @@ mod tests {
 
     fn voter(name: &str, incarnation: u128) -> Voter {
         Voter { node_id: NodeId::new(name).expect("valid"), incarnation: Incarnation(incarnation) }
+    }
+
+    #[test]
+    fn an_index_commits_by_a_quorum_in_this_term_or_by_an_upload() {
+        let committed = |on_quorum: Option<u64>| commit_index(on_quorum.map(LogIndex), LogIndex(10), LogIndex(5));
+        assert_eq!(committed(Some(10)), LogIndex(10));
+        assert_eq!(committed(Some(9)), LogIndex(5), "an entry of an earlier term");
+        assert_eq!(committed(None), LogIndex(5));
+    }
+
+    #[test]
+    fn a_primary_without_a_vote_needs_the_whole_quorum() {
+        let manifest = crate::fixtures::manifest(&["a", "b", "c"], -1);
+        assert_eq!(commit_rule(&manifest, &manifest.primary, None).commit, Some(2));
+    }
+
+    #[test]
+    fn a_receipt_covers_only_what_is_both_verified_and_durable() {
+        assert_eq!(receipt_index(LogIndex(7), LogIndex(5), None), LogIndex(5));
+        assert_eq!(receipt_index(LogIndex(3), LogIndex(5), None), LogIndex(3));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Following a Primary (R7, R8) and loading the object log (section 5).
 
 use crate::command::{Command, StoreCall};
+use crate::commit::receipt_index;
 use crate::config::Millis;
 use crate::engine::Engine;
 use crate::event::{CallId, LogPiece, StoreResult, StreamId};
@@ -11,6 +12,7 @@ use crate::message::{
 use crate::mutant::mutant;
 use crate::outbox::Purpose;
 use crate::reconcile::{Run, Runs, with_object_log};
+use crate::replication::truncation;
 use netsy_api::ids::{LogIndex, Term};
 use std::ops::RangeInclusive;
 
@@ -236,17 +238,8 @@ impl Engine {
         if common > own_end || common > end.last_index {
             return self.close_stream(RETRY_MAX); // It does not match the log in the Hello.
         }
-        let cut = if mutant!(self, ReconcileAlwaysTruncates) {
-            (own_end > common).then_some(common)
-        } else if common < end.last_index {
-            // R7: truncate from the first conflicting index. An entry of the Primary's own term never conflicts.
-            (own_end > common).then_some(common)
-        } else {
-            // R7: past the Primary's declared end, truncate only entries of an earlier term.
-            let first = self.log.runs().term_at(common.next());
-            first.is_some_and(|first| first < term).then_some(common)
-        };
-        if let Some(after) = cut {
+        if let Some(after) = truncation::against_primary(self.log.runs(), term, common, end.last_index, self.mutant) {
+            // R7: an entry of the Primary's own term never conflicts.
             if self.log.runs().term_at(after.next()).is_some_and(|t| t >= term) {
                 return self.close_stream(RETRY_MAX);
             }
@@ -377,11 +370,7 @@ impl Engine {
     pub(crate) fn send_receipt(&mut self) {
         self.apply_committed();
         let Some(stream) = self.follower.stream.as_ref().filter(|s| s.welcomed) else { return };
-        let held = if mutant!(self, AckBeforeSync) {
-            self.follower.verified
-        } else {
-            self.follower.verified.min(self.log.durable())
-        };
+        let held = receipt_index(self.follower.verified, self.log.durable(), self.mutant);
         let kept = self.log.promised() <= stream.term || mutant!(self, AcceptBelowPromise);
         if held > self.follower.receipted && kept && self.witness.counts_in(stream.term) {
             let receipt = Receipt { term: stream.term, incarnation: self.config.me.incarnation, held };
@@ -442,14 +431,10 @@ impl Engine {
 
     /// Reconciles the local log with the object log (R7). Truncates only from where their terms differ.
     fn merge_chunks(&mut self, prev: Run, runs: &[Run], told: Term) -> bool {
-        let Some(mut merge) = self.log.merge(prev, runs) else { return false };
-        if mutant!(self, ReconcileAlwaysTruncates) && merge.store_from.is_none() {
-            let last = runs.last().map_or(prev.last_index, |r| r.last_index);
-            if last < self.log.end().last_index && last >= self.log.applied() {
-                merge.truncate_after = Some(last);
-            }
-        }
-        if let Some(after) = merge.truncate_after
+        let Some(merge) = self.log.merge(prev, runs) else { return false };
+        let end = runs.last().map_or(prev.last_index, |run| run.last_index);
+        if let Some(after) =
+            truncation::against_object_log(self.log.runs(), self.log.applied(), merge, end, self.mutant)
             && !self.truncate(after, told)
         {
             return false;

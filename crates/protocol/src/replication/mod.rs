@@ -7,4 +7,5 @@ pub(crate) mod primary;
 pub mod reconcile;
 pub(crate) mod snapshots;
 pub(crate) mod streams;
+pub(crate) mod truncation;
 pub(crate) mod watch_floor;

@@ -1,7 +1,7 @@
 //! The Primary's state, its commit index (R5), and committing through the bucket when the quorum is late (R8).
 
 use crate::command::{Command, Report};
-use crate::commit::{CommitTracker, VoterConfig};
+use crate::commit::{CommitTracker, VoterConfig, commit_rule};
 use crate::config::Millis;
 use crate::engine::Engine;
 use crate::event::StreamId;
@@ -192,15 +192,7 @@ impl Primary {
 impl Engine {
     /// The voter configuration of `manifest`.
     pub(crate) fn voter_config(&self, manifest: &Manifest) -> VoterConfig {
-        #[allow(unused_mut)]
-        let mut rule = manifest.rule();
-        #[cfg(feature = "mutants")]
-        if mutant!(self, CommitQuorumMinusOne)
-            || mutant!(self, PrimaryAlwaysCounts) && !manifest.is_voter(&self.config.me.voter())
-        {
-            rule.commit = rule.commit.map(|quorum| (quorum - 1).max(1));
-        }
-        VoterConfig { rule, voters: manifest.voters.clone() }
+        VoterConfig { rule: commit_rule(manifest, &self.config.me, self.mutant), voters: manifest.voters.clone() }
     }
 
     #[cfg(feature = "mutants")]

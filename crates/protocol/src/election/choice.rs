@@ -1,0 +1,370 @@
+//! The decisions of an election (R6) or a recovery (R12): whose promises count, how many are needed, and who wins.
+
+use super::health::{Peers, STORE_TIMEOUT};
+use super::{Election, Promise, Step, promise_of};
+use crate::config::Millis;
+use crate::manifest::{Manifest, Recovered};
+use crate::mutant::{Mutant, is_mutant};
+use crate::quorum::Voter;
+use crate::reconcile::Run;
+use netsy_api::ids::{LogIndex, NodeId, Session, Term};
+use std::cmp::Reverse;
+
+/// How long to wait for further promises once there is an election quorum.
+const GRACE: Millis = 40;
+/// The grace period when the election quorum is 0, so that any node is a candidate.
+const GRACE_ALL: Millis = 200;
+/// How long a recovery waits for non-voters, and for a response from the voters that were declared lost.
+const GRACE_RECOVER: Millis = 1_500;
+
+/// R6: an election needs `Qe` promises, and at least that of the node that it picks.
+fn votes_needed(manifest: &Manifest, mutant: Option<Mutant>) -> usize {
+    if is_mutant!(mutant, ElectionQuorumMinusOne) {
+        return manifest.rule().election.saturating_sub(1).max(1);
+    }
+    manifest.rule().election.max(1)
+}
+
+/// R6: with `Qe` = 0, any node may be picked.
+fn any_node_may_win(manifest: &Manifest, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, NobodyElects) && manifest.voters.is_empty() {
+        return false;
+    }
+    manifest.rule().election == 0
+}
+
+/// R11: a vote belongs to the incarnation that the manifest names.
+fn has_vote(manifest: &Manifest, voter: &Voter, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, IgnoreIncarnation) {
+        return manifest.voters.iter().any(|named| named.node_id == voter.node_id);
+    }
+    manifest.is_voter(voter)
+}
+
+/// R6: logs are ranked by their last entry's term, then by their last index.
+fn log_rank(end: Run, mutant: Option<Mutant>) -> (Term, LogIndex) {
+    if is_mutant!(mutant, PickAnyPromiser) {
+        return (Term(0), LogIndex(0));
+    }
+    if is_mutant!(mutant, PickByIndexOnly) {
+        return (Term(0), end.last_index);
+    }
+    (end.term, end.last_index)
+}
+
+/// R12: there is no election without the database whose log a recovery kept, until a Primary has served. That log may
+/// exist nowhere else, and its node need not be a voter.
+fn keeper(manifest: &Manifest, mutant: Option<Mutant>) -> Option<&Voter> {
+    if is_mutant!(mutant, KeptForgotten) {
+        return None;
+    }
+    manifest.kept.as_ref()
+}
+
+/// R12: the recovery whose discarded entries do not count when logs are ranked.
+fn last_recovery(manifest: &Manifest, mutant: Option<Mutant>) -> Option<Recovered> {
+    if is_mutant!(mutant, GivenUpComesBack) {
+        return None;
+    }
+    manifest.recovered
+}
+
+/// R12: the end of a log without the entries that `recovery` discarded.
+fn valid_end(end: Run, recovery: Option<Recovered>) -> Run {
+    recovery.map_or(end, |recovery| recovery.kept_of(end))
+}
+
+/// R12: whether the log that ends at `end` contains the keeper's log, which ends at `keeper`.
+fn contains_kept_log(end: Run, keeper: Run, recovery: Option<Recovered>) -> bool {
+    let (valid, kept) = (valid_end(end, recovery), valid_end(keeper, recovery));
+    // Every term between the kept log's last term and the recovery's term was discarded entirely.
+    let discarded = recovery.is_some_and(|recovery| end.term < recovery.term) && end.term != kept.term;
+    !discarded && (valid.term, valid.last_index) >= (kept.term, kept.last_index)
+}
+
+/// R9: a lease release outlasts an election only if it is from the term that ends there. An older one says nothing
+/// about later leases: its process may be elected again, and exit before it has waited them out.
+fn kept_release(manifest: &Manifest, mutant: Option<Mutant>) -> Option<Session> {
+    if is_mutant!(mutant, ReleasedLeaseUsed) {
+        return manifest.released;
+    }
+    manifest.released.filter(|session| *session == manifest.primary.session)
+}
+
+impl Promise {
+    fn reaches_store(&self) -> bool {
+        self.store_age.is_some_and(|age| age <= STORE_TIMEOUT)
+    }
+}
+
+impl Election {
+    /// The manifest to swap in, once there are enough promises and the grace period for more has passed. Its nonce is
+    /// still the old one.
+    pub(super) fn decide(
+        &mut self,
+        now: Millis,
+        elector: &NodeId,
+        peers: &Peers,
+        mutant: Option<Mutant>,
+    ) -> Option<Manifest> {
+        if self.step != Step::Requesting || !self.has_quorum(mutant) {
+            return None;
+        }
+        let since = *self.enough_since.get_or_insert(now);
+        if self.expects_more(peers) && now.saturating_sub(since) < self.grace(mutant) {
+            return None;
+        }
+        let winner = self.candidates(mutant).into_iter().max_by_key(|p| self.rank(p, elector, mutant))?;
+        Some(self.next_manifest(winner, mutant))
+    }
+
+    fn is_lost(&self, voter: &Voter) -> bool {
+        self.recover.as_ref().is_some_and(|lost| lost.contains(voter))
+    }
+
+    fn is_avoided(&self, promise: &Promise) -> bool {
+        self.avoid.as_ref() == Some(&promise.process.node_id)
+    }
+
+    fn has_promised(&self, voter: &Voter) -> bool {
+        promise_of(&self.promises, voter).is_some()
+    }
+
+    /// The promises that count.
+    fn votes(&self, mutant: Option<Mutant>) -> Vec<&Promise> {
+        let any_node = self.recover.is_some() || any_node_may_win(&self.manifest, mutant);
+        let counts = |voter: &Voter| has_vote(&self.manifest, voter, mutant) || any_node && !self.is_lost(voter);
+        self.promises.values().filter(|promise| counts(&promise.process.voter())).collect()
+    }
+
+    /// The [`keeper`], unless it is now declared lost too.
+    fn required_keeper(&self, mutant: Option<Mutant>) -> Option<&Voter> {
+        keeper(&self.manifest, mutant).filter(|voter| !self.is_lost(voter))
+    }
+
+    fn has_quorum(&self, mutant: Option<Mutant>) -> bool {
+        if self.required_keeper(mutant).is_some_and(|voter| !self.has_promised(voter)) {
+            return false;
+        }
+        let votes = self.votes(mutant).len();
+        if self.recover.is_some() {
+            // R12: a recovery needs a promise from every voter that was not declared lost.
+            return votes > 0 && self.manifest.voters.iter().all(|v| self.is_lost(v) || self.has_promised(v));
+        }
+        votes >= votes_needed(&self.manifest, mutant)
+    }
+
+    /// Whether a node that may still respond has not done so.
+    fn expects_more(&self, peers: &Peers) -> bool {
+        self.requested.iter().any(|n| !self.promises.contains_key(n) && !self.refused.contains(n) && !peers.is_down(n))
+    }
+
+    fn grace(&self, mutant: Option<Mutant>) -> Millis {
+        match self.recover {
+            Some(_) => GRACE_RECOVER,
+            None if any_node_may_win(&self.manifest, mutant) => GRACE_ALL,
+            None => GRACE,
+        }
+    }
+
+    /// The promises among which the winner is picked.
+    fn candidates(&self, mutant: Option<Mutant>) -> Vec<&Promise> {
+        let mut candidates = self.votes(mutant);
+        if self.recover.is_none() {
+            // Any election quorum is safe, so leave out undesirable nodes as long as the rest still form one.
+            let needed = votes_needed(&self.manifest, mutant);
+            let _ = narrow(&mut candidates, needed, |p| !self.is_avoided(p))
+                && narrow(&mut candidates, needed, |p| !p.stopping)
+                && narrow(&mut candidates, needed, Promise::reaches_store);
+        }
+        if let Some(kept) = self.required_keeper(mutant).and_then(|voter| promise_of(&self.promises, voter)) {
+            let recovery = last_recovery(&self.manifest, mutant);
+            candidates.retain(|p| contains_kept_log(p.end, kept.end, recovery));
+            candidates.push(kept);
+        }
+        candidates
+    }
+
+    fn rank(&self, promise: &Promise, elector: &NodeId, mutant: Option<Mutant>) -> Rank {
+        let node = &promise.process.node_id;
+        Rank {
+            log: log_rank(valid_end(promise.end, last_recovery(&self.manifest, mutant)), mutant),
+            is_staying: !promise.stopping,
+            is_not_avoided: !self.is_avoided(promise),
+            is_preferred: self.prefer.as_ref() == Some(node),
+            reaches_store: promise.reaches_store(),
+            is_built: !promise.building,
+            is_not_elector: node != elector,
+            node: Reverse(node.clone()),
+        }
+    }
+
+    /// R6: the new term and its Primary. The voters and the quorum stay, except in a recovery.
+    fn next_manifest(&self, winner: &Promise, mutant: Option<Mutant>) -> Manifest {
+        let old = &self.manifest;
+        let mut new = Manifest {
+            term: self.term,
+            primary: winner.process.clone(),
+            previous: Some(old.primary.clone()),
+            released: kept_release(old, mutant),
+            config_version: old.config_version + 1,
+            ..old.clone()
+        };
+        if let Some(lost) = &self.recover {
+            // R12: this is the only swap that may change the term and the voters together.
+            new.voters.retain(|voter| !lost.contains(voter));
+            if new.voters.is_empty() {
+                new.voters.push(winner.process.voter());
+            }
+            let index = valid_end(winner.end, last_recovery(old, mutant)).last_index;
+            new.recovered = Some(Recovered { term: self.term, index });
+            new.kept = Some(winner.process.voter());
+        }
+        new
+    }
+}
+
+/// The greatest rank wins. Only `log` matters for safety; the other fields break ties, in their order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    log: (Term, LogIndex),
+    is_staying: bool,
+    is_not_avoided: bool,
+    is_preferred: bool,
+    reaches_store: bool,
+    /// Writes would wait for a node that is still building its state.
+    is_built: bool,
+    is_not_elector: bool,
+    node: Reverse<NodeId>,
+}
+
+/// Keeps only the `desirable` candidates if there are `needed` of them, and returns whether there are.
+fn narrow(candidates: &mut Vec<&Promise>, needed: usize, desirable: impl Fn(&Promise) -> bool) -> bool {
+    let enough = candidates.iter().filter(|p| desirable(p)).count() >= needed;
+    if enough {
+        candidates.retain(|p| desirable(p));
+    }
+    enough
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{manifest, process, run};
+    use crate::witness::Stamps;
+    use netsy_api::ids::Incarnation;
+    use std::collections::{BTreeMap, BTreeSet};
+
+    /// An election for term 9 in which these nodes have promised, and no other is expected to.
+    fn election(manifest: Manifest, ends: &[(&str, Run)]) -> Election {
+        let mut promises = BTreeMap::new();
+        for &(name, end) in ends {
+            let process = process(name);
+            let promise = Promise { process, end, stopping: false, store_age: Some(1), building: false, stamp: None };
+            promises.insert(promise.process.node_id.clone(), promise);
+        }
+        Election {
+            id: 1,
+            term: Term(9),
+            manifest,
+            prefer: None,
+            avoid: None,
+            started: 0,
+            requested: promises.keys().cloned().collect(),
+            retry_at: 0,
+            promises,
+            stamps: Stamps::default(),
+            refused: BTreeSet::new(),
+            enough_since: None,
+            step: Step::Requesting,
+            new: None,
+            outcome_was_unknown: false,
+            recover: None,
+        }
+    }
+
+    fn decide(election: &mut Election, now: Millis) -> Option<Manifest> {
+        election.decide(now, &process("elector").node_id, &Peers::new(0), None)
+    }
+
+    fn winner(mut election: Election) -> Option<String> {
+        decide(&mut election, 0).map(|new| new.primary.node_id.to_string())
+    }
+
+    #[test]
+    fn an_election_needs_qe_promises_and_at_least_one() {
+        assert_eq!(votes_needed(&manifest(&["a", "b", "c"], -1), None), 2);
+        assert_eq!(votes_needed(&manifest(&["a", "b", "c", "d", "e"], 1), None), 4);
+        assert_eq!(votes_needed(&manifest(&["a", "b", "c"], 0), None), 1);
+    }
+
+    #[test]
+    fn a_learner_counts_only_if_qe_is_0() {
+        let ends = [("a", run(1, 5)), ("learner", run(1, 6))];
+        assert_eq!(winner(election(manifest(&["a", "b", "c"], -1), &ends)), None);
+        assert_eq!(winner(election(manifest(&["a", "b", "c"], 0), &ends)).as_deref(), Some("learner"));
+    }
+
+    #[test]
+    fn another_incarnation_has_no_vote() {
+        let (manifest, voter) = (manifest(&["a"], -1), process("a").voter());
+        assert!(has_vote(&manifest, &voter, None));
+        assert!(!has_vote(&manifest, &Voter { incarnation: Incarnation(2), ..voter }, None));
+    }
+
+    #[test]
+    fn a_later_term_outranks_a_longer_log() {
+        assert!(log_rank(run(2, 5), None) > log_rank(run(1, 9), None));
+        assert!(log_rank(run(2, 6), None) > log_rank(run(2, 5), None));
+    }
+
+    #[test]
+    fn a_node_is_avoided_only_if_the_others_form_a_quorum() {
+        let avoiding_a = |ends: &[(&str, Run)]| {
+            winner(Election { avoid: Some(process("a").node_id), ..election(manifest(&["a", "b", "c"], -1), ends) })
+        };
+        assert_eq!(avoiding_a(&[("a", run(1, 9)), ("b", run(1, 5))]).as_deref(), Some("a"));
+        assert_eq!(avoiding_a(&[("a", run(1, 9)), ("b", run(1, 5)), ("c", run(1, 6))]).as_deref(), Some("c"));
+    }
+
+    #[test]
+    fn a_quorum_waits_out_the_grace_period_for_the_last_voter() {
+        let mut election = election(manifest(&["a", "b", "c"], -1), &[("a", run(1, 5)), ("b", run(1, 5))]);
+        election.requested.insert(process("c").node_id);
+        assert_eq!(decide(&mut election, 100), None);
+        assert_eq!(decide(&mut election, 100 + GRACE - 1), None);
+        assert!(decide(&mut election, 100 + GRACE).is_some());
+    }
+
+    #[test]
+    fn a_recovery_needs_every_remaining_voter_and_records_the_kept_log() {
+        let recovery = |ends: &[(&str, Run)]| {
+            let recover = Some(BTreeSet::from([process("c").voter(), process("d").voter()]));
+            decide(&mut Election { recover, ..election(manifest(&["a", "b", "c", "d"], -1), ends) }, 0)
+        };
+        assert_eq!(recovery(&[("a", run(1, 5))]), None);
+        let new = recovery(&[("a", run(1, 5)), ("b", run(1, 7))]).expect("both promised");
+        assert_eq!(new.voters, [process("a").voter(), process("b").voter()]);
+        assert_eq!(new.recovered, Some(Recovered { term: Term(9), index: LogIndex(7) }));
+        assert_eq!(new.kept, Some(process("b").voter()));
+    }
+
+    #[test]
+    fn after_a_recovery_the_kept_log_is_required_and_discarded_entries_do_not_count() {
+        let recovered = Some(Recovered { term: Term(4), index: LogIndex(7) });
+        let manifest = Manifest { recovered, kept: Some(process("k").voter()), ..manifest(&["a", "b", "c"], -1) };
+        let ends = [("a", run(3, 20)), ("b", run(1, 6)), ("k", run(1, 7))];
+        assert_eq!(winner(election(manifest.clone(), &ends[..2])), None);
+        assert_eq!(winner(election(manifest, &ends)).as_deref(), Some("k"));
+        assert!(contains_kept_log(run(1, 9), run(1, 7), recovered));
+        assert!(contains_kept_log(run(4, 8), run(1, 7), recovered));
+    }
+
+    #[test]
+    fn only_the_outgoing_primarys_lease_release_is_kept() {
+        let old = manifest(&["a"], -1);
+        let released = |session| kept_release(&Manifest { released: Some(session), ..old.clone() }, None);
+        assert_eq!(released(old.primary.session), Some(old.primary.session));
+        assert_eq!(released(Session(77)), None);
+    }
+}

@@ -1,0 +1,109 @@
+//! The decisions of R9: when a round confirms leadership, and how long a new Primary waits for earlier leases.
+
+use super::ReadLease;
+use crate::commit::{CommitTracker, VoterConfig};
+use crate::config::Millis;
+use crate::manifest::{Manifest, ProcessId};
+use crate::mutant::{Mutant, is_mutant};
+use crate::quorum::Voter;
+use netsy_api::ids::Session;
+use std::collections::BTreeSet;
+
+/// R9 (i): whether `holds` is true of the voters. While a change is joint, it must be true of the old and the new ones.
+fn all_configs(tracker: &CommitTracker, holds: impl Fn(&VoterConfig) -> bool, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, JointReadsOldOnly) {
+        return holds(tracker.current());
+    }
+    holds(tracker.current()) && tracker.joint().is_none_or(holds)
+}
+
+/// R9 (i): `Qc` voters must confirm.
+fn is_quorum(config: &VoterConfig, confirmed: &BTreeSet<Voter>, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, ConfirmQuorumMinusOne) {
+        let count = config.voters.iter().filter(|voter| confirmed.contains(*voter)).count();
+        return config.rule.commit.is_some_and(|quorum| count + 1 >= quorum);
+    }
+    config.commits(|voter| confirmed.contains(voter))
+}
+
+/// Whether voters can confirm leadership at all. Otherwise only the manifest can (R9 ii).
+pub(crate) fn voters_can_confirm(tracker: &CommitTracker, mutant: Option<Mutant>) -> bool {
+    all_configs(tracker, |config| config.rule.commit.is_some(), mutant)
+}
+
+/// R9 (i): whether the confirmations of one round suffice.
+pub(crate) fn round_confirms(tracker: &CommitTracker, confirmed: &BTreeSet<Voter>, mutant: Option<Mutant>) -> bool {
+    all_configs(tracker, |config| is_quorum(config, confirmed, mutant), mutant)
+}
+
+/// R9: whether `me`, newly elected by `manifest`, must wait for an earlier Primary's read lease to expire.
+///
+/// `waited_by` is an earlier process of this database that had itself waited out all earlier leases. It has exited, as
+/// the data directory is locked exclusively.
+pub(crate) fn must_wait_for_lease(
+    manifest: &Manifest,
+    me: &ProcessId,
+    waited_by: Option<Session>,
+    mutant: Option<Mutant>,
+) -> bool {
+    let Some(previous) = &manifest.previous else { return false };
+    if is_mutant!(mutant, NoLeaseWait)
+        || is_mutant!(mutant, SameNodeSkipsLeaseWait) && previous.incarnation == me.incarnation
+    {
+        return false;
+    }
+    let is_recovery = manifest.recovered.is_some_and(|recovered| recovered.term == manifest.term);
+    let may_have_lease = manifest.rule().election == 0 || is_recovery;
+    may_have_lease && manifest.released != Some(previous.session) && waited_by != Some(previous.session)
+}
+
+/// R9: the wait covers the longest lease that the manifest allowed, whatever this node's `own` setting.
+pub(crate) fn lease_wait(manifest: &Manifest, own: Millis, mutant: Option<Mutant>) -> Millis {
+    if is_mutant!(mutant, LeaseWaitByOwnSetting) {
+        return ReadLease::takeover_wait_ms(own);
+    }
+    ReadLease::takeover_wait_ms(manifest.read_lease.unwrap_or(own))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{manifest, process};
+    use netsy_api::ids::{LogIndex, Term};
+
+    #[test]
+    fn a_round_during_a_joint_change_needs_both_quorums() {
+        let (old, new) = (manifest(&["a", "b", "c"], -1), manifest(&["a", "d"], -1));
+        let confirms = |tracker: &CommitTracker, names: &[&str]| {
+            round_confirms(tracker, &names.iter().map(|name| process(name).voter()).collect(), None)
+        };
+        let mut tracker = CommitTracker::new(Term(1), old.rule(), old.voters.clone(), LogIndex(0));
+        assert!(!confirms(&tracker, &["a", "d"]));
+        assert!(confirms(&tracker, &["a", "b"]));
+        tracker.begin_joint(VoterConfig { rule: new.rule(), voters: new.voters.clone() });
+        assert!(!confirms(&tracker, &["a", "b"]));
+        assert!(confirms(&tracker, &["a", "b", "d"]));
+        assert!(voters_can_confirm(&tracker, None));
+        tracker.begin_joint(VoterConfig { rule: manifest(&["a", "d"], 0).rule(), voters: new.voters });
+        assert!(!voters_can_confirm(&tracker, None));
+    }
+
+    #[test]
+    fn a_new_primary_waits_only_if_its_predecessor_may_hold_a_lease() {
+        let previous = process("b");
+        let session = Some(previous.session);
+        let leased = Manifest { previous: Some(previous), ..manifest(&["a", "b", "c"], 0) };
+        let waits = |manifest: &Manifest, waited_by| must_wait_for_lease(manifest, &process("a"), waited_by, None);
+        assert!(waits(&leased, None));
+        assert!(!waits(&leased, session));
+        assert!(!waits(&Manifest { released: session, ..leased.clone() }, None));
+        assert!(!waits(&Manifest { previous: None, ..leased.clone() }, None));
+        assert!(!waits(&Manifest { quorum: -1, ..leased }, None));
+    }
+
+    #[test]
+    fn the_wait_is_the_manifests_lease_plus_drift() {
+        let manifest = Manifest { read_lease: Some(10_000), ..manifest(&["a"], 0) };
+        assert_eq!(lease_wait(&manifest, 2_000, None), 10_101);
+    }
+}
