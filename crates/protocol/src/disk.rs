@@ -4,6 +4,7 @@ use crate::command::Report;
 use crate::config::Millis;
 use crate::engine::Engine;
 use crate::event::LocalSeq;
+use crate::outbox::Outbox;
 use crate::replication::primary::Phase;
 
 /// How long the disk may be full before a leadership transfer, and the interval between attempts.
@@ -38,41 +39,55 @@ pub(crate) struct Disk {
     ticked: Millis,
 }
 
+impl Disk {
+    pub(crate) fn set_full(&mut self, now: Millis, full: bool) {
+        self.full = full.then(|| self.full.unwrap_or(now));
+    }
+
+    pub(crate) fn set_task(&mut self, task: Option<u64>) {
+        self.task = task;
+    }
+
+    /// Whether the disk has been full for too long, and whether it has stalled. `op` is the oldest pending operation.
+    fn check(
+        &mut self,
+        now: Millis,
+        op: Option<LocalSeq>,
+        heartbeat_interval: Millis,
+        outbox: &mut Outbox,
+    ) -> (bool, bool) {
+        let unseen = now.saturating_sub(std::mem::replace(&mut self.ticked, now));
+        if unseen > PROCESS_PAUSE_MIN.max(heartbeat_interval)
+            && let Some((_, since)) = &mut self.pending
+        {
+            *since = since.saturating_add(unseen).min(now);
+        }
+        let pending = self.task.map(Work::Task).or(op.map(Work::Op));
+        if pending != self.pending.map(|(work, _)| work) {
+            self.pending = pending.map(|work| (work, now));
+        }
+        let full = self.full.is_some_and(|since| now.saturating_sub(since) >= FULL_MAX);
+        let stalled = self.pending.is_some_and(|(_, since)| now.saturating_sub(since) >= STALL_TIMEOUT);
+        if self.stalled.is_some() && self.stalled != pending {
+            self.stalled = None;
+            outbox.report(Report::DiskHangs(false));
+        }
+        if stalled && self.stalled.is_none() {
+            self.stalled = pending;
+            outbox.report(Report::DiskHangs(true));
+        }
+        (full, stalled)
+    }
+}
+
 impl Engine {
-    pub(crate) fn on_disk_full(&mut self, full: bool) {
-        self.disk.full = full.then(|| self.disk.full.unwrap_or(self.now));
-    }
-
-    pub(crate) fn on_disk_task(&mut self, task: Option<u64>) {
-        self.disk.task = task;
-    }
-
     /// Makes a Primary with a full or stalled disk give up leadership.
     ///
     /// The other voters could commit writes without this disk, but no entry is created while the log thread is blocked
     /// on it. The election does not need this node's promise.
     pub(crate) fn tick_disk(&mut self) {
-        let now = self.now;
-        let unseen = now.saturating_sub(std::mem::replace(&mut self.disk.ticked, now));
-        if unseen > PROCESS_PAUSE_MIN.max(self.config.settings.heartbeat_interval)
-            && let Some((_, since)) = &mut self.disk.pending
-        {
-            *since = since.saturating_add(unseen).min(now);
-        }
-        let pending = self.disk.task.map(Work::Task).or(self.log.first_pending().map(Work::Op));
-        if pending != self.disk.pending.map(|(work, _)| work) {
-            self.disk.pending = pending.map(|work| (work, now));
-        }
-        let full = self.disk.full.is_some_and(|since| now.saturating_sub(since) >= FULL_MAX);
-        let stalled = self.disk.pending.is_some_and(|(_, since)| now.saturating_sub(since) >= STALL_TIMEOUT);
-        if self.disk.stalled.is_some() && self.disk.stalled != pending {
-            self.disk.stalled = None;
-            self.outbox.report(Report::DiskHangs(false));
-        }
-        if stalled && self.disk.stalled.is_none() {
-            self.disk.stalled = pending;
-            self.outbox.report(Report::DiskHangs(true));
-        }
+        let (now, interval) = (self.now, self.config.settings.heartbeat_interval);
+        let (full, stalled) = self.disk.check(now, self.log.first_pending(), interval, &mut self.outbox);
         let Some(primary) = self.primary.as_ref().filter(|_| full || stalled) else { return };
         if primary.phase != Phase::Ready {
             // Loading the object log stores large batches, so a slow operation then is not a stall.
@@ -89,7 +104,7 @@ impl Engine {
         }
         // Restart both timers, so that a failed transfer is retried after the same delay.
         self.disk.full = self.disk.full.map(|_| now);
-        self.disk.pending = pending.map(|work| (work, now));
+        self.disk.pending = self.disk.pending.map(|(work, _)| (work, now));
         self.start_transfer(None, false);
     }
 }

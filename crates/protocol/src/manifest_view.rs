@@ -170,7 +170,7 @@ impl Engine {
             self.follower.target = Some((term, primary));
             // The back-off built up against the old Primary must not delay following the new one.
             (self.follower.retry_at, self.follower.backoff) = (self.now, 0);
-            self.leave_old_primary(term);
+            self.follower.leave_old_primary(term, &mut self.outbox);
             self.tick_follower();
         }
     }

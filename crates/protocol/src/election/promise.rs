@@ -34,7 +34,7 @@ impl Engine {
         } else {
             self.outbox.local(op);
         }
-        self.leave_old_primary(term);
+        self.follower.leave_old_primary(term, &mut self.outbox);
         if let Some(primary) = &mut self.primary
             && primary.term < term
         {

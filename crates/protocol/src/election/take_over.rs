@@ -27,7 +27,7 @@ impl Engine {
         }
         let term = manifest.term;
         self.raise_promise(term);
-        self.stop_following();
+        self.follower.stop(&mut self.outbox);
         self.lifecycle.last_led = term;
         let mut primary = Primary::new(manifest, self.now, self.config.settings.read_lease);
         if must_wait_for_lease(&primary.manifest, &self.config.me, self.lifecycle.lease_waited_by, self.mutant) {

@@ -9,7 +9,7 @@ use crate::event::StoreResult;
 use crate::manifest_view::READ_STALLED;
 use crate::message::Message;
 use crate::mutant::mutant;
-use crate::outbox::Purpose;
+use crate::outbox::{Outbox, Purpose};
 use crate::quorum::Voter;
 use crate::read::rules::{round_confirms, voters_can_confirm};
 use crate::read::{ReadConfirmation, ReadId, ReadStart, ReadTicket};
@@ -82,6 +82,45 @@ impl ReplicaReads {
     pub(crate) fn new(first_request: u64) -> Self {
         Self { last_request: first_request, ..Self::default() }
     }
+
+    fn next_read(&mut self) -> ReadId {
+        self.last = ReadId(self.last.0 + 1);
+        self.own = self.last;
+        self.last
+    }
+
+    pub(crate) fn on_refused(&mut self, now: Millis, id: u64) {
+        if self.pending.take_if(|pending| pending.id == id).is_some() {
+            self.retry_at = now + REQUEST_RETRY / 4;
+        }
+    }
+
+    fn add_grant(&mut self, through: ReadId, index: LogIndex, term: Term) {
+        let granted = &mut self.granted;
+        match granted.back_mut().filter(|last| last.index >= index && last.term >= term) {
+            Some(last) => last.through = last.through.max(through),
+            None => {
+                let later = if granted.len() < GRANTS_MAX { None } else { granted.pop_back() };
+                granted.push_back(match later {
+                    Some(l) => {
+                        Grant { through: l.through.max(through), index: l.index.max(index), term: l.term.max(term) }
+                    }
+                    None => Grant { through, index, term },
+                });
+            }
+        }
+    }
+
+    /// Releases the reads through the newest grant that is `ready`.
+    fn release(&mut self, ready: impl Fn(&Grant) -> bool, outbox: &mut Outbox) {
+        // A later grant also covers all earlier reads. After a recovery (R12), its index may be the lower one.
+        let Some(last) = self.granted.iter().rposition(ready) else { return };
+        let Some(Grant { through, index, .. }) = self.granted.drain(..=last).next_back() else { return };
+        if through > self.served {
+            self.served = through;
+            outbox.push(Command::ReadsReady { through, index });
+        }
+    }
 }
 
 impl Engine {
@@ -108,17 +147,11 @@ impl Engine {
                 primary.lease_renewed_for_use = true;
                 return ReadStart::Now(ReadTicket::Lease(primary.term));
             }
-            let read = self.next_read();
+            let read = self.reads.next_read();
             self.start_reads();
             return ReadStart::Wait(read);
         }
         self.wait_or_none()
-    }
-
-    fn next_read(&mut self) -> ReadId {
-        self.reads.last = ReadId(self.reads.last.0 + 1);
-        self.reads.own = self.reads.last;
-        self.reads.last
     }
 
     fn wait_or_none(&mut self) -> ReadStart {
@@ -126,7 +159,7 @@ impl Engine {
         if !known {
             return ReadStart::NoPrimary;
         }
-        let read = self.next_read();
+        let read = self.reads.next_read();
         self.request_read_index();
         ReadStart::Wait(read)
     }
@@ -367,27 +400,9 @@ impl Engine {
         }
     }
 
-    pub(crate) fn on_read_index_refused(&mut self, id: u64) {
-        if self.reads.pending.take_if(|pending| pending.id == id).is_some() {
-            self.reads.retry_at = self.now + REQUEST_RETRY / 4;
-        }
-    }
-
     /// Releases the reads up to `through` once `index` is applied.
     fn grant(&mut self, through: ReadId, index: LogIndex, term: Term) {
-        let granted = &mut self.reads.granted;
-        match granted.back_mut().filter(|last| last.index >= index && last.term >= term) {
-            Some(last) => last.through = last.through.max(through),
-            None => {
-                let later = if granted.len() < GRANTS_MAX { None } else { granted.pop_back() };
-                granted.push_back(match later {
-                    Some(l) => {
-                        Grant { through: l.through.max(through), index: l.index.max(index), term: l.term.max(term) }
-                    }
-                    None => Grant { through, index, term },
-                });
-            }
-        }
+        self.reads.add_grant(through, index, term);
         self.release_reads();
     }
 
@@ -401,14 +416,7 @@ impl Engine {
         let (applied, verified) = (self.log.applied(), self.follower.verified_term);
         // A Primary's own log is the reference, and needs no verification.
         let unverified = self.primary.as_ref().is_some_and(|p| p.serves()) || mutant!(self, ReadsUnverified);
-        let ready = |grant: &Grant| grant.index <= applied && (grant.term <= verified || unverified);
-        // A later grant also covers all earlier reads. After a recovery (R12), its index may be the lower one.
-        let Some(last) = self.reads.granted.iter().rposition(ready) else { return };
-        let Some(Grant { through, index, .. }) = self.reads.granted.drain(..=last).next_back() else { return };
-        if through > self.reads.served {
-            self.reads.served = through;
-            self.outbox.push(Command::ReadsReady { through, index });
-        }
+        self.reads.release(|grant| grant.index <= applied && (grant.term <= verified || unverified), &mut self.outbox);
     }
 
     pub(crate) fn tick_reads(&mut self) {

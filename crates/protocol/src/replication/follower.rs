@@ -10,7 +10,8 @@ use crate::message::{
     Append, Hello, Message, PrimaryHeartbeat, Receipt, ReplicaHeartbeat, ToPrimary, ToReplica, Welcome,
 };
 use crate::mutant::mutant;
-use crate::outbox::Purpose;
+use crate::outbox::{Outbox, Purpose};
+use crate::random::Random;
 use crate::reconcile::{Run, Runs, with_object_log};
 use crate::replication::truncation;
 use netsy_api::ids::{LogIndex, Term};
@@ -67,6 +68,32 @@ pub(crate) struct Follower {
     lost_commits: Option<RangeInclusive<LogIndex>>,
 }
 
+impl Follower {
+    /// Stops following a Primary of a term below `term`, which is now promised or known to exist.
+    pub(crate) fn leave_old_primary(&mut self, term: Term, outbox: &mut Outbox) {
+        if let Some(stream) = self.stream.take_if(|s| s.term < term) {
+            outbox.push(Command::CloseStream(stream.id));
+            let exists = self.target.as_ref().is_some_and(|(known, _)| *known >= term);
+            outbox.send(&stream.primary.node_id, Message::HigherTerm { term, exists });
+        }
+    }
+
+    pub(crate) fn stop(&mut self, outbox: &mut Outbox) {
+        if let Some(stream) = self.stream.take() {
+            outbox.push(Command::CloseStream(stream.id));
+        }
+        if let Some(call) = self.load.take() {
+            outbox.abandon(call);
+        }
+        self.load_wanted = false;
+    }
+
+    fn back_off(&mut self, now: Millis, random: &mut Random) {
+        self.backoff = (self.backoff * 2).clamp(RETRY_FIRST, RETRY_MAX);
+        self.retry_at = now + self.backoff + random.below(RETRY.min(self.backoff));
+    }
+}
+
 impl Engine {
     /// After [`Command::Halt`]: the committed entries that this node has and the cluster's log lacks (R7).
     pub fn lost_commits(&self) -> Option<RangeInclusive<LogIndex>> {
@@ -82,15 +109,6 @@ impl Engine {
                 && !broken
                 && self.now.saturating_sub(s.last_heard) <= self.config.heartbeat_timeout()
         })
-    }
-
-    /// Stops following a Primary of a term below `term`, which is now promised or known to exist.
-    pub(crate) fn leave_old_primary(&mut self, term: Term) {
-        if let Some(stream) = self.follower.stream.take_if(|s| s.term < term) {
-            self.outbox.push(Command::CloseStream(stream.id));
-            let exists = self.follower.target.as_ref().is_some_and(|(known, _)| *known >= term);
-            self.outbox.send(&stream.primary.node_id, Message::HigherTerm { term, exists });
-        }
     }
 
     fn close_stream(&mut self, pause: Millis) {
@@ -166,14 +184,11 @@ impl Engine {
     pub(crate) fn on_stream_closed(&mut self, stream: StreamId) {
         if self.follower.stream.as_ref().is_some_and(|s| s.id == stream) {
             self.follower.stream = None;
-            self.back_off();
+            self.follower.back_off(self.now, &mut self.random);
         }
-        self.on_replica_gone(stream);
-    }
-
-    fn back_off(&mut self) {
-        self.follower.backoff = (self.follower.backoff * 2).clamp(RETRY_FIRST, RETRY_MAX);
-        self.follower.retry_at = self.now + self.follower.backoff + self.random.below(RETRY.min(self.follower.backoff));
+        if let Some(primary) = &mut self.primary {
+            primary.on_replica_gone(stream);
+        }
     }
 
     pub(crate) fn on_frame(&mut self, stream: StreamId, frame: ToReplica) {
@@ -195,7 +210,7 @@ impl Engine {
             ToReplica::Refused { higher, .. } => {
                 let known = current.term;
                 self.close_stream(0);
-                self.back_off();
+                self.follower.back_off(self.now, &mut self.random);
                 if let Some(higher) = higher.filter(|higher| *higher > known) {
                     self.manifest.refresh_for(self.now, higher, &mut self.outbox);
                 }
@@ -473,16 +488,6 @@ impl Engine {
             _ => self.now + RETRY_MAX,
         };
         self.tick_follower();
-    }
-
-    pub(crate) fn stop_following(&mut self) {
-        if let Some(stream) = self.follower.stream.take() {
-            self.outbox.push(Command::CloseStream(stream.id));
-        }
-        if let Some(call) = self.follower.load.take() {
-            self.outbox.abandon(call);
-        }
-        self.follower.load_wanted = false;
     }
 
     pub(crate) fn on_elected(&mut self, term: Term, primary: ProcessId) {

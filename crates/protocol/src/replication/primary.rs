@@ -10,6 +10,7 @@ use crate::membership::change::Change;
 use crate::message::Hello;
 #[cfg(feature = "mutants")]
 use crate::mutant::mutant;
+use crate::outbox::Outbox;
 use crate::quorum::Voter;
 use crate::read::index::{RemoteRequest, Round};
 use crate::read::{ReadId, ReadLease};
@@ -184,6 +185,39 @@ impl Primary {
         (self.caught_up_index, self.next_caught_up_index) = (end, end);
     }
 
+    /// R8: a write whose quorum is later than `timeout` commits through the bucket, and so do later ones until the
+    /// quorum has caught up. `failing` is whether bucket requests fail.
+    fn track_quorum(&mut self, now: Millis, timeout: Millis, failing: bool, outbox: &mut Outbox) {
+        let waits = self.oldest_uncommitted.is_some_and(|(since, _)| now.saturating_sub(since) >= timeout);
+        let counts = self.tracker.as_ref().and_then(CommitTracker::quorum_index);
+        if waits && !self.late && counts.is_some() {
+            self.late = true;
+            self.in_time_since = None;
+            // Back off: between rare writes, slow voters appear to have caught up, and each write would wait for them
+            // first.
+            let again = self.in_time_at.is_some_and(|at| now.saturating_sub(at) < QUORUM_BACKOFF_WINDOW);
+            let longer = if again { self.in_time_wait.saturating_mul(2).min(IN_TIME_WAIT_MAX) } else { 0 };
+            self.in_time_wait = longer.max(timeout);
+            outbox.report(Report::QuorumLate);
+        } else if self.late && counts.is_none() && self.change.is_none() {
+            // Under the new manifest only uploads commit, so no quorum can catch up. Clearing `late` lets a Primary
+            // that cannot reach the bucket be replaced.
+            self.late = false;
+        } else if self.late {
+            // Return to quorum commits once `Qc` voters have kept up with the object log for a while.
+            let caught_up = counts.is_some_and(|counted| counted >= self.caught_up_index && counted >= self.uploaded);
+            // Skip the backoff if the bucket is failing too.
+            let wait = if failing { timeout } else { self.in_time_wait };
+            if !caught_up {
+                self.in_time_since = None;
+            } else if now.saturating_sub(*self.in_time_since.get_or_insert(now)) >= wait {
+                self.late = false;
+                self.in_time_at = Some(now);
+                outbox.report(Report::QuorumInTime);
+            }
+        }
+    }
+
     pub(crate) fn committed(&self) -> LogIndex {
         self.tracker.as_ref().map_or(self.uploaded, CommitTracker::committed)
     }
@@ -264,44 +298,15 @@ impl Engine {
             self.send_replica_heartbeats();
             self.announce_during_outage();
         }
-        self.drop_silent_replicas();
         let timeout = self.config.settings.quorum_timeout;
         let failing = self.store.is_failing();
         let Some(primary) = &mut self.primary else { return };
+        primary.drop_silent_replicas(now, self.config.heartbeat_timeout() * 2, &mut self.outbox);
         if now >= primary.next_end {
             primary.next_end = now + self.config.settings.heartbeat_interval / 5;
             primary.caught_up_index = std::mem::replace(&mut primary.next_caught_up_index, end);
         }
-        // R8: a write whose quorum is late commits through the bucket. It is never rolled back.
-        let waits = primary.oldest_uncommitted.is_some_and(|(since, _)| now.saturating_sub(since) >= timeout);
-        let counts = primary.tracker.as_ref().and_then(CommitTracker::quorum_index);
-        if waits && !primary.late && counts.is_some() {
-            primary.late = true;
-            primary.in_time_since = None;
-            // Back off: between rare writes, slow voters appear to have caught up, and each write would wait for them
-            // first.
-            let again = primary.in_time_at.is_some_and(|at| now.saturating_sub(at) < QUORUM_BACKOFF_WINDOW);
-            let longer = if again { primary.in_time_wait.saturating_mul(2).min(IN_TIME_WAIT_MAX) } else { 0 };
-            primary.in_time_wait = longer.max(timeout);
-            self.outbox.report(Report::QuorumLate);
-        } else if primary.late && counts.is_none() && primary.change.is_none() {
-            // Under the new manifest only uploads commit, so no quorum can catch up. Clearing `late` lets a Primary
-            // that cannot reach the bucket be replaced.
-            primary.late = false;
-        } else if primary.late {
-            // Return to quorum commits once `Qc` voters have kept up with the object log for a while.
-            let caught_up =
-                counts.is_some_and(|counted| counted >= primary.caught_up_index && counted >= primary.uploaded);
-            // Skip the backoff if the bucket is failing too.
-            let wait = if failing { timeout } else { primary.in_time_wait };
-            if !caught_up {
-                primary.in_time_since = None;
-            } else if now.saturating_sub(*primary.in_time_since.get_or_insert(now)) >= wait {
-                primary.late = false;
-                primary.in_time_at = Some(now);
-                self.outbox.report(Report::QuorumInTime);
-            }
-        }
+        primary.track_quorum(now, timeout, failing, &mut self.outbox);
         self.update_upload_mode();
         self.request_transfer_if_needed();
     }

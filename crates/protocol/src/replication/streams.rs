@@ -7,7 +7,9 @@ use crate::event::StreamId;
 use crate::manifest::ProcessId;
 use crate::message::{Hello, Message, PrimaryHeartbeat, Receipt, ReplicaHeartbeat, ToReplica, Welcome};
 use crate::mutant::mutant;
+use crate::outbox::Outbox;
 use crate::reconcile::with_object_log;
+use crate::replication::primary::Primary;
 use crate::witness::WitnessMessage;
 use netsy_api::ids::{LogIndex, Revision};
 
@@ -27,6 +29,27 @@ pub(crate) struct Replica {
     pub(crate) no_snapshots: bool,
     /// Its state is still being built, so writes would wait if it became Primary.
     pub(crate) building: bool,
+}
+
+impl Primary {
+    pub(crate) fn drop_silent_replicas(&mut self, now: Millis, timeout: Millis, outbox: &mut Outbox) {
+        self.streams.retain(|stream, replica| {
+            let is_silent = now.saturating_sub(replica.last_heard) > timeout;
+            if is_silent {
+                outbox.push(Command::CloseStream(*stream));
+            }
+            !is_silent
+        });
+    }
+
+    pub(crate) fn on_replica_gone(&mut self, stream: StreamId) {
+        self.waiting_hellos.remove(&stream);
+        if let Some(replica) = self.streams.remove(&stream)
+            && let Some(tracker) = &mut self.tracker
+        {
+            tracker.forget(&replica.process.voter());
+        }
+    }
 }
 
 impl Engine {
@@ -171,32 +194,6 @@ impl Engine {
         for node in self.nodes.iter().map(|node| &node.node_id).filter(|node| **node != me.node_id) {
             if primary.streams.values().all(|replica| replica.process.node_id != *node) {
                 self.outbox.send(node, Message::Elected { term: primary.term, primary: me.clone() });
-            }
-        }
-    }
-
-    pub(crate) fn drop_silent_replicas(&mut self) {
-        let (now, silence) = (self.now, self.config.heartbeat_timeout() * 2);
-        let Some(primary) = &mut self.primary else { return };
-        let silent: Vec<StreamId> = primary
-            .streams
-            .iter()
-            .filter(|(_, replica)| now.saturating_sub(replica.last_heard) > silence)
-            .map(|(id, _)| *id)
-            .collect();
-        for stream in silent {
-            primary.streams.remove(&stream);
-            self.outbox.push(Command::CloseStream(stream));
-        }
-    }
-
-    pub(crate) fn on_replica_gone(&mut self, stream: StreamId) {
-        if let Some(primary) = &mut self.primary {
-            primary.waiting_hellos.remove(&stream);
-            if let Some(replica) = primary.streams.remove(&stream)
-                && let Some(tracker) = &mut primary.tracker
-            {
-                tracker.forget(&replica.process.voter());
             }
         }
     }
