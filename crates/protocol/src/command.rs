@@ -309,7 +309,8 @@ pub enum Command {
     /// Quarantines the database and restarts the node with a new one. Either it holds entries that a recovery discarded
     /// (R12), or it has lost state, as a restored backup has (R11).
     Rebuild(String),
-    /// A committed entry would have to be deleted, so the engine halts with this error (R7).
+    /// The engine halts with this error: a committed entry would have to be deleted (R7), or an invariant of its own
+    /// state does not hold.
     Halt(String),
     /// The cluster no longer needs this process, which is shutting down.
     ///

@@ -14,6 +14,7 @@ use crate::disk::Disk;
 use crate::election::failover::Failover;
 use crate::election::steady::Steadiness;
 use crate::event::{CallId, Event, LocalSeq, StoreResult, StreamId};
+use crate::invariants::Watermarks;
 use crate::lifecycle::Lifecycle;
 use crate::manifest::Manifest;
 use crate::manifest_view::ManifestView;
@@ -67,6 +68,7 @@ pub struct Engine {
     pub(crate) reads: ReplicaReads,
     pub(crate) watches: WatchFloor,
     pub(crate) witness: Witness,
+    pub(crate) watermarks: Watermarks,
     pub(crate) mutant: Option<crate::mutant::Mutant>,
 }
 
@@ -108,6 +110,7 @@ impl Engine {
             reads,
             watches: WatchFloor::default(),
             witness: Witness::default(),
+            watermarks: Watermarks::default(),
             config: Config { me, cluster_id, address, settings },
             mutant: None,
         }
@@ -118,7 +121,7 @@ impl Engine {
             self.publish_nodes();
         }
         self.tick();
-        self.drain_loopback();
+        self.end_step();
     }
 
     /// Handles one event.
@@ -159,19 +162,21 @@ impl Engine {
             Event::CompactWanted(revision) => self.on_compact_wanted(revision),
             Event::SnapshotsFailed => self.on_snapshots_failed(),
         }
-        self.drain_loopback();
+        self.end_step();
     }
 
-    pub(crate) fn drain_loopback(&mut self) {
+    /// Handles the messages that this node sent to itself, then checks the invariants.
+    pub(crate) fn end_step(&mut self) {
         loop {
             if let Some(message) = self.outbox.next_loopback() {
                 self.on_message(self.config.me.node_id.clone(), message);
             } else if let Some(message) = self.outbox.next_witness_loopback() {
                 self.on_witness_message(self.config.me.node_id.clone(), message);
             } else {
-                return;
+                break;
             }
         }
+        self.check_invariants();
     }
 
     /// Takes the next command for the driver.
@@ -311,7 +316,7 @@ impl Engine {
         self.now = self.now.max(now);
         if !self.lifecycle.ended {
             self.on_local_done(seq);
-            self.drain_loopback();
+            self.end_step();
         }
     }
 
@@ -320,7 +325,7 @@ impl Engine {
         self.now = self.now.max(now);
         if !self.lifecycle.ended {
             self.on_receipt(stream, receipt);
-            self.drain_loopback();
+            self.end_step();
         }
     }
 
@@ -351,7 +356,7 @@ impl Engine {
         if !self.lifecycle.ended {
             self.store.record_success(self.now);
             self.on_chunk_uploaded(term, seq, last);
-            self.drain_loopback();
+            self.end_step();
         }
     }
 
@@ -368,7 +373,7 @@ impl Engine {
         if !self.lifecycle.ended && self.primary.as_ref().is_some_and(|p| p.term == term) {
             self.step_down();
             self.manifest.refresh_for(self.now, by.unwrap_or(term), &mut self.outbox);
-            self.drain_loopback();
+            self.end_step();
         }
     }
 
@@ -388,7 +393,7 @@ impl Engine {
             return ReadStart::NoPrimary;
         }
         let start = self.on_read_begin();
-        self.drain_loopback();
+        self.end_step();
         start
     }
 

@@ -17,6 +17,7 @@ pub mod engine;
 pub mod event;
 #[cfg(test)]
 mod fixtures;
+mod invariants;
 mod lifecycle;
 pub mod manifest;
 mod manifest_view;

@@ -200,7 +200,7 @@ impl Engine {
             self.send_stored(&primary.node_id, stamp);
         }
         self.send_receipt();
-        self.drain_loopback();
+        self.end_step();
     }
 
     /// Whether this process is unregistered, but counts in its Primary's quorums.
@@ -224,7 +224,7 @@ impl Engine {
         self.now = self.now.max(now);
         if !self.lifecycle.ended {
             self.on_witness_message(from, message);
-            self.drain_loopback();
+            self.end_step();
         }
     }
 

@@ -96,6 +96,7 @@ impl Follower {
 
 impl Engine {
     /// After [`Command::Halt`]: the committed entries that this node has and the cluster's log lacks (R7).
+    /// `None` if the engine halted for another reason.
     pub fn lost_commits(&self) -> Option<RangeInclusive<LogIndex>> {
         self.follower.lost_commits.clone()
     }
