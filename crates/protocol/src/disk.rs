@@ -4,15 +4,16 @@ use crate::command::Report;
 use crate::config::Millis;
 use crate::engine::Engine;
 use crate::event::LocalSeq;
-use crate::primary::Phase;
+use crate::outbox::Outbox;
+use crate::replication::primary::Phase;
 
 /// How long the disk may be full before a leadership transfer, and the interval between attempts.
 const FULL_MAX: Millis = 1_000;
 /// How long an operation may wait for the disk. It allows for two syncs, as one may be running when it is queued.
-const HANGS_MAX: Millis = 4_000;
+const STALL_TIMEOUT: Millis = 4_000;
 /// A gap between ticks that exceeds both this and the heartbeat interval means that the whole process was paused,
 /// including its log thread. That time does not count against the disk.
-const STOOD_STILL: Millis = 1_000;
+const PROCESS_PAUSE_MIN: Millis = 1_000;
 
 /// The disk work that the log thread is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,49 +32,63 @@ pub(crate) struct Disk {
     /// The log thread's current task, other than the engine's operations.
     task: Option<u64>,
     /// The pending work, and since when it has been pending.
-    waits: Option<(Work, Millis)>,
+    pending: Option<(Work, Millis)>,
     /// The work that was reported as stalled.
-    hangs: Option<Work>,
+    stalled: Option<Work>,
     /// The time of the last tick.
     ticked: Millis,
 }
 
+impl Disk {
+    pub(crate) fn set_full(&mut self, now: Millis, full: bool) {
+        self.full = full.then(|| self.full.unwrap_or(now));
+    }
+
+    pub(crate) fn set_task(&mut self, task: Option<u64>) {
+        self.task = task;
+    }
+
+    /// Whether the disk has been full for too long, and whether it has stalled. `op` is the oldest pending operation.
+    fn check(
+        &mut self,
+        now: Millis,
+        op: Option<LocalSeq>,
+        heartbeat_interval: Millis,
+        outbox: &mut Outbox,
+    ) -> (bool, bool) {
+        let unseen = now.saturating_sub(std::mem::replace(&mut self.ticked, now));
+        if unseen > PROCESS_PAUSE_MIN.max(heartbeat_interval)
+            && let Some((_, since)) = &mut self.pending
+        {
+            *since = since.saturating_add(unseen).min(now);
+        }
+        let pending = self.task.map(Work::Task).or(op.map(Work::Op));
+        if pending != self.pending.map(|(work, _)| work) {
+            self.pending = pending.map(|work| (work, now));
+        }
+        let full = self.full.is_some_and(|since| now.saturating_sub(since) >= FULL_MAX);
+        let stalled = self.pending.is_some_and(|(_, since)| now.saturating_sub(since) >= STALL_TIMEOUT);
+        if self.stalled.is_some() && self.stalled != pending {
+            self.stalled = None;
+            outbox.report(Report::DiskHangs(false));
+        }
+        if stalled && self.stalled.is_none() {
+            self.stalled = pending;
+            outbox.report(Report::DiskHangs(true));
+        }
+        (full, stalled)
+    }
+}
+
 impl Engine {
-    pub(crate) fn on_disk_full(&mut self, full: bool) {
-        self.disk.full = full.then(|| self.disk.full.unwrap_or(self.now));
-    }
-
-    pub(crate) fn on_disk_task(&mut self, task: Option<u64>) {
-        self.disk.task = task;
-    }
-
     /// Makes a Primary with a full or stalled disk give up leadership.
     ///
     /// The other voters could commit writes without this disk, but no entry is created while the log thread is blocked
     /// on it. The election does not need this node's promise.
     pub(crate) fn tick_disk(&mut self) {
-        let now = self.now;
-        let unseen = now.saturating_sub(std::mem::replace(&mut self.disk.ticked, now));
-        if unseen > STOOD_STILL.max(self.config.settings.heartbeat_interval)
-            && let Some((_, since)) = &mut self.disk.waits
-        {
-            *since = since.saturating_add(unseen).min(now);
-        }
-        let waits = self.disk.task.map(Work::Task).or(self.log.waits_for().map(Work::Op));
-        if waits != self.disk.waits.map(|(work, _)| work) {
-            self.disk.waits = waits.map(|work| (work, now));
-        }
-        let full = self.disk.full.is_some_and(|since| now.saturating_sub(since) >= FULL_MAX);
-        let hangs = self.disk.waits.is_some_and(|(_, since)| now.saturating_sub(since) >= HANGS_MAX);
-        if self.disk.hangs.is_some() && self.disk.hangs != waits {
-            self.disk.hangs = None;
-            self.outbox.report(Report::DiskHangs(false));
-        }
-        if hangs && self.disk.hangs.is_none() {
-            self.disk.hangs = waits;
-            self.outbox.report(Report::DiskHangs(true));
-        }
-        let Some(primary) = self.primary.as_ref().filter(|_| full || hangs) else { return };
+        let (now, interval) = (self.now, self.config.settings.heartbeat_interval);
+        let (full, stalled) = self.disk.check(now, self.log.first_pending(), interval, &mut self.outbox);
+        let Some(primary) = self.primary.as_ref().filter(|_| full || stalled) else { return };
         if primary.phase != Phase::Ready {
             // Loading the object log stores large batches, so a slow operation then is not a stall.
             let stuck = full || primary.phase == Phase::Starting;
@@ -84,12 +99,12 @@ impl Engine {
             }
             return;
         }
-        if primary.change.is_some() || self.lifecycle.is_stepping_down() || self.is_bound() {
+        if primary.change.is_some() || self.lifecycle.is_stepping_down() || self.promised_later_term() {
             return;
         }
         // Restart both timers, so that a failed transfer is retried after the same delay.
         self.disk.full = self.disk.full.map(|_| now);
-        self.disk.waits = waits.map(|work| (work, now));
-        self.start_hand_over(None, false);
+        self.disk.pending = self.disk.pending.map(|(work, _)| (work, now));
+        self.start_transfer(None, false);
     }
 }

@@ -4,32 +4,32 @@
 //! [`Engine::next_command`]. `docs/decisions/0006-protocol-engine.md` specifies how it must execute them.
 //!
 //! [`Engine`] is a set of sub-states. Logic that stays within one of them is a method of that sub-state and borrows
-//! what else it needs. Handlers that span several are `impl Engine` blocks in the file of their rule: `manifest_view`
-//! (R1), `promise` (R2), `take_over` (R4), `primary` (R5, R8), `election` (R6, R12), `streams` and `follower` (R7, R8),
-//! `reads` (R9), `change` and `voter_plan` (R10), `witness` (R11), `lock`, `health`, `hand_over`, `steady` and `disk`
-//! (section 4), `snapshots` and `watch_floor`.
+//! what else it needs. Handlers that span several are `impl Engine` blocks in the folder of their subject: `election`
+//! (R2, R4, R6, R12, section 4), `replication` (R5, R7, R8), `read` (R9) and `membership` (R10, R11). `manifest_view`
+//! has those of R1.
 
 use crate::command::Command;
 use crate::config::{Config, Millis, Start};
 use crate::disk::Disk;
+use crate::election::failover::Failover;
+use crate::election::steady::Steadiness;
 use crate::event::{CallId, Event, LocalSeq, StoreResult, StreamId};
-use crate::failover::Failover;
-use crate::follower::Follower;
+use crate::invariants::Watermarks;
 use crate::lifecycle::Lifecycle;
-use crate::local_log::LocalLog;
 use crate::manifest::Manifest;
 use crate::manifest_view::ManifestView;
+use crate::membership::registry::Registry;
 use crate::message::{Message, Receipt, ToPrimary};
 use crate::mutant::mutant;
 use crate::outbox::{Outbox, Purpose};
-use crate::primary::Primary;
 use crate::random::Random;
+use crate::read::index::ReplicaReads;
 use crate::read::{ReadStart, ReadTicket};
-use crate::reads::ReplicaReads;
-use crate::registry::Registry;
-use crate::steady::Steadiness;
+use crate::replication::follower::Follower;
+use crate::replication::local_log::LocalLog;
+use crate::replication::primary::Primary;
+use crate::replication::watch_floor::WatchFloor;
 use crate::store_health::StoreHealth;
-use crate::watch_floor::WatchFloor;
 use crate::witness::Witness;
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Term};
 
@@ -68,7 +68,7 @@ pub struct Engine {
     pub(crate) reads: ReplicaReads,
     pub(crate) watches: WatchFloor,
     pub(crate) witness: Witness,
-    #[cfg(feature = "mutants")]
+    pub(crate) watermarks: Watermarks,
     pub(crate) mutant: Option<crate::mutant::Mutant>,
 }
 
@@ -110,18 +110,18 @@ impl Engine {
             reads,
             watches: WatchFloor::default(),
             witness: Witness::default(),
+            watermarks: Watermarks::default(),
             config: Config { me, cluster_id, address, settings },
-            #[cfg(feature = "mutants")]
             mutant: None,
         }
     }
 
     fn begin(&mut self) {
         if self.nodes.has_peers() {
-            self.tell_nodes();
+            self.publish_nodes();
         }
         self.tick();
-        self.drain_loopback();
+        self.end_step();
     }
 
     /// Handles one event.
@@ -154,27 +154,29 @@ impl Engine {
             Event::SetCluster { quorum, copies_min } => self.on_set_cluster(quorum, copies_min),
             Event::Recover { lost } => self.on_recover(lost),
             Event::RemoveNode(node) => self.on_remove_node(node),
-            Event::DiskFull(full) => self.on_disk_full(full),
-            Event::DiskTask(task) => self.on_disk_task(task),
+            Event::DiskFull(full) => self.disk.set_full(self.now, full),
+            Event::DiskTask(task) => self.disk.set_task(task),
             Event::Building(building) => self.on_building(building),
             Event::WatchLowest(lowest) => self.watches.set_lowest(lowest),
             Event::WatchFloorSet { floor, lowest } => self.on_watch_floor_set(floor, lowest),
             Event::CompactWanted(revision) => self.on_compact_wanted(revision),
             Event::SnapshotsFailed => self.on_snapshots_failed(),
         }
-        self.drain_loopback();
+        self.end_step();
     }
 
-    pub(crate) fn drain_loopback(&mut self) {
+    /// Handles the messages that this node sent to itself, then checks the invariants.
+    pub(crate) fn end_step(&mut self) {
         loop {
             if let Some(message) = self.outbox.next_loopback() {
                 self.on_message(self.config.me.node_id.clone(), message);
             } else if let Some(message) = self.outbox.next_witness_loopback() {
                 self.on_witness_message(self.config.me.node_id.clone(), message);
             } else {
-                return;
+                break;
             }
         }
+        self.check_invariants();
     }
 
     /// Takes the next command for the driver.
@@ -186,14 +188,14 @@ impl Engine {
         match message {
             Message::Beat(beat) => self.on_beat(from, beat),
             Message::Report(report) => self.on_report(from, report),
-            Message::PromiseAsk { election, term } => self.on_promise_ask(from, election, term),
+            Message::PromiseAsk { election, term } => self.on_promise_request(from, election, term),
             promised @ Message::Promised { .. } => self.on_promise_message(from, promised, vec![]),
             Message::PromiseRefused { election, promised } => self.on_promise_refused(from, election, promised),
-            Message::HearsAsk { query, term } => self.on_hears_ask(from, query, term),
+            Message::HearsAsk { query, term } => self.on_hears_request(from, query, term),
             Message::Hears { query, incarnation, hears, primary_store_age } => {
                 self.on_hears(from, query, incarnation, hears, primary_store_age);
             }
-            Message::ElectorGoneAsk { query, session } => self.on_elector_gone_ask(from, query, session),
+            Message::ElectorGoneAsk { query, session } => self.on_elector_gone_request(from, query, session),
             Message::ElectorGone { query, gone } => self.on_elector_gone(from, query, gone),
             Message::ElectorResigns { session } => self.on_elector_resigns(session),
             Message::Elected { term, primary } => {
@@ -203,13 +205,13 @@ impl Engine {
                 }
                 self.on_elected(term, primary);
             }
-            Message::HandOver { term, to, reason } => self.on_hand_over_wish(from, term, to, reason),
+            Message::HandOver { term, to, reason } => self.on_transfer_request(from, term, to, reason),
             Message::Confirm { term, round } => self.on_confirm(from, term, round),
             Message::Confirmed { term, round, incarnation } => self.on_confirmed(from, term, round, incarnation),
             Message::HigherTerm { term, exists } => self.on_higher_term(term, exists),
-            Message::ReadIndexAsk { id, session } => self.on_read_index_ask(from, id, session),
+            Message::ReadIndexAsk { id, session } => self.on_read_index_request(from, id, session),
             Message::ReadIndex { id, term, index } => self.on_read_index(id, index, term),
-            Message::ReadIndexRefused { id } => self.on_read_index_refused(id),
+            Message::ReadIndexRefused { id } => self.reads.on_refused(self.now, id),
             Message::Leave { process } => self.on_leave(from, process),
             Message::Left { process } => self.on_left(process),
         }
@@ -227,7 +229,7 @@ impl Engine {
         self.tick_primary();
         self.tick_change();
         self.tick_disk();
-        self.tick_hand_over();
+        self.tick_transfer();
         self.tick_stop();
         self.tick_reads();
         self.tick_watch_floor();
@@ -240,16 +242,16 @@ impl Engine {
         let Some(purpose) = self.outbox.complete(call) else { return };
         self.store.record(self.now, &result);
         match purpose {
-            Purpose::Learn => {
+            Purpose::RefreshManifest => {
                 self.on_manifest_read(&result);
                 self.manifest.refresh_if_behind(self.now, &mut self.outbox);
                 if self.primary.as_ref().is_some_and(|primary| !primary.leaving.is_empty()) {
                     self.plan_voters();
                 }
             }
-            Purpose::ReadProof { term, covers, sent } => {
+            Purpose::ReadConfirmation { term, covers, sent } => {
                 self.on_manifest_read(&result);
-                self.on_read_proof(term, covers, sent, &result);
+                self.on_manifest_confirmation(term, covers, sent, &result);
             }
             Purpose::ChangeSwap(nonce) => self.on_change_swap(nonce, result),
             Purpose::ChangeRead(nonce) => self.on_change_read(nonce, result),
@@ -270,15 +272,21 @@ impl Engine {
     // ---- the direct methods ----
 
     /// Issues [`Command::Nodes`] now. Otherwise it is issued when the known nodes change.
-    pub fn tell_nodes(&mut self) {
+    pub fn publish_nodes(&mut self) {
         self.nodes.publish(&mut self.outbox);
+    }
+
+    /// The former name of [`publish_nodes`](Self::publish_nodes).
+    #[deprecated(note = "renamed to `publish_nodes`")]
+    pub fn tell_nodes(&mut self) {
+        self.publish_nodes();
     }
 
     /// Whether the writer may create entries in `term`. Call it before evaluating a batch.
     pub fn may_create(&self, term: Term) -> Creating {
         match &self.primary {
             Some(primary) if primary.term == term && primary.serves() => {
-                if self.is_bound() || self.lifecycle.has_left() {
+                if self.promised_later_term() || self.lifecycle.has_left() {
                     return Creating::No;
                 }
                 let paused = mutant!(self, LeaseWaitForWritesOnly) && self.now < primary.lease_wait_until
@@ -308,7 +316,7 @@ impl Engine {
         self.now = self.now.max(now);
         if !self.lifecycle.ended {
             self.on_local_done(seq);
-            self.drain_loopback();
+            self.end_step();
         }
     }
 
@@ -317,32 +325,45 @@ impl Engine {
         self.now = self.now.max(now);
         if !self.lifecycle.ended {
             self.on_receipt(stream, receipt);
-            self.drain_loopback();
+            self.end_step();
         }
     }
 
     /// Records that the Primary of `stream` is alive: part of a frame arrived, or a frame is waiting to be handled.
-    pub fn heard(&mut self, now: Millis, stream: StreamId) {
+    pub fn primary_heard(&mut self, now: Millis, stream: StreamId) {
         self.now = self.now.max(now);
         if let Some(current) = self.follower.stream.as_mut().filter(|s| s.id == stream) {
             current.last_heard = self.now;
         }
     }
 
+    /// The former name of [`primary_heard`](Self::primary_heard).
+    #[deprecated(note = "renamed to `primary_heard`")]
+    pub fn heard(&mut self, now: Millis, stream: StreamId) {
+        self.primary_heard(now, stream);
+    }
+
     /// Whether a new chunk may be uploaded in `term` (R2, R3). Check it before each chunk, but not before a retry.
     pub fn may_start_chunk(&self, term: Term) -> bool {
         let primary = self.primary.as_ref();
-        primary.is_some_and(|p| p.term == term && p.uploads() && self.now >= p.doubted_until) && !self.is_bound()
+        primary.is_some_and(|p| p.term == term && p.uploads() && self.now >= p.uploads_paused_until)
+            && !self.promised_later_term()
     }
 
     /// Reports that chunk `seq` of `term`, which ends at index `last`, was uploaded.
-    pub fn chunk_landed(&mut self, now: Millis, term: Term, seq: ChunkSeq, last: LogIndex) {
+    pub fn chunk_uploaded(&mut self, now: Millis, term: Term, seq: ChunkSeq, last: LogIndex) {
         self.now = self.now.max(now);
         if !self.lifecycle.ended {
             self.store.record_success(self.now);
-            self.on_chunk_landed(term, seq, last);
-            self.drain_loopback();
+            self.on_chunk_uploaded(term, seq, last);
+            self.end_step();
         }
+    }
+
+    /// The former name of [`chunk_uploaded`](Self::chunk_uploaded).
+    #[deprecated(note = "renamed to `chunk_uploaded`")]
+    pub fn chunk_landed(&mut self, now: Millis, term: Term, seq: ChunkSeq, last: LogIndex) {
+        self.chunk_uploaded(now, term, seq, last);
     }
 
     /// Reports that another chunk took the next sequence number, which ends `term` (R3). `by` is that chunk's term, or
@@ -352,7 +373,7 @@ impl Engine {
         if !self.lifecycle.ended && self.primary.as_ref().is_some_and(|p| p.term == term) {
             self.step_down();
             self.manifest.refresh_for(self.now, by.unwrap_or(term), &mut self.outbox);
-            self.drain_loopback();
+            self.end_step();
         }
     }
 
@@ -372,7 +393,7 @@ impl Engine {
             return ReadStart::NoPrimary;
         }
         let start = self.on_read_begin();
-        self.drain_loopback();
+        self.end_step();
         start
     }
 
@@ -380,10 +401,10 @@ impl Engine {
     /// it.
     pub fn read_end(&self, now: Millis, ticket: ReadTicket) -> bool {
         let now = self.now.max(now);
-        let Some(primary) = self.primary.as_ref().filter(|_| !self.is_bound()) else { return false };
+        let Some(primary) = self.primary.as_ref().filter(|_| !self.promised_later_term()) else { return false };
         match ticket {
             ReadTicket::Own(term) => primary.term == term,
-            ReadTicket::Lease(term) => primary.term == term && primary.lease.holds(now),
+            ReadTicket::Lease(term) => primary.term == term && primary.lease.is_valid(now),
         }
     }
 
@@ -401,7 +422,7 @@ impl Engine {
     pub fn committed(&self) -> LogIndex {
         match &self.primary {
             Some(primary) => primary.committed(),
-            None => self.follower.told_commit.max(self.log.visible()),
+            None => self.follower.primary_commit.max(self.log.applied()),
         }
     }
 

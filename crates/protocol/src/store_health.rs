@@ -1,8 +1,8 @@
 //! Whether this node can reach object storage (section 4). Only liveness depends on it.
 
 use crate::config::Millis;
+use crate::election::health::STORE_TIMEOUT;
 use crate::event::StoreResult;
-use crate::health::STORE_LOST;
 
 #[derive(Default)]
 pub(crate) struct StoreHealth {
@@ -76,5 +76,5 @@ impl StoreHealth {
 }
 
 fn is_recent(at: Option<Millis>, now: Millis) -> bool {
-    at.is_some_and(|at| now.saturating_sub(at) <= STORE_LOST)
+    at.is_some_and(|at| now.saturating_sub(at) <= STORE_TIMEOUT)
 }

@@ -9,15 +9,15 @@
 //! next promise.
 
 use crate::command::Command;
-use crate::commit::Electorate;
+use crate::commit::VoterConfig;
 use crate::config::Millis;
 use crate::engine::Engine;
 use crate::event::LocalSeq;
 use crate::manifest::ProcessId;
 use crate::message::Message;
 use crate::mutant::mutant;
-use crate::primary::Primary;
 use crate::quorum::Voter;
+use crate::replication::primary::Primary;
 use netsy_api::ids::{LogIndex, NodeId, Session, Term};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -172,7 +172,7 @@ impl Stamped {
 
 impl Primary {
     /// The rules in force that count `voter`.
-    fn rules_of<'a>(&'a self, voter: &'a Voter) -> impl Iterator<Item = &'a Electorate> {
+    fn rules_of<'a>(&'a self, voter: &'a Voter) -> impl Iterator<Item = &'a VoterConfig> {
         let rules = self.tracker.iter().flat_map(|tracker| [Some(tracker.current()), tracker.joint()]).flatten();
         rules.filter(|rule| rule.voters.contains(voter))
     }
@@ -200,7 +200,7 @@ impl Engine {
             self.send_stored(&primary.node_id, stamp);
         }
         self.send_receipt();
-        self.drain_loopback();
+        self.end_step();
     }
 
     /// Whether this process is unregistered, but counts in its Primary's quorums.
@@ -224,7 +224,7 @@ impl Engine {
         self.now = self.now.max(now);
         if !self.lifecycle.ended {
             self.on_witness_message(from, message);
-            self.drain_loopback();
+            self.end_step();
         }
     }
 
@@ -260,7 +260,7 @@ impl Engine {
         }
         self.witness.next_retry = self.now + RETRY_INTERVAL;
         self.request_stamp();
-        self.ask_witnesses();
+        self.request_witnesses();
     }
 
     /// The Primary's welcome has shown that this database still holds everything that it acknowledged in this term.
@@ -285,7 +285,7 @@ impl Engine {
                 let (session, witnesses) = (process.session, BTreeSet::new());
                 let stamped = StampedProcess { stamp, session, stored: false, witnesses, counted: false };
                 primary.stamped.processes.insert(process.node_id.clone(), stamped);
-                self.ask_witnesses();
+                self.request_witnesses();
             }
             _ => {}
         }
@@ -293,7 +293,7 @@ impl Engine {
 
     /// Requests the missing witnesses. The stamped process gets a request too, as its response shows whether it has
     /// registered.
-    pub(crate) fn ask_witnesses(&mut self) {
+    pub(crate) fn request_witnesses(&mut self) {
         let (Some(primary), me) = (&self.primary, self.config.me.voter()) else { return };
         let follows = |stamped: &StampedProcess| primary.streams.values().any(|r| r.process.session == stamped.session);
         for stamped in primary.stamped.processes.values().filter(|stamped| !stamped.counted && follows(stamped)) {
@@ -358,7 +358,7 @@ impl Engine {
         }
         if witness.session == stamped.session && !std::mem::replace(&mut stamped.stored, true) {
             stamped.witnesses.extend(counts_itself.then(|| witness.voter()));
-            return self.ask_witnesses();
+            return self.request_witnesses();
         }
         if witness.node_id == *node || !is_trusted || stamped.counted {
             return;

@@ -1,11 +1,23 @@
 //! Elections (R6), the creation of the first manifest (R1), and recovery from quorum loss (R12).
+//!
+//! `choice` has the decisions. The other submodules cover the rest of a change of Primary: the elector lock, failure
+//! detection, promises (R2), the takeover (R4) and leadership transfers.
+
+mod choice;
+pub(crate) mod failover;
+pub(crate) mod health;
+pub(crate) mod lock;
+mod promise;
+pub(crate) mod steady;
+mod take_over;
+pub(crate) mod transfer;
 
 use crate::command::{Command, ElectionEnd, Report, StoreCall};
 use crate::config::Millis;
 use crate::engine::Engine;
 use crate::event::StoreResult;
-use crate::manifest::{Manifest, ProcessId, Recovered};
-use crate::message::{HandOverReason, Message};
+use crate::manifest::{Manifest, ProcessId};
+use crate::message::{Message, TransferReason};
 use crate::mutant::mutant;
 use crate::outbox::{Outbox, Purpose};
 use crate::quorum::Voter;
@@ -15,27 +27,21 @@ use crate::witness::{Stamp, Stamps, WitnessMessage};
 use netsy_api::ids::{NodeId, Term};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How long to wait for further promises once there is an election quorum.
-const GRACE: Millis = 40;
-/// The grace period when the election quorum is 0, so that any node is a candidate.
-const GRACE_ALL: Millis = 200;
-/// How long a recovery waits for non-voters, and for a response from the voters that were declared lost.
-const GRACE_RECOVER: Millis = 1_500;
 /// A recovery fails after this long if a voter that was not declared lost has not responded.
-const GIVE_UP_RECOVER: Millis = 10_000;
+const RECOVERY_TIMEOUT: Millis = 10_000;
 /// The retry interval of promise requests.
-const ASK_AGAIN: Millis = 200;
+const REQUEST_RETRY: Millis = 200;
 /// An election without a result is abandoned after this long, because the manifest may have changed.
-const GIVE_UP: Millis = 3_000;
+const ELECTION_TIMEOUT: Millis = 3_000;
 /// Delay before retrying the manifest read that determines a swap's outcome, and the least backoff after a refusal.
 const RETRY: Millis = 200;
 
 /// A Primary that commits through the bucket requests a transfer once its uploads have failed for this long, even if
 /// its other requests succeed.
-const UPLOADS_LOST: Millis = 10_000;
+const UPLOAD_FAILURE_TIMEOUT: Millis = 10_000;
 
 /// The reason that is reported for a recovery's election.
-const RECOVERS: &str = "an operator declared voters lost";
+const RECOVERY_REASON: &str = "an operator declared voters lost";
 
 /// A node's response to a promise request.
 #[derive(Clone, Debug)]
@@ -51,7 +57,7 @@ pub(crate) struct Promise {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Step {
-    Asking,
+    Requesting,
     Swapping,
     ReadAt(Millis),
 }
@@ -65,8 +71,8 @@ pub(crate) struct Election {
     prefer: Option<NodeId>,
     avoid: Option<NodeId>,
     started: Millis,
-    asked: BTreeSet<NodeId>,
-    ask_at: Millis,
+    requested: BTreeSet<NodeId>,
+    retry_at: Millis,
     promises: BTreeMap<NodeId, Promise>,
     /// The stamps of all promises.
     stamps: Stamps,
@@ -74,7 +80,7 @@ pub(crate) struct Election {
     enough_since: Option<Millis>,
     step: Step,
     new: Option<Manifest>,
-    unclear: bool,
+    outcome_was_unknown: bool,
     /// The voters that an operator declared lost (R12). They include the incarnation, because a node that lost its disk
     /// comes back with the same node ID.
     pub(crate) recover: Option<BTreeSet<Voter>>,
@@ -91,7 +97,7 @@ impl Election {
     pub(crate) fn report_end(&self, end: ElectionEnd, why: &'static str, outbox: &mut Outbox) {
         let (promised, refused) = (self.promises.len(), self.refused.len());
         let responded = |n: &&NodeId| self.promises.contains_key(*n) || self.refused.contains(*n);
-        let silent = self.asked.iter().filter(|n| !responded(n)).count();
+        let silent = self.requested.iter().filter(|n| !responded(n)).count();
         outbox.report(Report::ElectionOver { end, promised, refused, silent });
         if end != ElectionEnd::Won {
             outbox.report(Report::ElectionFailed { term: self.term, why });
@@ -108,14 +114,14 @@ impl Engine {
     // ---- the first manifest (R1) ----
 
     /// Handles a missing manifest: the Elector creates the cluster.
-    pub(crate) fn no_manifest(&mut self) {
+    pub(crate) fn on_manifest_absent(&mut self) {
         self.manifest.set_absent(self.now);
-        if !self.failover.lock.held || self.is_making() || self.lifecycle.is_stopping() {
+        if !self.failover.lock.held || self.is_creating_cluster() || self.lifecycle.is_stopping() {
             return;
         }
         let term = Term(1);
         self.raise_promise(term);
-        let member = crate::manifest::usual_member_id(&self.config.cluster_id, &self.config.me.node_id);
+        let member = crate::manifest::default_member_id(&self.config.cluster_id, &self.config.me.node_id);
         let manifest = Manifest {
             cluster_id: self.config.cluster_id.clone(),
             term,
@@ -137,7 +143,7 @@ impl Engine {
     }
 
     /// Whether this process is writing the first manifest.
-    pub(crate) fn is_making(&self) -> bool {
+    pub(crate) fn is_creating_cluster(&self) -> bool {
         self.outbox.in_flight(|p| matches!(p, Purpose::FirstManifest(_)))
     }
 
@@ -168,9 +174,9 @@ impl Engine {
         let term = manifest.term.next().max(self.log.promised()).max(self.manifest.logged_term.next());
         let id = self.random.next();
         let rule = manifest.rule();
-        let mut asked: BTreeSet<NodeId> = manifest.waited_for().map(|v| v.node_id.clone()).collect();
+        let mut requested: BTreeSet<NodeId> = manifest.election_participants().map(|v| v.node_id.clone()).collect();
         if rule.election == 0 || recover.is_some() {
-            asked.extend(self.nodes.running().cloned());
+            requested.extend(self.nodes.running().cloned());
         }
         self.failover.end_election(ElectionEnd::Overtaken, "superseded by a recovery", &mut self.outbox);
         self.outbox.report(Report::ElectionBegan { term, why });
@@ -181,15 +187,15 @@ impl Engine {
             prefer,
             avoid,
             started: self.now,
-            asked,
-            ask_at: self.now,
+            requested,
+            retry_at: self.now,
             promises: BTreeMap::new(),
             stamps: Stamps::default(),
             refused: BTreeSet::new(),
             enough_since: None,
-            step: Step::Asking,
+            step: Step::Requesting,
             new: None,
-            unclear: false,
+            outcome_was_unknown: false,
             recover,
         }));
         self.tick_election();
@@ -203,12 +209,12 @@ impl Engine {
         let Some(current) = self.failover.election.as_mut().filter(|e| e.id == election && e.term == term) else {
             return;
         };
-        if promise.process.node_id != from || current.step != Step::Asking {
+        if promise.process.node_id != from || current.step != Step::Requesting {
             return;
         }
         if current.recover.as_ref().is_some_and(|lost| lost.contains(&promise.process.voter())) {
             // R12: a voter that responds must not be treated as lost.
-            return self.decline_recovery(format!(
+            return self.reject_recovery(format!(
                 "node {from} responds with the database that holds its vote: it is not lost"
             ));
         }
@@ -229,7 +235,7 @@ impl Engine {
 
     pub(crate) fn on_promise_refused(&mut self, from: NodeId, election: u64, promised: Term) {
         let Some(current) = self.failover.election.as_mut().filter(|e| e.id == election) else { return };
-        if current.step != Step::Asking || promised <= current.term {
+        if current.step != Step::Requesting || promised <= current.term {
             return;
         }
         current.refused.insert(from);
@@ -244,7 +250,7 @@ impl Engine {
         } else {
             current.term = promised;
             current.promises.clear();
-            current.ask_at = self.now;
+            current.retry_at = self.now;
         }
     }
 
@@ -253,20 +259,20 @@ impl Engine {
         let newer = self.manifest.latest().map(|m| m.nonce);
         let Some(election) = &mut self.failover.election else { return };
         match election.step {
-            Step::Asking => {
+            Step::Requesting => {
                 let other = newer.is_some_and(|nonce| nonce != election.manifest.nonce);
-                let long = now.saturating_sub(election.started) >= GIVE_UP;
+                let long = now.saturating_sub(election.started) >= ELECTION_TIMEOUT;
                 if let Some(lost) = &election.recover
-                    && now.saturating_sub(election.started) >= GIVE_UP_RECOVER
+                    && now.saturating_sub(election.started) >= RECOVERY_TIMEOUT
                 {
-                    let needed = election.manifest.waited_for();
+                    let needed = election.manifest.election_participants();
                     let left = needed.filter(|v| !lost.contains(v) && promise_of(&election.promises, v).is_none());
                     let silent: BTreeSet<_> = left.map(|v| v.node_id.to_string()).collect();
-                    return self.decline_recovery(format!(
+                    return self.reject_recovery(format!(
                         "of the voters not declared lost, {} did not respond within {} s: restart them, or declare \
                          them lost too",
                         silent.into_iter().collect::<Vec<_>>().join(", "),
-                        GIVE_UP_RECOVER / 1_000
+                        RECOVERY_TIMEOUT / 1_000
                     ));
                 }
                 if election.recover.is_none() && (other || long) {
@@ -287,11 +293,11 @@ impl Engine {
                     self.manifest.refresh(self.now, &mut self.outbox);
                     return;
                 }
-                if now >= election.ask_at {
-                    election.ask_at = now + ASK_AGAIN;
+                if now >= election.retry_at {
+                    election.retry_at = now + REQUEST_RETRY;
                     let (id, term) = (election.id, election.term);
                     let open: Vec<NodeId> =
-                        election.asked.iter().filter(|n| !election.promises.contains_key(*n)).cloned().collect();
+                        election.requested.iter().filter(|n| !election.promises.contains_key(*n)).cloned().collect();
                     for node in open {
                         self.outbox.send(&node, Message::PromiseAsk { election: id, term });
                     }
@@ -305,119 +311,10 @@ impl Engine {
 
     /// Picks the Primary once there are enough promises and the grace period for more has passed.
     fn elect(&mut self) {
-        let now = self.now;
-        let (index_only, any_one, one_less) =
-            (mutant!(self, PickByIndexOnly), mutant!(self, PickAnyPromiser), mutant!(self, ElectionQuorumMinusOne));
-        let by_name = mutant!(self, IgnoreIncarnation);
-        let (comes_back, forgets_kept) = (mutant!(self, GivenUpComesBack), mutant!(self, KeptForgotten));
-        let (release_stays, nobody_elects) = (mutant!(self, ReleasedLeaseUsed), mutant!(self, NobodyElects));
-        let me = self.config.me.node_id.clone();
         let Some(election) = &mut self.failover.election else { return };
-        if election.step != Step::Asking {
-            return;
+        if let Some(new) = election.decide(self.now, &self.config.me.node_id, &self.failover.peers, self.mutant) {
+            self.swap_election(new);
         }
-        let manifest = &election.manifest;
-        let rule = manifest.rule();
-        let stuck = nobody_elects && manifest.voters.is_empty();
-        let everybody = rule.election == 0 && !stuck || election.recover.is_some();
-        // R11: a vote belongs to the incarnation that the manifest names.
-        let is_lost = |v: &Voter| election.recover.as_ref().is_some_and(|lost| lost.contains(v));
-        let votes = |p: &Promise| {
-            everybody && !is_lost(&p.process.voter())
-                || manifest.names(&p.process.voter())
-                || by_name && manifest.voters.iter().any(|v| v.node_id == p.process.node_id)
-        };
-        let eligible: Vec<&Promise> = election.promises.values().filter(|p| votes(p)).collect();
-        let needed = if one_less { rule.election.saturating_sub(1) } else { rule.election }.max(1);
-        let needed = match &election.recover {
-            None => needed,
-            // R12: a recovery needs a promise from every voter that was not declared lost.
-            Some(_) => {
-                let all =
-                    manifest.voters.iter().filter(|v| !is_lost(v)).all(|v| promise_of(&election.promises, v).is_some());
-                if all { 1 } else { usize::MAX }
-            }
-        };
-        // R12: the log that an earlier recovery kept may exist only on this node, which need not be a voter.
-        let keeper = manifest.kept.as_ref().filter(|v| !is_lost(v) && !forgets_kept);
-        let keeper = match keeper.map(|v| promise_of(&election.promises, v)) {
-            Some(None) => return,
-            promise => promise.flatten(),
-        };
-        if eligible.len() < needed {
-            return;
-        }
-        let since = *election.enough_since.get_or_insert(now);
-        let grace = match &election.recover {
-            Some(_) => GRACE_RECOVER,
-            None if everybody => GRACE_ALL,
-            None => GRACE,
-        };
-        let open = election.asked.iter().any(|n| {
-            !election.promises.contains_key(n) && !election.refused.contains(n) && !self.failover.peers.is_down(n)
-        });
-        if open && now.saturating_sub(since) < grace {
-            return;
-        }
-        // Any election quorum is safe, so leave out undesirable candidates as long as the rest still form one.
-        let reaches = |p: &&Promise| p.store_age.is_some_and(|age| age <= crate::health::STORE_LOST);
-        let avoided = |p: &&Promise| election.avoid.as_ref() == Some(&p.process.node_id);
-        let mut among = eligible.clone();
-        let narrowed: [Vec<&Promise>; 3] = [
-            eligible.iter().filter(|p| !avoided(p) && !p.stopping && reaches(p)).copied().collect(),
-            eligible.iter().filter(|p| !avoided(p) && !p.stopping).copied().collect(),
-            eligible.iter().filter(|p| !avoided(p)).copied().collect(),
-        ];
-        if election.recover.is_none()
-            && let Some(narrow) = narrowed.into_iter().find(|n| n.len() >= needed)
-        {
-            among = narrow;
-        }
-        // R12: entries that an earlier recovery discarded do not count when logs are ranked.
-        let given_up = election.manifest.recovered.filter(|_| !comes_back);
-        let kept = |end: Run| given_up.map_or(end, |recovered| recovered.kept_of(end));
-        if let Some(keeper) = keeper {
-            let least = kept(keeper.end);
-            // Every term between the kept log's last term and the recovery's term was discarded entirely.
-            let given_up = |end: Run| given_up.is_some_and(|r| end.term < r.term) && end.term != least.term;
-            let at_least = |end: Run| (end.term, end.last_index) >= (least.term, least.last_index);
-            among.retain(|p| !given_up(p.end) && at_least(kept(p.end)));
-            among.push(keeper);
-        }
-        // The greatest (last entry's term, last index) wins. Ties go to a node that is not stopping, is not to be
-        // avoided, is the requested one, reaches the bucket, has built its state (writes would wait for that), and is
-        // not the Elector, in that order.
-        let rank = |p: &&Promise| {
-            let wished = election.prefer.as_ref() == Some(&p.process.node_id);
-            let end = kept(p.end);
-            let end = if index_only { Run { term: Term(0), ..end } } else { end };
-            let end = if any_one { Run::default() } else { end };
-            (
-                (end.term, end.last_index),
-                (!p.stopping, !avoided(p), wished, reaches(p), !p.building, p.process.node_id != me),
-                std::cmp::Reverse(p.process.node_id.clone()),
-            )
-        };
-        let Some(best) = among.into_iter().max_by_key(rank).cloned() else { return };
-        let recovered = Recovered { term: election.term, index: kept(best.end).last_index };
-        let mut new = election.manifest.clone();
-        new.term = election.term;
-        new.previous = Some(new.primary.clone());
-        // R9: keep a lease release only if it is from the term that ends here. An older one says nothing about later
-        // leases: its process may be elected again, and exit before it has waited them out.
-        new.released = new.released.filter(|session| *session == new.primary.session || release_stays);
-        new.primary = best.process.clone();
-        new.config_version += 1;
-        if let Some(lost) = &election.recover {
-            // R12: this is the only swap that may change the term and the voters together.
-            new.voters.retain(|v| !lost.contains(v));
-            if new.voters.is_empty() {
-                new.voters.push(best.process.voter());
-            }
-            new.recovered = Some(recovered);
-            new.kept = Some(best.process.voter());
-        }
-        self.swap_election(new);
     }
 
     fn swap_election(&mut self, mut new: Manifest) {
@@ -447,7 +344,7 @@ impl Engine {
             return self.elected();
         }
         // The swap was lost or its outcome is unknown. A read shows whose write took effect.
-        election.unclear |= result == StoreResult::Unknown;
+        election.outcome_was_unknown |= result == StoreResult::Unknown;
         self.read_election();
     }
 
@@ -483,13 +380,13 @@ impl Engine {
                     Some(_) if went_on => {
                         self.outbox.report(Report::Declined(format!("the cluster has moved past term {term}")))
                     }
-                    Some(lost) => self.begin_election(RECOVERS, None, None, Some(lost)),
+                    Some(lost) => self.begin_election(RECOVERY_REASON, None, None, Some(lost)),
                     None => {}
                 }
             }
             StoreResult::Manifest(None) => {
                 self.failover.end_election(ElectionEnd::Overtaken, "the manifest no longer exists", &mut self.outbox);
-                self.no_manifest();
+                self.on_manifest_absent();
             }
             _ => election.step = Step::ReadAt(now + RETRY),
         }
@@ -498,7 +395,7 @@ impl Engine {
     fn elected(&mut self) {
         let Some(election) = self.failover.end_election(ElectionEnd::Won, "", &mut self.outbox) else { return };
         let Some(new) = election.new else { return };
-        if election.unclear {
+        if election.outcome_was_unknown {
             self.outbox.report(Report::LateSwap);
         }
         let (term, primary) = (new.term, new.primary.clone());
@@ -522,8 +419,8 @@ impl Engine {
 
     pub(crate) fn lose_quorum(&mut self, needed: usize, answered: Vec<NodeId>) {
         let Some(manifest) = self.manifest.latest() else { return };
-        let asked: BTreeSet<&NodeId> = manifest.waited_for().map(|v| &v.node_id).collect();
-        let missing: Vec<NodeId> = asked.into_iter().filter(|n| !answered.contains(n)).cloned().collect();
+        let requested: BTreeSet<&NodeId> = manifest.election_participants().map(|v| &v.node_id).collect();
+        let missing: Vec<NodeId> = requested.into_iter().filter(|n| !answered.contains(n)).cloned().collect();
         let lost = QuorumLost { needed, answered, missing };
         if self.failover.quorum_lost.as_ref() != Some(&lost) {
             self.failover.quorum_lost = Some(lost.clone());
@@ -538,19 +435,19 @@ impl Engine {
     /// Handles an operator's declaration that these voters are permanently lost. Any node may run the recovery, and two
     /// concurrent ones are safe.
     pub(crate) fn on_recover(&mut self, lost: Vec<NodeId>) {
-        match self.why_not_recover(&lost) {
+        match self.recovery_rejection(&lost) {
             Some(why) if !mutant!(self, RecoverByTimer) => self.outbox.report(Report::Declined(why)),
             _ => {
-                let voters = self.manifest.latest().into_iter().flat_map(|m| m.waited_for());
+                let voters = self.manifest.latest().into_iter().flat_map(|m| m.election_participants());
                 let lost = voters.filter(|v| lost.contains(&v.node_id)).cloned().collect();
-                self.begin_election(RECOVERS, None, None, Some(lost));
+                self.begin_election(RECOVERY_REASON, None, None, Some(lost));
             }
         }
     }
 
     /// The reason to reject a recovery, judging by what is known now. A later promise from a lost voter also rejects
     /// it.
-    fn why_not_recover(&self, lost: &[NodeId]) -> Option<String> {
+    fn recovery_rejection(&self, lost: &[NodeId]) -> Option<String> {
         let Some(manifest) = self.manifest.latest() else {
             return Some("the manifest has not been read yet".to_string());
         };
@@ -558,11 +455,11 @@ impl Engine {
             let primary = &manifest.primary.node_id;
             return Some(format!("the cluster is running with Primary {primary}: there is nothing to recover"));
         }
-        let given_up: Vec<&Voter> = manifest.waited_for().filter(|v| lost.contains(&v.node_id)).collect();
+        let given_up: Vec<&Voter> = manifest.election_participants().filter(|v| lost.contains(&v.node_id)).collect();
         if given_up.is_empty() {
             return Some("none of the nodes named is a voter".to_string());
         }
-        let alive = self.failover.peers.healthy(self.now, self.config.silence());
+        let alive = self.failover.peers.healthy(self.now, self.config.heartbeat_timeout());
         let runs = |v: &&&Voter| self.nodes.get(&v.node_id).is_some_and(|n| n.incarnation == v.incarnation);
         if given_up.contains(&&self.config.me.voter()) {
             return Some("this node is among those declared lost".to_string());
@@ -571,7 +468,7 @@ impl Engine {
         there.map(|v| format!("node {} responds with the database that holds its vote: it is not lost", v.node_id))
     }
 
-    fn decline_recovery(&mut self, why: String) {
+    fn reject_recovery(&mut self, why: String) {
         self.failover.end_election(ElectionEnd::Declined, "the recovery was rejected", &mut self.outbox);
         self.outbox.report(Report::Declined(why));
         // The promises already given may bind a Primary, which then needs a regular election.
@@ -580,10 +477,10 @@ impl Engine {
 
     // ---- leadership transfer requests ----
 
-    pub(crate) fn on_hand_over_wish(&mut self, from: NodeId, term: Term, to: Option<NodeId>, reason: HandOverReason) {
+    pub(crate) fn on_transfer_request(&mut self, from: NodeId, term: Term, to: Option<NodeId>, reason: TransferReason) {
         // A successor needs no lock, as two Electors are safe. This saves a bucket request, because it need not read
         // its own swap (R1).
-        let is_successor = reason == HandOverReason::Planned
+        let is_successor = reason == TransferReason::Planned
             && to.as_ref() == Some(&self.config.me.node_id)
             && self.has_level_2()
             && !self.witness.unregistered;
@@ -605,25 +502,25 @@ impl Engine {
         }
         // This node must be able to swap the manifest. Otherwise the promises would bind the Primary without electing a
         // successor.
-        let fresh = |age: Option<u64>| age.is_some_and(|age| age <= crate::health::STORE_LOST);
+        let fresh = |age: Option<u64>| age.is_some_and(|age| age <= crate::election::health::STORE_TIMEOUT);
         let writes = self.store.wrote_recently(self.now);
         match reason {
-            HandOverReason::Planned if writes || is_successor && !is_write_expected && !self.store.is_failing() => {
+            TransferReason::Planned if writes || is_successor && !is_write_expected && !self.store.is_failing() => {
                 self.start_election("the Primary is transferring leadership", to, Some(from));
                 if is_successor {
                     self.outbox.push(Command::ListAhead);
                 }
             }
             // The Primary repeats its request, and resumes writes if the transfer times out.
-            HandOverReason::Planned => {}
-            HandOverReason::Refused => self.start_election("an election was left incomplete", None, None),
-            HandOverReason::StoreUnreachable => {
+            TransferReason::Planned => {}
+            TransferReason::Refused => self.start_election("an election was left incomplete", None, None),
+            TransferReason::StoreUnreachable => {
                 // Only if another voter reaches object storage, and this node can write to it.
                 let others = manifest.voters.iter().filter(|v| v.node_id != from);
                 let reaches = others.into_iter().any(|v| {
                     v.node_id == self.config.me.node_id && fresh(self.store.age(self.now))
                         || self.failover.peers.report_of(&v.node_id).is_some_and(|(report, at)| {
-                            fresh(report.store_age) && self.now.saturating_sub(*at) <= self.config.silence()
+                            fresh(report.store_age) && self.now.saturating_sub(*at) <= self.config.heartbeat_timeout()
                         })
                 });
                 // After an outage for all nodes, the bucket may respond here just before it responds to the Primary.
@@ -636,18 +533,18 @@ impl Engine {
     }
 
     /// Requests an election if this Primary is blocked by a later promise or cannot reach object storage (section 4).
-    pub(crate) fn wish_for_another(&mut self) {
-        if self.lifecycle.hand_over.as_ref().is_some_and(|transfer| transfer.direct) {
+    pub(crate) fn request_transfer_if_needed(&mut self) {
+        if self.lifecycle.transfer.as_ref().is_some_and(|transfer| transfer.direct) {
             return; // The Elector does not know of the successor's election, and would start another.
         }
         let now = self.now;
-        let bound = self.is_bound();
+        let bound = self.promised_later_term();
         let (left, kept) = (mutant!(self, HalfElectionLeft), mutant!(self, StoreLossKept));
         let interval = self.config.settings.heartbeat_interval;
         let lasts = |since: Option<Millis>, least| since.is_some_and(|at| now.saturating_sub(at) >= least);
         let Some(elector) = self.failover.lock.elector().cloned() else { return };
         let Some(primary) = &mut self.primary else { return };
-        if now < primary.next_wish {
+        if now < primary.next_transfer_request {
             return;
         }
         // If a quorum commits writes, failed uploads are no reason to transfer: a successor would have to upload the
@@ -655,17 +552,17 @@ impl Engine {
         let waits = primary.tracker.as_ref().is_some_and(|tracker| tracker.only_object_log());
         // Nor do failed uploads plus one slow request then mean that the bucket is unreachable.
         let failing_since = if waits { self.store.failing_since() } else { self.store.calls_failing_since() };
-        let failing = lasts(failing_since, crate::health::STORE_LOST)
-            || waits && lasts(primary.uploads_failing_since, UPLOADS_LOST);
+        let failing = lasts(failing_since, crate::election::health::STORE_TIMEOUT)
+            || waits && lasts(primary.uploads_failing_since, UPLOAD_FAILURE_TIMEOUT);
         let refused = primary.refused_since.is_some_and(|at| now.saturating_sub(at) >= interval);
         let reason = if (bound || refused) && !left {
-            HandOverReason::Refused
+            TransferReason::Refused
         } else if failing && !primary.late && !kept {
-            HandOverReason::StoreUnreachable
+            TransferReason::StoreUnreachable
         } else {
             return;
         };
-        primary.next_wish = now + interval;
+        primary.next_transfer_request = now + interval;
         let term = primary.term;
         self.outbox.send(&elector, Message::HandOver { term, to: None, reason });
     }
@@ -677,7 +574,7 @@ impl Engine {
         if let Some(primary) = self.primary.as_mut().filter(|p| p.term < term) {
             if exists {
                 // Pause uploads until a manifest read settles it.
-                primary.doubted_until = now + pause;
+                primary.uploads_paused_until = now + pause;
                 self.manifest.refresh_for(self.now, term, &mut self.outbox);
             } else {
                 primary.refused_since.get_or_insert(now);
@@ -692,43 +589,13 @@ impl Engine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Settings, Start, Stored};
-    use crate::reconcile::Runs;
-    use netsy_api::ids::{Incarnation, LogIndex, Nonce, Session};
+    use crate::fixtures::{manifest, process, start};
+    use netsy_api::ids::LogIndex;
 
     /// The node that n1 elects after all three voters promise, given each one's (name, last index, is building).
     fn elected(promises: [(&str, u64, bool); 3]) -> String {
-        let process = |name: &str| ProcessId {
-            node_id: NodeId::new(name).expect("valid"),
-            incarnation: Incarnation(1),
-            session: Session(1),
-        };
-        let start = Start {
-            cluster_id: "c".into(),
-            me: process("n1"),
-            address: String::new(),
-            settings: Settings::default(),
-            stored: Stored { promised: Term(0), runs: Runs::default(), visible: LogIndex(0), led: None },
-            seed: 1,
-            nodes: vec![],
-        };
-        let mut engine = Engine::new(1_000, start);
-        let manifest = Manifest {
-            cluster_id: "c".into(),
-            term: Term(1),
-            primary: process("gone"),
-            previous: None,
-            released: None,
-            voters: promises.iter().map(|(name, ..)| process(name).voter()).collect(),
-            quorum: -1,
-            copies_min: 2,
-            read_lease: None,
-            config_version: 1,
-            nonce: Nonce(1),
-            members: BTreeMap::new(),
-            recovered: None,
-            kept: None,
-        };
+        let mut engine = Engine::new(1_000, start("n1"));
+        let manifest = manifest(&promises.map(|(name, ..)| name), -1);
         engine.manifest.update(engine.now, manifest, &engine.config.settings, &mut engine.outbox);
         engine.start_election("a test", None, None);
         let (id, term) = engine.failover.election.as_ref().map(|e| (e.id, e.term)).expect("it began");

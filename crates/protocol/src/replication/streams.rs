@@ -5,9 +5,11 @@ use crate::config::Millis;
 use crate::engine::Engine;
 use crate::event::StreamId;
 use crate::manifest::ProcessId;
-use crate::message::{Alive, Beat, Hello, Message, Receipt, ToReplica, Welcome};
+use crate::message::{Hello, Message, PrimaryHeartbeat, Receipt, ReplicaHeartbeat, ToReplica, Welcome};
 use crate::mutant::mutant;
+use crate::outbox::Outbox;
 use crate::reconcile::with_object_log;
+use crate::replication::primary::Primary;
 use crate::witness::WitnessMessage;
 use netsy_api::ids::{LogIndex, Revision};
 
@@ -19,7 +21,7 @@ const STREAMS_MAX: usize = 256;
 pub(crate) struct Replica {
     pub(crate) process: ProcessId,
     /// Its durable index, according to its receipts.
-    pub(crate) held: LogIndex,
+    pub(crate) durable: LogIndex,
     pub(crate) last_heard: Millis,
     pub(crate) stopping: bool,
     pub(crate) watch_lowest: Option<Revision>,
@@ -27,6 +29,27 @@ pub(crate) struct Replica {
     pub(crate) no_snapshots: bool,
     /// Its state is still being built, so writes would wait if it became Primary.
     pub(crate) building: bool,
+}
+
+impl Primary {
+    pub(crate) fn drop_silent_replicas(&mut self, now: Millis, timeout: Millis, outbox: &mut Outbox) {
+        self.streams.retain(|stream, replica| {
+            let is_silent = now.saturating_sub(replica.last_heard) > timeout;
+            if is_silent {
+                outbox.push(Command::CloseStream(*stream));
+            }
+            !is_silent
+        });
+    }
+
+    pub(crate) fn on_replica_gone(&mut self, stream: StreamId) {
+        self.waiting_hellos.remove(&stream);
+        if let Some(replica) = self.streams.remove(&stream)
+            && let Some(tracker) = &mut self.tracker
+        {
+            tracker.forget(&replica.process.voter());
+        }
+    }
 }
 
 impl Engine {
@@ -55,7 +78,7 @@ impl Engine {
         self.welcome(stream, hello);
     }
 
-    pub(crate) fn answer_waiting_hellos(&mut self) {
+    pub(crate) fn welcome_waiting_replicas(&mut self) {
         let Some(primary) = &mut self.primary else { return };
         for (stream, hello) in std::mem::take(&mut primary.waiting_hellos) {
             self.welcome(stream, hello);
@@ -80,7 +103,7 @@ impl Engine {
         let Some(primary) = &mut self.primary else { return };
         let voter = hello.process.voter();
         // R11: a database that holds less than it acknowledged has lost data, and must not keep its incarnation.
-        let seen = primary.tracker.as_ref().and_then(|t| t.held_by(&voter)).unwrap_or_default();
+        let seen = primary.tracker.as_ref().and_then(|t| t.durable_index_of(&voter)).unwrap_or_default();
         if common < seen && !mutant!(self, IgnoreIncarnation) {
             // A Hello that was delayed can arrive after the same process has sent receipts on a newer stream.
             let forgetful = primary.receipts_from.get(&voter.node_id) != Some(&hello.process.session);
@@ -129,7 +152,7 @@ impl Engine {
             stream,
             Replica {
                 process: hello.process,
-                held: LogIndex(0),
+                durable: LogIndex(0),
                 last_heard: now,
                 stopping: hello.stopping,
                 watch_lowest: None,
@@ -145,8 +168,8 @@ impl Engine {
 
     /// The Primary's current heartbeat for `stream`. The driver sends it when the commit index advances and there are
     /// no entries to send.
-    pub fn beat(&self, stream: StreamId) -> Beat {
-        Beat {
+    pub fn beat(&self, stream: StreamId) -> PrimaryHeartbeat {
+        PrimaryHeartbeat {
             term: self.primary.as_ref().map(|p| p.term).unwrap_or_default(),
             commit: self.committed(),
             store_age: self.store.age(self.now),
@@ -155,8 +178,8 @@ impl Engine {
         }
     }
 
-    pub(crate) fn beat_replicas(&mut self) {
-        self.choose_snapshot_maker();
+    pub(crate) fn send_replica_heartbeats(&mut self) {
+        self.choose_snapshot_writer();
         let streams: Vec<StreamId> = self.primary.iter().flat_map(|p| p.streams.keys().copied()).collect();
         for stream in streams {
             let beat = self.beat(stream);
@@ -175,33 +198,7 @@ impl Engine {
         }
     }
 
-    pub(crate) fn drop_silent_replicas(&mut self) {
-        let (now, silence) = (self.now, self.config.silence() * 2);
-        let Some(primary) = &mut self.primary else { return };
-        let silent: Vec<StreamId> = primary
-            .streams
-            .iter()
-            .filter(|(_, replica)| now.saturating_sub(replica.last_heard) > silence)
-            .map(|(id, _)| *id)
-            .collect();
-        for stream in silent {
-            primary.streams.remove(&stream);
-            self.outbox.push(Command::CloseStream(stream));
-        }
-    }
-
-    pub(crate) fn on_replica_gone(&mut self, stream: StreamId) {
-        if let Some(primary) = &mut self.primary {
-            primary.waiting_hellos.remove(&stream);
-            if let Some(replica) = primary.streams.remove(&stream)
-                && let Some(tracker) = &mut primary.tracker
-            {
-                tracker.forget(&replica.process.voter());
-            }
-        }
-    }
-
-    pub(crate) fn on_alive(&mut self, stream: StreamId, alive: Alive) {
+    pub(crate) fn on_alive(&mut self, stream: StreamId, alive: ReplicaHeartbeat) {
         let now = self.now;
         let Some(primary) = &mut self.primary else { return };
         let Some(replica) = primary.streams.get_mut(&stream) else { return };
@@ -210,7 +207,7 @@ impl Engine {
         (replica.watch_lowest, replica.watch_floor) = (alive.watch_lowest, alive.watch_floor);
         (replica.no_snapshots, replica.building) = (alive.no_snapshots, alive.building);
         primary.voter_heard.insert(replica.process.voter(), now);
-        self.floor_may_go_on();
+        self.advance_floor();
     }
 
     /// Records a replica's durable index, verified against this term's Primary (R5).
@@ -226,10 +223,10 @@ impl Engine {
             return;
         }
         replica.last_heard = now;
-        if replica.held == LogIndex(0) {
+        if replica.durable == LogIndex(0) {
             primary.receipts_from.insert(replica.process.node_id.clone(), replica.process.session);
         }
-        replica.held = replica.held.max(receipt.held);
+        replica.durable = replica.durable.max(receipt.held);
         self.count_receipts(stream);
     }
 
@@ -237,7 +234,7 @@ impl Engine {
         let (now, ignore) = (self.now, mutant!(self, IgnoreIncarnation));
         let Some(primary) = &mut self.primary else { return };
         let Some(replica) = primary.streams.get(&stream) else { return };
-        let (mut voter, held) = (replica.process.voter(), replica.held);
+        let (mut voter, held) = (replica.process.voter(), replica.durable);
         if !primary.stamped.admit_receipt(&replica.process, held) {
             return;
         }
@@ -250,14 +247,14 @@ impl Engine {
                 primary.voter_heard.insert(voter.clone(), now);
             }
         }
-        let committed = primary.tracker.as_mut().and_then(|tracker| tracker.held(&voter, held));
+        let committed = primary.tracker.as_mut().and_then(|tracker| tracker.record_durable(&voter, held));
         if let Some(committed) = committed {
             self.on_committed(committed);
         } else if self.primary.as_ref().is_some_and(|p| p.change.is_some()) {
-            self.change_may_go_on();
+            self.advance_change();
         }
-        if self.lifecycle.hand_over.is_some() {
-            self.hand_over_may_go_on();
+        if self.lifecycle.transfer.is_some() {
+            self.advance_transfer();
         }
     }
 }

@@ -1,14 +1,19 @@
 //! Following a Primary (R7, R8) and loading the object log (section 5).
 
 use crate::command::{Command, StoreCall};
+use crate::commit::receipt_index;
 use crate::config::Millis;
 use crate::engine::Engine;
 use crate::event::{CallId, LogPiece, StoreResult, StreamId};
 use crate::manifest::{Manifest, ProcessId, Recovered};
-use crate::message::{Alive, Append, Beat, Hello, Message, Receipt, ToPrimary, ToReplica, Welcome};
+use crate::message::{
+    Append, Hello, Message, PrimaryHeartbeat, Receipt, ReplicaHeartbeat, ToPrimary, ToReplica, Welcome,
+};
 use crate::mutant::mutant;
-use crate::outbox::Purpose;
+use crate::outbox::{Outbox, Purpose};
+use crate::random::Random;
 use crate::reconcile::{Run, Runs, with_object_log};
+use crate::replication::truncation;
 use netsy_api::ids::{LogIndex, Term};
 use std::ops::RangeInclusive;
 
@@ -36,12 +41,12 @@ pub(crate) struct Follower {
     pub(crate) target: Option<(Term, ProcessId)>,
     pub(crate) stream: Option<Stream>,
     pub(crate) retry_at: Millis,
-    pub(crate) pause: Millis,
+    pub(crate) backoff: Millis,
     /// The log through this index matches that of the Primary of `verified_term`.
     pub(crate) verified: LogIndex,
     pub(crate) verified_term: Term,
     /// The commit index that the Primary of `verified_term` reported.
-    pub(crate) told_commit: LogIndex,
+    pub(crate) primary_commit: LogIndex,
     /// The index in the last receipt sent on this stream.
     receipted: LogIndex,
     /// The time since the Primary last reached object storage, and when that was reported.
@@ -63,8 +68,35 @@ pub(crate) struct Follower {
     lost_commits: Option<RangeInclusive<LogIndex>>,
 }
 
+impl Follower {
+    /// Stops following a Primary of a term below `term`, which is now promised or known to exist.
+    pub(crate) fn leave_old_primary(&mut self, term: Term, outbox: &mut Outbox) {
+        if let Some(stream) = self.stream.take_if(|s| s.term < term) {
+            outbox.push(Command::CloseStream(stream.id));
+            let exists = self.target.as_ref().is_some_and(|(known, _)| *known >= term);
+            outbox.send(&stream.primary.node_id, Message::HigherTerm { term, exists });
+        }
+    }
+
+    pub(crate) fn stop(&mut self, outbox: &mut Outbox) {
+        if let Some(stream) = self.stream.take() {
+            outbox.push(Command::CloseStream(stream.id));
+        }
+        if let Some(call) = self.load.take() {
+            outbox.abandon(call);
+        }
+        self.load_wanted = false;
+    }
+
+    fn back_off(&mut self, now: Millis, random: &mut Random) {
+        self.backoff = (self.backoff * 2).clamp(RETRY_FIRST, RETRY_MAX);
+        self.retry_at = now + self.backoff + random.below(RETRY.min(self.backoff));
+    }
+}
+
 impl Engine {
     /// After [`Command::Halt`]: the committed entries that this node has and the cluster's log lacks (R7).
+    /// `None` if the engine halted for another reason.
     pub fn lost_commits(&self) -> Option<RangeInclusive<LogIndex>> {
         self.follower.lost_commits.clone()
     }
@@ -73,17 +105,11 @@ impl Engine {
     pub(crate) fn hears(&self, term: Term) -> bool {
         self.follower.stream.as_ref().is_some_and(|s| {
             let broken = self.failover.peers.is_down(&s.primary.node_id);
-            s.welcomed && s.term == term && !broken && self.now.saturating_sub(s.last_heard) <= self.config.silence()
+            s.welcomed
+                && s.term == term
+                && !broken
+                && self.now.saturating_sub(s.last_heard) <= self.config.heartbeat_timeout()
         })
-    }
-
-    /// Stops following a Primary of a term below `term`, which is now promised or known to exist.
-    pub(crate) fn leave_old_primary(&mut self, term: Term) {
-        if let Some(stream) = self.follower.stream.take_if(|s| s.term < term) {
-            self.outbox.push(Command::CloseStream(stream.id));
-            let exists = self.follower.target.as_ref().is_some_and(|(known, _)| *known >= term);
-            self.outbox.send(&stream.primary.node_id, Message::HigherTerm { term, exists });
-        }
     }
 
     fn close_stream(&mut self, pause: Millis) {
@@ -95,7 +121,7 @@ impl Engine {
 
     pub(crate) fn tick_follower(&mut self) {
         if let Some(stream) = &self.follower.stream
-            && self.now.saturating_sub(stream.last_heard) > self.config.silence()
+            && self.now.saturating_sub(stream.last_heard) > self.config.heartbeat_timeout()
         {
             self.close_stream(RETRY);
         }
@@ -111,7 +137,7 @@ impl Engine {
     pub(crate) fn send_alive(&mut self) {
         self.follower.next_alive = self.now + self.config.settings.heartbeat_interval;
         let Some(stream) = self.follower.stream.as_ref().filter(|s| s.welcomed) else { return };
-        let alive = Alive {
+        let alive = ReplicaHeartbeat {
             watch_lowest: self.watches.lowest(),
             watch_floor: self.watches.floor(),
             stopping: self.lifecycle.is_stopping(),
@@ -159,14 +185,11 @@ impl Engine {
     pub(crate) fn on_stream_closed(&mut self, stream: StreamId) {
         if self.follower.stream.as_ref().is_some_and(|s| s.id == stream) {
             self.follower.stream = None;
-            self.back_off();
+            self.follower.back_off(self.now, &mut self.random);
         }
-        self.on_replica_gone(stream);
-    }
-
-    fn back_off(&mut self) {
-        self.follower.pause = (self.follower.pause * 2).clamp(RETRY_FIRST, RETRY_MAX);
-        self.follower.retry_at = self.now + self.follower.pause + self.random.below(RETRY.min(self.follower.pause));
+        if let Some(primary) = &mut self.primary {
+            primary.on_replica_gone(stream);
+        }
     }
 
     pub(crate) fn on_frame(&mut self, stream: StreamId, frame: ToReplica) {
@@ -188,7 +211,7 @@ impl Engine {
             ToReplica::Refused { higher, .. } => {
                 let known = current.term;
                 self.close_stream(0);
-                self.back_off();
+                self.follower.back_off(self.now, &mut self.random);
                 if let Some(higher) = higher.filter(|higher| *higher > known) {
                     self.manifest.refresh_for(self.now, higher, &mut self.outbox);
                 }
@@ -220,32 +243,23 @@ impl Engine {
         if !ours || !self.accepts(welcome.term) {
             return self.close_stream(RETRY);
         }
-        (self.follower.pause, self.follower.loaded) = (0, false);
+        (self.follower.backoff, self.follower.loaded) = (0, false);
         self.follower.recovered = welcome.recovered;
         let Welcome { term, common, end, commit, .. } = welcome;
         if mutant!(self, CommitUnverified) {
             let shown = commit.min(self.log.durable());
-            self.show(shown);
+            self.apply(shown);
         }
         let own_end = self.log.end().last_index;
         if common > own_end || common > end.last_index {
             return self.close_stream(RETRY_MAX); // It does not match the log in the Hello.
         }
-        let cut = if mutant!(self, ReconcileAlwaysTruncates) {
-            (own_end > common).then_some(common)
-        } else if common < end.last_index {
-            // R7: truncate from the first conflicting index. An entry of the Primary's own term never conflicts.
-            (own_end > common).then_some(common)
-        } else {
-            // R7: past the Primary's declared end, truncate only entries of an earlier term.
-            let first = self.log.runs().term_at(common.next());
-            first.is_some_and(|first| first < term).then_some(common)
-        };
-        if let Some(after) = cut {
+        if let Some(after) = truncation::against_primary(self.log.runs(), term, common, end.last_index, self.mutant) {
+            // R7: an entry of the Primary's own term never conflicts.
             if self.log.runs().term_at(after.next()).is_some_and(|t| t >= term) {
                 return self.close_stream(RETRY_MAX);
             }
-            if !self.cut(after, term) {
+            if !self.truncate(after, term) {
                 return;
             }
         }
@@ -255,28 +269,28 @@ impl Engine {
         self.failover.peers.up(&stream.primary.node_id);
         self.follower.verified = common;
         self.follower.verified_term = term;
-        self.follower.told_commit = commit;
+        self.follower.primary_commit = commit;
         self.follower.snapshots = false;
         self.follower.receipted = LogIndex(0);
         self.send_alive();
         self.request_stamp();
         self.send_receipt();
-        self.show_told();
-        self.reads_visible();
-        self.ask_read_index();
+        self.apply_committed();
+        self.release_reads();
+        self.request_read_index();
     }
 
     /// Truncates the log after `after`, where it conflicts with the log of term `told` (R7).
     ///
     /// Returns false, and deletes nothing, if an applied entry is affected. The node then halts or rebuilds, or first
     /// reads the manifest of that term.
-    pub(crate) fn cut(&mut self, after: LogIndex, told: Term) -> bool {
-        let visible = self.log.visible();
-        if after < visible {
+    pub(crate) fn truncate(&mut self, after: LogIndex, told: Term) -> bool {
+        let applied = self.log.applied();
+        if after < applied {
             let first = after.next();
             let term = self.log.runs().term_at(first).unwrap_or_default();
             let text = format!(
-                "entry {first} of term {term} was applied as committed (up to {visible}), but is not in the \
+                "entry {first} of term {term} was applied as committed (up to {applied}), but is not in the \
                  cluster's current log"
             );
             let learned = self.manifest.latest();
@@ -292,7 +306,7 @@ impl Engine {
                 self.terminate();
                 self.outbox.push(Command::Rebuild(text));
             } else {
-                self.follower.lost_commits = Some(first..=visible);
+                self.follower.lost_commits = Some(first..=applied);
                 self.halt(text);
             }
             return false;
@@ -316,7 +330,7 @@ impl Engine {
         };
         if let Some(after) = merge.truncate_after {
             let conflicting = self.log.runs().term_at(after.next());
-            if conflicting.is_none_or(|t| t >= append.term) || !self.cut(after, append.term) {
+            if conflicting.is_none_or(|t| t >= append.term) || !self.truncate(after, append.term) {
                 return self.close_stream(RETRY);
             }
         }
@@ -329,54 +343,50 @@ impl Engine {
             }
         }
         self.follower.verified = self.follower.verified.max(append.last().last_index);
-        self.follower.told_commit = self.follower.told_commit.max(append.commit);
+        self.follower.primary_commit = self.follower.primary_commit.max(append.commit);
         self.send_receipt();
-        self.show_told();
+        self.apply_committed();
     }
 
     fn truncate_for_old_message(&mut self, append: &Append) {
         let end = append.last().last_index;
-        if self.log.promised() == append.term && end < self.log.end().last_index && end >= self.log.visible() {
-            self.cut(end, append.term);
+        if self.log.promised() == append.term && end < self.log.end().last_index && end >= self.log.applied() {
+            self.truncate(end, append.term);
         }
     }
 
-    fn on_primary_beat(&mut self, beat: Beat) {
+    fn on_primary_beat(&mut self, beat: PrimaryHeartbeat) {
         let following = self.follower.stream.as_ref().is_some_and(|s| s.welcomed && s.term == beat.term);
         if !following || self.log.promised() > beat.term {
             return;
         }
-        self.follower.told_commit = self.follower.told_commit.max(beat.commit);
+        self.follower.primary_commit = self.follower.primary_commit.max(beat.commit);
         self.follower.snapshots = beat.snapshots;
         self.follower.primary_store = beat.store_age.map(|age| (age, self.now));
-        self.show_told();
+        self.apply_committed();
         self.watches.on_announced(beat.watch_floor, &mut self.outbox);
     }
 
     /// Applies the entries that the Primary reported as committed, as far as they are verified and durable here (R8).
-    pub(crate) fn show_told(&mut self) {
+    pub(crate) fn apply_committed(&mut self) {
         if self.primary.is_none() {
-            let index = self.follower.told_commit.min(self.follower.verified).min(self.log.durable());
-            self.show(index);
+            let index = self.follower.primary_commit.min(self.follower.verified).min(self.log.durable());
+            self.apply(index);
         }
     }
 
-    pub(crate) fn show(&mut self, index: LogIndex) {
-        if self.log.show(index) {
+    pub(crate) fn apply(&mut self, index: LogIndex) {
+        if self.log.apply(index) {
             self.outbox.push(Command::Show(index));
-            self.reads_visible();
+            self.release_reads();
         }
     }
 
     /// Sends the durable, verified index to the Primary (R5) if it has advanced.
     pub(crate) fn send_receipt(&mut self) {
-        self.show_told();
+        self.apply_committed();
         let Some(stream) = self.follower.stream.as_ref().filter(|s| s.welcomed) else { return };
-        let held = if mutant!(self, AckBeforeSync) {
-            self.follower.verified
-        } else {
-            self.follower.verified.min(self.log.durable())
-        };
+        let held = receipt_index(self.follower.verified, self.log.durable(), self.mutant);
         let kept = self.log.promised() <= stream.term || mutant!(self, AcceptBelowPromise);
         if held > self.follower.receipted && kept && self.witness.counts_in(stream.term) {
             let receipt = Receipt { term: stream.term, incarnation: self.config.me.incarnation, held };
@@ -411,9 +421,9 @@ impl Engine {
         };
         match taking_over {
             // R4: a chunk of a later term, or a snapshot that covers one, deposes this Primary-elect.
-            Some(_) if self.is_outrun_by(chunk_term) && !mutant!(self, SealAfterHigherTerm) => {
+            Some(_) if self.is_deposed_by(chunk_term) && !mutant!(self, SealAfterHigherTerm) => {
                 self.outbox.push(Command::Abandon(call));
-                return self.outrun(chunk_term);
+                return self.step_down_for_term(chunk_term);
             }
             Some(_) => {}
             // R2: accepting anything of a term first raises the promise to it.
@@ -421,8 +431,8 @@ impl Engine {
             None => {}
         }
         let taken = match piece {
-            LogPiece::Chunks { prev, runs, .. } => self.take_chunks(prev, &runs, chunk_term),
-            LogPiece::Snapshot { runs, .. } => self.take_snapshot(runs, chunk_term),
+            LogPiece::Chunks { prev, runs, .. } => self.merge_chunks(prev, &runs, chunk_term),
+            LogPiece::Snapshot { runs, .. } => self.install_snapshot(runs, chunk_term),
         };
         if !taken {
             // Pieces that were already read may arrive before the load is cancelled, and must be rejected too. Their
@@ -431,21 +441,17 @@ impl Engine {
             self.outbox.push(Command::Abandon(call));
         } else if mutant!(self, ReplicaAheadOfPrimary) && taking_over.is_none() {
             let end = self.log.end().last_index;
-            self.show(end);
+            self.apply(end);
         }
     }
 
     /// Reconciles the local log with the object log (R7). Truncates only from where their terms differ.
-    fn take_chunks(&mut self, prev: Run, runs: &[Run], told: Term) -> bool {
-        let Some(mut merge) = self.log.merge(prev, runs) else { return false };
-        if mutant!(self, ReconcileAlwaysTruncates) && merge.store_from.is_none() {
-            let last = runs.last().map_or(prev.last_index, |r| r.last_index);
-            if last < self.log.end().last_index && last >= self.log.visible() {
-                merge.truncate_after = Some(last);
-            }
-        }
-        if let Some(after) = merge.truncate_after
-            && !self.cut(after, told)
+    fn merge_chunks(&mut self, prev: Run, runs: &[Run], told: Term) -> bool {
+        let Some(merge) = self.log.merge(prev, runs) else { return false };
+        let end = runs.last().map_or(prev.last_index, |run| run.last_index);
+        if let Some(after) =
+            truncation::against_object_log(self.log.runs(), self.log.applied(), merge, end, self.mutant)
+            && !self.truncate(after, told)
         {
             return false;
         }
@@ -459,13 +465,13 @@ impl Engine {
         }
     }
 
-    fn take_snapshot(&mut self, runs: Runs, told: Term) -> bool {
+    fn install_snapshot(&mut self, runs: Runs, told: Term) -> bool {
         let met = with_object_log(self.log.runs(), &runs);
         if met.fetch_from.is_none() {
             return true; // The local log already covers the snapshot.
         }
-        if met.common < self.log.visible() && met.delete_from.is_some() {
-            return self.cut(met.common, told);
+        if met.common < self.log.applied() && met.delete_from.is_some() {
+            return self.truncate(met.common, told);
         }
         let op = self.log.install(runs, met.common);
         self.follower.verified = self.follower.verified.min(met.common);
@@ -483,16 +489,6 @@ impl Engine {
             _ => self.now + RETRY_MAX,
         };
         self.tick_follower();
-    }
-
-    pub(crate) fn stop_following(&mut self) {
-        if let Some(stream) = self.follower.stream.take() {
-            self.outbox.push(Command::CloseStream(stream.id));
-        }
-        if let Some(call) = self.follower.load.take() {
-            self.outbox.abandon(call);
-        }
-        self.follower.load_wanted = false;
     }
 
     pub(crate) fn on_elected(&mut self, term: Term, primary: ProcessId) {

@@ -3,24 +3,24 @@
 //! A change stays joint from its start until the outcome of its manifest swap is known.
 
 use crate::command::{Command, Report, StoreCall};
-use crate::commit::Electorate;
+use crate::commit::VoterConfig;
 use crate::config::Millis;
 use crate::engine::Engine;
 use crate::event::StoreResult;
 use crate::manifest::Manifest;
-use crate::mutant::mutant;
+use crate::mutant::{Mutant, is_mutant, mutant};
 use crate::outbox::Purpose;
-use crate::primary::Phase;
+use crate::replication::primary::Phase;
 use netsy_api::ids::{LogIndex, Nonce};
 
 /// A change whose swap has not been sent is cancelled after this long, unless the node is shutting down.
-const WAITS_MAX: Millis = 5_000;
+const CHANGE_TIMEOUT: Millis = 5_000;
 /// Delay before retrying the manifest read that determines a swap's outcome.
 const RETRY: Millis = 300;
 
 /// Manifest changes that were requested and are not in effect yet.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Wanted {
+pub(crate) struct RequestedChanges {
     pub(crate) quorum: Option<i32>,
     pub(crate) copies_min: Option<usize>,
     /// The driver wants a write even if nothing changes.
@@ -49,13 +49,33 @@ pub(crate) struct Change {
     since: Millis,
     step: Step,
     flushed: bool,
-    unclear: bool,
+    outcome_was_unknown: bool,
+}
+
+impl Change {
+    /// R10 (2): everything in the log as of step (1) must be in the object log, or durable on the new rule's quorum.
+    /// What unregistered voters acknowledged must be in the object log in any case (R11).
+    fn may_swap(
+        &self,
+        old: &Manifest,
+        uploaded: LogIndex,
+        on_new_quorum: Option<LogIndex>,
+        mutant: Option<Mutant>,
+    ) -> bool {
+        if is_mutant!(mutant, ChangeSkipsCatchUp)
+            || is_mutant!(mutant, QuorumChangeUnchecked) && self.new.voters == old.voters
+        {
+            return true;
+        }
+        uploaded >= self.target
+            || uploaded >= self.upload_target && on_new_quorum.is_some_and(|index| index >= self.target)
+    }
 }
 
 impl Engine {
     /// Starts a change, in which `apply` edits a copy of the current manifest. Returns false if none may start now.
     pub(crate) fn begin_change(&mut self, apply: impl FnOnce(&mut Manifest)) -> bool {
-        let bound = self.is_bound();
+        let bound = self.promised_later_term();
         let mut nonce = self.random.nonce();
         let target = self.log.end().last_index;
         let (now, committed) = (self.now, self.committed());
@@ -91,46 +111,40 @@ impl Engine {
             since: now,
             step,
             flushed: false,
-            unclear: false,
+            outcome_was_unknown: false,
         });
         // R9 (iii): no read lease until the change has finished. Under the new rule a successor might not wait for it.
         if !mutant!(self, LeaseDuringChange)
             && let Some(primary) = &mut self.primary
         {
-            primary.lease.ended();
+            primary.lease.invalidate();
         }
-        let electorate = self.electorate(&new);
+        let voter_config = self.voter_config(&new);
         if !mutant!(self, NoJoint)
             && let Some(tracker) = self.primary.as_mut().and_then(|p| p.tracker.as_mut())
         {
-            tracker.begin_joint(electorate);
+            tracker.begin_joint(voter_config);
         }
         self.outbox.report(Report::ChangeBegan);
-        self.ask_witnesses();
+        self.request_witnesses();
         self.update_upload_mode();
-        self.change_may_go_on();
+        self.advance_change();
         true
     }
 
     /// Whether step (2) is complete: the log as of step (1) is durable under the new rule.
-    fn change_is_held(&self) -> bool {
+    fn change_is_durable(&self) -> bool {
         let Some(primary) = &self.primary else { return false };
         let (Some(change), Some(tracker)) = (&primary.change, &primary.tracker) else {
             return primary.change.is_some() && mutant!(self, ChangeBeforeReady);
         };
-        let same_voters = change.new.voters == primary.manifest.voters;
-        if mutant!(self, ChangeSkipsCatchUp) || mutant!(self, QuorumChangeUnchecked) && same_voters {
-            return true;
-        }
-        let electorate: Electorate = self.electorate(&change.new);
-        tracker.in_object_log() >= change.target
-            || tracker.in_object_log() >= change.upload_target
-                && tracker.counted_by(&electorate).is_some_and(|counted| counted >= change.target)
+        let on_new_quorum = tracker.quorum_index_of(&self.voter_config(&change.new));
+        change.may_swap(&primary.manifest, tracker.in_object_log(), on_new_quorum, self.mutant)
     }
 
-    pub(crate) fn change_may_go_on(&mut self) {
+    pub(crate) fn advance_change(&mut self) {
         let waiting = self.primary.as_ref().and_then(|p| p.change.as_ref()).is_some_and(|c| c.step == Step::Waiting);
-        if waiting && !self.is_bound() && self.change_is_held() {
+        if waiting && !self.promised_later_term() && self.change_is_durable() {
             self.swap_change();
         }
     }
@@ -158,7 +172,7 @@ impl Engine {
             _ => {
                 // A read determines the outcome. Even `Lost` may be the response to a retry of a swap that succeeded.
                 if let Some(change) = self.change_of(nonce) {
-                    change.unclear |= result == StoreResult::Unknown;
+                    change.outcome_was_unknown |= result == StoreResult::Unknown;
                 }
                 self.read_change(nonce);
             }
@@ -194,8 +208,8 @@ impl Engine {
                 self.observe_manifest(found.clone());
                 if let Some(primary) = self.primary.as_mut().filter(|p| p.term == term && same) {
                     primary.manifest = found.clone();
-                    let electorate = self.electorate(&found);
-                    self.settle(electorate);
+                    let voter_config = self.voter_config(&found);
+                    self.end_joint(voter_config);
                 }
             }
             _ => change.step = Step::ReadAt(now + RETRY),
@@ -207,7 +221,7 @@ impl Engine {
         let Some(change) = self.primary.as_mut().and_then(|p| p.change.take_if(|c| c.new.nonce == nonce)) else {
             return;
         };
-        if change.unclear {
+        if change.outcome_was_unknown {
             self.outbox.report(Report::LateSwap);
         }
         self.outbox.report(Report::ChangeDone);
@@ -219,20 +233,20 @@ impl Engine {
             }
         }
         self.observe_manifest(change.new.clone());
-        let electorate = self.electorate(&change.new);
-        self.settle(electorate);
-        self.answer_leavers();
-        self.hand_over_may_go_on();
-        self.stop_may_go_on();
+        let voter_config = self.voter_config(&change.new);
+        self.end_joint(voter_config);
+        self.confirm_leaves();
+        self.advance_transfer();
+        self.advance_shutdown();
     }
 
-    fn settle(&mut self, electorate: Electorate) {
+    fn end_joint(&mut self, voter_config: VoterConfig) {
         let Some(primary) = &mut self.primary else { return };
         primary.change = None;
-        primary.lease.ended();
+        primary.lease.invalidate();
         // Read confirmations collected under the old rule do not count.
         primary.round = None;
-        let committed = primary.tracker.as_mut().and_then(|tracker| tracker.settle(electorate));
+        let committed = primary.tracker.as_mut().and_then(|tracker| tracker.end_joint(voter_config));
         if let Some(committed) = committed {
             self.on_committed(committed);
         }
@@ -267,14 +281,41 @@ impl Engine {
                     change.flushed = true;
                     self.outbox.push(Command::Flush(target));
                 }
-                if waited >= WAITS_MAX && !self.lifecycle.is_stopping() {
+                if waited >= CHANGE_TIMEOUT && !self.lifecycle.is_stopping() {
                     self.cancel_change();
                 } else {
-                    self.change_may_go_on();
+                    self.advance_change();
                 }
             }
             Step::ReadAt(at) if now >= at => self.read_change(nonce),
             _ => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::manifest;
+
+    #[test]
+    fn a_swap_waits_until_the_log_is_uploaded_or_on_the_new_quorum() {
+        let old = manifest(&["a", "b"], -1);
+        let change = Change {
+            new: manifest(&["a", "b", "c"], -1),
+            from: old.nonce,
+            target: LogIndex(10),
+            upload_target: LogIndex(4),
+            since: 0,
+            step: Step::Waiting,
+            flushed: false,
+            outcome_was_unknown: false,
+        };
+        let may_swap =
+            |uploaded, copies: Option<u64>| change.may_swap(&old, LogIndex(uploaded), copies.map(LogIndex), None);
+        assert!(may_swap(10, None));
+        assert!(may_swap(4, Some(10)));
+        assert!(!may_swap(9, Some(9)));
+        assert!(!may_swap(3, Some(10)), "what unregistered voters acknowledged is not uploaded yet");
     }
 }
