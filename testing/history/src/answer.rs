@@ -1,73 +1,73 @@
-//! Answers, without their headers.
+//! Responses, without their headers.
 
 use netsy_api::etcdserverpb as pb;
 use netsy_api::etcdserverpb::response_op::Response;
 use netsy_api::mvccpb::KeyValue;
 
-/// What a successful operation was answered.
+/// The response to a successful operation, without its header.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer {
-    /// Of a put.
+    /// The response to Put.
     Put {
-        /// What was there before, if asked for.
+        /// The previous key-value pair, if `prev_kv` was set.
         prev: Option<KeyValue>,
     },
-    /// Of a delete.
+    /// The response to DeleteRange.
     DeleteRange {
-        /// Keys deleted.
+        /// The number of keys deleted.
         deleted: i64,
-        /// What was there before, if asked for.
+        /// The deleted key-value pairs, if `prev_kv` was set.
         prevs: Vec<KeyValue>,
     },
-    /// Of a transaction.
+    /// The response to Txn.
     Txn {
-        /// Whether all compares held.
+        /// Whether all compares succeeded.
         succeeded: bool,
         /// One for each operation of the branch taken.
         responses: Vec<Answer>,
     },
-    /// Of a read.
+    /// The response to Range.
     Range(RangeAnswer),
-    /// Of a grant.
+    /// The response to LeaseGrant.
     LeaseGrant {
-        /// Granted, seconds.
+        /// The granted TTL in seconds.
         ttl: i64,
     },
-    /// Of a revoke.
+    /// The response to LeaseRevoke.
     LeaseRevoke,
-    /// Of a renewal.
+    /// The response to LeaseKeepAlive.
     LeaseKeepAlive {
-        /// Seconds; 0: there is no such lease.
+        /// The new TTL in seconds, or 0 if the lease does not exist.
         ttl: i64,
     },
-    /// Of a look at a lease.
+    /// The response to LeaseTimeToLive.
     LeaseTimeToLive {
-        /// Seconds left; -1: there is no such lease.
+        /// The remaining TTL in seconds, or -1 if the lease does not exist.
         ttl: i64,
-        /// Granted, seconds.
+        /// The granted TTL in seconds.
         granted: i64,
-        /// Its keys, if asked for, in any order.
+        /// The attached keys, if requested, in any order.
         keys: Vec<bytes::Bytes>,
     },
-    /// Of a compaction.
+    /// The response to Compact.
     Compact,
-    /// An operation of a transaction without an answer of a known kind.
+    /// A transaction operation whose response is empty or of an unknown kind.
     Nothing,
 }
 
-/// What a read was answered.
+/// The response to Range.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RangeAnswer {
-    /// The keys.
+    /// The key-value pairs returned.
     pub kvs: Vec<KeyValue>,
-    /// More than the limit.
+    /// Whether the limit cut the result short.
     pub more: bool,
-    /// Without the limit.
+    /// The number of keys in the range, ignoring the limit.
     pub count: i64,
 }
 
 impl Answer {
-    /// Does it say that keys were changed?
+    /// Whether the response shows that keys were changed.
     pub fn wrote(&self) -> bool {
         match self {
             Self::Put { .. } => true,

@@ -29,8 +29,8 @@ impl History {
         for record in &mut self.watches {
             record.whole_to.iter_mut().for_each(|revision| bump.observed(revision));
             for session in &mut record.sessions {
-                // The bump cancels even a watch that is up to date, which no other compaction may do. A watch that has not
-                // passed the bump may be told the revision of a later compaction.
+                // The bump cancels even a watch that is up to date, which no other compaction may do. A watch that has
+                // not passed the bump may receive the revision of a later compaction.
                 let mut is_past = session.request.start_revision >= bump.to;
                 session.messages.retain(|message| match message.told {
                     Told::Cancelled { compact_revision, .. } => {

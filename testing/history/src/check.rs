@@ -1,4 +1,4 @@
-//! The whole check.
+//! The entry point: runs every checker on a history.
 
 use crate::leases::Leases;
 use crate::log::Log;
@@ -12,41 +12,42 @@ use crate::watch::WatchRecord;
 use crate::writes::{Cause, find_causes};
 use crate::{reads, refusals, watch_check};
 
-/// What the run promises beyond etcd, and its unit of time.
+/// The guarantees that a run adds to etcd's, and its unit of time.
 #[derive(Clone, Debug, Default)]
 pub struct Rules {
-    /// Units of the operations' times in a second. `None`: they are no durations, and the time of leases is not judged.
+    /// Time units per second. `None` if timestamps only give an order; lease durations are then not checked.
     pub units_per_second: Option<u64>,
-    /// So much earlier than by the clients' clock a lease may end (drift), in units.
+    /// How early a lease may expire by the clients' clock, in time units, to allow for drift.
     pub lease_slack: u64,
-    /// The server compacts by itself; so any compaction may have happened at any time.
+    /// The server compacts automatically, so any compaction may have happened at any time.
     pub auto_compaction: bool,
-    /// No node was away in this run, and the server's own compactions leave what a watch under way still needs: only
-    /// those that a client asked for may overtake one.
+    /// Automatic compaction keeps the events that an active watch needs, so only a client's compaction may overtake a
+    /// watch. Holds only for runs in which no node was down or disconnected.
     pub compactions_wait_for_watches: bool,
-    /// A node's answers do not go back even over its restarts.
+    /// A node's response revisions never decrease, even across its restarts.
     pub nodes_never_go_back: bool,
-    /// A write that a node passed on, or a transaction that could have been one, is answered after so long, in units, though that node does not show it yet. `None`: never.
+    /// How long a node waits to apply a forwarded write before it responds anyway, in time units. Also covers
+    /// transactions that could have written. `None` means that it always waits.
     pub catch_up_max: Option<u64>,
 }
 
-/// All of a run.
+/// Everything recorded in one run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// In any order.
+    /// The client operations, in any order.
     pub ops: Vec<Op>,
-    /// What watches were told.
+    /// The responses that watchers received.
     pub watches: Vec<WatchRecord>,
-    /// All key changes, as the survivors have them in the end.
+    /// All key changes, as the surviving nodes have them at the end of the run.
     pub log: Log,
-    /// Digests of nodes and of what the bucket restores to.
+    /// State digests of the nodes and of a restore from the bucket.
     pub states: Vec<NodeState>,
-    /// What is promised.
+    /// The guarantees to check.
     pub rules: Rules,
 }
 
 impl History {
-    /// Everything that is wrong.
+    /// Runs every check and returns the violations.
     pub fn check(&self) -> Report {
         let mut report = Report::default();
         let Self { ops, watches, log, states, rules } = self;
@@ -61,7 +62,7 @@ impl History {
             Cause::Op(at) => ops[*at].invoked,
             Cause::Expiry(_) | Cause::Unknown => 0,
         });
-        // A log with a hole is reported; times are then by place.
+        // Indexed by position in the log, so a gap (reported above) shifts the times.
         order.set_possible_from(sent.collect());
 
         reads::check_answers(ops, log, &timeline, &mut report);

@@ -1,4 +1,4 @@
-//! What is known about each lease: who said when that it lives.
+//! Checks leases against the lifetimes that their responses imply.
 
 use crate::answer::Answer;
 use crate::check::Rules;
@@ -9,25 +9,25 @@ use crate::violation::{Kind, Report};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Where a look at a lease's keys can have been at more revisions than this, its keys are not judged.
+/// The keys in a TimeToLive response are not checked if it could have been served at more revisions than this.
 const REVISIONS_TRIED_MAX: i64 = 2_000;
 
-/// One lease.
+/// What the history shows about one lease.
 #[derive(Default)]
 struct Life {
-    /// Grants that may have happened.
+    /// Grants that may have taken effect, as indexes of operations.
     grants: Vec<usize>,
-    /// Granted seconds, by the answer to a grant.
+    /// The TTL in seconds from the grant's response.
     ttl: Option<i64>,
-    /// Answers that say that it lived from then on for the whole time: (sent, answered, until).
+    /// Successful grants and keep-alives, as (invoked, returned, earliest expiry).
     renewed: Vec<(u64, u64, u64)>,
-    /// The first revoke that may have happened: when it was sent.
+    /// When the first revoke that may have taken effect was sent.
     revoke_sent: Option<u64>,
-    /// The first one that surely happened.
+    /// The first revoke to be acknowledged.
     revoked: Option<usize>,
 }
 
-/// All leases.
+/// The lifetimes of all leases in a history.
 pub struct Leases<'a> {
     ops: &'a [Op],
     rules: &'a Rules,
@@ -74,22 +74,22 @@ impl<'a> Leases<'a> {
         self.lives.entry(id).or_default().renewed.push((op.invoked, op.returned, until));
     }
 
-    /// May there ever be such a lease?
+    /// Whether any grant of this lease may have taken effect.
     pub fn may_exist(&self, id: i64) -> bool {
         self.lives.get(&id).is_some_and(|life| !life.grants.is_empty())
     }
 
-    /// Before this time it cannot have expired.
+    /// The earliest time at which the lease may expire.
     pub fn lives_until(&self, id: i64) -> u64 {
         let Some(life) = self.lives.get(&id) else { return 0 };
         if life.grants.len() > 1 {
-            // Which grant a renewal was of is open.
+            // A keep-alive cannot be attributed to one of several grants.
             return 0;
         }
         life.renewed.iter().map(|(_, _, until)| *until).max().unwrap_or(0)
     }
 
-    /// Did it surely live all the time in between?
+    /// Whether the lease was certainly alive for the whole interval.
     pub fn surely_lives(&self, id: i64, from: u64, to: u64) -> bool {
         let Some(life) = self.lives.get(&id) else { return false };
         life.grants.len() == 1
@@ -97,18 +97,18 @@ impl<'a> Leases<'a> {
             && life.renewed.iter().any(|(_, answered, until)| *answered < from && to < *until)
     }
 
-    /// Its acknowledged end, if it was answered before `time`.
+    /// The revoke of this lease, if one was acknowledged before `time`.
     pub fn ended_before(&self, id: i64, time: u64) -> Option<usize> {
         let revoked = self.lives.get(&id)?.revoked?;
         (self.ops[revoked].returned < time).then_some(revoked)
     }
 
-    /// Every acknowledged end.
+    /// Each revoked lease with its first acknowledged revoke.
     pub fn revoked(&self) -> impl Iterator<Item = (i64, usize)> {
         self.lives.iter().filter_map(|(id, life)| Some((*id, life.revoked?)))
     }
 
-    /// Judges the answers of lease operations.
+    /// Checks the responses to lease operations.
     pub fn check_answers(&self, order: &Order, timeline: &Timeline, report: &mut Report) {
         let head = order.possible_at(u64::MAX);
         let known = |op: &&Op| op.done().is_some_and(|done| done.revision <= head);
@@ -170,11 +170,11 @@ impl<'a> Leases<'a> {
         }
     }
 
-    /// What hung on a lease that was told to be gone is gone with it, as whoever looks `last` sees.
+    /// Once a response reports a lease as gone, no key may be attached to it at the revision of the `last` operation.
     fn check_left(&self, id: i64, gone: &Op, last: Option<&Op>, timeline: &Timeline, report: &mut Report) {
         let Some(life) = self.lives.get(&id).filter(|life| life.grants.len() == 1) else { return };
         let grant = &self.ops[life.grants[0]];
-        // Told before it was granted, it may live yet.
+        // A response that precedes the grant's does not show that the lease has ended.
         let ended = grant.done().is_some() && grant.returned < gone.invoked;
         let Some(last) = last.filter(|last| ended && gone.returned < last.invoked) else { return };
         let revision = last.done().map_or(0, |done| done.revision);

@@ -1,11 +1,15 @@
-//! What clients did and were told, and whether it keeps etcd's promises (KV: strict serializability by revision;
-//! watches: ordered, unique, reliable, atomic, resumable, bookmarkable; leases: never over early).
+//! Checks a history of client operations against etcd's guarantees.
 //!
-//! A run (simulated or with real processes) fills a [`History`]: every operation with its times and outcome, what
-//! every watch was told, and the *log*: all key changes by revision, as the survivors have them in the end.
-//! [`History::check`] replays the log in a model of its own and gives a list of [`Violation`]s; empty: nothing is wrong.
+//! - KV: strict serializability by revision.
+//! - Watches: ordered, unique, reliable, atomic, resumable, bookmarkable.
+//! - Leases: no early expiry.
 //!
-//! Not here: I/O, clocks, threads, and any code of what is checked: the model is written from etcd's description only.
+//! A run (simulated or with real processes) fills a [`History`]: every operation with its times and outcome, every
+//! watch response, and the *log*: all key changes by revision, as the surviving nodes have them at the end.
+//! [`History::check`] replays the log in its own model and reports the [`Violation`]s.
+//!
+//! The crate uses no I/O, clock or thread. The model is written from etcd's documented behaviour and shares no code
+//! with the system under test.
 //!
 //! Start reading at [`History`]; then [`Op`], [`Log`], [`WatchRecord`].
 

@@ -1,26 +1,26 @@
-//! The log: all key changes by revision, as the survivors have them in the end.
+//! The log: all key changes by revision, as the surviving nodes have them at the end of a run.
 
 use crate::violation::{Kind, Report};
 use netsy_api::mvccpb::{Event, KeyValue};
 use std::collections::BTreeMap;
 
-/// All that one revision changed.
+/// The changes of one revision.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Step {
-    /// Its number.
+    /// The revision.
     pub revision: i64,
-    /// Not empty; in the order of the writes. `prev_kv` is not looked at.
+    /// At least one event, in write order. `prev_kv` is ignored.
     pub events: Vec<Event>,
 }
 
-/// Every change after a base.
+/// A base state and every change after it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Log {
-    /// Revision of the base; 1: the empty store.
+    /// The revision of the base state; 1 for an empty store.
     pub base_revision: i64,
-    /// What is there at the base.
+    /// The keys of the base state.
     pub base: Vec<KeyValue>,
-    /// Ascending; dense, if all is well.
+    /// In ascending order. A correct log has no gaps.
     pub steps: Vec<Step>,
 }
 
@@ -35,7 +35,7 @@ pub fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
-/// Puts events in their order into steps. An event whose revision is the one before joins its step.
+/// Groups consecutive events of the same revision into steps.
 pub fn steps(events: impl IntoIterator<Item = Event>) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     for event in events {
@@ -48,13 +48,13 @@ pub fn steps(events: impl IntoIterator<Item = Event>) -> Vec<Step> {
     steps
 }
 
-/// Previous values apart: a watch need not have asked for them, nor a server have them still.
+/// Ignores `prev_kv`: a watch may not have requested it, or the server may have compacted it.
 pub(crate) fn same_events(a: &[Event], b: &[Event]) -> bool {
     a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.r#type == b.r#type && a.kv == b.kv)
 }
 
 impl Log {
-    /// After an empty store.
+    /// A log that starts from an empty store.
     pub fn new(steps: Vec<Step>) -> Self {
         Self { steps, ..Self::default() }
     }
@@ -64,8 +64,8 @@ impl Log {
         self.steps.last().map_or(self.base_revision, |step| step.revision)
     }
 
-    /// The log that several observers (nodes' logs, watches of everything) have parts of. Where two of them differ,
-    /// the report says so and the first one counts.
+    /// Merges the partial logs of several observers (nodes, or watches of all keys). Where two differ, reports a
+    /// violation and keeps the first.
     pub fn merge<'a>(parts: impl IntoIterator<Item = (&'a str, &'a [Step])>, report: &mut Report) -> Self {
         let mut all: BTreeMap<i64, (&str, &Step)> = BTreeMap::new();
         for (name, steps) in parts {

@@ -1,8 +1,8 @@
-//! Which of several possible causes each effect has: a maximum matching, one cause for each effect at most.
+//! Maximum bipartite matching of effects to their possible causes. Each cause explains at most one effect.
 
 use std::collections::VecDeque;
 
-/// A matching that grows by one effect at a time and never lets one go again.
+/// A matching that grows by one effect at a time. A matched effect stays matched.
 pub struct Matching {
     cause_of: Vec<Option<usize>>,
     effect_of: Vec<Option<usize>>,
@@ -13,7 +13,7 @@ impl Matching {
         Self { cause_of: vec![None; effects], effect_of: vec![None; causes] }
     }
 
-    /// Finds a cause for `effect`, giving others of its rivals where needed. False: there is none.
+    /// Matches `effect` by searching for an augmenting path, which may reassign other effects. False if there is none.
     pub fn add(&mut self, effect: usize, possible: &[Vec<usize>]) -> bool {
         let mut by: Vec<(usize, usize)> = Vec::new();
         let mut seen = std::collections::BTreeSet::new();
@@ -36,12 +36,12 @@ impl Matching {
         false
     }
 
-    /// Every effect on the way takes the cause it was reached for, from the free one back.
+    /// Flips the augmenting path, from the free cause backwards.
     fn turn(&mut self, by: &[(usize, usize)], mut cause: usize, mut effect: usize) {
         loop {
             let before = self.cause_of[effect].replace(cause);
             self.effect_of[cause] = Some(effect);
-            // `effect` was reached because it held `before`; who reached for that one gets it now.
+            // The search reached `effect` through `before`, which now goes to the previous effect on the path.
             let Some(freed) = before else { return };
             let Some(&(_, wanted_by)) = by.iter().find(|(cause, _)| *cause == freed) else { return };
             (cause, effect) = (freed, wanted_by);
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn a_long_chain() {
-        // Effect n likes cause n and n + 1; the last one likes only cause 0.
+        // Effect n accepts causes n and n + 1; the last accepts only cause 0.
         let mut possible: Vec<Vec<usize>> = (0..50).map(|n| vec![n, n + 1]).collect();
         possible.push(vec![0]);
         let (added, causes) = all(&possible, 51);

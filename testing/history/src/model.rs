@@ -1,4 +1,4 @@
-//! What a request does and is answered, by etcd's description (reference 2.1 to 2.3), in the most obvious way.
+//! A reference model of etcd's Put, DeleteRange, Range and Txn, written for clarity rather than speed.
 
 use crate::answer::{Answer, RangeAnswer};
 use crate::model_range;
@@ -13,16 +13,16 @@ use netsy_api::mvccpb::{Event, KeyValue};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-/// What a request comes to in one state.
+/// The result of a request in one state.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Evaluated {
-    /// The answer.
+    /// The expected response.
     pub answer: Answer,
-    /// Key changes, at the revision after the state's.
+    /// The key changes, at the next revision.
     pub events: Vec<Event>,
 }
 
-/// Evaluates a request about keys in a state. Whether a lease is there is not known here. `None`: not about keys.
+/// Evaluates a KV request or a lease revoke, and returns `None` for any other. Does not check that leases exist.
 pub fn evaluate(view: View<'_>, request: &Request) -> Option<Result<Evaluated, Refusal>> {
     let mut run = Run { view, overlay: BTreeMap::new(), events: Vec::new() };
     let answer = match request {
@@ -42,14 +42,14 @@ pub fn evaluate(view: View<'_>, request: &Request) -> Option<Result<Evaluated, R
     Some(answer.map(|answer| Evaluated { answer, events: run.events }))
 }
 
-/// The changes that the end of a lease makes.
+/// The deletions caused by a lease's expiry or revocation.
 pub fn end_of_lease(view: View<'_>, id: i64) -> Vec<Event> {
     let mut run = Run { view, overlay: BTreeMap::new(), events: Vec::new() };
     run.end_lease(id);
     run.events
 }
 
-/// A transaction's way, chosen wholly by the state before it.
+/// The branches that a transaction takes. All compares, nested ones too, see the state before the transaction.
 struct Path<'a> {
     succeeded: bool,
     ops: Vec<PathOp<'a>>,
@@ -79,7 +79,7 @@ fn choose<'a>(view: View<'_>, txn: &'a TxnRequest) -> Path<'a> {
 fn holds(view: View<'_>, compare: &Compare) -> bool {
     let keys = view.scan(&compare.key, &compare.range_end);
     if keys.is_empty() {
-        // A key that is not there is one of zeros, but has no value to compare with.
+        // A missing key compares as all zeros, except that a value compare always fails.
         return compare.target != CompareTarget::Value as i32 && holds_for(&KeyValue::default(), compare);
     }
     keys.into_iter().all(|kv| holds_for(kv, compare))
@@ -117,9 +117,9 @@ fn holds_for(kv: &KeyValue, compare: &Compare) -> bool {
 }
 
 struct Run<'a> {
-    /// Before.
+    /// The state before the request.
     view: View<'a>,
-    /// What the operations so far changed.
+    /// The changes made by the request's operations so far.
     overlay: BTreeMap<Bytes, Option<KeyValue>>,
     events: Vec<Event>,
 }
@@ -144,7 +144,7 @@ impl Run<'_> {
         all.into_values().flatten().collect()
     }
 
-    /// All that a transaction can be refused for, by the state before it.
+    /// Validates the chosen branches against the state before the transaction.
     fn check(&self, path: &Path<'_>) -> Result<(), Refusal> {
         for op in &path.ops {
             match op {
@@ -235,7 +235,7 @@ impl Run<'_> {
     }
 }
 
-/// Is this answer one that the model allows?
+/// Whether the model allows the response `told`.
 pub fn allowed(told: &Answer, expected: &Answer, request: &Request) -> bool {
     match (request, told, expected) {
         (Request::Range(request), Answer::Range(told), Answer::Range(expected)) => {

@@ -1,4 +1,4 @@
-//! Range reads in the model (etcd reference 2.3).
+//! The reference model of Range: filters, sorting and limits.
 
 use crate::answer::RangeAnswer;
 use bytes::Bytes;
@@ -7,7 +7,7 @@ use netsy_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use netsy_api::mvccpb::KeyValue;
 use std::cmp::Ordering;
 
-/// What a read gives of the keys of its range, which come in order.
+/// Builds the response from the keys in the range, which must be in key order.
 pub fn range(keys: Vec<KeyValue>, request: &RangeRequest) -> RangeAnswer {
     let count = keys.len() as i64;
     if request.count_only {
@@ -16,7 +16,7 @@ pub fn range(keys: Vec<KeyValue>, request: &RangeRequest) -> RangeAnswer {
     let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
     let mut kvs: Vec<KeyValue> = keys.into_iter().filter(|kv| wanted(kv, request)).collect();
     let more = kvs.len() > limit;
-    // Without an order the limit is applied in key order, before any sorting.
+    // With no sort order and no filter, etcd applies the limit in key order, before it sorts.
     if request.sort_order == SortOrder::None as i32 && !filters(request) {
         kvs.truncate(limit);
     }
@@ -60,8 +60,8 @@ fn sort(kvs: &mut [KeyValue], request: &RangeRequest) {
     kvs.sort_by(|a, b| if descend { compare(b, a) } else { compare(a, b) });
 }
 
-/// Is this answer one that the model allows? The order of equal keys of a sort is nobody's promise, nor is the lease
-/// where only keys are asked for.
+/// Whether the model allows the response `told`. The order of ties in a sort is unspecified, as is the lease field with
+/// `keys_only`.
 pub fn allowed(told: &RangeAnswer, expected: &RangeAnswer, request: &RangeRequest) -> bool {
     let plain = |kv: &KeyValue| match request.keys_only {
         true => KeyValue { lease: 0, ..kv.clone() },
@@ -74,7 +74,7 @@ pub fn allowed(told: &RangeAnswer, expected: &RangeAnswer, request: &RangeReques
         return told.kvs.iter().zip(&expected.kvs).all(|(a, b)| plain(a) == plain(b));
     }
     if expected.more && (request.sort_order != SortOrder::None as i32 || filters(request)) {
-        // Which of several equal ones the limit cut is open.
+        // The limit may have cut off any of several tied keys.
         return true;
     }
     let in_order = |kvs: &[KeyValue]| {

@@ -1,43 +1,43 @@
-//! Operations: what was asked, by whom, of whom, when, and what came of it.
+//! Client operations: request, node, times and outcome.
 
 use crate::answer::Answer;
 use netsy_api::etcdserverpb::request_op::Request as OpRequest;
 use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use std::fmt;
 
-/// What a client asked for.
+/// A client's request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Request {
-    /// A put. A value is best never used twice in a run, so that a put of unknown outcome can be told from others.
+    /// A put. Values should be unique within a run, so that a put of unknown outcome can be identified in the log.
     Put(PutRequest),
     /// A delete.
     DeleteRange(DeleteRangeRequest),
     /// A transaction.
     Txn(TxnRequest),
-    /// A read, linearizable or serializable, of now or of the past.
+    /// A read, linearizable or serializable, at the current or a past revision.
     Range(RangeRequest),
-    /// A new lease. Ids are chosen by the clients and never used twice in a run.
+    /// A lease grant. Clients choose the IDs, which are unique within a run.
     LeaseGrant {
-        /// Not 0.
+        /// The lease ID; not 0.
         id: i64,
-        /// Wished, seconds.
+        /// The requested TTL in seconds.
         ttl: i64,
     },
-    /// The end of a lease.
+    /// A lease revocation.
     LeaseRevoke {
-        /// Which.
+        /// The lease ID.
         id: i64,
     },
-    /// A renewal.
+    /// A lease renewal.
     LeaseKeepAlive {
-        /// Which.
+        /// The lease ID.
         id: i64,
     },
-    /// A look at a lease.
+    /// A query for a lease's remaining TTL.
     LeaseTimeToLive {
-        /// Which.
+        /// The lease ID.
         id: i64,
-        /// Whether its keys were asked for.
+        /// Whether to list the attached keys.
         keys: bool,
     },
     /// A compaction.
@@ -50,61 +50,61 @@ pub enum Request {
 /// One operation.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Op {
-    /// Who asked.
+    /// The client that sent the request.
     pub client: u32,
-    /// The node that was asked.
+    /// The node that received it.
     pub node: u32,
-    /// Which life of that node's process; any number that differs between lives.
+    /// Identifies the node's process: any number that changes with each restart.
     pub session: u64,
-    /// When it was sent. The unit is the run's own; [`crate::Rules::units_per_second`] says which.
+    /// When the request was sent, in the unit that [`crate::Rules::units_per_second`] defines.
     pub invoked: u64,
-    /// When its answer came; meaningless where the outcome is unknown.
+    /// When the response arrived. Meaningless if the outcome is unknown.
     pub returned: u64,
-    /// What was asked.
+    /// The request.
     pub request: Request,
-    /// What came of it.
+    /// Its outcome.
     pub outcome: Outcome,
 }
 
-/// What the client was told.
+/// The outcome of an operation, as the client saw it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
     /// Success.
     Done(Done),
-    /// An error that says that nothing was done, nor will be.
+    /// A definite failure: the request did not take effect and never will.
     Refused(Refusal),
-    /// No answer, or one that leaves it open: it may be done at any later time, once, or never.
+    /// No response, or an ambiguous error: the request may take effect once, at any later time, or never.
     Unknown,
 }
 
-/// A successful answer.
+/// A successful response.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Done {
-    /// Of the header.
+    /// The revision in the header.
     pub revision: i64,
-    /// The rest.
+    /// The rest of the response.
     pub answer: Answer,
 }
 
-/// Errors after which nothing was done.
+/// Errors that guarantee that the request had no effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// The revision asked for is compacted.
+    /// The requested revision is compacted.
     Compacted,
-    /// The revision asked for is not there yet.
+    /// The requested revision does not exist yet.
     FutureRevision,
-    /// `ignore_value` or `ignore_lease`, and there is no such key.
+    /// A put with `ignore_value` or `ignore_lease` named a missing key.
     KeyNotFound,
-    /// There is no such lease.
+    /// The lease does not exist.
     LeaseNotFound,
-    /// There is such a lease.
+    /// A lease with this ID already exists.
     LeaseExists,
-    /// Anything else that surely did nothing; whether it was right to refuse is not judged.
+    /// Any other definite failure. The checker does not verify that it was justified.
     Other(String),
 }
 
 impl Refusal {
-    /// By etcd's texts (reference 1.1). `None`: another text, which the caller must judge by its gRPC code.
+    /// Classifies one of etcd's error messages. On `None`, the caller must classify the error by its gRPC code.
     pub fn of_text(text: &str) -> Option<Self> {
         Some(match text {
             "etcdserver: mvcc: required revision has been compacted" => Self::Compacted,
@@ -124,7 +124,7 @@ impl Refusal {
 }
 
 impl Op {
-    /// The answer, if it was a success.
+    /// The response, if the operation succeeded.
     pub fn done(&self) -> Option<&Done> {
         match &self.outcome {
             Outcome::Done(done) => Some(done),
@@ -132,19 +132,20 @@ impl Op {
         }
     }
 
-    /// May it have taken effect?
+    /// Whether the operation may have taken effect.
     pub fn may_have_happened(&self) -> bool {
         !matches!(self.outcome, Outcome::Refused(_))
     }
 
-    /// Did it, by its own answer, change keys? Its header then names its own revision. A revoke's answer does not say.
+    /// Whether the response shows that keys changed, in which case its header has the write's revision. A revoke's
+    /// response never shows this.
     pub fn wrote(&self) -> bool {
         self.done().is_some_and(|done| done.answer.wrote())
     }
 }
 
 impl Request {
-    /// Could it change keys?
+    /// Whether the request could change keys.
     pub fn may_write(&self) -> bool {
         match self {
             Self::Put(_) | Self::DeleteRange(_) | Self::LeaseRevoke { .. } => true,
@@ -153,7 +154,7 @@ impl Request {
         }
     }
 
-    /// May its answer be of the past? (etcd serves a transaction of serializable reads as one.)
+    /// Whether the response may be stale. etcd treats a transaction of only serializable reads as serializable.
     pub fn is_serializable(&self) -> bool {
         match self {
             Self::Range(range) => range.serializable,
@@ -165,7 +166,7 @@ impl Request {
         }
     }
 
-    /// Does etcd promise that its header is at least what anybody was told before it began?
+    /// Whether etcd guarantees a header revision at least as high as any observed before the request was sent.
     pub(crate) fn is_linearizable(&self) -> bool {
         match self {
             Self::LeaseKeepAlive { .. } | Self::LeaseTimeToLive { .. } => false,
@@ -173,7 +174,7 @@ impl Request {
         }
     }
 
-    /// Of keys: its answers by one node never go back.
+    /// Whether this is a Put, DeleteRange, Txn or Range. One node's revisions never decrease across such responses.
     pub(crate) fn is_of_keys(&self) -> bool {
         matches!(self, Self::Put(_) | Self::DeleteRange(_) | Self::Txn(_) | Self::Range(_))
     }
@@ -187,7 +188,7 @@ fn ops_write(ops: &[RequestOp]) -> bool {
     })
 }
 
-/// Longer texts are cut where an operation is printed.
+/// Printed requests and responses are truncated to this many bytes.
 const SHOWN_MAX: usize = 400;
 
 impl fmt::Display for Op {

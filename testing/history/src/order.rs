@@ -1,18 +1,18 @@
-//! Real time against revisions: what was told when.
+//! Relates revisions to real time.
 
 use crate::log::revision_of;
 use crate::op::Op;
 use crate::watch::{Told, WatchRecord};
 
-/// When which revision was known.
+/// When each revision was first observed ("told") by a client, and when it could first have existed.
 pub struct Order {
     base: i64,
     head: i64,
-    /// Ascending: until this time (inclusive), the newest revision told, and the operation that told it.
+    /// In time order: (time, highest revision observed up to and including that time, the operation that observed it).
     told: Vec<(u64, i64, Option<usize>)>,
-    /// By revision after the base: the first time that it or a later one was told.
+    /// For each revision after the base, when it or a later one was first observed.
     first_told: Vec<u64>,
-    /// By revision after the base: the first time at which it can have been there.
+    /// For each revision after the base, the earliest time at which it could have existed.
     possible_from: Vec<u64>,
 }
 
@@ -50,7 +50,7 @@ impl Order {
         Self { base, head, told, first_told, possible_from }
     }
 
-    /// Sets the times before which each revision after the base cannot have been there.
+    /// Sets the earliest time at which each revision after the base could have existed.
     pub fn set_possible_from(&mut self, mut from: Vec<u64>) {
         let mut latest = 0;
         for time in &mut from {
@@ -60,19 +60,19 @@ impl Order {
         self.possible_from = from;
     }
 
-    /// The newest revision told to anybody before `time`, and by which operation.
+    /// The highest revision that any client observed before `time`, and the operation that observed it.
     pub fn told_before(&self, time: u64) -> (i64, Option<usize>) {
         let before = self.told.partition_point(|(at, ..)| *at < time);
         before.checked_sub(1).map_or((self.base, None), |at| (self.told[at].1.max(self.base), self.told[at].2))
     }
 
-    /// When this revision (or a later one) was first told; `u64::MAX`: never.
+    /// When this revision or a later one was first observed, or `u64::MAX` if never.
     pub fn first_told(&self, revision: i64) -> u64 {
         let at = usize::try_from(revision - self.base - 1).ok();
         at.and_then(|at| self.first_told.get(at)).copied().unwrap_or(if revision <= self.base { 0 } else { u64::MAX })
     }
 
-    /// The newest revision that can have been there at `time`.
+    /// The highest revision that could have existed at `time`.
     pub fn possible_at(&self, time: u64) -> i64 {
         let count = self.possible_from.partition_point(|from| *from <= time);
         (self.base + count as i64).min(self.head)

@@ -1,4 +1,4 @@
-//! Answers of what changed no key, and real time.
+//! Checks read results, real-time order, and the attachment of keys to leases.
 
 use crate::check::Rules;
 use crate::leases::Leases;
@@ -12,7 +12,7 @@ use crate::writes::Cause;
 use netsy_api::mvccpb::event::EventType;
 use std::collections::BTreeMap;
 
-/// Every answer that wrote nothing is what the state at its header's revision gives.
+/// Checks every response that changed no key against the state at its header revision.
 pub fn check_answers(ops: &[Op], log: &Log, timeline: &Timeline, report: &mut Report) {
     let mut compactions: Vec<(u64, i64, usize)> = Vec::new();
     for (at, op) in ops.iter().enumerate() {
@@ -33,7 +33,7 @@ pub fn check_answers(ops: &[Op], log: &Log, timeline: &Timeline, report: &mut Re
             report.add_ops(Kind::WrongAnswer, text, &[op]);
             continue;
         }
-        // A revoke's answer is the same whatever it did.
+        // A revoke's response is the same whether or not it deleted keys.
         if matches!(op.request, Request::LeaseRevoke { .. }) {
             continue;
         }
@@ -62,7 +62,8 @@ pub fn check_answers(ops: &[Op], log: &Log, timeline: &Timeline, report: &mut Re
     }
 }
 
-/// No answer is older than what was told before its request was sent, nor newer than what was asked for until it came.
+/// Checks that no linearizable response is older than a revision observed before its request was sent, and that no
+/// response includes a write that was sent after it arrived.
 pub fn check_real_time(ops: &[Op], order: &Order, report: &mut Report) {
     for op in ops {
         let Some(done) = op.done() else { continue };
@@ -84,7 +85,7 @@ pub fn check_real_time(ops: &[Op], order: &Order, report: &mut Report) {
     }
 }
 
-/// Answers about keys by one life of one node (or by one node, over all its lives) do not go back.
+/// Checks that the revisions of KV responses never decrease within one process or, if the rules say so, one node.
 pub fn check_went_back(ops: &[Op], rules: &Rules, report: &mut Report) {
     let mut by_node: BTreeMap<(u32, u64), Vec<usize>> = BTreeMap::new();
     for (at, op) in ops.iter().enumerate() {
@@ -119,7 +120,7 @@ pub fn check_went_back(ops: &[Op], rules: &Rules, report: &mut Report) {
     }
 }
 
-/// Keys hang only on leases that can live, and none is left when one has ended.
+/// Checks that keys are attached only to leases that may be alive, and that a revoke leaves no key attached.
 pub fn check_attached(
     ops: &[Op],
     log: &Log,

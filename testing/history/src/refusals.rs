@@ -1,4 +1,4 @@
-//! Errors that say that nothing was done: was there a state that gives them?
+//! Checks that each definite failure is justified by a state that the request could have seen.
 
 use crate::check::Rules;
 use crate::leases::Leases;
@@ -10,15 +10,15 @@ use crate::violation::{Kind, Report};
 use netsy_api::etcdserverpb::RequestOp;
 use netsy_api::etcdserverpb::request_op::Request as OpRequest;
 
-/// Where an operation can have been at more revisions than this, its error is not judged.
+/// "Key not found" is not checked if the request could have been served at more revisions than this.
 const REVISIONS_TRIED_MAX: i64 = 10_000;
 
-/// Every compaction that may have happened: (sent, revision), ascending.
+/// Every compaction that may have taken effect, as (time sent, highest revision so far), in time order.
 pub struct Compactions {
     sent: Vec<(u64, i64)>,
-    /// The server compacts by itself.
+    /// The server compacts automatically.
     auto: bool,
-    /// And then waits for watches.
+    /// Automatic compaction waits for watches.
     waits: bool,
 }
 
@@ -38,12 +38,12 @@ impl Compactions {
         Self { sent, auto: rules.auto_compaction, waits: rules.compactions_wait_for_watches }
     }
 
-    /// May the store have been compacted at `revision` or later by `time`?
+    /// Whether the store may have been compacted at `revision` or later by `time`.
     pub fn may_have_reached(&self, revision: i64, time: u64) -> bool {
         self.auto || self.asked_for(revision, time)
     }
 
-    /// May a compaction have gone past a watch under way that had `next` still to come?
+    /// Whether a compaction may have overtaken an active watch whose next revision was `next`.
     pub fn may_have_overtaken(&self, next: i64, time: u64) -> bool {
         !self.waits || self.asked_for(next + 1, time)
     }
@@ -54,7 +54,7 @@ impl Compactions {
     }
 }
 
-/// Judges all of them.
+/// Checks every refused operation.
 pub fn check(
     ops: &[Op],
     order: &Order,

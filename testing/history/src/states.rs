@@ -1,21 +1,21 @@
-//! Nodes, and stores restored from the bucket, against each other.
+//! Compares the state digests of nodes and of stores restored from the bucket.
 
 use crate::violation::{Kind, Report};
 use std::collections::BTreeMap;
 
-/// What somebody holds, in short.
+/// The digest of one copy of the state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeState {
-    /// For messages: a node, or "restored from the bucket".
+    /// A label for reports: a node's name, or "restored from the bucket".
     pub name: String,
-    /// What the digest is of: digests are compared only where these are equal (revision, index, compaction: whatever
-    /// the caller's digest depends on).
+    /// Everything that the digest depends on, such as revision, index and compaction. Digests are compared only where
+    /// this is equal.
     pub at: String,
-    /// Of everything there.
+    /// The digest of the whole state.
     pub digest: Vec<u8>,
 }
 
-/// All that are at the same point hold the same.
+/// Checks that all states with the same `at` have the same digest.
 pub fn check_states(states: &[NodeState], report: &mut Report) {
     let mut first: BTreeMap<&str, &NodeState> = BTreeMap::new();
     for state in states {

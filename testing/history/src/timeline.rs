@@ -1,4 +1,4 @@
-//! The model's store: every version of every key, as the log has them.
+//! The model's store: every version of every key in the log.
 
 use crate::log::Log;
 use bytes::Bytes;
@@ -7,25 +7,25 @@ use netsy_api::mvccpb::event::EventType;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-/// All versions.
+/// A multi-version store built from a log.
 #[derive(Clone, Debug, Default)]
 pub struct Timeline {
-    /// By key: (revision, what is there from then on), ascending.
+    /// Each key's versions in revision order. `None` is a tombstone.
     keys: BTreeMap<Bytes, Vec<(i64, Option<KeyValue>)>>,
-    /// By lease: every key that ever hung on it.
+    /// Every key that was ever attached to each lease.
     attached: BTreeMap<i64, BTreeSet<Bytes>>,
 }
 
-/// What is there at one revision.
+/// The store at one revision.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
     timeline: &'a Timeline,
-    /// Which.
+    /// The revision.
     pub revision: i64,
 }
 
 impl Timeline {
-    /// What the log makes.
+    /// Replays a log.
     pub fn new(log: &Log) -> Self {
         let mut timeline = Self::default();
         for kv in &log.base {
@@ -47,19 +47,19 @@ impl Timeline {
         }
         let versions = self.keys.entry(key.clone()).or_default();
         match versions.last_mut() {
-            // A later operation of the same transaction.
+            // A later write in the same transaction replaces the earlier one.
             Some(last) if last.0 == revision => last.1 = now.cloned(),
             _ => versions.push((revision, now.cloned())),
         }
     }
 
-    /// What is there at a revision.
+    /// The store at `revision`.
     pub fn at(&self, revision: i64) -> View<'_> {
         View { timeline: self, revision }
     }
 }
 
-/// Is `key` in the range that etcd writes as `start`, `end`?
+/// Whether `key` is in the range, with `start` and `end` as etcd's `key` and `range_end`.
 pub(crate) fn within(key: &[u8], start: &[u8], end: &[u8]) -> bool {
     match end {
         [] => key == start,
@@ -69,7 +69,7 @@ pub(crate) fn within(key: &[u8], start: &[u8], end: &[u8]) -> bool {
 }
 
 impl<'a> View<'a> {
-    /// The key, if it is there.
+    /// The key, if it exists at this revision.
     pub fn get(&self, key: &[u8]) -> Option<&'a KeyValue> {
         self.current(self.timeline.keys.get(key)?)
     }
@@ -79,7 +79,7 @@ impl<'a> View<'a> {
         versions[..after].last()?.1.as_ref()
     }
 
-    /// All keys of a range that are there, in order. `start` and `end` as in etcd's requests.
+    /// The keys in a range, in order. `start` and `end` are etcd's `key` and `range_end`.
     pub fn scan(&self, start: &[u8], end: &'a [u8]) -> Vec<&'a KeyValue> {
         if end.is_empty() {
             return self.get(start).into_iter().collect();
@@ -93,13 +93,13 @@ impl<'a> View<'a> {
             .collect()
     }
 
-    /// The keys that hang on a lease, in order.
+    /// The keys attached to a lease, in order.
     pub fn attached(&self, lease: i64) -> Vec<&'a KeyValue> {
         let ever = self.timeline.attached.get(&lease).into_iter().flatten();
         ever.filter_map(|key| self.get(key)).filter(|kv| kv.lease == lease).collect()
     }
 
-    /// The same keys at another revision.
+    /// The same store at another revision.
     pub fn at(&self, revision: i64) -> View<'a> {
         self.timeline.at(revision)
     }

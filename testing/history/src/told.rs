@@ -1,4 +1,4 @@
-//! What readers were told in a run in which more than one log was shown, as an operator gave the end of one up.
+//! Checks reads and watches in a run that has several logs, because a recovery discarded the tail of one.
 
 use crate::check::Rules;
 use crate::log::Log;
@@ -11,8 +11,10 @@ use crate::violation::Report;
 use crate::watch::WatchRecord;
 use crate::watch_check::{self, Truth};
 
-/// Each answer, and each stream of a watch from its beginning to its end, is what one of the logs gives: a node that
-/// has shown what was given up starts anew before it shows anything else. Times are not judged: each log has its own.
+/// Checks that each response, and each watch stream as a whole, is consistent with one of the logs.
+///
+/// A node that applied discarded entries restarts before it serves anything else, so no stream mixes logs. Real-time
+/// order is not checked, because each log has its own.
 pub fn check_told(ops: &[Op], watches: &[WatchRecord], logs: &[Log], rules: &Rules) -> Report {
     let compactions = Compactions::new(&[], rules);
     let known: Vec<(&Log, Timeline, Order)> =
@@ -38,7 +40,7 @@ pub fn check_told(ops: &[Op], watches: &[WatchRecord], logs: &[Log], rules: &Rul
     report
 }
 
-/// Nothing, if one of the logs finds nothing wrong; else what the last one finds.
+/// An empty report if the check passes for any log, otherwise the report for the last log.
 fn by_one_of<T>(logs: &[T], check: impl Fn(&T, &mut Report)) -> Report {
     let mut found = Report::default();
     for log in logs {

@@ -1,12 +1,12 @@
-//! What is wrong, for people.
+//! Violations, and the report that lists them.
 
 use crate::op::Op;
 use std::fmt;
 
-/// Which promise was broken.
+/// The guarantee that was violated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
-    /// The log has a hole, or a revision without changes.
+    /// The log has a gap, or a revision without changes.
     LogGap,
     /// An acknowledged write is not in the log, or something else is at its revision.
     LostWrite,
@@ -14,48 +14,48 @@ pub enum Kind {
     DoubleRevision,
     /// A revision that no operation explains.
     Unexplained,
-    /// An answer is not what the state at its revision gives.
+    /// A response does not match the state at its revision.
     WrongAnswer,
-    /// An answer is older than what was told before it was asked for, or a write's revision contradicts real time.
+    /// A response is older than a revision observed before its request, or a write's revision contradicts real time.
     RealTime,
-    /// Something was told before it was asked for.
+    /// A revision was observed before the request that created it was sent.
     FromTheFuture,
-    /// A node's serializable answers went back.
+    /// The revision of a node's responses decreased.
     WentBack,
-    /// An error that no state gives.
+    /// An error that no possible state justifies.
     WrongRefusal,
-    /// What was compacted was read.
+    /// A read succeeded at a compacted revision.
     ReadCompacted,
-    /// A lease was over before its time.
+    /// A lease expired early.
     LeaseEarly,
-    /// Anything else about leases.
+    /// Any other lease violation.
     Lease,
-    /// A watch was told revisions out of order.
+    /// A watch received revisions out of order.
     WatchOrder,
-    /// A watch was told a revision twice.
+    /// A watch received a revision twice.
     WatchTwice,
-    /// A watch was not told something.
+    /// A watch missed a revision.
     WatchGap,
-    /// A watch was told a part of a revision.
+    /// A watch received only part of a revision.
     WatchSplit,
-    /// A progress notice came too early or went back.
+    /// A progress notification came too early or went backwards.
     WatchProgress,
-    /// A watch was told what is not so.
+    /// A watch response contradicts the log.
     WatchWrong,
-    /// A watch could not go on where it was.
+    /// A watch was wrongly cancelled, or received events from before its start revision.
     WatchResume,
     /// Two nodes, or a node and the bucket, differ.
     NodesDiffer,
 }
 
-/// One broken promise.
+/// One violation of a guarantee.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Violation {
-    /// Which.
+    /// The guarantee.
     pub kind: Kind,
     /// What happened.
     pub text: String,
-    /// The operations that show it.
+    /// The operations involved.
     pub ops: Vec<Op>,
 }
 
@@ -69,10 +69,10 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Of one kind, so many are kept; of the rest only the number.
+/// Violations of one kind beyond this number are only counted.
 const KEPT_MAX: usize = 20;
 
-/// All that is wrong.
+/// The violations found in a history.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     found: Vec<Violation>,
@@ -94,7 +94,7 @@ impl Report {
         }
     }
 
-    /// Joins another.
+    /// Merges another report into this one.
     pub fn extend(&mut self, other: Self) {
         for (kind, count) in other.counts {
             *self.counts.entry(kind).or_default() += count;
@@ -102,22 +102,22 @@ impl Report {
         self.found.extend(other.found);
     }
 
-    /// Nothing is wrong.
+    /// Whether no violation was found.
     pub fn is_empty(&self) -> bool {
         self.counts.is_empty()
     }
 
-    /// How many are of this kind.
+    /// The number of violations of this kind.
     pub fn count(&self, kind: Kind) -> usize {
         self.counts.get(&kind).copied().unwrap_or(0)
     }
 
-    /// The kinds there are.
+    /// The kinds of violation found.
     pub fn kinds(&self) -> Vec<Kind> {
         self.counts.keys().copied().collect()
     }
 
-    /// Those kept, as found.
+    /// The violations that were kept, in the order found.
     pub fn violations(&self) -> &[Violation] {
         &self.found
     }

@@ -1,38 +1,38 @@
-//! What watches were told.
+//! Records of the responses that watches received.
 
 use netsy_api::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use netsy_api::mvccpb::Event;
 
-/// One watcher over its whole life: when a stream breaks it goes on at another, from the revision after the last told.
+/// One watcher over all its streams. When a stream breaks, it resumes on another after the last revision received.
 #[derive(Clone, Debug, PartialEq)]
 pub struct WatchRecord {
-    /// For messages.
+    /// A label for reports.
     pub name: String,
-    /// In order.
+    /// Its streams, in order.
     pub sessions: Vec<WatchSession>,
-    /// Everything up to this revision was waited for and must have come.
+    /// The watcher waited for this revision, so every event up to it must have arrived.
     pub whole_to: Option<i64>,
 }
 
 /// One watch on one stream.
 #[derive(Clone, Debug, PartialEq)]
 pub struct WatchSession {
-    /// The node asked.
+    /// The node that served the watch.
     pub node: u32,
-    /// As asked for. Of one that goes on, `start_revision` is the revision after the last told (events or progress).
+    /// The create request. When resuming, `start_revision` follows the last event or progress notification received.
     pub request: WatchCreateRequest,
-    /// What came, in order.
+    /// The responses, in order.
     pub messages: Vec<WatchMessage>,
 }
 
-/// One answer on the stream for this watch (or for all on it: progress with id -1).
+/// One response for this watch, or a progress notification for the whole stream (watch ID -1).
 #[derive(Clone, Debug, PartialEq)]
 pub struct WatchMessage {
-    /// When it came.
+    /// When it arrived.
     pub at: u64,
-    /// Of the header.
+    /// The revision in the header.
     pub revision: i64,
-    /// The rest.
+    /// The rest of the response.
     pub told: Told,
 }
 
@@ -53,25 +53,25 @@ impl WatchMessage {
     }
 }
 
-/// What an answer says.
+/// The content of a watch response.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Told {
-    /// The watch begins.
+    /// The watch was created.
     Created,
-    /// Changes.
+    /// Key changes.
     Events {
-        /// Not empty.
+        /// At least one event.
         events: Vec<Event>,
-        /// More of the same answer is to come.
+        /// More fragments of the same response follow.
         fragment: bool,
     },
-    /// Everything up to the header's revision has been told.
+    /// A progress notification: every event up to the header's revision has been delivered.
     Progress,
-    /// The server ended the watch. One that the client asked for is not recorded.
+    /// The server cancelled the watch. Cancellations that the client requested are not recorded.
     Cancelled {
-        /// Not 0: what was to come is compacted up to here.
+        /// If not 0, the compaction revision that overtook the watch.
         compact_revision: i64,
-        /// Else, why.
+        /// The reason for any other cancellation.
         reason: String,
     },
 }

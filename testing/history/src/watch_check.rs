@@ -1,5 +1,5 @@
-//! Judges what one watcher was told against the log: ordered, unique, reliable, atomic, resumable, bookmarkable
-//! (etcd reference 7.2).
+//! Checks one watcher against the log for etcd's watch guarantees: ordered, unique, reliable, atomic, resumable and
+//! bookmarkable.
 
 use crate::log::{Log, Step, revision_of, same_events, steps};
 use crate::order::Order;
@@ -12,7 +12,7 @@ use netsy_api::etcdserverpb::watch_create_request::FilterType;
 use netsy_api::mvccpb::Event;
 use netsy_api::mvccpb::event::EventType;
 
-/// What watches are held against.
+/// The facts that watches are checked against.
 pub struct Truth<'a> {
     pub log: &'a Log,
     pub timeline: &'a Timeline,
@@ -20,9 +20,9 @@ pub struct Truth<'a> {
     pub compactions: &'a Compactions,
 }
 
-/// Judges one watcher over all its streams.
+/// Checks one watcher over all its streams.
 pub fn check(record: &WatchRecord, truth: &Truth<'_>, report: &mut Report) {
-    // Everything up to here has been told; `None` before the first stream began.
+    // The revision up to which everything was delivered; `None` until the first watch is created.
     let mut told: Option<i64> = None;
     for (number, session) in record.sessions.iter().enumerate() {
         let name = format!("{}, stream {number} at node {}", record.name, session.node);
@@ -45,7 +45,7 @@ pub fn check(record: &WatchRecord, truth: &Truth<'_>, report: &mut Report) {
         };
         one.run();
         if one.created || !first {
-            // A later stream may begin again at what was told before.
+            // A later stream may start at a revision that was already delivered.
             told = Some((one.next - 1).max(told.unwrap_or(0)));
         }
     }
@@ -57,7 +57,7 @@ pub fn check(record: &WatchRecord, truth: &Truth<'_>, report: &mut Report) {
     }
 }
 
-/// The parts of the log's steps, from one on, that a watch is to be told.
+/// The events that a watch must receive from revision `from` on.
 fn due<'a>(log: &'a Log, request: &'a WatchCreateRequest, from: i64) -> impl Iterator<Item = Step> + 'a {
     let first = log.steps.partition_point(|step| step.revision < from);
     log.steps[first..].iter().filter_map(|step| {
@@ -68,7 +68,7 @@ fn due<'a>(log: &'a Log, request: &'a WatchCreateRequest, from: i64) -> impl Ite
 
 fn wants(request: &WatchCreateRequest, event: &Event) -> bool {
     let without = if event.r#type == EventType::Delete as i32 { FilterType::Nodelete } else { FilterType::Noput };
-    // No key means the first there can be.
+    // An empty key means the smallest possible key.
     let start: &[u8] = if request.key.is_empty() { b"\0" } else { &request.key };
     !request.filters.contains(&(without as i32))
         && event.kv.as_ref().is_some_and(|kv| within(&kv.key, start, &request.range_end))
@@ -80,15 +80,15 @@ struct Session<'a> {
     truth: &'a Truth<'a>,
     report: &'a mut Report,
     created: bool,
-    /// Everything below has been told.
+    /// Every revision below this has been delivered.
     next: i64,
-    /// The revision that the last answer ended with: nothing more of it may come.
+    /// The last revision of the previous response. More events of it would mean a split revision.
     open: Option<i64>,
-    /// The greatest revision told by events or progress.
+    /// The highest revision delivered by events or progress notifications.
     last: i64,
-    /// The greatest told by progress.
+    /// The highest revision in a progress notification.
     progress: i64,
-    /// Parts of an answer whose end has not come.
+    /// The fragments of an incomplete response.
     fragments: Vec<Event>,
 }
 
@@ -211,7 +211,7 @@ impl Session<'_> {
 
     fn previous(&mut self, event: &Event, at: u64) {
         let Some(kv) = &event.kv else { return };
-        // A put that creates its key has none, also where the same transaction deleted that key before.
+        // A put that creates its key has no `prev_kv`, even if the same transaction deleted the key first.
         let creates = event.r#type == EventType::Put as i32 && kv.create_revision == kv.mod_revision;
         let before = self.truth.timeline.at(kv.mod_revision - 1).get(&kv.key).filter(|_| !creates);
         let right = match (&event.prev_kv, before) {
@@ -254,7 +254,7 @@ impl Session<'_> {
             let text = format!("ended as compacted at {compact_revision}, {} was to come next", self.next);
             return self.wrong(Kind::WatchResume, text);
         }
-        // One that was told nothing yet may have begun below the compaction.
+        // A watch that has received nothing may have started below the compaction.
         let under_way = self.next > self.session.request.start_revision;
         if under_way && !self.truth.compactions.may_have_overtaken(self.next, message.at) {
             let text = format!("overtaken by the server's own compaction at {compact_revision}, {} was due", self.next);

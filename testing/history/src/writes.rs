@@ -1,5 +1,5 @@
-//! Who made each revision: acknowledged writes say so themselves; for the others a cause is sought among the
-//! operations of unknown outcome and the ends of leases.
+//! Finds the cause of each revision. An acknowledged write names its revision; the remaining revisions are matched to
+//! operations of unknown outcome and to lease expiries.
 
 use crate::leases::Leases;
 use crate::log::{Log, Step, same_events};
@@ -15,18 +15,18 @@ use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp};
 use netsy_api::mvccpb::event::EventType;
 use std::collections::BTreeMap;
 
-/// Who made a revision.
+/// What created a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// This operation.
+    /// The operation at this index.
     Op(usize),
-    /// The end of a lease's time.
+    /// The expiry of this lease.
     Expiry(i64),
-    /// Nobody known; reported.
+    /// No cause was found, which is reported as a violation.
     Unknown,
 }
 
-/// Finds the cause of every step of the log and judges acknowledged writes on the way.
+/// Finds the cause of every step of the log, and checks the acknowledged writes.
 pub fn find_causes(
     ops: &[Op],
     log: &Log,
@@ -58,7 +58,7 @@ pub fn find_causes(
     }
     let mut matching = Matching::new(log.steps.len(), ops.len());
     let open: Vec<usize> = (0..log.steps.len()).filter(|at| claims[*at].is_none()).collect();
-    // Those that have no other explanation choose first.
+    // Match first the revisions that no lease expiry could explain.
     for at in open.iter().filter(|at| expiry[**at].is_none()) {
         matching.add(*at, &possible);
     }
@@ -91,7 +91,7 @@ pub fn find_causes(
     log.steps.iter().enumerate().map(cause).collect()
 }
 
-/// By step: the acknowledged write whose header names its revision.
+/// For each step, the acknowledged write whose header has its revision.
 fn claims(ops: &[Op], log: &Log, report: &mut Report) -> Vec<Option<usize>> {
     let at_of: BTreeMap<i64, usize> = log.steps.iter().enumerate().map(|(at, step)| (step.revision, at)).collect();
     let mut claims = vec![None; log.steps.len()];
@@ -130,13 +130,13 @@ fn check_claim(op: &Op, step: &Step, timeline: &Timeline, report: &mut Report) {
     }
 }
 
-/// Does this operation do just this?
+/// Whether the operation would produce exactly this step's events.
 fn makes(op: &Op, step: &Step, timeline: &Timeline) -> bool {
     let done = model::evaluate(timeline.at(step.revision - 1), &op.request);
     matches!(done, Some(Ok(done)) if same_events(&done.events, &step.events))
 }
 
-/// The lease whose end, and nothing else, this is.
+/// The lease whose expiry would produce exactly this step's events.
 fn expired_lease(step: &Step, timeline: &Timeline, leases: &Leases<'_>) -> Option<i64> {
     let view = timeline.at(step.revision - 1);
     let first = step.events.first()?.kv.as_ref()?;
@@ -160,15 +160,15 @@ fn report_unexplained(ops: &[Op], step: &Step, timeline: &Timeline, order: &Orde
     report.add_ops(Kind::Unexplained, text, &by);
 }
 
-/// Operations that may be causes, by what they do.
+/// Operations that may have caused an unclaimed revision, indexed by their effect.
 struct Index<'a> {
     /// Puts by key and value.
     puts: BTreeMap<(&'a Bytes, &'a Bytes), Vec<usize>>,
-    /// Puts that keep the value, by key.
+    /// Puts with `ignore_value`, by key.
     keeping: BTreeMap<&'a Bytes, Vec<usize>>,
     /// Deletes of one key.
     deletes: BTreeMap<&'a Bytes, Vec<usize>>,
-    /// Deletes of more.
+    /// Deletes of a range.
     ranges: Vec<usize>,
     /// Revokes by lease.
     revokes: BTreeMap<i64, Vec<usize>>,
@@ -229,7 +229,7 @@ impl<'a> Index<'a> {
         }
     }
 
-    /// Operations that may do this; those that cannot for other reasons are among them.
+    /// A superset of the operations that could have produced this step.
     fn candidates(&self, step: &Step, view: &crate::timeline::View<'_>) -> Vec<usize> {
         let put = step.events.iter().find(|event| event.r#type == EventType::Put as i32);
         let Some(kv) = put.or(step.events.first()).and_then(|event| event.kv.as_ref()) else { return Vec::new() };

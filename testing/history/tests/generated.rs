@@ -1,4 +1,4 @@
-//! Long histories of a perfect store are good, quickly; each with one thing changed is not.
+//! Generated histories of a correct store pass, even long ones, and any single mutation makes them fail.
 
 mod common;
 
@@ -18,13 +18,13 @@ impl Random {
     }
 }
 
-/// Operations that each happen at one instant between their times, on a plain map.
+/// A linearizable store: each operation takes effect on a map at one instant between its request and response.
 struct Perfect {
     random: Random,
     now: u64,
     revision: i64,
     keys: BTreeMap<String, KeyValue>,
-    /// Past states, for serializable reads; by revision.
+    /// Past states by revision, for serializable reads.
     past: Vec<(i64, BTreeMap<String, KeyValue>)>,
     events: Vec<Event>,
     ops: Vec<Op>,
@@ -112,7 +112,7 @@ impl Perfect {
         }
     }
 
-    /// Reads of old states by a node that is behind, further and further on.
+    /// Adds reads of ever newer past states, as served by a lagging node.
     fn serializable_reads(&mut self) {
         for (number, (revision, keys)) in self.past.iter().enumerate() {
             let at = self.now + 1000 + number as u64 * 2;
@@ -167,7 +167,7 @@ fn any_change_of_one_thing_is_found() {
             0 => {
                 let step = random.below(history.log.steps.len() as u64) as usize;
                 history.log.steps[step].events[0].kv.as_mut().unwrap().value = bytes("else");
-                // A delete has no value: its event is no longer one that a delete makes.
+                // This also works for a delete event, which must have no value.
                 "the log"
             }
             1 => {
@@ -195,7 +195,7 @@ fn any_change_of_one_thing_is_found() {
                 "a watch"
             }
             _ => {
-                // An acknowledged write vanishes, and what came after moves down.
+                // Drops an acknowledged write and renumbers the later revisions.
                 let writes: Vec<usize> = (0..history.ops.len())
                     .filter(|at| matches!(history.ops[*at].request, Request::Put(_)) && history.ops[*at].wrote())
                     .collect();

@@ -1,4 +1,4 @@
-//! Leases: who said when that they live.
+//! Histories that keep or violate the lease guarantees.
 
 mod common;
 
@@ -29,14 +29,14 @@ fn on(lease: i64, kv: KeyValue) -> KeyValue {
     KeyValue { lease, ..kv }
 }
 
-/// Lease 7 of 10 s, granted at 10, with the key `l` at revision 6, put at 12.
+/// Lease 7 with a TTL of 10 s is granted at time 10. Key `l` is attached to it at time 12, in revision 6.
 fn leased() -> History {
     let mut history = with([grant(10, 7, 10), op(12, 13, put_on("l", "x", 7), put_done(6))]);
     history.log.steps.extend(steps([put_event(on(7, kv("l", "x", 6)))]));
     history
 }
 
-/// Its end, seen by a read at this time.
+/// Adds the deletion of the lease's key, which a read observes at time `seen`.
 fn ended(mut history: History, seen: u64) -> History {
     history.log.steps.extend(steps([delete_event("l", 7)]));
     history.ops.push(op(seen - 1, seen, get("l"), done(7, range_answer(vec![]))));
@@ -74,7 +74,7 @@ fn a_revoke_ends_it_at_any_time() {
     assert_good(&history);
     history.ops.last_mut().unwrap().outcome = Outcome::Refused(Refusal::Other("".into()));
     assert_kinds(&history, &[Kind::LeaseEarly]);
-    // Acknowledged, and the key is still there.
+    // The revoke is acknowledged, but the key remains.
     let mut left = leased();
     left.ops.push(Op { outcome: done(6, Answer::LeaseRevoke), ..revoke });
     assert_kinds(&left, &[Kind::Lease]);
@@ -103,12 +103,12 @@ fn nothing_is_left_on_a_lease_that_is_gone() {
     };
     assert_kinds(&looked_at(32, keep_alive(30, 7, 0, 6)), &[Kind::Lease]);
     assert_kinds(&looked_at(32, time_to_live(30, 7, -1, 0, None)), &[Kind::Lease]);
-    // Its end may come between the two.
+    // The read overlaps the keep-alive, so the expiry may fall between them.
     assert_good(&looked_at(31, keep_alive(30, 7, 0, 6)));
     let mut with_its_key = ended(leased(), 40);
     with_its_key.ops.push(keep_alive(30, 7, 0, 6));
     assert_good(&with_its_key);
-    // Told before it was granted.
+    // The lease is reported missing before it is granted.
     assert_good(&looked_at(32, keep_alive(8, 7, 0, 5)));
 }
 
@@ -151,7 +151,7 @@ fn it_does_not_live_after_its_end() {
     put_after.ops.push(op(17, 18, put_on("n", "z", 7), put_done(8)));
     put_after.log.steps.extend(steps([put_event(on(7, kv("n", "z", 8)))]));
     assert_kinds(&put_after, &[Kind::Lease]);
-    // Expired, and then used.
+    // A put uses the lease after it expired.
     let mut expired = ended(leased(), 30);
     expired.ops.push(op(31, 32, put_on("n", "z", 7), put_done(8)));
     expired.log.steps.extend(steps([put_event(on(7, kv("n", "z", 8)))]));

@@ -1,4 +1,4 @@
-//! The six promises of watches.
+//! Histories that keep or violate etcd's six watch guarantees.
 
 mod common;
 
@@ -8,7 +8,7 @@ use netsy_api::etcdserverpb::watch_create_request::FilterType;
 use netsy_api::mvccpb::Event;
 use netsy_history::*;
 
-/// The events of the base at these revisions.
+/// The events of the base history at these revisions.
 fn of(revisions: &[i64]) -> Vec<Event> {
     revisions.iter().map(|revision| base().log.steps[*revision as usize - 2].events[0].clone()).collect()
 }
@@ -104,7 +104,7 @@ fn atomic() {
     assert_eq!(told(vec![created(11, 5), events(12, c.clone())]), [Kind::WatchSplit]);
     let swapped = vec![both[1].clone(), both[0].clone()];
     assert_eq!(told(vec![created(11, 5), events(12, swapped)]), [Kind::WatchWrong]);
-    // Parts that say that they are ones.
+    // A revision may be split across responses that are marked as fragments.
     let first = WatchMessage { at: 12, revision: 6, told: Told::Events { events: c, fragment: true } };
     assert_eq!(told(vec![created(11, 5), first.clone(), events(13, d)]), []);
     assert_eq!(told(vec![created(11, 5), first, progress(13, 6)]), [Kind::WatchProgress]);
@@ -118,13 +118,13 @@ fn resumable() {
         kinds(vec![first.clone(), second], Some(5))
     };
     assert_eq!(goes_on(4, vec![created(12, 5), events(13, of(&[4, 5]))]), []);
-    // The other node is behind; that is no reason to leave anything out.
+    // The second node lags, but must still deliver every event.
     assert_eq!(goes_on(4, vec![created(12, 2), events(13, of(&[4, 5]))]), []);
     assert_eq!(goes_on(4, vec![created(12, 5), events(13, of(&[5]))]), [Kind::WatchGap]);
     assert_eq!(goes_on(4, vec![created(12, 5), events(13, of(&[3, 4, 5]))]), [Kind::WatchResume]);
-    // The test itself left something out.
+    // The watcher itself resumed too late.
     assert_eq!(goes_on(5, vec![created(12, 5), events(13, of(&[5]))]), [Kind::WatchGap]);
-    // From before: told again is right.
+    // Resuming at an earlier revision delivers it again, which is correct.
     assert_eq!(goes_on(3, vec![created(12, 5), events(13, of(&[3, 4, 5]))]), []);
     let ended =
         WatchMessage { at: 13, revision: 5, told: Told::Cancelled { compact_revision: 0, reason: "why not".into() } };
@@ -169,13 +169,13 @@ fn the_servers_own_compactions_wait_for_watches_of_nodes_that_are_there() {
         history.check().kinds()
     };
     assert_eq!(check(true, &[2, 3], None), [Kind::WatchResume]);
-    // Its node may have been away.
+    // The watch's node may have been down or disconnected.
     assert_eq!(check(false, &[2, 3], None), []);
-    // A client's compaction waits for nobody; the server's own may have gone on from there.
+    // A client's compaction does not wait for watches, and automatic compaction may continue from there.
     assert_eq!(check(true, &[2, 3], Some(5)), []);
     assert_eq!(check(true, &[2], Some(4)), []);
     assert_eq!(check(true, &[2, 3], Some(4)), [Kind::WatchResume]);
-    // It began too late.
+    // The watch started below the compaction.
     assert_eq!(check(true, &[], None), []);
 }
 
@@ -185,7 +185,7 @@ fn bookmarkable() {
     assert_eq!(one(2, vec![progress(11, 3), events(12, of(&[2, 3, 4]))]), [Kind::WatchProgress]);
     assert_eq!(one(2, vec![events(11, of(&[2, 3])), progress(12, 2)]), [Kind::WatchProgress]);
     assert_eq!(one(2, vec![events(11, of(&[2, 3])), progress(12, 3), events(13, of(&[4, 5]))]), []);
-    // Of a key that nothing happens to.
+    // A watch of a key that never changes.
     let of_z = WatchCreateRequest { key: bytes("z"), start_revision: 2, ..Default::default() };
     assert_eq!(kinds(vec![session(of_z.clone(), vec![created(3, 2), progress(4, 3), progress(9, 5)])], Some(5)), []);
     assert_eq!(
@@ -200,7 +200,7 @@ fn from_a_future_revision() {
     assert_eq!(from_5(vec![created(3, 2), events(8, of(&[5]))]), []);
     assert_eq!(from_5(vec![created(3, 2), events(6, of(&[4]))]), [Kind::WatchResume]);
     assert_eq!(from_5(vec![created(3, 2), progress(5, 3)]), [Kind::WatchProgress]);
-    // Before it was even sent.
+    // The event arrives before its write was sent.
     assert_eq!(from_5(vec![created(3, 2), events(6, of(&[5]))]), [Kind::RealTime, Kind::FromTheFuture]);
 }
 
@@ -224,7 +224,7 @@ fn previous_values() {
 fn a_key_that_is_deleted_and_created_in_one_revision_has_no_previous_value() {
     let mut history = base();
     let b = kv("b", "new", 6);
-    // Not a duplicate for etcd, as the delete ends with a zero byte.
+    // etcd does not reject this as a duplicate key, because the delete's `range_end` is `\0`.
     let request = txn(vec![], vec![op_delete("b", "\0"), op_put("b", "new")], vec![]);
     history.ops.push(op(9, 10, request, Outcome::Unknown));
     history.log.steps.extend(steps([delete_event("b", 6), put_event(b.clone())]));
@@ -243,7 +243,7 @@ fn a_key_that_is_deleted_and_created_in_one_revision_has_no_previous_value() {
 #[test]
 fn where_the_end_of_a_log_was_given_up_each_stream_and_read_is_of_one_log() {
     let lost = base().log;
-    // From revision 4 on something else is there.
+    // The logs diverge at revision 4.
     let (a, c, d) = (again(&kv("a", "1", 2), "2", 3), kv("c", "new", 4), kv("d", "new", 5));
     let mut kept = Log::new(lost.steps[..2].to_vec());
     kept.steps.extend(steps([put_event(c.clone()), put_event(d.clone())]));
@@ -264,7 +264,7 @@ fn where_the_end_of_a_log_was_given_up_each_stream_and_read_is_of_one_log() {
         let one = op(12, 13, serializable("a"), done(revision, range_answer(kvs)));
         check_told(&[one], &[], &logs, &rules).kinds()
     };
-    // Deleted in one, still there in the other.
+    // `a` is deleted in one log and still exists in the other.
     assert_eq!(read(5, vec![]), []);
     assert_eq!(read(5, vec![a.clone()]), []);
     assert_eq!(read(3, vec![]), [Kind::WrongAnswer]);

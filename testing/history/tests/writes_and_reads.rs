@@ -1,4 +1,4 @@
-//! Each promise about keys: a history that keeps it, and one that breaks it.
+//! Histories that keep or violate each KV guarantee.
 
 mod common;
 
@@ -27,14 +27,14 @@ fn answers_are_those_of_the_state_at_their_revision() {
 
 #[test]
 fn an_acknowledged_write_is_there_where_it_was_acknowledged() {
-    // The log ends before it.
+    // The log ends before the write.
     let lost = with([op(9, 10, put("c", "4"), put_done(6))]);
     assert_kinds(&lost, &[Kind::LostWrite, Kind::FromTheFuture]);
-    // Something else is there.
+    // The log has a different write at its revision.
     let mut other = base();
     other.ops[2].request = put("b", "else");
     assert_kinds(&other, &[Kind::LostWrite]);
-    // It came undone: read again, an older state.
+    // A read observed a revision that the final log lacks.
     let undone = with([op(9, 10, get("zzz"), done(7, range_answer(vec![])))]);
     assert_kinds(&undone, &[Kind::LostWrite, Kind::FromTheFuture]);
 }
@@ -43,7 +43,7 @@ fn an_acknowledged_write_is_there_where_it_was_acknowledged() {
 fn no_two_writes_are_one_and_none_is_two() {
     let twice = with([op(5, 6, put("b", "3"), put_done(4))]);
     assert_kinds(&twice, &[Kind::DoubleRevision]);
-    // One write of unknown outcome, done twice.
+    // One write of unknown outcome is applied twice.
     let mut twice = base();
     let c = kv("c", "x", 6);
     twice.log.steps.extend(steps([put_event(c.clone()), put_event(again(&c, "x", 7))]));
@@ -60,7 +60,7 @@ fn unknown_writes_may_be_there_or_not() {
     assert_eq!(there.check().kinds(), []);
     there.log.steps.extend(steps([put_event(kv("c", "x", 6))]));
     assert_good(&there);
-    // It cannot have been told before it was sent.
+    // A write cannot be observed before it is sent.
     there.ops[4].invoked = 20;
     there.ops.push(op(11, 12, get("c"), done(6, range_answer(vec![kv("c", "x", 6)]))));
     assert_kinds(&there, &[Kind::Unexplained]);
@@ -86,7 +86,8 @@ fn unknown_deletes_are_matched_to_what_they_can_have_done() {
     history.ops.push(op(9, 10, put("c", "x"), put_done(6)));
     history.ops.push(op(13, 14, put("c", "y"), put_done(8)));
     assert_kinds(&history, &[Kind::Unexplained]);
-    // The range can have done both, the other only the second: 7 was told before it was sent.
+    // The single-key delete can explain only revision 9, as 7 was observed before it was sent. The range delete can
+    // explain either.
     history.ops.push(op(12, 12, delete("c", ""), Outcome::Unknown));
     history.ops.push(op(11, 11, get("c"), done(7, range_answer(vec![]))));
     history.ops.last_mut().unwrap().returned = 11;
@@ -100,13 +101,13 @@ fn reads_are_not_older_than_what_was_told() {
     let a1 = kv("a", "1", 2);
     let stale = op(5, 6, get("a"), done(2, range_answer(vec![a1.clone()])));
     assert_kinds(&with([stale.clone()]), &[Kind::RealTime, Kind::WentBack]);
-    // Another node may be behind for serializable reads only.
+    // Another node may lag only for serializable reads.
     let elsewhere = Op { node: 2, ..stale };
     assert_kinds(&with([elsewhere.clone()]), &[Kind::RealTime]);
     assert_good(&with([Op { request: serializable("a"), ..elsewhere }]));
-    // At the same time as the write: either.
+    // A read that is concurrent with the write may see either state.
     assert_good(&with([op(4, 6, get("a"), done(2, range_answer(vec![a1.clone()])))]));
-    // One read saw the new state, a later one must.
+    // Once one read has seen the new state, later reads must too.
     let mut two = base();
     two.ops[1] = Op { returned: 100, ..two.ops[1].clone() };
     two.ops.truncate(2);
@@ -120,7 +121,7 @@ fn reads_are_not_older_than_what_was_told() {
 #[test]
 fn revisions_agree_with_real_time() {
     let mut swapped = base();
-    // `b` was written after `a`'s second put was told, yet has the lower revision.
+    // `b` was written after the second put of `a` was acknowledged, yet has the lower revision.
     let (a, b) = (kv("a", "1", 2), kv("b", "3", 3));
     swapped.log =
         Log::new(steps([put_event(a.clone()), put_event(b), put_event(again(&a, "2", 4)), delete_event("a", 5)]));
@@ -149,7 +150,7 @@ fn serializable_reads_of_one_node_do_not_go_back() {
     assert_good(&restarted);
     restarted.rules.nodes_never_go_back = true;
     assert_kinds(&restarted, &[Kind::WentBack]);
-    // A node that is behind keeps nobody from the answer to a write for longer.
+    // After `catch_up_max`, a lagging node responds to a write that it has not applied.
     let written = |catch_up_max| {
         let written = Op { node: 2, session: 1, ..op(16, 20, put("a", "4"), put_done(6)) };
         let mut history = with([written, a(22, 5, 2, 1)]);
@@ -159,7 +160,7 @@ fn serializable_reads_of_one_node_do_not_go_back() {
     };
     assert_kinds(&written(Some(5)), &[Kind::WentBack]);
     assert_good(&written(Some(4)));
-    // Nor from that to a transaction that could have written.
+    // The same holds for a transaction that could have written.
     let mut compared = with([a(22, 2, 2, 1)]);
     let request = txn(vec![mod_is("b", 3)], vec![op_put("b", "4")], vec![op_get("b")]);
     let answer = Answer::Txn { succeeded: false, responses: vec![range_answer(vec![kv("b", "3", 4)])] };
@@ -167,7 +168,7 @@ fn serializable_reads_of_one_node_do_not_go_back() {
     assert_kinds(&compared, &[Kind::WentBack]);
     compared.rules.catch_up_max = Some(4);
     assert_good(&compared);
-    // At the same time: either.
+    // Concurrent reads may be ordered either way.
     assert_good(&with([Op { returned: 30, ..a(20, 5, 2, 1) }, a(22, 2, 2, 1)]));
 }
 
@@ -187,7 +188,7 @@ fn transactions_take_the_branch_that_the_state_gives() {
     let mut wrong_write = good.clone();
     wrong_write.log.steps[4] = steps([put_event(kv("c", "no", 6))]).remove(0);
     assert_kinds(&wrong_write, &[Kind::LostWrite]);
-    // One that says that it wrote nothing, and was to.
+    // The response reports no write, but the transaction should have written.
     let idle = Answer::Txn { succeeded: false, responses: vec![] };
     assert_kinds(&with([op(9, 10, request, done(5, idle))]), &[Kind::WrongAnswer]);
 }
@@ -230,7 +231,7 @@ fn previous_values_and_what_is_kept() {
     assert_good(&history);
     history.ops[4].outcome = put_done(6);
     assert_kinds(&history, &[Kind::WrongAnswer]);
-    // Unknown, it is found by its key.
+    // With an unknown outcome, the put is matched by its key alone.
     history.ops[4].outcome = Outcome::Unknown;
     assert_good(&history);
 

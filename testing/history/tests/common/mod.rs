@@ -1,4 +1,4 @@
-//! Histories by hand.
+//! Builders for small histories.
 #![allow(dead_code)]
 
 use bytes::Bytes;
@@ -27,7 +27,7 @@ pub fn kv(key: &str, value: &str, revision: i64) -> KeyValue {
     }
 }
 
-/// The same, put again.
+/// The next version of `kv`.
 pub fn again(kv: &KeyValue, value: &str, revision: i64) -> KeyValue {
     KeyValue { value: bytes(value), mod_revision: revision, version: kv.version + 1, ..kv.clone() }
 }
@@ -119,7 +119,7 @@ pub fn op(invoked: u64, returned: u64, request: Request, outcome: Outcome) -> Op
     Op { client: 1, node: 1, session: 1, invoked, returned, request, outcome }
 }
 
-/// Two puts of `a`, one of `b`, a delete of `a`: revisions 2 to 5, told at 2, 4, 6, 8.
+/// Two puts of `a`, one of `b` and a delete of `a`: revisions 2 to 5, acknowledged at times 2, 4, 6 and 8.
 pub fn base() -> History {
     let (a, b) = (kv("a", "1", 2), kv("b", "3", 4));
     let log = Log::new(steps([put_event(a.clone()), put_event(again(&a, "2", 3)), put_event(b), delete_event("a", 5)]));
@@ -140,7 +140,7 @@ pub fn with(ops: impl IntoIterator<Item = Op>) -> History {
     history
 }
 
-/// A watch of everything from a revision on.
+/// A watch of all keys.
 pub fn watch_all(start_revision: i64) -> WatchCreateRequest {
     WatchCreateRequest { key: bytes("\0"), range_end: bytes("\0"), start_revision, ..Default::default() }
 }
@@ -166,7 +166,7 @@ pub fn record(sessions: Vec<WatchSession>) -> WatchRecord {
     WatchRecord { name: "w".into(), sessions, whole_to: None }
 }
 
-/// Exactly these kinds are found.
+/// Asserts that the check finds exactly these kinds of violation.
 #[track_caller]
 pub fn assert_kinds(history: &History, kinds: &[Kind]) {
     let report = history.check();
