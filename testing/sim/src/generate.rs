@@ -52,7 +52,7 @@ impl Scenario {
         (self.lagging_nodes, self.clients, self.think) = (vec![0, 1], 8, 40);
         (self.weather.load_ms, self.weather.apply_ms, self.weather.contention) = ((0, 50), (0, 5), 500);
         self.faults.clear();
-        // An isolated replica hands snapshots to the other one, so this always hits the one that writes them.
+        // An isolated replica delegates snapshots to the other one, so this always hits the one that writes them.
         for (round, at) in (3_000..self.calm_at + EXTENSION_MAX).step_by(9_000).enumerate() {
             let (node, work) = (round % 2, if rng.chance(500) { Work::Apply } else { Work::Blocking });
             self.faults.push((at - 1_000, Fault::MoveTo { node: 2 }));
@@ -202,9 +202,9 @@ impl Scenario {
         let stops = rng.chance(300);
         let recovers = rng.chance(150);
         let mut at = rng.range(1_000, 4_000);
-        // A node or two have to be left alone a little, or they never serve.
+        // A cluster of one or two nodes needs longer gaps between faults, or it never serves.
         let gap = rng.range(350, 1_300) * if nodes < 3 { 2 } else { 1 };
-        // Some are to spare: a run in which little was done goes on, with fewer of them.
+        // Faults after `calm_at` are sparser, and are used only if the run is extended to reach its minimums.
         while at < calm_at + EXTENSION_MAX {
             let what = if recovers && rng.chance(60) { Fault::Recover } else { fault(&mut rng, nodes, wipes, stops) };
             faults.push((at, what));

@@ -1,7 +1,9 @@
-//! `netsy-sim`: sweeps seeds, or replays one.
+//! `netsy-sim`: runs a range of seeds, or replays one.
 //!
-//! `netsy-sim --seeds 1..1000 [--seconds N] [--mutant NAME]`, `netsy-sim --fresh --seconds 300` (seeds nobody ran
-//! before), `netsy-sim --seed 7 [--mutant NAME] [--trace]`, `netsy-sim --mutants --seeds 1..600`
+//! - `netsy-sim --seeds 1..1000 [--seconds N] [--mutant NAME]`
+//! - `netsy-sim --fresh --seconds 300` (seeds derived from the current time)
+//! - `netsy-sim --seed 7 [--mutant NAME] [--trace]`
+//! - `netsy-sim --mutants --seeds 1..600`
 
 use netsy_protocol::mutant::Mutant;
 use netsy_sim::rare::{hardly_served, unreached};
@@ -12,9 +14,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::process::ExitCode;
 
-/// A cluster that takes longer to settle is worth a look.
+/// A seed is reported if its cluster takes longer than this to settle.
 const SLOW_MS: u64 = 15_000;
-/// A sweep ends after so many seeds that fail.
+/// A sweep stops after this many failed seeds.
 const FAILED_MAX: usize = 10;
 
 struct Arguments {
@@ -75,7 +77,7 @@ fn main() -> ExitCode {
     let began = std::time::Instant::now();
     let (mutant, name) = (args.mutant.as_ref().map(|(m, _)| *m), args.mutant.as_ref().map(|(_, name)| name.as_str()));
     let (seeds, sweep) = (Mutex::new(args.seeds), Mutex::new(Sweep::default()));
-    // A run is one thread's; several go on side by side, unless one is to be read step by step.
+    // Each run is single-threaded, so runs execute in parallel, except with `--trace`, whose output would interleave.
     let one_after_another = || {
         while args.seconds.is_none_or(|s| began.elapsed().as_secs() < s) && sweep.lock().failed.len() < FAILED_MAX {
             let Some(seed) = seeds.lock().next() else { break };
@@ -106,19 +108,19 @@ fn tell(seed: u64, finding: &Finding, mutant: Option<&str>) {
     println!("  replay: cargo run --release -p netsy-sim -- --seed {seed}{mutant} --trace");
 }
 
-/// What the runs of a sweep came to.
+/// The combined results of a sweep.
 #[derive(Default)]
 struct Sweep {
     runs: u64,
     failed: Vec<u64>,
-    /// The first breach of each that failed, to be said once more at the end.
+    /// The first violation of each failed seed, repeated in the summary.
     breaches: Vec<String>,
     steps: u64,
     simulated_ms: u64,
     settled_ms: Vec<u64>,
     ops_min: Option<u64>,
     faults_min: Option<u64>,
-    /// Runs that had too little of either.
+    /// Runs with too few operations or faults.
     short: Vec<String>,
     counters: BTreeMap<String, u64>,
 }
@@ -164,7 +166,7 @@ impl Sweep {
         for (what, n) in &self.counters {
             println!("  {n:>10} {what}");
         }
-        // Last of all, and as the test command looks for it: of a long record only the end may be kept.
+        // Printed last, because a long log may be cut to its tail. The test script looks for this prefix.
         for breach in &self.breaches {
             println!("went wrong: {breach}");
         }
@@ -187,7 +189,7 @@ impl Sweep {
     }
 }
 
-/// For each broken variant, the first seed that shows it.
+/// Prints the first seed that catches each mutant.
 fn sweep_mutants(seeds: Range<u64>) -> ExitCode {
     let mut missed = 0;
     for (mutant, name, _) in Mutant::ALL {

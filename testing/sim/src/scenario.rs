@@ -1,45 +1,45 @@
-//! A run as data: nodes, settings, weather, faults, clients.
+//! A run as data: nodes, settings, background faults ("weather"), scheduled faults and clients. Times are milliseconds.
 
 use netsy_history::Request;
 use netsy_protocol::config::Settings;
 use netsy_runtime::simulation::Work;
 
-/// Every run of a seed has at least so many operations, and so many faults that did something.
+/// The minimum number of operations in a generated run.
 pub const OPS_MIN: u64 = 1_000;
-/// See above.
+/// The minimum number of faults with an effect in a generated run.
 pub const FAULTS_MIN: u64 = 20;
-/// A run is made longer by this at most, in milliseconds, to come to that.
+/// A run is extended by at most this many milliseconds to reach those minimums.
 pub const EXTENSION_MAX: u64 = 300_000;
 
-/// How a crashed node comes back.
+/// What happens to the disk of a crashed node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskFate {
-    /// With its disk.
+    /// The disk is kept.
     Kept,
-    /// With its disk, of which a backup is made while the node is down.
+    /// The disk is kept, and a backup is made while the node is down.
     BackedUp,
-    /// Without.
+    /// The disk is wiped.
     Wiped,
-    /// With a copy of it that was made earlier.
+    /// The disk is replaced with an earlier backup.
     Old,
 }
 
-/// Something that goes wrong, or is asked for.
+/// A fault or an operator's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// kill -9; starts again later.
+    /// SIGKILL. The node restarts after `down`.
     Crash { node: usize, down: u64, disk: DiskFate },
     /// Like a crash, but connections get no reset and unsynced files are lost.
     PowerLoss { node: usize, down: u64 },
-    /// Whoever is Primary.
+    /// Crashes the current Primary.
     CrashPrimary { down: u64, disk: DiskFate },
-    /// Whoever is Elector.
+    /// Crashes the current Elector.
     CrashElector { down: u64 },
-    /// SIGSTOP, SIGCONT.
+    /// SIGSTOP, then SIGCONT after `length`.
     Pause { node: usize, length: u64 },
-    /// Whoever is Primary.
+    /// Pauses the current Primary.
     PausePrimary { length: u64 },
-    /// A node hears nobody and nobody hears it.
+    /// Partitions a node from all its peers, in both directions.
     Isolate { node: usize, length: u64 },
     /// The weather changes. In scripts.
     Weather(Weather),
@@ -53,41 +53,41 @@ pub enum Fault {
     StarvePrimary { length: u64 },
     /// Packets from one to another do not arrive meanwhile.
     Cut { from: usize, to: usize, length: u64 },
-    /// A node does not reach object storage.
+    /// Partitions a node from object storage.
     CutStore { node: usize, length: u64 },
-    /// Whoever is Primary does not.
+    /// Partitions the current Primary from object storage.
     CutStoreOfPrimary { length: u64 },
-    /// Nobody reaches it.
+    /// Object storage is unavailable to all nodes.
     StoreDown { length: u64 },
-    /// A disk's syncs take very long.
+    /// A disk's syncs become very slow.
     SlowDisk { node: usize, length: u64 },
-    /// A disk takes nothing: for want of space, as its node sees.
+    /// A disk's writes fail for lack of space.
     FullDisk { node: usize, length: u64 },
     /// The next write fails with an I/O error.
     DiskError { node: usize },
-    /// SIGTERM; starts again later.
+    /// SIGTERM. The node restarts `down` after it exits.
     Stop { node: usize, down: u64 },
-    /// SIGTERM to all at once, or nearly; each starts again later.
+    /// Sends SIGTERM to all nodes at about the same time. Each restarts later.
     StopAll { down: u64 },
-    /// An operator moves the Primary.
+    /// An operator requests a leadership transfer.
     Move,
-    /// To this node.
+    /// An operator requests a leadership transfer to this node.
     MoveTo { node: usize },
-    /// An operator takes a node out, which is to be one that is not running.
+    /// An operator removes a member. The request is rejected if the node is running.
     Remove { node: usize },
     /// An operator changes `quorum`.
     SetQuorum { quorum: i32 },
     /// An operator changes `copies_min`.
     SetCopies { copies: usize },
-    /// A copy of a disk is made.
+    /// Backs up the disk of a running node.
     Backup { node: usize },
     /// The newest snapshot part disappears from the bucket. In scripts.
     LoseSnapshotPart,
-    /// An operator gives up every voter that is not running, or whose disk is another one by now.
+    /// An operator runs a recovery (R12), declaring lost every voter that is down or has a different database.
     Recover,
-    /// The disk of a node that is not running is gone.
+    /// Wipes the disk of a node that is down.
     Wipe { node: usize },
-    /// A node's clock jumps by this much (never back).
+    /// Advances the clocks of a node that is down.
     Clock { node: usize, by: u64 },
     /// The next chunk that a node writes within `length` is stored, but its responses are delayed by `by`. In scripts.
     LateAnswers { node: usize, length: u64, by: u64 },
@@ -103,7 +103,7 @@ pub enum Fault {
     HideChunks { count: usize, length: u64 },
 }
 
-/// How calls, messages and disks behave.
+/// Background latencies and failure rates of the network, threads, object storage and disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Weather {
     /// Of 10,000 packets, those that are delayed by up to seconds.
@@ -116,17 +116,18 @@ pub struct Weather {
     pub stalls: u64,
     /// Per mille of lock acquisitions that find another thread at work.
     pub contention: u64,
-    /// Per mille of store calls that end without an answer, unlanded or landed; that land long after.
+    /// Per mille of store requests that time out: without effect (`store_lost`), although they took effect
+    /// (`store_unanswered`), or to take effect long afterwards (`store_late`).
     pub store_lost: u64,
     pub store_unanswered: u64,
     pub store_late: u64,
-    /// Milliseconds that a store call takes.
+    /// Milliseconds that a store request takes.
     pub store_ms: (u64, u64),
     /// Minimum milliseconds between two writes of the lock, or of the manifest. Earlier ones are throttled and retried.
     pub write_interval_ms: u64,
     /// Milliseconds that a sync takes.
     pub sync_ms: (u64, u64),
-    /// The same of a slow disk.
+    /// Milliseconds that a sync takes during [`Fault::SlowDisk`].
     pub slow_sync_ms: (u64, u64),
     /// Milliseconds that the apply thread takes for one step.
     pub apply_ms: (u64, u64),
@@ -135,7 +136,7 @@ pub struct Weather {
 }
 
 impl Weather {
-    /// Nothing goes wrong.
+    /// No background faults.
     pub const FAIR: Weather = Weather {
         late_packets: 0,
         resets: 0,
@@ -166,12 +167,12 @@ pub struct Upkeep {
     pub small_limits: bool,
 }
 
-/// A run.
+/// Everything that defines a run.
 #[derive(Clone, Debug)]
 pub struct Scenario {
     pub seed: u64,
     pub nodes: usize,
-    /// Nodes that start at first; the others come by `Crash` with `down`.
+    /// How many nodes start at the beginning. A [`Fault::Crash`] starts each of the others after its `down`.
     pub started: usize,
     /// The nodes are the members of one `--initial-cluster`.
     pub listed: bool,
@@ -182,35 +183,35 @@ pub struct Scenario {
     pub upkeep: Upkeep,
     /// Authentication is enabled during the run.
     pub auth: bool,
-    /// Every second process starts with this `read_lease`, as while it is being changed.
+    /// Every second process starts with this `read_lease`, as during a rolling change of the setting.
     pub other_lease: Option<u64>,
     pub weather: Weather,
-    /// When, ascending.
+    /// Faults with their times, in ascending order.
     pub faults: Vec<(u64, Fault)>,
     pub clients: usize,
-    /// Clients begin then.
+    /// When the clients start.
     pub clients_from: u64,
-    /// Requests that are written down: when, through which node.
+    /// Scripted requests, as (time, node, request).
     pub asks: Vec<(u64, usize, Request)>,
     pub watchers: usize,
-    /// Pause between a client's operations, at most.
+    /// The longest pause between a client's operations.
     pub think: u64,
     pub keys: u64,
-    /// Clock rates differ by up to this many parts in a million.
+    /// Clock rates differ by up to this many parts per million.
     pub drift_ppm: u64,
-    /// Faults stop here, once there were enough of them and of operations.
+    /// When faults stop, provided that `least` has been reached.
     pub calm_at: u64,
-    /// At least so many operations and faults before that.
+    /// The minimum numbers of operations and of faults.
     pub least: (u64, u64),
     pub client_compactions: bool,
-    /// No node is ever away from its Primary: the cluster's own compactions then overtake no watch.
+    /// No node ever loses contact with its Primary, so automatic compaction must not overtake a watch.
     pub nobody_away: bool,
     /// During the faults, these nodes get only serializable reads, so that clients keep the other nodes busy.
     pub lagging_nodes: Vec<usize>,
 }
 
 impl Scenario {
-    /// Nothing but what is written down: three nodes in fair weather.
+    /// A scenario with only the given faults, in fair weather.
     pub fn scripted(seed: u64, nodes: usize, quorum: i32, calm_at: u64, faults: &[(u64, Fault)]) -> Self {
         let settings = Settings { quorum, leader_timeout: 5_000, drain_timeout: 8_000, ..Settings::default() };
         Self {

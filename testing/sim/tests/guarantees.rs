@@ -1,42 +1,42 @@
-//! Each row of the table in docs/guarantees.md, in each of the three modes: that everything is kept, and what clients see of
-//! it meanwhile.
+//! Runs each row of the table in docs/guarantees.md in each of the three quorum modes, and checks safety and the
+//! availability that clients see.
 
 use netsy_api::etcdserverpb::PutRequest;
 use netsy_history::Request;
 use netsy_sim::run::{Finding, run};
 use netsy_sim::scenario::{DiskFate, Fault, Scenario, Weather};
 
-/// The fault begins then, in milliseconds. n0 is Primary.
+/// When the fault begins, in milliseconds. n0 is Primary at that time.
 const FROM: u64 = 8_000;
-/// It lasts so long.
+/// How long the fault lasts.
 const LENGTH: u64 = 9_000;
-/// So long it is looked at.
+/// When the observation ends.
 const END: u64 = FROM + LENGTH + 3_000;
-/// What is to go on by itself does so within this, the fault over or not.
+/// The longest pause in writes where the cluster must recover by itself, even if the fault persists.
 const PAUSE_MAX: u64 = 5_000;
 /// With object storage alone, a survivor may have to wait out the Elector's lock and then the read lease.
 const STORE_PAUSE_MAX: u64 = 8_000;
 
-/// What clients see of a fault.
+/// The effect of a fault on clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Seen {
-    /// Writes through all nodes: after a pause at most.
+    /// Writes continue, after a bounded pause.
     GoesOn,
-    /// Nothing is acknowledged while it lasts, everything afterwards.
+    /// No write is acknowledged during the fault; writes resume afterwards.
     Waits,
-    /// Nothing more is acknowledged until an operator gives voters up.
+    /// No write is acknowledged until an operator declares voters lost (R12).
     Halts,
 }
 use Seen::{GoesOn, Halts, Waits};
 
 struct Row {
-    /// As the table says it.
+    /// The row's text in the table.
     what: &'static str,
     nodes: usize,
     faults: Vec<(u64, Fault)>,
-    /// With a majority, or the receipts of one replica of two.
+    /// The expected effect with `quorum` -1 (majority) or 1 (one receipt).
     quorum: Seen,
-    /// With object storage alone.
+    /// The expected effect with `quorum` 0 (object storage).
     store: Seen,
 }
 
@@ -111,7 +111,7 @@ fn each_row_of_the_guarantees_in_each_mode() {
             let inside: Vec<u64> = finding.puts.iter().copied().filter(|at| (FROM..END).contains(at)).collect();
             let marks: Vec<u64> = [FROM].into_iter().chain(inside.iter().copied()).chain([END]).collect();
             let pause = marks.windows(2).map(|two| two[1] - two[0]).max().unwrap_or_default();
-            // What was under way when it began may be answered a moment later.
+            // Writes in flight when the fault began may still be acknowledged shortly afterwards.
             let meanwhile = inside.iter().filter(|at| (FROM + 1_500..FROM + LENGTH - 500).contains(at)).count();
             let later = inside.iter().filter(|at| **at >= FROM + LENGTH).count();
             let seen = match (meanwhile, later) {

@@ -58,7 +58,7 @@ const SEEDS: &[(Mutant, u64)] = &[
 /// Races that no known seed catches. They show where the simulator's faults or checks are too weak.
 const UNCAUGHT: &[Mutant] = &[Mutant::CompactionDeletesFromSnapshot, Mutant::SealBeforeTruncate];
 
-/// Those that `rules/` shows to be caught by a scripted schedule.
+/// Mutants that a scripted schedule catches: in `rules/`, unless noted otherwise.
 const SCRIPTED: &[Mutant] = &[
     Mutant::AckBeforeSync,
     Mutant::PromiseNotDurable,
@@ -146,12 +146,12 @@ fn every_mutant_is_accounted_for() {
         let scripted = SCRIPTED.contains(mutant);
         let seeded = SEEDS.iter().any(|(seeded, _)| seeded == mutant);
         assert!(scripted || seeded || UNCAUGHT.contains(mutant), "{name} is caught by nothing");
-        // The list alone shows nothing.
+        // Being listed is not enough: a test must use the mutant.
         assert!(!scripted || scripts.contains(&format!("Mutant::{name}")), "no scripted schedule has {name}");
     }
 }
 
-/// The text of all tests with scripted schedules.
+/// The source text of all tests with scripted schedules.
 fn scripts() -> String {
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
     let read = |path: std::path::PathBuf| std::fs::read_to_string(path).expect("a file of tests");

@@ -1,4 +1,4 @@
-//! Whole clusters through what operators do, and through what the issue names.
+//! Scripted scenarios on whole clusters: operator actions, outages, and races that random schedules rarely reach.
 
 use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use netsy_history::Request;
@@ -78,7 +78,7 @@ fn voters_gone_for_good_are_given_up_by_an_operator_only() {
     ];
     let quiet = |faults: &[(u64, Fault)]| {
         let mut scenario = Scenario::scripted(8, 3, -1, 32_000, faults);
-        // Everything is in the bucket when they go.
+        // A light load, so that everything is uploaded when the voters are lost.
         (scenario.clients, scenario.think) = (3, 3_000);
         scenario
     };
@@ -107,7 +107,7 @@ fn a_dead_member_is_taken_out_and_comes_back_as_a_voter() {
     assert_eq!(voters(&finding), ["n0", "n1", "n2"], "it runs again once things are calm");
     assert!(finding.count("voters_changed") >= 3, "two joined, one left and came back");
     assert_eq!(finding.count("operator request rejected"), 0);
-    // With it gone from the voters, what is left needs one promise only: one of the two can be lost.
+    // With n2 removed, an election needs only one promise, so one of the other two may fail.
     scenario.faults.push((12_000, Fault::CrashPrimary { down: 60_000, disk: DiskFate::Kept }));
     let finding = clean(scenario);
     assert_eq!(finding.count("quorum_lost"), 0);
@@ -138,7 +138,7 @@ fn quorums_are_switched_while_primaries_crash_and_the_bucket_goes() {
     for (i, quorum) in [0, 1, 2, -1, 0, -1].into_iter().enumerate() {
         let at = 5_000 + 5_000 * i as u64;
         faults.push((at, Fault::SetQuorum { quorum }));
-        // In the midst of the change, and after it.
+        // Faults during the change and after it.
         faults.push((at + 15, Fault::CutStoreOfPrimary { length: 600 }));
         faults.push((at + 2_000, Fault::CrashPrimary { down: 700, disk: DiskFate::Kept }));
         faults.push((at + 3_500, Fault::SetCopies { copies: 1 + i % 2 }));
@@ -155,7 +155,7 @@ fn quorums_are_switched_while_primaries_crash_and_the_bucket_goes() {
 fn what_a_recovery_gives_up_is_rebuilt_where_it_comes_back() {
     let faults = [
         (5_000, Fault::MoveTo { node: 1 }),
-        // n1 and n2 commit without n0 and without the bucket, and go.
+        // n1 and n2 commit without n0 and without the bucket, then crash.
         (8_000, Fault::StoreDown { length: 4_000 }),
         (8_000, Fault::Isolate { node: 0, length: 4_000 }),
         (11_000, Fault::Crash { node: 1, down: 15_000, disk: DiskFate::Kept }),
@@ -179,7 +179,7 @@ fn a_recovery_that_names_too_few_ends_by_itself() {
     let faults = [
         (6_000, Fault::Crash { node: 1, down: 40_000, disk: DiskFate::Wiped }),
         (7_000, Fault::Pause { node: 2, length: 30_000 }),
-        // Without n1: but n2 is no less silent.
+        // The recovery names only n1, but n2 does not respond either.
         (8_000, Fault::Recover),
     ];
     let finding = clean(Scenario::scripted(19, 3, -1, 25_000, &faults));
@@ -199,7 +199,7 @@ fn a_primary_whose_disk_is_full_hands_over() {
 #[test]
 fn a_node_whose_disk_becomes_full_while_it_takes_over_is_replaced() {
     let mut replaced = 0;
-    // n1 takes over some time after it was asked for.
+    // The disk fills at different points of n1's takeover.
     for after in (0..600).step_by(20) {
         let faults = [
             (4_000, Fault::MoveTo { node: 0 }),
@@ -217,8 +217,8 @@ fn a_node_whose_disk_becomes_full_while_it_takes_over_is_replaced() {
 
 #[test]
 fn nodes_that_all_lost_their_disks_go_on_once_an_operator_gives_their_databases_up() {
-    // Found by hand: the names of the voters run again, and an answer under a name was taken for the voter's.
-    // By default a lone node acknowledges only what is in the bucket: nothing is lost with its disk, and no promise needed.
+    // The nodes return under the voters' names, but a response from a new incarnation is not the voter's. By default a
+    // single node acknowledges only uploaded writes, so its disk holds nothing unique and no promise is needed.
     for (nodes, copies) in [(1, 2), (1, 1), (3, 2)] {
         let needs_operator = nodes >= copies;
         let wipe = |node| (8_000, Fault::Crash { node, down: 1_000, disk: DiskFate::Wiped });
@@ -242,7 +242,7 @@ fn nodes_that_all_lost_their_disks_go_on_once_an_operator_gives_their_databases_
 
 #[test]
 fn a_new_node_reads_the_object_log_and_follows() {
-    // Before the first compaction, while the Primary has all entries.
+    // The node joins before the first compaction, while the Primary still has all entries.
     let joins = (3_000, Fault::Crash { node: 2, down: 10, disk: DiskFate::Wiped });
     let run_with = |faults: &[(u64, Fault)]| {
         let mut scenario = Scenario::scripted(17, 3, -1, 12_000, faults);
@@ -253,7 +253,7 @@ fn a_new_node_reads_the_object_log_and_follows() {
         finding.count("follower_far_behind")
     };
     assert_eq!(run_with(&[joins]), 1);
-    // It is streamed all of it where the bucket goes while it reads.
+    // If it loses the bucket while loading, the Primary streams it everything.
     let away = Fault::CutStore { node: 2, length: 9_000 };
     let sent: Vec<u64> = (3_050..3_400).step_by(25).map(|at| run_with(&[joins, (at, away)])).collect();
     assert!(sent.contains(&0) && sent.contains(&1), "{sent:?}");
@@ -268,14 +268,14 @@ fn the_bucket_gone_for_a_while_stops_no_write_of_a_quorum() {
 
 #[test]
 fn losing_the_elector_alone_stops_no_write() {
-    // Who makes the cluster is both at first: the Primary moves away.
+    // The cluster's creator starts as both Elector and Primary, so the Primary is moved first.
     let run_with = |faults: &[(u64, Fault)]| clean(Scenario::scripted(11, 3, -1, 16_000, faults));
     let apart = (5_000, Fault::Move);
     let finding = run_with(&[apart, (8_000, Fault::CrashElector { down: 3_000 })]);
     assert!(finding.count("elector_begun") >= 2);
     let term = |finding: &Finding| finding.manifest.as_ref().map(|m| m.term);
     assert_eq!(term(&finding), term(&run_with(&[apart])), "the Primary stays");
-    // What the four clients had just asked of the node that went, at most.
+    // At most the four clients' requests that were in flight on the crashed node fail.
     assert!(finding.count("op failed") <= 4, "{:?}", finding.counters);
 }
 
@@ -290,7 +290,7 @@ fn the_primary_repairs_a_snapshot_that_lost_a_part() {
     assert_eq!((finding.count("bucket_damaged"), finding.count("bucket_repaired")), (1, 1), "{:?}", finding.counters);
 }
 
-/// The scenario shows nothing with the rules as written, and in the broken variant what `sign` is in.
+/// Asserts that the scenario passes, and that with the mutant it has a violation that contains `sign`.
 fn caught(mutant: Mutant, scenario: &Scenario, sign: &str) -> Finding {
     let finding = clean(scenario.clone());
     let breaches = run(scenario.clone(), Some(mutant), false).breaches;
@@ -325,7 +325,7 @@ fn a_deposed_primary_does_not_report_that_a_write_changed_nothing() {
     caught(Mutant::UnprovenAnswers, &deposed_unawares(delete), "RealTime");
 }
 
-/// Flaw 22.
+/// With no voters an election needs no promises. Otherwise a cluster could not restart from the bucket alone.
 #[test]
 fn a_cluster_without_voters_elects_whom_it_has() {
     let mut faults = vec![(6_000, Fault::StopAll { down: 9_000 })];
@@ -339,11 +339,11 @@ fn a_lease_that_was_given_up_is_taken_back_before_it_is_used() {
     let away = |node| Fault::Isolate { node, length: 7_000 };
     let faults = [
         (5_000, Fault::MoveTo { node: 1 }),
-        // n1 gives its lease up for n0, and becomes Primary again without n0's doing anything.
+        // n1 releases its lease for n0, then is elected again without a transfer from n0.
         (8_000, Fault::MoveTo { node: 0 }),
         (11_000, Fault::Pause { node: 2, length: 7_000 }),
         (11_000, Fault::Crash { node: 0, down: 7_000, disk: DiskFate::Kept }),
-        // While its lease still runs another is elected, who finds the release in the manifest.
+        // While n1's lease is valid, another node is elected, and must not find the old release in the manifest.
         (28_000, away(1)),
         (28_000, Fault::CutStore { node: 1, length: 7_000 }),
     ];
@@ -359,14 +359,14 @@ fn a_lease_that_was_given_up_is_taken_back_before_it_is_used() {
     caught(Mutant::ReleasedLeaseUsed, &scenario, "RealTime");
 }
 
-/// Flaw 19b.
+/// The lease's clock must count time spent suspended (R9).
 #[test]
 fn a_lease_runs_out_while_its_holder_sleeps() {
     let faults = [
         (8_000, Fault::MoveTo { node: 1 }),
         (12_000, Fault::Isolate { node: 1, length: 20_000 }),
         (12_000, Fault::CutStore { node: 1, length: 20_000 }),
-        // The others wait for its lease, which is over by then, and write.
+        // The other nodes wait out its lease and then write.
         (12_000, Fault::Pause { node: 1, length: 14_000 }),
     ];
     let mut scenario = Scenario::scripted(21, 3, 0, 40_000, &faults);
@@ -381,10 +381,10 @@ fn a_backup_whose_first_starts_fail_is_still_told_from_the_database() {
         (4_000, Fault::MoveTo { node: 0 }),
         (6_000, Fault::Backup { node: 1 }),
         (6_500, crash(1, 100, DiskFate::Kept)),
-        // n0 and n1 commit what nobody else has.
+        // n0 and n1 commit entries that neither n2 nor the bucket has.
         (12_000, Fault::StoreDown { length: 6_000 }),
         (12_000, Fault::Isolate { node: 2, length: 2_500 }),
-        // n0 goes, and n1 is given the backup, which is started again and again without reaching the registrations.
+        // n0 crashes. n1 is restored from the backup and restarts repeatedly without reaching its registration.
         (14_000, crash(0, 60_000, DiskFate::Kept)),
         (14_000, crash(1, 20, DiskFate::Old)),
         (14_500, crash(1, 20, DiskFate::Kept)),
@@ -409,7 +409,7 @@ fn an_answer_to_an_upload_of_an_earlier_term_says_nothing_of_this_one() {
     let faults = [
         (5_000, Fault::MoveTo { node: 0 }),
         (9_000, Fault::LateAnswers { node: 0, length: 200, by: 8_500 }),
-        // Another leads, and hands back: n0's process has a chunk in flight, which does not land, when that answer comes.
+        // Leadership moves away and back. When the late response arrives, n0 has another upload in flight, which fails.
         (9_200, Fault::Isolate { node: 0, length: 4_000 }),
         (15_000, Fault::MoveTo { node: 0 }),
         (17_000, Fault::CutStore { node: 0, length: 4_000 }),
@@ -432,7 +432,7 @@ fn rows_that_say_nothing_any_more_wait_for_the_object_log() {
     scenario.asks = keys.iter().enumerate().map(|(i, key)| (8_000 + 20 * i as u64, 0, put(key))).collect();
     let grants = (1..=40).map(|n| (9_000 + 10 * n, 0, Request::LeaseGrant { id: 1_000 + n as i64, ttl: 60 }));
     scenario.asks.extend(grants);
-    // The newest revision is compacted; leases end after it, at that same revision.
+    // The newest revision is compacted. Leases are then revoked without changing the revision.
     scenario.asks.push((12_000, 0, Request::Compact { revision: 6 }));
     scenario.asks.extend((1..=40).map(|n| (12_010 + 40 * n, 0, Request::LeaseRevoke { id: 1_000 + n as i64 })));
     // Whether a revocation falls between the compaction's upload and its deletions depends on the bucket's latencies.
@@ -446,15 +446,16 @@ fn rows_that_say_nothing_any_more_wait_for_the_object_log() {
 
 #[test]
 fn a_lease_that_was_renewed_is_not_ended_by_a_primary_of_before() {
-    // Found by seed 1795996002427 of 4b8f739.
+    // The old Primary must not expire a lease that its successor renewed.
     let keep_alive = |at, node| (at, node, Request::LeaseKeepAlive { id: 1_001 });
     let faults = [
         (5_000, Fault::MoveTo { node: 0 }),
-        // n0 sleeps, and hears nothing of the next Primary, which renews the lease, and writes nothing.
+        // n0 is paused and partitioned while the next Primary renews the lease but takes no writes.
         (11_000, Fault::Isolate { node: 0, length: 7_700 }),
         (11_000, Fault::CutStore { node: 0, length: 7_700 }),
         (11_000, Fault::Pause { node: 0, length: 7_500 }),
-        // It wakes, finds the lease over, and goes on with that where the other one ends.
+        // n0 resumes and finds the lease expired. The other Primary crashes, so n0's log could be the one that
+        // continues.
         (18_400, Fault::CrashPrimary { down: 60_000, disk: DiskFate::Kept }),
     ];
     let mut scenario = Scenario::scripted(26, 3, -1, 40_000, &faults);
@@ -468,7 +469,7 @@ fn a_lease_that_was_renewed_is_not_ended_by_a_primary_of_before() {
 
 #[test]
 fn the_commit_of_what_was_there_before_a_request_does_not_prove_its_answer() {
-    // Found by seed 1796100018389 of 921ed79. n0 is cut off with an entry that n1 has, and that its own disk takes long for.
+    // n0 is partitioned with an entry that n1 has stored and that its own disk is slow to sync.
     let put = |value: &'static str| {
         Request::Put(PutRequest { key: "k".into(), value: value.into(), ..PutRequest::default() })
     };
@@ -482,7 +483,7 @@ fn the_commit_of_what_was_there_before_a_request_does_not_prove_its_answer() {
     ];
     let mut scenario = Scenario::scripted(27, 3, -1, 30_000, &faults);
     (scenario.watchers, scenario.clients_from, scenario.weather.slow_sync_ms) = (0, 28_000, (4_500, 4_500));
-    // The others have gone on by the time that n0 is asked for what changes nothing. Then its disk is done.
+    // The others have a new Primary by the time that n0 receives a no-op delete. Then n0's sync completes.
     scenario.asks = vec![(9_010, 0, put("old")), (11_500, 1, put("new")), (12_500, 0, nothing)];
     let finding = caught(Mutant::CommitBeforeProves, &scenario, "RealTime");
     assert!(finding.count("primary_begun") >= 3);

@@ -30,7 +30,7 @@ struct Recovery {
     /// The machine whose log was kept.
     kept: String,
     at: u64,
-    /// Entries committed meanwhile. Only the next Primary's log tells on which side of the recovery they belong.
+    /// Entries committed meanwhile. Only the next Primary's log determines on which side of the recovery they belong.
     undecided: Vec<Arc<Entry>>,
 }
 

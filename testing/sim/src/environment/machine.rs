@@ -99,7 +99,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Restores the backup, unless it was made during the start that is `registered`: that cannot be told from a crash (R11).
+    /// Restores the backup, unless it was made during the start that is `registered`: that is indistinguishable from a
+    /// crash (R11).
     pub(crate) fn restore(&mut self, registered: (Incarnation, u64)) -> io::Result<()> {
         if self.backup.is_none_or(|backup| backup == Backup::Running(registered)) {
             return Ok(());

@@ -81,7 +81,7 @@ fn read(range: RangeRequest) -> RequestOp {
 }
 
 fn put(world: &World) -> PutRequest {
-    // Leases get keys that no request deletes, so that an expiry can be told from a delete.
+    // Leases get keys that no request deletes, so that an expiry can be distinguished from a delete.
     let (key, lease) = match world.chance(100) {
         true => (format!("kz{}", world.between((0, 3))).into(), recent_lease(world)),
         false => (key(world), 0),

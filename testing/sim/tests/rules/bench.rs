@@ -1,4 +1,4 @@
-//! One engine on a bench: what the rules' schedules share.
+//! A test bench that drives a single engine, shared by the scripted schedules.
 
 use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, NodeId, Nonce, Session, Term};
 use netsy_protocol::command::{Command, StoreCall};
@@ -51,7 +51,7 @@ pub(crate) fn manifest(term: u64, primary: u8, voters: &[u8], quorum: i32) -> Ma
     }
 }
 
-/// What n0 begins with.
+/// The initial state of n0.
 pub(crate) fn start(stored: &[(u64, u64)], visible: u64) -> Start {
     Start {
         cluster_id: "c".into(),
@@ -64,38 +64,38 @@ pub(crate) fn start(stored: &[(u64, u64)], visible: u64) -> Start {
     }
 }
 
-/// One engine, n0, with a bucket that answers at once unless told otherwise.
+/// One engine, n0, with a disk and a bucket that respond immediately by default.
 pub(crate) struct Bench {
     pub(crate) engine: Engine,
     pub(crate) now: u64,
     pub(crate) manifest: Manifest,
-    /// What swaps of the manifest answer, if not the truth; they do not land then.
+    /// Overrides the result of manifest swaps, which then have no effect.
     pub(crate) swap: Option<StoreResult>,
     pub(crate) swaps: Vec<Manifest>,
     pub(crate) hold_disk: bool,
     pub(crate) held: Vec<LocalSeq>,
-    /// The term that it is to lead once the disk has taken what is held.
+    /// The term that n0 will lead once the held disk writes complete.
     held_lead: Option<Term>,
     pub(crate) hold_uploads: bool,
-    /// Nothing can be written to the bucket.
+    /// Swaps of the manifest and the lock time out without effect.
     pub(crate) read_only: bool,
-    /// The bucket does not answer.
+    /// All store calls time out.
     pub(crate) out: bool,
     pub(crate) hold_reads: bool,
     pub(crate) held_reads: Vec<CallId>,
-    /// The same of the elector lock.
+    /// Delays reads of the elector lock, as `hold_reads` does for the manifest.
     pub(crate) hold_lock_reads: bool,
     pub(crate) held_lock_reads: Vec<CallId>,
-    /// What LISTs after the seal show, in order; then nothing.
+    /// Whether each successive listing after a seal finds a later chunk. False once these are used up.
     pub(crate) after_seal: Vec<bool>,
-    /// What the first tries of a seal are answered; then it stands.
+    /// The results of the first attempts to create a seal. Later attempts succeed.
     pub(crate) seal_answers: Vec<StoreResult>,
     pub(crate) seals: Vec<ChunkSeq>,
     pub(crate) pieces: Vec<LogPiece>,
     pub(crate) log_end: ChunkFact,
-    /// This node takes the elector lock, and keeps it.
+    /// n0 acquires and keeps the elector lock.
     pub(crate) elector: bool,
-    /// Nodes whose registrations say that they stopped.
+    /// Nodes whose registrations are marked as stopped.
     pub(crate) stopped: Vec<u8>,
     pub(crate) seen: Vec<Command>,
 }
@@ -234,13 +234,13 @@ impl Bench {
         self.seen.iter().any(|c| matches!(c, Command::Lead { .. }))
     }
 
-    /// A replica follows and holds everything up to `held`.
+    /// Connects a replica, which acknowledges everything up to `held`.
     pub(crate) fn follow(&mut self, n: u8, stream: u64, log: &[(u64, u64)], held: u64) {
         self.hello(n, stream, log, false);
         self.receipt(n, stream, held);
     }
 
-    /// A replica wants to follow.
+    /// Opens a replica's stream with its handshake.
     pub(crate) fn hello(&mut self, n: u8, stream: u64, log: &[(u64, u64)], may_load: bool) {
         let hello = Hello { may_load, ..self.hello_of(n, log) };
         self.tell(Event::StreamHello { stream: StreamId(stream), hello: Box::new(hello) });
@@ -293,7 +293,7 @@ impl Bench {
         read
     }
 
-    /// The greatest read that was let in.
+    /// The highest read that the engine has allowed to proceed.
     pub(crate) fn served(&self) -> u64 {
         self.seen
             .iter()
@@ -379,13 +379,13 @@ pub(crate) fn welcome(stream: StreamId, common: u64, end: Run, commit: u64) -> E
     Event::FromPrimary { stream, frame: ToReplica::Welcome(welcome) }
 }
 
-/// The rule holds as written, and not in the broken variant.
+/// Asserts that the rule holds in the real engine and fails with the mutant.
 pub(crate) fn holds(mutant: Mutant, rule: impl Fn(Option<Mutant>) -> bool) {
     assert!(rule(None), "the rule does not hold");
     assert!(!rule(Some(mutant)), "{mutant:?} is not caught");
 }
 
-/// n0 holds the lock and finds that n1, the Primary of term 5, is gone. The others promise, with these ends.
+/// n0 is the Elector and loses n1, the Primary of term 5. The other nodes promise, with the given log ends.
 pub(crate) fn election(mutant: Option<Mutant>, quorum: i32, own: &[(u64, u64)], promises: &[(u8, Run)]) -> Bench {
     election_with(mutant, quorum, own, promises, |_| {})
 }

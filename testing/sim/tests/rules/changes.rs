@@ -9,7 +9,7 @@ use netsy_protocol::mutant::Mutant;
 
 #[test]
 fn contents_of_the_manifest_never_repeat() {
-    // Flaw 18: voters from O to N and back to O must not bring the first version back to life for an old swap.
+    // The ABA problem: changing a setting and back must not recreate an old version, which a delayed swap could match.
     holds(Mutant::AbaEtag, |mutant| {
         let mut bench = primary(mutant);
         let mut nonces = vec![];
@@ -26,7 +26,7 @@ fn contents_of_the_manifest_never_repeat() {
 
 #[test]
 fn an_old_manifest_says_nothing_about_a_swap() {
-    // Flaw 8: the change stays joint and repeats the same swap.
+    // The swap may still take effect after a read shows the old manifest, so the change stays joint and repeats it.
     holds(Mutant::OldManifestMeansFailed, |mutant| {
         let mut bench = primary(mutant);
         bench.swap = Some(StoreResult::Unknown);
@@ -43,7 +43,7 @@ fn an_old_manifest_says_nothing_about_a_swap() {
 
 #[test]
 fn a_change_counts_both_rules_and_waits_for_the_new_one() {
-    // R10 (1), (2): to quorum 2 of three, what only two hold must reach the third, or the bucket, before the swap.
+    // R10 (1), (2): before a swap to `quorum` 2, an entry on two of three voters must reach the third or the bucket.
     for mutant in [Mutant::ChangeSkipsCatchUp, Mutant::QuorumChangeUnchecked] {
         holds(mutant, |mutant| {
             let mut bench = primary(mutant);
@@ -65,13 +65,13 @@ fn a_change_counts_both_rules_and_waits_for_the_new_one() {
         bench.tell(Event::SetCluster { quorum: Some(2), copies_min: None });
         bench.append(11);
         bench.receipt(1, 1, 11);
-        bench.shown() < 11 // two of three commit by the old rule only
+        bench.shown() < 11 // Two of three satisfy only the old rule.
     });
 }
 
 #[test]
 fn nothing_is_changed_before_the_tail_is_up() {
-    // Flaw 11.
+    // The tail may be committed without the new Primary knowing it. New voters could elect a Primary that lacks it.
     holds(Mutant::ChangeBeforeReady, |mutant| {
         let mut bench = Bench::with(manifest(5, 0, &[1, 2], -1), &[(1, 10)], 5, mutant, |bench| {
             bench.hold_uploads = true;
@@ -84,7 +84,7 @@ fn nothing_is_changed_before_the_tail_is_up() {
 
 #[test]
 fn a_static_quorum_has_few_voters() {
-    // Flaw 20: with one receipt three nodes vote at most, or an election would need more than two of them.
+    // With `quorum` 1, at most three nodes vote. Otherwise an election would need more than two promises.
     holds(Mutant::StaticQuorumUnbounded, |mutant| {
         let mut bench = Bench::new(manifest(5, 0, &[0, 1, 2], 1), &[(1, 10)], 10, mutant);
         for n in [1, 2, 3] {
@@ -99,7 +99,7 @@ fn a_static_quorum_has_few_voters() {
 fn voters_are_not_taken_for_gone_after_the_primary_slept() {
     let mut bench = primary(None);
     bench.pass(300);
-    // All machines were suspended for an hour: this one wakes up first.
+    // All machines were suspended for an hour, and this one resumes first.
     bench.now += 3_600_000;
     bench.pass(300);
     assert_eq!(bench.manifest.voters.len(), 3);
@@ -125,14 +125,14 @@ fn voters_are_not_taken_for_gone_after_a_long_take_over() {
 
 #[test]
 fn a_node_that_follows_a_lone_one_that_is_gone_does_not_count_its_copy() {
-    // Machines that come and go have a name each. Were both voters, the loss of the second, too, would halt the cluster,
-    // though the bucket has all that was ever acknowledged.
+    // Replacement machines have new names. If both nodes were voters, losing the second too would halt the cluster,
+    // although every acknowledged write is in the bucket.
     let mut bench = Bench::new(manifest(5, 0, &[1], -1), &[(1, 10)], 10, None);
     bench.pass(5_000);
     assert!(bench.leads());
     assert_eq!(bench.manifest.voters, [process(0).voter()]);
     assert_eq!(bench.manifest.rule().election, 0);
-    // One that is there counts.
+    // A node that is present becomes a voter.
     bench.follow(1, 1, &[(1, 10)], 10);
     bench.pass(500);
     assert_eq!(bench.manifest.voters.len(), 2);
@@ -140,7 +140,7 @@ fn a_node_that_follows_a_lone_one_that_is_gone_does_not_count_its_copy() {
 
 #[test]
 fn an_operator_who_makes_copies_count_keeps_the_voters_that_are_away() {
-    // A lone voter would acknowledge from its own disk: the loss of one node of three would lose writes.
+    // A sole voter would acknowledge from its own disk, so losing one node of three would lose writes.
     let mut before = manifest(5, 0, &[0, 1, 2], 0);
     before.copies_min = 1;
     let mut bench = Bench::new(before, &[(1, 10)], 10, None);
@@ -158,7 +158,7 @@ fn two_processes_of_one_name_do_not_have_the_manifest_rewritten_all_the_time() {
     let twin = ProcessId { incarnation: Incarnation(77), session: Session(77), ..process(1) };
     let before = bench.swaps.len();
     for stream in 10..50 {
-        // Each takes the stream from the other.
+        // The two processes keep replacing each other's stream.
         let comes = if stream % 2 == 0 { twin.clone() } else { process(1) };
         let receipt = Receipt { term: Term(5), incarnation: comes.incarnation, held: LogIndex(10) };
         let hello = Hello {

@@ -11,7 +11,7 @@ use netsy_protocol::reconcile::Run;
 
 #[test]
 fn an_election_writes_term_and_primary_and_nothing_else() {
-    // Flaw 10: the Elector's own configuration says another quorum than the manifest.
+    // The Elector's configured quorum differs from the manifest's. Writing it would bypass joint consensus (R10).
     holds(Mutant::ElectionWritesQuorum, |mutant| {
         let bench = election(mutant, 1, &[(1, 10)], &[(2, run(1, 10)), (3, run(1, 10))]);
         let swapped = bench.swaps.first().expect("elected");
@@ -34,13 +34,13 @@ fn the_greatest_term_then_index_is_elected() {
     holds(Mutant::PickAnyPromiser, |mutant| {
         elected(mutant, &[(1, 10)], &[(2, run(1, 10)), (3, run(4, 12))]) == Some(process(3))
     });
-    // Among equals rather not the Elector itself.
+    // Ties favour a node other than the Elector.
     assert_ne!(elected(None, &[(1, 10)], &[(2, run(1, 10)), (3, run(1, 10))]), Some(process(0)));
 }
 
 #[test]
 fn too_few_promises_elect_nobody() {
-    // Four voters, two copies commit: three promises elect.
+    // With four voters and a commit quorum of two, an election needs three promises.
     holds(Mutant::ElectionQuorumMinusOne, |mutant| {
         election(mutant, 1, &[(1, 10)], &[(2, run(1, 10))]).swaps.is_empty()
     });
@@ -49,7 +49,7 @@ fn too_few_promises_elect_nobody() {
 
 #[test]
 fn no_election_begins_where_its_end_could_not_be_written() {
-    // Promises would bind a Primary that only the Elector has lost, and nobody could follow it.
+    // The promises would fence a Primary that only the Elector has lost, and no successor could be recorded.
     for read_only in [false, true] {
         let voters = manifest(5, 1, &[0, 1, 2, 3], -1);
         let mut bench = Bench::with(voters, &[(1, 10)], 5, None, |bench| bench.elector = true);
@@ -74,7 +74,7 @@ fn no_election_begins_where_its_end_could_not_be_written() {
 
 #[test]
 fn an_elector_that_cannot_renew_its_lock_leaves_it_to_others() {
-    // It can read the bucket. As long as the others hear its beats, none of them takes the lock over.
+    // It can still read the bucket. No other node takes the lock while it hears this one's heartbeats.
     let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 5, None, |bench| bench.elector = true);
     bench.pass(100);
     bench.read_only = true;
@@ -93,7 +93,7 @@ fn an_elector_that_cannot_renew_its_lock_leaves_it_to_others() {
 
 #[test]
 fn an_elector_does_not_go_by_a_read_that_its_swap_has_overtaken() {
-    // The lock is n1's, and is being read as n1 resigns.
+    // n1 holds the lock, and resigns while a read of the lock is in flight.
     let mut bench = Bench::new(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 5, None);
     bench.hold_lock_reads = true;
     bench.pass(400);
@@ -101,7 +101,7 @@ fn an_elector_does_not_go_by_a_read_that_its_swap_has_overtaken() {
     bench.elector = true;
     bench.message(1, Message::ElectorResigns { session: process(1).session });
     assert!(bench.engine.status(bench.now).is_elector);
-    // The answer comes after that of the swap, and is of before it.
+    // The read's response arrives after the swap's, but shows the lock from before the swap.
     bench.hold_lock_reads = false;
     for call in std::mem::take(&mut bench.held_lock_reads) {
         let (node_id, session, nonce) = (node(1), process(1).session, Nonce(1_000));
@@ -114,7 +114,7 @@ fn an_elector_does_not_go_by_a_read_that_its_swap_has_overtaken() {
 
 #[test]
 fn a_primary_that_enough_voters_hear_stays() {
-    // Two of four voters hear it: enough to commit with quorum 1, too few for a majority.
+    // Two of four voters hear the Primary: enough to commit with `quorum` 1, too few for a majority.
     for (quorum, stays) in [(1, true), (-1, false)] {
         let mut bench =
             Bench::with(manifest(5, 1, &[0, 1, 2, 3], quorum), &[(1, 10)], 5, None, |bench| bench.elector = true);
@@ -142,7 +142,7 @@ fn a_bucket_that_was_out_for_all_and_is_back_deposes_no_primary() {
     let wish = Message::HandOver { term: Term(5), to: None, reason: HandOverReason::StoreUnreachable };
     bench.pass(100);
     bench.out = true;
-    // The lock is to be renewed.
+    // Long enough for a renewal of the lock to fail.
     bench.pass(1_200);
     bench.message(1, wish.clone());
     assert!(!elections_began(&bench), "it is out here, too");
@@ -178,7 +178,7 @@ fn a_voter_that_is_late_with_its_answer_is_asked_again() {
 
 #[test]
 fn word_of_an_election_that_comes_while_the_manifest_is_read_is_followed_at_once() {
-    // n0 is elected while it reads the manifest; that read began before, and tells of the term before.
+    // n0 is elected during a read of the manifest, which therefore returns the previous term.
     let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| bench.hold_reads = true);
     let before = bench.manifest.clone();
     let answer = |bench: &mut Bench, manifest: &Manifest| {
@@ -193,11 +193,11 @@ fn word_of_an_election_that_comes_while_the_manifest_is_read_is_followed_at_once
     assert_eq!(ahead(&bench), 1, "the object log is listed meanwhile, once");
     answer(&mut bench, &before);
     assert_eq!(bench.held_reads.len(), 1, "and then another");
-    // If that one does not tell of it either, a third would not: no reads without end.
+    // If the second read also shows the old term, a third would too, so the engine stops reading.
     bench.message(2, elected);
     answer(&mut bench, &before);
     assert_eq!(bench.held_reads.len(), 0);
-    // As it should be: the second tells.
+    // The normal case: the second read shows the new term.
     let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| bench.hold_reads = true);
     bench.message(1, Message::Elected { term: Term(6), primary: process(0) });
     answer(&mut bench, &before);
@@ -207,7 +207,7 @@ fn word_of_an_election_that_comes_while_the_manifest_is_read_is_followed_at_once
 
 #[test]
 fn who_is_elected_acts_once_it_has_read_so() {
-    // Flaw 25: voters and quorum may have changed since the manifest that it knows.
+    // The voters and the quorum may have changed since the manifest that the node last read.
     holds(Mutant::ActsUnread, |mutant| {
         let mut bench = Bench::new(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, mutant);
         bench.hold_reads = true;
@@ -226,7 +226,7 @@ fn a_read_of_the_manifest_that_hangs_does_not_keep_who_is_elected_from_leading()
     let (call, elected) = (bench.held_reads[1], Manifest { config_version: 11, ..manifest(6, 0, &[0, 1, 2], -1) });
     bench.tell(Event::StoreDone { call, result: StoreResult::Manifest(Some(elected)) });
     assert!(bench.leads());
-    // Nobody answers for a long time: no more than one each 500 ms is begun.
+    // While no read completes, at most one starts every 500 ms.
     let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| bench.hold_reads = true);
     for _ in 0..30 {
         bench.message(1, Message::Elected { term: Term(6), primary: process(0) });
@@ -237,8 +237,8 @@ fn a_read_of_the_manifest_that_hangs_does_not_keep_who_is_elected_from_leading()
 
 #[test]
 fn a_node_that_the_elector_takes_for_stopped_tells_it_that_it_runs() {
-    // Seed 1797525385643: it had been taken out while it was away, came back, and could not follow the Primary for a promise
-    // that it had given: only the Elector, which did not call it any more, could help.
+    // A node was deregistered while down, came back, and cannot follow the Primary because of a promise it gave. Only
+    // the Elector can resolve that, but it no longer connects to the node.
     let mut bench = Bench::new(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, None);
     bench.pass(2_000);
     let query = bench.seen.iter().rev().find_map(|c| match c {
@@ -257,7 +257,7 @@ fn a_node_that_the_elector_takes_for_stopped_tells_it_that_it_runs() {
 
 #[test]
 fn nodes_that_stopped_before_the_elector_was_lost_are_not_waited_for() {
-    // n2 and n3 stopped a moment before n1 crashed, which was Elector and Primary: only their registrations tell.
+    // n2 and n3 stopped just before n1, the Elector and Primary, crashed. Only their registrations show it.
     let mut bench = Bench::with(manifest(5, 1, &[0, 1], -1), &[(1, 10)], 10, None, |b| b.hold_lock_reads = true);
     bench.stopped = vec![2, 3];
     let (node_id, session) = (node(1), process(1).session);

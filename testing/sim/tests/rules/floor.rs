@@ -1,4 +1,4 @@
-//! Coordinated compaction: first a floor below which no node takes a watch, then the compaction.
+//! Coordinated compaction: every node first refuses new watches below a floor, and then the Primary compacts.
 
 use crate::bench::{Bench, primary, replica, run};
 use netsy_api::ids::Revision;
@@ -6,7 +6,7 @@ use netsy_protocol::command::Command;
 use netsy_protocol::event::{Event, StreamId};
 use netsy_protocol::message::{Alive, ToPrimary, ToReplica};
 
-/// What a replica says of its watches: the lowest revision that they need, and the floor in force there.
+/// Delivers a replica's heartbeat, with the lowest revision that its watches need and its current floor.
 fn alive(bench: &mut Bench, stream: u64, lowest: Option<i64>, floor: Option<i64>) {
     let alive = Alive { watch_lowest: lowest.map(Revision), watch_floor: floor.map(Revision), ..Alive::default() };
     bench.tell(Event::FromReplica { stream: StreamId(stream), frame: ToPrimary::Alive(alive) });
@@ -35,7 +35,7 @@ fn nothing_that_a_watch_needs_is_compacted() {
     bench.tell(Event::WatchFloorSet { floor: Revision(40), lowest: None });
     alive(&mut bench, 1, Some(40), Some(40));
     assert!(compacted(&bench).is_empty(), "n2 may still take a watch from below");
-    // And did, before it heard of the floor.
+    // n2 accepted such a watch before it learned of the floor.
     alive(&mut bench, 2, Some(35), Some(40));
     assert_eq!(compacted(&bench), [35_i64]);
 }
@@ -44,7 +44,7 @@ fn nothing_that_a_watch_needs_is_compacted() {
 fn a_node_that_is_gone_holds_no_compaction_up() {
     let mut bench = primary(None);
     alive(&mut bench, 2, Some(5), None);
-    // Its watch counts as long as it is heard.
+    // n2's watch counts only while its heartbeats are recent.
     for (wanted, floor) in [(50, 5), (60, 60)] {
         bench.tell(Event::CompactWanted(Revision(wanted)));
         bench.tell(Event::WatchFloorSet { floor: Revision(floor), lowest: None });
@@ -59,7 +59,7 @@ fn a_node_that_is_gone_holds_no_compaction_up() {
 #[test]
 fn an_answer_to_an_earlier_floor_hides_no_watch_that_began_before_the_later_one() {
     let (mut bench, _) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
-    // Nothing was needed when 50 came into force; then a watch from 55 began, then 60 came into force and was told first.
+    // No watch existed when floor 50 was set. Then a watch from 55 began, and floor 60 was set but reported first.
     bench.tell(Event::WatchFloorSet { floor: Revision(60), lowest: Some(Revision(55)) });
     bench.tell(Event::WatchFloorSet { floor: Revision(50), lowest: None });
     let told = |c: &Command| match c {
@@ -86,7 +86,7 @@ fn a_node_whose_stream_breaks_off_may_come_back_with_its_watches() {
     bench.follow(2, 3, &[(1, 10)], 10);
     alive(&mut bench, 3, Some(40), Some(50));
     assert_eq!(compacted(&bench), [40_i64]);
-    // Or it is gone.
+    // If n2 does not come back, compaction proceeds without it.
     let mut bench = begun();
     for _ in 0..12 {
         bench.pass(100);

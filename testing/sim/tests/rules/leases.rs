@@ -1,4 +1,4 @@
-//! R9 (iii): read leases, where the bucket alone elects.
+//! R9 (iii): read leases, used when an election needs no promises.
 
 use crate::bench::{Bench, election_with, holds, manifest, process, run, start};
 use netsy_api::ids::{Session, Term};
@@ -8,7 +8,7 @@ use netsy_protocol::manifest::{Manifest, ProcessId};
 use netsy_protocol::mutant::Mutant;
 use netsy_protocol::read::ReadStart;
 
-/// n0 is Primary of term 5 where only the bucket commits.
+/// n0 is Primary of term 5 with `quorum` 0.
 fn bucket_only(mutant: Option<Mutant>, adjust: impl FnOnce(&mut Manifest)) -> Bench {
     let mut m = manifest(5, 0, &[0, 1, 2], 0);
     adjust(&mut m);
@@ -23,9 +23,9 @@ fn a_new_primary_waits_for_old_leases() {
         bench.pass(2_100);
         !early && bench.leads()
     });
-    // Not where the old session gave its lease up.
+    // There is no wait if the old session released its lease.
     assert!(bucket_only(None, |m| m.released = Some(process(9).session)).leads());
-    // An earlier process of the same node may have led without having waited for the one before it.
+    // An earlier process of the same node may have been Primary without waiting out its own predecessor's lease.
     holds(Mutant::SameNodeSkipsLeaseWait, |mutant| {
         let earlier = ProcessId { session: Session(55), ..process(0) };
         !bucket_only(mutant, |m| m.previous = Some(earlier.clone())).leads()
@@ -34,7 +34,7 @@ fn a_new_primary_waits_for_old_leases() {
 
 #[test]
 fn the_wait_holds_back_reads_too() {
-    // Flaw 3.
+    // A read here could return an entry that the old Primary, still under its lease, omits from a later read.
     holds(Mutant::LeaseWaitForWritesOnly, |mutant| {
         let mut bench = bucket_only(mutant, |_| {});
         let read = bench.read();
@@ -45,7 +45,7 @@ fn the_wait_holds_back_reads_too() {
 
 #[test]
 fn the_wait_holds_back_changes_too() {
-    // Flaw 3: by a manifest with another quorum the next Primary would not wait, though old leases still run.
+    // If the manifest had another quorum, the next Primary would not wait, although old leases are still valid.
     holds(Mutant::LeaseWaitForWritesOnly, |mutant| {
         let mut bench = bucket_only(mutant, |_| {});
         bench.tell(Event::SetCluster { quorum: Some(1), copies_min: None });
@@ -72,7 +72,7 @@ fn a_lease_counts_from_when_the_read_was_sent() {
 
 #[test]
 fn no_lease_while_a_change_is_undecided() {
-    // Flaw 19a.
+    // The swap may have taken effect, and under the new quorum a successor would not wait for the lease.
     holds(Mutant::LeaseDuringChange, |mutant| {
         let mut bench = bucket_only(mutant, |m| m.released = Some(process(9).session));
         bench.follow(1, 1, &[(1, 10)], 10);
@@ -88,7 +88,7 @@ fn no_lease_while_a_change_is_undecided() {
 
 #[test]
 fn a_released_lease_is_not_used_again_while_the_release_stands() {
-    // This process gave its lease up in an earlier term; a successor that reads so would not wait.
+    // This process released its lease in an earlier term. A successor that reads the release would not wait.
     let mut bench = bucket_only(None, |m| (m.previous, m.released) = (None, Some(process(0).session)));
     bench.swap = Some(StoreResult::Unknown);
     let _ = bench.read();
@@ -113,7 +113,7 @@ fn a_new_primary_waits_as_long_as_the_one_before_may_lease() {
         assert_eq!(bench.manifest.read_lease, Some(2_000), "from here on its own counts");
         !early
     });
-    // Nor does it take a longer one than its successor would wait for.
+    // Nor does a Primary take a longer lease than the manifest's, which is all that its successor waits for.
     let mut bench = bucket_only(None, |m| (m.released, m.read_lease) = (Some(process(9).session), Some(500)));
     bench.swap = Some(StoreResult::Unknown);
     let _ = bench.read();
@@ -123,8 +123,8 @@ fn a_new_primary_waits_as_long_as_the_one_before_may_lease() {
 
 #[test]
 fn a_release_counts_for_the_term_it_was_given_in_alone() {
-    // n2 gave its lease up for n1, which leases since and is cut off. n2 is elected again, and may end before it has
-    // waited for n1's lease: whoever follows it must not take the old release for a word on that.
+    // n2 released its lease for n1, which now holds one and is partitioned. n2 is elected again and may exit before
+    // n1's lease expires. Its successor must not take the old release to mean that no lease is valid.
     let released_after = |released: u8| {
         let adjust = |m: &mut Manifest| m.released = Some(process(released).session);
         let bench = election_with(None, 0, &[(1, 10)], &[(2, run(1, 10)), (3, run(1, 10))], adjust);
@@ -138,7 +138,7 @@ fn a_release_counts_for_the_term_it_was_given_in_alone() {
 
 #[test]
 fn a_process_that_led_once_may_not_have_waited_when_it_was_elected_again() {
-    // The process of n0 before this one was the last Primary. It led term 3 or 4, and promised term 4.
+    // n0's previous process was the last Primary. It promised term 4, and last served in term 3 or 4.
     let leads_at_once = |led: u64| {
         let earlier = ProcessId { session: Session(55), ..process(0) };
         let mut manifest = manifest(5, 0, &[0, 1, 2], 0);

@@ -1,4 +1,4 @@
-//! R4, R7 and R8: taking the object log over, following a Primary.
+//! R4, R7 and R8: adopting and sealing the object log, and following a Primary.
 
 use crate::bench::{Bench, holds, manifest, node, primary, replica, run, runs};
 use netsy_api::ids::{ChunkSeq, LogIndex, Term};
@@ -22,7 +22,7 @@ fn no_replica_is_welcomed_before_the_seal() {
 
 #[test]
 fn a_seal_in_a_hole_counts_for_nothing() {
-    // Flaw 1.
+    // A seal can fill a gap left by garbage collection, where it fences nothing. A later chunk reveals that.
     holds(Mutant::NoCheckAfterSeal, |mutant| {
         let bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, mutant, |bench| {
             bench.after_seal = vec![true];
@@ -33,7 +33,7 @@ fn a_seal_in_a_hole_counts_for_nothing() {
 
 #[test]
 fn what_took_the_seals_number_and_is_cleaned_up_deposes_nobody() {
-    // Flaw 25: the log is listed again, and goes on where its end is by now.
+    // The chunk that took the seal's number was garbage-collected. The node lists again and seals at the new end.
     holds(Mutant::CleanedUpDeposes, |mutant| {
         let bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, mutant, |bench| {
             bench.seal_answers = vec![StoreResult::SealCleanedUp];
@@ -44,7 +44,7 @@ fn what_took_the_seals_number_and_is_cleaned_up_deposes_nobody() {
 
 #[test]
 fn a_primary_that_takes_the_next_ones_numbers_is_told_and_stops() {
-    // Flaw 24: otherwise it may win the race for each of them.
+    // Otherwise a busy old Primary could win the race for every sequence number.
     holds(Mutant::SealRaceUntold, |mutant| {
         let bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, mutant, |bench| {
             let taken = ChunkFact { seq: ChunkSeq(4), term: Term(1), last_index: LogIndex(10) };
@@ -59,7 +59,7 @@ fn a_primary_that_takes_the_next_ones_numbers_is_told_and_stops() {
     holds(Mutant::HigherTermUnheeded, |mutant| {
         let mut bench = primary(mutant);
         assert!(bench.engine.may_start_chunk(Term(5)));
-        // It cannot look whether that is so.
+        // It cannot verify the higher term in the manifest.
         bench.hold_reads = true;
         bench.message(1, Message::HigherTerm { term: Term(6), exists: true });
         !bench.engine.may_start_chunk(Term(5))
@@ -68,7 +68,7 @@ fn a_primary_that_takes_the_next_ones_numbers_is_told_and_stops() {
 
 #[test]
 fn a_higher_term_in_the_log_deposes() {
-    // Flaw 13, by chunk and by snapshot.
+    // Sealing after a higher term would fence the newer Primary. A chunk or a snapshot can reveal that term.
     let chunk = LogPiece::Chunks {
         chunks: vec![ChunkFact { seq: ChunkSeq(4), term: Term(6), last_index: LogIndex(10) }],
         prev: run(1, 10),
@@ -90,7 +90,7 @@ fn a_higher_term_in_the_log_deposes() {
 
 #[test]
 fn an_end_of_a_higher_term_deposes() {
-    // Nothing was read before it: the own log reaches the snapshot that covers it.
+    // No chunk or snapshot is loaded here, because the local log already reaches the snapshot that covers the end.
     let bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| {
         bench.log_end.term = Term(6);
     });
@@ -99,7 +99,7 @@ fn an_end_of_a_higher_term_deposes() {
 
 #[test]
 fn a_commit_needs_no_copy_of_the_primarys() {
-    // R5: entries go out while its own disk is at work.
+    // R5: entries are replicated while the Primary's own sync is in progress.
     let mut bench = primary(None);
     (bench.hold_disk, bench.hold_uploads) = (true, true);
     assert!(bench.append(12));
@@ -111,7 +111,7 @@ fn a_commit_needs_no_copy_of_the_primarys() {
 
 #[test]
 fn the_object_log_deletes_only_from_the_first_difference() {
-    // Flaw 4.
+    // The object log is a prefix of the local log, whose tail may be committed by a quorum.
     holds(Mutant::ReconcileAlwaysTruncates, |mutant| {
         let bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 5, mutant, |bench| {
             bench.log_end.last_index = LogIndex(8);
@@ -124,7 +124,7 @@ fn the_object_log_deletes_only_from_the_first_difference() {
 
 #[test]
 fn an_old_message_deletes_nothing_of_the_primarys_own_term() {
-    // Flaw 15.
+    // A delayed message must not truncate entries that the replica has since acknowledged.
     holds(Mutant::OldMessageTruncates, |mutant| {
         let (mut bench, stream) = replica(mutant, &[(1, 10)], 10, 10, run(1, 10), 10);
         let append =
@@ -138,7 +138,7 @@ fn an_old_message_deletes_nothing_of_the_primarys_own_term() {
 
 #[test]
 fn the_commit_index_shows_verified_entries_only() {
-    // Flaw 16.
+    // The replica's entries after 5 diverge from the Primary's, so the commit index does not cover them.
     holds(Mutant::CommitUnverified, |mutant| {
         let (bench, _) = replica(mutant, &[(1, 5), (3, 12)], 5, 5, run(5, 12), 12);
         bench.shown() <= 5

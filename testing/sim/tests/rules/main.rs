@@ -1,5 +1,5 @@
-//! Each rule as a scripted schedule on one engine: it holds as written, and breaks in the variant that weakens it.
-//! Flaws 9, 18 and 19c of protocol-review.md, which random schedules do not reach, are among them.
+//! Each rule as a scripted schedule on one engine: it holds in the real engine and fails with the mutant that weakens
+//! it. Random schedules do not reach some of these races.
 
 mod bench;
 mod changes;

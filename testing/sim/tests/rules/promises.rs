@@ -1,4 +1,4 @@
-//! R2 and R11: promises, and whose they are.
+//! R2 and R11: promises and incarnations.
 
 use crate::bench::{Bench, election, holds, manifest, primary, process, replica, run};
 use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, Session, Term};
@@ -14,7 +14,7 @@ use netsy_protocol::read::ReadStart;
 
 #[test]
 fn a_promise_covers_what_was_accepted_before() {
-    // Flaw 6: the answer waits for the disk, and reports all of it.
+    // The response waits for the sync and reports every accepted entry. An unreported one could commit and be lost.
     holds(Mutant::PromiseBeforeSync, |mutant| {
         let mut bench = primary(mutant);
         bench.hold_disk = true;
@@ -37,7 +37,7 @@ fn a_promise_is_stored_before_it_is_answered() {
 
 #[test]
 fn a_promise_is_given_again_for_the_same_term() {
-    // Flaw 23: the answer may have been lost, and the next election asks for no higher term.
+    // The response may have been lost, and the next election requests the same term.
     holds(Mutant::PromiseOnce, |mutant| {
         let mut bench = primary(mutant);
         for election in [1, 2] {
@@ -50,7 +50,7 @@ fn a_promise_is_given_again_for_the_same_term() {
 
 #[test]
 fn a_primary_that_promised_asks_for_the_election_to_be_completed() {
-    // Flaw 24: whoever asked for the promise is gone, and this Primary confirms no read and creates nothing.
+    // The Elector that requested the promise is gone, and this Primary can neither confirm reads nor create entries.
     holds(Mutant::HalfElectionLeft, |mutant| {
         let mut bench = primary(mutant);
         bench.message(1, Message::PromiseAsk { election: 1, term: Term(6) });
@@ -64,7 +64,7 @@ fn a_primary_that_promised_asks_for_the_election_to_be_completed() {
 
 #[test]
 fn a_primary_that_promised_creates_nothing_and_confirms_nothing() {
-    // Flaw 12.
+    // An entry created after the promise could commit although the election does not know of it.
     holds(Mutant::PrimaryIgnoresOwnPromise, |mutant| {
         let mut bench = primary(mutant);
         bench.message(1, Message::PromiseAsk { election: 1, term: Term(6) });
@@ -83,7 +83,7 @@ fn nothing_below_the_promise_is_accepted_or_confirmed() {
     holds(Mutant::AcceptBelowPromise, |mutant| {
         let (mut bench, stream) = replica(mutant, &[(1, 10)], 10, 10, run(1, 10), 10);
         bench.message(2, Message::PromiseAsk { election: 1, term: Term(6) });
-        // The stream is over; the Primary of term 5 is not followed again.
+        // The stream is closed, and the node does not follow the Primary of term 5 again.
         let before = bench.seen.len();
         bench.pass(500);
         let append = Append { term: Term(5), prev: run(1, 10), runs: vec![run(5, 11)], commit: LogIndex(10) };
@@ -96,7 +96,7 @@ fn nothing_below_the_promise_is_accepted_or_confirmed() {
         bench.message(1, Message::Confirm { term: Term(5), round: 1 });
         !bench.seen.iter().any(|c| matches!(c, Command::Send { message: Message::Confirmed { .. }, .. }))
     });
-    // Flaw 9: nor by a node that is no voter yet, as the Primary may be making it one.
+    // The promise also binds a learner, because the Primary may be making it a voter.
     holds(Mutant::ConfirmBelowPromise, |mutant| {
         let mut bench = Bench::new(manifest(5, 1, &[1, 2, 3], -1), &[(1, 10)], 10, mutant);
         bench.message(2, Message::PromiseAsk { election: 1, term: Term(6) });
@@ -108,7 +108,7 @@ fn nothing_below_the_promise_is_accepted_or_confirmed() {
 
 #[test]
 fn adopting_a_chunk_raises_the_promise() {
-    // Flaw 17.
+    // Otherwise the Primary of an older term could extend or truncate the adopted entries.
     holds(Mutant::AdoptWithoutPromise, |mutant| {
         let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, mutant, |bench| {
             let fact = ChunkFact { seq: ChunkSeq(4), term: Term(5), last_index: LogIndex(12) };
@@ -127,7 +127,7 @@ fn adopting_a_chunk_raises_the_promise() {
 
 #[test]
 fn another_incarnation_has_no_vote() {
-    // R11, on receipts.
+    // R11 for receipts.
     holds(Mutant::IgnoreIncarnation, |mutant| {
         let mut m = manifest(5, 0, &[0, 1, 2], -1);
         for voter in &mut m.voters[1..] {
@@ -160,7 +160,7 @@ fn a_promise_says_whether_the_state_is_still_being_built() {
 
 #[test]
 fn another_incarnation_elects_nobody() {
-    // Flaw 25, on promises: n3 loses its disk once the election has begun, which wants three of four.
+    // R11 for promises: n3 loses its disk during an election that needs three of four voters.
     holds(Mutant::IgnoreIncarnation, |mutant| {
         let mut bench = election(mutant, 1, &[(1, 10)], &[(2, run(1, 10))]);
         let asked = bench.seen.iter().rev().find_map(|c| match c {
@@ -178,7 +178,7 @@ fn another_incarnation_elects_nobody() {
 
 #[test]
 fn another_incarnation_proves_no_read() {
-    // Flaw 25, on confirmations: what n1 and n2 promised is forgotten with their disks.
+    // R11 for read confirmations: n1 and n2 lost their promises with their disks.
     holds(Mutant::IgnoreIncarnation, |mutant| {
         let mut bench = primary(mutant);
         let ReadStart::Wait(read) = bench.read() else { panic!("it waits for a round") };
@@ -192,7 +192,7 @@ fn another_incarnation_proves_no_read() {
 
 #[test]
 fn a_primary_that_is_no_voter_does_not_count() {
-    // Flaw 22: one of three voters holds the entry, and the Primary, which is none of them yet.
+    // The entry is on one of three voters, and on the Primary, which is not a voter yet.
     holds(Mutant::PrimaryAlwaysCounts, |mutant| {
         let mut bench = Bench::new(manifest(5, 0, &[1, 2, 3], -1), &[(1, 10)], 10, mutant);
         assert!(bench.leads());
@@ -206,7 +206,7 @@ fn a_primary_that_is_no_voter_does_not_count() {
         assert_eq!(bench.shown(), 11, "two of three");
         early < 11
     });
-    // Nor does its own word on reads.
+    // Nor does it count toward a read confirmation.
     holds(Mutant::PrimaryAlwaysCounts, |mutant| {
         let mut bench = Bench::new(manifest(5, 0, &[1, 2, 3], -1), &[(1, 10)], 10, mutant);
         let ReadStart::Wait(read) = bench.read() else { panic!("it waits for a round") };
@@ -221,7 +221,7 @@ fn a_primary_that_is_no_voter_does_not_count() {
 
 #[test]
 fn a_database_that_lost_what_it_had_acknowledged_is_set_aside() {
-    // R11: n1 held everything up to 12, and comes back with less.
+    // R11: n1 acknowledged everything up to 12, and comes back with less.
     let mut bench = primary(None);
     assert!(bench.append(12));
     bench.receipt(1, 1, 12);
@@ -238,7 +238,7 @@ fn a_database_that_lost_what_it_had_acknowledged_is_set_aside() {
     let hello = Hello { process: restarted, ..bench.hello_of(1, &[(1, 10)]) };
     bench.tell(Event::StreamHello { stream: StreamId(4), hello: Box::new(hello) });
     assert!(is_accused(&bench));
-    // What it does then.
+    // The rejected replica rebuilds its database.
     let (mut bench, stream) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
     bench.tell(Event::FromPrimary { stream, frame: ToReplica::Refused { higher: None, forgetful: true } });
     assert!(bench.seen.iter().any(|c| matches!(c, Command::Rebuild(_))));

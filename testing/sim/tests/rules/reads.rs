@@ -1,4 +1,4 @@
-//! R9 (i) and (ii): reads are proven by a round, or by a read of the manifest, that began after they arrived.
+//! R9 (i) and (ii): a read needs a confirmation round, or a read of the manifest, that began after it arrived.
 
 use crate::bench::{Bench, holds, manifest, primary, replica, run, welcome};
 use netsy_api::ids::{LogIndex, Term};
@@ -10,7 +10,7 @@ use netsy_protocol::read::ReadStart;
 
 #[test]
 fn a_round_serves_what_arrived_before_it_was_sent() {
-    // Flaw 19c.
+    // A new Primary may have been elected between the round's confirmations and the later read.
     holds(Mutant::RoundServesLaterReads, |mutant| {
         let mut bench = primary(mutant);
         let ReadStart::Wait(first) = bench.read() else { panic!("it waits for a round") };
@@ -42,7 +42,7 @@ fn one_round_serves_all_reads_that_wait() {
 
 #[test]
 fn a_round_whose_voters_take_long_is_repeated_and_not_replaced() {
-    // Where the bucket is out, none would ever be confirmed.
+    // Otherwise, with slow voters and no bucket, no round would ever complete.
     let mut bench = primary(None);
     bench.out = true;
     let ReadStart::Wait(read) = bench.read() else { panic!("it waits for a round") };
@@ -56,7 +56,7 @@ fn a_round_whose_voters_take_long_is_repeated_and_not_replaced() {
 
 #[test]
 fn while_joint_both_sets_confirm_reads() {
-    // Flaw 9: {n0, n1, n2} becomes {n0, n1, n2, n3}; the swap's answer is lost; n2 and n3 may have elected another.
+    // {n0, n1, n2} becomes {n0, n1, n2, n3} and the swap's response is lost. n2 and n3 may have elected another node.
     holds(Mutant::JointReadsOldOnly, |mutant| {
         let mut bench = primary(mutant);
         bench.swap = Some(StoreResult::Unknown);
@@ -66,14 +66,14 @@ fn while_joint_both_sets_confirm_reads() {
         assert!(bench.engine.status(bench.now).changing);
         let ReadStart::Wait(read) = bench.read() else { panic!("it waits") };
         let round = *bench.rounds().last().expect("sent");
-        bench.confirm(1, round); // two of the old three, two of the new four, which want three
+        bench.confirm(1, round); // Two of the old three, but the new four need three confirmations.
         bench.served() < read.0
     });
 }
 
 #[test]
 fn a_replica_reads_only_what_was_compared_with_the_primarys_log() {
-    // What it shows is past the read index, and may be what an operator gave up (R12).
+    // Its applied index is past the read index, but may include entries that a recovery discarded (R12).
     holds(Mutant::ReadsUnverified, |mutant| {
         let mut bench = Bench::new(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, mutant);
         let ReadStart::Wait(_) = bench.read() else { panic!("it asks the Primary") };
@@ -90,7 +90,7 @@ fn a_replica_reads_only_what_was_compared_with_the_primarys_log() {
     });
 }
 
-/// The numbers of the questions for a read index, in order.
+/// The IDs of the read index requests sent, in order.
 fn asks(bench: &Bench) -> Vec<u64> {
     let ask = |c: &Command| match c {
         Command::Send { message: Message::ReadIndexAsk { id, .. }, .. } => Some(*id),
@@ -101,13 +101,13 @@ fn asks(bench: &Bench) -> Vec<u64> {
 
 #[test]
 fn a_question_that_takes_long_is_repeated_and_not_replaced() {
-    // Where the Primary's proof takes longer than that, none would ever be answered.
+    // Otherwise no read would complete if leadership confirmation took longer than the retry interval.
     let (mut bench, _) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
     let ReadStart::Wait(read) = bench.read() else { panic!("it asks the Primary") };
     bench.pass(1_000);
     let asked = asks(&bench);
     assert!(asked.len() >= 3 && asked.iter().all(|id| *id == asked[0]), "{asked:?}");
-    // Those that came meanwhile have a question of their own.
+    // A read that arrives meanwhile gets its own request.
     let ReadStart::Wait(later) = bench.read() else { panic!("it waits") };
     bench.message(1, Message::ReadIndex { id: asked[0], term: Term(5), index: LogIndex(10) });
     assert_eq!(bench.served(), read.0);
@@ -120,7 +120,7 @@ fn a_question_that_takes_long_is_repeated_and_not_replaced() {
 #[test]
 fn reads_on_a_replica_that_lags_are_answered_while_others_come() {
     let (mut bench, stream) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
-    // The Primary is always five entries ahead; with each one a read comes.
+    // The Primary stays five entries ahead, and one read arrives with each entry.
     let mut waits = std::collections::BTreeMap::new();
     for shown in 11..=60_u64 {
         let ReadStart::Wait(read) = bench.read() else { panic!("it asks the Primary") };
@@ -141,7 +141,7 @@ fn reads_on_a_replica_that_lags_are_answered_while_others_come() {
 
 #[test]
 fn a_read_index_of_a_log_that_was_given_up_holds_up_no_later_read() {
-    // The Primary before confirmed reads at 20; a recovery (R12) went on from 10, and the new one confirms there.
+    // The old Primary returned read index 20. A recovery (R12) continued from 10, which the new Primary returns.
     let (mut bench, _) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
     let ReadStart::Wait(_) = bench.read() else { panic!("it asks the Primary") };
     let id = asks(&bench)[0];

@@ -1,4 +1,4 @@
-//! R12: what an operator gave up.
+//! R12: recovery from quorum loss, and the entries that it discards.
 
 use crate::bench::{Bench, election_with, holds, manifest, node, process, run};
 use netsy_api::ids::{ChunkSeq, LogIndex, Term};
@@ -8,14 +8,14 @@ use netsy_protocol::manifest::{Manifest, Recovered};
 use netsy_protocol::message::{Message, ToReplica};
 use netsy_protocol::mutant::Mutant;
 
-/// R12: an operator gave voters up in the term before this one; what was left ended at entry 12.
+/// Records a recovery in term 4 that kept the log up to entry 12.
 fn recovered(manifest: &mut Manifest) {
     manifest.recovered = Some(Recovered { term: Term(4), index: LogIndex(12) });
 }
 
 #[test]
 fn what_was_given_up_does_not_come_back() {
-    // Found by seeds 1795624567420 and 1795624572083: the one node that still has it is elected.
+    // The only node that still has the discarded entries is elected.
     let taken_over = |mutant, visible| {
         Bench::with(manifest(5, 0, &[0], -1), &[(1, 10), (3, 20)], visible, mutant, |bench| {
             recovered(&mut bench.manifest);
@@ -26,12 +26,12 @@ fn what_was_given_up_does_not_come_back() {
         let bench = taken_over(mutant, 20);
         !bench.leads() && bench.seen.iter().any(|c| matches!(c, Command::Rebuild(_)))
     });
-    // None of it was shown here: it goes, and the node goes on.
+    // If it applied none of them, the node truncates them and continues.
     let mut bench = taken_over(None, 12);
-    bench.pass(10_000); // Read leases of the one before run out.
+    bench.pass(10_000); // Waits out the previous Primary's read lease.
     assert!(bench.leads());
     assert_eq!(bench.engine.log_end(), run(3, 12));
-    // Nor is anybody elected for it, or reported to go on with it.
+    // Discarded entries do not count in an election either.
     holds(Mutant::GivenUpComesBack, |mutant| {
         let promises = [(2, run(3, 12)), (3, run(3, 30))];
         let bench = election_with(mutant, 1, &[(1, 10)], &promises, recovered);
@@ -41,14 +41,14 @@ fn what_was_given_up_does_not_come_back() {
 
 #[test]
 fn a_recovery_notes_no_entry_that_the_object_log_has_replaced() {
-    // What was left is the log of a Primary that was cut off, and went on to entry 20 alone. By the manifest, entries up to
-    // there would be kept of whoever comes back: of those that were given up, too.
+    // The kept log is that of a partitioned Primary, which reached entry 20 alone. If the manifest still said 20, a
+    // returning node would keep its entries up to there, including discarded ones.
     let mut bench = Bench::with(manifest(5, 0, &[0], -1), &[(1, 20)], 5, None, |bench| {
         bench.manifest.recovered = Some(Recovered { term: Term(5), index: LogIndex(20) });
         bench.log_end = ChunkFact { seq: ChunkSeq(4), term: Term(3), last_index: LogIndex(12) };
         bench.pieces = vec![LogPiece::Chunks { chunks: vec![bench.log_end], prev: run(1, 10), runs: vec![run(3, 12)] }];
     });
-    bench.pass(10_000); // Read leases of the one before run out.
+    bench.pass(10_000); // Waits out the previous Primary's read lease.
     assert!(bench.leads());
     assert_eq!(bench.engine.log_end(), run(3, 12));
     assert_eq!(bench.manifest.recovered, Some(Recovered { term: Term(5), index: LogIndex(12) }));
@@ -56,14 +56,14 @@ fn a_recovery_notes_no_entry_that_the_object_log_has_replaced() {
 
 #[test]
 fn nobody_is_elected_without_what_a_recovery_kept() {
-    // Found by seed 1795995516831: the Primary that a recovery elected ended before it served.
+    // The Primary that the recovery elected exited before it served.
     holds(Mutant::KeptForgotten, |mutant| {
         let kept = |manifest: &mut Manifest| manifest.kept = Some(process(2).voter());
         let mut bench = election_with(mutant, 2, &[(1, 10)], &[(3, run(1, 12))], kept);
         bench.pass(2_000);
         bench.swaps.is_empty()
     });
-    // With its log, and by it.
+    // Once the node with the kept log promises, the election proceeds and picks it.
     let kept = |manifest: &mut Manifest| manifest.kept = Some(process(2).voter());
     let bench = election_with(None, 2, &[(1, 10)], &[(2, run(3, 11)), (3, run(1, 12))], kept);
     assert_eq!(bench.swaps.first().map(|m| m.primary.clone()), Some(process(2)));
@@ -71,8 +71,8 @@ fn nobody_is_elected_without_what_a_recovery_kept() {
 
 #[test]
 fn a_later_term_that_a_recovery_gave_up_is_nothing_to_be_ahead_by() {
-    // Found by seed 3246: the recovery, of term 5, kept entries of term 1 up to 12, and one of those that it gave up, which
-    // had led in term 3 with less, came back before that was served.
+    // The recovery in term 5 kept entries of term 1 up to 12. A node that it declared lost had led term 3 with a
+    // shorter log, and comes back before any Primary has served.
     let kept = |manifest: &mut Manifest| {
         manifest.kept = Some(process(2).voter());
         manifest.recovered = Some(Recovered { term: Term(5), index: LogIndex(12) });
@@ -81,7 +81,7 @@ fn a_later_term_that_a_recovery_gave_up_is_nothing_to_be_ahead_by() {
     assert_eq!(bench.swaps.first().map(|m| m.primary.clone()), Some(process(2)));
 }
 
-/// The Primary that n0 follows has it read the object log.
+/// n0's Primary directs it to load the object log.
 fn told_to_load(bench: &mut Bench) {
     let stream = bench.seen.iter().rev().find_map(|c| match c {
         Command::Follow { stream, .. } => Some(*stream),
@@ -92,7 +92,7 @@ fn told_to_load(bench: &mut Bench) {
 
 #[test]
 fn who_differs_from_the_object_log_learns_of_recoveries_before_it_halts() {
-    // Found by seed 1795624566727: a node that comes back is told to load the object log before it has read the manifest.
+    // A returning node is directed to load the object log before it has read the manifest.
     holds(Mutant::HaltUnlearned, |mutant| {
         let mut bench = Bench::with(manifest(5, 1, &[1, 2], -1), &[(1, 10), (3, 20)], 20, mutant, |bench| {
             recovered(&mut bench.manifest);
@@ -119,8 +119,8 @@ fn who_differs_from_the_object_log_learns_of_recoveries_before_it_halts() {
 
 #[test]
 fn nothing_is_taken_of_the_object_log_after_a_part_that_was_refused() {
-    // A node hears that a load is abandoned a moment later, and may have the next parts at hand. It names what stands
-    // before them by its own log, which has other entries there.
+    // The loader learns late that a load was abandoned, and may deliver further parts. Their `prev` comes from the
+    // local log, which has different entries there.
     let mut bench = Bench::with(manifest(5, 1, &[1, 2], -1), &[(1, 10), (3, 20)], 20, None, |bench| {
         recovered(&mut bench.manifest);
         bench.hold_reads = true;
@@ -138,7 +138,7 @@ fn nothing_is_taken_of_the_object_log_after_a_part_that_was_refused() {
 
 #[test]
 fn a_node_with_what_a_recovery_kept_is_not_told_that_nobody_needs_it() {
-    // It is no voter, and the Primary that the recovery made of it ended before it served.
+    // n0 is not a voter. The recovery made it Primary, but that process exited before it served.
     for kept in [false, true] {
         let mut manifest = manifest(5, 1, &[1, 2], -1);
         manifest.kept = kept.then(|| process(0).voter());
@@ -152,7 +152,7 @@ fn a_node_with_what_a_recovery_kept_is_not_told_that_nobody_needs_it() {
 
 #[test]
 fn a_primary_that_hands_over_lets_nobody_go_whom_the_next_election_needs() {
-    // It serves since a moment ago, and has not noted yet that what the recovery kept, on n3, is in the bucket.
+    // The Primary has only just begun to serve, and has not yet recorded that the log kept on n3 is in the bucket.
     let mut before = manifest(5, 0, &[0, 1, 2], -1);
     before.kept = Some(process(3).voter());
     let mut bench = Bench::with(before, &[(1, 10)], 10, None, |bench| bench.elector = true);

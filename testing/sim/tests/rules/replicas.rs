@@ -28,7 +28,7 @@ fn a_late_quorum_is_forgotten_where_copies_count_no_more() {
     assert!(wishes_for_another(&bench));
 }
 
-/// Writes without a pause: whenever the Primary looks, there is an entry that the replicas do not have yet.
+/// Writes continuously, so that the replicas lack an entry at every tick.
 fn write_on(bench: &mut Bench, entries: std::ops::Range<u64>) {
     for last in entries {
         assert!(bench.append(last));
@@ -52,7 +52,7 @@ fn writes_wait_for_the_quorum_again_though_they_never_pause() {
 #[test]
 fn rare_writes_to_slow_voters_do_not_change_their_way_each_time() {
     let mut bench = primary(None);
-    // Every three seconds a write, which both replicas have after 0.7 s.
+    // One write every three seconds, which both replicas acknowledge after 0.7 s.
     for last in 11..31 {
         assert!(bench.append(last));
         for tenth in 0..30 {
@@ -68,7 +68,7 @@ fn rare_writes_to_slow_voters_do_not_change_their_way_each_time() {
     let late = bench.seen.iter().filter(|c| matches!(c, Command::Report(Report::QuorumLate))).count();
     assert!((1..6).contains(&late), "{late} times");
     assert!(bench.engine.status(bench.now).quorum_late);
-    // It does not stay so.
+    // Without further writes, the quorum stops counting as late.
     for _ in 0..60 {
         bench.pass(100);
         says_building(&mut bench, 1, false);
@@ -125,7 +125,7 @@ fn a_replica_that_keeps_up_makes_the_snapshots_and_one_that_is_gone_does_not() {
 #[test]
 fn a_replica_that_cannot_make_the_snapshots_hands_them_back() {
     let mut bench = primary(None);
-    // Who can is asked; nobody: the Primary does it.
+    // The Primary delegates to a replica that can write snapshots, or else writes them itself.
     for (n1, n2, maker) in [(true, true, Some(1)), (false, true, Some(2)), (true, true, Some(2)), (false, false, None)]
     {
         for _ in 0..5 {
@@ -173,12 +173,12 @@ fn a_replica_that_lacks_much_is_sent_to_object_storage() {
     };
     let mut bench = primary(None);
     assert!(!sent_away(&mut bench, 3, 3, &[], true), "nobody knows how much that is");
-    // Four entries are not too much, five are.
+    // Four entries fit within `stream_bytes_max`; five do not.
     bench.engine.set_entry_bytes(Settings::default().stream_bytes_max / 4);
     assert!(!sent_away(&mut bench, 3, 4, &[(1, 6)], true));
     assert!(sent_away(&mut bench, 3, 5, &[(1, 5)], true));
     assert!(!sent_away(&mut bench, 3, 6, &[(1, 5)], false), "it was there, or does not reach it");
-    // What is not in object storage is not to be had there.
+    // Entries that are not uploaded cannot be loaded from object storage, so they do not count.
     bench.hold_uploads = true;
     assert!(bench.append(20));
     assert!(!sent_away(&mut bench, 3, 7, &[(1, 6)], true));
@@ -206,7 +206,7 @@ fn a_replica_that_was_sent_to_object_storage_is_streamed_the_rest() {
     bench.tell(Event::StreamClosed(again));
     bench.pass(100);
     assert!(last(&bench).1, "the next time");
-    // Without object storage it does not ask to be sent there.
+    // A replica that cannot reach object storage does not offer to load from it.
     let (at, _) = last(&bench);
     bench.engine.chunk_failed(bench.now, Term(5));
     bench.hold_reads = true;

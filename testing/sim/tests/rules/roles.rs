@@ -15,7 +15,7 @@ fn a_primary_that_is_told_of_the_next_one_steps_down_at_once() {
     bench.message(1, Message::Elected { term: Term(6), primary: process(2) });
     assert!(bench.seen.iter().any(|c| matches!(c, Command::StepDown { term: Term(5), .. })));
     assert!(bench.seen.iter().any(|c| matches!(c, Command::Follow { primary, .. } if *primary == node(2))));
-    // An older one tells nothing.
+    // An announcement without a higher term is ignored.
     let mut bench = primary(None);
     bench.message(1, Message::Elected { term: Term(5), primary: process(2) });
     assert!(!bench.seen.iter().any(|c| matches!(c, Command::StepDown { .. })));
@@ -46,7 +46,7 @@ fn an_elector_that_slept_takes_nobody_for_gone_before_it_could_hear_them() {
         }
         bench.seen.clear();
         bench.now += slept;
-        // n2 is heard first; the Primary, n1, and the learner, n3, are awake just as well.
+        // n2 reports first. The Primary n1 and the learner n3 are alive too, but have not reported yet.
         bench.message(2, heard(2));
         bench.tell(Event::Tick);
         let suspects = |c: &Command| matches!(c, Command::Send { message: Message::HearsAsk { .. }, .. });
@@ -69,7 +69,7 @@ fn a_learner_that_runs_again_after_a_long_time_is_not_taken_out_before_it_report
     bench.stopped = vec![3];
     go_on(&mut bench, 400);
     bench.stopped.clear();
-    // It was started, and word of that is faster than its own.
+    // n3 has restarted, and another node's message about it arrives before its own report.
     bench.message(1, Message::Elected { term: Term(6), primary: process(3) });
     go_on(&mut bench, 4);
     let removed = |c: &Command| matches!(c, Command::Report(Report::Deregistered(gone)) if *gone == node(3));
@@ -85,7 +85,7 @@ fn a_node_that_stopped_and_runs_again_is_called_again() {
         });
         last.expect("nodes were told")
     };
-    // n1 and n2 stopped a while ago, by their registrations, and were started again with the same databases.
+    // The registrations of n1 and n2 are marked as stopped, but both have restarted with the same databases.
     let mut bench = Bench::with(manifest(5, 3, &[0, 1, 2, 3], -1), &[(1, 10)], 5, None, |bench| bench.elector = true);
     bench.stopped = vec![1, 2];
     bench.pass(31_000);
@@ -98,7 +98,7 @@ fn a_node_that_stopped_and_runs_again_is_called_again() {
 
 #[test]
 fn a_node_that_is_not_known_is_looked_up_at_once() {
-    // Nodes that start together read the registrations before all are there.
+    // Nodes that start together list the registrations before all of them exist.
     let (mut bench, _) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
     let mut lists = |event: Event| {
         let before = bench.seen.len();

@@ -18,12 +18,12 @@ fn who_has_left_follows_until_it_is_finished_and_takes_part_in_no_election() {
     };
     let left = |bench: &Bench| bench.seen.iter().filter(|c| matches!(c, Command::Left)).count();
     let elects = |bench: &Bench| bench.seen.iter().any(|c| matches!(c, Command::Report(Report::ElectionBegan { .. })));
-    // Still a voter: it goes nowhere, and elects where that is needed.
+    // While it is a voter, it does not leave, and still gives promises.
     let mut bench = stopping(&[0, 1]);
     assert_eq!(left(&bench), 0);
     bench.message(1, Message::PromiseAsk { election: 1, term: Term(6) });
     assert!(bench.promised().is_some());
-    // No voter any more. The last Primary goes: the bucket is the whole cluster, and there is nobody to elect.
+    // It is no longer a voter. When the last Primary exits, only the bucket remains and there is nobody to elect.
     let mut bench = stopping(&[]);
     assert_eq!(left(&bench), 1);
     assert!(!bench.seen.iter().any(|c| matches!(c, Command::Stopped { .. })));
@@ -40,13 +40,13 @@ fn who_has_left_follows_until_it_is_finished_and_takes_part_in_no_election() {
 #[test]
 fn the_last_primary_that_has_paused_writes_to_stop_waits_for_nobody() {
     let mut bench = Bench::new(manifest(5, 0, &[0], -1), &[(1, 10)], 10, None);
-    // Longer than a new Primary waits for the leases of the one before.
+    // Longer than a new Primary waits for its predecessor's read lease.
     bench.pass(5_000);
     bench.hold_uploads = true;
     assert!(bench.append(11));
     bench.tell(Event::Stop);
     assert_eq!(bench.engine.may_create(Term(5)), Creating::Paused);
-    // Another node is started while the last entries go up.
+    // Another node starts while the last entries are being uploaded.
     bench.follow(1, 1, &[(1, 10)], 10);
     let next = bench.log_end.seq.next();
     bench.engine.chunk_landed(bench.now, Term(5), next, LogIndex(11));
@@ -58,7 +58,7 @@ fn the_last_primary_that_has_paused_writes_to_stop_waits_for_nobody() {
 
 #[test]
 fn a_stop_does_not_wait_for_a_take_over_that_does_not_come_about() {
-    // After all were stopped, or lost, the bucket has everything. A voter's copies may be needed.
+    // Without voters, the bucket has everything and the node may leave. A voter's log may still be needed.
     let nobody: &[u8] = &[];
     for (voters, goes) in [(nobody, true), (&[0, 1, 2][..], false)] {
         let mut bench = Bench::with(manifest(5, 0, voters, -1), &[(1, 10)], 5, None, |bench| {
@@ -74,7 +74,7 @@ fn a_stop_does_not_wait_for_a_take_over_that_does_not_come_about() {
 
 #[test]
 fn a_node_that_stops_does_not_wait_for_a_cluster_that_there_is_not() {
-    // It cannot be made: the file that it is to begin with is none, for example.
+    // The cluster cannot be created, for example because its bootstrap file is invalid.
     let mut bench = Bench::with(manifest(5, 1, &[1], -1), &[], 0, None, |bench| bench.hold_reads = true);
     bench.tell(Event::Stop);
     for _ in 0..10 {
@@ -102,7 +102,7 @@ pub fn report(n: u8) -> NodeReport {
 #[test]
 fn who_came_is_elected_while_the_last_primary_that_stopped_finishes_its_requests() {
     let elects = |bench: &Bench| bench.seen.iter().any(|c| matches!(c, Command::Report(Report::ElectionBegan { .. })));
-    // Their answers may take as long as a graceful stop may.
+    // Those requests may take as long as the whole graceful shutdown.
     for has_left in [false, true] {
         let mut last = manifest(5, 1, &[], -1);
         last.released = has_left.then_some(process(1).session);

@@ -9,7 +9,7 @@ use netsy_protocol::event::{Event, StoreResult, StreamId};
 use netsy_protocol::message::{Alive, HandOverReason, Message, NodeReport, ToPrimary};
 use netsy_protocol::mutant::Mutant;
 
-/// To whom the Elector was asked to give the next term.
+/// The successor that the Primary named in its leadership transfer request.
 fn wished(bench: &Bench) -> Option<NodeId> {
     bench.seen.iter().find_map(|c| match c {
         Command::Send { message: Message::HandOver { to, .. }, .. } => to.clone(),
@@ -22,7 +22,7 @@ fn a_primary_whose_disk_is_full_hands_over_to_one_that_can_write() {
     let mut bench = primary(None);
     bench.hold_disk = true;
     assert!(bench.append(11));
-    // n1 and n2 hold the entry, which is thereby committed; n0's own disk has no room for it.
+    // The entry is committed by n1 and n2, although n0's disk has no space for it.
     bench.receipt(1, 1, 11);
     bench.receipt(2, 2, 11);
     assert_eq!(bench.shown(), 11);
@@ -38,7 +38,7 @@ fn a_primary_whose_disk_is_full_hands_over_to_one_that_can_write() {
     assert_eq!(bench.engine.may_create(Term(5)), Creating::Paused);
 }
 
-/// A replica says whether its state is still being built.
+/// Delivers a replica's heartbeat, which reports whether it is still building its state.
 pub fn says_building(bench: &mut Bench, stream: u64, building: bool) {
     let alive = Alive { building, ..Alive::default() };
     bench.tell(Event::FromReplica { stream: StreamId(stream), frame: ToPrimary::Alive(alive) });
@@ -62,7 +62,7 @@ fn a_primary_hands_over_to_one_whose_state_is_built_if_there_is_one() {
     assert_eq!(next(false, false), Some(node(2)));
     assert_eq!(next(false, true), Some(node(1)));
     assert_eq!(next(true, true), Some(node(2)), "there is no other");
-    // An operator may want it all the same.
+    // An operator may still choose a replica that is building its state.
     let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
     bench.pass(100);
     bench.follow(1, 1, &[(1, 10)], 10);
@@ -75,7 +75,7 @@ fn a_primary_hands_over_to_one_whose_state_is_built_if_there_is_one() {
 #[test]
 fn a_replica_gets_its_vote_once_its_state_is_built_unless_the_primary_is_alone() {
     let votes = |bench: &Bench, n| bench.manifest.names(&process(n).voter());
-    // Longer than a new Primary waits for the leases of the one before.
+    // Longer than a new Primary waits for its predecessor's read lease.
     let go_on = |bench: &mut Bench, replicas: &[(u8, bool)]| {
         for _ in 0..40 {
             for (n, building) in replicas {
@@ -102,7 +102,7 @@ fn a_replica_gets_its_vote_once_its_state_is_built_unless_the_primary_is_alone()
     assert!(votes(&bench, 1) && votes(&bench, 2), "nobody loses a vote for that");
     let bench = begin(manifest(5, 0, &[0], -1), &[(1, true)]);
     assert!(votes(&bench, 1), "nobody else could follow");
-    // A vote that was lost with its database is no better.
+    // A voter with a lost incarnation is no better, so it is replaced without waiting.
     let mut lost = manifest(5, 0, &[0, 1, 2], -1);
     lost.voters[2].incarnation = Incarnation(99);
     let bench = begin(lost, &[(1, false), (2, true)]);
@@ -122,7 +122,7 @@ fn a_replica_says_at_once_whether_its_state_is_still_being_built() {
         });
         assert_eq!(told.collect::<Vec<_>>(), [building]);
     }
-    // The next Primary hears it first of all.
+    // The next Primary learns it from the handshake.
     bench.tell(Event::StreamClosed(stream));
     bench.pass(100);
     let hello = bench.seen.iter().rev().find_map(|c| match c {
@@ -145,19 +145,19 @@ fn a_disk_that_has_room_again_keeps_its_primary() {
 
 #[test]
 fn no_hand_over_without_an_elector_or_object_storage() {
-    // Nobody was heard as Elector.
+    // No Elector is known.
     let mut bench = primary(None);
     bench.tell(Event::MovePrimary(Some(node(1))));
     assert_eq!(bench.engine.may_create(Term(5)), Creating::Yes);
     assert!(bench.seen.iter().any(|c| matches!(c, Command::Report(Report::Declined(_)))));
-    // With one, writes pause; they go on when nothing comes of it.
+    // With an Elector, the transfer starts and writes stop.
     let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
     bench.pass(100);
     bench.follow(1, 1, &[(1, 10)], 10);
     bench.swap = Some(StoreResult::Unknown);
     bench.tell(Event::MovePrimary(Some(node(1))));
     assert_eq!(bench.engine.may_create(Term(5)), Creating::No, "it promised the next term to itself, the Elector");
-    // Without object storage they do not pause.
+    // Without object storage, writes continue.
     let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
     bench.pass(100);
     bench.follow(1, 1, &[(1, 10)], 10);
@@ -166,7 +166,7 @@ fn no_hand_over_without_an_elector_or_object_storage() {
     assert_eq!(bench.engine.may_create(Term(5)), Creating::Yes);
 }
 
-/// Whether it asked for another Primary, as it does not reach the bucket.
+/// Whether the Primary requested a leadership transfer because it cannot reach the bucket.
 pub fn wishes_for_another(bench: &Bench) -> bool {
     bench.seen.iter().any(|c| {
         matches!(c, Command::Send { message: Message::HandOver { reason, .. }, .. }
@@ -191,7 +191,7 @@ fn a_slow_read_beside_failing_uploads_deposes_no_primary_whose_quorum_commits() 
 
 #[test]
 fn a_primary_whose_uploads_alone_fail_asks_for_another_where_they_commit() {
-    // The bucket answers everything else. A chunk lands after so many tries.
+    // All other bucket requests succeed. The chunk is uploaded after `lands_after` attempts.
     let asks = |mutant, quorum, lands_after| {
         let mut bench = Bench::new(manifest(5, 0, &[0, 1, 2], quorum), &[(1, 10)], 10, mutant);
         // Its uploads fail out of step with the reads that succeed.
@@ -209,7 +209,7 @@ fn a_primary_whose_uploads_alone_fail_asks_for_another_where_they_commit() {
         }
         wishes_for_another(&bench)
     };
-    // Flaw 24.
+    // When only uploads commit, a Primary that cannot upload would block all writes.
     holds(Mutant::StoreLossKept, |mutant| asks(mutant, 0, u64::MAX));
     assert!(!asks(None, 0, 60));
     assert!(!asks(None, -1, u64::MAX), "the quorum commits: whoever is next would have to upload first");
@@ -250,7 +250,7 @@ fn nobody_is_elected_for_a_primary_without_its_bucket_where_nothing_can_be_writt
 
 #[test]
 fn no_hand_over_begins_where_its_end_could_not_be_written() {
-    // Its promises would bind the Primary, and writes would wait until another node is Elector.
+    // The promises would fence the Primary, and writes would stall until another node became Elector.
     for read_only in [false, true] {
         let voters = manifest(5, 1, &[0, 1, 2], -1);
         let mut bench = Bench::with(voters, &[(1, 10)], 5, None, |bench| bench.elector = true);
@@ -279,7 +279,7 @@ fn a_primary_whose_disk_hangs_hands_over() {
     bench.receipt(2, 2, 11);
     assert_eq!(bench.shown(), 11, "the others are enough");
     for _ in 0..30 {
-        // They are there, and so is the Elector.
+        // The replicas keep responding.
         bench.pass(100);
         for (n, stream) in [(1, 1), (2, 2)] {
             bench.receipt(n, stream, 11);
@@ -325,7 +325,7 @@ fn a_primary_whose_disk_hangs_with_what_the_engine_did_not_ask_for_hands_over() 
     for _ in 0..30 {
         assert!(!go_on(Some(60)), "it may be slow");
     }
-    // Writes wait for the log thread: the engine does not hear of them.
+    // Writes queue behind the log thread, so the engine never sees them.
     assert!((0..30).any(|_| go_on(Some(60))));
 }
 
@@ -336,7 +336,7 @@ fn a_disk_does_not_hang_while_the_process_stands_still() {
     bench.hold_disk = true;
     assert!(bench.append(11));
     bench.pass(300);
-    // It is stopped in the middle of a sync (SIGSTOP), and the first tick comes before the log thread has said anything.
+    // SIGSTOP arrives during a sync. After SIGCONT, the first tick comes before the log thread reports.
     bench.now += 60_000;
     bench.pass(300);
     bench.sync();
