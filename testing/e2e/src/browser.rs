@@ -1,4 +1,4 @@
-//! A headless Chromium, spoken to in its DevTools protocol over a pair of pipes, for tests of the status page.
+//! A headless Chromium for tests of the status page, driven through the DevTools protocol over two pipes.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -11,17 +11,17 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
-/// Names that Chromium goes by; `CHROMIUM_BIN` names another.
+/// Names of the Chromium binary. `CHROMIUM_BIN` overrides them.
 const PROGRAMS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome-stable", "google-chrome"];
-/// Far longer than anything takes, on a busy machine too.
+/// The timeout for each step, generous enough for a loaded machine.
 const WITHIN: Duration = Duration::from_secs(60);
-/// Between two looks at a page.
+/// The interval for polling a page.
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
-/// Where Chromium reads commands and writes answers.
+/// The file descriptors on which Chromium reads commands and writes responses.
 const COMMANDS: i32 = 3;
 const ANSWERS: i32 = 4;
 
-/// A browser with one page. Dropping it ends it.
+/// A browser with one page. Dropping it kills the process.
 pub struct Browser {
     child: Child,
     commands: PipeWriter,
@@ -32,7 +32,7 @@ pub struct Browser {
     _profile: tempfile::TempDir,
 }
 
-/// Where it is, if there is one.
+/// The path of the Chromium binary, if one is installed.
 fn program() -> Option<PathBuf> {
     if let Some(named) = std::env::var_os("CHROMIUM_BIN") {
         return Some(PathBuf::from(named));
@@ -43,7 +43,7 @@ fn program() -> Option<PathBuf> {
 }
 
 impl Browser {
-    /// Starts it with an empty page; `None`: there is no Chromium on this machine.
+    /// Starts a browser with an empty page. Returns `None` if Chromium is not installed.
     pub fn start() -> Option<Self> {
         let program = program()?;
         let profile = tempfile::tempdir().expect("a folder for the browser");
@@ -55,7 +55,7 @@ impl Browser {
             .args(["--headless=new", "--hide-scrollbars", "--remote-debugging-pipe", "--no-first-run", "--disable-gpu"])
             // Tests run as root in containers, with little shared memory.
             .args(["--no-sandbox", "--disable-dev-shm-usage"])
-            // What the browser would ask others for by itself.
+            // Disables the browser's own network traffic.
             .args(["--disable-background-networking", "--disable-component-update", "--disable-sync"])
             .args(["--host-resolver-rules=MAP * ~NOTFOUND , EXCLUDE 127.0.0.1", "--force-color-profile=srgb"])
             .arg(format!("--user-data-dir={}", profile.path().display()))
@@ -66,7 +66,7 @@ impl Browser {
         // SAFETY: fcntl, dup2 and prctl are async-signal-safe, and nothing else happens between fork and exec.
         unsafe {
             command.pre_exec(move || {
-                // Out of the way first: either may have the other's number.
+                // Move both to high numbers first, because either may currently have the other's target number.
                 let high = |fd| libc::fcntl(fd, libc::F_DUPFD_CLOEXEC, 10);
                 let (read, write) = (high(read), high(write));
                 let placed = read >= 0
@@ -99,7 +99,7 @@ impl Browser {
         Some(browser)
     }
 
-    /// Has a command carried out and gives its result.
+    /// Sends a command and returns its result.
     fn call(&mut self, method: &str, params: Value) -> Value {
         self.last_id += 1;
         let id = self.last_id;
@@ -119,13 +119,13 @@ impl Browser {
         }
     }
 
-    /// Goes to a page.
+    /// Navigates to `url`.
     pub fn open(&mut self, url: &str) {
         let gone = self.call("Page.navigate", json!({ "url": url }));
         assert!(gone["errorText"].is_null(), "{url}: {}", gone["errorText"]);
     }
 
-    /// The value of an expression in the page.
+    /// Evaluates a JavaScript expression in the page.
     pub fn evaluate(&mut self, expression: &str) -> Value {
         let mut result = self
             .call("Runtime.evaluate", json!({ "expression": expression, "returnByValue": true, "awaitPromise": true }));
@@ -133,7 +133,7 @@ impl Browser {
         result["result"]["value"].take()
     }
 
-    /// Looks at an expression in the page until it has a value that will do.
+    /// Polls an expression in the page until its value satisfies `will_do`.
     pub async fn wait_for(&mut self, expression: &str, will_do: impl Fn(&Value) -> bool) -> Value {
         let begun = Instant::now();
         loop {
@@ -146,7 +146,7 @@ impl Browser {
         }
     }
 
-    /// Shows the page on a screen of this size, in CSS pixels, light or dark.
+    /// Emulates a screen of this size in CSS pixels, with a light or dark colour scheme.
     pub fn show_on(&mut self, width: u32, height: u32, scheme: &str) {
         let screen = json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 600 });
         self.call("Emulation.setDeviceMetricsOverride", screen);
@@ -163,14 +163,14 @@ impl Browser {
         BASE64_STANDARD.decode(shot["data"].as_str().expect("data")).expect("base64")
     }
 
-    /// Every URL that the page asked for since the start.
+    /// Every URL requested since the browser started.
     pub fn requested(&mut self) -> Vec<String> {
         self.listen();
         let sent = self.events.iter().filter(|event| event["method"] == "Network.requestWillBeSent");
         sent.map(|event| event["params"]["request"]["url"].as_str().expect("a URL").to_owned()).collect()
     }
 
-    /// Every error on the console since the start, those of the page's own policy among them.
+    /// Every console error since the browser started, including Content Security Policy violations.
     pub fn complaints(&mut self) -> Vec<String> {
         self.listen();
         let of = |event: &&Value| match event["method"].as_str() {
@@ -184,16 +184,16 @@ impl Browser {
         self.events.iter().filter(of).map(|event| event["params"].to_string()).collect()
     }
 
-    /// Takes in what was told by now.
+    /// Collects the pending events.
     fn listen(&mut self) {
-        // Answered after whatever was said before.
+        // The response to this command arrives after all earlier events.
         self.evaluate("0");
     }
 }
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // An error means that it is gone already.
+        // An error means that the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

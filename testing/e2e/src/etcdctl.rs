@@ -6,24 +6,24 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-/// A command that hangs fails its test.
+/// Makes a command that hangs fail its test.
 const DONE_WITHIN: &str = "--command-timeout=20s";
 
-/// Debian's `etcd-client` where it is installed, else the one that `scripts/etcd.sh` builds; `ETCDCTL_BIN` names another.
+/// The binary in `ETCDCTL_BIN`, or else Debian's `etcd-client`, or else `.tools/etcdctl`.
 fn program() -> PathBuf {
     find_program("ETCDCTL_BIN", &["/usr/bin/etcdctl", "../../.tools/etcdctl"], "apt-get install etcd-client")
 }
 
-/// `etcdctl` pointed at a server, or several.
+/// `etcdctl` with its endpoints and TLS flags.
 pub struct Etcdctl {
-    /// Arguments before every command's own.
+    /// The flags that precede every command.
     globals: Vec<String>,
 }
 
-/// What a finished command left.
+/// The result of a finished command.
 #[derive(Debug)]
 pub struct Done {
-    /// Exit code 0.
+    /// Whether the exit code was 0.
     pub ok: bool,
     /// Standard output.
     pub out: String,
@@ -32,12 +32,12 @@ pub struct Done {
 }
 
 impl Etcdctl {
-    /// For this server.
+    /// Connects to `server` without TLS.
     pub fn new(server: &Server) -> Self {
         Self { globals: vec![format!("--endpoints={}", server.address())] }
     }
 
-    /// For these endpoints, with a certificate and its key, accepting what the CA signed.
+    /// Connects to comma-separated endpoints with a client certificate, trusting `ca`.
     pub fn with_tls(endpoints: &str, ca: &Path, cert: &Path, key: &Path) -> Self {
         let endpoints: Vec<String> = endpoints.split(',').map(|address| format!("https://{address}")).collect();
         let globals = vec![
@@ -55,14 +55,14 @@ impl Etcdctl {
         command
     }
 
-    /// Runs a command that must succeed; gives its standard output.
+    /// Runs a command that must succeed, and returns its standard output.
     pub fn run(&self, args: &[&str]) -> String {
         let done = self.try_run(args);
         assert!(done.ok, "etcdctl {args:?} failed: {done:?}");
         done.out
     }
 
-    /// Runs a command that must fail; gives its standard error.
+    /// Runs a command that must fail, and returns its standard error.
     pub fn fails(&self, args: &[&str]) -> String {
         let done = self.try_run(args);
         assert!(!done.ok, "etcdctl {args:?} was to fail: {done:?}");
@@ -74,7 +74,7 @@ impl Etcdctl {
         done(self.command(args).stdin(Stdio::null()).output().expect("run etcdctl"))
     }
 
-    /// Runs a command that takes its own time.
+    /// Runs a long command, without the `--command-timeout` flag.
     pub fn try_run_long(&self, args: &[&str]) -> Done {
         let output = Command::new(program())
             .args(&self.globals)
@@ -94,7 +94,7 @@ impl Etcdctl {
             .stderr(Stdio::piped())
             .spawn()
             .expect("run etcdctl");
-        // A command that does not want its input ends early, which its result will tell.
+        // A command may exit without reading its input, which its result shows.
         let _ = child.stdin.take().expect("a pipe").write_all(input.as_bytes());
         done(child.wait_with_output().expect("wait for etcdctl"))
     }
@@ -107,7 +107,7 @@ impl Etcdctl {
         serde_json::from_str(&text).unwrap_or_else(|error| panic!("etcdctl {args:?} printed {text:?}: {error}"))
     }
 
-    /// Starts a command that goes on (a watch, a keep-alive). Its output goes to a file, read as it grows.
+    /// Starts a long-running command, such as a watch or a keep-alive. Its output goes to files that can be polled.
     pub fn start(&self, args: &[&str]) -> Running {
         let file = || tempfile::NamedTempFile::new().expect("make a file for etcdctl's output");
         let (out, err) = (file(), file());
@@ -132,7 +132,7 @@ fn done(output: Output) -> Done {
     }
 }
 
-/// A command that goes on; dropping it ends it.
+/// A long-running command. Dropping it kills the process.
 pub struct Running {
     child: Child,
     out: tempfile::NamedTempFile,
@@ -140,12 +140,12 @@ pub struct Running {
 }
 
 impl Running {
-    /// Waits until it has printed `lines` lines; gives what it printed.
+    /// Waits until the command has printed `lines` lines, and returns its output.
     pub fn await_lines(&self, lines: usize) -> String {
         await_text(&self.out, |text| text.lines().count() >= lines)
     }
 
-    /// Waits until it has printed this as an error.
+    /// Waits until standard error contains `expected`.
     pub fn await_error(&self, expected: &str) {
         await_text(&self.err, |text| text.contains(expected));
     }
@@ -165,7 +165,7 @@ fn await_text(file: &tempfile::NamedTempFile, enough: impl Fn(&str) -> bool) -> 
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // An error means that it has ended already.
+        // An error means that the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

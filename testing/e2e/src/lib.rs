@@ -1,11 +1,10 @@
-//! Tests that see netsy as its users do: as a program that is started, talked to over loopback and
-//! killed. Here is what those tests share; the tests themselves are in `tests/`.
+//! Helpers for black-box tests, which start the netsy binary, call it over loopback and kill it. The tests themselves
+//! are in `tests/`.
 //!
-//! Not here: anything of netsy's own code but the wire messages, so that the two cannot be wrong in
-//! the same way. The same tests run against a real etcd (`NETSY_E2E_SERVER=etcd`), which is how each
-//! expected result was checked.
+//! Only the wire messages are shared with netsy, so that the tests cannot repeat its mistakes. The same tests run
+//! against real etcd (`NETSY_E2E_SERVER=etcd`), which is how their expectations are verified.
 //!
-//! Functions here panic where something is not as a test needs it: a panic is how a test fails.
+//! The helpers panic on anything unexpected, which fails the test.
 //!
 //! Servers and clients come from [`netsy_harness`]. The crash test starts at [`crash::run`].
 

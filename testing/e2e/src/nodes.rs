@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 const STORE: &str = "objects";
 
-/// Nodes n1, n2, … and what they share. Dropping it kills them.
+/// A cluster of nodes n1, n2, … with one store. Dropping it kills them.
 pub struct Nodes {
     cluster: Cluster,
 }
@@ -32,7 +32,7 @@ impl Nodes {
         nodes
     }
 
-    /// Starts all at once and waits until all answer.
+    /// Starts all nodes at once and waits until they are ready.
     pub async fn start(&mut self) {
         self.spawn();
         for server in &mut self.cluster.nodes {
@@ -40,7 +40,7 @@ impl Nodes {
         }
     }
 
-    /// Starts all that do not run and does not wait.
+    /// Starts every node that is not running, without waiting.
     pub fn spawn(&mut self) {
         for server in self.cluster.nodes.iter_mut() {
             if !server.is_running() {
@@ -49,7 +49,7 @@ impl Nodes {
         }
     }
 
-    /// kill -9 to all.
+    /// Sends SIGKILL to all nodes.
     pub fn kill_all(&mut self) {
         self.cluster.nodes.iter_mut().for_each(Server::kill);
     }
@@ -65,17 +65,17 @@ impl Nodes {
         addresses.join(",")
     }
 
-    /// Where the objects are.
+    /// The directory of the file store.
     pub fn store(&self) -> PathBuf {
         self.folder().join(STORE)
     }
 
-    /// A folder of the test's own beside them.
+    /// The cluster's directory, which a test may use for its own files.
     pub fn folder(&self) -> &Path {
         self.cluster.directory()
     }
 
-    /// Runs an operator's command against node n`number`; gives what it printed.
+    /// Runs an operator command against node n`number`, and returns its output.
     pub fn command(&self, number: usize, args: &[&str]) -> Result<String, String> {
         let server = &self.cluster.nodes[number - 1];
         let mut all = args.to_vec();
@@ -83,25 +83,25 @@ impl Nodes {
         server.command(&all)
     }
 
-    /// Runs the program; gives what it printed.
+    /// Runs the netsy binary, and returns its output.
     pub fn program(&self, args: &[&str]) -> Result<String, String> {
         self.cluster.nodes[0].command(args)
     }
 
-    /// The number of the node that n1, or the first that runs, sees as Primary; waits for one.
+    /// Waits until the first running node reports a Primary, and returns the Primary's number.
     pub async fn primary(&mut self) -> usize {
         retry(30, async || {
             let running = self.cluster.nodes.iter_mut().position(Server::is_running).expect("a node runs");
             let list = self.command(running + 1, &["member", "list"])?;
             let primary = list.lines().next().and_then(|line| line.split_once("Primary n"));
             let found = primary.and_then(|(_, rest)| rest.split(',').next()?.parse::<usize>().ok());
-            // One that a test killed may still be taken for it.
+            // A killed node may still be listed as Primary.
             found.filter(|found| self.node(*found).is_running()).ok_or_else(|| format!("no Primary: {list}"))
         })
         .await
     }
 
-    /// Waits until as many vote as `member list` of node n`number` shows.
+    /// Waits until `member list` on node n`number` shows this many voters.
     pub async fn await_voters(&mut self, number: usize, voters: usize) {
         retry(30, async || {
             let list = self.command(number, &["member", "list"])?;

@@ -1,4 +1,4 @@
-//! gRPC calls whose messages are any bytes at all.
+//! gRPC calls with arbitrary bytes as messages.
 
 use crate::Client;
 use bytes::{Buf, BufMut, Bytes};
@@ -43,7 +43,7 @@ impl Decoder for BytesCodec {
     }
 }
 
-/// Sends one message to a method that answers with one.
+/// Calls a unary method.
 pub async fn unary(client: &Client, path: &'static str, message: impl Into<Bytes>) -> Result<Bytes, Status> {
     let mut grpc = tonic::client::Grpc::new(client.channel());
     grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -51,7 +51,7 @@ pub async fn unary(client: &Client, path: &'static str, message: impl Into<Bytes
     grpc.unary(Request::new(message.into()), path, BytesCodec).await.map(tonic::Response::into_inner)
 }
 
-/// Sends messages on a stream and gives the first answer.
+/// Sends messages on a stream and returns the first response.
 pub async fn first_of_stream(
     client: &Client,
     path: &'static str,

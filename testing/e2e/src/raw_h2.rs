@@ -1,4 +1,4 @@
-//! HTTP/2 frames by hand, for what no well-behaved client sends.
+//! Raw HTTP/2 frames, for input that no well-behaved client sends.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use std::io;
@@ -24,13 +24,13 @@ pub mod frame {
     pub const END_HEADERS: u8 = 4;
 }
 
-/// A connection that has said its preface and settings, and then says what the test wants.
+/// An HTTP/2 connection that sends arbitrary frames after its preface and settings.
 pub struct RawH2 {
     stream: TcpStream,
 }
 
 impl RawH2 {
-    /// Connects and opens the protocol.
+    /// Connects, and sends the preface and an empty SETTINGS frame.
     pub async fn connect(address: &str) -> io::Result<Self> {
         let mut stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
@@ -45,7 +45,7 @@ impl RawH2 {
         self.stream.write_all(&encode(kind, flags, stream, payload)).await
     }
 
-    /// Sends bytes as they are.
+    /// Sends bytes without framing.
     pub async fn send_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.stream.write_all(bytes).await
     }
@@ -66,7 +66,7 @@ impl RawH2 {
         block.freeze()
     }
 
-    /// Reads and forgets until the server hangs up or `limit` passes. True: it hung up.
+    /// Discards input until the server closes the connection or `limit` passes. Returns whether it closed.
     pub async fn hung_up_within(&mut self, limit: Duration) -> bool {
         let mut buffer = vec![0; 64 * 1024];
         let end = tokio::time::Instant::now() + limit;
@@ -80,7 +80,7 @@ impl RawH2 {
     }
 }
 
-/// One frame.
+/// Encodes one frame.
 pub fn encode(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = payload.len() as u32;
     let mut out = Vec::with_capacity(9 + payload.len());
@@ -92,7 +92,7 @@ pub fn encode(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     out
 }
 
-/// A header that does not enter the table (RFC 7541 section 6.2.2), without Huffman code.
+/// Appends a literal header field without indexing (RFC 7541 section 6.2.2) or Huffman coding.
 pub fn literal_header(block: &mut BytesMut, name: &str, value: &str) {
     block.put_u8(0);
     literal(block, name.as_bytes());
@@ -100,7 +100,7 @@ pub fn literal_header(block: &mut BytesMut, name: &str, value: &str) {
 }
 
 fn literal(block: &mut BytesMut, text: &[u8]) {
-    // A number with a 7 bit prefix (RFC 7541 section 5.1).
+    // An integer with a 7-bit prefix (RFC 7541 section 5.1).
     if text.len() < 127 {
         block.put_u8(text.len() as u8);
     } else {

@@ -1,8 +1,7 @@
-//! Kills the server again and again; see `netsy_e2e::crash`.
+//! Kills the server repeatedly; see `netsy_e2e::crash`.
 //!
-//! `NETSY_CRASH_KILLS` sets how often each test kills (default 200), `NETSY_SEED` repeats a run.
-//! The tests with the file layer that drops unsynced writes need a netsy built with `--features crashfs`,
-//! named by `NETSY_CRASHFS_BIN`.
+//! `NETSY_CRASH_KILLS` sets the kills per test (default 200), and `NETSY_SEED` repeats a run. The tests that lose
+//! unsynced writes need `NETSY_CRASHFS_BIN`, a netsy built with `--features crashfs`.
 
 use netsy_e2e::crash::{Plan, is_netsy, run};
 use netsy_e2e::random::Random;
@@ -33,13 +32,13 @@ async fn succeeds(plan: Plan) {
     }
 }
 
-/// Acknowledged from the local disk: what a single etcd promises.
+/// Writes are acknowledged from the local disk, as by a single etcd member.
 #[tokio::test]
 async fn kill_at_random_instants() {
     succeeds(plan()).await;
 }
 
-/// Acknowledged from the bucket, and the local database lost after every third kill.
+/// Writes are acknowledged from the bucket, and a third of the kills also wipe the local database.
 #[tokio::test]
 async fn kill_and_lose_the_local_database() {
     if is_netsy() {
@@ -47,7 +46,7 @@ async fn kill_and_lose_the_local_database() {
     }
 }
 
-/// At every named place between accepting a write and its clean-up, and in start, restore and stop.
+/// Crashes at every failpoint from accepting a write to garbage collection, and in startup, restore and shutdown.
 #[tokio::test]
 async fn end_at_every_failpoint() {
     if is_netsy() {
@@ -57,13 +56,13 @@ async fn end_at_every_failpoint() {
 
 async fn every_failpoint(plan: Plan) {
     let plan = Plan { kills: 5, copies_min: 2, wipe_percent: 20, ..plan };
-    // Segments are cleaned by the next snapshot where there are any, so here there are none.
+    // A snapshot makes segments obsolete, so the segment failpoints run without snapshots.
     let segments = Plan { failpoints: |name| name.starts_with("segment."), snapshot_records: 1 << 30, ..plan.clone() };
     succeeds(segments).await;
     succeeds(Plan { failpoints: |name| !name.starts_with("segment.") && !name.starts_with("follow."), ..plan }).await;
 }
 
-/// The same over a file layer that keeps of each file what was synced and no more.
+/// Random kills that also lose all or some unsynced writes.
 #[tokio::test]
 #[ignore = "needs a netsy built with --features crashfs, named by NETSY_CRASHFS_BIN: scripts/test --full crash"]
 async fn lose_what_was_not_synced() {
@@ -78,7 +77,7 @@ async fn lose_what_was_not_synced() {
     }
 }
 
-/// Every place once more, with the loss of what was not synced when it is reached.
+/// Every failpoint again, with the loss of unsynced writes.
 #[tokio::test]
 #[ignore = "needs a netsy built with --features crashfs, named by NETSY_CRASHFS_BIN: scripts/test --full crash"]
 async fn lose_what_was_not_synced_at_every_failpoint() {
@@ -90,7 +89,7 @@ fn crashfs() -> PathBuf {
     PathBuf::from(program.expect("NETSY_CRASHFS_BIN is not set: run scripts/test --full crash"))
 }
 
-/// The test of the test: a server whose folder goes back in time must be found out.
+/// Tests the checker: a server whose data directory is rolled back must be detected.
 #[tokio::test]
 async fn a_server_that_forgets_is_found_out() {
     let wrong = run(Plan { kills: 10, forget_after: Some(6), ..plan() }).await.expect_err("the loss went unnoticed");

@@ -16,7 +16,7 @@ const SHARED_KEYS: u64 = 16;
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// More seconds than any test takes.
 pub const LONG_TTL: i64 = 90_000;
-/// The shortest that a server grants.
+/// The shortest TTL that a server grants.
 const SHORT_TTL: i64 = 2;
 /// Of [`now`].
 pub const UNITS_PER_SECOND: u64 = 1_000_000_000;
@@ -43,7 +43,7 @@ pub async fn call(client: &Client, request: Request) -> Op {
 pub struct Shared {
     value: AtomicU64,
     lease: AtomicU64,
-    /// The newest revision whose compaction was acknowledged.
+    /// The highest revision whose compaction was acknowledged.
     pub compacted: AtomicI64,
     /// Set to stop the writers between two calls.
     pub stop: AtomicBool,

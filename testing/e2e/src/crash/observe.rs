@@ -1,4 +1,4 @@
-//! Looks at a server from outside: its log, its keys, its leases; and keeps watches.
+//! Reads a server's keys, leases and event history through the client API, and runs background watches.
 
 use super::load::{call, now};
 use super::recovery::Observation;
@@ -11,9 +11,9 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// Silence after which a watch that has not said everything is taken to be stuck.
+/// A watch with outstanding events counts as stuck after this much silence.
 const SILENT_AT_MOST: Duration = Duration::from_secs(10);
-/// Keys of one page.
+/// The number of keys per page of a range read.
 const PAGE_KEYS: i64 = 1000;
 
 /// Reads all keys, the listed and the `expected` leases, and the log from the revision `from`.
@@ -73,7 +73,7 @@ async fn read_log(client: &Client, from: i64, seen: &mut Observation) -> Result<
     Ok(())
 }
 
-/// A watch kept by a task until its stream ends.
+/// A watch that a background task reads until its stream ends.
 pub struct Watching {
     told: Arc<Mutex<Told>>,
     task: tokio::task::JoinHandle<()>,
@@ -86,25 +86,25 @@ struct Told {
 }
 
 impl Watching {
-    /// Begins to watch.
+    /// Starts the watch.
     pub fn start(client: Client, name: String, request: pb::WatchCreateRequest) -> Self {
         let told: Arc<Mutex<Told>> = Arc::default();
         let task = tokio::spawn(watch(client, name, request, told.clone()));
         Self { told, task }
     }
 
-    /// The answers with events until now, and what is wrong with others.
+    /// Takes the events of each response received so far, and descriptions of any unexpected responses.
     pub fn take(&self) -> (Vec<Vec<Event>>, Vec<String>) {
         let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
         (std::mem::take(&mut told.answers), std::mem::take(&mut told.wrong))
     }
 
-    /// Looks at the answers until now.
+    /// Inspects the responses received so far without taking them.
     pub fn look<T>(&self, look: impl FnOnce(&[Vec<Event>]) -> T) -> T {
         look(&self.told.lock().unwrap_or_else(PoisonError::into_inner).answers)
     }
 
-    /// Waits for the end of the stream; the server is gone.
+    /// Waits for the stream to end after the server has exited.
     pub async fn end(mut self) -> (Vec<Vec<Event>>, Vec<String>) {
         if tokio::time::timeout(SILENT_AT_MOST, &mut self.task).await.is_err() {
             self.task.abort();

@@ -1,4 +1,6 @@
-//! The driver: starts, loads, kills, restarts, and has the checkers judge.
+//! The crash test's driver: starts the server, applies load, kills it, restarts it and runs the checkers.
+//!
+//! A *life* is one process of the server, from its start to its exit.
 
 use super::load::{Holdings, Shared, Writer};
 use super::observe::{Watching, observe};
@@ -17,53 +19,53 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 const WRITERS: usize = 8;
-/// A failpoint that is not reached within this under load never is.
+/// A failpoint that is not hit within this time under load counts as unreachable.
 const FAILPOINT_WITHIN: Duration = Duration::from_secs(15);
-/// For a second pass over the same place, which not every run comes to.
+/// The timeout for a later hit of the same failpoint, which not every run reaches.
 const FAILPOINT_AGAIN_WITHIN: Duration = Duration::from_secs(2);
 const CATCH_UP_WITHIN: Duration = Duration::from_secs(20);
 
-/// What a run does.
+/// The parameters of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// How often the server is killed at a random instant.
+    /// How many times the server is killed at a random instant.
     pub kills: u32,
-    /// Seed of everything random.
+    /// The seed of all random choices.
     pub seed: u64,
-    /// Fewest disks a write is on before it is acknowledged without the bucket.
+    /// The server's `copies_min`: the fewest disk copies that commit a write without the bucket.
     pub copies_min: u8,
-    /// In how many of 100 restarts the local database is wiped first.
+    /// The percentage of restarts before which the local database is wiped.
     pub wipe_percent: u64,
-    /// Which failpoints are tried.
+    /// Selects the failpoints to test.
     pub failpoints: fn(&str) -> bool,
-    /// Records that change until a snapshot is written.
+    /// The number of changed records that triggers a snapshot.
     pub snapshot_records: u32,
-    /// How long what a snapshot covers is kept: short, and clean-up has something to do.
+    /// How long objects covered by a snapshot are kept. A short time exercises garbage collection.
     pub snapshot_retention: &'static str,
-    /// A build with the file layer that forgets at a kill what was not synced.
+    /// A binary built with `crashfs`, which loses unsynced writes when it is killed.
     pub crashfs: Option<PathBuf>,
-    /// After so many lives the data folder goes back to what it was a while before: the run must fail.
+    /// After this many lives, rolls the data directory back to an earlier copy. The run must then fail.
     pub forget_after: Option<u32>,
 }
 
-/// What a run did.
+/// The statistics of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// At random instants.
+    /// Kills at random instants.
     pub kills: u32,
-    /// Of which before the server was ready again.
+    /// How many of the kills came during startup.
     pub kills_at_start: u32,
-    /// Ends by SIGTERM.
+    /// Graceful stops with SIGTERM.
     pub stops: u32,
     /// Restarts without the local database.
     pub wipes: u32,
-    /// Places at which the process ended itself.
+    /// The failpoints at which the process killed itself.
     pub failpoints: Vec<String>,
     /// Writes that were acknowledged.
     pub acked: usize,
-    /// Writes that had no answer.
+    /// Writes of unknown outcome.
     pub unknown: usize,
-    /// Events told to watches.
+    /// Events delivered to watches.
     pub events: usize,
     /// The store's revision at the end.
     pub revision: i64,
@@ -82,7 +84,7 @@ struct Watcher {
     checker: WatchChecker,
     prev_kv: bool,
     now: Option<Watching>,
-    /// Of the life before: to be held against the log that the next one shows.
+    /// Responses not checked yet. They are compared with the log that is read after the next restart.
     answers: Vec<Vec<Event>>,
 }
 
@@ -95,15 +97,15 @@ struct Run {
     life: u32,
     ops: Vec<Op>,
     watchers: Vec<Watcher>,
-    /// The steps that some watch has not told yet, and later ones.
+    /// The log from the oldest revision that some watch has not received.
     log: Vec<Step>,
-    /// The newest revision that a compaction was asked for, whatever became of it: nothing below is asked for again.
+    /// The highest revision of any compaction sent, whatever its outcome. Later compactions are above it.
     compacted: i64,
     wipe_next: bool,
     report: Report,
 }
 
-/// Runs a plan. An error says what is wrong, with the seed.
+/// Runs a plan. An error describes the failure and includes the seed.
 pub async fn run(plan: Plan) -> Result<Report, String> {
     let seed = plan.seed;
     let mut options = Options {
@@ -171,7 +173,7 @@ impl Run {
         self.last_life().await
     }
 
-    /// One start of the server, its work and its end.
+    /// Starts the server, checks its state, applies load and ends it.
     async fn life(&mut self, end: End) -> Result<(), String> {
         self.life += 1;
         self.prepare_data();
@@ -193,7 +195,7 @@ impl Run {
                 tokio::time::sleep(Duration::from_millis(self.random.below(100))).await;
                 self.shared.stop.store(true, Ordering::SeqCst);
                 if let Err(why) = self.server.try_stop().await {
-                    // Goes on, as what it left must be whole all the same.
+                    // Continue, because the data must be intact even after a failed stop.
                     let line = self.server.log_tail().lines().last().unwrap_or_default().to_owned();
                     self.report.problems.push(format!("life {}: {why}: {line}", self.life));
                 }
@@ -209,11 +211,11 @@ impl Run {
         self.after_kill()
     }
 
-    /// Has the server end itself at a place: under load, or while it starts, without its database if need be.
+    /// Makes the server kill itself at a failpoint, under load or during startup. Restore failpoints need a wipe.
     async fn failpoint(&mut self, name: &str, nth: u64) -> Result<(), String> {
         let can_wipe = self.plan.copies_min > 1 && self.plan.wipe_percent > 0 && self.server.has_local_database();
         let (wipe, within) = match name.split_once('.').map_or(name, |(group, _)| group) {
-            // Reached before the server is ready, on its way down, or never.
+            // These are hit during startup or shutdown, so waiting under load is pointless.
             "start" | "stop" => (false, Duration::from_millis(300)),
             "restore" => (can_wipe, Duration::from_millis(300)),
             _ if nth > 1 => (false, FAILPOINT_AGAIN_WITHIN),
@@ -225,18 +227,18 @@ impl Run {
         self.server.options_mut().env.pop();
         if ended? {
             self.report.failpoints.push(format!("{name}:{nth}"));
-            // What it left must be whole.
+            // Checks that the data survived.
             self.life(End::Kill).await?;
             return Ok(());
         }
-        // A later pass over a place that a short run reaches once is not worth a failure.
+        // A short run may hit a failpoint only once, so only a missed first hit is a failure.
         if nth == 1 {
             self.report.problems.push(format!("failpoint {name} was not reached within {within:?}"));
         }
         Ok(())
     }
 
-    /// True: the process ended itself.
+    /// Returns whether the process exited at the failpoint.
     async fn failpoint_life(&mut self, within: Duration) -> Result<bool, String> {
         self.life += 1;
         self.prepare_data();
@@ -252,7 +254,7 @@ impl Run {
             Ok(client) => client,
             Err(_) => return self.finish_failpoint(Vec::new(), within).await,
         };
-        // It may end while it is looked at; then the next life looks.
+        // It may exit during the check, which the next life then repeats.
         let judged = self.judge(&client).await;
         if let Err(wrong) = judged {
             if self.server.wait_for_exit(Duration::from_millis(500)).await.is_none() {
@@ -278,7 +280,7 @@ impl Run {
             ended = self.server.process.exit_status().is_some();
         }
         if !ended {
-            // Places on the way of a graceful stop.
+            // Some failpoints are in the graceful shutdown.
             self.shared.stop.store(true, Ordering::SeqCst);
             self.server.signal(libc::SIGTERM);
             let status = self.server.wait_for_exit(Duration::from_secs(20)).await;
@@ -296,7 +298,7 @@ impl Run {
         self.server.start_again().await;
         let client = self.server.client().await;
         self.judge(&client).await?;
-        // Short leases have their time, and their keys must go with them.
+        // The short leases must expire and their keys must be deleted.
         let start = Instant::now();
         while !client.range(ops::prefix("x/")).await.map_err(|status| status.to_string())?.kvs.is_empty() {
             if start.elapsed() > Duration::from_secs(30) {
@@ -326,7 +328,7 @@ impl Run {
     fn after_kill(&mut self) -> Result<(), String> {
         let data = self.server.data_dir();
         if self.plan.crashfs.is_some() {
-            // All that was not synced is lost, or some of it by chance, as a disk may write in any order.
+            // Loses either all unsynced writes or a random subset, since a disk may reorder them.
             let loss = if self.random.chance(50) { String::new() } else { self.random.number().to_string() };
             self.server.options_mut().env.push(("NETSY_CRASHFS_SEED".to_owned(), loss));
             let recovered = self.server.command(&["crashfs-recover", &data.display().to_string()]);
@@ -346,7 +348,7 @@ impl Run {
         Ok(())
     }
 
-    /// Looks at everything and holds it against what was done; then has the watches catch up.
+    /// Checks the server's state against the recorded operations, then lets the watches catch up.
     async fn judge(&mut self, client: &Client) -> Result<(), String> {
         let seen = observe(client, self.verified.revision() + 1, self.verified.expected_leases(&self.ops)).await?;
         for op in self.ops.iter().filter(|op| op.request.may_write()) {
@@ -389,7 +391,7 @@ impl Run {
         }
     }
 
-    /// Resumes every watch from the revision after its last, and waits until each has told all there is.
+    /// Resumes every watch after its last revision, and waits until each has reached `head`.
     async fn catch_up(&mut self, client: &Client, head: i64) -> Vec<String> {
         let log = &self.log;
         for watcher in &mut self.watchers {
@@ -402,7 +404,7 @@ impl Run {
         let reached = |watcher: &Watcher| {
             watcher.now.as_ref().is_none_or(|now| now.look(|answers| watcher.checker.reached(answers, log, head)))
         };
-        // A server that ended itself meanwhile owes the rest after its restart.
+        // If the server exits meanwhile, the remaining events are due after its restart.
         while !self.watchers.iter().all(reached) && start.elapsed() < CATCH_UP_WITHIN && self.server.is_running() {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
@@ -413,7 +415,7 @@ impl Run {
             let Some(now) = &watcher.now else { continue };
             let (answers, said) = now.take();
             wrong.extend(said);
-            // A lease may have expired since the look: that belongs to the next one.
+            // A lease may have expired since the observation. Its events belong to the next one.
             let (mut due, mut later) = (Vec::new(), Vec::new());
             for answer in answers {
                 let (old, new): (Vec<Event>, Vec<Event>) =
@@ -450,7 +452,7 @@ impl Run {
         work
     }
 
-    /// Keys and leases of earlier lives, dealt out so that each has one owner.
+    /// Distributes the keys and leases of earlier lives among the writers, so that each has one owner.
     fn holdings(&mut self) -> Vec<Holdings> {
         let mut holdings = vec![Holdings::default(); WRITERS];
         for (at, id) in self.verified.long_leases().enumerate() {
@@ -466,7 +468,7 @@ impl Run {
         holdings
     }
 
-    /// The server is gone (or idle): collects what the writers and watches have to say.
+    /// Collects the writers' operations and, if the server has exited, the watches' responses.
     async fn end_work(&mut self, work: Vec<tokio::task::JoinHandle<Vec<Op>>>) {
         for task in work {
             self.ops.extend(task.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic())));
@@ -486,7 +488,7 @@ impl Run {
     }
 }
 
-/// Compacts and, now and then, defragments, in the middle of the load.
+/// Compacts, and sometimes defragments, during the load.
 async fn maintain(client: Client, shared: Arc<Shared>, revision: i64, mut random: Random) -> Vec<Op> {
     tokio::time::sleep(Duration::from_micros(random.below(60_000))).await;
     let compacted = client.compact(revision, random.chance(50)).await;
@@ -494,7 +496,7 @@ async fn maintain(client: Client, shared: Arc<Shared>, revision: i64, mut random
         shared.compacted.fetch_max(revision, Ordering::SeqCst);
     }
     if random.chance(25) {
-        // It may be cut short like everything else.
+        // The server may be killed during the call.
         let _ = client.maintenance().defragment(pb::DefragmentRequest {}).await;
     }
     Vec::new()
@@ -506,7 +508,7 @@ fn copy_folder(from: &Path, to: &Path) -> Result<(), String> {
     if status.success() { Ok(()) } else { Err(format!("cp {} {} ended with {status}", from.display(), to.display())) }
 }
 
-/// True where the program under test has a bucket and failpoints.
+/// Whether the server under test is netsy, which unlike etcd has a bucket and failpoints.
 pub fn is_netsy() -> bool {
     Kind::under_test() == Kind::Netsy
 }

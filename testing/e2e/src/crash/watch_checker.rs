@@ -9,24 +9,24 @@ use netsy_history::{Log, Rules, Step, Told, WatchMessage, WatchRecord, WatchSess
 /// One watch of all keys that begin with `prefix`.
 #[derive(Clone, Debug)]
 pub struct WatchChecker {
-    /// For messages.
+    /// A label for reports.
     pub name: String,
     prefix: String,
     told: i64,
 }
 
 impl WatchChecker {
-    /// A watch that is to tell everything after `revision`.
+    /// A watch that must deliver every event after `revision`.
     pub fn new(name: String, prefix: String, revision: i64) -> Self {
         Self { name, prefix, told: revision }
     }
 
-    /// Where to resume: the revision after the last one told.
+    /// The revision after the last one delivered.
     pub fn resume_at(&self) -> i64 {
         self.told + 1
     }
 
-    /// What asks for the rest.
+    /// The request that resumes the watch.
     pub fn request(&self) -> WatchCreateRequest {
         let watched = match self.prefix.as_str() {
             "" => ops::watch_all(),
@@ -35,14 +35,14 @@ impl WatchChecker {
         WatchCreateRequest { start_revision: self.resume_at(), ..watched }
     }
 
-    /// Judges answers (the events of each, in the order they came) against a log that reaches at least from
-    /// [`Self::resume_at`] to `head`. With `whole`, everything up to the head must have come.
+    /// Checks the events of each response, in arrival order, against a log that covers at least [`Self::resume_at`] to
+    /// `head`. With `whole`, every event up to `head` must have arrived.
     pub fn check(&mut self, answers: &[Vec<Event>], log: &[Step], head: i64, whole: bool) -> Vec<String> {
         let steps = log.iter().filter(|step| step.revision > self.told && step.revision <= head).cloned().collect();
         let log = Log { base_revision: self.told, base: Vec::new(), steps };
         let mut messages = vec![WatchMessage { at: 0, revision: self.told, told: Told::Created }];
         messages.extend(answers.iter().map(|answer| {
-            // Previous values are judged with the log: what was there before it is not known here.
+            // The state before this part of the log is unknown here, so `prev_kv` is checked with the whole history.
             let events = answer.iter().map(|event| Event { prev_kv: None, ..event.clone() }).collect();
             WatchMessage { at: 0, revision: newest(answer), told: Told::Events { events, fragment: false } }
         }));
@@ -56,7 +56,7 @@ impl WatchChecker {
         report.violations().iter().map(ToString::to_string).collect()
     }
 
-    /// True if every event up to `head` has been told, of which `answers` are the last.
+    /// Whether every event up to `head` has been delivered, counting the unchecked `answers`.
     pub fn reached(&self, answers: &[Vec<Event>], log: &[Step], head: i64) -> bool {
         let watched = |event: &Event| event.kv.as_ref().is_some_and(|kv| kv.key.starts_with(self.prefix.as_bytes()));
         let last_due = log.iter().rev().find(|step| step.revision <= head && step.events.iter().any(watched));

@@ -1,4 +1,4 @@
-//! What a client is told does not depend on the node it asks.
+//! A client gets the same response from any node.
 
 use netsy_api::etcdserverpb as pb;
 use netsy_e2e::netsy_only;
@@ -8,7 +8,7 @@ use netsy_e2e::ops;
 #[tokio::test]
 async fn a_long_answer_of_a_write_comes_whole_through_any_node() {
     netsy_only!();
-    // More than one message between nodes may have.
+    // Together the values exceed the size limit of a peer message.
     const KEYS: usize = 76;
     const VALUE_BYTES: usize = 1 << 20;
     let mut nodes = Nodes::new(2, "");
@@ -32,7 +32,7 @@ async fn a_long_answer_of_a_write_comes_whole_through_any_node() {
 #[tokio::test]
 async fn what_was_done_through_a_replica_is_seen_there() {
     netsy_only!();
-    // A replica is seldom behind when it is asked next.
+    // A replica rarely lags at the next request, so many rounds are needed.
     const ROUNDS: usize = 200;
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;

@@ -1,4 +1,4 @@
-//! A cluster that begins with the keys of another one: `netsy export`, and `bootstrap.netsy` in the bucket.
+//! Seeding a new cluster with another's keys: `netsy export`, and `bootstrap.netsy` in the bucket.
 
 use netsy_api::etcdserverpb::{PutRequest, RangeRequest};
 use netsy_e2e::nodes::Nodes;
@@ -15,7 +15,7 @@ async fn a_new_cluster_goes_on_with_the_keys_of_another() {
     for number in 0..50 {
         client.put("often", format!("{number}")).await;
     }
-    // More than one question asks for.
+    // More keys than the export reads in one page.
     for number in 0..1200 {
         client.put(format!("many/{number:04}"), "x").await;
     }
@@ -50,9 +50,9 @@ async fn a_new_cluster_goes_on_with_the_keys_of_another() {
             assert!(old.is_err_and(|status| status.message().contains("compacted")), "its history begins there");
         }
         let client = new.node(2).client().await;
-        // After one that is left out, and two of keys.
+        // The import skips one revision and uses two for the keys.
         assert_eq!(client.put("next", "x").await, revision + 4 + round, "revisions go on");
-        // All again, from the bucket alone: the file counts no more.
+        // Restarts from the bucket alone. The bootstrap file is now ignored.
         std::fs::write(new.store().join("bootstrap.netsy"), "of no use").expect("written over");
         for number in 1..=3 {
             new.node(number).stop().await;

@@ -1,4 +1,4 @@
-//! What docs/capacity.md says the bucket is asked, which is what it costs, against what nodes count.
+//! Compares the bucket request rates in docs/capacity.md, which determine the cost, with the nodes' metrics.
 
 use super::metrics::figures;
 use netsy_e2e::netsy_only;
@@ -7,19 +7,19 @@ use std::time::{Duration, Instant};
 
 const PAGE: &str = include_str!("../../../../docs/capacity.md");
 const MONTH_SECONDS: f64 = 30.0 * 86_400.0;
-/// Some rounds of what is asked each second or two.
+/// Covers several rounds of the requests that repeat every second or two.
 const WINDOW: Duration = Duration::from_secs(15);
-/// Of the rarer requests several may fall into the window, or none.
+/// Slack for rarer requests, of which several or none may fall into the window.
 const MORE_AT_MOST: f64 = 5.0;
 
-/// Requests that write, and that read or list.
+/// Numbers of write requests, and of read or list requests.
 #[derive(Clone, Copy, Debug)]
 struct Requests {
     writes: f64,
     reads: f64,
 }
 
-/// A second's, by the page: a row has millions of PUT, GET and LIST a month, and dollars.
+/// The documented requests per second. A row has millions of PUT, GET and LIST requests per month, then dollars.
 fn said(table: &str, row: &str) -> Requests {
     let (_, rows) = PAGE.split_once(table).expect("the page has the table");
     let row = rows.lines().find_map(|line| line.strip_prefix(row)).expect("the table has the row");
@@ -28,7 +28,8 @@ fn said(table: &str, row: &str) -> Requests {
     Requests { writes: put * 1e6 / MONTH_SECONDS, reads: (get + list) * 1e6 / MONTH_SECONDS }
 }
 
-/// Of all three nodes, so far. Calls are counted, as the store is a folder: on a bucket each is one request.
+/// The totals of all three nodes. A file store makes no requests, so this counts calls: on a bucket, each is one
+/// request.
 async fn counted(nodes: &mut Nodes) -> Requests {
     let mut all = Requests { writes: 0.0, reads: 0.0 };
     for number in 1..=3 {
@@ -43,7 +44,7 @@ async fn counted(nodes: &mut Nodes) -> Requests {
     all
 }
 
-/// The page's figures are upper bounds, and no idle talk.
+/// The documented rates must be upper bounds, and not much too high.
 fn compare(what: &str, said: Requests, before: Requests, after: Requests, seconds: f64) {
     for (kind, said, seen) in [
         ("writes", said.writes * seconds, after.writes - before.writes),

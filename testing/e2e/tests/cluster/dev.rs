@@ -1,4 +1,4 @@
-//! `netsy dev --nodes 3`, as somebody at a terminal uses it.
+//! `netsy dev --nodes 3`, used interactively.
 
 use netsy_e2e::Client;
 use netsy_e2e::netsy_only;
@@ -11,7 +11,7 @@ use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-/// Far longer than anything takes, on a busy machine too.
+/// The timeout for each step, generous enough for a loaded machine.
 const WITHIN: Duration = Duration::from_secs(60);
 
 struct Dev {
@@ -48,7 +48,7 @@ impl Dev {
         writeln!(self.keyboard, "{line}").expect("it reads");
     }
 
-    /// Waits for a line with this in it.
+    /// Waits for a line of output that contains `what`.
     fn shows(&mut self, what: &str) -> String {
         loop {
             let line = self.screen.recv_timeout(WITHIN);
@@ -66,7 +66,7 @@ impl Dev {
         assert_eq!(unsafe { libc::kill(pid, libc::SIGINT) }, 0);
     }
 
-    /// Ctrl-C, and what it says last.
+    /// Sends Ctrl-C, and waits for the line `last` and the exit.
     fn interrupt(&mut self, last: &str) -> ExitStatus {
         self.ctrl_c();
         self.shows(last);
@@ -76,7 +76,7 @@ impl Dev {
 
 impl Drop for Dev {
     fn drop(&mut self) {
-        // Its nodes end with it. An error means that it has ended already.
+        // Its nodes exit with it. An error means that it has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -100,20 +100,20 @@ async fn three_nodes_in_one_command_to_try_failover_by_hand() {
     let primary: u16 = primary.rsplit("dev-").next().expect("a node").trim().parse().expect("a node's number");
     dev.shows("kill -9");
     dev.shows("Ctrl-C stops all");
-    // What it is told of logs is for the nodes.
+    // The log flags apply to the nodes.
     let log = std::fs::read_to_string(folder.path().join("dev-2.log")).expect("a log");
     assert!(log.starts_with('{'), "{log}");
-    // The database is for nobody else on this machine.
+    // Other users cannot read the database.
     let database = std::fs::metadata(folder.path().join("node-2/db.sqlite3")).expect("a database");
     assert_eq!(database.permissions().mode() & 0o077, 0);
     let other = primary % 3 + 1;
     Client::connect(&url(other)).await.put("k", "1").await;
-    // By hand.
-    // SAFETY: kill takes two numbers; the pid is that of a node that runs.
+    // Kills the Primary from outside, as a user would.
+    // SAFETY: kill takes two integers; the pid is that of a running node.
     assert_eq!(unsafe { libc::kill(pids[usize::from(primary) - 1], libc::SIGKILL) }, 0);
     dev.shows(&format!("dev-{primary} exited"));
     Client::connect(&url(other)).await.put("k", "2").await;
-    // Without its database, too.
+    // It rejoins even without its database.
     dev.types(&format!("wipe {primary}"));
     dev.shows("deleted the database of");
     dev.types(&format!("start {primary}"));
@@ -132,18 +132,18 @@ async fn three_nodes_in_one_command_to_try_failover_by_hand() {
     }
     assert_eq!(answered.as_deref(), Some(&b"2"[..]), "{}", dev.seen.join("\n"));
     assert!(dev.interrupt("stopped: the object store has everything").success());
-    // The same command goes on, also without any database.
+    // The same command resumes the cluster, even if a node has lost its database.
     std::fs::remove_dir_all(folder.path().join("node-2")).expect("its database");
     let mut dev = Dev::start(folder.path(), &first);
     dev.shows("Ctrl-C stops all");
     assert_eq!(Client::connect(&url(2)).await.get("k").await.expect("there").value, b"2"[..]);
-    // Nobody is left who could bring everything to the store.
+    // No node is left to upload the remaining entries.
     for number in 1..=3 {
         dev.types(&format!("kill {number}"));
         dev.shows(&format!("dev-{number} exited"));
     }
     assert!(dev.interrupt("no node was running").success());
-    // As with `| head`: the nodes run on where nobody reads what is said.
+    // As with `| head`: the nodes keep running when standard output is closed.
     let mut dev = Dev::start(folder.path(), &first);
     dev.shows("Ctrl-C stops all");
     dev.screen = channel().1;

@@ -1,4 +1,4 @@
-//! What clients store is in no log.
+//! Keys and values never appear in the logs.
 
 use netsy_api::etcdserverpb::PutRequest;
 use netsy_e2e::netsy_only;
@@ -24,13 +24,13 @@ async fn no_key_and_no_value_is_logged_at_any_level() {
         assert!(client.get(KEY).await.is_some_and(|found| found.value == VALUE.as_bytes()));
         let put = || vec![ops::op(ops::put(KEY, VALUE))];
         client.txn(ops::txn(vec![ops::value_is(KEY, VALUE)], put(), vec![])).await.expect("a transaction");
-        // What is refused is more likely to be told of.
+        // Rejected requests are more likely to be logged.
         client.try_put(PutRequest { lease: 7, ..ops::put(KEY, VALUE) }).await.expect_err("there is no such lease");
         client.txn(ops::txn(vec![], [put(), put()].concat(), vec![])).await.expect_err("one key twice");
         client.delete(KEY).await;
         client.put(KEY, VALUE).await;
     }
-    // One that reads its database and the log, and is sent what it lacks.
+    // Covers a restart, in which a node reads its database and the log and catches up.
     let primary = nodes.primary().await;
     let other = primary % 3 + 1;
     nodes.node(other).kill();

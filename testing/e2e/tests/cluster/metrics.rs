@@ -1,4 +1,4 @@
-//! What the nodes of a cluster count: each what its role has to say.
+//! The metrics that each node exports for its role.
 
 use netsy_api::etcdserverpb::MemberListRequest;
 use netsy_e2e::Server;
@@ -11,7 +11,7 @@ pub async fn figures(server: &Server) -> BTreeMap<String, f64> {
     figures_at(server.address()).await
 }
 
-/// Values by series.
+/// Scrapes the metrics, and returns the value of each series.
 pub async fn figures_at(address: &str) -> BTreeMap<String, f64> {
     let page = http::get(address, "/metrics").await.expect("the metrics");
     let (_, body) = page.split_once("\r\n\r\n").expect("a body");
@@ -19,7 +19,7 @@ pub async fn figures_at(address: &str) -> BTreeMap<String, f64> {
     samples.filter_map(|(series, value)| Some((series.to_owned(), value.parse().ok()?))).collect()
 }
 
-/// Asks until it is so.
+/// Polls the metrics until they satisfy `so`.
 pub async fn until(server: &Server, what: &str, so: impl Fn(&BTreeMap<String, f64>) -> bool) -> BTreeMap<String, f64> {
     retry(60, async || match figures(server).await {
         found if so(&found) => Ok(found),
@@ -28,7 +28,7 @@ pub async fn until(server: &Server, what: &str, so: impl Fn(&BTreeMap<String, f6
     .await
 }
 
-/// Waits until a node tells of the newest snapshot; gives the names of those metrics.
+/// Waits until a node exports the metrics of the newest snapshot, and returns their names.
 async fn snapshot_told_of(nodes: &mut Nodes) -> BTreeSet<String> {
     let names = ["netsy_snapshot_age_seconds", "netsy_snapshot_bytes"];
     for _ in 0..1_200 {
@@ -57,7 +57,7 @@ async fn each_node_says_what_its_role_has_to_say() {
         client.put(format!("k{number}"), "v").await;
     }
 
-    // Both replicas have everything, and are told apart.
+    // Both replicas have caught up, and each has its own series.
     let lag = |number: &usize| format!("netsy_primary_replica_lag_entries{{node_id=\"n{number}\"}}");
     let found = until(nodes.node(first), "replicas that keep up", |found| {
         others.iter().all(|number| found.get(&lag(number)) == Some(&0.0))
@@ -90,9 +90,9 @@ async fn each_node_says_what_its_role_has_to_say() {
         let of_primary = found.keys().find(|series| series.starts_with("netsy_primary_"));
         assert_eq!(of_primary, None, "n{number} is no Primary");
     }
-    // Whoever makes the snapshots tells of the newest.
+    // Only the node that writes snapshots reports the newest one.
     let mut seen = snapshot_told_of(&mut nodes).await;
-    // One Elector, who has elected; every metric of the page has a sample somewhere.
+    // Exactly one node is Elector, and every documented metric has a sample on some node.
     let mut electors = 0;
     for number in 1..=3 {
         let found = figures(nodes.node(number)).await;
@@ -107,7 +107,7 @@ async fn each_node_says_what_its_role_has_to_say() {
         let (name, rest) = line.strip_prefix("| `")?.split_once("` | ")?;
         Some(if rest.starts_with("histogram") { format!("{name}_count") } else { name.to_owned() })
     });
-    // Those that need more than this test does: a watch that is behind, a client that names its version, HTTP, TLS.
+    // These need something that this test lacks: a lagging watch, a client that sends its version, an HTTP store, TLS.
     let rare = [
         "netsy_watch_min_revision",
         "etcd_server_client_requests_total",
@@ -118,7 +118,7 @@ async fn each_node_says_what_its_role_has_to_say() {
         documented.filter(|name| !seen.contains(name) && !rare.contains(&name.as_str())).collect();
     assert!(missing.is_empty(), "no node says anything of {missing:?}");
 
-    // What goes between members, by their ids: each replica is sent what is written, and answers pings.
+    // Peer traffic by member ID: each replica receives the writes and responds to pings.
     let members = client.cluster().member_list(MemberListRequest::default()).await.expect("members").into_inner();
     let id = |number: usize| {
         let member = members.members.iter().find(|member| member.name == format!("n{number}")).expect("a member");
@@ -143,7 +143,7 @@ async fn each_node_says_what_its_role_has_to_say() {
         .await;
     }
 
-    // A replica that is gone falls behind, by as much as is written meanwhile.
+    // A dead replica's lag grows by what is written.
     let gone = others[0];
     nodes.node(gone).kill();
     for _ in 0..10 {
@@ -156,7 +156,7 @@ async fn each_node_says_what_its_role_has_to_say() {
     .await;
     let bytes = found.get(&format!("netsy_primary_replica_lag_bytes{{node_id=\"n{gone}\"}}"));
     assert!(bytes.is_some_and(|bytes| (100_000.0..200_000.0).contains(bytes)), "{bytes:?}");
-    // Its place is taken: the next Primary has held an election, with a result.
+    // A leadership transfer counts as a successful election.
     nodes.node(gone).spawn();
     nodes.node(gone).await_ready().await;
     nodes.command(first, &["member", "move-primary", &format!("n{gone}")]).expect("moved");

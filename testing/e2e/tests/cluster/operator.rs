@@ -1,4 +1,4 @@
-//! Moving the Primary, changing settings, taking nodes out: by netsy's commands and by etcd's API.
+//! Leadership transfer, cluster settings and member removal, through netsy's commands and etcd's API.
 
 use netsy_api::etcdserverpb as pb;
 use netsy_e2e::netsy_only;
@@ -28,13 +28,13 @@ async fn the_primary_moves_on_request_and_no_write_is_lost() {
     for _ in 0..2 {
         let before = nodes.primary().await;
         let to = before % 3 + 1;
-        // Any node passes it on.
+        // Any node forwards the request.
         let other = to % 3 + 1;
         let said = nodes.command(other, &["member", "move-primary", &format!("n{to}")]).expect("moved");
         assert!(said.contains(&format!("n{to} is Primary")), "{said}");
         assert_eq!(nodes.primary().await, to);
     }
-    // etcd's call: to the leader only, by member id.
+    // etcd's MoveLeader takes a member ID, and only the leader accepts it.
     let leader = nodes.primary().await;
     let client = nodes.node(leader).client().await;
     let list = client.cluster().member_list(pb::MemberListRequest { linearizable: true }).await.expect("list");
@@ -45,7 +45,7 @@ async fn the_primary_moves_on_request_and_no_write_is_lost() {
     assert_eq!((wrong.code(), wrong.message()), (Code::FailedPrecondition, "etcdserver: not leader"));
     let nobody = client.maintenance().move_leader(pb::MoveLeaderRequest { target_id: 77 }).await.expect_err("nobody");
     assert_eq!(nobody.message(), "etcdserver: bad leader transferee");
-    // A voter that follows the new Primary since a moment ago may not have caught up: then it is asked again.
+    // A voter that has only just joined the new Primary may not have caught up, so retry.
     let began = std::time::Instant::now();
     while let Err(refused) = client.maintenance().move_leader(request).await {
         assert_eq!(refused.message(), "netsy: leadership was not transferred: no such voter has caught up");
@@ -72,13 +72,13 @@ async fn another_leader_than_the_one_asked_for_is_no_success() {
         let leader = nodes.primary().await;
         let shown = nodes.command(leader, &["member", "list"]).expect("members");
         let elector = shown.lines().next().and_then(|line| line.rsplit_once("Elector n")?.1.parse::<usize>().ok());
-        // Without the Elector nobody would be elected.
+        // Pausing the Elector would prevent any election.
         let target = (1..=3).find(|number| *number != leader && Some(*number) != elector).expect("one of three");
         let client = nodes.node(leader).client().await;
         let list = client.cluster().member_list(pb::MemberListRequest { linearizable: true }).await.expect("list");
         let name = format!("n{target}");
         let target_id = list.get_ref().members.iter().find(|m| m.name == name).expect("a member").id;
-        // It has all that it needs to be the next one, and promises nothing.
+        // The target has caught up, but gives no promise while it is paused.
         nodes.node(target).signal(libc::SIGSTOP);
         tokio::time::sleep(Duration::from_millis(100)).await;
         let moved = client.maintenance().move_leader(pb::MoveLeaderRequest { target_id }).await;
@@ -88,7 +88,7 @@ async fn another_leader_than_the_one_asked_for_is_no_success() {
             assert_eq!(refused.message(), "etcdserver: request timed out, leader transfer took too long");
             return;
         }
-        // It had not caught up, or was silent for too long.
+        // Rejected up front: the target had not caught up, or had been silent for too long.
         assert!(refused.message().starts_with("netsy: leadership was not transferred: "), "{refused}");
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
@@ -103,7 +103,7 @@ async fn settings_are_changed_while_the_cluster_serves() {
     nodes.await_voters(2, 3).await;
     let shown = nodes.command(2, &["cluster", "show"]).expect("shown");
     assert!(shown.contains("quorum -1, copies_min 2: a write is acknowledged once 2 of 3 nodes"), "{shown}");
-    // Through a node that is not the Primary, too.
+    // Through the replicas too.
     for number in 1..=3 {
         let quorum = if number == 2 { "-1" } else { "0" };
         let set = nodes.command(number, &["cluster", "set", "--quorum", quorum]).expect("set");
@@ -112,7 +112,7 @@ async fn settings_are_changed_while_the_cluster_serves() {
     }
     let manifest = std::fs::read_to_string(nodes.store().join("cluster.json")).expect("cluster.json");
     assert!(manifest.contains("\"quorum\": 0"), "{manifest}");
-    // Who closes the pipe has seen enough.
+    // A closed pipe is not an error.
     let mut list = std::process::Command::new(netsy_e2e::Kind::Netsy.program());
     list.args(["member", "list", "--endpoints", nodes.node(1).address()]).stdout(std::process::Stdio::piped());
     let mut list = list.stderr(std::process::Stdio::piped()).spawn().expect("start");
@@ -144,7 +144,8 @@ async fn a_node_that_is_gone_is_taken_out_and_one_that_runs_is_not() {
     let id = list.get_ref().members.iter().find(|m| m.name == format!("n{gone}")).expect("a member").id;
     let runs = client.cluster().member_remove(pb::MemberRemoveRequest { id }).await.expect_err("it runs");
     assert_eq!(runs.code(), Code::FailedPrecondition, "{runs}");
-    // A node tells its own addresses: what it tells is no change, anything else is refused; as etcd finds fault.
+    // A node advertises its own peer URLs. MemberUpdate accepts the same URLs and rejects others, with etcd's errors
+    // first.
     let urls =
         |name: &str| list.get_ref().members.iter().find(|m| m.name == name).expect("a member").peer_ur_ls.clone();
     let own = urls(&format!("n{gone}"));
@@ -171,7 +172,7 @@ async fn a_node_that_is_gone_is_taken_out_and_one_that_runs_is_not() {
     nodes.node(gone).kill();
     let mut removed = client.cluster().member_remove(pb::MemberRemoveRequest { id }).await;
     for _ in 0..100 {
-        // The Primary may not have seen its connection end yet.
+        // The Primary may not have noticed the disconnect yet.
         if removed.is_ok() {
             break;
         }
@@ -183,7 +184,7 @@ async fn a_node_that_is_gone_is_taken_out_and_one_that_runs_is_not() {
     assert!(!left.contains(&format!("n{gone}")), "{left:?}");
     nodes.await_voters(other, 2).await;
     client.put("k", "with two").await;
-    // Started again it joins again: with its log, as a voter, and as the member that it was.
+    // After a restart it rejoins with its log, as a voter with the same member ID.
     nodes.node(gone).start_again().await;
     nodes.await_voters(other, 3).await;
     let members = nodes.command(other, &["member", "list"]).expect("members");

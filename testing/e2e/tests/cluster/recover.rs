@@ -1,4 +1,4 @@
-//! R12: a quorum that is gone for good, and `netsy recover`.
+//! R12: permanent quorum loss and `netsy recover`.
 
 use netsy_api::etcdserverpb::WatchCreateRequest;
 use netsy_api::etcdserverpb::watch_request::RequestUnion;
@@ -6,7 +6,7 @@ use netsy_e2e::nodes::Nodes;
 use netsy_e2e::ops::watch_all;
 use netsy_e2e::{Client, Server, logged, netsy_only, retry};
 
-/// Uploads are far apart, so that acknowledged writes are on disks only.
+/// Delays uploads, so that acknowledged writes exist only on disks.
 const LATE_UPLOADS: &str =
     "\"replication\": { \"chunk_buffer\": { \"threshold_age\": \"60s\" }, \"copies_min\": {copies} },";
 
@@ -14,7 +14,7 @@ fn late_uploads(copies: u8) -> String {
     LATE_UPLOADS.replace("{copies}", &copies.to_string())
 }
 
-/// What `netsy recover` says to confirm with.
+/// Extracts the confirmation token from the plan that `netsy recover` prints.
 fn word(plan: &str) -> String {
     let (_, rest) = plan.rsplit_once("--confirm ").unwrap_or_else(|| panic!("no word to confirm with in:\n{plan}"));
     rest.split_whitespace().next().expect("a word").to_owned()
@@ -25,7 +25,7 @@ async fn halted(server: &Server) -> String {
     logged(server, 30, &["quorum lost"]).await
 }
 
-/// Waits until the node's plan is what a test can go on from: nodes may still be starting.
+/// Retries until the node returns a plan that can be confirmed, since nodes may still be starting.
 async fn plan(nodes: &Nodes, asked: usize, lost: &str) -> String {
     retry(30, async || match nodes.command(asked, &["recover", "--lost", lost]) {
         Ok(plan) if plan.contains("--confirm ") => Ok(plan),
@@ -47,7 +47,7 @@ async fn a_cluster_that_lost_all_its_disks_goes_on_at_an_operators_word_only() {
     nodes.await_voters(1, 3).await;
     let client = nodes.node(1).client().await;
     client.put("uploaded", "yes").await;
-    // Whatever there is goes into the bucket with a change of the quorum.
+    // Switching to `quorum` 0 forces everything to be uploaded.
     for quorum in ["0", "-1"] {
         nodes.command(1, &["cluster", "set", "--quorum", quorum]).expect("set");
     }
@@ -69,14 +69,14 @@ async fn a_cluster_that_lost_all_its_disks_goes_on_at_an_operators_word_only() {
     let after_lost = WatchCreateRequest { start_revision: before + 6, ..watch_all() };
     resumed.send(RequestUnion::CreateRequest(after_lost)).await;
     assert!(text.contains("a different database"), "{text}");
-    // It waits, however long: nothing but the operator ends this.
+    // The cluster stays down until an operator acts.
     let refused = Client::try_connect(&nodes.node(2).url()).await.expect("connect").try_get("uploaded").await;
     assert!(refused.is_err(), "{refused:?}");
 
     let plan = plan(&nodes, 2, "n1,n2,n3").await;
     assert!(plan.contains("Nothing was done."), "{plan}");
     let word = word(&plan);
-    // Half of it, another cluster, another term, a stranger: nothing is done.
+    // Nothing happens with too few nodes, a token of another cluster or term, or an unknown node.
     let half = nodes.command(2, &["recover", "--lost", "n1"]).expect_err("a script must not go on");
     assert!(half.contains("that is not enough: n2"), "{half}");
     for wrong in ["other/1/00000000", "e2e/77/00000000"] {
@@ -91,12 +91,12 @@ async fn a_cluster_that_lost_all_its_disks_goes_on_at_an_operators_word_only() {
     let kept = kept(&said);
     let manifest = std::fs::read_to_string(nodes.store().join("cluster.json")).expect("cluster.json");
     assert!(manifest.contains("\"recovered\""), "{manifest}");
-    // Twice does nothing.
+    // A repeated recovery is rejected.
     let twice = nodes.command(3, &["recover", "--lost", "n1,n2,n3", "--confirm", &word]).expect_err("refused");
     assert!(twice.contains("does not match"), "{twice}");
     let nothing = nodes.command(3, &["recover", "--lost", "n1"]).expect_err("nothing to recover");
     assert!(nothing.contains("there is nothing to recover"), "{nothing}");
-    // What was uploaded is there, what was not is gone, and all nodes agree and take part.
+    // Uploaded writes survive, the others are lost, and all nodes agree and vote again.
     for number in 1..=3 {
         nodes.node(number).await_ready().await;
         let client = nodes.node(number).client().await;
@@ -150,7 +150,7 @@ async fn a_node_that_was_given_up_and_comes_back_starts_anew() {
     nodes.await_voters(1, 3).await;
     let client = nodes.node(1).client().await;
     client.put("kept", "x").await;
-    // n2 and n3 have what n1, which is killed first, lacks.
+    // n1 is killed first, so it lacks what n2 and n3 commit next.
     if nodes.primary().await == 1 {
         nodes.command(1, &["member", "move-primary", "n2"]).expect("moved");
     }
@@ -165,19 +165,19 @@ async fn a_node_that_was_given_up_and_comes_back_starts_anew() {
     assert!(text.contains("does not respond"), "{text}");
     let plan = plan(&nodes, 1, "n2,n3").await;
     let word = word(&plan);
-    // What was said of two nodes is not for one of them.
+    // A token for two lost nodes is not valid for one of them.
     let fewer = nodes.command(1, &["recover", "--lost", "n2", "--confirm", &word]).expect_err("refused");
     assert!(fewer.contains("does not match the lost databases n2 ("), "{fewer}");
-    // A voter that answers after all is not given up.
+    // A voter that comes back cannot be declared lost.
     nodes.node(2).spawn();
     nodes.node(1).await_ready().await;
     let refused = nodes.command(1, &["recover", "--lost", "n2,n3", "--confirm", &word]).expect_err("n2 is back");
     assert!(refused.contains("does not match") || refused.contains("nothing to recover"), "{refused}");
     assert!(nodes.node(1).client().await.get("given-up-19").await.is_some());
-    // Now for good.
+    // This time n2 and n3 stay down.
     nodes.kill_all();
     nodes.node(1).spawn();
-    // Its log was brought up to date, so n1 is wiped: it has what the bucket has.
+    // n1 has caught up meanwhile, so it is wiped to leave only what the bucket has.
     nodes.node(1).kill();
     nodes.node(1).wipe_local_database();
     nodes.node(1).spawn();
@@ -188,7 +188,7 @@ async fn a_node_that_was_given_up_and_comes_back_starts_anew() {
     let client = nodes.node(1).client().await;
     let lost = client.get("given-up-19").await.is_none();
     client.put("new history", "x").await;
-    // n2 comes back with its old data folder: its log is set aside where it was given up.
+    // n2 returns with its old data directory, and quarantines it if it has discarded entries.
     nodes.node(2).spawn();
     nodes.node(2).await_ready().await;
     let client = nodes.node(2).client().await;
@@ -205,7 +205,8 @@ async fn a_node_whose_log_a_recovery_kept_is_waited_for_until_it_is_given_up_too
     nodes.await_voters(1, 3).await;
     nodes.node(1).client().await.put("k", "v").await;
     nodes.kill_all();
-    // As a recovery leaves it whose Primary, no voter, ended before it had served (docs/decisions/0009).
+    // The state after a recovery whose Primary, not a voter, exited before it served
+    // (docs/decisions/0009-recovery-log.md).
     netsy_e2e::nodes::edit_object(&nodes.store().join("cluster.json"), |manifest| {
         manifest["kept"] = manifest["voters"][0].clone();
         manifest["kept"]["node_id"] = "n4".into();

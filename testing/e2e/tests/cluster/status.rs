@@ -8,11 +8,11 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// For scripts/status-page: where the picture for the docs goes, with charts that are full.
+/// Set by scripts/status-page: the path for the manual's screenshot, which is taken once the charts are full.
 const SCREENSHOT: &str = "NETSY_SCREENSHOT";
-/// The most bytes of that picture.
+/// The size limit of that screenshot.
 const SCREENSHOT_BYTES_MAX: usize = 250_000;
-/// Of the time that the charts show.
+/// How many two-second samples fill the charts.
 const CHARTS_FULL: usize = 58;
 
 /// The rows of the page's table of nodes: name, role, connected.
@@ -24,7 +24,7 @@ fn object(store: &Path, name: &str) -> Value {
     serde_json::from_str(&text).expect("JSON")
 }
 
-/// Each node's role as the bucket has it.
+/// Each node's role according to the bucket.
 fn true_roles(store: &Path) -> Vec<(String, String)> {
     let (cluster, elector) = (object(store, "cluster.json"), object(store, "elector.json"));
     let votes = |name: &str| cluster["voters"].as_array().expect("voters").iter().any(|v| v["node_id"] == name);
@@ -43,7 +43,7 @@ fn true_roles(store: &Path) -> Vec<(String, String)> {
     roles.to_vec()
 }
 
-/// Waits until the page of a node shows the true roles, and who of the others is connected.
+/// Waits until a node's page shows the true roles and connection states.
 async fn shows_the_truth(browser: &mut Browser, store: &Path, seen_by: usize, gone: Option<usize>) {
     let expected = || -> Value {
         let roles = true_roles(store).into_iter().enumerate().map(|(i, (name, role))| {
@@ -82,7 +82,7 @@ async fn the_status_page_shows_the_true_roles_and_asks_nobody_else() {
         shows_the_truth(&mut browser, &store, number, None).await;
     }
 
-    // A Primary that is lost, under load.
+    // Kills the Primary under load.
     let old = nodes.primary().await;
     let watched = old % 3 + 1;
     browser.open(&page(&mut nodes, watched));
@@ -90,9 +90,9 @@ async fn the_status_page_shows_the_true_roles_and_asks_nobody_else() {
     let client = nodes.node(watched).client().await;
     let load = tokio::spawn(async move {
         for number in 0_u64.. {
-            // One that was under way when the Primary was lost may fail.
+            // A put in flight during the failover may fail.
             let _ = client.try_put(netsy_e2e::ops::put(format!("key-{}", number % 700), "secret")).await;
-            // Never the same for long, so that there is something to see.
+            // Varies the rate, so that the charts are not flat.
             tokio::time::sleep(Duration::from_millis(4 + (number / 400) % 7 * 2)).await;
         }
     });
@@ -109,7 +109,7 @@ async fn the_status_page_shows_the_true_roles_and_asks_nobody_else() {
     shows_the_truth(&mut browser, &store, watched, None).await;
     browser.wait_for(verdict, |text| text.as_str().is_some_and(|text| text.contains("No problems"))).await;
 
-    // Charts and the figures beside them.
+    // The charts and the statistics beside them.
     let writes = "Number(document.querySelector('#rate tbody td').textContent)";
     browser.wait_for(writes, |rate| rate.as_f64().is_some_and(|rate| rate > 1.0)).await;
     let latency = "document.querySelector('#latency tbody td').textContent";
@@ -136,7 +136,7 @@ async fn the_status_page_shows_the_true_roles_and_asks_nobody_else() {
         "{database}"
     );
 
-    // How far this node is, and what the bucket has.
+    // This node's progress, and the uploaded index.
     let own = "[...[...document.querySelectorAll('#nodes tbody tr')]\
         .find(row => row.cells[2].textContent === 'this node').cells].slice(3, 5).map(cell => cell.textContent)";
     let is_figure = |text: &str| text.starts_with(|first: char| first.is_ascii_digit());
@@ -149,11 +149,11 @@ async fn the_status_page_shows_the_true_roles_and_asks_nobody_else() {
     let bucket = "document.getElementById('bucket').textContent";
     let has_entries = |text: &str| text.split_once("Uploaded throughindex ").is_some_and(|(_, entry)| is_figure(entry));
     browser.wait_for(bucket, |text| text.as_str().is_some_and(has_entries)).await;
-    // The bucket is asked for them every half minute.
+    // Snapshots are listed from the bucket every 30 seconds.
     let written_by = "document.querySelector('#snapshots tbody tr').lastChild.textContent";
     browser.wait_for(written_by, |name| name.as_str().is_some_and(|name| ["n1", "n2", "n3"].contains(&name))).await;
 
-    // On a phone, in the dark.
+    // A phone screen in dark mode.
     let ground = "getComputedStyle(document.body).backgroundColor";
     let light = browser.evaluate(ground);
     browser.show_on(360, 740, "dark");
@@ -185,7 +185,7 @@ async fn the_status_page_shows_the_true_roles_and_asks_nobody_else() {
     assert!(elsewhere.is_empty(), "the page asked for {elsewhere:?}");
     let complaints = browser.complaints();
     assert!(complaints.is_empty(), "{complaints:#?}");
-    // The policy holds: what the page did not bring does not run, and cannot ask others.
+    // The Content Security Policy blocks requests to other origins.
     let barred = "fetch('http://127.0.0.1:1/').then(() => 'let through', error => error.name)";
     assert_eq!(browser.evaluate(barred), "TypeError");
     assert!(
@@ -193,7 +193,7 @@ async fn the_status_page_shows_the_true_roles_and_asks_nobody_else() {
         "it was barred by chance"
     );
 
-    // The node it asks is lost: the page says so.
+    // The page reports when its own node stops responding.
     nodes.node(watched).kill();
     let silent = |text: &Value| text.as_str().is_some_and(|text| text.starts_with("No response from this node since "));
     browser.wait_for(verdict, silent).await;
@@ -215,7 +215,7 @@ async fn status_in_a_terminal_is_that_of_the_node_that_is_asked() {
             assert!(row.contains(&format!("  {role}  ")), "{role} is not in {row}");
         }
     }
-    // The Primary knows how far all are, and reports it to the others.
+    // The Primary knows every node's progress, and reports it to the others.
     let status = |nodes: &mut Nodes, number| -> Value {
         let health = nodes.node(number).health_address().to_owned();
         let text = nodes.program(&["status", "--json", "--endpoints", &health]).expect("a status from the health port");
@@ -226,7 +226,7 @@ async fn status_in_a_terminal_is_that_of_the_node_that_is_asked() {
             status["nodes"].as_array().expect("nodes").iter().map(|node| node["known_by"].as_str().unwrap_or("-"));
         known.map(str::to_owned).collect()
     };
-    // The last to be heard of may be the voter that a write did not wait for.
+    // The write did not wait for every voter, so one receipt may still be outstanding.
     let client = nodes.node(primary).client().await;
     client.try_put(netsy_e2e::ops::put("app/\x1b/key", "value")).await.expect("a write");
     let began = std::time::Instant::now();

@@ -1,5 +1,5 @@
-//! mTLS on every connection: certificates of `netsy certs`, etcdctl as client, and certificates that change while all
-//! goes on.
+//! Mutual TLS on every connection, with certificates from `netsy certs`, etcdctl as the client, and certificate
+//! rotation under load.
 
 use netsy_e2e::etcdctl::Etcdctl;
 use netsy_e2e::nodes::Nodes;
@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// A folder with a CA, and what it signed.
+/// A directory with a CA and the certificates that it signed.
 struct Ca {
     dir: PathBuf,
 }
@@ -37,7 +37,7 @@ impl Ca {
         Etcdctl::with_tls(endpoints, trusted, &file("crt"), &file("key"))
     }
 
-    /// What a command of netsy's is told to connect as `holder`, such as `client-app`.
+    /// The flags with which a netsy command connects as `holder`, such as `client-app`.
     fn options(&self, holder: &str) -> Vec<String> {
         let [ca, cert, key] = ["ca.crt".to_owned(), format!("{holder}.crt"), format!("{holder}.key")]
             .map(|name| self.file(&name).display().to_string());
@@ -45,14 +45,14 @@ impl Ca {
     }
 }
 
-/// As a tool that renews certificates does: each file is replaced as a whole.
+/// Replaces a file atomically, as certificate renewal tools do.
 fn put(from: &Path, to: &Path) {
     let beside = to.with_extension("new");
     std::fs::copy(from, &beside).expect("copy");
     std::fs::rename(&beside, to).expect("rename");
 }
 
-/// The folder from which node `name` reads its certificates.
+/// The directory from which node `name` reads its certificates.
 fn live(root: &Path, name: &str) -> PathBuf {
     root.join("live").join(name)
 }
@@ -67,7 +67,7 @@ fn node_arguments(root: &Path, name: &str) -> Vec<String> {
 fn give(ca: &Ca, root: &Path, nodes: usize) {
     for number in 1..=nodes {
         let (name, dir) = (format!("n{number}"), live(root, &format!("n{number}")));
-        // The key first: until both are there the pair does not fit, and the one from before stays in use.
+        // The key comes first. Until both are replaced the pair does not match, and the old one stays in use.
         put(&ca.file(&format!("node-{name}.key")), &dir.join("node.key"));
         put(&ca.file(&format!("node-{name}.crt")), &dir.join("node.crt"));
     }
@@ -83,7 +83,7 @@ fn trust(cas: &[&Ca], root: &Path, nodes: usize) -> PathBuf {
     bundle
 }
 
-/// The days that a node's certificates have left: the one for clients, the one for other nodes, and the CA's.
+/// The days until n1's certificates expire: the server's, the one for connecting to peers, and the CA's.
 async fn days_left(nodes: &mut Nodes) -> [f64; 3] {
     let found = crate::metrics::figures_at(nodes.node(1).health_address()).await;
     ["server", "client", "ca"].map(|name| {
@@ -92,7 +92,7 @@ async fn days_left(nodes: &mut Nodes) -> [f64; 3] {
     })
 }
 
-/// Waits until each node has read its certificates anew for the `times`th time.
+/// Waits until each node has reloaded its certificates `times` times.
 async fn reloaded(nodes: &mut Nodes, times: usize) {
     for number in 1..=3 {
         let reloads = || nodes.node(number).log_tail().matches("certificates reloaded").count() >= times;
@@ -131,14 +131,14 @@ async fn three_nodes_with_mtls_and_certificates_that_change_under_load() {
     assert!(seen.matches("  voter  ").count() == 2, "three voters were to be:\n{seen}");
     assert!(seen.contains("https://127.0.0.1"), "{seen}");
 
-    // Every node, with etcdctl; writes on two of them are passed on.
+    // etcdctl works on every node. Two of them forward the write.
     let endpoints = nodes.endpoints();
     for address in endpoints.split(',') {
         let etcdctl = old.etcdctl(&old_ca, address, "app");
         assert_eq!(etcdctl.run(&["put", "k", address]), "OK\n");
         assert_eq!(etcdctl.run(&["get", "k", "--print-value-only"]), format!("{address}\n"));
     }
-    // Nobody else: not without TLS, not without a certificate of this CA, not of another cluster.
+    // Clients without TLS, or with another CA's certificate, are rejected.
     let first = endpoints.split(',').next().expect("an address");
     assert!(netsy_e2e::Client::connect(&format!("http://{first}")).await.try_get("k").await.is_err());
     let stranger = Ca::new(&nodes, root.join("stranger"), "e2e");
@@ -149,7 +149,7 @@ async fn three_nodes_with_mtls_and_certificates_that_change_under_load() {
     let refused = nodes.command(1, &[&["member", "list"], other.as_slice()].concat()).expect_err("another CA");
     assert!(refused.contains("TLS"), "{refused}");
 
-    // From here on a watch and a lease stay on their connections, and writes come over new and over passed-on ones.
+    // During the rotation, a watch and a keep-alive stay connected. Writes use new connections, and some are forwarded.
     let etcdctl = Arc::new(old.etcdctl(&old_ca, &endpoints, "app"));
     let watch = etcdctl.start(&["watch", "w/", "--prefix"]);
     let lease = etcdctl.run(&["lease", "grant", "9"]);
@@ -173,7 +173,7 @@ async fn three_nodes_with_mtls_and_certificates_that_change_under_load() {
 
     assert_eq!(days_left(&mut nodes).await, [365.0, 365.0, 3650.0]);
 
-    // A new CA, step by step: trusted beside the old one, then used by the nodes, then by the client, then alone.
+    // Rotates the CA: trust both, switch the nodes, switch the client, then drop the old CA.
     let new = Ca::new(&nodes, root.join("new"), "e2e");
     for name in ["n1", "n2", "n3"] {
         new.make(&nodes, &["certs", "node", name, "--days", "90"]);
@@ -186,7 +186,7 @@ async fn three_nodes_with_mtls_and_certificates_that_change_under_load() {
     reloaded(&mut nodes, 2).await;
     assert_eq!(days_left(&mut nodes).await, [90.0, 90.0, 3650.0]);
     *client.lock().expect("the client") = Arc::new(new.etcdctl(&both, &endpoints, "app"));
-    // No write of the old client is under way any more.
+    // Lets the old client's last write finish.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let alone = root.join("new/ca.crt");
     for number in 1..=3 {
@@ -199,12 +199,12 @@ async fn three_nodes_with_mtls_and_certificates_that_change_under_load() {
     stop.store(true, Ordering::Relaxed);
     let written: usize = writer.join().expect("no write failed");
     assert!(written > 10, "{written} writes");
-    // The watch, on the connection it began on, has seen each.
+    // The watch received every write on its original connection.
     let events = watch.await_lines(3 * written);
     for number in 0..written {
         assert!(events.contains(&format!("w/{number}\n")), "w/{number} was not seen");
     }
-    // Nodes that connect anew do so with the new certificates.
+    // New peer connections use the new certificates.
     nodes.node(2).kill();
     nodes.node(2).spawn();
     let address = endpoints.split(',').nth(1).expect("an address");
@@ -218,7 +218,7 @@ async fn three_nodes_with_mtls_and_certificates_that_change_under_load() {
     assert_eq!(etcdctl.run(&["put", "k", "after"]), "OK\n");
 }
 
-/// docs/decisions/0010: what changes the cluster takes an operator's certificate, or a node's.
+/// Changing the cluster requires an operator's or a node's certificate (docs/decisions/0010).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_does_not_change_the_cluster() {
     netsy_only!();
@@ -242,7 +242,7 @@ async fn a_client_does_not_change_the_cluster() {
     };
     let mut seen = String::new();
     for _ in 0..600 {
-        // Anybody may look.
+        // Any client may list the members.
         seen = run(&nodes, 1, "client-app", &["member", "list"]).unwrap_or_else(|error| error);
         if seen.matches("  voter  ").count() == 2 && seen.contains("  Primary  ") {
             break;
@@ -270,10 +270,10 @@ async fn a_client_does_not_change_the_cluster() {
         let refused = ca.etcdctl(&trusted, endpoint(number), "app").fails(&["member", "remove", "77"]);
         assert!(refused.contains("netsy://e2e/client/app may not call MemberRemove"), "{refused}");
     }
-    // etcdctl asks the leader alone.
+    // etcdctl sends `move-leader` only to the leader.
     let refused = ca.etcdctl(&trusted, &endpoints, "app").fails(&["move-leader", "77"]);
     assert!(refused.contains("netsy://e2e/client/app may not call MoveLeader"), "{refused}");
-    // An operator may, and a node may: at the Primary, and passed on to it.
+    // An operator or a node may, both on the Primary and through a replica.
     for (number, holder) in [(primary, "operator-alice"), (other, "operator-alice"), (other, "node-n1")] {
         for quorum in ["0", "-1"] {
             let set = run(&nodes, number, holder, &["cluster", "set", "--quorum", quorum]).expect("set");
@@ -287,7 +287,7 @@ async fn a_client_does_not_change_the_cluster() {
     let file = |kind: &str| ca.file(&format!("operator-alice.{kind}"));
     let etcdctl = Etcdctl::with_tls(endpoint(other), &trusted, &file("crt"), &file("key"));
     assert!(etcdctl.fails(&["member", "remove", "77"]).contains("member not found"));
-    // An operator is a client, too.
+    // An operator's certificate also allows client requests.
     assert_eq!(etcdctl.run(&["put", "k", "v"]), "OK\n");
     let moved = run(&nodes, other, "operator-alice", &["member", "move-primary", &format!("n{other}")]).expect("moved");
     assert!(moved.contains(&format!("n{other} is Primary")), "{moved}");

@@ -1,4 +1,4 @@
-//! Traces of requests, as a collector is told of them.
+//! Request traces, as an OpenTelemetry collector receives them.
 
 use crate::metrics::{figures, until};
 use netsy_api::etcdserverpb::PutResponse;
@@ -18,10 +18,10 @@ use tonic::transport::ServerTlsConfig;
 use tonic::{Request, Response, Status};
 
 const DOCS: &str = include_str!("../../../../docs/traces.md");
-/// The span of the client that makes the requests.
+/// The ID of the client's span.
 const CALLER: u64 = 0xb7ad_6b71_6920_3331;
 
-/// A span, and the node that told of it.
+/// A span, and the node that exported it.
 #[derive(Clone, Debug)]
 struct Told {
     node: String,
@@ -46,7 +46,7 @@ fn text<'a>(attributes: &'a [KeyValue], what: &str) -> &'a str {
 #[derive(Clone, Default)]
 struct Collector {
     told: Arc<Mutex<Vec<Told>>>,
-    /// All that came, as it came.
+    /// Every export request, encoded.
     bytes: Arc<Mutex<Vec<u8>>>,
 }
 
@@ -82,13 +82,13 @@ impl Collector {
         collector
     }
 
-    /// What it was told of a trace.
+    /// The spans received for a trace.
     fn trace(&self, id: u128) -> Vec<Told> {
         let told = self.told.lock().expect("no panic");
         told.iter().filter(|told| told.span.trace_id == id.to_be_bytes()).cloned().collect()
     }
 
-    /// The same once these spans are among it. A node tells of a span when it ends, and of all within a second.
+    /// Waits until a trace includes these spans. A node exports each span within a second of its end.
     async fn whole(&self, id: u128, spans: &[&str]) -> Vec<Told> {
         for _ in 0..600 {
             let told = self.trace(id);
@@ -142,7 +142,7 @@ async fn a_request_through_a_replica_is_one_trace_over_both_nodes() {
         let [one] = found[..] else { panic!("{node} tells of {name} {} times: {told:#?}", found.len()) };
         one
     };
-    // From the client's call down to the disk.
+    // The chain of spans from the client's call to the disk.
     let asked = one(&replica_name, method);
     assert_eq!(asked.span.parent_span_id, CALLER.to_be_bytes());
     assert_eq!((asked.text("rpc.method"), asked.text("rpc.response.status_code")), (method, "OK"));
@@ -169,7 +169,7 @@ async fn a_request_through_a_replica_is_one_trace_over_both_nodes() {
     let told = collector.whole(3, &["confirm read", get]).await;
     assert!(told.iter().all(|told| told.node == replica_name), "{told:#?}");
 
-    // Where object storage commits, its call is a part of the request.
+    // With `quorum` 0, the upload is part of the request's trace.
     nodes.command(primary, &["cluster", "set", "--quorum", "0"]).expect("set");
     put(&client, 4, true).await;
     let told = collector.whole(4, &["upload", "write", "forward"]).await;
@@ -196,7 +196,7 @@ async fn nothing_is_traced_unless_it_is_asked_for() {
     server.stop().await;
     assert!(!server.log_tail().contains("traces_begun"));
 
-    // The same switched off again.
+    // `OTEL_SDK_DISABLED` overrides a configured endpoint.
     let folder = tempfile::tempdir().expect("a folder");
     let dir = folder.path().display().to_string();
     server.command(&["certs", "ca", "--cluster-id", "c", "--dir", &dir]).expect("a CA");
@@ -213,14 +213,14 @@ async fn nothing_is_traced_unless_it_is_asked_for() {
     server.stop().await;
     assert!(!server.log_tail().contains("traces_begun"));
 
-    // Then on, for those whose clients ask for it.
+    // With this sampler, only requests that the client sampled are traced.
     let sampler = ("OTEL_TRACES_SAMPLER".to_owned(), "parentbased_always_off".to_owned());
     server.options_mut().env = [usual, vec![sampler]].concat();
     server.start_again().await;
     let client = server.client().await;
     client.put("k", "v").await;
     put(&client, 3, true).await;
-    // What waits is sent before the end.
+    // Shutdown flushes the queued spans.
     server.stop().await;
     let told = collector.told.lock().expect("no panic");
     assert!(!told.is_empty() && told.iter().all(|told| told.span.trace_id == 3u128.to_be_bytes()), "{told:#?}");

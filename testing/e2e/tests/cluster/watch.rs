@@ -1,4 +1,4 @@
-//! Streams that want a leader (`hasleader`).
+//! Streams that require a leader (the `hasleader` metadata).
 
 use netsy_api::etcdserverpb as pb;
 use netsy_api::etcdserverpb::watch_request::RequestUnion;
@@ -11,12 +11,12 @@ use tokio::sync::mpsc::Sender;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Streaming};
 
-/// Asks for the metrics until they have this line.
+/// Polls the metrics until they contain this line.
 async fn counted(server: &Server, line: &str) {
     served(server, 30, "/metrics", &format!("\n{line}\n")).await;
 }
 
-/// Opens a stream of renewals that wants a leader.
+/// Opens a keep-alive stream that requires a leader.
 async fn renewals(client: &Client) -> (Sender<pb::LeaseKeepAliveRequest>, Streaming<pb::LeaseKeepAliveResponse>) {
     let (asks, asked) = tokio::sync::mpsc::channel(4);
     let mut request = tonic::Request::new(tokio_stream::wrappers::ReceiverStream::new(asked));
@@ -30,7 +30,7 @@ async fn streams_that_want_a_leader_end_when_it_is_lost_for_long() {
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
     nodes.await_voters(1, 3).await;
-    // Of a node that is never Primary here: a Primary that lost all others goes on by the bucket alone.
+    // The client uses a replica, because a Primary that loses all its peers continues through the bucket.
     let first = nodes.primary().await;
     let (own, third) = (first % 3 + 1, (first + 1) % 3 + 1);
     let client = nodes.node(own).client().await;
@@ -40,7 +40,7 @@ async fn streams_that_want_a_leader_end_when_it_is_lost_for_long() {
     stream.create(pb::WatchCreateRequest { key: b"k".to_vec().into(), ..Default::default() }).await;
     let mut patient = client.watch().await;
     patient.create(pb::WatchCreateRequest { key: b"k".to_vec().into(), ..Default::default() }).await;
-    // All the time, so that some fall into that without a Primary: each is answered.
+    // Renews continuously, so that some renewals arrive while there is no Primary. Each must get a response.
     let lease = client.grant(600, 0).await;
     let changed = Arc::new(AtomicBool::new(false));
     let renewing = tokio::spawn({
@@ -59,10 +59,10 @@ async fn streams_that_want_a_leader_end_when_it_is_lost_for_long() {
         }
     });
 
-    // A change of leader ends nothing, whether it is planned or not.
+    // A change of leader, planned or not, ends no stream.
     nodes.command(own, &["member", "move-primary", &format!("n{third}")]).expect("moved");
     nodes.node(third).kill();
-    // Nor does it refuse the streams with which clients of the lost node come meanwhile.
+    // Nor are new streams rejected meanwhile, such as those from the lost node's clients.
     let mut opened = Vec::new();
     for _ in 0..50 {
         let mut stream = client.watch_with(wants.clone());
@@ -83,12 +83,12 @@ async fn streams_that_want_a_leader_end_when_it_is_lost_for_long() {
     for stream in &mut opened {
         assert_eq!(stream.next().await.events.len(), 1);
     }
-    // The write was passed on: the node that was asked counts it.
+    // A forwarded write is counted by the node that received it.
     let timed = r#"etcd_server_request_duration_seconds_count{success="true",type="Put"} 1"#;
     counted(nodes.node(own), timed).await;
     counted(nodes.node(own), "etcd_server_proposals_pending 0").await;
     counted(nodes.node(own), "etcd_server_proposals_failed_total 0").await;
-    // The loss of a quorum does.
+    // The loss of quorum does end the streams.
     nodes.node(first).kill();
     let ended = stream.end().await;
     assert_eq!((ended.code(), ended.message()), (Code::Unavailable, "etcdserver: no leader"));
@@ -100,7 +100,7 @@ async fn streams_that_want_a_leader_end_when_it_is_lost_for_long() {
     late.set_timeout(Duration::from_millis(300));
     client.kv().put(late).await.expect_err("nobody to pass it on to");
     counted(nodes.node(own), "etcd_server_proposals_failed_total 1").await;
-    // A write that wants a leader is told at once that there is none; another waits for one, for 7 s.
+    // A write with `hasleader` fails at once. One without waits 7 s for a leader.
     let mut wishes = tonic::Request::new(ops::put("k", "wishes"));
     wishes.metadata_mut().insert("hasleader", "true".parse().expect("a value"));
     let began = Instant::now();
@@ -111,14 +111,14 @@ async fn streams_that_want_a_leader_end_when_it_is_lost_for_long() {
     let refused = client.try_put(ops::put("k", "waits")).await.expect_err("nobody leads");
     assert_eq!((refused.code(), refused.message()), (Code::Unavailable, "etcdserver: request timed out"));
     assert!(began.elapsed() > Duration::from_millis(6_500), "{:?}", began.elapsed());
-    // Without the wish it goes on, and sees what comes when the quorum is back.
+    // A watch without `hasleader` stays open, and gets events again when the quorum returns.
     nodes.node(first).spawn();
     nodes.node(first).await_ready().await;
     client.put("k", "2").await;
     assert_eq!(patient.next().await.events.len(), 1);
 }
 
-/// etcd serves nobody before it has caught up.
+/// etcd serves no client before it has caught up.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_from_now_on_is_told_nothing_from_before_by_a_node_that_begins() {
     netsy_only!();
@@ -131,7 +131,7 @@ async fn a_watch_from_now_on_is_told_nothing_from_before_by_a_node_that_begins()
     let before = client.put("k", "before").await;
     nodes.node(new).kill();
     nodes.node(new).wipe_local_database();
-    // Nobody tells it anything yet.
+    // With its peers paused, the new node cannot catch up.
     for number in [primary, other] {
         nodes.node(number).signal(libc::SIGSTOP);
     }
@@ -139,7 +139,7 @@ async fn a_watch_from_now_on_is_told_nothing_from_before_by_a_node_that_begins()
     let (url, began) = (nodes.node(new).url(), Instant::now());
     let late = loop {
         assert!(began.elapsed() < Duration::from_secs(20), "{}", nodes.node(new).log_tail());
-        // It tells its status, whatever it has.
+        // Status works before the node has caught up.
         if let Ok(late) = Client::try_connect(&url).await
             && late.status().await.is_ok()
         {
@@ -156,7 +156,7 @@ async fn a_watch_from_now_on_is_told_nothing_from_before_by_a_node_that_begins()
     let created = stream.next().await;
     assert!(created.created && !created.canceled, "{created:?}");
     assert!(created.header.as_ref().is_some_and(|header| header.revision >= before), "{created:?}");
-    // They stood still for so long that another Primary may be elected meanwhile.
+    // The pause may have been long enough to cause an election.
     while client.try_put(ops::put("k", "after")).await.is_err() {}
     let told = stream.next().await;
     let value = told.events.first().and_then(|event| event.kv.as_ref()).map(|kv| &kv.value[..]);

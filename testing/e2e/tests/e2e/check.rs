@@ -4,7 +4,7 @@ use netsy_api::etcdserverpb as pb;
 use netsy_api::mvccpb::KeyValue;
 use tonic::{Code, Status};
 
-/// Asserts that a call failed with just this code and text.
+/// Asserts that a call failed with exactly this code and message.
 #[track_caller]
 pub fn fails<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, text: &str) {
     match result {
@@ -13,7 +13,7 @@ pub fn fails<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, text: &s
     }
 }
 
-/// The revision of a header that must be there.
+/// The revision of a header, which must be present.
 #[track_caller]
 pub fn revision(header: &Option<pb::ResponseHeader>) -> i64 {
     header.as_ref().expect("the answer has a header").revision
@@ -24,7 +24,7 @@ pub fn keys(kvs: &[KeyValue]) -> Vec<String> {
     kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect()
 }
 
-/// The range answer at a place in a transaction's answers.
+/// The range response at index `at` of a transaction's responses.
 #[track_caller]
 pub fn range_at(answer: &pb::TxnResponse, at: usize) -> &pb::RangeResponse {
     match answer.responses[at].response.as_ref() {
@@ -33,7 +33,7 @@ pub fn range_at(answer: &pb::TxnResponse, at: usize) -> &pb::RangeResponse {
     }
 }
 
-/// The put answer at a place in a transaction's answers.
+/// The put response at index `at` of a transaction's responses.
 #[track_caller]
 pub fn put_at(answer: &pb::TxnResponse, at: usize) -> &pb::PutResponse {
     match answer.responses[at].response.as_ref() {
@@ -42,7 +42,7 @@ pub fn put_at(answer: &pb::TxnResponse, at: usize) -> &pb::PutResponse {
     }
 }
 
-/// The delete answer at a place in a transaction's answers.
+/// The delete response at index `at` of a transaction's responses.
 #[track_caller]
 pub fn delete_at(answer: &pb::TxnResponse, at: usize) -> &pb::DeleteRangeResponse {
     match answer.responses[at].response.as_ref() {
@@ -51,7 +51,7 @@ pub fn delete_at(answer: &pb::TxnResponse, at: usize) -> &pb::DeleteRangeRespons
     }
 }
 
-/// The answer of a nested transaction at a place in a transaction's answers.
+/// The nested transaction's response at index `at` of a transaction's responses.
 #[track_caller]
 pub fn txn_at(answer: &pb::TxnResponse, at: usize) -> &pb::TxnResponse {
     match answer.responses[at].response.as_ref() {

@@ -1,4 +1,4 @@
-//! Error codes and texts that clients match by string (reference/etcd.md 1.1): each that one server can be made to give.
+//! Every etcd error that a single server can produce. Clients match the messages by string, so they must be exact.
 
 use crate::check::fails;
 use netsy_api::etcdserverpb as pb;
@@ -155,7 +155,7 @@ async fn txn_errors() {
             Code::OutOfRange,
             COMPACTED,
         ),
-        // The revision that the transaction itself would make is a future one.
+        // The revision that the transaction itself would create counts as a future one.
         (
             "future",
             txn(vec![], vec![op(put("a", "v")), op(pb::RangeRequest { revision: 6, ..get("k") })], vec![]),
@@ -229,7 +229,7 @@ async fn a_fresh_store_can_be_compacted_at_zero_once() {
     client.compact(1, true).await.expect("compact");
 }
 
-/// What changes members finds fault as etcd does, and says what is so already.
+/// Membership RPCs return etcd's errors, and an update that changes nothing succeeds.
 #[tokio::test]
 async fn member_errors() {
     let server = Server::start().await;

@@ -35,7 +35,7 @@ async fn put() {
     assert_eq!(ctl.run(&["get", "from stdin", "--print-value-only"]), "piped\n");
 }
 
-/// Where nobody has to say who they are a name and a password do no harm.
+/// While authentication is disabled, a user name and password are harmless.
 #[tokio::test]
 async fn with_a_user() {
     let (_server, ctl) = start().await;
@@ -71,7 +71,7 @@ async fn get_with_every_flag() {
     assert_eq!(sorted("VERSION", "DESCEND").split(' ').next(), Some("k1"));
     assert_eq!(sorted("VALUE", "ASCEND"), "k3 k2 k1");
     let count = ctl.try_run(&["get", "k", "--prefix", "--count-only", "--write-out=fields"]);
-    // Newer than Debian's.
+    // Debian's etcdctl lacks this flag.
     assert!(count.out.contains("\"Count\" : 3") || count.err.contains("unknown flag"), "{count:?}");
     let json = ctl.json(&["get", "k1"]);
     assert_eq!((json["header"]["revision"].as_i64(), json["count"].as_i64()), (Some(6), Some(1)));
@@ -202,7 +202,7 @@ async fn alarm() {
     let member_id = client.status().await.expect("status").header.expect("a header").member_id;
     let request = netsy_api::etcdserverpb::AlarmRequest { action: 1, member_id, alarm: 1 };
     client.maintenance().alarm(request).await.expect("raise an alarm");
-    // Versions of etcdctl differ in their spaces.
+    // etcdctl versions differ in whitespace.
     let words = |text: String| text.split_whitespace().collect::<Vec<_>>().join(" ");
     assert_eq!(words(ctl.run(&["alarm", "list"])), format!("memberID:{member_id} alarm:NOSPACE"));
     assert!(ctl.fails(&["put", "a", "1"]).contains("etcdserver: mvcc: database space exceeded"));
@@ -240,7 +240,7 @@ async fn endpoint_commands() {
     ctl.run(&["put", "a", "2"]);
     assert_ne!(&ctl.json(&["endpoint", "hashkv"])[0]["HashKV"]["hash"], &hash["hash"]);
     assert_eq!(&ctl.json(&["endpoint", "hashkv", "--rev=2"])[0]["HashKV"]["hash"], &hash["hash"], "as it was");
-    // Through the member list, as operators do. An etcdctl before 3.5 sends URLs where HTTP/2 wants an authority.
+    // `--cluster` uses the member list. etcdctl before 3.5 then sends a URL as the HTTP/2 `:authority`.
     for command in ["status", "health", "hashkv"] {
         let by_cluster = ctl.json(&["endpoint", command, "--cluster"]);
         assert_eq!(by_cluster.as_array().map(Vec::len), Some(1), "{command}");
@@ -269,7 +269,7 @@ async fn version_and_bad_requests() {
     );
 }
 
-/// A minute each: run with `--ignored`.
+/// These take a minute each. Run them with `--ignored`.
 mod perf {
     use super::start;
 

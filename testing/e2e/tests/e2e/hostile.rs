@@ -1,4 +1,4 @@
-//! Input that no well-behaved client sends. After each the server must still serve others, soon.
+//! Input that no well-behaved client sends. After each case, the server must still serve other clients promptly.
 
 use bytes::{Bytes, BytesMut};
 use netsy_api::etcdserverpb as pb;
@@ -11,7 +11,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tonic::Code;
 
-/// Another client's write and read, on a new connection, within a second or so.
+/// Asserts that a write and a read on a new connection finish within ten seconds.
 async fn serves_others(server: &mut Server) {
     assert!(server.is_running(), "the server ended:\n{}", server.log_tail());
     let start = Instant::now();
@@ -30,10 +30,10 @@ async fn malformed_messages() {
     let mut bad: Vec<Vec<u8>> = vec![
         vec![0xff; 64],                           // no field has such a tag
         vec![0x0a, 0xff, 0xff, 0xff, 0xff, 0x0f], // a length of 4 GiB
-        vec![0x0a, 0x05, b'a'],                   // cut short
-        vec![0x08; 3],                            // a number that does not end
+        vec![0x0a, 0x05, b'a'],                   // truncated
+        vec![0x08; 3],                            // an incomplete varint field
         vec![0x0b, 0x0b, 0x0b],                   // groups that never close
-        vec![0x80; 11],                           // a tag too long
+        vec![0x80; 11],                           // an overlong tag
         whole[..whole.len() - 1].to_vec(),
     ];
     bad.push([&[0x1a, 0x08][..], &[0x80; 8]].concat());
@@ -45,7 +45,7 @@ async fn malformed_messages() {
         "/etcdserverpb.KV/Compact",
     ] {
         for bytes in &bad {
-            // A well-formed prefix may parse; anything may come but silence.
+            // Some of these may parse. Any response is acceptable, but a hang is not.
             let result =
                 tokio::time::timeout(Duration::from_secs(10), raw_grpc::unary(&client, path, bytes.clone())).await;
             let result = result.unwrap_or_else(|_| panic!("{path} {bytes:02x?}: no answer"));
@@ -81,7 +81,7 @@ async fn unknown_methods_and_services() {
     serves_others(&mut server).await;
 }
 
-/// What is not there must say so in the way that clients know.
+/// Unsupported methods return `Unimplemented`, the code that clients expect.
 #[tokio::test]
 async fn services_that_are_not_there_are_unimplemented() {
     let server = Server::start().await;
@@ -110,9 +110,9 @@ async fn what_is_not_http2() {
     for bytes in junk {
         let mut stream = TcpStream::connect(server.address()).await.expect("connect");
         stream.write_all(bytes).await.expect("write");
-        open.push(stream); // Left open: it must cost nobody anything.
+        open.push(stream); // Left open, which must not delay other clients.
     }
-    // Connections that say nothing at all.
+    // Connections that never send anything.
     for _ in 0..200 {
         open.push(TcpStream::connect(server.address()).await.expect("connect"));
     }
@@ -133,7 +133,7 @@ async fn floods_of_frames() {
         burst.extend(raw_h2::encode(frame::HEADERS, frame::END_HEADERS, stream, &headers));
         burst.extend(raw_h2::encode(frame::RST_STREAM, 0, stream, &8u32.to_be_bytes()));
     }
-    // The server may hang up in the middle of it.
+    // The server may close the connection during the burst.
     let _ = tokio::time::timeout(Duration::from_secs(10), raw.send_bytes(&burst)).await;
     serves_others(&mut server).await;
 
@@ -151,7 +151,7 @@ async fn floods_of_frames() {
     assert!(server.resident_bytes() < 1 << 30, "{} bytes are held", server.resident_bytes());
     serves_others(&mut server).await;
 
-    // Pings and settings whose answers nobody reads.
+    // PING and SETTINGS frames whose acknowledgments are never read.
     for (kind, payload) in [(frame::PING, &[0u8; 8][..]), (frame::SETTINGS, &[])] {
         let mut raw = RawH2::connect(&address).await.expect("connect");
         let many: Vec<u8> = (0..50_000).flat_map(|_| raw_h2::encode(kind, 0, 0, payload)).collect();
@@ -160,7 +160,7 @@ async fn floods_of_frames() {
         serves_others(&mut server).await;
     }
 
-    // Frames that make no sense where they stand.
+    // Frames that are invalid in their context.
     for (kind, flags, stream, payload) in [
         (frame::DATA, 0, 1, &b"no call is open"[..]),
         (frame::DATA, 0, 0, b"on the connection"),
@@ -191,9 +191,9 @@ async fn messages_that_lie_about_their_length() {
         message.extend_from_slice(&length.to_be_bytes());
         message.extend_from_slice(b"less than that");
         raw.send(frame::DATA, 0, 1, &message).await.expect("send");
-        open.push(raw); // And then nothing.
+        open.push(raw); // The rest of the message never comes.
     }
-    // Compressed, which nobody agreed on.
+    // A compressed message, although no encoding was negotiated.
     let mut raw = RawH2::connect(server.address()).await.expect("connect");
     raw.send(frame::HEADERS, frame::END_HEADERS, 1, &headers).await.expect("send");
     raw.send(frame::DATA, frame::END_STREAM, 1, &[1, 0, 0, 0, 2, 0x1f, 0x8b]).await.expect("send");
@@ -210,7 +210,7 @@ async fn large_headers() {
         let name: tonic::metadata::AsciiMetadataKey = format!("x-flood-{at}").parse().expect("a name");
         request.metadata_mut().insert(name, "v".repeat(1000).parse().expect("a value"));
     }
-    // 2 MB of headers: an error, or the connection ends.
+    // With 2 MB of headers, either the call fails or the connection closes.
     let _ = tokio::time::timeout(Duration::from_secs(10), client.kv().range(request)).await;
     serves_others(&mut server).await;
 }
@@ -223,7 +223,7 @@ async fn readers_that_do_not_read() {
         client.put(format!("k/{at:02}"), vec![b'v'; 256 << 10]).await;
     }
     let before = server.resident_bytes();
-    // Calls for 16 MiB each, on connections whose answers are never read.
+    // Ranges of 16 MiB each, on connections that never read the response.
     let mut open = Vec::new();
     let range = prefix("k/").encode_to_vec();
     let mut message = vec![0];
@@ -237,7 +237,7 @@ async fn readers_that_do_not_read() {
         raw.send(frame::DATA, frame::END_STREAM, 1, &message).await.expect("send");
         open.push(raw);
     }
-    // And watches of the same.
+    // Watches of the same keys, also unread.
     let mut watches: Vec<Client> = Vec::new();
     let mut streams = Vec::new();
     for _ in 0..8 {
@@ -268,7 +268,7 @@ async fn many_calls_at_once_on_one_connection() {
     let mut revisions = futures::future::join_all(calls).await;
     revisions.sort_unstable();
     assert_eq!(revisions, (2..2002).collect::<Vec<i64>>());
-    // And calls whose caller goes away at once.
+    // Calls that the client cancels immediately.
     for at in 0..500 {
         let client = client.clone();
         let call = tokio::spawn(async move { client.try_put(put(format!("gone/{at}"), "v")).await.map(drop) });

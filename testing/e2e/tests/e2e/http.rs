@@ -1,4 +1,4 @@
-//! What is served over plain HTTP on the client port (reference/etcd.md 2.17).
+//! The health, version and metrics endpoints on the client port.
 
 use http_body_util::{BodyExt, Empty};
 use hyper_util::client::legacy::Client as HttpClient;
@@ -93,8 +93,8 @@ async fn version_and_metrics() {
 
     let (status, metrics) = ask(&server, "GET", "/metrics").await;
     assert_eq!(status, 200);
-    // What etcd's own dashboard and alerts (its contrib/mixin) and Kubernetes read of one server. What they read of the
-    // traffic between members is in tests/cluster/metrics.rs.
+    // The single-server metrics that Kubernetes and etcd's dashboard and alerts (contrib/mixin) use. The peer traffic
+    // metrics are tested in tests/cluster/metrics.rs.
     for name in [
         "etcd_server_has_leader 1",
         "etcd_server_is_leader 1",
@@ -118,7 +118,7 @@ async fn version_and_metrics() {
         "etcd_debugging_mvcc_pending_events_total",
         "etcd_network_client_grpc_received_bytes_total",
         "etcd_network_client_grpc_sent_bytes_total",
-        // There before the first such call, or panels are empty and the first failures are in no rate.
+        // These must exist before the first such call, or panels are empty and `rate()` misses the first failures.
         r#"grpc_server_started_total{grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream"}"#,
         r#"grpc_server_handled_total{grpc_code="OK",grpc_method="Watch",grpc_service="etcdserverpb.Watch""#,
         r#"grpc_server_handled_total{grpc_code="Unavailable",grpc_method="Put",grpc_service="etcdserverpb.KV""#,
@@ -131,7 +131,7 @@ async fn version_and_metrics() {
     assert_eq!(ask(&server, "GET", "/no/such/path").await.0, 404);
 }
 
-/// docs/metrics.md and a running node name the same metrics, of the same kinds, and none has an odd name.
+/// docs/metrics.md and a running node have the same metrics and types, and all names follow the conventions.
 #[tokio::test]
 async fn every_metric_is_documented() {
     netsy_only!();
@@ -176,7 +176,7 @@ async fn every_metric_is_documented() {
     }
 }
 
-/// The name and the labels of a sample, without what makes it one of a histogram.
+/// The metric name and label names of a sample, without a histogram's suffixes and `le` label.
 fn parse(line: &str) -> (&str, BTreeSet<&str>) {
     let (series, _) = line.rsplit_once(' ').expect("a value");
     let (name, labels) = series.split_once('{').unwrap_or((series, ""));
@@ -208,7 +208,7 @@ async fn grpc_health() {
     assert_eq!(watch.message().await.expect("answer").expect("a status").status, ServingStatus::Serving as i32);
 }
 
-/// Health checkers of clouds speak HTTP/1.1 and close, many times a second.
+/// Cloud health checkers open and close an HTTP/1.1 connection many times a second.
 #[tokio::test]
 async fn many_short_requests() {
     let server = Server::start().await;

@@ -1,4 +1,4 @@
-//! Leases (reference/etcd.md 1.4, 2.6) beyond what the mismatches cover.
+//! Lease semantics beyond those in the `mismatch_*` modules.
 
 use crate::check::{fails, revision};
 use netsy_api::etcdserverpb as pb;

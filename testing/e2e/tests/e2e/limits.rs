@@ -1,4 +1,4 @@
-//! Sizes and counts at their bounds.
+//! Size and count limits.
 
 use crate::check::{fails, keys, revision};
 use netsy_api::etcdserverpb as pb;
@@ -18,7 +18,7 @@ const TOO_LARGE: &str = "etcdserver: request is too large";
 async fn request_sizes_at_the_bound() {
     let server = Server::start().await;
     let client = server.client().await;
-    // 1.5 MiB is the bound of the whole request, which is a little larger than its value.
+    // The limit of 1.5 MiB applies to the whole request, which is slightly larger than its value.
     client.put("under", vec![b'v'; 1_572_864 - 512]).await;
     fails(client.try_put(put("over", vec![b'v'; 1_572_864])).await, Code::InvalidArgument, TOO_LARGE);
     let long = |length| put(vec![b'k'; length], "v");
@@ -107,12 +107,12 @@ async fn ten_thousand_keys_at_once() {
     assert_eq!(client.range(prefix("k/")).await.expect("range").count, 0);
 }
 
-/// Nesting is only bounded by what a message decoder takes; it must end in an error, not in the server's stack.
+/// Only the message decoder limits nesting. Excessive depth must cause an error, not a stack overflow.
 #[tokio::test]
 async fn deeply_nested_transactions() {
     let server = Server::start().await;
     let client = server.client().await;
-    // By hand: encoding it as one is would end our own stack.
+    // Encoded manually, because prost's recursive encoder would overflow the test's own stack.
     let nested = |depth: usize| {
         let mut message = txn(vec![], vec![op(put("deep", "v"))], vec![]).encode_to_vec();
         for _ in 0..depth {
@@ -134,7 +134,7 @@ async fn deeply_nested_transactions() {
     still_serves(&client).await;
 }
 
-/// A hundred thousand compares in one message: too many, and said so quickly.
+/// A transaction with 100,000 compares is rejected quickly.
 #[tokio::test]
 async fn a_flood_of_compares() {
     let server = Server::start().await;
@@ -151,12 +151,12 @@ async fn still_serves(client: &Client) {
     assert_eq!(client.get("still").await.expect("still").value, "serves");
 }
 
-/// The quota counts what is on its way: writers at the same time do not get past it together.
+/// The quota counts writes in flight, so concurrent writers cannot exceed it together.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_burst_stops_at_the_quota() {
     netsy_only!();
     const QUOTA: u64 = 8 << 20;
-    // Small ones and ones that fill pages, since they take up room in different ways.
+    // Small values and values that fill pages use space differently.
     for length in [100, 2_500, 20_000] {
         let server = Server::start_with(Options { quota_bytes: Some(QUOTA), ..Options::default() }).await;
         let client = server.client().await;
@@ -179,7 +179,7 @@ async fn a_burst_stops_at_the_quota() {
         }
         client.maintenance().defragment(pb::DefragmentRequest {}).await.expect("it reads the sizes anew");
         let in_use = client.status().await.expect("status").db_size_in_use as u64;
-        // What is noted beside the keys, of uploads and of what is visible, takes pages of its own now and then.
+        // Metadata about uploads and the applied index sometimes takes a few extra pages.
         assert!(in_use <= QUOTA + 4 * 4096, "{in_use} bytes in use");
         assert!(in_use > QUOTA - (QUOTA / 8) && written > QUOTA / 4, "{in_use} bytes in use, {written} written");
     }
@@ -233,7 +233,7 @@ async fn reading_writing_and_forwarded_transactions_share_one_memory_budget() {
     nodes.start().await;
     let primary = nodes.primary().await;
     put_long_keys(&nodes.node(primary).client().await).await;
-    // Each kind alone asks for 1,280 MiB.
+    // Each kind alone would need 1,280 MiB.
     let mut stalled = vec![];
     for _ in 0..32 {
         for (node, writes) in [(primary, false), (primary, true), (3 - primary, true)] {

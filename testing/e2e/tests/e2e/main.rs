@@ -1,6 +1,6 @@
-//! One program for all end-to-end tests, as each test program costs a link.
+//! All single-server end-to-end tests are in one binary, because each test binary costs a link step.
 //!
-//! `NETSY_E2E_SERVER=etcd` runs them against a real etcd: what they expect was checked that way.
+//! `NETSY_E2E_SERVER=etcd` runs them against real etcd, which verifies their expectations.
 
 mod authority;
 mod check;

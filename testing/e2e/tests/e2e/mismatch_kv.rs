@@ -1,4 +1,4 @@
-//! reference/etcd.md section 8, numbers 1 to 9: what a rewrite of etcd gets wrong most often in keys and transactions.
+//! Details of etcd's KV and transaction semantics that a reimplementation easily gets wrong.
 
 use crate::check::{delete_at, fails, keys, put_at, range_at, revision, txn_at};
 use netsy_api::etcdserverpb as pb;
@@ -24,7 +24,7 @@ async fn mismatch_01_header_revisions() {
     let read_only = client.txn(txn(vec![], vec![op(get("a"))], vec![])).await.expect("a reading transaction");
     assert_eq!(revision(&read_only.header), 3);
 
-    // Inside: the old revision before the first write, the new one after it.
+    // Inner headers have the old revision before the first write, and the new one from then on.
     let ops = vec![
         op(get("a")),
         op(delete("nothing")),
@@ -85,7 +85,7 @@ async fn mismatch_02_compare_on_a_missing_key() {
             assert!(!holds(compare("none", result, operand)).await, "value {result:?} {value:?} must not hold");
         }
     }
-    // An empty range is as a missing key; else every key in it must do.
+    // An empty range compares like a missing key. Otherwise every key in it must match.
     let over_range =
         |end: &str, result, operand| pb::Compare { range_end: end.to_owned().into(), ..compare("k", result, operand) };
     assert!(holds(over_range("l", CompareResult::Equal, TargetUnion::Version(0))).await);
@@ -199,12 +199,12 @@ async fn mismatch_05_limit_before_sort_where_no_order_is_named() {
         let client = client.clone();
         async move { keys(&client.range(request).await.expect("range").kvs) }
     };
-    // Without an order the first keys are taken, one more than the limit, then sorted, then cut to the limit.
+    // Without a sort order, etcd takes the first `limit + 1` keys in key order, sorts them, and applies the limit.
     assert_eq!(sorted(SortTarget::Create, SortOrder::None, 1).await, ["k/a"], "of a, b");
     assert_eq!(sorted(SortTarget::Create, SortOrder::None, 2).await, ["k/c", "k/a"], "of a, b, c");
     assert_eq!(sorted(SortTarget::Create, SortOrder::None, 3).await, ["k/d", "k/c", "k/a"]);
     assert_eq!(sorted(SortTarget::Create, SortOrder::None, 0).await, ["k/d", "k/c", "k/a", "k/b"]);
-    // With one, all are sorted first.
+    // With a sort order, it sorts all keys first.
     assert_eq!(sorted(SortTarget::Create, SortOrder::Ascend, 2).await, ["k/d", "k/c"]);
     assert_eq!(sorted(SortTarget::Create, SortOrder::Descend, 2).await, ["k/b", "k/a"]);
     assert_eq!(sorted(SortTarget::Key, SortOrder::Descend, 2).await, ["k/d", "k/c"]);

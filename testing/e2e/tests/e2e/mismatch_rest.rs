@@ -1,4 +1,4 @@
-//! reference/etcd.md section 8, numbers 17 to 25: leases, limits, members, maintenance.
+//! Details of etcd's leases, limits, membership and maintenance that a reimplementation easily gets wrong.
 
 use crate::check::{fails, revision};
 use netsy_api::etcdserverpb as pb;
@@ -68,7 +68,7 @@ async fn mismatch_19_a_revoke_is_one_revision() {
 
 #[tokio::test]
 async fn mismatch_20_error_texts() {
-    // The whole table is in errors.rs; here one of each code.
+    // One error of each code. errors.rs has the full table.
     let server = Server::start().await;
     let client = server.client().await;
     fails(client.try_get("").await, Code::InvalidArgument, "etcdserver: key is not provided");
@@ -89,11 +89,11 @@ async fn mismatch_21_request_size_and_message_size() {
     let larger = client.try_put(put("larger", vec![b'x'; 2 << 20])).await.expect_err("beyond the message limit");
     assert_eq!(larger.code(), Code::ResourceExhausted);
     assert!(larger.message().contains("received message larger than max"), "{larger:?}");
-    // A transaction counts as a whole.
+    // The limit applies to a transaction as a whole.
     let half = || op(put("half", vec![b'x'; 800_000]));
     let both = client.txn(txn(vec![], vec![half(), op(put("other half", vec![b'x'; 800_000]))], vec![])).await;
     fails(both, Code::InvalidArgument, "etcdserver: request is too large");
-    // Reads have no such limit: this answer is larger than any request may be.
+    // Responses have no such limit: this one is larger than any request may be.
     client.put("fits 2", vec![b'y'; (1 << 20) + (1 << 18)]).await;
     let both = client.range(prefix("fits")).await.expect("a large answer");
     assert_eq!(both.kvs.len(), 2);
@@ -146,7 +146,7 @@ async fn mismatch_23_range_stream() {
         pb::RangeRequest { keys_only: true, ..prefix("k/") },
         pb::RangeRequest { count_only: true, ..prefix("k/") },
         pb::RangeRequest { sort_order: 1, ..prefix("k/") },
-        // The order of keys, too.
+        // A sort target without a sort order is accepted, and gives key order here too.
         pb::RangeRequest { sort_target: 2, ..prefix("k/") },
         pb::RangeRequest { sort_target: 3, ..prefix("k/") },
         prefix("none"),

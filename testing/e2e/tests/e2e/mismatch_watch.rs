@@ -1,4 +1,4 @@
-//! reference/etcd.md section 8, numbers 10 to 16: what a rewrite of etcd gets wrong most often in watches.
+//! Details of etcd's watch semantics that a reimplementation easily gets wrong.
 
 use crate::check::revision;
 use netsy_api::etcdserverpb as pb;
@@ -30,7 +30,7 @@ async fn mismatch_10_created_before_events_and_ids_from_zero() {
             }
             events.iter().sum::<usize>()
         };
-        // Events are due at once; the created answer comes first all the same.
+        // Events are due at once, but the `created` response must still come first.
         for expected_id in 0..3 {
             stream
                 .send(RequestUnion::CreateRequest(pb::WatchCreateRequest { start_revision: 2, ..watch_key("a") }))
@@ -86,7 +86,7 @@ async fn mismatch_11_failed_creates() {
     assert_eq!(refused(&negative), (true, true, -1, 0));
     assert_eq!(negative.cancel_reason, "etcdserver: mvcc: required revision has been compacted");
 
-    // The stream goes on, and so does the first watch.
+    // The stream and its first watch survive the failed creates.
     assert_eq!(stream.add(watch_key("a")).await, 0);
     client.put("a", "2").await;
     let mut ids = vec![stream.next().await.watch_id, stream.next().await.watch_id];
@@ -146,7 +146,7 @@ async fn mismatch_14_a_watch_on_the_future_gets_nothing_earlier() {
     for at in 2..=5 {
         assert_eq!(client.put("a", at.to_string()).await, at);
     }
-    // Nor is it told how far the store has got: that would be before its start.
+    // It gets no progress notification either, as that revision would be before its start.
     stream.ask_progress().await;
     stream.silent_for(Duration::from_millis(500)).await;
     client.put("a", "6").await;
@@ -161,7 +161,7 @@ async fn mismatch_15_progress_never_overtakes_events() {
     let client = server.client().await;
     let mut stream = client.watch().await;
     stream.ask_progress().await;
-    stream.silent_for(Duration::from_millis(300)).await; // Without watches nothing is said.
+    stream.silent_for(Duration::from_millis(300)).await; // No response without a watch.
 
     for at in 0..300 {
         client.put("a", at.to_string()).await;
@@ -196,7 +196,7 @@ async fn mismatch_15_progress_never_overtakes_events() {
     writer.await.expect("the writer");
     assert_eq!(stream.progress().await.0, 601);
 
-    // A watch that had no events at all is told too, once it caught up (etcd bug 17507).
+    // A watch without any events also gets progress once it has caught up (etcd issue 17507).
     let mut quiet = client.watch().await;
     quiet.add(pb::WatchCreateRequest { start_revision: 2, ..watch_key("none") }).await;
     assert_eq!(quiet.progress().await, (601, vec![]));

@@ -1,4 +1,4 @@
-//! What outlives the process, and what outlives the machine's disk.
+//! What survives a restart, and what survives the loss of the disk.
 
 use crate::check::{fails, revision};
 use netsy_api::etcdserverpb as pb;
@@ -8,7 +8,7 @@ use netsy_e2e::watch::all_short;
 use netsy_e2e::{Client, Options, Server, netsy_only};
 use tonic::Code;
 
-/// A store with history, deletions, a lease, a compaction and an alarm; gives the lease.
+/// Creates history, deletions, a lease and a compaction. Returns the lease.
 async fn fill(client: &Client) -> i64 {
     let lease = client.grant(5000, 0).await;
     for at in 0..50 {
@@ -112,14 +112,14 @@ async fn everything_comes_back_from_the_object_store() {
         }
         let client = server.client().await;
         assert_eq!(client.put("next", "v").await, before.revision + 1);
-        // The id of the lease is still taken, and its end takes its key along.
+        // The lease ID is still in use, and revoking it deletes its key.
         fails(client.try_grant(60, lease).await, Code::FailedPrecondition, "etcdserver: lease already exists");
         client.revoke(lease).await.expect("revoke");
         assert!(client.get("leased").await.is_none());
     }
 }
 
-/// A stop hands everything to the bucket, also where writes were acknowledged from the local disk.
+/// A graceful stop uploads everything, including writes that were acknowledged from the local disk.
 #[tokio::test]
 async fn a_stopped_node_leaves_all_in_the_object_store() {
     netsy_only!();
@@ -149,7 +149,7 @@ async fn an_alarm_survives() {
     fails(client.try_put(put("a", "1")).await, Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded");
 }
 
-/// Compaction of the last tombstone must not take the revision with it (etcd bug 17780).
+/// Compacting away the last tombstone must not lower the revision after a restart (etcd issue 17780).
 #[tokio::test]
 async fn the_revision_survives_compaction_of_everything() {
     let mut server = Server::start().await;
@@ -176,7 +176,7 @@ async fn a_port_that_is_taken_ends_a_start_at_once() {
     let mut server = Server::new(Options::default());
     let taken = std::net::TcpListener::bind(server.address()).expect("take the port");
     server.spawn();
-    // It takes part in nothing before, so there is nothing to wait for: a stop in an election would take half a minute.
+    // The node binds before it joins the cluster, so it exits at once. A stop during an election would take 30 s.
     let ended = server.wait_for_exit(std::time::Duration::from_secs(20)).await.expect("an end");
     assert!(!ended.success());
     let told = server.log_tail();

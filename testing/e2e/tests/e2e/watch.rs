@@ -1,4 +1,4 @@
-//! The watch contract (reference/etcd.md 2.5) beyond what the mismatches cover.
+//! Watch semantics beyond those in `mismatch_watch`.
 
 use crate::check::revision;
 use netsy_api::etcdserverpb as pb;
@@ -55,7 +55,7 @@ async fn start_revision_0_means_from_now() {
     let answer = stream.next().await;
     assert_eq!(revision(&answer.header), 3, "a live event comes with its own revision");
     assert_eq!(all_short(&answer.events), ["P a=2 @3"]);
-    // From the current revision on: that one is told again.
+    // A watch that starts at the current revision receives that revision's events.
     stream.add(pb::WatchCreateRequest { start_revision: 3, ..watch_key("a") }).await;
     assert_eq!(all_short(&stream.events(1).await), ["P a=2 @3"]);
     stream.add(pb::WatchCreateRequest { start_revision: 4, ..watch_key("a") }).await;
@@ -123,7 +123,7 @@ async fn a_transaction_comes_in_one_answer() {
             }
         }
     }
-    // In the order of the transaction.
+    // Events keep the order of the transaction's operations.
     let mut first = client.watch().await;
     first.add(pb::WatchCreateRequest { start_revision: 3, ..watch_prefix("k/") }).await;
     let events = all_short(&first.next().await.events[..41]);
@@ -152,7 +152,7 @@ async fn filters_and_deletes_of_a_range() {
     assert_eq!(at, 4, "what is filtered out does not hold up progress");
     assert_eq!(all_short(&events), ["P k/1=1 @2", "P k/2=1 @3", "D k/1 @4", "D k/2 @4"]);
 
-    // Replayed, each on its own.
+    // Replays the history with each filter.
     for (filter, expected) in
         [(FilterType::Nodelete, vec!["P k/1=1 @2", "P k/2=1 @3"]), (FilterType::Noput, vec!["D k/1 @4", "D k/2 @4"])]
     {
@@ -190,7 +190,7 @@ async fn fragments_of_a_large_revision() {
     for at in 0..12 {
         client.put(format!("k/{at:02}"), vec![b'v'; 700 << 10]).await;
     }
-    // One revision whose events, with what was there before, are far larger than one message may be.
+    // One revision whose events, with `prev_kv`, far exceed the message size limit.
     let mut stream = client.watch().await;
     let last = client.get("k/11").await.expect("put").mod_revision;
     stream
@@ -248,7 +248,7 @@ async fn ids_are_per_stream_and_reused_only_after_cancel() {
         "a canceled id is free again"
     );
 
-    // One that compaction canceled stays taken until the client cancels it too.
+    // The ID of a watch cancelled by compaction stays in use until the client cancels it too.
     client.put("a", "1").await;
     client.put("a", "2").await;
     client.put("a", "3").await;
@@ -289,7 +289,7 @@ async fn a_slow_reader_loses_nothing() {
     let slow = server.client().await;
     let mut stream = slow.watch().await;
     stream.add(pb::WatchCreateRequest { prev_kv: true, ..watch_prefix("k/") }).await;
-    // 64 MiB while nothing is read, far past any socket or window.
+    // Writes 64 MiB while nothing is read, far more than the socket buffers and flow control windows hold.
     let value = vec![b'v'; 32 << 10];
     for at in 0..2048i64 {
         assert_eq!(client.put(format!("k/{}", at % 5), value.clone()).await, at + 2);
@@ -311,7 +311,7 @@ async fn a_slow_reader_loses_nothing() {
 async fn the_end_of_a_watchers_requests_does_not_end_its_watch() {
     let server = Server::start().await;
     let client = server.client().await;
-    // A finished request stream: half-closed, still listening.
+    // The request stream ends, leaving the call half-closed.
     let request =
         pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(watch_key("a"))) };
     let mut service = pb::watch_client::WatchClient::new(client.channel());
@@ -336,7 +336,7 @@ async fn a_running_watch_ends_when_a_compaction_overtakes_it() {
         client.put(format!("k/{}", at % 3), value.clone()).await;
     }
     client.compact(601, true).await.expect("compact");
-    // Whatever it had not been told is gone: either it still gets all of it, or it is told that it cannot.
+    // The undelivered events are now compacted. The watch must either still get them all or be cancelled.
     let mut last = 1;
     loop {
         let answer = stream.next().await;

@@ -1,4 +1,4 @@
-//! A state with something of everything in it, and all that clients can see of it.
+//! Builds a state that uses every feature, and captures what clients can observe of it.
 
 use netsy_api::etcdserverpb as pb;
 use netsy_api::mvccpb::KeyValue;
@@ -7,12 +7,12 @@ use netsy_e2e::ops::{self, op, put, txn, watch_all};
 use netsy_e2e::watch::all_short;
 use std::collections::BTreeMap;
 
-/// Writers at the same time.
+/// The number of concurrent writers.
 const WRITERS: usize = 8;
-/// Writes of each.
+/// The number of writes per writer.
 const WRITES: usize = 60;
 
-/// Adds to the state, and compacts some of it away.
+/// Adds to the state, and compacts part of its history.
 pub async fn write(client: &Client, round: usize) {
     let lease = client.grant(5000 + round as i64, 0).await;
     let writers = (0..WRITERS).map(|writer| {
@@ -54,21 +54,21 @@ pub async fn write(client: &Client, round: usize) {
     }
 }
 
-/// All that clients can see.
+/// Everything that clients can observe.
 #[derive(Debug, PartialEq)]
 pub struct Everything {
     pub revision: i64,
     now: Vec<KeyValue>,
-    /// At some revisions that are readable.
+    /// The keys at a sample of uncompacted revisions.
     then: Vec<(i64, Vec<KeyValue>)>,
     history: Vec<String>,
     hash: (u32, i64),
-    /// Granted time and keys.
+    /// Each lease's granted TTL and keys.
     leases: BTreeMap<i64, (i64, Vec<bytes::Bytes>)>,
     member: (u64, u64),
 }
 
-/// Looks at all of it; leases must have time left, and no more than they were granted.
+/// Reads the whole state. Asserts that each lease's remaining TTL is positive and at most the granted one.
 pub async fn look(client: &Client) -> Everything {
     let all = |revision| pb::RangeRequest { revision, ..ops::range(ops::OPEN, ops::OPEN) };
     let now = client.range(all(0)).await.expect("range");

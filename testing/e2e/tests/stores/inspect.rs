@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// How a cluster is set up that has files of every kind soon.
+/// Settings under which a cluster soon has every kind of object.
 const SETTING: Setting = Setting { prefix: "all", quorum: 0, snapshot_records: 300 };
-/// The first segment takes a number of chunks, and the snapshotter looks once a second.
+/// The first segment needs many chunks, and the snapshotter checks only once a second.
 const WITHIN: Duration = Duration::from_secs(60);
 
 fn kind(key: &str) -> Option<&'static str> {
@@ -28,7 +28,7 @@ fn kinds(store: &FakeStore) -> BTreeSet<&'static str> {
     store.keys().iter().filter_map(|key| kind(key)).collect()
 }
 
-/// The server, and how often it was written to.
+/// Writes until every kind of object exists. Returns the server and the number of rounds.
 async fn filled(store: &FakeStore) -> (Server, usize) {
     let mut server = server(store.dialect(), &store.endpoint(), SETTING);
     server.start_again().await;
@@ -43,7 +43,7 @@ async fn filled(store: &FakeStore) -> (Server, usize) {
     (server, round)
 }
 
-/// Runs it; whether it ended well, and what it printed.
+/// Runs `netsy inspect`. Returns whether it succeeded, and its output.
 fn inspect(server: &Server, env: &[(&str, &str)], args: &[&str]) -> (bool, String) {
     let output = std::process::Command::new(server.program())
         .arg("inspect")
@@ -79,7 +79,7 @@ async fn every_kind_of_object_by_its_url() {
                 assert!(store.object(key).is_none() || (text_ok && json_ok), "{url}: {text}{json}");
                 text_ok && json_ok && !text.is_empty()
             };
-            // What was listed may be cleaned up the next moment, and be the last of its kind until more is written.
+            // A listed object may be garbage-collected at any moment, leaving none of its kind until more is written.
             let start = Instant::now();
             while !store.keys().iter().rev().filter(|key| kind(key) == Some(wanted)).any(shown) {
                 assert!(start.elapsed() < WITHIN, "no {wanted} could be shown");
@@ -107,7 +107,7 @@ async fn files_of_every_version_by_their_paths() {
             let (ok, text) = inspect(&server, &[], args);
             assert!(ok && text.len() > 20, "{args:?}: {text}");
         }
-        // One bit is enough to be told so.
+        // A single flipped bit must be detected.
         let mut bytes = std::fs::read(&path).expect("read");
         let at = bytes.len() / 2;
         bytes[at] ^= 0x40;

@@ -1,6 +1,7 @@
-//! The program with each kind of object store: real S3 servers on loopback (`scripts/tools.sh` installs them) and the
-//! fakes of S3 and Google Cloud Storage, with faults. What is written is killed, its local database wiped, and restored:
-//! every key, revision and lease must be as before.
+//! The binary on each kind of object store: real servers on loopback (installed by `scripts/tools.sh`), and fakes of
+//! S3, Google Cloud Storage and Azure with fault injection.
+//!
+//! After a kill, a wipe of the local database and a restore, every key, revision and lease must be unchanged.
 
 mod backup;
 mod conditions;

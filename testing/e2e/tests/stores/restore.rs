@@ -7,8 +7,8 @@ use netsy_fakestore::real::RealServer;
 use netsy_fakestore::{Calls, Dialect, FakeStore, Fault, FaultKind, Op};
 use std::time::{Duration, Instant};
 
-/// Acknowledged by the bucket alone, with snapshots and clean-up all the time; and as a single node does by default,
-/// restored from the log.
+/// First `quorum` 0 with constant snapshots and garbage collection, then a single node's default quorum with a restore
+/// from the log alone.
 const SETTINGS: [Setting; 2] = [
     Setting { prefix: "team/one", quorum: 0, snapshot_records: 200 },
     Setting { prefix: "two", quorum: -1, snapshot_records: 1_000_000 },
@@ -20,7 +20,7 @@ async fn comes_back(server: &mut Server, setting: Setting) {
         let client = server.client().await;
         write(&client, round).await;
         if setting.snapshot_records < 1_000 {
-            // What follows is restored from a snapshot and the log after it.
+            // The restore then needs a snapshot and the log after it.
             await_snapshot(server).await;
             write(&client, round + 10).await;
         }
@@ -32,7 +32,7 @@ async fn comes_back(server: &mut Server, setting: Setting) {
         assert_eq!(look(&client).await, before, "restore {round}");
         assert_eq!(client.put("next", "v").await, before.revision + 1);
     }
-    // A graceful stop leaves everything to the bucket, too.
+    // After a graceful stop, the bucket has everything too.
     let before = look(&server.client().await).await;
     server.stop().await;
     server.wipe_local_database();
@@ -41,7 +41,7 @@ async fn comes_back(server: &mut Server, setting: Setting) {
     server.stop().await;
 }
 
-/// Until this process has written one.
+/// Waits until this process has written a snapshot.
 async fn await_snapshot(server: &Server) {
     let start = Instant::now();
     while metric(server, "netsy_snapshots_total").await < 1.0 {
@@ -98,7 +98,8 @@ async fn fake_gcs() {
     }
 }
 
-/// The store loses answers, slows down, breaks off and asks to come again, all the time: nothing of that may show.
+/// The store keeps losing responses, stalling, closing connections and returning transient errors. Clients must not
+/// notice.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_with_every_fault() {
     netsy_only!();
@@ -106,7 +107,7 @@ async fn a_store_with_every_fault() {
         let store = FakeStore::start(dialect).await.expect("the fake starts");
         store.set_page_size(7);
         let faults = [
-            // A create whose answer is lost, though it landed.
+            // A create that takes effect but whose response is lost.
             (Op::Put, "*log/*", FaultKind::CloseAfter),
             (Op::Put, "*log/*", FaultKind::StatusAfter(500)),
             (Op::Put, "*", FaultKind::StatusBefore(503)),
@@ -121,7 +122,7 @@ async fn a_store_with_every_fault() {
         ];
         let mut handles = Vec::new();
         for (nth, (op, pattern, kind)) in faults.iter().enumerate() {
-            // Several of each, at different times.
+            // Each fault strikes several times.
             for skip in [5, 40, 90] {
                 let fault = Fault::new(Calls::new(*op, pattern), kind.clone()).skip(skip + 3 * nth as u64).once();
                 handles.push((kind, store.inject(fault)));
@@ -137,7 +138,7 @@ async fn a_store_with_every_fault() {
     }
 }
 
-/// A store that does not do what is needed is refused at the start, with the check that it failed.
+/// A store that lacks a required capability is refused at startup, and the error names the failed check.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unfit_store_is_refused_with_rclone() {
     netsy_only!();

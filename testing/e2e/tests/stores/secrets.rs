@@ -1,4 +1,4 @@
-//! What opens the bucket is in no log.
+//! Bucket credentials never appear in the logs.
 
 use crate::setup::{Setting, server};
 use netsy_e2e::netsy_only;
@@ -13,7 +13,7 @@ async fn no_credential_of_the_bucket_is_logged_at_any_level() {
     netsy_only!();
     let store = FakeStore::start(Dialect::S3).await.expect("the fake starts");
     let mut server = server(Dialect::S3, &store.endpoint(), SETTING);
-    // The store's library logs less than the rest unless it is named.
+    // The `object_store` crate logs less than the others unless the filter names it.
     let log = ("NETSY_LOG", "trace,object_store=trace");
     let more = [("AWS_SECRET_ACCESS_KEY", KEY), ("AWS_SESSION_TOKEN", TOKEN), log];
     server.options_mut().env.extend(more.map(|(name, value)| (name.to_owned(), value.to_owned())));

@@ -1,4 +1,4 @@
-//! A netsy whose bucket is somewhere else.
+//! Starts netsy on a remote object store.
 
 use netsy_e2e::{Options, Server, http};
 use netsy_fakestore::real::{KEY_ID, SECRET};
@@ -7,16 +7,16 @@ use netsy_fakestore::{BUCKET, Dialect, azure};
 const ARGS: &str = "server\n--config={config}\n--node-id=n1\n--data-dir={data}/node\n--bind-client={client}\n\
                     --bind-health={peer}\n--bind-peer=127.0.0.1:0\n--insecure-loopback-only\n";
 
-/// A cluster's.
+/// The cluster settings that tests vary.
 #[derive(Clone, Copy)]
 pub struct Setting {
-    /// Below which all objects are.
+    /// The `key_prefix` of all objects.
     pub prefix: &'static str,
     pub quorum: i32,
     pub snapshot_records: u32,
 }
 
-/// What the program is told of its credentials and nothing more, so that it asks no metadata service.
+/// Static credentials, so that the binary never contacts a metadata service.
 pub fn environment() -> Vec<(String, String)> {
     [
         ("AWS_ACCESS_KEY_ID", KEY_ID),
@@ -30,14 +30,14 @@ pub fn environment() -> Vec<(String, String)> {
     .to_vec()
 }
 
-/// A figure of `/metrics`.
+/// The value of one metric in `/metrics`.
 pub async fn metric(server: &Server, name: &str) -> f64 {
     let answer = http::get(server.address(), "/metrics").await.expect("the metrics");
     let line = answer.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.unwrap_or_else(|| panic!("{name} is not in {answer}")).trim().parse().expect("a number")
 }
 
-/// A server not started yet.
+/// A server that is not started yet.
 pub fn server(dialect: Dialect, endpoint: &str, setting: Setting) -> Server {
     let provider = match dialect {
         Dialect::S3 => "s3",

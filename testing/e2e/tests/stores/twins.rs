@@ -1,4 +1,4 @@
-//! Two processes of one name on one bucket, which an operator may start by mistake.
+//! Two processes with one node ID on one bucket, which an operator may start by mistake.
 
 use crate::setup::{Setting, server};
 use netsy_e2e::ops::put;

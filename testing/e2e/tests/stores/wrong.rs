@@ -1,4 +1,4 @@
-//! What stands in the bucket cannot be used: the node says so, once, names it, and goes on once it is mended.
+//! Unusable objects in the bucket: the node logs one error that names the object, and recovers once it is repaired.
 
 use crate::setup::{Setting, server};
 use netsy_e2e::{Server, logged, netsy_only, ops, served};
@@ -8,7 +8,7 @@ use std::time::Duration;
 const READINESS: &str = "/readyz/storage";
 const SETTING: Setting = Setting { prefix: "wrong", quorum: 0, snapshot_records: 1_000_000 };
 
-/// Until so many more of these calls were made.
+/// Waits until the store has received `more` further calls of this kind.
 async fn called(store: &FakeStore, calls: &Calls, more: u64) {
     let begun = store.calls(calls);
     while store.calls(calls) < begun + more {
@@ -40,7 +40,7 @@ async fn a_bucket_that_cannot_be_restored_from() {
     let name = last.rsplit('/').next().expect("a name");
     let answer = served(&server, 60, READINESS, name).await;
     assert!(answer.contains("[-]storage failed: object storage: "), "{answer}");
-    // Each try reads it twice.
+    // Each attempt reads the chunk twice.
     called(&store, &Calls::new(Op::Get, &last), 4).await;
     assert_eq!(lines(&server, name), 1, "{}", server.log_tail());
     store.put_object(&last, whole);
@@ -69,7 +69,7 @@ async fn small_objects_that_are_no_json() {
     server.client().await.put("a", "1").await;
 }
 
-/// Made anew by a node that has a cluster's data, it would name that node as the only voter.
+/// A manifest recreated by a node with a cluster's data would name that node as the only voter.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_manifest_that_is_gone_is_not_made_anew() {
     netsy_only!();
@@ -103,14 +103,14 @@ async fn a_manifest_that_is_gone_is_not_made_anew() {
     assert_eq!(server.client().await.put("a", "2").await, at + 1);
 }
 
-/// As docs/troubleshooting.md has it done where that object is gone for good.
+/// The procedure in docs/troubleshooting.md for a permanently lost manifest.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_data_makes_the_manifest_anew_from_the_log() {
     netsy_only!();
     let store = FakeStore::start(Dialect::S3).await.expect("the fake starts");
     let mut server = server(Dialect::S3, &store.endpoint(), SETTING);
     let mut at = 0;
-    // Each start is a term of its own.
+    // Each start begins a new term.
     for value in ["1", "2", "3", "4", "5"] {
         server.start_again().await;
         at = server.client().await.put("a", value).await;
@@ -129,7 +129,7 @@ async fn a_node_without_data_makes_the_manifest_anew_from_the_log() {
     let client = server.client().await;
     assert_eq!(client.get("a").await.expect("a").value, "5");
     assert_eq!(client.put("a", "6").await, at + 1);
-    // R1: no term comes twice.
+    // R1: terms are never reused.
     assert!(term() > before, "term {} after {before}", term());
 }
 
@@ -144,12 +144,12 @@ async fn the_log_says_that_storage_is_out_and_that_it_is_back() {
     for op in [Op::Put, Op::Get, Op::List] {
         store.inject(Fault::new(Calls::new(op, "*"), FaultKind::StatusBefore(503)));
     }
-    // Waits for the object log.
+    // This write blocks on its upload.
     let write = tokio::spawn(async move { client.try_put(ops::put("a", "2")).await });
     logged(&server, 60, &["object log", "no response for "]).await;
     store.clear_faults();
     logged(&server, 60, &["object log", "responding again"]).await;
-    // It may have been told that it takes too long.
+    // The write may have timed out.
     let _ = write.await.expect("no panic");
     for text in ["no response for ", "responding again"] {
         let said = server.log_tail().lines().filter(|l| l.contains("object log") && l.contains(text)).count();
