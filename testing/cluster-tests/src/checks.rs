@@ -1,4 +1,4 @@
-//! What a scenario expects between its faults.
+//! Assertions that a scenario makes between its faults.
 
 use crate::record::Shared;
 use anyhow::{Result, bail, ensure};
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// The manifest names these voters and no others.
+/// Waits until the manifest names exactly these voters.
 pub async fn voters(cluster: &Cluster, wanted: &[usize], within: f64) -> Result<()> {
     let start = Instant::now();
     loop {
@@ -24,7 +24,7 @@ pub async fn voters(cluster: &Cluster, wanted: &[usize], within: f64) -> Result<
     }
 }
 
-/// Each of the nodes says something, in its log or at its health port.
+/// Waits until `text` appears in each node's log or in a response from its health port.
 pub async fn says(cluster: &Cluster, nodes: &[usize], place: &str, text: &str, within: f64) -> Result<()> {
     let start = Instant::now();
     for node in nodes {
@@ -43,7 +43,7 @@ pub async fn says(cluster: &Cluster, nodes: &[usize], place: &str, text: &str, w
     Ok(())
 }
 
-/// None of the nodes says something.
+/// Checks that `text` appears in no node's log or health port response.
 pub async fn says_not(cluster: &Cluster, nodes: &[usize], place: &str, text: &str) -> Result<()> {
     for node in nodes {
         let found = read(&cluster.nodes[*node], place).await?;
@@ -62,8 +62,10 @@ async fn read(node: &Server, place: &str) -> Result<String> {
     }
 }
 
-/// A write that is sent from now on is acknowledged. One that was sent before says nothing: a replica gives the Primary's
-/// word on up to four seconds after that one has gone (`CATCH_UP_MAX` in `service/src/forward/relay.rs`).
+/// Waits until a write sent from now on is acknowledged.
+///
+/// An earlier write proves nothing: a replica may relay the Primary's response up to four seconds after the Primary is
+/// gone (`CATCH_UP_MAX` in `service/src/forward/relay.rs`).
 pub async fn serves(shared: &Shared, within: f64) -> Result<String> {
     let (start, from) = (Instant::now(), shared.now());
     while !shared.serves_since(from) {
@@ -73,7 +75,7 @@ pub async fn serves(shared: &Shared, within: f64) -> Result<String> {
     Ok(format!("a write was acknowledged after {:.2?}", start.elapsed()))
 }
 
-/// Nothing that is sent from now on is acknowledged.
+/// Checks that no write sent from now on is acknowledged for this long.
 pub async fn halted(shared: &Shared, seconds: f64) -> Result<()> {
     let from = shared.now();
     tokio::time::sleep(Duration::from_secs_f64(seconds)).await;

@@ -1,4 +1,4 @@
-//! Everybody who uses a cluster while something is done to it: workers, clients that know all nodes, and watchers.
+//! All clients of a run: workers, multi-endpoint ("steady") clients and watchers.
 
 use crate::record::Shared;
 use crate::scenario::Workload;
@@ -13,16 +13,16 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// What the watches may take when nothing is wrong any more.
+/// How long the watches may take to catch up after the faults end.
 const SETTLE_WITHIN: Duration = Duration::from_secs(60);
 
-/// They work until told to stop.
+/// The running clients.
 pub struct Clients {
     shared: Arc<Shared>,
     workers: JoinSet<()>,
     steady: JoinSet<Waits>,
     watchers: JoinSet<Vec<WatchRecord>>,
-    /// Each watcher, and how far it got.
+    /// Each watcher's name and the revision that it has reached.
     reached: Vec<(String, Arc<AtomicI64>)>,
     /// See [`Watcher::run`].
     last: Arc<AtomicI64>,
@@ -30,8 +30,10 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// They begin. A watcher of everything stays at each of the first `homes` nodes; others roam, among them, where none
-    /// stays, two of everything.
+    /// Starts the clients.
+    ///
+    /// Each of the first `homes` nodes gets a fixed watcher of all keys, and the other watchers roam between nodes. If
+    /// `homes` is 0, two roaming watchers cover all keys.
     pub fn start(shared: &Arc<Shared>, workload: &Workload, homes: usize, random: &mut Random) -> Self {
         let mut this = Self {
             shared: Arc::clone(shared),
@@ -63,7 +65,7 @@ impl Clients {
         this
     }
 
-    /// All but the watchers end. What became of the requests of those that know all nodes.
+    /// Stops all clients but the watchers, and returns the statistics of the multi-endpoint clients.
     pub async fn stop(&mut self) -> Result<Waits> {
         self.shared.stop.store(true, Ordering::SeqCst);
         while let Some(ended) = self.workers.join_next().await {
@@ -76,8 +78,10 @@ impl Clients {
         Ok(waits)
     }
 
-    /// The watchers end, once they were told everything up to this revision; `None`: at once. Who was not is in the
-    /// report: a history shows no gap where no watch begins, nor where nothing but notices of progress was to come.
+    /// Stops the watchers once they have reached `head`, or at once with `None`.
+    ///
+    /// A watcher that does not get there is reported here, because the history shows no gap for a watch that never
+    /// started or that missed only progress notifications.
     pub async fn watched(mut self, head: Option<i64>, report: &mut Report) -> Result<Vec<WatchRecord>> {
         let wanted = head.unwrap_or(-1);
         self.last.store(wanted, Ordering::SeqCst);
@@ -95,7 +99,7 @@ impl Clients {
                     report.add(Kind::WatchGap, text);
                 }
             }
-            // Told to give up; which changes did not come is for the check to say.
+            // Makes the watchers give up. The history check reports which events are missing.
             self.last.store(-1, Ordering::SeqCst);
         }
         let mut records = Vec::new();
@@ -113,7 +117,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_watcher_that_is_never_let_in_is_in_the_report() {
-        // Nobody listens there.
+        // Nothing listens on this port.
         let address = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
         let node = NodeView { address, starts: Arc::default() };
         let shared = Shared::new(vec![node]);

@@ -17,7 +17,7 @@ use tonic::transport::Endpoint;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// What the tests trust and show to nodes; read at each connection, as the files may be renewed.
+/// The client's CA and certificate files. They are read for each connection, because they may be renewed.
 static CLIENT: parking_lot::RwLock<Option<Files>> = parking_lot::RwLock::new(None);
 
 /// As `netsy` and etcdctl take them.
@@ -35,7 +35,7 @@ pub struct Files {
 }
 
 impl Files {
-    /// From now on the tests connect with them. An error where they are of no use.
+    /// Uses these files for all later connections. Fails if they are unusable.
     pub fn install(self) -> Result<()> {
         self.load()?;
         *CLIENT.write() = Some(self);

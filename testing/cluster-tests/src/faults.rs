@@ -1,4 +1,4 @@
-//! Makes faults happen.
+//! Injects faults.
 
 use crate::checks;
 use crate::operator;
@@ -15,20 +15,20 @@ use netsy_harness::{Cluster, name};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// A hand-over.
+/// The timeout of a leadership transfer.
 const MOVE_WITHIN: Duration = Duration::from_secs(15);
-/// How long the roles are waited for that a fault is to strike.
+/// How long a fault waits for a node to have the role that it targets.
 const ROLE_WITHIN: Duration = Duration::from_secs(20);
-/// Fills a disk; larger than any `disk_mib`.
+/// The name of the file that fills a disk.
 const FILLER: &str = "filler";
 const FILL_BYTES: usize = 1 << 20;
 
-/// What a run has done so far to its cluster.
+/// The fault injector of one run.
 pub struct Faults {
     random: Random,
     programs: Programs,
     upgrade: Upgrade,
-    /// The nodes of the last fault.
+    /// The nodes that the previous fault targeted.
     last: Vec<usize>,
     fillers: Vec<std::path::PathBuf>,
     /// When `netsy recover` was started.
@@ -36,7 +36,7 @@ pub struct Faults {
 }
 
 impl Faults {
-    /// None yet.
+    /// An injector with no faults in force.
     pub fn new(random: Random, programs: &Programs) -> Self {
         Self {
             random,
@@ -48,7 +48,7 @@ impl Faults {
         }
     }
 
-    /// Makes it happen; says what it was.
+    /// Injects a fault and returns its description.
     pub async fn apply(&mut self, cluster: &mut Cluster, fault: &Fault, shared: &Shared) -> Result<String> {
         let struck = match fault {
             Fault::Kill { node }
@@ -72,13 +72,13 @@ impl Faults {
             _ => Vec::new(),
         };
         if struck.len() > 1 && matches!(fault, Fault::Kill { .. } | Fault::Wipe { .. }) {
-            // All in one moment: between the end of one and the next a Primary may be elected.
+            // Pauses all of them first, or a Primary could be elected between two kills.
             each(&struck, |node| cluster.nodes[node].process.pause())?;
         }
         match fault {
             Fault::Kill { .. } => each(&struck, |node| cluster.nodes[node].process.kill())?,
             Fault::Stop { undone, .. } => {
-                // Together, as when a machine goes down.
+                // Signals all of them first, as when a machine shuts down.
                 each(&struck, |node| cluster.nodes[node].process.terminate())?;
                 for node in &struck {
                     cluster.stop(*node, *undone).await?;
@@ -168,7 +168,7 @@ impl Faults {
         Ok(format!("{fault:?} {}", names.join(" ")))
     }
 
-    /// Puts everything right.
+    /// Ends all faults and starts every stopped node.
     pub fn cure(&mut self, cluster: &mut Cluster) -> Result<()> {
         cluster.net.heal()?;
         cluster.store.heal();
@@ -211,7 +211,7 @@ impl Faults {
         }
     }
 
-    /// Those that are meant.
+    /// Resolves a [`Who`](crate::scenario::Who) selector to node indexes.
     pub async fn nodes(&mut self, cluster: &mut Cluster, who: &str, named: &[Host]) -> Result<Vec<usize>> {
         let mut all = Vec::new();
         for who in who.split('+') {
@@ -248,7 +248,7 @@ impl Faults {
                 let primary = primary(cluster).await?;
                 all.filter(|node| *node != primary && cluster.nodes[*node].process.is_running()).collect()
             }
-            // What is Elector and Primary in one, etcd has only together.
+            // etcd has no separate Elector, so this means its leader.
             "elector" if cluster.kind == ServerKind::Etcd => vec![primary(cluster).await?],
             "elector" => vec![cluster.elector().context("nobody holds the elector lock, or it cannot be read")?],
             who => {
@@ -275,7 +275,8 @@ impl Faults {
             wanted.into_iter().filter(|node| *node != from && cluster.nodes[*node].process.is_running()).collect();
         ensure!(!others.is_empty(), "there is no other node to be Primary");
         let to = others[self.random.below(others.len() as u64) as usize];
-        // A node that started lately may not vote yet: then it is refused. Another one may have been elected meanwhile.
+        // The transfer is refused while a recently started node is not a voter yet. The Primary may also change
+        // meanwhile.
         let (start, mut asked) = (std::time::Instant::now(), from);
         loop {
             match hand_over(cluster, asked, to).await {
@@ -290,7 +291,7 @@ impl Faults {
     }
 }
 
-/// The Primary, once there is one that answers.
+/// Waits until a node reports that it is Primary, and returns it.
 pub async fn primary(cluster: &Cluster) -> Result<usize> {
     let start = std::time::Instant::now();
     loop {
@@ -302,7 +303,7 @@ pub async fn primary(cluster: &Cluster) -> Result<usize> {
     }
 }
 
-/// Asks the Primary to make another node Primary, by etcd's MoveLeader.
+/// Transfers leadership with etcd's MoveLeader.
 pub async fn hand_over(cluster: &Cluster, from: usize, to: usize) -> Result<()> {
     let asked = async {
         let client = crate::connection::connect(cluster.nodes[to].view.address).await?;
@@ -321,7 +322,7 @@ fn each(nodes: &[usize], mut act: impl FnMut(usize) -> Result<()>) -> Result<()>
     nodes.iter().try_for_each(|node| act(*node))
 }
 
-/// Writes until there is no room.
+/// Writes until the disk is full.
 fn fill(path: &std::path::Path) -> Result<std::path::PathBuf> {
     use std::io::Write;
     let mut file = std::fs::OpenOptions::new().create(true).append(true).open(path)?;

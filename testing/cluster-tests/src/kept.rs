@@ -1,4 +1,4 @@
-//! A lease that outlives a run, and its key: whatever happens meanwhile, both are there in the end.
+//! A long lease and its key, which must both survive every fault of a run.
 
 use crate::record::Recorder;
 use anyhow::{Result, bail};
@@ -6,14 +6,14 @@ use netsy_api::etcdserverpb as pb;
 use netsy_harness::ops;
 use netsy_history::{Answer, Outcome, Request};
 
-/// Its id.
+/// The lease ID.
 pub const LEASE: i64 = 77;
 /// Longer than any run.
 const TTL: i64 = 3_600;
-/// What it holds.
+/// The key attached to the lease.
 const KEY: &str = "kept";
 
-/// Makes both.
+/// Grants the lease and attaches the key.
 pub async fn grant(client: &mut Recorder, node: usize) -> Result<()> {
     let put = pb::PutRequest { lease: LEASE, ..ops::put(KEY, "kept") };
     for request in [Request::LeaseGrant { id: LEASE, ttl: TTL }, Request::Put(put)] {
@@ -25,7 +25,7 @@ pub async fn grant(client: &mut Recorder, node: usize) -> Result<()> {
     Ok(())
 }
 
-/// Both are there, by the word of this node.
+/// Checks on `node` that the lease and its key still exist.
 pub async fn check(client: &mut Recorder, node: usize) -> Result<()> {
     match client.ask(node, Request::LeaseTimeToLive { id: LEASE, keys: true }).await {
         Some(Outcome::Done(done)) => match done.answer {

@@ -1,11 +1,13 @@
-//! `load`: the clients of a scenario, and its check, on a cluster that somebody else runs. Who runs it says on standard
-//! input what happens, a line each, and is answered on standard output with a line of JSON (`scripts/day-in-operations`):
+//! `load`: runs a scenario's clients and checks against a cluster that another process manages.
 //!
-//! - `put KEY VALUE`: another client is about to write this. Nobody is answered.
-//! - `started NODE`: the process of this node, a number from 1, is about to begin another life. Nobody is answered.
-//! - `look`: what the clients saw since the last look.
-//! - `end NODE...`: these nodes run, and nothing is wrong any more. The clients end, the nodes are read, and all that was
-//!   done and seen is judged.
+//! The manager (`scripts/day-in-operations`) writes one command per line to standard input. `look` and `end` each print
+//! one line of JSON.
+//!
+//! - `put KEY VALUE`: another client is about to write this.
+//! - `started NODE`: this node, numbered from 1, is about to restart.
+//! - `look`: reports what the clients saw since the last `look`.
+//! - `end NODE...`: these nodes are running and all faults have ended. Stops the clients, reads the nodes and checks
+//!   the history.
 
 use crate::clients::Clients;
 use crate::record::{Recorder, Shared, UNITS_PER_SECOND};
@@ -24,7 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-/// Number of the client that others speak for.
+/// The client number for writes that `put` announces.
 const OTHER_CLIENT: u32 = 2_000;
 
 /// The cluster, and who asks it.
@@ -37,7 +39,7 @@ pub struct LoadArgs {
     files: connection::Files,
 }
 
-/// Until told to end, or nobody is left to tell.
+/// Processes commands until standard input closes.
 pub async fn run(args: LoadArgs) -> Result<()> {
     args.files.install()?;
     let mut nodes = Vec::new();
@@ -47,7 +49,7 @@ pub async fn run(args: LoadArgs) -> Result<()> {
         let address = address.with_context(|| format!("--endpoints: {endpoint} has no address"))?;
         nodes.push(NodeView { address, starts: Arc::default() });
     }
-    // Compactions by the age of what was written are the cluster's own.
+    // The cluster's automatic compaction is the only one.
     let workload = Workload { clients: 12, compactions: false, ..Workload::default() };
     let shared = Shared::new(nodes);
     let mut reader = last_client(&shared);
@@ -78,14 +80,14 @@ pub async fn run(args: LoadArgs) -> Result<()> {
     Ok(())
 }
 
-/// From 0.
+/// Converts a node number, counted from 1, to an index.
 fn number(node: &str, shared: &Shared) -> Result<usize> {
     let number: usize = node.parse().with_context(|| format!("{node:?} is no node's number"))?;
     ensure!((1..=shared.nodes.len()).contains(&number), "there is no node {number}");
     Ok(number - 1)
 }
 
-/// Its outcome is for that client to judge; here it explains a revision.
+/// Another client's put. That client checks its outcome; here it only explains a revision.
 fn of_another(key: &str, value: &str) -> Op {
     let request = Request::Put(ops::put(key, value));
     Op { client: OTHER_CLIENT, node: 1, session: 0, invoked: 0, returned: 0, request, outcome: Outcome::Unknown }

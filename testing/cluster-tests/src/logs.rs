@@ -1,21 +1,21 @@
-//! What the nodes' logs say that they should not.
+//! Scans the nodes' logs for panics, halts, errors and warnings.
 
 use anyhow::{Result, bail};
 use netsy_harness::{Cluster, name};
 use netsy_history::Bump;
 use std::collections::BTreeMap;
 
-/// Kinds of lines shown; a run with more says how many.
+/// How many kinds of line the summary shows. The rest are only counted.
 const KINDS_MAX: usize = 12;
 
-/// What only bugs say. A node that halts may be killed before it has said so in its last line.
+/// Messages that indicate a bug. A halting node may be killed before its last line, so its log event counts too.
 const BUGS: [&str; 5] = ["panicked at", "halted: ", "event=halted", "committed_entries_lost", "fatal runtime error"];
 
 fn bug_in(text: &str) -> Option<&str> {
     text.lines().find(|line| BUGS.iter().any(|said| line.contains(said)))
 }
 
-/// Panics and halts are bugs whatever was done to the nodes.
+/// Fails on a panic or a halt, which no fault justifies.
 pub fn no_panic(cluster: &Cluster) -> Result<()> {
     for (number, node) in cluster.nodes.iter().enumerate() {
         let text = text(node.process.log());
@@ -37,7 +37,7 @@ pub fn revision_bump(cluster: &Cluster) -> Option<Bump> {
     lines.filter_map(parse).max_by_key(|bump| bump.to)
 }
 
-/// Lines of errors and warnings, by kind, each with how often it is there.
+/// Summarizes the errors and warnings by kind, with counts.
 pub fn troubles(cluster: &Cluster) -> String {
     let mut kinds: BTreeMap<String, usize> = BTreeMap::new();
     for node in &cluster.nodes {
@@ -48,7 +48,7 @@ pub fn troubles(cluster: &Cluster) -> String {
         }
     }
     let mut kinds: Vec<(String, usize)> = kinds.into_iter().collect();
-    // Errors before warnings, those that are there most often first.
+    // Errors before warnings, then the most frequent first.
     kinds.sort_by_key(|(kind, count)| (!kind.starts_with("ERROR"), std::cmp::Reverse(*count)));
     let more = kinds.len().saturating_sub(KINDS_MAX);
     let mut lines: String =
@@ -59,7 +59,7 @@ pub fn troubles(cluster: &Cluster) -> String {
     lines
 }
 
-/// Level and text of an error or a warning, without what differs from one to the next.
+/// The level and text of an error or a warning, with its numbers masked.
 fn kind_of(line: &str) -> Option<String> {
     let at = ["ERROR", "WARN"].iter().filter_map(|level| line.find(level)).min()?;
     let mut kind: String = line[at..].chars().take(160).collect();

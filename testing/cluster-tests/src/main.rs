@@ -1,10 +1,11 @@
-//! netsy-cluster-tests: starts clusters of real processes, breaks things while clients write, read and watch through all
-//! nodes, and checks the whole history (crate `netsy-history`).
+//! Runs fault scenarios on clusters of real processes.
 //!
-//! A scenario is a file in `scenarios/`. The same ones run against a real etcd (`--server etcd`), which is how the
-//! harness and the checks were checked.
+//! Clients write, read and watch through all nodes during the faults, and `netsy-history` checks the whole history.
 //!
-//! Start reading at [`run::run`]; [`net`] says how the network is cut.
+//! A scenario is a file in `scenarios/`. Scenarios also run against real etcd (`--server etcd`), which validates the
+//! harness and the checks.
+//!
+//! Start reading at [`run::run`]; [`net`] explains how the network is partitioned.
 
 mod bench;
 mod checks;
@@ -124,10 +125,10 @@ struct RunArgs {
     limit: u64,
 }
 
-/// How the process of one run of several ends that was skipped.
+/// The exit code of a child process whose run was skipped.
 const SKIPPED: u8 = 77;
 
-/// What a run came to, for counting.
+/// The outcome of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ran {
     Good,
@@ -176,18 +177,18 @@ fn list(common: &Common) -> Result<()> {
         lines += &format!("{name}{}\n    {}\n", if scenario.ci { " (ci)" } else { "" }, scenario.about);
     }
     match std::io::stdout().write_all(lines.as_bytes()) {
-        // Whoever reads it has seen enough.
+        // A closed pipe is not an error.
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
         written => written.context("write the list"),
     }
 }
 
-/// Begins what a run found to be bad.
+/// The line that precedes a run's failures.
 const BAD: &str = "    BAD:";
-/// So many lines of it are said again at the end of several runs.
+/// How many lines of each failure the final summary repeats.
 const BAD_LINES: usize = 4;
 
-/// One run is done here; several by processes of their own, so that each has a network and a time limit of its own.
+/// A single run executes in this process. Several each get a child process, with its own network and time limit.
 fn run_all(args: &RunArgs) -> Result<Ran> {
     let known = names(&args.common.scenarios)?;
     let mut wanted = Vec::new();
@@ -220,20 +221,20 @@ fn run_all(args: &RunArgs) -> Result<Ran> {
             Ran::Bad => bad.push(format!("{name} --seed {seed}{why}")),
         }
     }
-    // In the form of cargo's test runner, so that the test command counts each run.
+    // Uses the format of cargo's test runner, so that the test script counts each run.
     let word = if bad.is_empty() { "ok" } else { "FAILED" };
     println!("test result: {word}. {good} passed; {} failed; {skipped} skipped", bad.len());
     if bad.is_empty() {
         return Ok(Ran::Good);
     }
-    // Once more at the end, where one looks first.
+    // Repeats the failures at the end, where readers look first.
     for what in bad {
         println!("went wrong: {what}");
     }
     Ok(Ran::Bad)
 }
 
-/// The same program again for one run, and what it found to be bad. The limit is a little longer than its own.
+/// Executes one run in a child process, and returns its outcome and failure. Kills it 30 s after its own time limit.
 fn run_apart(name: &str, seed: u64, args: &RunArgs) -> Result<(Ran, String)> {
     let mut command = std::process::Command::new(std::env::current_exe()?);
     command.args(["run", name, "--apart", "--seed", &seed.to_string(), "--limit", &args.limit.to_string()]);
@@ -277,7 +278,7 @@ fn run_apart(name: &str, seed: u64, args: &RunArgs) -> Result<(Ran, String)> {
     Ok((ran, why))
 }
 
-/// Prints what a run prints, and gives back the first lines that say what is bad.
+/// Echoes a run's output, and returns the first lines of its failure.
 fn pass_on(said: impl BufRead) -> std::io::Result<String> {
     let (mut why, mut lines) = (String::new(), 0);
     for line in said.lines() {
@@ -352,7 +353,7 @@ impl Machine {
         }
     }
 
-    /// By default netsy is beside this program, where cargo puts both.
+    /// By default netsy is next to this binary, where cargo puts both.
     fn programs(&self) -> Result<Programs> {
         let netsy = match &self.netsy {
             Some(path) => path.clone(),

@@ -1,4 +1,4 @@
-//! What an operator does with the netsy program.
+//! Operator commands of the netsy binary.
 
 use anyhow::{Context, Result, bail};
 use netsy_harness::{Cluster, name};
@@ -6,16 +6,16 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::process::Command;
 
-/// A command that waits for the cluster says itself when it gives up; this is for one that does not.
+/// A backstop for a command that hangs. Those that wait for the cluster have their own timeouts.
 const COMMAND_WITHIN: Duration = Duration::from_secs(90);
 
-/// R12: gives the databases of these nodes up. The command is asked what it would do, and then told to do that.
+/// R12: declares these nodes' databases lost. Gets the plan from `netsy recover`, then confirms it.
 pub async fn recover(cluster: &Cluster, netsy: &Path, at: usize, lost: &[usize]) -> Result<()> {
     let lost: Vec<String> = lost.iter().map(|node| name(*node)).collect();
     let endpoint = cluster.nodes[at].view.address.to_string();
     let ask = ["recover", "--lost", &lost.join(","), "--endpoints", &endpoint].map(str::to_owned);
     let explained = run(netsy, &ask).await?;
-    // Its last line is the command that does it.
+    // The plan's last line is the command that confirms it.
     let command = explained.trim_end().lines().last().unwrap_or_default();
     let Some(args) = command.trim().strip_prefix("netsy ").filter(|args| args.contains("--confirm")) else {
         bail!("netsy recover does not say how it is confirmed: {explained}");

@@ -1,4 +1,4 @@
-//! Every operation of every client, as it was sent and answered.
+//! Records every client operation with its times and outcome.
 
 use crate::connection::connect;
 use netsy_harness::Client;
@@ -12,10 +12,10 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tonic::Status;
 
-/// Units of all times.
+/// All times are in microseconds.
 pub const UNITS_PER_SECOND: u64 = 1_000_000;
 
-/// Between two looks whether clients still rest.
+/// How often paused clients check whether to resume.
 const REST: Duration = Duration::from_millis(50);
 
 /// What all clients of a run share.
@@ -24,24 +24,24 @@ pub struct Shared {
     /// The nodes.
     pub nodes: Vec<NodeView>,
     ops: Mutex<Vec<Op>>,
-    /// Numbers for values and leases.
+    /// The source of unique numbers for values and leases.
     pub number: AtomicU64,
-    /// The newest revision told to anybody.
+    /// The highest revision that any client has observed.
     pub revision: AtomicI64,
     /// Successful writes so far.
     pub acknowledged: AtomicU64,
-    /// When the last sent of those was sent.
+    /// The latest send time of any acknowledged write.
     acknowledged_sent: AtomicU64,
-    /// Set to end all clients between two operations.
+    /// Set to stop all clients between two operations.
     pub stop: AtomicBool,
-    /// Set to have them wait between two operations.
+    /// Set to pause all clients between two operations.
     pub rest: AtomicBool,
-    /// What requests of unknown outcome were told, and how often.
+    /// The errors of requests with an unknown outcome, with counts.
     unknown: Mutex<BTreeMap<String, u64>>,
 }
 
 impl Shared {
-    /// Of a run that begins now.
+    /// The state of a run that starts now.
     pub fn new(nodes: Vec<NodeView>) -> Arc<Self> {
         Arc::new(Self {
             start: Instant::now(),
@@ -57,45 +57,45 @@ impl Shared {
         })
     }
 
-    /// The run's time.
+    /// The time since the run started.
     pub fn now(&self) -> u64 {
         self.start.elapsed().as_micros() as u64
     }
 
-    /// All operations so far.
+    /// Takes all operations recorded so far.
     pub fn take(&self) -> Vec<Op> {
         std::mem::take(&mut self.ops.lock())
     }
 
-    /// A write that was sent then is acknowledged.
+    /// Notes the acknowledgment of a write that was sent at `sent`.
     pub fn acknowledge(&self, sent: u64) {
         self.acknowledged.fetch_add(1, Ordering::SeqCst);
         self.acknowledged_sent.fetch_max(sent, Ordering::SeqCst);
     }
 
-    /// Whether a write is acknowledged that was sent then or later.
+    /// Whether a write sent at or after `at` has been acknowledged.
     pub fn serves_since(&self, at: u64) -> bool {
         self.acknowledged_sent.load(Ordering::SeqCst) >= at
     }
 
-    /// Another one, of a client that makes its own.
+    /// Records an operation.
     pub fn add(&self, op: Op) {
         self.ops.lock().push(op);
     }
 
-    /// Those that were answered at that time or later.
+    /// The operations that returned at or after `at`.
     pub fn returned_since(&self, at: u64) -> Vec<Op> {
         self.ops.lock().iter().filter(|op| op.returned >= at).cloned().collect()
     }
 
-    /// What requests of unknown outcome were told since this was asked last, those that were told most first.
+    /// Takes the errors of requests with an unknown outcome, most frequent first.
     pub fn told_unknown(&self) -> Vec<(String, u64)> {
         let mut told: Vec<(String, u64)> = std::mem::take(&mut *self.unknown.lock()).into_iter().collect();
         told.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
         told
     }
 
-    /// A number never given before.
+    /// A number that is unique in the run.
     pub fn next(&self) -> u64 {
         self.number.fetch_add(1, Ordering::SeqCst)
     }
@@ -107,7 +107,7 @@ impl Shared {
 
 /// One client with a connection to each node.
 pub struct Recorder {
-    /// The run.
+    /// The run's shared state.
     pub shared: Arc<Shared>,
     number: u32,
     connections: Vec<Option<Client>>,
@@ -115,18 +115,18 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Not connected yet.
+    /// A client that connects on first use.
     pub fn new(shared: Arc<Shared>, number: u32, timeout: Duration) -> Self {
         let connections = vec![None; shared.nodes.len()];
         Self { shared, number, connections, timeout }
     }
 
-    /// Should this client end?
+    /// Whether this client must stop.
     pub fn stopped(&self) -> bool {
         self.shared.stopped()
     }
 
-    /// Waits while clients are to rest; false: this client is to end.
+    /// Waits while clients are paused. Returns false if this client must stop.
     pub async fn goes_on(&self) -> bool {
         while self.shared.rest.load(Ordering::SeqCst) && !self.stopped() {
             tokio::time::sleep(REST).await;
@@ -141,7 +141,7 @@ impl Recorder {
         self.connections[node].clone()
     }
 
-    /// Asks a node. `None`: it was not sent, as there is no connection, or none any more.
+    /// Sends a request to a node and records it. Returns `None` if it was not sent, for lack of a connection.
     pub async fn ask(&mut self, node: usize, request: Request) -> Option<Outcome> {
         let client = self.connection(node).await?;
         let life = &self.shared.nodes[node].starts;
@@ -161,7 +161,8 @@ impl Recorder {
             self.connections[node] = None;
             *self.shared.unknown.lock().entry(told).or_default() += 1;
         }
-        // An answer around a restart is of either life: of one of its own, as far as its node's order goes.
+        // A response that overlaps a restart may come from either process, so it gets a session of its own and is
+        // exempt from the per-node ordering check.
         let session = if life_before == life_after { life_before } else { (1 << 32) + self.shared.next() };
         let op = Op { client: self.number, node: node as u32 + 1, session, invoked, returned, request, outcome };
         if let Some(done) = op.done() {
@@ -176,12 +177,13 @@ impl Recorder {
     }
 }
 
-/// Whether the request surely never reached a server's handler: there was no connection, or the server closed it
-/// gracefully before (a stream that its GOAWAY does not cover, or refuses). Clients may send it again elsewhere.
+/// Whether the request certainly never reached a server's handler, so that it may be retried elsewhere.
+///
+/// Either there was no connection, or the server refused the stream or excluded it from a graceful GOAWAY.
 pub fn was_not_sent(status: &Status) -> bool {
     let (mut cause, mut connected) = (std::error::Error::source(status), false);
     while let Some(error) = cause {
-        // Of the connector, when it has taken too long; one of a connection comes by way of hyper.
+        // A bare timeout comes from the connector. One on an established connection is wrapped in a hyper error.
         let too_late = |error: &std::io::Error| error.kind() == std::io::ErrorKind::TimedOut;
         if !connected && error.downcast_ref().is_some_and(too_late) {
             return true;
@@ -203,7 +205,7 @@ pub fn was_not_sent(status: &Status) -> bool {
 }
 
 fn told(status: &Status) -> String {
-    // A node's own word has no cause here.
+    // A status that the node sent has no source error.
     match std::error::Error::source(status) {
         Some(_) => format!("connection lost: {}", status.message()),
         None => format!("{:?}: {}", status.code(), status.message()),

@@ -1,4 +1,4 @@
-//! One run of one scenario: start, load, faults, cure, last reads, judgement.
+//! One run of a scenario: start, load, faults, repair, final reads and checks.
 
 use crate::clients::Clients;
 use crate::connection::connect;
@@ -24,45 +24,45 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// What the last reads may take when nothing is wrong any more.
+/// How long the final reads may take after the faults end.
 const SETTLE_WITHIN: Duration = Duration::from_secs(60);
-/// The longest lease of the workload, and what a new Primary may add.
+/// Covers the workload's longest lease and the extension that a new Primary may add.
 const LEASES_END_WITHIN: Duration = Duration::from_secs(30);
-/// A single call of these.
+/// The timeout of each of the last client's calls.
 const CALL_WITHIN: Duration = Duration::from_secs(10);
-/// Number of the client that makes the first writes and the last reads.
+/// The number of the client that makes the first writes and the final reads.
 const LAST_CLIENT: u32 = 1_000;
 
 /// How to run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The program.
+    /// The server under test.
     pub kind: ServerKind,
-    /// Where the programs are.
+    /// The paths of the binaries.
     pub programs: Programs,
-    /// What this process could get for itself.
+    /// The network isolation that this process obtained.
     pub isolation: Isolation,
-    /// Where data goes.
+    /// The directory for the cluster's data.
     pub data_root: PathBuf,
-    /// Of all chance.
+    /// The seed of all random choices.
     pub seed: u64,
-    /// Fewer or more nodes than the scenario says.
+    /// Overrides the scenario's number of nodes.
     pub nodes: Option<usize>,
-    /// Keep all files also when nothing is wrong.
+    /// Keeps all files even if the run passes.
     pub keep: bool,
 }
 
-/// What a run came to.
+/// The outcome of a run.
 pub enum Verdict {
-    /// As it should, with a line of figures.
+    /// Passed, with a line of statistics.
     Good(String),
-    /// It makes no sense here, and why.
+    /// Not applicable here, with the reason.
     Skipped(String),
-    /// Not as it should; where the files are.
+    /// Failed, with the report and the directory of the kept files.
     Bad(String, PathBuf),
 }
 
-/// Runs it.
+/// Runs a scenario and checks its history.
 pub async fn run(scenario: &Scenario, plan: &Plan) -> Result<Verdict> {
     let mut scenario = scenario.clone();
     if scenario.nodes_fixed && plan.nodes.is_some_and(|nodes| nodes != scenario.nodes) {
@@ -145,7 +145,7 @@ async fn attempt(scenario: &Scenario, plan: &Plan, cluster: &mut Cluster) -> Res
 
     let mut report = Report::default();
     let (head, states, records) = if scenario.expect.halts {
-        // What is not known to anybody any more is not there to be read: the watchers' own word is the log.
+        // A halted cluster cannot be read, so the log is whatever the watchers received.
         (0, Vec::new(), clients.watched(None, &mut report).await?)
     } else {
         let all: Vec<usize> = (0..cluster.nodes.len()).collect();
@@ -200,12 +200,12 @@ async fn attempt(scenario: &Scenario, plan: &Plan, cluster: &mut Cluster) -> Res
     Ok((report, figures))
 }
 
-/// What requests of unknown outcome were told, a line each.
+/// The errors of requests with an unknown outcome, one per line.
 fn unknown_texts(shared: &Shared) -> String {
     shared.told_unknown().iter().map(|(told, count)| format!("\n        {count} unknown: {told}")).collect()
 }
 
-/// The longest time between two of these, and when it began.
+/// The longest gap between two of these times, and when it began.
 pub fn longest_pause(mut times: Vec<u64>) -> Option<(u64, u64)> {
     times.sort_unstable();
     times.windows(2).map(|two| (two[1] - two[0], two[0])).max()
@@ -223,7 +223,7 @@ fn pause_of_writes(ops: &[netsy_history::Op]) -> String {
     }
 }
 
-/// The faults of the scenario, then those by chance.
+/// Injects the scripted faults, then the random ones.
 async fn break_things(
     scenario: &Scenario,
     cluster: &mut Cluster,
@@ -265,7 +265,7 @@ async fn apply(cluster: &mut Cluster, faults: &mut Faults, fault: &Fault, shared
     Ok(())
 }
 
-/// Waits until every node takes a write.
+/// Waits until every node accepts a write.
 async fn serve_again(cluster: &Cluster, shared: &Arc<Shared>, limit: Duration) -> Result<()> {
     let mut recorder = Recorder::new(Arc::clone(shared), LAST_CLIENT + 1, Duration::from_secs(5));
     let start = Instant::now();
@@ -282,12 +282,12 @@ async fn serve_again(cluster: &Cluster, shared: &Arc<Shared>, limit: Duration) -
     Ok(())
 }
 
-/// Makes the first writes and the last reads.
+/// The client that makes the first writes and the final reads.
 pub fn last_client(shared: &Arc<Shared>) -> Recorder {
     Recorder::new(Arc::clone(shared), LAST_CLIENT, CALL_WITHIN)
 }
 
-/// When all other clients have ended: the last revision, and what these nodes say of everything up to it.
+/// After all other clients have stopped, returns the final revision and these nodes' state digests at it.
 pub async fn last_look(reader: &mut Recorder, nodes: &[usize]) -> Result<(i64, Vec<NodeState>)> {
     let (first, last) = nodes.first().zip(nodes.last()).context("no node runs")?;
     leases_end(reader.shared.nodes[*first].address).await?;
@@ -297,7 +297,7 @@ pub async fn last_look(reader: &mut Recorder, nodes: &[usize]) -> Result<(i64, V
     Ok((head, states))
 }
 
-/// Nobody renews them any more: soon there are none.
+/// Waits for the workload's leases to expire, now that no client renews them.
 async fn leases_end(address: SocketAddr) -> Result<()> {
     let client = connect(address).await?;
     let start = Instant::now();
@@ -312,7 +312,7 @@ async fn leases_end(address: SocketAddr) -> Result<()> {
     }
 }
 
-/// The last revision of the run.
+/// Writes the last revision of the run and returns it.
 async fn final_write(reader: &mut Recorder, node: usize) -> Result<i64> {
     let put = Request::Put(ops::put("end", "end"));
     match reader.ask(node, put).await {
@@ -321,7 +321,7 @@ async fn final_write(reader: &mut Recorder, node: usize) -> Result<i64> {
     }
 }
 
-/// Both kinds of reads of everything at each of the nodes, and a digest of each, of one compaction.
+/// Reads all keys from each node, linearizably and serializably. Returns their digests at the same compaction.
 async fn last_reads(reader: &mut Recorder, nodes: &[usize], head: i64) -> Result<Vec<NodeState>> {
     for node in nodes.iter().copied() {
         for serializable in [false, true] {
@@ -342,7 +342,7 @@ async fn last_reads(reader: &mut Recorder, nodes: &[usize], head: i64) -> Result
     }
 }
 
-/// Whether each is held against the others: a compaction may be on its way from one node to the next.
+/// Whether all digests can be compared. A compaction may not have reached every node yet.
 fn comparable(states: &[NodeState]) -> bool {
     states.windows(2).all(|two| two[0].at == two[1].at)
 }
@@ -352,7 +352,7 @@ async fn digests(reader: &Recorder, nodes: &[usize], head: i64) -> Result<Vec<No
     for node in nodes.iter().copied() {
         let client = connect(reader.shared.nodes[node].address).await?;
         let start = Instant::now();
-        // Past compactions of it, and until a node that lags behind has it.
+        // Retries during compactions, and until a lagging node has the revision.
         let hash = loop {
             let asked = client.maintenance().hash_kv(HashKvRequest { revision: head }).await;
             match asked {
@@ -372,7 +372,7 @@ async fn digests(reader: &Recorder, nodes: &[usize], head: i64) -> Result<Vec<No
     Ok(states)
 }
 
-/// All nodes stop and lose their disks; one starts from the bucket and must have everything.
+/// Stops and wipes all nodes, then checks that one node restores everything from the bucket.
 async fn restored_from_the_bucket(cluster: &mut Cluster, reader: &mut Recorder, head: i64) -> Result<()> {
     for node in &mut cluster.nodes {
         node.process.terminate()?;
@@ -389,7 +389,7 @@ async fn restored_from_the_bucket(cluster: &mut Cluster, reader: &mut Recorder, 
     }
 }
 
-/// All that was done and seen; what contradicts itself goes into the report.
+/// Builds the history. Watchers that contradict each other are reported.
 pub fn assemble(
     shared: &Shared,
     mut records: Vec<WatchRecord>,
@@ -400,7 +400,7 @@ pub fn assemble(
 ) -> History {
     let mut parts: Vec<(String, Vec<Step>)> = Vec::new();
     for record in &mut records {
-        // An earlier life of a watcher ended at a compaction.
+        // A record that ended with a compaction need not reach the head.
         let ended = record.sessions.last().and_then(|session| session.messages.last());
         if head > 0 && !matches!(ended.map(|message| &message.told), Some(Told::Cancelled { .. })) {
             record.whole_to = Some(head);
@@ -414,8 +414,8 @@ pub fn assemble(
         }
     }
     let mut log = Log::merge(parts.iter().map(|(name, steps)| (name.as_str(), &steps[..])), report);
-    // A grant of unknown outcome may have come late: what its end deletes after the last write not everybody was told.
-    // The last write itself is judged like any other.
+    // A grant of unknown outcome may take effect late, and watchers may miss what its expiry deletes after the last
+    // write. The last write itself is checked like any other.
     let known = log.head().max(head);
     let mut ops = shared.take();
     let after = |op: &netsy_history::Op| op.done().is_some_and(|done| done.revision > known);
@@ -433,7 +433,7 @@ pub fn assemble(
     History { ops, watches: records, log, states, rules }
 }
 
-/// All that was done and seen, to look into what is wrong.
+/// Writes the whole history to a file, for debugging.
 fn dump(history: &History, to: &Path) -> Result<()> {
     use std::io::Write;
     let mut file = std::io::BufWriter::new(std::fs::File::create(to)?);

@@ -5,19 +5,19 @@ pub use netsy_harness::{Kind as ServerKind, StoreKind};
 use serde::Deserialize;
 use std::path::Path;
 
-/// All of a file.
+/// The contents of a scenario file.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
-    /// What it is for, in a sentence.
+    /// A one-sentence description.
     pub about: String,
-    /// How many nodes.
+    /// The number of nodes.
     #[serde(default = "three")]
     pub nodes: usize,
-    /// What happens, or what comes of it, is about so many: with another number it is skipped.
+    /// The scenario depends on its number of nodes, and is skipped with any other.
     #[serde(default)]
     pub nodes_fixed: bool,
-    /// Those that run from the beginning; the others have a place and are started by a fault.
+    /// The nodes that start at the beginning. The others are configured, and a fault starts them.
     #[serde(default = "all")]
     pub starts: Who,
     /// The binary that the nodes start with.
@@ -26,40 +26,40 @@ pub struct Scenario {
     /// The object store.
     #[serde(default)]
     pub store: StoreKind,
-    /// Milliseconds that each call of the object store takes longer.
+    /// Milliseconds added to each object store request.
     #[serde(default)]
     pub store_latency_ms: u64,
-    /// Put over the cluster's configuration file.
+    /// Overrides for the cluster's configuration file.
     #[serde(default)]
     pub config: serde_json::Value,
-    /// Part of the short set.
+    /// Whether the scenario is in the short set, `ci`.
     #[serde(default)]
     pub ci: bool,
-    /// Nodes and clients speak over mutual TLS.
+    /// Whether nodes and clients use mutual TLS.
     #[serde(default)]
     pub tls: bool,
-    /// Each node's data is on a disk of its own of so many MiB.
+    /// Gives each node its own disk of this many MiB.
     pub disk_mib: Option<u64>,
-    /// How long the clients work at least, seconds.
+    /// The minimum duration of the load, in seconds.
     pub seconds: f64,
     /// What the clients do.
     #[serde(default)]
     pub workload: Workload,
-    /// In this order, at these times.
+    /// The scripted faults, in time order.
     #[serde(default)]
     pub faults: Vec<Step>,
-    /// All faults so many times.
+    /// How many times the scripted faults run.
     #[serde(default = "one")]
     pub rounds: u32,
-    /// From one round to the next, seconds.
+    /// Seconds from the start of one round to the next.
     #[serde(default)]
     pub round_seconds: f64,
-    /// Faults drawn by the seed.
+    /// Random faults, drawn from the seed.
     pub random: Option<Random>,
-    /// What is expected beside a right history.
+    /// Expectations beyond a correct history.
     #[serde(default)]
     pub expect: Expect,
-    /// Programs that this makes sense for; none: all.
+    /// The servers that the scenario applies to. Empty means all.
     #[serde(default)]
     pub only: Vec<ServerKind>,
 }
@@ -93,23 +93,23 @@ pub enum Build {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Workload {
-    /// Each asks any node, one thing after the other.
+    /// Workers, each of which sends one request at a time to a random node.
     pub clients: usize,
-    /// Between two things, milliseconds.
+    /// The mean pause between a worker's requests, in milliseconds.
     pub pause_ms: u64,
-    /// Keys that all of them use.
+    /// The number of keys that the workers share.
     pub keys: u64,
-    /// Longest wait for an answer, milliseconds.
+    /// A worker's request timeout, in milliseconds.
     pub timeout_ms: u64,
-    /// Watchers that change nodes, beside one for each node.
+    /// Watchers that roam between nodes, in addition to one per node.
     pub watchers: usize,
-    /// Clients that know all nodes and work without pause, whose waits are measured.
+    /// Multi-endpoint clients that send requests continuously and measure their latency.
     pub steady: usize,
-    /// Granting, renewing, revoking, letting expire.
+    /// Whether workers grant, renew and revoke leases, and let them expire.
     pub leases: bool,
-    /// Now and then.
+    /// Whether workers occasionally compact.
     pub compactions: bool,
-    /// Sizes of values, bytes: nearly all small, now and then so large.
+    /// The largest value in bytes. Nearly all values are small.
     pub large_value: u64,
 }
 
@@ -129,7 +129,7 @@ impl Default for Workload {
     }
 }
 
-/// A fault at a time.
+/// A fault and its time.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Step {
     /// Seconds after the round's start.
@@ -139,39 +139,43 @@ pub struct Step {
     pub fault: Fault,
 }
 
-/// Faults by chance, each cured before the next.
+/// Random faults, each of which ends before the next.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Random {
-    /// How many.
+    /// The number of faults.
     pub count: u32,
-    /// Seconds between a cure and the next fault: from, to.
+    /// The range of seconds between the end of a fault and the next one.
     pub gap: [f64; 2],
-    /// Seconds until the cure: from, to.
+    /// The range of seconds that a fault lasts.
     pub lasts: [f64; 2],
-    /// What may happen.
+    /// The faults to draw from.
     pub of: Vec<Fault>,
 }
 
-/// Which nodes: `n1`.. by number; `primary`; `elector`; `replica` (one that is not Primary), `replicas` (all that
-/// are not); `any`; `last` (those of the
-/// fault before); `rest` (those that the fault does not name otherwise); `all`; `none`; `stopped`; several with `+` between them.
-/// Beside nodes, for cuts: `store`, `clients`.
+/// Selects nodes. Several selectors can be joined with `+`.
+///
+/// - `n1`, `n2`, …, `primary`, `elector`, `all`, `none`, `stopped`.
+/// - `any`: one running node.
+/// - `replica`, `replicas`: one or all of the running nodes that are not Primary.
+/// - `last`: the nodes of the previous fault.
+/// - `rest`: the nodes that the fault does not otherwise name.
+/// - `store`, `clients`: only in a cut, and on their own.
 pub type Who = String;
 
-/// What goes wrong, or is put right.
+/// A fault, a repair or an assertion.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(tag = "do", rename_all = "snake_case")]
 pub enum Fault {
     /// SIGKILL.
     Kill { node: Who },
-    /// SIGTERM, and wait for the end; with `undone`, it may say that something was left undone.
+    /// Sends SIGTERM and waits for the exit. With `undone`, the node may report an incomplete shutdown.
     Stop {
         node: Who,
         #[serde(default)]
         undone: bool,
     },
-    /// Start again.
+    /// Starts the nodes that are not running.
     Start { node: Who },
     /// One node at a time: stop it if it runs, start it on this build, and wait until it serves.
     Roll {
@@ -189,65 +193,65 @@ pub enum Fault {
     Pause { node: Who },
     /// SIGCONT.
     Resume { node: Who },
-    /// SIGKILL, and its data is gone.
+    /// Sends SIGKILL and deletes the node's data.
     Wipe { node: Who },
-    /// What the first send to the second is lost; with `both`, the other way too.
+    /// Drops packets from `from` to `to`; with `both`, in both directions.
     Cut {
         from: Who,
         to: Who,
         #[serde(default)]
         both: bool,
     },
-    /// A node hears nobody and nobody hears it; with `clients`, they neither.
+    /// Partitions nodes from the other nodes and the store; with `clients`, from the clients too.
     Isolate {
         node: Who,
         #[serde(default)]
         clients: bool,
     },
-    /// The network is whole.
+    /// Ends all partitions.
     Heal,
-    /// A node's disk has no byte left (needs `disk_mib`).
+    /// Fills a node's disk (needs `disk_mib`).
     DiskFull { node: Who },
-    /// It has room again.
+    /// Frees the space on all filled disks.
     DiskFree { node: Who },
-    /// A node's fsyncs take so much longer.
+    /// Adds this latency to a node's fsyncs.
     DiskSlow { node: Who, ms: u64 },
-    /// A node's wall clock is so far ahead.
+    /// Sets a node's wall clock this far ahead.
     Clock { node: Who, seconds: f64 },
     /// The object store refuses connections.
     StoreDown,
-    /// It takes requests and answers nothing.
+    /// The object store accepts requests but never responds.
     StoreHangs,
-    /// Every call takes so much longer.
+    /// Adds this latency to every object store request.
     StoreSlow { ms: u64 },
-    /// So many of 100 calls are answered with an error, half of them after they were done.
+    /// This percentage of object store requests fails, half of them after taking effect.
     StoreFails { percent: u64 },
     /// The object store accepts one write a second per object, as Google Cloud Storage does.
     StoreThrottles,
-    /// The object store is well.
+    /// Ends all object store faults.
     StoreOk,
-    /// Clients do nothing new until told to work.
+    /// Pauses the clients until `work`.
     Rest,
-    /// They go on.
+    /// Resumes the clients.
     Work,
-    /// An operator gives databases up (R12): `netsy recover`, asked at one node, and confirmed.
+    /// Runs and confirms `netsy recover` on `node`, declaring the databases of `lost` lost (R12).
     Recover { node: Who, lost: Who },
-    /// Ask the Primary to hand over (etcd's MoveLeader); with `apart`, only where it is the Elector, too.
+    /// Transfers leadership with etcd's MoveLeader; with `apart`, only if the Primary is also the Elector.
     MovePrimary {
         #[serde(default)]
         apart: bool,
-        /// To this node, which may be Primary already; by default to any other.
+        /// The target, which may already be Primary. By default, any other node.
         #[serde(default)]
         to: Option<Who>,
     },
-    /// No fault: the manifest's voters are these nodes, and no others, at the latest after so many seconds.
+    /// Asserts that the manifest's voters are exactly these nodes within this many seconds.
     Voters { node: Who, within: f64 },
-    /// No fault: a write that is sent from now on is acknowledged within so many seconds.
+    /// Asserts that a write sent from now on is acknowledged within this many seconds.
     Serves { within: f64 },
-    /// No fault: for so many seconds no write is acknowledged that is sent from now on.
+    /// Asserts that no write sent from now on is acknowledged for this many seconds.
     Halted { seconds: f64 },
-    /// No fault: a node's log (`"in": "log"`), or an answer of its health port (`"in": "/health"`), has this text, at the
-    /// latest after so many seconds.
+    /// Asserts that a node's log (`"in": "log"`) or a response from its health port (`"in": "/health"`) contains this
+    /// text within this many seconds.
     Says {
         node: Who,
         #[serde(rename = "in")]
@@ -255,37 +259,36 @@ pub enum Fault {
         text: String,
         within: f64,
     },
-    /// No fault: a node's log, or an answer of its health port, does not have this text.
+    /// Asserts that a node's log, or a response from its health port, does not contain this text.
     SaysNot {
         node: Who,
         #[serde(rename = "in")]
         place: String,
         text: String,
     },
-    /// New certificates of these nodes are written in the place of those they have (needs `tls`); from some seconds later
-    /// on, new connections are greeted with them.
+    /// Replaces these nodes' certificates (needs `tls`). New connections must present them within this many seconds.
     Renew { node: Who, within: f64 },
-    /// Everything is put right.
+    /// Ends all faults and starts every stopped node.
     Cure,
 }
 
-/// What is expected beside a right history.
+/// Expectations beyond a correct history.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Expect {
-    /// When everything is put right, every node takes writes after so many seconds.
+    /// Every node accepts writes within this many seconds after the faults end.
     pub serves_within: f64,
-    /// So many writes are acknowledged, or the run says nothing.
+    /// The fewest acknowledged writes for the run to be meaningful.
     pub acknowledged: usize,
-    /// What is in the bucket in the end, a cluster started from it alone has (netsy).
+    /// At the end, a node started from the bucket alone has everything (netsy only).
     pub restore: bool,
-    /// No request of a client that knows all nodes fails.
+    /// No request of a multi-endpoint client fails.
     pub no_failures: bool,
-    /// None of these waits longer for an answer, milliseconds: for a machine that does nothing else.
+    /// The latency limit for multi-endpoint clients, in milliseconds. Needs an otherwise idle machine.
     pub waits_ms_max: Option<u64>,
-    /// No node is away in this run, so that the cluster's own compactions overtake no watch.
+    /// No node is down or disconnected in this run, so automatic compaction must not overtake a watch.
     pub watches_whole: bool,
-    /// The cluster stands still in the end, and rightly (R12): the history up to there is judged.
+    /// The cluster is expected to end without a quorum (R12). The history up to then is checked.
     pub halts: bool,
 }
 
@@ -304,7 +307,7 @@ impl Default for Expect {
 }
 
 impl Scenario {
-    /// Nothing goes wrong, and nobody does anything.
+    /// A scenario with default settings and no faults or duration.
     pub fn plain(nodes: usize) -> Self {
         Self {
             about: String::new(),
@@ -329,7 +332,7 @@ impl Scenario {
         }
     }
 
-    /// Reads a file.
+    /// Reads and validates a scenario file.
     pub fn read(path: &Path) -> Result<Self> {
         let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
         let scenario: Self = serde_json::from_str(&text).with_context(|| format!("read {}", path.display()))?;
@@ -355,7 +358,7 @@ impl Scenario {
         Ok(())
     }
 
-    /// The program compacts by itself.
+    /// Whether the server compacts automatically.
     pub fn compacts_by_itself(&self) -> bool {
         self.config.get("compaction_interval").and_then(|every| every.as_str()).is_some_and(|every| every != "0s")
     }
@@ -367,17 +370,17 @@ impl Scenario {
 }
 
 impl Fault {
-    /// Does it need a network of our own?
+    /// Whether the fault needs network namespaces.
     pub fn cuts(&self) -> bool {
         matches!(self, Self::Cut { .. } | Self::Isolate { .. })
     }
 
-    /// Does it need a library preloaded into the node?
+    /// Whether the fault needs a library preloaded into the node.
     pub fn needs_shim(&self) -> bool {
         matches!(self, Self::DiskSlow { .. } | Self::Clock { .. })
     }
 
-    /// Does it need an object store behind the network?
+    /// Whether the fault needs an object store that is reached over the network.
     pub fn needs_store(&self) -> bool {
         matches!(
             self,

@@ -1,5 +1,5 @@
-//! Clients that know all nodes, as a program with several endpoints does: each writes and reads without pause, through
-//! the next node where one does not take a request, and measures how long it had to wait.
+//! Clients with all endpoints, like a typical etcd client. Each writes and reads continuously, fails over to the next
+//! node when it cannot send a request, and measures its latency.
 
 use crate::record::{Recorder, Shared};
 use netsy_harness::ops;
@@ -7,28 +7,28 @@ use netsy_history::{Outcome, Request};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Between two requests.
+/// The pause between two requests.
 const EVERY: Duration = Duration::from_millis(5);
-/// When no node took a request.
+/// The pause after no node accepted a request.
 const BACK_OFF: Duration = Duration::from_millis(10);
-/// Longest wait for one answer: longer than a node's own limit.
+/// The timeout of a request, which is longer than the server's own.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
-/// Numbers of these clients begin here.
+/// The first client number of these clients.
 const FIRST_NUMBER: u32 = 500;
 
-/// What became of the requests of one or more of these clients.
+/// The statistics of one or more of these clients.
 #[derive(Clone, Debug, Default)]
 pub struct Waits {
-    /// From the first try to the answer, at most.
+    /// The highest latency, from the first attempt to the response.
     pub longest: Duration,
-    /// When that one began, in the run's time.
+    /// When that request began, in the run's time.
     pub longest_at: u64,
-    /// Requests that were not answered with a result.
+    /// The number of requests that did not succeed.
     pub failed: usize,
 }
 
 impl Waits {
-    /// Those of another client, too.
+    /// Merges another client's statistics.
     pub fn add(&mut self, other: &Waits) {
         self.failed += other.failed;
         if other.longest > self.longest {
@@ -37,7 +37,7 @@ impl Waits {
     }
 }
 
-/// Works until everybody is told to stop.
+/// Sends requests until the clients are stopped.
 pub async fn run(shared: Arc<Shared>, number: usize) -> Waits {
     let mut recorder = Recorder::new(Arc::clone(&shared), FIRST_NUMBER + number as u32, ANSWER_WITHIN);
     let nodes = shared.nodes.len();

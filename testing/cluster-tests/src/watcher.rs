@@ -1,4 +1,4 @@
-//! Watchers that go on, at the same node or another, from where their stream broke.
+//! Watchers that resume where their stream broke, on the same node or another.
 
 use crate::connection::connect;
 use crate::record::Shared;
@@ -12,36 +12,36 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
-/// How often the server is asked how far it has got.
+/// A progress request is sent after this much silence.
 const ASK_EVERY: Duration = Duration::from_millis(300);
-/// A stream that is silent for so long is given up.
+/// A stream is abandoned after this much silence.
 const SILENT_MAX: Duration = Duration::from_secs(4);
-/// Between two tries to open one.
+/// The pause before opening the next stream.
 const AGAIN_AFTER: Duration = Duration::from_millis(150);
-/// A roaming watcher stays about so long at one node.
+/// The mean time that a roaming watcher stays on one node.
 const STAY_MS: u64 = 3_000;
 
-/// How a watcher works.
+/// One watcher and its records.
 pub struct Watcher {
     shared: Arc<Shared>,
-    /// The only node, or any.
+    /// Its fixed node, or `None` if it roams.
     home: Option<usize>,
     prefix: Vec<u8>,
     random: Random,
-    /// Everything up to here has been told.
+    /// Every event up to this revision has been received.
     reached: Arc<AtomicI64>,
     records: Vec<WatchRecord>,
     name: String,
 }
 
 impl Watcher {
-    /// Of everything, at one node.
+    /// A watcher of all keys on one node.
     pub fn of_node(shared: Arc<Shared>, node: usize, random: Random) -> Self {
         let name = format!("watcher of everything at n{}", node + 1);
         Self::new(shared, Some(node), Vec::new(), random, name)
     }
 
-    /// Of some keys, at one node after the other.
+    /// A watcher of a prefix that moves between random nodes.
     pub fn roaming(shared: Arc<Shared>, prefix: &str, random: Random) -> Self {
         let name = format!("roaming watcher of {prefix:?}");
         Self::new(shared, None, prefix.as_bytes().to_vec(), random, name)
@@ -52,17 +52,18 @@ impl Watcher {
         Self { shared, home, prefix, random, reached: Arc::new(AtomicI64::new(1)), records: vec![record], name }
     }
 
-    /// For messages.
+    /// Its label in reports.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// How far it has got.
+    /// The revision that it has reached.
     pub fn reached(&self) -> Arc<AtomicI64> {
         Arc::clone(&self.reached)
     }
 
-    /// Watches until everybody is told to stop and `last` is reached (0: not known yet), or `give_up` is.
+    /// Watches until it reaches the revision in `last`. There, 0 means not known yet, and a negative value means stop
+    /// now.
     pub async fn run(mut self, last: Arc<AtomicI64>) -> Vec<WatchRecord> {
         loop {
             let end = last.load(Ordering::SeqCst);
@@ -97,7 +98,7 @@ impl Watcher {
             record.sessions.push(session);
         }
         if let Some(revision) = compacted {
-            // What was compacted is lost to this watcher: another life begins there.
+            // The compacted events are lost to this watcher, so a new record starts at the compaction.
             self.records.push(WatchRecord { name: self.name.clone(), sessions: Vec::new(), whole_to: None });
             self.reached.store(revision - 1, Ordering::SeqCst);
         }
@@ -113,7 +114,7 @@ impl Watcher {
     ) {
         let start = Instant::now();
         let mut heard = Instant::now();
-        // An answer in several parts counts when its last one is there.
+        // A fragmented response counts only once its last fragment has arrived.
         let mut parts = false;
         loop {
             let end = last.load(Ordering::SeqCst);
@@ -144,7 +145,7 @@ impl Watcher {
                     session.messages.push(message);
                 }
                 Ok(_) => {
-                    // Parts whose end never came were not told.
+                    // Drops the fragments of an incomplete response.
                     while parts
                         && matches!(
                             session.messages.last(),
@@ -172,7 +173,7 @@ impl Watcher {
     }
 }
 
-/// Not a prefix of anything: the range of all keys.
+/// Whether the watch covers all keys.
 pub fn is_of_everything(request: &pb::WatchCreateRequest) -> bool {
     request.key == Bytes::from_static(ops::OPEN) && request.range_end == Bytes::from_static(ops::OPEN)
 }

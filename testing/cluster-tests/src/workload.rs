@@ -1,4 +1,4 @@
-//! What clients do: all kinds of operations on keys that all of them use, through any node.
+//! The workers' load: every kind of operation, on shared keys, through random nodes.
 
 use crate::record::{Recorder, Shared};
 use crate::scenario::Workload;
@@ -12,35 +12,35 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// After an answer that says nothing, or none.
+/// The pause after a request that was not sent or has an unknown outcome.
 const BACK_OFF: Duration = Duration::from_millis(100);
-/// Leases that expire while a run lasts, seconds.
+/// Lease TTLs in seconds, short enough to expire during a run.
 const TTL: [i64; 3] = [2, 3, 5];
-/// Keys of transactions that write several.
+/// The most keys that one transaction writes.
 const GROUP_MAX: u64 = 4;
-/// So far behind the newest revision compactions stay.
+/// Compactions stay this many revisions behind the newest.
 const COMPACT_BEHIND: i64 = 200;
-/// So far behind, reads of the past go.
+/// Historical reads go back up to this many revisions.
 const READ_BEHIND: u64 = 100;
 
-/// One client's work.
+/// One client that sends random requests.
 pub struct Worker {
     recorder: Recorder,
     random: Random,
     workload: Workload,
-    /// What it last saw of keys: their mod revisions.
+    /// The last mod revision that it saw for each key.
     seen: BTreeMap<String, i64>,
     leases: Vec<i64>,
 }
 
 impl Worker {
-    /// A client that has not begun.
+    /// A worker that is not started yet.
     pub fn new(shared: Arc<Shared>, number: u32, workload: &Workload, random: Random) -> Self {
         let recorder = Recorder::new(shared, number, Duration::from_millis(workload.timeout_ms));
         Self { recorder, random, workload: workload.clone(), seen: BTreeMap::new(), leases: Vec::new() }
     }
 
-    /// Works until told to stop.
+    /// Sends requests until the clients are stopped.
     pub async fn run(mut self) {
         while self.recorder.goes_on().await {
             let node = self.random.below(self.recorder.shared.nodes.len() as u64) as usize;
@@ -179,7 +179,7 @@ impl Worker {
     }
 }
 
-/// Everything there is.
+/// A read of all keys.
 pub fn read_all(serializable: bool) -> Request {
     let all = ops::range(Bytes::from_static(ops::OPEN), Bytes::from_static(ops::OPEN));
     Request::Range(pb::RangeRequest { serializable, ..all })

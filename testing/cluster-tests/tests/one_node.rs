@@ -1,4 +1,4 @@
-//! The harness itself, on one node: kills, a restart from the bucket, and a history that is right.
+//! Smoke tests of the scenario runner on one node: kills, a restore from the bucket and the history check.
 
 use std::process::Command;
 

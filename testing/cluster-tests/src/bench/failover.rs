@@ -1,4 +1,4 @@
-//! How long writes wait when a node is killed, cut off, or hands over.
+//! How long writes wait when a node is killed, is partitioned, or transfers leadership.
 
 use super::Bench;
 use super::pulse::{Pulse, longest, next_acknowledged};
@@ -10,34 +10,34 @@ use netsy_harness::Cluster;
 use netsy_harness::random::Random;
 use std::time::{Duration, Instant};
 
-/// One write at each node.
+/// The interval between writes to each node.
 const EVERY: Duration = Duration::from_millis(10);
-/// Writing before anything happens, and after all is settled.
+/// How long writes run on the settled cluster before the event.
 const BEFORE: Duration = Duration::from_millis(1_000);
-/// Watched after it happened.
+/// How long writes are measured after the event.
 const AFTER: Duration = Duration::from_millis(6_000);
-/// Left alone after it was put right: nodes are registered again, followers catch up.
+/// The pause after a repair, in which nodes register again and replicas catch up.
 const REST: Duration = Duration::from_millis(2_500);
 
-/// What happens in each round.
+/// The event of each round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// kill -9 of the Primary.
+    /// SIGKILL to the Primary.
     KillPrimary,
-    /// kill -9 of a node that is both.
+    /// SIGKILL to a node that is both Primary and Elector.
     KillPrimaryAndElector,
-    /// kill -9 of the Elector, which is not Primary (of etcd: of a follower).
+    /// SIGKILL to an Elector that is not Primary. With etcd, to a follower.
     KillElector,
-    /// The Primary's network is gone.
+    /// Disconnects the Primary from the network.
     CutPrimary,
-    /// MoveLeader.
+    /// A leadership transfer with MoveLeader.
     HandOver,
     /// SIGTERM to the Primary.
     StopPrimary,
 }
 
 impl Event {
-    /// In the order of the table, with the names on the command line.
+    /// Each event in table order, with its command-line name, description and target.
     pub const ALL: [(Self, &'static str, &'static str, Goal); 6] = [
         (
             Self::KillPrimary,
@@ -78,7 +78,7 @@ impl Event {
     ];
 }
 
-/// All rounds of one row, at both servers in turn.
+/// Measures all rounds of one row, on each server in turn.
 pub async fn row(bench: &Bench, event: Event, what: &str, goal: Goal) -> Result<Row> {
     let mut row = Row { what: what.to_owned(), unit: "ms", netsy: None, etcd: None, goal };
     for kind in &bench.servers {
@@ -114,7 +114,7 @@ async fn rounds(bench: &Bench, kind: ServerKind, event: Event) -> Result<Measure
     Ok(measured)
 }
 
-/// Makes the roles such that the event can happen; gives the node that it happens to.
+/// Arranges the roles that the event needs, and returns its target node.
 async fn prepare(cluster: &mut Cluster, event: Event) -> Result<usize> {
     let primary_now = primary(cluster).await?;
     if cluster.kind == ServerKind::Etcd {
@@ -140,7 +140,7 @@ async fn prepare(cluster: &mut Cluster, event: Event) -> Result<usize> {
 async fn round(cluster: &mut Cluster, event: Event, struck: usize, measured: &mut Measured) -> Result<f64> {
     let mut views = cluster.views();
     if matches!(event, Event::KillElector | Event::StopPrimary) {
-        // What a dying node does to those connected to it is not the question.
+        // Measures only the other nodes' clients.
         views.remove(struck);
     }
     let pulse = Pulse::start(&views, EVERY)?;
@@ -152,7 +152,7 @@ async fn round(cluster: &mut Cluster, event: Event, struck: usize, measured: &mu
         }
         Event::CutPrimary => {
             cluster.net.unplug(struck)?;
-            // What was sent until here may have got through.
+            // Writes sent before the disconnect took effect may have got through.
             at = Instant::now();
         }
         Event::HandOver => {

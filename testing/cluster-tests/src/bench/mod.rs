@@ -1,6 +1,6 @@
-//! The figures of docs/benchmarks.md about clusters: failover, throughput of three nodes, restoring; netsy beside etcd.
+//! Cluster benchmarks of netsy and etcd: failover, three-node throughput and restore.
 //!
-//! Default settings, the file provider with time added to each store call, one machine's loopback or namespaces.
+//! They use default settings and the file store with added latency, on one machine's loopback or network namespaces.
 
 mod failover;
 mod pulse;
@@ -63,7 +63,7 @@ pub struct BenchArgs {
     json: Option<PathBuf>,
 }
 
-/// A bench with all that it needs.
+/// The benchmark's settings and binaries.
 pub struct Bench {
     servers: Vec<ServerKind>,
     rounds: u32,
@@ -82,17 +82,17 @@ pub struct Bench {
 }
 
 impl Bench {
-    /// Not started; in a network of its own. Only one at a time, as it takes the addresses.
+    /// A cluster that is not started yet, in its own network. Only one can exist at a time, as it takes the addresses.
     async fn cluster(&self, kind: ServerKind, nodes: usize) -> Result<Cluster> {
         let mut scenario = Scenario::plain(nodes);
         scenario.store_latency_ms = self.store_latency_ms;
-        // As by default: other clusters of this program leave it to their clients.
+        // Restores netsy's default. In scenarios, only clients compact.
         scenario.config = serde_json::json!({ "compaction_interval": "5m" });
         setup::cluster(kind, &self.programs, &scenario, &self.isolation, &self.data_root).await
     }
 }
 
-/// Measures, prints, writes.
+/// Measures the selected rows, prints the table and writes the output files.
 pub async fn run(args: &BenchArgs, programs: Programs, isolation: Isolation, data_root: PathBuf) -> Result<()> {
     ensure!(
         (1..=1000).contains(&args.rounds) && args.load_rounds >= 1 && args.restore_rounds >= 1,

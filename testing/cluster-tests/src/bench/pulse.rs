@@ -1,4 +1,4 @@
-//! Writes at a steady beat through every node, whatever becomes of them: what is measured is when one gets through.
+//! An open-loop load: writes at a fixed rate through every node, to measure when they are acknowledged.
 
 use crate::connection::connect;
 use anyhow::{Context, Result, anyhow};
@@ -10,11 +10,11 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// At one node; more are not sent.
+/// The most writes in flight per node.
 const UNANSWERED_MAX: usize = 400;
-/// Longest wait for an answer.
+/// The timeout of a write.
 const ANSWER_WITHIN: Duration = Duration::from_secs(8);
-/// Keys written to.
+/// The number of distinct keys.
 const KEYS: u64 = 1_000;
 const VALUE_BYTES: usize = 256;
 
@@ -23,19 +23,19 @@ const VALUE_BYTES: usize = 256;
 pub struct Beat {
     /// When it was sent.
     pub sent: Instant,
-    /// How long its acknowledgement took, or why there was none.
+    /// Its latency, or its error.
     pub took: Result<Duration, String>,
 }
 
-/// Running writers: in one thread of their own, as several of a common runtime wake each other with every answer, and the
-/// nodes are to have the processors.
+/// Running writers. They share one dedicated thread: on a multi-threaded runtime each response would wake other threads
+/// and take CPU from the nodes.
 pub struct Pulse {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<Result<Vec<Beat>>>,
 }
 
 impl Pulse {
-    /// Begins to write through each of the nodes, `every` so long.
+    /// Starts writing through each node at the interval `every`.
     pub fn start(nodes: &[NodeView], every: Duration) -> Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (stop, nodes) = (Arc::new(AtomicBool::new(false)), nodes.to_vec());
@@ -45,7 +45,7 @@ impl Pulse {
         Ok(Self { stop, thread })
     }
 
-    /// Ends; gives every write.
+    /// Stops the writers and returns every write.
     pub async fn finish(self) -> Result<Vec<Beat>> {
         self.stop.store(true, Ordering::SeqCst);
         let ended = tokio::task::spawn_blocking(|| self.thread.join()).await?;
@@ -102,27 +102,27 @@ async fn writer(node: NodeView, every: Duration, stop: Arc<AtomicBool>, number: 
 }
 
 fn keep(beat: Beat, beats: &mut Vec<Beat>, connection: &mut Option<Client>) {
-    // A broken connection is made anew; etcd's own errors come over a good one.
+    // Reconnects after a transport error. etcd's own errors arrive over a working connection.
     if beat.took.as_ref().is_err_and(|why| !why.contains("etcdserver: ")) {
         *connection = None;
     }
     beats.push(beat);
 }
 
-/// From `since` until the first acknowledgement of a write sent after it.
+/// The time from `since` to the first acknowledgment of a write sent after it.
 pub fn next_acknowledged(beats: &[Beat], since: Instant) -> Option<Duration> {
     let acknowledged = beats.iter().filter(|beat| beat.sent > since);
     acknowledged.filter_map(|beat| Some(beat.sent + *beat.took.as_ref().ok()? - since)).min()
 }
 
-/// The longest that an acknowledged write sent in this time took, and what those that failed said.
+/// The highest latency of the writes sent in this interval, and the errors of those that failed.
 pub fn longest(beats: &[Beat], from: Instant, to: Instant) -> (Option<Duration>, Vec<String>) {
     let within = || beats.iter().filter(|beat| beat.sent >= from && beat.sent <= to);
     let longest = within().filter_map(|beat| beat.took.clone().ok()).max();
     (longest, within().filter_map(|beat| beat.took.clone().err()).collect())
 }
 
-/// This share of the acknowledged writes sent in this time took no longer.
+/// A latency quantile of the acknowledged writes sent in this interval.
 pub fn quantile(beats: &[Beat], from: Instant, to: Instant, share: f64) -> Option<Duration> {
     let within = beats.iter().filter(|beat| beat.sent >= from && beat.sent <= to);
     let mut took: Vec<Duration> = within.filter_map(|beat| beat.took.clone().ok()).collect();
@@ -141,7 +141,7 @@ mod tests {
         let ms = Duration::from_millis;
         let beat =
             |sent, took: Result<u64, &str>| Beat { sent: start + ms(sent), took: took.map(ms).map_err(str::to_owned) };
-        // The first was sent before, the second fails, the fourth is answered before the third.
+        // The first is sent before the event, the second fails, and the fourth is acknowledged before the third.
         let beats = [beat(5, Ok(20)), beat(11, Err("no")), beat(12, Ok(90)), beat(30, Ok(40))];
         assert_eq!(next_acknowledged(&beats, start + ms(10)), Some(ms(60)));
         assert_eq!(next_acknowledged(&beats, start + ms(31)), None);

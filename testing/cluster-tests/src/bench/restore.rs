@@ -1,4 +1,4 @@
-//! How long an empty node, and a cluster of empty nodes, take to serve what there is.
+//! How long an empty node, and a cluster of empty nodes, take to serve the existing data.
 
 use super::Bench;
 use super::pulse::{Beat, Pulse, quantile};
@@ -19,20 +19,20 @@ use tempfile::TempDir;
 use tokio::process::Command;
 
 const VALUE_BYTES: u64 = 4096;
-/// 1,000 a second over three nodes.
+/// 1,000 writes per second over three nodes.
 const EVERY: Duration = Duration::from_millis(3);
 const CALM: Duration = Duration::from_secs(5);
-/// Writes before the new node starts, to compare with: about as long as it takes to start, so that a disk that stops for a
-/// moment weighs the same in both.
+/// The length of the baseline before the new node starts. It roughly matches the start itself, so that a brief disk
+/// stall weighs the same in both.
 const BEFORE: Duration = Duration::from_secs(10);
-/// What the steps before left to be done, snapshots above all, is over once all nodes together use less than a tenth of a
-/// processor for so long …
+/// Background work from earlier steps, mainly snapshots, counts as finished once all nodes together use less than a
+/// tenth of a core for this long.
 const IDLE_FOR: Duration = Duration::from_secs(2);
-/// … which takes less than this.
+/// The timeout for becoming idle.
 const IDLE_WITHIN: Duration = Duration::from_secs(120);
 const SERVES_WITHIN: Duration = Duration::from_secs(300);
 
-/// etcd has no bucket to be restored from.
+/// Measures the restore rows. etcd has no bucket, so it has only those for a new node.
 pub async fn rows(bench: &Bench) -> Result<Vec<Row>> {
     let size = format!("{:.2} GiB", bench.gib);
     let [mut netsys, mut etcds] = [Joined::default(), Joined::default()];
@@ -43,7 +43,7 @@ pub async fn rows(bench: &Bench) -> Result<Vec<Row>> {
         cluster.start_all().await?;
         fill(bench, &cluster).await?;
         for number in 0..bench.restore_rounds {
-            // Kept until all databases are wiped.
+            // Must outlive the wipe of all databases below.
             let disk = bench.new_node_disk.as_ref().map(tempfile::tempdir_in).transpose()?;
             let said = netsys.round(&mut cluster, disk.as_ref().map(TempDir::path)).await?;
             println!("    new node {}: {said}", number + 1);
@@ -70,7 +70,7 @@ pub async fn rows(bench: &Bench) -> Result<Vec<Row>> {
             let disk = bench.new_node_disk.as_ref().map(tempfile::tempdir_in).transpose()?;
             let said = etcds.round(&mut cluster, disk.as_ref().map(TempDir::path)).await?;
             println!("    new node {} of etcd: {said}", number + 1);
-            // That of the round before was set aside.
+            // Only the newest is still in use: the previous round's database was moved to the trash.
             disks.extend(disk);
             disks.drain(..disks.len().saturating_sub(1));
         }
@@ -90,7 +90,7 @@ pub async fn rows(bench: &Bench) -> Result<Vec<Row>> {
         ),
         row("p99 of writes in the ten seconds before".into(), "ms", [netsys.before, etcds.before], Goal::None),
         row("p99 of the writes meanwhile".into(), "ms", [netsys.meanwhile, etcds.meanwhile], Goal::None),
-        // A disk that stops for a moment does so before as well as meanwhile: one round alone says nothing.
+        // A disk stall can hit either interval, so only the median of the rounds has a target.
         row("the same, to before".into(), "×", [netsys.slower, etcds.slower], Goal::AtMostTimes(2.0, f64::INFINITY)),
         row(
             format!("from the bucket alone, {size}: first write"),
@@ -102,7 +102,7 @@ pub async fn rows(bench: &Bench) -> Result<Vec<Row>> {
     ])
 }
 
-/// What new nodes took, and did to others' writes.
+/// How long new nodes took to serve, and their effect on write latency.
 #[derive(Default)]
 struct Joined {
     took: Measured,
@@ -112,7 +112,7 @@ struct Joined {
 }
 
 impl Joined {
-    /// Measures one; gives it in words.
+    /// Measures one round and returns a summary.
     async fn round(&mut self, cluster: &mut Cluster, disk: Option<&Path>) -> Result<String> {
         let (took, [before, meanwhile], slowest) = empty_node(cluster, disk).await?;
         let ratio = meanwhile / before;
@@ -140,7 +140,7 @@ async fn fill(bench: &Bench, cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Waits until the node answers as it should; gives when.
+/// Waits until the node serves at least this many keys, and returns the time.
 async fn serves(cluster: &Cluster, node: usize, at_least: i64) -> Result<Instant> {
     let start = Instant::now();
     loop {
@@ -162,8 +162,7 @@ async fn count(cluster: &Cluster, node: usize) -> Result<i64> {
     Ok(client.range(RangeRequest { count_only: true, ..ops::prefix("bench/") }).await?.count)
 }
 
-/// What the rounds before wrote, and wrote again, is no part of what is restored. By default nodes compact by themselves; those
-/// of this program are told to.
+/// Drops the history of earlier rounds, so that it is not restored too. Does not wait for automatic compaction.
 async fn compact(cluster: &Cluster, node: usize) -> Result<()> {
     let client = connect(cluster.nodes[node].view.address).await?;
     let header = client.range(ops::get("first")).await?.header.context("an answer without a header")?;
@@ -212,7 +211,8 @@ async fn rejoin(cluster: &mut Cluster, node: usize) -> Result<()> {
     Ok(())
 }
 
-/// How long it took, the p99 of writes before and meanwhile in milliseconds, and the slowest ones.
+/// Returns the time until the node serves, the p99 write latency in milliseconds before and during its start, and the
+/// slowest writes.
 async fn empty_node(cluster: &mut Cluster, disk: Option<&Path>) -> Result<(Duration, [f64; 2], String)> {
     let primary = primary(cluster).await?;
     let node = (primary + 1) % cluster.nodes.len();
@@ -224,7 +224,7 @@ async fn empty_node(cluster: &mut Cluster, disk: Option<&Path>) -> Result<(Durat
     if let Some(disk) = disk {
         std::os::unix::fs::symlink(disk, cluster.nodes[node].database_dir())?;
     }
-    // What the steps before left to be written would go to the disk, slowly, in the middle of this one.
+    // Otherwise the dirty pages of earlier steps would be written back during the measurement.
     let synced = Command::new("sync").status().await.context("run sync")?;
     ensure!(synced.success(), "sync ended with {synced}");
     tokio::time::sleep(CALM).await;
@@ -243,7 +243,7 @@ async fn empty_node(cluster: &mut Cluster, disk: Option<&Path>) -> Result<(Durat
     Ok((served - started, [before, meanwhile], slowest_writes(&beats, started, served)))
 }
 
-/// The slowest write of each of the five worst half seconds, and when that was: what the new node did then is the cause.
+/// The slowest write in each of the five worst half seconds, with its time, to correlate with the new node's activity.
 fn slowest_writes(beats: &[Beat], started: Instant, served: Instant) -> String {
     let mut worst: BTreeMap<u128, Duration> = BTreeMap::new();
     for beat in beats.iter().filter(|beat| beat.sent >= started && beat.sent <= served) {

@@ -1,28 +1,28 @@
-//! Figures and the table of them.
+//! Benchmark results and their table.
 
 use serde_json::{Value, json};
 
-/// What is to be reached.
+/// The target of a row.
 #[derive(Clone, Copy, Debug)]
 pub enum Goal {
-    /// Median and maximum, milliseconds.
+    /// Limits on the median and the maximum, in milliseconds.
     AtMostMs(f64, f64),
-    /// Median and maximum, of figures that are ratios themselves.
+    /// Limits on the median and the maximum, for values that are ratios.
     AtMostTimes(f64, f64),
-    /// At most so many times what etcd has.
+    /// At most this multiple of etcd's median.
     RatioAtMost(f64),
-    /// At least so many times what etcd has.
+    /// At least this multiple of etcd's median.
     RatioAtLeast(f64),
-    /// Nothing; the figure is of interest.
+    /// No target; the row is informational.
     None,
 }
 
-/// What one server had, round by round.
+/// One server's results.
 #[derive(Clone, Debug, Default)]
 pub struct Measured {
-    /// Figures of the rounds that gave one.
+    /// The value of each successful round.
     pub values: Vec<f64>,
-    /// Rounds that gave none, requests that failed, and what they said.
+    /// The errors of failed rounds and requests.
     pub failures: Vec<String>,
 }
 
@@ -30,13 +30,13 @@ pub struct Measured {
 pub struct Row {
     /// What was measured.
     pub what: String,
-    /// Of the figures.
+    /// The unit of the values.
     pub unit: &'static str,
-    /// netsy's.
+    /// netsy's results.
     pub netsy: Option<Measured>,
-    /// etcd's.
+    /// etcd's results.
     pub etcd: Option<Measured>,
-    /// Netsy's goal.
+    /// netsy's target.
     pub goal: Goal,
 }
 
@@ -58,12 +58,12 @@ impl Measured {
         }
     }
 
-    /// The greatest.
+    /// The largest value.
     pub fn max(&self) -> Option<f64> {
         self.sorted().last().copied()
     }
 
-    /// With the worst: the least where more is better.
+    /// The median and the worst value, which is the minimum where more is better.
     fn cell(&self, unit: &str, goal: Goal) -> String {
         let number = |value: Option<f64>| value.map_or("-".to_owned(), number);
         let (name, worst) = match goal {
@@ -96,13 +96,13 @@ fn number(value: f64) -> String {
 }
 
 impl Row {
-    /// netsy's median as so many times etcd's.
+    /// netsy's median divided by etcd's.
     fn ratio(&self) -> Option<f64> {
         let (netsy, etcd) = (self.netsy.as_ref()?.median()?, self.etcd.as_ref()?.median()?);
         (etcd > 0.0).then_some(netsy / etcd)
     }
 
-    /// Was the goal reached? `None`: there is none, or not the figures to tell.
+    /// Whether the target was met. `None` without a target or the values to judge it.
     pub fn reached(&self) -> Option<bool> {
         let netsy = self.netsy.as_ref()?;
         match self.goal {
@@ -148,7 +148,7 @@ pub fn markdown(rows: &[Row]) -> String {
     text
 }
 
-/// All rows, for programs.
+/// All rows, as JSON.
 pub fn json(rows: &[Row]) -> Value {
     let row = |row: &Row| {
         json!({

@@ -1,4 +1,4 @@
-//! Throughput, latency and CPU of three nodes, by netsy-bench: one of it for each node, all at once.
+//! Throughput, latency and CPU use of three nodes, measured by one concurrent `netsy-bench` per node.
 
 use super::Bench;
 use super::table::{Goal, Measured, Row};
@@ -15,13 +15,13 @@ use tokio::process::Command;
 #[derive(Clone, Copy)]
 struct Load {
     mode: &'static str,
-    /// At each of the nodes asked.
+    /// Clients per loaded node.
     clients: usize,
-    /// All nodes, or the Primary only.
+    /// Whether all nodes get load, or only the Primary.
     everywhere: bool,
 }
 
-/// What a round gave, over all nodes.
+/// The result of one round, over all nodes.
 #[derive(Clone, Copy)]
 struct Sample {
     per_second: f64,
@@ -36,12 +36,12 @@ const LOADS: [(&str, Load, &[usize]); 3] = [
     ("get-300", Load { mode: "get", clients: 100, everywhere: true }, &[3, 4]),
 ];
 
-/// Their names.
+/// The command-line names of the loads.
 pub fn names() -> impl Iterator<Item = &'static str> {
     LOADS.iter().map(|(name, ..)| *name)
 }
 
-/// Rounds with one server before it is the other's turn.
+/// Rounds on one server before switching to the other.
 const ROUNDS_IN_TURN: u32 = 2;
 
 fn measured(row: &mut Row, kind: ServerKind) -> &mut Option<Measured> {
@@ -51,7 +51,7 @@ fn measured(row: &mut Row, kind: ServerKind) -> &mut Option<Measured> {
     }
 }
 
-/// The rows of the loads that are wanted.
+/// Measures the selected loads.
 pub async fn rows(bench: &Bench, wanted: impl Fn(&str) -> bool) -> Result<Vec<Row>> {
     let mut rows: Vec<Row> = [
         ("put 256 B, 3 nodes, 1 client: p50", "ms", Goal::RatioAtMost(0.8)),
@@ -62,7 +62,7 @@ pub async fn rows(bench: &Bench, wanted: impl Fn(&str) -> bool) -> Result<Vec<Ro
     ]
     .map(|(what, unit, goal)| Row { what: what.to_owned(), unit, netsy: None, etcd: None, goal })
     .into();
-    // By turns: the machine is not as fast in one minute as in the next.
+    // The servers alternate, because the machine's speed varies from minute to minute.
     for first in (0..bench.load_rounds).step_by(ROUNDS_IN_TURN as usize) {
         for kind in &bench.servers {
             let mut cluster = bench.cluster(*kind, 3).await?;
@@ -108,7 +108,7 @@ async fn round(bench: &Bench, cluster: &Cluster, load: Load) -> Result<Sample> {
         command.arg(format!("--endpoint={}", cluster.nodes[*node].view.address));
         command.arg(format!("--clients={}", load.clients));
         command.arg(format!("--seconds={}", bench.seconds));
-        // Each node's CPU is counted by its own; alone, one counts all.
+        // Each generator measures its own node's CPU. A single generator measures all nodes.
         for (other, one) in cluster.nodes.iter().enumerate() {
             if other == *node || !load.everywhere {
                 command.arg(format!("--server-pid={}", one.process.pid().context("a node is not running")?));
