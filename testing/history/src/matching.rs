@@ -64,14 +64,14 @@ mod tests {
     }
 
     #[test]
-    fn earlier_choices_are_changed_where_needed() {
+    fn an_augmenting_path_reassigns_earlier_effects() {
         let (added, causes) = all(&[vec![0, 1], vec![0, 2], vec![0], vec![1, 2]], 3);
         assert_eq!(added, [true, true, true, false]);
         assert_eq!(causes, [Some(1), Some(2), Some(0), None]);
     }
 
     #[test]
-    fn a_long_chain() {
+    fn a_long_augmenting_path_is_found() {
         // Effect n accepts causes n and n + 1; the last accepts only cause 0.
         let mut possible: Vec<Vec<usize>> = (0..50).map(|n| vec![n, n + 1]).collect();
         possible.push(vec![0]);
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_used_twice() {
+    fn no_cause_is_matched_twice() {
         let (added, _) = all(&[vec![0], vec![0], vec![]], 1);
         assert_eq!(added, [true, false, false]);
     }

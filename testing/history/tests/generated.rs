@@ -144,7 +144,7 @@ fn revision(event: &Event) -> i64 {
 }
 
 #[test]
-fn perfect_stores_are_good() {
+fn histories_of_a_correct_store_pass() {
     for seed in 0..100 {
         assert_good(&Perfect::run(seed, 300));
     }
@@ -159,7 +159,7 @@ fn long_histories() {
 }
 
 #[test]
-fn any_change_of_one_thing_is_found() {
+fn any_single_mutation_is_detected() {
     for seed in 0..300 {
         let mut history = Perfect::run(seed, 300);
         let mut random = Random(seed);

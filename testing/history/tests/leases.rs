@@ -44,7 +44,7 @@ fn ended(mut history: History, seen: u64) -> History {
 }
 
 #[test]
-fn a_lease_ends_after_its_time_and_not_before() {
+fn a_lease_does_not_expire_before_its_ttl() {
     assert_good(&leased());
     assert_good(&ended(leased(), 20));
     assert_kinds(&ended(leased(), 19), &[Kind::LeaseEarly]);
@@ -57,7 +57,7 @@ fn a_lease_ends_after_its_time_and_not_before() {
 }
 
 #[test]
-fn a_renewal_makes_it_live_longer() {
+fn a_keep_alive_extends_a_lease() {
     let mut renewed = leased();
     renewed.ops.push(keep_alive(15, 7, 10, 6));
     assert_kinds(&ended(renewed.clone(), 24), &[Kind::LeaseEarly]);
@@ -65,7 +65,7 @@ fn a_renewal_makes_it_live_longer() {
 }
 
 #[test]
-fn a_revoke_ends_it_at_any_time() {
+fn a_revoke_may_end_a_lease_before_its_ttl() {
     let revoke = Op { ..op(14, 15, Request::LeaseRevoke { id: 7 }, done(7, Answer::LeaseRevoke)) };
     let mut history = ended(leased(), 16);
     history.ops.push(revoke.clone());
@@ -81,7 +81,7 @@ fn a_revoke_ends_it_at_any_time() {
 }
 
 #[test]
-fn its_keys_go_all_and_at_once() {
+fn expiry_deletes_all_attached_keys_atomically() {
     let two = |deletes: Vec<netsy_api::mvccpb::Event>| {
         let mut history = leased();
         history.ops.push(op(14, 15, put_on("m", "y", 7), put_done(7)));
@@ -94,7 +94,7 @@ fn its_keys_go_all_and_at_once() {
 }
 
 #[test]
-fn nothing_is_left_on_a_lease_that_is_gone() {
+fn no_key_stays_attached_to_an_expired_lease() {
     let looked_at = |at: u64, gone: Op| {
         let mut history = leased();
         history.ops.push(gone);
@@ -113,7 +113,7 @@ fn nothing_is_left_on_a_lease_that_is_gone() {
 }
 
 #[test]
-fn an_answer_that_it_is_gone_is_not_early() {
+fn a_lease_is_not_reported_missing_before_its_ttl() {
     let ask = |request: Request, outcome: Outcome, at: u64| {
         let mut history = leased();
         history.ops.push(op(at, at, request, outcome));
@@ -137,7 +137,7 @@ fn an_answer_that_it_is_gone_is_not_early() {
 }
 
 #[test]
-fn it_does_not_live_after_its_end() {
+fn a_revoked_or_expired_lease_cannot_be_used() {
     let mut history = ended(leased(), 16);
     history.ops.push(op(14, 15, Request::LeaseRevoke { id: 7 }, done(7, Answer::LeaseRevoke)));
     assert_good(&history);
@@ -159,7 +159,7 @@ fn it_does_not_live_after_its_end() {
 }
 
 #[test]
-fn nobody_hangs_on_a_lease_that_nobody_was_granted() {
+fn a_lease_that_was_never_granted_cannot_be_used() {
     let mut history = with([op(12, 13, put_on("l", "x", 7), put_done(6))]);
     history.log.steps.extend(steps([put_event(on(7, kv("l", "x", 6)))]));
     assert_kinds(&history, &[Kind::Lease]);
@@ -170,7 +170,7 @@ fn nobody_hangs_on_a_lease_that_nobody_was_granted() {
 }
 
 #[test]
-fn times_and_keys_are_right() {
+fn reported_ttls_and_attached_keys_are_checked() {
     let with = |ask: Op| {
         let mut history = leased();
         history.ops.push(ask);

@@ -25,7 +25,7 @@ fn one(start: i64, mut messages: Vec<WatchMessage>) -> Vec<Kind> {
 }
 
 #[test]
-fn good_ones() {
+fn correct_watches_pass() {
     assert_eq!(one(2, vec![events(11, of(&[2, 3])), events(12, of(&[4])), events(13, of(&[5]))]), []);
     assert_eq!(one(4, vec![events(11, of(&[4, 5])), progress(12, 5)]), []);
     assert_eq!(one(2, vec![]), []);
@@ -57,7 +57,7 @@ fn reliable() {
 }
 
 #[test]
-fn only_what_it_watches_and_as_it_is() {
+fn events_must_match_the_watched_range_and_the_log() {
     let of_b = WatchCreateRequest { key: bytes("b"), start_revision: 2, ..Default::default() };
     let told = |revisions: &[i64]| {
         kinds(vec![session(of_b.clone(), vec![created(10, 5), events(11, of(revisions))])], Some(5))
@@ -154,7 +154,7 @@ fn compacted() {
 }
 
 #[test]
-fn the_servers_own_compactions_wait_for_watches_of_nodes_that_are_there() {
+fn automatic_compaction_waits_for_watches_on_connected_nodes() {
     let told = Told::Cancelled { compact_revision: 5, reason: String::new() };
     let ended = WatchMessage { at: 12, revision: 5, told };
     let check = |waits: bool, told: &[i64], asked_for: Option<i64>| {
@@ -241,7 +241,7 @@ fn a_key_that_is_deleted_and_created_in_one_revision_has_no_previous_value() {
 }
 
 #[test]
-fn where_the_end_of_a_log_was_given_up_each_stream_and_read_is_of_one_log() {
+fn after_a_recovery_each_stream_and_read_matches_one_log() {
     let lost = base().log;
     // The logs diverge at revision 4.
     let (a, c, d) = (again(&kv("a", "1", 2), "2", 3), kv("c", "new", 4), kv("d", "new", 5));
@@ -272,7 +272,7 @@ fn where_the_end_of_a_log_was_given_up_each_stream_and_read_is_of_one_log() {
 }
 
 #[test]
-fn what_a_watch_told_a_later_read_must_know() {
+fn a_read_reflects_earlier_watch_events() {
     let mut history = base();
     history.ops[2].returned = 100;
     history.ops.truncate(3);

@@ -7,12 +7,12 @@ use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use netsy_history::*;
 
 #[test]
-fn the_base_is_good() {
+fn the_base_history_passes() {
     assert_good(&base());
 }
 
 #[test]
-fn answers_are_those_of_the_state_at_their_revision() {
+fn responses_match_the_state_at_their_revision() {
     let a2 = again(&kv("a", "1", 2), "2", 3);
     assert_good(&with([op(4, 6, get("a"), done(3, range_answer(vec![a2.clone()])))]));
     assert_good(&with([op(9, 10, get("a"), done(5, range_answer(vec![])))]));
@@ -26,7 +26,7 @@ fn answers_are_those_of_the_state_at_their_revision() {
 }
 
 #[test]
-fn an_acknowledged_write_is_there_where_it_was_acknowledged() {
+fn an_acknowledged_write_is_in_the_log_at_its_revision() {
     // The log ends before the write.
     let lost = with([op(9, 10, put("c", "4"), put_done(6))]);
     assert_kinds(&lost, &[Kind::LostWrite, Kind::FromTheFuture]);
@@ -40,7 +40,7 @@ fn an_acknowledged_write_is_there_where_it_was_acknowledged() {
 }
 
 #[test]
-fn no_two_writes_are_one_and_none_is_two() {
+fn writes_and_revisions_correspond_one_to_one() {
     let twice = with([op(5, 6, put("b", "3"), put_done(4))]);
     assert_kinds(&twice, &[Kind::DoubleRevision]);
     // One write of unknown outcome is applied twice.
@@ -54,7 +54,7 @@ fn no_two_writes_are_one_and_none_is_two() {
 }
 
 #[test]
-fn unknown_writes_may_be_there_or_not() {
+fn a_write_of_unknown_outcome_may_or_may_not_take_effect() {
     assert_good(&with([op(9, 10, put("c", "x"), Outcome::Unknown)]));
     let mut there = with([op(1, 2, put("c", "x"), Outcome::Unknown)]);
     assert_eq!(there.check().kinds(), []);
@@ -69,7 +69,7 @@ fn unknown_writes_may_be_there_or_not() {
 }
 
 #[test]
-fn what_was_refused_never_appears() {
+fn a_refused_write_never_takes_effect() {
     let mut refused = with([op(9, 10, put("c", "x"), Outcome::Refused(Refusal::Other("no space".into())))]);
     assert_good(&refused);
     refused.log.steps.extend(steps([put_event(kv("c", "x", 6))]));
@@ -78,7 +78,7 @@ fn what_was_refused_never_appears() {
 }
 
 #[test]
-fn unknown_deletes_are_matched_to_what_they_can_have_done() {
+fn deletes_of_unknown_outcome_are_matched_to_revisions() {
     let mut history = base();
     let (c, d) = (kv("c", "x", 6), kv("c", "y", 8));
     let more = [put_event(c), delete_event("c", 7), put_event(d), delete_event("c", 9)];
@@ -97,7 +97,7 @@ fn unknown_deletes_are_matched_to_what_they_can_have_done() {
 }
 
 #[test]
-fn reads_are_not_older_than_what_was_told() {
+fn linearizable_reads_are_not_stale() {
     let a1 = kv("a", "1", 2);
     let stale = op(5, 6, get("a"), done(2, range_answer(vec![a1.clone()])));
     assert_kinds(&with([stale.clone()]), &[Kind::RealTime, Kind::WentBack]);
@@ -132,14 +132,14 @@ fn revisions_agree_with_real_time() {
 }
 
 #[test]
-fn nothing_is_told_before_it_was_asked_for() {
+fn no_write_is_observed_before_it_is_sent() {
     let early = with([op(1, 4, get("b"), done(4, range_answer(vec![kv("b", "3", 4)])))]);
     assert_kinds(&early, &[Kind::RealTime, Kind::FromTheFuture]);
     assert_good(&with([op(1, 6, get("b"), done(4, range_answer(vec![kv("b", "3", 4)])))]));
 }
 
 #[test]
-fn serializable_reads_of_one_node_do_not_go_back() {
+fn serializable_reads_on_one_node_are_monotonic() {
     let a = |at: u64, revision: i64, node: u32, session: u64| {
         let kvs = if revision == 2 { vec![kv("a", "1", 2)] } else { vec![] };
         Op { node, session, ..op(at, at + 1, serializable("a"), done(revision, range_answer(kvs))) }
@@ -173,7 +173,7 @@ fn serializable_reads_of_one_node_do_not_go_back() {
 }
 
 #[test]
-fn transactions_take_the_branch_that_the_state_gives() {
+fn transactions_take_the_branch_that_their_compares_select() {
     let request = txn(vec![mod_is("b", 4)], vec![op_put("c", "yes"), op_get("c")], vec![op_put("c", "no")]);
     let yes = kv("c", "yes", 6);
     let answer =
@@ -194,7 +194,7 @@ fn transactions_take_the_branch_that_the_state_gives() {
 }
 
 #[test]
-fn transactions_are_whole() {
+fn transactions_are_atomic() {
     let request = txn(vec![], vec![op_put("c", "x"), op_put("d", "y"), op_delete("b", "")], vec![]);
     let whole = [put_event(kv("c", "x", 6)), put_event(kv("d", "y", 6)), delete_event("b", 6)];
     let mut unknown = with([op(9, 10, request, Outcome::Unknown)]);
@@ -209,7 +209,7 @@ fn transactions_are_whole() {
 }
 
 #[test]
-fn nested_transactions_choose_by_the_state_before_all() {
+fn nested_compares_see_the_state_before_the_transaction() {
     let inner = txn_request(vec![mod_is("c", 0)], vec![op_put("d", "new")], vec![op_put("d", "old")]);
     let request = txn(vec![], vec![op_put("c", "x"), op_txn(inner)], vec![]);
     let put = Answer::Put { prev: None };
@@ -223,7 +223,7 @@ fn nested_transactions_choose_by_the_state_before_all() {
 }
 
 #[test]
-fn previous_values_and_what_is_kept() {
+fn prev_kv_and_ignore_value_are_checked() {
     let b = kv("b", "3", 4);
     let keep = Request::Put(PutRequest { ignore_value: true, prev_kv: true, ..put_request("b", "") });
     let mut history = with([op(9, 10, keep, done(6, Answer::Put { prev: Some(b.clone()) }))]);
@@ -246,7 +246,7 @@ fn previous_values_and_what_is_kept() {
 }
 
 #[test]
-fn versions_in_the_log_are_those_that_the_writes_make() {
+fn key_versions_in_the_log_match_the_writes() {
     let mut history = base();
     history.log.steps[1].events[0].kv.as_mut().unwrap().version = 7;
     assert_kinds(&history, &[Kind::LostWrite]);
@@ -264,7 +264,7 @@ fn the_log_is_dense() {
 }
 
 #[test]
-fn errors_are_those_that_some_state_gives() {
+fn errors_must_be_justified_by_a_possible_state() {
     let at = |revision: i64| Request::Range(RangeRequest { revision, ..range_request("a", "") });
     let refused = |at: u64, request, why| op(at, at + 1, request, Outcome::Refused(why));
     let compact = |at: u64, revision| op(at, at + 1, Request::Compact { revision }, done(5, Answer::Compact));
@@ -287,7 +287,7 @@ fn errors_are_those_that_some_state_gives() {
 }
 
 #[test]
-fn a_run_may_begin_later() {
+fn a_history_may_start_from_a_base_state() {
     let mut history = base();
     history.log.base_revision = 2;
     history.log.base = vec![kv("a", "1", 2)];
@@ -311,7 +311,7 @@ fn states_at_the_same_point_are_equal() {
 }
 
 #[test]
-fn nodes_with_different_logs_are_told_of() {
+fn diverging_logs_are_reported() {
     let (good, mut bad) = (base().log.steps, base().log.steps);
     let mut report = Report::default();
     let log = Log::merge([("n1", &good[..2]), ("n2", &good[1..])], &mut report);
