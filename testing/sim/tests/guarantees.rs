@@ -132,7 +132,7 @@ fn each_row_of_the_guarantees_in_each_mode() {
 }
 
 #[test]
-fn the_table_has_these_rows() {
+fn the_documented_table_matches_the_tested_rows() {
     let page = include_str!("../../../docs/guarantees.md");
     let (_, table) = page.split_once("| what fails | majority |").expect("the table");
     let lines = table.lines().skip(2).take_while(|line| line.starts_with("| "));

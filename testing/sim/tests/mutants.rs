@@ -9,7 +9,7 @@ const SEARCHED: u64 = 400;
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: run by scripts/test --full mutants")]
-fn each_is_caught_by_a_named_seed() {
+fn each_seeded_mutant_is_caught() {
     let fails = |mutant, seed| !run(Scenario::of_seed(seed), mutant, false).breaches.is_empty();
     // Any change to the simulated crates shifts all schedules.
     let is_missed = |&&(mutant, named): &&(Mutant, u64)| {

@@ -15,7 +15,7 @@ fn clean(scenario: Scenario) -> Finding {
 }
 
 #[test]
-fn a_run_with_few_operations_or_faults_shows_too_little() {
+fn a_run_with_few_operations_or_faults_is_inconclusive() {
     let finding = |ops, faults, halted| Finding { ops, faults, halted, ..Finding::default() };
     assert_eq!(finding(1_000, 20, false).too_little((1_000, 20)), None);
     assert!(finding(999, 20, false).too_little((1_000, 20)).is_some());
@@ -24,7 +24,7 @@ fn a_run_with_few_operations_or_faults_shows_too_little() {
 }
 
 #[test]
-fn a_sweep_in_which_hardly_anything_was_served_shows_too_little() {
+fn a_sweep_that_served_few_operations_is_inconclusive() {
     let counters = |served: u64| BTreeMap::from([(OPS.to_owned(), 1_000), (SERVED.to_owned(), served)]);
     assert_eq!(hardly_served(RUNS_MIN, &counters(100)), None);
     assert!(hardly_served(RUNS_MIN, &counters(99)).is_some());
@@ -32,7 +32,7 @@ fn a_sweep_in_which_hardly_anything_was_served_shows_too_little() {
 }
 
 #[test]
-fn down_to_nothing_and_back_with_the_bucket_alone() {
+fn a_stopped_and_wiped_cluster_restarts_from_the_bucket() {
     for (nodes, quorum) in [(1, -1), (3, -1), (5, -1), (3, 0), (3, 1)] {
         let mut faults = vec![(6_000, Fault::StopAll { down: 9_000 })];
         faults.extend((0..nodes).map(|node| (14_500, Fault::Wipe { node })));
@@ -43,7 +43,7 @@ fn down_to_nothing_and_back_with_the_bucket_alone() {
 }
 
 #[test]
-fn a_rolling_restart_hands_over() {
+fn a_rolling_restart_never_loses_quorum() {
     let faults: Vec<(u64, Fault)> =
         (0..3).map(|node| (6_000 + 4_000 * node as u64, Fault::Stop { node, down: 500 })).collect();
     let finding = clean(Scenario::scripted(5, 3, -1, 20_000, &faults));
@@ -61,7 +61,7 @@ fn the_primary_moves_on_request() {
 }
 
 #[test]
-fn compactions_wait_for_the_watches_of_nodes_that_are_there() {
+fn automatic_compaction_waits_for_watches_on_connected_nodes() {
     let mut scenario = Scenario::scripted(29, 3, -1, 40_000, &[]);
     // Nothing is written before all nodes follow.
     (scenario.watchers, scenario.clients_from, scenario.nobody_away) = (3, 5_000, true);
@@ -70,7 +70,7 @@ fn compactions_wait_for_the_watches_of_nodes_that_are_there() {
 }
 
 #[test]
-fn voters_gone_for_good_are_given_up_by_an_operator_only() {
+fn only_an_operator_recovers_from_permanent_quorum_loss() {
     let gone = [
         (4_000, Fault::MoveTo { node: 1 }),
         (8_000, Fault::Crash { node: 1, down: 20_000, disk: DiskFate::Wiped }),
@@ -100,7 +100,7 @@ fn voters(finding: &Finding) -> Vec<String> {
 }
 
 #[test]
-fn a_dead_member_is_taken_out_and_comes_back_as_a_voter() {
+fn a_dead_member_is_removed_and_rejoins_as_a_voter() {
     let gone = (6_000, Fault::Crash { node: 2, down: 60_000, disk: DiskFate::Kept });
     let mut scenario = Scenario::scripted(12, 3, -1, 20_000, &[gone, (9_000, Fault::Remove { node: 2 })]);
     let finding = clean(scenario.clone());
@@ -115,14 +115,14 @@ fn a_dead_member_is_taken_out_and_comes_back_as_a_voter() {
 }
 
 #[test]
-fn a_running_member_is_not_taken_out() {
+fn a_running_member_is_not_removed() {
     let finding = clean(Scenario::scripted(13, 3, -1, 14_000, &[(6_000, Fault::Remove { node: 1 })]));
     assert_eq!(finding.count("operator request rejected"), 1);
     assert_eq!(voters(&finding), ["n0", "n1", "n2"]);
 }
 
 #[test]
-fn the_primary_moves_to_whom_the_operator_names() {
+fn leadership_is_transferred_to_the_named_node() {
     for node in 0..3 {
         let faults = [(6_000, Fault::MoveTo { node }), (9_000, Fault::MoveTo { node: (node + 1) % 3 })];
         let finding = clean(Scenario::scripted(14, 3, -1, 14_000, &faults));
@@ -133,7 +133,7 @@ fn the_primary_moves_to_whom_the_operator_names() {
 }
 
 #[test]
-fn quorums_are_switched_while_primaries_crash_and_the_bucket_goes() {
+fn quorum_changes_survive_primary_crashes_and_bucket_partitions() {
     let mut faults = vec![];
     for (i, quorum) in [0, 1, 2, -1, 0, -1].into_iter().enumerate() {
         let at = 5_000 + 5_000 * i as u64;
@@ -152,7 +152,7 @@ fn quorums_are_switched_while_primaries_crash_and_the_bucket_goes() {
 }
 
 #[test]
-fn what_a_recovery_gives_up_is_rebuilt_where_it_comes_back() {
+fn a_node_that_returns_with_discarded_entries_rebuilds() {
     let faults = [
         (5_000, Fault::MoveTo { node: 1 }),
         // n1 and n2 commit without n0 and without the bucket, then crash.
@@ -175,7 +175,7 @@ fn what_a_recovery_gives_up_is_rebuilt_where_it_comes_back() {
 }
 
 #[test]
-fn a_recovery_that_names_too_few_ends_by_itself() {
+fn a_recovery_that_names_too_few_nodes_times_out() {
     let faults = [
         (6_000, Fault::Crash { node: 1, down: 40_000, disk: DiskFate::Wiped }),
         (7_000, Fault::Pause { node: 2, length: 30_000 }),
@@ -188,7 +188,7 @@ fn a_recovery_that_names_too_few_ends_by_itself() {
 }
 
 #[test]
-fn a_primary_whose_disk_is_full_hands_over() {
+fn a_primary_with_a_full_disk_transfers_leadership() {
     let faults = [(5_000, Fault::MoveTo { node: 1 }), (8_000, Fault::FullDisk { node: 1, length: 8_000 })];
     let finding = clean(Scenario::scripted(18, 3, -1, 18_000, &faults));
     assert!(finding.count("the Primary is transferring leadership") >= 1, "{:?}", finding.counters);
@@ -216,7 +216,7 @@ fn a_node_whose_disk_becomes_full_while_it_takes_over_is_replaced() {
 }
 
 #[test]
-fn nodes_that_all_lost_their_disks_go_on_once_an_operator_gives_their_databases_up() {
+fn a_cluster_that_lost_all_disks_resumes_after_a_recovery() {
     // The nodes return under the voters' names, but a response from a new incarnation is not the voter's. By default a
     // single node acknowledges only uploaded writes, so its disk holds nothing unique and no promise is needed.
     for (nodes, copies) in [(1, 2), (1, 1), (3, 2)] {
@@ -260,7 +260,7 @@ fn a_new_node_reads_the_object_log_and_follows() {
 }
 
 #[test]
-fn the_bucket_gone_for_a_while_stops_no_write_of_a_quorum() {
+fn a_bucket_outage_does_not_stop_quorum_writes() {
     let faults = [(6_000, Fault::StoreDown { length: 10_000 })];
     let finding = clean(Scenario::scripted(92, 3, -1, 20_000, &faults));
     assert_eq!(finding.count("op failed"), 0);
@@ -327,7 +327,7 @@ fn a_deposed_primary_does_not_report_that_a_write_changed_nothing() {
 
 /// With no voters an election needs no promises. Otherwise a cluster could not restart from the bucket alone.
 #[test]
-fn a_cluster_without_voters_elects_whom_it_has() {
+fn a_cluster_without_voters_elects_any_node() {
     let mut faults = vec![(6_000, Fault::StopAll { down: 9_000 })];
     faults.extend((0..3).map(|node| (14_500, Fault::Wipe { node })));
     let finding = caught(Mutant::NobodyElects, &Scenario::scripted(3, 3, -1, 25_000, &faults), "not settled");
@@ -335,7 +335,7 @@ fn a_cluster_without_voters_elects_whom_it_has() {
 }
 
 #[test]
-fn a_lease_that_was_given_up_is_taken_back_before_it_is_used() {
+fn a_read_lease_release_is_withdrawn_before_the_lease_is_used_again() {
     let away = |node| Fault::Isolate { node, length: 7_000 };
     let faults = [
         (5_000, Fault::MoveTo { node: 1 }),
@@ -361,7 +361,7 @@ fn a_lease_that_was_given_up_is_taken_back_before_it_is_used() {
 
 /// The lease's clock must count time spent suspended (R9).
 #[test]
-fn a_lease_runs_out_while_its_holder_sleeps() {
+fn a_read_lease_expires_while_its_holder_is_suspended() {
     let faults = [
         (8_000, Fault::MoveTo { node: 1 }),
         (12_000, Fault::Isolate { node: 1, length: 20_000 }),
@@ -375,7 +375,7 @@ fn a_lease_runs_out_while_its_holder_sleeps() {
 }
 
 #[test]
-fn a_backup_whose_first_starts_fail_is_still_told_from_the_database() {
+fn a_restored_backup_is_detected_even_after_failed_starts() {
     let crash = |node, down, disk| Fault::Crash { node, down, disk };
     let faults = [
         (4_000, Fault::MoveTo { node: 0 }),
@@ -398,14 +398,14 @@ fn a_backup_whose_first_starts_fail_is_still_told_from_the_database() {
 }
 
 #[test]
-fn a_proven_read_waits_for_what_this_node_is_still_to_show() {
+fn a_confirmed_read_waits_for_the_applied_index() {
     let mut scenario = Scenario::scripted(23, 3, -1, 9_000, &[]);
     (scenario.weather.apply_ms, scenario.weather.contention) = ((5, 80), 500);
     caught(Mutant::ReadsBeforeShown, &scenario, "RealTime");
 }
 
 #[test]
-fn an_answer_to_an_upload_of_an_earlier_term_says_nothing_of_this_one() {
+fn a_late_upload_response_from_an_earlier_term_commits_nothing() {
     let faults = [
         (5_000, Fault::MoveTo { node: 0 }),
         (9_000, Fault::LateAnswers { node: 0, length: 200, by: 8_500 }),
@@ -424,7 +424,7 @@ fn an_answer_to_an_upload_of_an_earlier_term_says_nothing_of_this_one() {
 }
 
 #[test]
-fn rows_that_say_nothing_any_more_wait_for_the_object_log() {
+fn obsolete_rows_are_not_deleted_before_they_are_uploaded() {
     let put = |key: &'static str| Request::Put(PutRequest { key: key.into(), value: "v".into(), ..Default::default() });
     let mut scenario = Scenario::scripted(25, 3, -1, 14_000, &[(5_000, Fault::MoveTo { node: 0 })]);
     (scenario.watchers, scenario.clients_from, scenario.weather.store_ms) = (0, 14_000, (100, 200));
@@ -445,7 +445,7 @@ fn rows_that_say_nothing_any_more_wait_for_the_object_log() {
 }
 
 #[test]
-fn a_lease_that_was_renewed_is_not_ended_by_a_primary_of_before() {
+fn an_old_primary_does_not_expire_a_renewed_lease() {
     // The old Primary must not expire a lease that its successor renewed.
     let keep_alive = |at, node| (at, node, Request::LeaseKeepAlive { id: 1_001 });
     let faults = [
@@ -468,7 +468,7 @@ fn a_lease_that_was_renewed_is_not_ended_by_a_primary_of_before() {
 }
 
 #[test]
-fn the_commit_of_what_was_there_before_a_request_does_not_prove_its_answer() {
+fn committing_an_earlier_entry_does_not_confirm_leadership_for_a_request() {
     // n0 is partitioned with an entry that n1 has stored and that its own disk is slow to sync.
     let put = |value: &'static str| {
         Request::Put(PutRequest { key: "k".into(), value: value.into(), ..PutRequest::default() })

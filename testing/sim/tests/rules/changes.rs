@@ -25,7 +25,7 @@ fn contents_of_the_manifest_never_repeat() {
 }
 
 #[test]
-fn an_old_manifest_says_nothing_about_a_swap() {
+fn reading_the_old_manifest_does_not_mean_that_a_swap_failed() {
     // The swap may still take effect after a read shows the old manifest, so the change stays joint and repeats it.
     holds(Mutant::OldManifestMeansFailed, |mutant| {
         let mut bench = primary(mutant);
@@ -42,7 +42,7 @@ fn an_old_manifest_says_nothing_about_a_swap() {
 }
 
 #[test]
-fn a_change_counts_both_rules_and_waits_for_the_new_one() {
+fn a_joint_change_needs_both_quorums_and_waits_for_the_new_one() {
     // R10 (1), (2): before a swap to `quorum` 2, an entry on two of three voters must reach the third or the bucket.
     for mutant in [Mutant::ChangeSkipsCatchUp, Mutant::QuorumChangeUnchecked] {
         holds(mutant, |mutant| {
@@ -70,7 +70,7 @@ fn a_change_counts_both_rules_and_waits_for_the_new_one() {
 }
 
 #[test]
-fn nothing_is_changed_before_the_tail_is_up() {
+fn no_change_starts_before_the_tail_is_uploaded() {
     // The tail may be committed without the new Primary knowing it. New voters could elect a Primary that lacks it.
     holds(Mutant::ChangeBeforeReady, |mutant| {
         let mut bench = Bench::with(manifest(5, 0, &[1, 2], -1), &[(1, 10)], 5, mutant, |bench| {
@@ -83,7 +83,7 @@ fn nothing_is_changed_before_the_tail_is_up() {
 }
 
 #[test]
-fn a_static_quorum_has_few_voters() {
+fn a_static_quorum_limits_the_number_of_voters() {
     // With `quorum` 1, at most three nodes vote. Otherwise an election would need more than two promises.
     holds(Mutant::StaticQuorumUnbounded, |mutant| {
         let mut bench = Bench::new(manifest(5, 0, &[0, 1, 2], 1), &[(1, 10)], 10, mutant);
@@ -96,7 +96,7 @@ fn a_static_quorum_has_few_voters() {
 }
 
 #[test]
-fn voters_are_not_taken_for_gone_after_the_primary_slept() {
+fn voters_are_not_removed_after_the_primary_was_suspended() {
     let mut bench = primary(None);
     bench.pass(300);
     // All machines were suspended for an hour, and this one resumes first.
@@ -108,7 +108,7 @@ fn voters_are_not_taken_for_gone_after_the_primary_slept() {
 }
 
 #[test]
-fn voters_are_not_taken_for_gone_after_a_long_take_over() {
+fn voters_are_not_removed_after_a_slow_takeover() {
     let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 5, None, |bench| {
         bench.hold_uploads = true;
         bench.log_end.last_index = LogIndex(8);
@@ -124,7 +124,7 @@ fn voters_are_not_taken_for_gone_after_a_long_take_over() {
 }
 
 #[test]
-fn a_node_that_follows_a_lone_one_that_is_gone_does_not_count_its_copy() {
+fn a_new_node_replaces_a_dead_sole_voter_instead_of_joining_it() {
     // Replacement machines have new names. If both nodes were voters, losing the second too would halt the cluster,
     // although every acknowledged write is in the bucket.
     let mut bench = Bench::new(manifest(5, 0, &[1], -1), &[(1, 10)], 10, None);
@@ -139,7 +139,7 @@ fn a_node_that_follows_a_lone_one_that_is_gone_does_not_count_its_copy() {
 }
 
 #[test]
-fn an_operator_who_makes_copies_count_keeps_the_voters_that_are_away() {
+fn switching_to_majority_keeps_disconnected_voters() {
     // A sole voter would acknowledge from its own disk, so losing one node of three would lose writes.
     let mut before = manifest(5, 0, &[0, 1, 2], 0);
     before.copies_min = 1;
@@ -153,7 +153,7 @@ fn an_operator_who_makes_copies_count_keeps_the_voters_that_are_away() {
 }
 
 #[test]
-fn two_processes_of_one_name_do_not_have_the_manifest_rewritten_all_the_time() {
+fn two_processes_with_one_node_id_cause_few_manifest_writes() {
     let mut bench = primary(None);
     let twin = ProcessId { incarnation: Incarnation(77), session: Session(77), ..process(1) };
     let before = bench.swaps.len();

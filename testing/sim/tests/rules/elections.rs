@@ -48,7 +48,7 @@ fn too_few_promises_elect_nobody() {
 }
 
 #[test]
-fn no_election_begins_where_its_end_could_not_be_written() {
+fn no_election_starts_while_the_bucket_is_read_only() {
     // The promises would fence a Primary that only the Elector has lost, and no successor could be recorded.
     for read_only in [false, true] {
         let voters = manifest(5, 1, &[0, 1, 2, 3], -1);
@@ -92,7 +92,7 @@ fn an_elector_that_cannot_renew_its_lock_leaves_it_to_others() {
 }
 
 #[test]
-fn an_elector_does_not_go_by_a_read_that_its_swap_has_overtaken() {
+fn an_elector_ignores_a_lock_read_older_than_its_swap() {
     // n1 holds the lock, and resigns while a read of the lock is in flight.
     let mut bench = Bench::new(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 5, None);
     bench.hold_lock_reads = true;
@@ -137,7 +137,7 @@ fn elections_began(bench: &Bench) -> bool {
 }
 
 #[test]
-fn a_bucket_that_was_out_for_all_and_is_back_deposes_no_primary() {
+fn a_bucket_outage_for_all_nodes_deposes_no_primary() {
     let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 5, None, |bench| bench.elector = true);
     let wish = Message::HandOver { term: Term(5), to: None, reason: HandOverReason::StoreUnreachable };
     bench.pass(100);
@@ -156,7 +156,7 @@ fn a_bucket_that_was_out_for_all_and_is_back_deposes_no_primary() {
 }
 
 #[test]
-fn a_voter_that_is_late_with_its_answer_is_asked_again() {
+fn a_query_to_a_slow_voter_is_retried() {
     let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 5, None, |bench| bench.elector = true);
     bench.tell(Event::PeerDown(node(1)));
     let asked = |bench: &Bench| {
@@ -177,7 +177,7 @@ fn a_voter_that_is_late_with_its_answer_is_asked_again() {
 }
 
 #[test]
-fn word_of_an_election_that_comes_while_the_manifest_is_read_is_followed_at_once() {
+fn an_election_announced_during_a_manifest_read_triggers_another_read() {
     // n0 is elected during a read of the manifest, which therefore returns the previous term.
     let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| bench.hold_reads = true);
     let before = bench.manifest.clone();
@@ -206,7 +206,7 @@ fn word_of_an_election_that_comes_while_the_manifest_is_read_is_followed_at_once
 }
 
 #[test]
-fn who_is_elected_acts_once_it_has_read_so() {
+fn a_primary_elect_acts_only_after_reading_the_manifest() {
     // The voters and the quorum may have changed since the manifest that the node last read.
     holds(Mutant::ActsUnread, |mutant| {
         let mut bench = Bench::new(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, mutant);
@@ -217,7 +217,7 @@ fn who_is_elected_acts_once_it_has_read_so() {
 }
 
 #[test]
-fn a_read_of_the_manifest_that_hangs_does_not_keep_who_is_elected_from_leading() {
+fn a_hung_manifest_read_does_not_block_a_primary_elect() {
     let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| bench.hold_reads = true);
     assert_eq!(bench.held_reads.len(), 1, "one is under way, and is never answered");
     bench.message(1, Message::Elected { term: Term(6), primary: process(0) });
@@ -236,7 +236,7 @@ fn a_read_of_the_manifest_that_hangs_does_not_keep_who_is_elected_from_leading()
 }
 
 #[test]
-fn a_node_that_the_elector_takes_for_stopped_tells_it_that_it_runs() {
+fn a_node_that_the_elector_considers_stopped_reports_to_it() {
     // A node was deregistered while down, came back, and cannot follow the Primary because of a promise it gave. Only
     // the Elector can resolve that, but it no longer connects to the node.
     let mut bench = Bench::new(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, None);

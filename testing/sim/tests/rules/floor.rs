@@ -41,7 +41,7 @@ fn nothing_that_a_watch_needs_is_compacted() {
 }
 
 #[test]
-fn a_node_that_is_gone_holds_no_compaction_up() {
+fn a_dead_node_does_not_block_compaction() {
     let mut bench = primary(None);
     alive(&mut bench, 2, Some(5), None);
     // n2's watch counts only while its heartbeats are recent.
@@ -57,7 +57,7 @@ fn a_node_that_is_gone_holds_no_compaction_up() {
 }
 
 #[test]
-fn an_answer_to_an_earlier_floor_hides_no_watch_that_began_before_the_later_one() {
+fn a_late_result_for_an_earlier_floor_hides_no_watch() {
     let (mut bench, _) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
     // No watch existed when floor 50 was set. Then a watch from 55 began, and floor 60 was set but reported first.
     bench.tell(Event::WatchFloorSet { floor: Revision(60), lowest: Some(Revision(55)) });
@@ -71,7 +71,7 @@ fn an_answer_to_an_earlier_floor_hides_no_watch_that_began_before_the_later_one(
 }
 
 #[test]
-fn a_node_whose_stream_breaks_off_may_come_back_with_its_watches() {
+fn compaction_waits_briefly_for_a_disconnected_replica() {
     let begun = || {
         let mut bench = primary(None);
         alive(&mut bench, 2, Some(40), None);

@@ -33,7 +33,7 @@ fn a_new_primary_waits_for_old_leases() {
 }
 
 #[test]
-fn the_wait_holds_back_reads_too() {
+fn the_lease_wait_blocks_reads() {
     // A read here could return an entry that the old Primary, still under its lease, omits from a later read.
     holds(Mutant::LeaseWaitForWritesOnly, |mutant| {
         let mut bench = bucket_only(mutant, |_| {});
@@ -44,7 +44,7 @@ fn the_wait_holds_back_reads_too() {
 }
 
 #[test]
-fn the_wait_holds_back_changes_too() {
+fn the_lease_wait_blocks_manifest_changes() {
     // If the manifest had another quorum, the next Primary would not wait, although old leases are still valid.
     holds(Mutant::LeaseWaitForWritesOnly, |mutant| {
         let mut bench = bucket_only(mutant, |_| {});
@@ -101,7 +101,7 @@ fn a_released_lease_is_not_used_again_while_the_release_stands() {
 }
 
 #[test]
-fn a_new_primary_waits_as_long_as_the_one_before_may_lease() {
+fn a_new_primary_waits_for_the_lease_duration_in_the_manifest() {
     // Half of the nodes were restarted with a shorter lease.
     holds(Mutant::LeaseWaitByOwnSetting, |mutant| {
         let mut bench = bucket_only(mutant, |m| m.read_lease = Some(10_000));
@@ -122,7 +122,7 @@ fn a_new_primary_waits_as_long_as_the_one_before_may_lease() {
 }
 
 #[test]
-fn a_release_counts_for_the_term_it_was_given_in_alone() {
+fn a_release_counts_only_for_its_own_term() {
     // n2 released its lease for n1, which now holds one and is partitioned. n2 is elected again and may exit before
     // n1's lease expires. Its successor must not take the old release to mean that no lease is valid.
     let released_after = |released: u8| {
@@ -137,7 +137,7 @@ fn a_release_counts_for_the_term_it_was_given_in_alone() {
 }
 
 #[test]
-fn a_process_that_led_once_may_not_have_waited_when_it_was_elected_again() {
+fn a_restart_skips_the_lease_wait_only_if_it_served_the_previous_term() {
     // n0's previous process was the last Primary. It promised term 4, and last served in term 3 or 4.
     let leads_at_once = |led: u64| {
         let earlier = ProcessId { session: Session(55), ..process(0) };

@@ -21,7 +21,7 @@ fn no_replica_is_welcomed_before_the_seal() {
 }
 
 #[test]
-fn a_seal_in_a_hole_counts_for_nothing() {
+fn a_seal_in_a_gap_is_void() {
     // A seal can fill a gap left by garbage collection, where it fences nothing. A later chunk reveals that.
     holds(Mutant::NoCheckAfterSeal, |mutant| {
         let bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, mutant, |bench| {
@@ -32,7 +32,7 @@ fn a_seal_in_a_hole_counts_for_nothing() {
 }
 
 #[test]
-fn what_took_the_seals_number_and_is_cleaned_up_deposes_nobody() {
+fn a_garbage_collected_chunk_at_the_seal_does_not_depose() {
     // The chunk that took the seal's number was garbage-collected. The node lists again and seals at the new end.
     holds(Mutant::CleanedUpDeposes, |mutant| {
         let bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, mutant, |bench| {
@@ -43,7 +43,7 @@ fn what_took_the_seals_number_and_is_cleaned_up_deposes_nobody() {
 }
 
 #[test]
-fn a_primary_that_takes_the_next_ones_numbers_is_told_and_stops() {
+fn an_old_primary_that_races_the_seal_is_notified_and_stops() {
     // Otherwise a busy old Primary could win the race for every sequence number.
     holds(Mutant::SealRaceUntold, |mutant| {
         let bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, mutant, |bench| {
@@ -89,7 +89,7 @@ fn a_higher_term_in_the_log_deposes() {
 }
 
 #[test]
-fn an_end_of_a_higher_term_deposes() {
+fn a_log_end_with_a_higher_term_deposes() {
     // No chunk or snapshot is loaded here, because the local log already reaches the snapshot that covers the end.
     let bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| {
         bench.log_end.term = Term(6);
@@ -98,7 +98,7 @@ fn an_end_of_a_higher_term_deposes() {
 }
 
 #[test]
-fn a_commit_needs_no_copy_of_the_primarys() {
+fn a_commit_does_not_need_the_primarys_own_copy() {
     // R5: entries are replicated while the Primary's own sync is in progress.
     let mut bench = primary(None);
     (bench.hold_disk, bench.hold_uploads) = (true, true);
@@ -110,7 +110,7 @@ fn a_commit_needs_no_copy_of_the_primarys() {
 }
 
 #[test]
-fn the_object_log_deletes_only_from_the_first_difference() {
+fn adopting_the_object_log_truncates_only_from_the_first_conflict() {
     // The object log is a prefix of the local log, whose tail may be committed by a quorum.
     holds(Mutant::ReconcileAlwaysTruncates, |mutant| {
         let bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 5, mutant, |bench| {
@@ -123,7 +123,7 @@ fn the_object_log_deletes_only_from_the_first_difference() {
 }
 
 #[test]
-fn an_old_message_deletes_nothing_of_the_primarys_own_term() {
+fn a_delayed_message_truncates_no_entry_of_the_primarys_term() {
     // A delayed message must not truncate entries that the replica has since acknowledged.
     holds(Mutant::OldMessageTruncates, |mutant| {
         let (mut bench, stream) = replica(mutant, &[(1, 10)], 10, 10, run(1, 10), 10);
@@ -137,7 +137,7 @@ fn an_old_message_deletes_nothing_of_the_primarys_own_term() {
 }
 
 #[test]
-fn the_commit_index_shows_verified_entries_only() {
+fn a_replica_applies_only_verified_entries() {
     // The replica's entries after 5 diverge from the Primary's, so the commit index does not cover them.
     holds(Mutant::CommitUnverified, |mutant| {
         let (bench, _) = replica(mutant, &[(1, 5), (3, 12)], 5, 5, run(5, 12), 12);
@@ -146,7 +146,7 @@ fn the_commit_index_shows_verified_entries_only() {
 }
 
 #[test]
-fn a_receipt_says_what_is_synced() {
+fn a_receipt_covers_only_synced_entries() {
     holds(Mutant::AckBeforeSync, |mutant| {
         let (mut bench, stream) = replica(mutant, &[(1, 10)], 10, 10, run(1, 10), 10);
         bench.hold_disk = true;

@@ -27,7 +27,7 @@ fn a_promise_covers_what_was_accepted_before() {
 }
 
 #[test]
-fn a_promise_is_stored_before_it_is_answered() {
+fn a_promise_is_durable_before_the_response() {
     holds(Mutant::PromiseNotDurable, |mutant| {
         let mut bench = primary(mutant);
         bench.message(1, Message::PromiseAsk { election: 1, term: Term(6) });
@@ -49,7 +49,7 @@ fn a_promise_is_given_again_for_the_same_term() {
 }
 
 #[test]
-fn a_primary_that_promised_asks_for_the_election_to_be_completed() {
+fn a_primary_that_promised_requests_completion_of_the_election() {
     // The Elector that requested the promise is gone, and this Primary can neither confirm reads nor create entries.
     holds(Mutant::HalfElectionLeft, |mutant| {
         let mut bench = primary(mutant);
@@ -126,7 +126,7 @@ fn adopting_a_chunk_raises_the_promise() {
 }
 
 #[test]
-fn another_incarnation_has_no_vote() {
+fn receipts_of_another_incarnation_do_not_count() {
     // R11 for receipts.
     holds(Mutant::IgnoreIncarnation, |mutant| {
         let mut m = manifest(5, 0, &[0, 1, 2], -1);
@@ -145,7 +145,7 @@ fn another_incarnation_has_no_vote() {
 }
 
 #[test]
-fn a_promise_says_whether_the_state_is_still_being_built() {
+fn a_promise_reports_whether_the_state_is_still_being_built() {
     let (mut bench, _) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
     for building in [true, false] {
         bench.tell(Event::Building(building));
@@ -159,7 +159,7 @@ fn a_promise_says_whether_the_state_is_still_being_built() {
 }
 
 #[test]
-fn another_incarnation_elects_nobody() {
+fn promises_of_another_incarnation_do_not_count() {
     // R11 for promises: n3 loses its disk during an election that needs three of four voters.
     holds(Mutant::IgnoreIncarnation, |mutant| {
         let mut bench = election(mutant, 1, &[(1, 10)], &[(2, run(1, 10))]);
@@ -177,7 +177,7 @@ fn another_incarnation_elects_nobody() {
 }
 
 #[test]
-fn another_incarnation_proves_no_read() {
+fn read_confirmations_of_another_incarnation_do_not_count() {
     // R11 for read confirmations: n1 and n2 lost their promises with their disks.
     holds(Mutant::IgnoreIncarnation, |mutant| {
         let mut bench = primary(mutant);
@@ -220,7 +220,7 @@ fn a_primary_that_is_no_voter_does_not_count() {
 }
 
 #[test]
-fn a_database_that_lost_what_it_had_acknowledged_is_set_aside() {
+fn a_database_that_lost_acknowledged_entries_is_rebuilt() {
     // R11: n1 acknowledged everything up to 12, and comes back with less.
     let mut bench = primary(None);
     assert!(bench.append(12));

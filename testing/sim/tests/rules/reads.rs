@@ -41,7 +41,7 @@ fn one_round_serves_all_reads_that_wait() {
 }
 
 #[test]
-fn a_round_whose_voters_take_long_is_repeated_and_not_replaced() {
+fn a_slow_confirmation_round_is_retried_not_replaced() {
     // Otherwise, with slow voters and no bucket, no round would ever complete.
     let mut bench = primary(None);
     bench.out = true;
@@ -72,7 +72,7 @@ fn while_joint_both_sets_confirm_reads() {
 }
 
 #[test]
-fn a_replica_reads_only_what_was_compared_with_the_primarys_log() {
+fn a_replica_serves_reads_only_after_verifying_its_log() {
     // Its applied index is past the read index, but may include entries that a recovery discarded (R12).
     holds(Mutant::ReadsUnverified, |mutant| {
         let mut bench = Bench::new(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, mutant);
@@ -100,7 +100,7 @@ fn asks(bench: &Bench) -> Vec<u64> {
 }
 
 #[test]
-fn a_question_that_takes_long_is_repeated_and_not_replaced() {
+fn a_slow_read_index_request_is_retried_not_replaced() {
     // Otherwise no read would complete if leadership confirmation took longer than the retry interval.
     let (mut bench, _) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
     let ReadStart::Wait(read) = bench.read() else { panic!("it asks the Primary") };
@@ -118,7 +118,7 @@ fn a_question_that_takes_long_is_repeated_and_not_replaced() {
 }
 
 #[test]
-fn reads_on_a_replica_that_lags_are_answered_while_others_come() {
+fn new_reads_do_not_starve_older_ones_on_a_lagging_replica() {
     let (mut bench, stream) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
     // The Primary stays five entries ahead, and one read arrives with each entry.
     let mut waits = std::collections::BTreeMap::new();
@@ -140,7 +140,7 @@ fn reads_on_a_replica_that_lags_are_answered_while_others_come() {
 }
 
 #[test]
-fn a_read_index_of_a_log_that_was_given_up_holds_up_no_later_read() {
+fn a_read_index_from_a_discarded_log_blocks_no_later_read() {
     // The old Primary returned read index 20. A recovery (R12) continued from 10, which the new Primary returns.
     let (mut bench, _) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
     let ReadStart::Wait(_) = bench.read() else { panic!("it asks the Primary") };

@@ -14,7 +14,7 @@ fn recovered(manifest: &mut Manifest) {
 }
 
 #[test]
-fn what_was_given_up_does_not_come_back() {
+fn discarded_entries_never_return() {
     // The only node that still has the discarded entries is elected.
     let taken_over = |mutant, visible| {
         Bench::with(manifest(5, 0, &[0], -1), &[(1, 10), (3, 20)], visible, mutant, |bench| {
@@ -40,7 +40,7 @@ fn what_was_given_up_does_not_come_back() {
 }
 
 #[test]
-fn a_recovery_notes_no_entry_that_the_object_log_has_replaced() {
+fn the_recovery_index_excludes_entries_that_the_object_log_replaced() {
     // The kept log is that of a partitioned Primary, which reached entry 20 alone. If the manifest still said 20, a
     // returning node would keep its entries up to there, including discarded ones.
     let mut bench = Bench::with(manifest(5, 0, &[0], -1), &[(1, 20)], 5, None, |bench| {
@@ -55,7 +55,7 @@ fn a_recovery_notes_no_entry_that_the_object_log_has_replaced() {
 }
 
 #[test]
-fn nobody_is_elected_without_what_a_recovery_kept() {
+fn no_election_succeeds_without_the_log_that_a_recovery_kept() {
     // The Primary that the recovery elected exited before it served.
     holds(Mutant::KeptForgotten, |mutant| {
         let kept = |manifest: &mut Manifest| manifest.kept = Some(process(2).voter());
@@ -70,7 +70,7 @@ fn nobody_is_elected_without_what_a_recovery_kept() {
 }
 
 #[test]
-fn a_later_term_that_a_recovery_gave_up_is_nothing_to_be_ahead_by() {
+fn a_later_term_that_a_recovery_discarded_wins_no_election() {
     // The recovery in term 5 kept entries of term 1 up to 12. A node that it declared lost had led term 3 with a
     // shorter log, and comes back before any Primary has served.
     let kept = |manifest: &mut Manifest| {
@@ -91,7 +91,7 @@ fn told_to_load(bench: &mut Bench) {
 }
 
 #[test]
-fn who_differs_from_the_object_log_learns_of_recoveries_before_it_halts() {
+fn a_diverged_node_checks_for_a_recovery_before_it_halts() {
     // A returning node is directed to load the object log before it has read the manifest.
     holds(Mutant::HaltUnlearned, |mutant| {
         let mut bench = Bench::with(manifest(5, 1, &[1, 2], -1), &[(1, 10), (3, 20)], 20, mutant, |bench| {
@@ -118,7 +118,7 @@ fn who_differs_from_the_object_log_learns_of_recoveries_before_it_halts() {
 }
 
 #[test]
-fn nothing_is_taken_of_the_object_log_after_a_part_that_was_refused() {
+fn object_log_parts_after_a_rejected_one_are_ignored() {
     // The loader learns late that a load was abandoned, and may deliver further parts. Their `prev` comes from the
     // local log, which has different entries there.
     let mut bench = Bench::with(manifest(5, 1, &[1, 2], -1), &[(1, 10), (3, 20)], 20, None, |bench| {
@@ -137,7 +137,7 @@ fn nothing_is_taken_of_the_object_log_after_a_part_that_was_refused() {
 }
 
 #[test]
-fn a_node_with_what_a_recovery_kept_is_not_told_that_nobody_needs_it() {
+fn the_node_with_the_kept_log_does_not_leave() {
     // n0 is not a voter. The recovery made it Primary, but that process exited before it served.
     for kept in [false, true] {
         let mut manifest = manifest(5, 1, &[1, 2], -1);
@@ -151,7 +151,7 @@ fn a_node_with_what_a_recovery_kept_is_not_told_that_nobody_needs_it() {
 }
 
 #[test]
-fn a_primary_that_hands_over_lets_nobody_go_whom_the_next_election_needs() {
+fn a_transferring_primary_keeps_the_node_that_the_next_election_needs() {
     // The Primary has only just begun to serve, and has not yet recorded that the log kept on n3 is in the bucket.
     let mut before = manifest(5, 0, &[0, 1, 2], -1);
     before.kept = Some(process(3).voter());

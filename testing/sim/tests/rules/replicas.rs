@@ -10,7 +10,7 @@ use netsy_protocol::event::{Event, StreamId};
 use netsy_protocol::message::{Alive, Beat, ToPrimary, ToReplica};
 
 #[test]
-fn a_late_quorum_is_forgotten_where_copies_count_no_more() {
+fn switching_to_quorum_0_clears_the_late_quorum_state() {
     // An operator changes to quorum 0 because the voters are late. Later the Primary alone loses the bucket.
     let mut bench = primary(None);
     bench.hold_uploads = true;
@@ -39,7 +39,7 @@ fn write_on(bench: &mut Bench, entries: std::ops::Range<u64>) {
 }
 
 #[test]
-fn writes_wait_for_the_quorum_again_though_they_never_pause() {
+fn quorum_commits_resume_under_continuous_writes() {
     let mut bench = primary(None);
     bench.hold_uploads = true;
     assert!(bench.append(11));
@@ -50,7 +50,7 @@ fn writes_wait_for_the_quorum_again_though_they_never_pause() {
 }
 
 #[test]
-fn rare_writes_to_slow_voters_do_not_change_their_way_each_time() {
+fn rare_writes_to_slow_voters_do_not_flap_the_write_path() {
     let mut bench = primary(None);
     // One write every three seconds, which both replicas acknowledge after 0.7 s.
     for last in 11..31 {
@@ -78,7 +78,7 @@ fn rare_writes_to_slow_voters_do_not_change_their_way_each_time() {
 }
 
 #[test]
-fn a_replica_gets_its_vote_though_writes_never_pause() {
+fn a_learner_is_promoted_under_continuous_writes() {
     let mut bench = Bench::new(manifest(5, 0, &[0, 1], -1), &[(1, 10)], 10, None);
     assert!(bench.append(11));
     bench.follow(1, 1, &[(1, 10)], 10);
@@ -88,7 +88,7 @@ fn a_replica_gets_its_vote_though_writes_never_pause() {
 }
 
 #[test]
-fn a_replica_that_keeps_up_makes_the_snapshots_and_one_that_is_gone_does_not() {
+fn snapshots_are_delegated_to_a_live_up_to_date_replica() {
     let told = |bench: &Bench| -> Vec<(u64, bool)> {
         let frames = bench.seen.iter().filter_map(|c| match c {
             Command::ToReplica { stream, frame: ToReplica::Beat(beat) } => Some((stream.0, beat.snapshots)),
@@ -123,7 +123,7 @@ fn a_replica_that_keeps_up_makes_the_snapshots_and_one_that_is_gone_does_not() {
 }
 
 #[test]
-fn a_replica_that_cannot_make_the_snapshots_hands_them_back() {
+fn a_replica_that_cannot_write_snapshots_declines_them() {
     let mut bench = primary(None);
     // The Primary delegates to a replica that can write snapshots, or else writes them itself.
     for (n1, n2, maker) in [(true, true, Some(1)), (false, true, Some(2)), (true, true, Some(2)), (false, false, None)]
@@ -161,7 +161,7 @@ fn a_replica_that_cannot_make_the_snapshots_hands_them_back() {
 }
 
 #[test]
-fn a_replica_that_lacks_much_is_sent_to_object_storage() {
+fn a_replica_that_is_far_behind_loads_from_object_storage() {
     let sent_away = |bench: &mut Bench, n, stream, log: &[(u64, u64)], may_load| {
         bench.hello(n, stream, log, may_load);
         let to = StreamId(stream);
@@ -216,7 +216,7 @@ fn a_replica_that_was_sent_to_object_storage_is_streamed_the_rest() {
 }
 
 #[test]
-fn a_primary_whose_long_entry_is_on_its_way_is_not_silent() {
+fn a_large_entry_in_transit_counts_as_a_heartbeat() {
     let (mut bench, stream) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
     let left = |bench: &Bench| bench.seen.iter().any(|c| matches!(c, Command::CloseStream(id) if *id == stream));
     for _ in 0..30 {

@@ -9,7 +9,7 @@ use netsy_protocol::event::Event;
 use netsy_protocol::message::{Message, NodeReport};
 
 #[test]
-fn a_primary_that_is_told_of_the_next_one_steps_down_at_once() {
+fn a_primary_steps_down_when_its_successor_is_announced() {
     let mut bench = primary(None);
     bench.hold_reads = true;
     bench.message(1, Message::Elected { term: Term(6), primary: process(2) });
@@ -22,7 +22,7 @@ fn a_primary_that_is_told_of_the_next_one_steps_down_at_once() {
 }
 
 #[test]
-fn a_primary_that_cannot_read_the_manifest_steps_down_at_the_word_of_a_later_term() {
+fn a_primary_steps_down_for_a_later_term_without_reading_the_manifest() {
     let mut bench = primary(None);
     bench.hold_reads = true;
     assert!(bench.append(11));
@@ -33,7 +33,7 @@ fn a_primary_that_cannot_read_the_manifest_steps_down_at_the_word_of_a_later_ter
 }
 
 #[test]
-fn an_elector_that_slept_takes_nobody_for_gone_before_it_could_hear_them() {
+fn a_resumed_elector_waits_for_reports_before_it_suspects_a_node() {
     let heard = |n: u8| {
         let leads = (n == 1).then_some((Term(5), true));
         Message::Report(NodeReport { leads, store_age: Some(0), ..report(n) })
@@ -56,7 +56,7 @@ fn an_elector_that_slept_takes_nobody_for_gone_before_it_could_hear_them() {
 }
 
 #[test]
-fn a_learner_that_runs_again_after_a_long_time_is_not_taken_out_before_it_reports() {
+fn a_returning_learner_is_not_deregistered_before_it_reports() {
     let mut bench = Bench::with(manifest(5, 1, &[0, 1], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
     let go_on = |bench: &mut Bench, halves: usize| {
         for _ in 0..halves {
@@ -77,7 +77,7 @@ fn a_learner_that_runs_again_after_a_long_time_is_not_taken_out_before_it_report
 }
 
 #[test]
-fn a_node_that_stopped_and_runs_again_is_called_again() {
+fn a_stopped_node_that_restarts_is_dialed_again() {
     let called = |bench: &Bench, n: u8| {
         let last = bench.seen.iter().rev().find_map(|c| match c {
             Command::Nodes(nodes) => nodes.iter().find(|known| known.node_id == node(n)).map(|known| !known.stopped),

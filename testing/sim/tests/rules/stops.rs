@@ -8,7 +8,7 @@ use netsy_protocol::event::{Event, StoreResult};
 use netsy_protocol::message::{HandOverReason, Message, NodeReport};
 
 #[test]
-fn who_has_left_follows_until_it_is_finished_and_takes_part_in_no_election() {
+fn a_node_that_has_left_follows_until_it_exits_but_joins_no_election() {
     let stopping = |voters: &[u8]| {
         let mut bench = Bench::with(manifest(5, 1, voters, -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
         bench.pass(100);
@@ -57,7 +57,7 @@ fn the_last_primary_that_has_paused_writes_to_stop_waits_for_nobody() {
 }
 
 #[test]
-fn a_stop_does_not_wait_for_a_take_over_that_does_not_come_about() {
+fn shutdown_does_not_wait_for_a_stalled_takeover() {
     // Without voters, the bucket has everything and the node may leave. A voter's log may still be needed.
     let nobody: &[u8] = &[];
     for (voters, goes) in [(nobody, true), (&[0, 1, 2][..], false)] {
@@ -73,7 +73,7 @@ fn a_stop_does_not_wait_for_a_take_over_that_does_not_come_about() {
 }
 
 #[test]
-fn a_node_that_stops_does_not_wait_for_a_cluster_that_there_is_not() {
+fn shutdown_does_not_wait_for_a_cluster_that_does_not_exist() {
     // The cluster cannot be created, for example because its bootstrap file is invalid.
     let mut bench = Bench::with(manifest(5, 1, &[1], -1), &[], 0, None, |bench| bench.hold_reads = true);
     bench.tell(Event::Stop);
@@ -100,7 +100,7 @@ pub fn report(n: u8) -> NodeReport {
 }
 
 #[test]
-fn who_came_is_elected_while_the_last_primary_that_stopped_finishes_its_requests() {
+fn a_new_node_is_elected_while_the_last_primary_drains_its_requests() {
     let elects = |bench: &Bench| bench.seen.iter().any(|c| matches!(c, Command::Report(Report::ElectionBegan { .. })));
     // Those requests may take as long as the whole graceful shutdown.
     for has_left in [false, true] {
@@ -145,7 +145,7 @@ fn stopping_elector() -> Bench {
 }
 
 #[test]
-fn an_elector_that_stops_ends_the_election_that_is_under_way() {
+fn a_stopping_elector_completes_its_election() {
     let mut bench = stopping_elector();
     // The Primary stops, too.
     bench.message(1, Message::HandOver { term: Term(5), to: Some(node(2)), reason: HandOverReason::Planned });

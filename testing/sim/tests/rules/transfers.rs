@@ -18,7 +18,7 @@ fn wished(bench: &Bench) -> Option<NodeId> {
 }
 
 #[test]
-fn a_primary_whose_disk_is_full_hands_over_to_one_that_can_write() {
+fn a_primary_with_a_full_disk_transfers_leadership_to_a_replica() {
     let mut bench = primary(None);
     bench.hold_disk = true;
     assert!(bench.append(11));
@@ -45,7 +45,7 @@ pub fn says_building(bench: &mut Bench, stream: u64, building: bool) {
 }
 
 #[test]
-fn a_primary_hands_over_to_one_whose_state_is_built_if_there_is_one() {
+fn a_transfer_prefers_a_replica_whose_state_is_built() {
     let next = |n1, n2| {
         let mut bench = primary(None);
         assert!(bench.append(11));
@@ -110,7 +110,7 @@ fn a_replica_gets_its_vote_once_its_state_is_built_unless_the_primary_is_alone()
 }
 
 #[test]
-fn a_replica_says_at_once_whether_its_state_is_still_being_built() {
+fn a_replica_reports_at_once_whether_its_state_is_still_being_built() {
     let (mut bench, stream) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
     for building in [true, false, true] {
         let before = bench.seen.len();
@@ -133,7 +133,7 @@ fn a_replica_says_at_once_whether_its_state_is_still_being_built() {
 }
 
 #[test]
-fn a_disk_that_has_room_again_keeps_its_primary() {
+fn a_briefly_full_disk_causes_no_transfer() {
     let mut bench = primary(None);
     bench.tell(Event::DiskFull(true));
     bench.pass(800);
@@ -144,7 +144,7 @@ fn a_disk_that_has_room_again_keeps_its_primary() {
 }
 
 #[test]
-fn no_hand_over_without_an_elector_or_object_storage() {
+fn no_transfer_starts_without_an_elector_or_object_storage() {
     // No Elector is known.
     let mut bench = primary(None);
     bench.tell(Event::MovePrimary(Some(node(1))));
@@ -190,7 +190,7 @@ fn a_slow_read_beside_failing_uploads_deposes_no_primary_whose_quorum_commits() 
 }
 
 #[test]
-fn a_primary_whose_uploads_alone_fail_asks_for_another_where_they_commit() {
+fn failing_uploads_cause_a_transfer_only_if_commits_depend_on_them() {
     // All other bucket requests succeed. The chunk is uploaded after `lands_after` attempts.
     let asks = |mutant, quorum, lands_after| {
         let mut bench = Bench::new(manifest(5, 0, &[0, 1, 2], quorum), &[(1, 10)], 10, mutant);
@@ -232,7 +232,7 @@ fn a_primary_whose_uploads_alone_fail_is_replaced_though_it_is_the_elector_too()
 }
 
 #[test]
-fn nobody_is_elected_for_a_primary_without_its_bucket_where_nothing_can_be_written_there() {
+fn a_primary_without_the_bucket_is_not_replaced_while_it_is_read_only() {
     for read_only in [false, true] {
         let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], 0), &[(1, 10)], 5, None, |bench| bench.elector = true);
         bench.read_only = read_only;
@@ -249,7 +249,7 @@ fn nobody_is_elected_for_a_primary_without_its_bucket_where_nothing_can_be_writt
 }
 
 #[test]
-fn no_hand_over_begins_where_its_end_could_not_be_written() {
+fn no_transfer_starts_while_the_bucket_is_read_only() {
     // The promises would fence the Primary, and writes would stall until another node became Elector.
     for read_only in [false, true] {
         let voters = manifest(5, 1, &[0, 1, 2], -1);
@@ -267,7 +267,7 @@ fn no_hand_over_begins_where_its_end_could_not_be_written() {
 }
 
 #[test]
-fn a_primary_whose_disk_hangs_hands_over() {
+fn a_primary_with_a_stalled_disk_transfers_leadership() {
     let hands_over = |bench: &Bench| {
         bench.seen.iter().any(|c| matches!(c, Command::Send { message: Message::HandOver { to: Some(_), .. }, .. }))
     };
@@ -305,7 +305,7 @@ fn a_primary_whose_disk_hangs_hands_over() {
 }
 
 #[test]
-fn a_primary_whose_disk_hangs_with_what_the_engine_did_not_ask_for_hands_over() {
+fn a_stalled_background_disk_task_causes_a_transfer() {
     let hands_over = |bench: &Bench| {
         bench.seen.iter().any(|c| matches!(c, Command::Send { message: Message::HandOver { to: Some(_), .. }, .. }))
     };
@@ -330,7 +330,7 @@ fn a_primary_whose_disk_hangs_with_what_the_engine_did_not_ask_for_hands_over() 
 }
 
 #[test]
-fn a_disk_does_not_hang_while_the_process_stands_still() {
+fn a_paused_process_does_not_report_a_stalled_disk() {
     let mut bench = primary(None);
     bench.pass(300);
     bench.hold_disk = true;
@@ -345,7 +345,7 @@ fn a_disk_does_not_hang_while_the_process_stands_still() {
 }
 
 #[test]
-fn a_node_whose_disk_takes_nothing_does_not_keep_the_term_that_it_is_to_lead() {
+fn a_primary_elect_with_a_full_or_stalled_disk_abandons_its_term() {
     let elected = || {
         let bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, None, |b| b.hold_disk = true);
         assert!(bench.leads());

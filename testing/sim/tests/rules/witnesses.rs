@@ -206,7 +206,7 @@ fn a_voter_that_stops_as_an_outage_begins_starts_no_change() {
 }
 
 #[test]
-fn a_returning_voter_is_told_its_stamp() {
+fn a_returning_voter_receives_its_stamp() {
     let mut bench = primary(None);
     bench.start_unregistered(1, 1);
     bench.hello(1, 3, &[(1, 10)], false);
