@@ -91,7 +91,7 @@ fn crashfs() -> PathBuf {
 
 /// Tests the checker: a server whose data directory is rolled back must be detected.
 #[tokio::test]
-async fn a_server_that_forgets_is_found_out() {
+async fn a_rolled_back_data_directory_is_detected() {
     let wrong = run(Plan { kills: 10, forget_after: Some(6), ..plan() }).await.expect_err("the loss went unnoticed");
     assert!(wrong.contains("LostWrite") || wrong.contains("before the first"), "{wrong}");
 }

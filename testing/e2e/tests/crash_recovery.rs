@@ -125,7 +125,7 @@ fn watch_finds(expected: &str, spoil: impl FnOnce(&mut Vec<Vec<Event>>)) {
 }
 
 #[test]
-fn a_good_watch_passes_in_any_portions() {
+fn a_correct_watch_passes_in_any_batching() {
     let (answers, log) = good_answers();
     let whole = || WatchChecker::new("w".to_owned(), String::new(), 1);
     assert_eq!(whole().check(&answers, &log, 7, true), Vec::<String>::new());
@@ -150,7 +150,7 @@ fn a_good_watch_passes_in_any_portions() {
 }
 
 #[test]
-fn finds_what_is_wrong_with_a_watch() {
+fn watch_violations_are_detected() {
     watch_finds("revision 4 was left out, 5 came", |answers| drop(answers.remove(2)));
     watch_finds("revision 7 never came", |answers| drop(answers.pop()));
     watch_finds("revision 3 came when all up to 3 had been told", |answers| answers.insert(2, answers[1].clone()));

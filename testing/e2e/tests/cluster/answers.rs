@@ -6,7 +6,7 @@ use netsy_e2e::nodes::Nodes;
 use netsy_e2e::ops;
 
 #[tokio::test]
-async fn a_long_answer_of_a_write_comes_whole_through_any_node() {
+async fn a_large_write_response_is_forwarded_intact() {
     netsy_only!();
     // Together the values exceed the size limit of a peer message.
     const KEYS: usize = 76;
@@ -30,7 +30,7 @@ async fn a_long_answer_of_a_write_comes_whole_through_any_node() {
 }
 
 #[tokio::test]
-async fn what_was_done_through_a_replica_is_seen_there() {
+async fn a_replica_reads_its_own_forwarded_writes() {
     netsy_only!();
     // A replica rarely lags at the next request, so many rounds are needed.
     const ROUNDS: usize = 200;

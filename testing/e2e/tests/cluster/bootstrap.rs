@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 #[tokio::test]
-async fn a_new_cluster_goes_on_with_the_keys_of_another() {
+async fn a_new_cluster_imports_the_keys_of_another() {
     netsy_only!();
     let mut old = Nodes::new(1, "");
     old.start().await;
@@ -63,7 +63,7 @@ async fn a_new_cluster_goes_on_with_the_keys_of_another() {
 }
 
 #[tokio::test]
-async fn no_cluster_is_made_without_what_it_is_to_begin_with() {
+async fn an_invalid_bootstrap_file_prevents_cluster_creation() {
     netsy_only!();
     let mut nodes = Nodes::new(1, "");
     std::fs::create_dir_all(nodes.store()).expect("the store's folder");

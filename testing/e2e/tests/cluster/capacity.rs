@@ -56,7 +56,7 @@ fn compare(what: &str, said: Requests, before: Requests, after: Requests, second
 }
 
 #[tokio::test]
-async fn the_bucket_is_asked_as_often_as_the_page_says() {
+async fn bucket_request_rates_match_the_documentation() {
     netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;

@@ -45,7 +45,7 @@ async fn snapshot_told_of(nodes: &mut Nodes) -> BTreeSet<String> {
 }
 
 #[tokio::test]
-async fn each_node_says_what_its_role_has_to_say() {
+async fn each_node_exports_the_metrics_of_its_role() {
     netsy_only!();
     let mut nodes = Nodes::new(3, "\"snapshot\": { \"threshold_records\": 10 },");
     nodes.start().await;

@@ -63,7 +63,7 @@ async fn the_primary_moves_on_request_and_no_write_is_lost() {
 }
 
 #[tokio::test]
-async fn another_leader_than_the_one_asked_for_is_no_success() {
+async fn move_leader_fails_unless_the_target_becomes_leader() {
     netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
@@ -129,7 +129,7 @@ async fn settings_are_changed_while_the_cluster_serves() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_gone_is_taken_out_and_one_that_runs_is_not() {
+async fn a_dead_member_can_be_removed_but_a_running_one_cannot() {
     netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
@@ -195,7 +195,7 @@ async fn a_node_that_is_gone_is_taken_out_and_one_that_runs_is_not() {
 }
 
 #[tokio::test]
-async fn a_learner_is_not_promoted_by_hand() {
+async fn member_promote_is_refused_beyond_voters_max() {
     netsy_only!();
     let mut nodes = Nodes::new(2, "\"replication\": { \"voters_max\": 1, \"copies_min\": 1 },");
     nodes.start().await;

@@ -40,7 +40,7 @@ fn kept(said: &str) -> u64 {
 }
 
 #[tokio::test]
-async fn a_cluster_that_lost_all_its_disks_goes_on_at_an_operators_word_only() {
+async fn a_cluster_that_lost_all_disks_resumes_only_after_a_recovery() {
     netsy_only!();
     let mut nodes = Nodes::new(3, &late_uploads(2));
     nodes.start().await;
@@ -122,7 +122,7 @@ async fn a_cluster_that_lost_all_its_disks_goes_on_at_an_operators_word_only() {
 }
 
 #[tokio::test]
-async fn a_lone_node_that_acknowledged_from_its_own_disk_and_lost_it_goes_on_at_an_operators_word() {
+async fn a_single_node_that_lost_its_only_copy_resumes_after_a_recovery() {
     netsy_only!();
     let mut nodes = Nodes::new(1, &late_uploads(1));
     nodes.start().await;
@@ -143,7 +143,7 @@ async fn a_lone_node_that_acknowledged_from_its_own_disk_and_lost_it_goes_on_at_
 }
 
 #[tokio::test]
-async fn a_node_that_was_given_up_and_comes_back_starts_anew() {
+async fn a_node_declared_lost_rejoins_with_the_new_history() {
     netsy_only!();
     let mut nodes = Nodes::new(3, &late_uploads(2));
     nodes.start().await;
@@ -198,7 +198,7 @@ async fn a_node_that_was_given_up_and_comes_back_starts_anew() {
 }
 
 #[tokio::test]
-async fn a_node_whose_log_a_recovery_kept_is_waited_for_until_it_is_given_up_too() {
+async fn the_node_with_the_kept_log_is_required_until_it_is_declared_lost() {
     netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;

@@ -12,7 +12,7 @@ fn restart_as(server: &mut Server, name: &str) {
 }
 
 #[tokio::test]
-async fn the_only_voter_refuses_another_name_and_says_its_own() {
+async fn the_only_voter_refuses_another_name_and_reports_its_own() {
     netsy_only!();
     let mut nodes = Nodes::new(1, r#""replication": { "copies_min": 1, "chunk_buffer": { "threshold_age": "60s" } },"#);
     nodes.start().await;

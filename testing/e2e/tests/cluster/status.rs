@@ -60,7 +60,7 @@ async fn shows_the_truth(browser: &mut Browser, store: &Path, seen_by: usize, go
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_status_page_shows_the_true_roles_and_asks_nobody_else() {
+async fn the_status_page_shows_the_true_roles_and_loads_nothing_external() {
     netsy_only!();
     let Some(mut browser) = Browser::start() else {
         eprintln!("skipped: there is no Chromium here; install Debian's package `chromium`, or set CHROMIUM_BIN");
@@ -201,7 +201,7 @@ async fn the_status_page_shows_the_true_roles_and_asks_nobody_else() {
 }
 
 #[tokio::test]
-async fn status_in_a_terminal_is_that_of_the_node_that_is_asked() {
+async fn the_status_command_shows_the_queried_nodes_view() {
     netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;

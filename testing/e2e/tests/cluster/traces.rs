@@ -189,7 +189,7 @@ async fn a_request_through_a_replica_is_one_trace_over_both_nodes() {
 }
 
 #[tokio::test]
-async fn nothing_is_traced_unless_it_is_asked_for() {
+async fn nothing_is_traced_unless_tracing_is_enabled() {
     netsy_only!();
     let mut server = Server::start().await;
     put(&server.client().await, 1, true).await;
@@ -227,7 +227,7 @@ async fn nothing_is_traced_unless_it_is_asked_for() {
 }
 
 #[tokio::test]
-async fn a_collector_that_is_away_holds_nothing_up_and_is_told_of_once() {
+async fn an_unreachable_collector_blocks_nothing_and_is_logged_once() {
     netsy_only!();
     let address = free_address();
     let env = vec![endpoint(&format!("http://{address}"))];

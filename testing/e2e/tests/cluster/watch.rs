@@ -25,7 +25,7 @@ async fn renewals(client: &Client) -> (Sender<pb::LeaseKeepAliveRequest>, Stream
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn streams_that_want_a_leader_end_when_it_is_lost_for_long() {
+async fn streams_that_require_a_leader_survive_failover_but_not_quorum_loss() {
     netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
@@ -120,7 +120,7 @@ async fn streams_that_want_a_leader_end_when_it_is_lost_for_long() {
 
 /// etcd serves no client before it has caught up.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_from_now_on_is_told_nothing_from_before_by_a_node_that_begins() {
+async fn a_watch_from_now_on_a_starting_node_gets_no_earlier_events() {
     netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;

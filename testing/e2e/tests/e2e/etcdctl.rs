@@ -138,7 +138,7 @@ async fn watch_from_a_past_revision() {
 }
 
 #[tokio::test]
-async fn watch_tells_of_a_compaction() {
+async fn watch_reports_a_compaction() {
     let (_server, ctl) = start().await;
     for value in ["1", "2", "3"] {
         ctl.run(&["put", "a", value]);

@@ -83,7 +83,7 @@ async fn unknown_methods_and_services() {
 
 /// Unsupported methods return `Unimplemented`, the code that clients expect.
 #[tokio::test]
-async fn services_that_are_not_there_are_unimplemented() {
+async fn unsupported_methods_are_unimplemented() {
     let server = Server::start().await;
     if server.kind() != netsy_e2e::Kind::Netsy {
         return;
@@ -96,7 +96,7 @@ async fn services_that_are_not_there_are_unimplemented() {
 }
 
 #[tokio::test]
-async fn what_is_not_http2() {
+async fn input_that_is_not_http2() {
     let mut server = Server::start().await;
     let junk: [&[u8]; 6] = [
         b"\0\0\0\0\0\0\0\0\0\0\0\0",

@@ -89,7 +89,7 @@ async fn keep_alive_keeps_alive() {
 }
 
 #[tokio::test]
-async fn keep_alive_stream_answers_each_request_in_order() {
+async fn keep_alive_stream_responds_to_each_request_in_order() {
     let server = Server::start().await;
     let client = server.client().await;
     let (first, second) = (client.grant(50, 0).await, client.grant(60, 0).await);

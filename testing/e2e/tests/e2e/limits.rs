@@ -15,7 +15,7 @@ use tonic::Code;
 const TOO_LARGE: &str = "etcdserver: request is too large";
 
 #[tokio::test]
-async fn request_sizes_at_the_bound() {
+async fn request_sizes_at_the_limit() {
     let server = Server::start().await;
     let client = server.client().await;
     // The limit of 1.5 MiB applies to the whole request, which is slightly larger than its value.

@@ -9,7 +9,7 @@ use netsy_e2e::{Server, ops::watch_key};
 use tonic::Code;
 
 #[tokio::test]
-async fn mismatch_01_header_revisions() {
+async fn header_revisions() {
     let server = Server::start().await;
     let client = server.client().await;
     assert_eq!(client.revision().await, 1, "an empty store is at revision 1");
@@ -59,7 +59,7 @@ async fn mismatch_01_header_revisions() {
 }
 
 #[tokio::test]
-async fn mismatch_02_compare_on_a_missing_key() {
+async fn compare_on_a_missing_key() {
     let server = Server::start().await;
     let client = server.client().await;
     let holds =
@@ -102,7 +102,7 @@ async fn mismatch_02_compare_on_a_missing_key() {
 }
 
 #[tokio::test]
-async fn mismatch_03_nested_compares_see_the_state_before() {
+async fn nested_compares_see_the_state_before_the_transaction() {
     let server = Server::start().await;
     let client = server.client().await;
     client.put("a", "old").await;
@@ -118,7 +118,7 @@ async fn mismatch_03_nested_compares_see_the_state_before() {
 }
 
 #[tokio::test]
-async fn mismatch_04_duplicate_keys_in_both_branches() {
+async fn duplicate_keys_in_both_branches() {
     let server = Server::start().await;
     let client = server.client().await;
     let text = "etcdserver: duplicate key given in txn request";
@@ -188,7 +188,7 @@ async fn mismatch_04_duplicate_keys_in_both_branches() {
 }
 
 #[tokio::test]
-async fn mismatch_05_limit_before_sort_where_no_order_is_named() {
+async fn limit_applies_before_sorting_without_a_sort_order() {
     let server = Server::start().await;
     let client = server.client().await;
     for key in ["d", "c", "a", "b"] {
@@ -218,7 +218,7 @@ async fn mismatch_05_limit_before_sort_where_no_order_is_named() {
 }
 
 #[tokio::test]
-async fn mismatch_06_count_is_the_total() {
+async fn count_ignores_limit_and_filters() {
     let server = Server::start().await;
     let client = server.client().await;
     for at in 0..5 {
@@ -243,7 +243,7 @@ async fn mismatch_06_count_is_the_total() {
 }
 
 #[tokio::test]
-async fn mismatch_07_read_at_the_compacted_revision() {
+async fn read_at_the_compacted_revision() {
     let server = Server::start().await;
     let client = server.client().await;
     for value in ["1", "2", "3"] {
@@ -258,7 +258,7 @@ async fn mismatch_07_read_at_the_compacted_revision() {
 }
 
 #[tokio::test]
-async fn mismatch_08_tombstone_at_the_compacted_revision() {
+async fn tombstone_at_the_compacted_revision() {
     let server = Server::start().await;
     let client = server.client().await;
     client.put("a", "1").await;
@@ -271,7 +271,7 @@ async fn mismatch_08_tombstone_at_the_compacted_revision() {
 }
 
 #[tokio::test]
-async fn mismatch_09_compacting_the_same_revision_again() {
+async fn compacting_the_same_revision_again() {
     let server = Server::start().await;
     let client = server.client().await;
     client.put("a", "1").await;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tonic::Code;
 
 #[tokio::test]
-async fn mismatch_17_lease_numbers() {
+async fn lease_ids_and_ttls() {
     let server = Server::start().await;
     let client = server.client().await;
     for asked in [-5, 0, 1, 2] {
@@ -32,7 +32,7 @@ async fn mismatch_17_lease_numbers() {
 }
 
 #[tokio::test]
-async fn mismatch_18_keep_alive_waits_for_the_revoke() {
+async fn keep_alive_waits_for_the_revoke() {
     let server = Server::start().await;
     let client = server.client().await;
     for _ in 0..3 {
@@ -47,7 +47,7 @@ async fn mismatch_18_keep_alive_waits_for_the_revoke() {
 }
 
 #[tokio::test]
-async fn mismatch_19_a_revoke_is_one_revision() {
+async fn a_revoke_is_one_revision() {
     let server = Server::start().await;
     let client = server.client().await;
     let id = client.grant(100, 0).await;
@@ -67,7 +67,7 @@ async fn mismatch_19_a_revoke_is_one_revision() {
 }
 
 #[tokio::test]
-async fn mismatch_20_error_texts() {
+async fn error_codes_and_messages() {
     // One error of each code. errors.rs has the full table.
     let server = Server::start().await;
     let client = server.client().await;
@@ -80,7 +80,7 @@ async fn mismatch_20_error_texts() {
 }
 
 #[tokio::test]
-async fn mismatch_21_request_size_and_message_size() {
+async fn request_size_and_message_size() {
     let server = Server::start().await;
     let client = server.client().await;
     client.put("fits", vec![b'x'; (1 << 20) + (1 << 18)]).await;
@@ -101,7 +101,7 @@ async fn mismatch_21_request_size_and_message_size() {
 }
 
 #[tokio::test]
-async fn mismatch_22_version() {
+async fn status_reports_a_version_that_kubernetes_accepts() {
     let server = Server::start().await;
     let status = server.client().await.status().await.expect("status");
     let numbers: Vec<u64> = status.version.split('.').map(|part| part.parse().expect("three plain numbers")).collect();
@@ -117,7 +117,7 @@ async fn mismatch_22_version() {
 }
 
 #[tokio::test]
-async fn mismatch_23_range_stream() {
+async fn range_stream_matches_range() {
     let server = Server::start().await;
     let client = server.client().await;
     for at in 0..200 {
@@ -170,7 +170,7 @@ async fn mismatch_23_range_stream() {
 }
 
 #[tokio::test]
-async fn mismatch_24_headers_without_a_revision() {
+async fn headers_without_a_revision() {
     let server = Server::start().await;
     let client = server.client().await;
     client.put("a", "1").await;
@@ -192,7 +192,7 @@ async fn mismatch_24_headers_without_a_revision() {
 }
 
 #[tokio::test]
-async fn mismatch_25_nospace_leaves_deletes_and_compaction() {
+async fn nospace_allows_deletes_and_compaction() {
     let server = Server::start_with(Options { quota_bytes: Some(8 << 20), ..Options::default() }).await;
     let client = server.client().await;
     let mut last = 0;

@@ -9,7 +9,7 @@ use netsy_e2e::watch::all_short;
 use std::time::Duration;
 
 #[tokio::test]
-async fn mismatch_10_created_before_events_and_ids_from_zero() {
+async fn created_precedes_events_and_ids_start_at_zero() {
     let server = Server::start().await;
     let client = server.client().await;
     for at in 0..50 {
@@ -58,7 +58,7 @@ async fn mismatch_10_created_before_events_and_ids_from_zero() {
 }
 
 #[tokio::test]
-async fn mismatch_11_failed_creates() {
+async fn failed_creates() {
     let server = Server::start().await;
     let client = server.client().await;
     client.put("a", "1").await;
@@ -95,7 +95,7 @@ async fn mismatch_11_failed_creates() {
 }
 
 #[tokio::test]
-async fn mismatch_12_cancel_by_compaction() {
+async fn cancel_by_compaction() {
     let server = Server::start().await;
     let client = server.client().await;
     for at in 0..5 {
@@ -120,7 +120,7 @@ async fn mismatch_12_cancel_by_compaction() {
 }
 
 #[tokio::test]
-async fn mismatch_13_cancel_of_an_unknown_id_is_silent() {
+async fn cancel_of_an_unknown_id_is_silent() {
     let server = Server::start().await;
     let client = server.client().await;
     let mut stream = client.watch().await;
@@ -138,7 +138,7 @@ async fn mismatch_13_cancel_of_an_unknown_id_is_silent() {
 }
 
 #[tokio::test]
-async fn mismatch_14_a_watch_on_the_future_gets_nothing_earlier() {
+async fn a_watch_from_a_future_revision_gets_nothing_earlier() {
     let server = Server::start().await;
     let client = server.client().await;
     let mut stream = client.watch().await;
@@ -156,7 +156,7 @@ async fn mismatch_14_a_watch_on_the_future_gets_nothing_earlier() {
 }
 
 #[tokio::test]
-async fn mismatch_15_progress_never_overtakes_events() {
+async fn progress_never_overtakes_events() {
     let server = Server::start().await;
     let client = server.client().await;
     let mut stream = client.watch().await;
@@ -203,7 +203,7 @@ async fn mismatch_15_progress_never_overtakes_events() {
 }
 
 #[tokio::test]
-async fn mismatch_16_prev_kv_is_absent_once_compacted() {
+async fn prev_kv_is_absent_once_compacted() {
     let server = Server::start().await;
     let client = server.client().await;
     let mut live = client.watch().await;

@@ -67,7 +67,7 @@ async fn look(client: &Client, lease: i64) -> Everything {
 }
 
 #[tokio::test]
-async fn everything_is_there_after_a_kill() {
+async fn all_state_survives_a_kill() {
     let mut server = Server::start().await;
     let client = server.client().await;
     let lease = fill(&client).await;
@@ -80,7 +80,7 @@ async fn everything_is_there_after_a_kill() {
 }
 
 #[tokio::test]
-async fn everything_is_there_after_a_stop() {
+async fn all_state_survives_a_graceful_stop() {
     let mut server = Server::start().await;
     let client = server.client().await;
     let lease = fill(&client).await;
@@ -121,7 +121,7 @@ async fn everything_comes_back_from_the_object_store() {
 
 /// A graceful stop uploads everything, including writes that were acknowledged from the local disk.
 #[tokio::test]
-async fn a_stopped_node_leaves_all_in_the_object_store() {
+async fn a_graceful_stop_uploads_everything() {
     netsy_only!();
     let mut server = Server::start_with(Options { copies_min: Some(1), ..Options::default() }).await;
     let client = server.client().await;
@@ -171,7 +171,7 @@ async fn the_revision_survives_compaction_of_everything() {
 }
 
 #[tokio::test]
-async fn a_port_that_is_taken_ends_a_start_at_once() {
+async fn a_port_in_use_fails_startup_at_once() {
     netsy_only!();
     let mut server = Server::new(Options::default());
     let taken = std::net::TcpListener::bind(server.address()).expect("take the port");

@@ -63,7 +63,7 @@ async fn start_revision_0_means_from_now() {
 }
 
 #[tokio::test]
-async fn history_comes_whole_then_live() {
+async fn history_is_replayed_without_gaps_before_live_events() {
     let server = Server::start().await;
     let client = server.client().await;
     let mut expected = Vec::new();
@@ -94,7 +94,7 @@ async fn history_comes_whole_then_live() {
 }
 
 #[tokio::test]
-async fn a_transaction_comes_in_one_answer() {
+async fn a_transaction_arrives_in_one_response() {
     let server = Server::start().await;
     let client = server.client().await;
     client.put("k/0", "old").await;
@@ -218,7 +218,7 @@ async fn fragments_of_a_large_revision() {
 }
 
 #[tokio::test]
-async fn progress_notices_by_the_clock() {
+async fn periodic_progress_notifications() {
     let server = Server::start_with(Options { progress_interval: Some("500ms"), ..Options::default() }).await;
     let client = server.client().await;
     let mut stream = client.watch().await;
@@ -308,7 +308,7 @@ async fn a_slow_reader_loses_nothing() {
 }
 
 #[tokio::test]
-async fn the_end_of_a_watchers_requests_does_not_end_its_watch() {
+async fn a_half_closed_stream_keeps_its_watch() {
     let server = Server::start().await;
     let client = server.client().await;
     // The request stream ends, leaving the call half-closed.

@@ -9,7 +9,7 @@ use std::time::Duration;
 const SETTING: Setting = Setting { prefix: "twins", quorum: -1, snapshot_records: 1_000 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_name_is_taken_over_only_from_a_process_that_shows_no_life() {
+async fn a_node_id_is_taken_over_only_from_an_unresponsive_process() {
     netsy_only!();
     let store = FakeStore::start(Dialect::S3).await.expect("the fake starts");
     let mut first = server(Dialect::S3, &store.endpoint(), SETTING);

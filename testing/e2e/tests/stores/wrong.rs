@@ -50,7 +50,7 @@ async fn a_bucket_that_cannot_be_restored_from() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn small_objects_that_are_no_json() {
+async fn an_invalid_lock_or_manifest_is_reported_once() {
     netsy_only!();
     let store = FakeStore::start(Dialect::S3).await.expect("the fake starts");
     let mut server = server(Dialect::S3, &store.endpoint(), SETTING);
@@ -71,7 +71,7 @@ async fn small_objects_that_are_no_json() {
 
 /// A manifest recreated by a node with a cluster's data would name that node as the only voter.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_manifest_that_is_gone_is_not_made_anew() {
+async fn a_node_with_data_does_not_recreate_a_missing_manifest() {
     netsy_only!();
     let store = FakeStore::start(Dialect::S3).await.expect("the fake starts");
     let mut server = server(Dialect::S3, &store.endpoint(), SETTING);
@@ -105,7 +105,7 @@ async fn a_manifest_that_is_gone_is_not_made_anew() {
 
 /// The procedure in docs/troubleshooting.md for a permanently lost manifest.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_data_makes_the_manifest_anew_from_the_log() {
+async fn a_node_without_data_recreates_the_manifest_from_the_log() {
     netsy_only!();
     let store = FakeStore::start(Dialect::S3).await.expect("the fake starts");
     let mut server = server(Dialect::S3, &store.endpoint(), SETTING);
@@ -134,7 +134,7 @@ async fn a_node_without_data_makes_the_manifest_anew_from_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_log_says_that_storage_is_out_and_that_it_is_back() {
+async fn a_storage_outage_and_its_end_are_each_logged_once() {
     netsy_only!();
     let store = FakeStore::start(Dialect::S3).await.expect("the fake starts");
     let mut server = server(Dialect::S3, &store.endpoint(), SETTING);

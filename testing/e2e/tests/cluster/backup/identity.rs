@@ -34,7 +34,7 @@ async fn another_clusters_bucket_or_backup_is_refused() {
 }
 
 #[tokio::test]
-async fn a_bucket_without_an_identity_is_told_apart_by_its_nodes() {
+async fn a_bucket_without_an_identity_is_distinguished_by_its_nodes() {
     let ((mut staging, tester), (production, client)) = tokio::join!(started(1, ""), started(1, ""));
     tester.put("key", "staging").await;
     for value in ["1", "production"] {
