@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_late_answer_to_a_write_sent_before_is_no_service() {
+    async fn a_late_response_to_an_earlier_write_does_not_count_as_serving() {
         let shared = Shared::new(Vec::new());
         tokio::time::sleep(Duration::from_millis(2)).await;
         let late = async { shared.acknowledge(0) };

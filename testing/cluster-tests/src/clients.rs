@@ -116,7 +116,7 @@ mod tests {
     use netsy_harness::NodeView;
 
     #[tokio::test]
-    async fn a_watcher_that_is_never_let_in_is_in_the_report() {
+    async fn a_watcher_that_never_connects_is_reported() {
         // Nothing listens on this port.
         let address = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
         let node = NodeView { address, starts: Arc::default() };

@@ -79,14 +79,14 @@ mod tests {
     use super::{bug_in, kind_of};
 
     #[test]
-    fn a_halt_shows_before_the_process_has_ended() {
+    fn a_halt_is_detected_before_the_process_exits() {
         let halted = "2026-01-01T00:00:02Z ERROR netsy_node::driver: halted why=two entries 7 event=halted";
         assert_eq!(bug_in(&format!("one\n{halted}\ntwo")), Some(halted));
         assert_eq!(bug_in("2026-01-01T00:00:02Z  WARN netsy_node: no quorum term=3 event=quorum_lost"), None);
     }
 
     #[test]
-    fn lines_of_one_kind_are_one() {
+    fn lines_that_differ_only_in_numbers_are_grouped() {
         let a = kind_of("2026-01-01T00:00:01Z  WARN netsy_node: no quorum term=12");
         assert_eq!(a, kind_of("2026-01-01T00:00:02Z  WARN netsy_node: no quorum term=3"));
         assert_eq!(a.as_deref(), Some("WARN netsy_node: no quorum term=#"));

@@ -220,7 +220,7 @@ mod tests {
     use tonic::transport::Endpoint;
 
     #[tokio::test]
-    async fn a_connection_that_takes_too_long_has_sent_nothing() {
+    async fn a_connect_timeout_means_that_nothing_was_sent() {
         let never = |_: http::Uri| std::future::pending::<std::io::Result<TokioIo<TcpStream>>>();
         let endpoint = Endpoint::from_static("http://nowhere").connect_timeout(Duration::from_millis(10));
         let client = Client::over(endpoint.connect_with_connector_lazy(tower::service_fn(never)));

@@ -471,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn a_last_write_that_no_watcher_was_told_of_is_lost() {
+    fn a_last_write_that_no_watcher_received_is_lost() {
         let shared = Shared::new(Vec::new());
         let outcome = Outcome::Done(Done { revision: 2, answer: Answer::Put { prev: None } });
         let request = Request::Put(ops::put("end", "end"));

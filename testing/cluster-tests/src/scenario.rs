@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn invalid_scenarios_are_rejected() {
         let refused = |text: &str| {
             let scenario: Result<Scenario, _> = serde_json::from_str(text);
             scenario.is_err() || scenario.is_ok_and(|scenario| scenario.check().is_err())

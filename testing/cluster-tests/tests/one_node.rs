@@ -20,6 +20,6 @@ fn calm() {
 }
 
 #[test]
-fn killed_again_and_again() {
+fn killed_repeatedly() {
     run("kill-lone");
 }

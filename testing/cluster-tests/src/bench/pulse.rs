@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_counts() {
+    fn latency_statistics_select_the_right_writes() {
         let start = Instant::now();
         let ms = Duration::from_millis;
         let beat =
