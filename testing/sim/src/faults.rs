@@ -68,7 +68,7 @@ impl World {
         left < rule.election || manifest.kept.is_some_and(|kept| !self.has_database(&kept))
     }
 
-    /// R12: an operator gives up the voters that are down or have lost their database.
+    /// R12: an operator declares lost the voters that are down or have lost their database.
     pub(crate) fn recover(self: &Arc<Self>) -> bool {
         let Some(manifest) = self.manifest() else { return false };
         let is_lost =

@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 
 /// Every node serves within this many milliseconds after the faults end.
 pub const SETTLE_MAX: u64 = 30_000;
-/// An operator waits this long before giving up lost voters.
+/// An operator waits this long before declaring voters lost.
 const RECOVER_AFTER: u64 = 3_000;
 /// Without requests, all nodes and the bucket agree after this long: leases expire and uploads fall due.
 const QUIET_MAX: u64 = 25_000;
