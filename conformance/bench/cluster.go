@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log"
 	"maps"
 	"os"
 	"os/exec"
@@ -17,11 +18,13 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"google.golang.org/grpc"
 )
 
 const (
-	quotaBytes   = 64 << 30
-	startTimeout = 2 * time.Minute
+	quotaBytes     = 64 << 30
+	startTimeout   = 2 * time.Minute
+	restartTimeout = time.Hour
 )
 
 // A product is a binary under test. server is the harness's name for its kind: netsy or etcd.
@@ -32,6 +35,8 @@ type topology struct {
 	tls   bool
 	// Settings for netsy's cluster file.
 	settings map[string]any
+	// More variables for the nodes, as NAME=value.
+	environment []string
 }
 
 type node struct {
@@ -69,7 +74,7 @@ func startCluster(p product, t topology) (*cluster, error) {
 		args = append(args, "--config", string(text))
 	}
 	command := exec.Command(*harness, args...)
-	command.Stderr = os.Stderr
+	command.Env, command.Stderr = append(os.Environ(), t.environment...), os.Stderr
 	input, inputErr := command.StdinPipe()
 	output, outputErr := command.StdoutPipe()
 	if err := errors.Join(inputErr, outputErr, command.Start()); err != nil {
@@ -106,8 +111,22 @@ func (c *cluster) awaitVoters() error {
 }
 
 // connect returns a client that sends requests to the nodes in turn and never retries one.
-func (c *cluster) connect() (client *clientv3.Client, err error) {
-	settings := clientv3.Config{Endpoints: c.urls, MaxUnaryRetries: 1, Logger: zap.NewNop()}
+func (c *cluster) connect() (*clientv3.Client, error) { return c.connectTo(c.urls...) }
+
+// connectToEach returns one connection per node. A stream stays on its node, so streams must be placed evenly.
+func (c *cluster) connectToEach() (connections []*grpc.ClientConn, err error) {
+	for _, url := range c.urls {
+		client, err := c.connectTo(url)
+		if err != nil {
+			return nil, err
+		}
+		connections = append(connections, client.ActiveConnection())
+	}
+	return connections, nil
+}
+
+func (c *cluster) connectTo(urls ...string) (client *clientv3.Client, err error) {
+	settings := clientv3.Config{Endpoints: urls, MaxUnaryRetries: 1, Logger: zap.NewNop()}
 	if c.TLS.CA != "" {
 		files := transport.TLSInfo{TrustedCAFile: c.TLS.CA, CertFile: c.TLS.Cert, KeyFile: c.TLS.Key}
 		if settings.TLS, err = files.ClientConfig(); err != nil {
@@ -133,6 +152,25 @@ func (c *cluster) command(words ...any) (node, error) {
 	return node{}, errors.New(response.Error)
 }
 
+// restart stops the first node cleanly, and returns the time from its start to its first linearizable read.
+func (c *cluster) restart() (time.Duration, error) {
+	name := c.Nodes[0].Name
+	_, stopErr := c.command("stop", name)
+	start := time.Now()
+	_, startErr := c.command("start", name)
+	restarted, readyErr := c.command("ready", name)
+	// The harness waits for a minute, and a restart from disk can take longer.
+	for startErr == nil && readyErr != nil && c.check() == nil && time.Since(start) < restartTimeout {
+		log.Printf("%s is still restarting", c.name)
+		restarted, readyErr = c.command("ready", name)
+	}
+	if err := errors.Join(stopErr, startErr, readyErr); err != nil {
+		return 0, err
+	}
+	c.Nodes[0], c.pids[0] = restarted, restarted.PID
+	return time.Since(start), nil
+}
+
 // check fails if a node has exited.
 func (c *cluster) check() error {
 	_, err := c.command("check")
@@ -145,6 +183,12 @@ func (c *cluster) close() {
 	for _, cleanup := range slices.Backward(c.cleanups) {
 		cleanup()
 	}
+}
+
+// withinDrainTimeout runs a step on a long-lived stream, and cancels the stream if the step hangs.
+func withinDrainTimeout(cancel context.CancelFunc, step func() error) error {
+	defer time.AfterFunc(drainTimeout, cancel).Stop()
+	return step()
 }
 
 // retry repeats an attempt until it succeeds, ctx ends or startTimeout has passed.

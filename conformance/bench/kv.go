@@ -14,6 +14,7 @@ import (
 const (
 	keyCount             = 10_000
 	objectBytes          = 4096
+	smallValueBytes      = 256
 	listKeys             = 5000
 	clientsPerConnection = 10
 	loaders              = 4
@@ -101,16 +102,16 @@ func kvWorkload(c *cluster, keys, valueBytes, clients, rate int, send operation)
 	return w, err
 }
 
-func puts(c *cluster) (workload, error) {
-	const valueBytes = 256
-	return kvWorkload(c, keyCount, valueBytes, 1, 0, func(ctx context.Context, kv clientv3.KV, data dataset, _ int) error {
-		i := rand.N(keyCount)
-		response, err := kv.Put(ctx, key(i), string(randomBytes(valueBytes)))
+func puts(clients int) func(*cluster) (workload, error) {
+	send := func(ctx context.Context, kv clientv3.KV, data dataset, client int) error {
+		i := rand.N(keyCount/clients)*clients + client
+		response, err := kv.Put(ctx, key(i), string(randomBytes(smallValueBytes)))
 		if err != nil {
 			return err
 		}
 		return data.advance(i, response.Header.Revision)
-	})
+	}
+	return func(c *cluster) (workload, error) { return kvWorkload(c, keyCount, smallValueBytes, clients, 0, send) }
 }
 
 // compareAndPuts sends the transaction with which Kubernetes updates an object.

@@ -25,12 +25,40 @@ var (
 	listMiB      = flag.Int("list-mib", 2048, "size of the values that the list row stores")
 	sizes        = flag.String("sizes", "", "instead of the rows, measure one netsy node at these sizes in `GiB`, such as 2,20")
 	pageCacheMiB = flag.Uint64("page-cache-mib", 0, "with -sizes, evict the node's files from the page cache above this size; 0 is no limit")
-	snapshotCost = flag.Bool("snapshot-cost", false, "instead of the rows, measure what netsy's snapshots cost per change")
+	_            = flag.Bool("snapshot-cost", false, "instead of the rows, measure what netsy's snapshots cost per change")
+	bucketMs     = flag.String("bucket-ms", "", "instead of the rows, measure commits through a bucket with these `delays`, such as 30,100")
+	fillURL      = flag.String("fill", "", "instead of the rows, put -keys values of 4 KiB into the server at this `URL`")
+	overwriteURL = flag.String("overwrite", "", "instead of the rows, overwrite 1 % of what -fill put into the server at this `URL`")
+	keyTotal     = flag.Int("keys", 1_000_000, "keys of the memory row, -fill and -overwrite")
 	config       = flag.String("config", "{}", "`JSON` to merge into netsy's cluster file")
 	etcdFlags    = flag.String("etcd-flags", "", "more `flags` for etcd, separated by spaces")
 	jsonFile     = flag.String("json", "", "save the results of every round to this `file`")
 	chartFile    = flag.String("chart", "", "write an SVG chart of the ratios to this `file`")
 )
+
+// A mode runs instead of the rows. It is selected by its first flag, and accepts only its own.
+type mode struct {
+	flags []string
+	run   func(netsy product) error
+}
+
+var modes = []mode{
+	{[]string{"sizes", "seconds", "page-cache-mib", "config"}, reportSizes},
+	{[]string{"snapshot-cost", "config"}, reportSnapshotCost},
+	{[]string{"bucket-ms", "rounds", "seconds", "config"}, reportBucketCommits},
+	{[]string{"fill", "keys"}, fillServer},
+	{[]string{"overwrite", "keys"}, overwriteServer},
+}
+
+// selectedMode returns nil if the rows are to run.
+func selectedMode() *mode {
+	for _, m := range modes {
+		if f := flag.Lookup(m.flags[0]); f.Value.String() != f.DefValue {
+			return &m
+		}
+	}
+	return nil
+}
 
 func main() {
 	log.SetFlags(0)
@@ -38,12 +66,8 @@ func main() {
 	debug.SetGCPercent(-1)
 	debug.SetMemoryLimit(512 << 20)
 	selected, products := parseFlags()
-	if *sizes != "" || *snapshotCost {
-		report := reportSizes
-		if *snapshotCost {
-			report = reportSnapshotCost
-		}
-		if err := report(product{"netsy", "netsy", *netsy}); err != nil {
+	if m := selectedMode(); m != nil {
+		if err := m.run(product{"netsy", "netsy", *netsy}); err != nil {
 			log.Fatal(err)
 		}
 		return
@@ -96,12 +120,10 @@ func parseFlags() (selected []row, products []product) {
 		log.Fatalf("-only is %q: choose netsy or etcd", *only)
 	case *rounds < 1 || *seconds < 0.1 || *listMiB < 20:
 		log.Fatal("-rounds must be at least 1, -seconds 0.1 and -list-mib 20")
-	case *sizes != "" || *snapshotCost:
-		usable := []string{"sizes", "seconds", "page-cache-mib"}
-		if *snapshotCost {
-			usable = []string{"snapshot-cost"}
-		}
-		usable = append(usable, "harness", "netsy", "etcd", "config")
+	case *keyTotal < pageKeys:
+		log.Fatalf("-keys is %d: give at least %d", *keyTotal, pageKeys)
+	case selectedMode() != nil:
+		usable := append([]string{"harness", "netsy", "etcd"}, selectedMode().flags...)
 		flag.Visit(func(f *flag.Flag) {
 			if !slices.Contains(usable, f.Name) {
 				log.Fatalf("-%s has no effect in this mode: remove it", f.Name)

@@ -80,7 +80,8 @@ func table(products []product, results []result) string {
 		} else if r.Target > 0 {
 			target = fmt.Sprint("≤ ", r.Target)
 		}
-		if r.Error == "" {
+		// Other CPU is measured only under load.
+		if r.Error == "" && r.Samples[products[0].name][0].PerSecond > 0 {
 			other = fmt.Sprintf("%.0f %%", r.OtherPercent)
 		}
 		text += "| " + strings.Join(append(cells, ratio, target, other), " | ") + " |\n"

@@ -28,13 +28,18 @@ var (
 	storeP99   = measure{"etcd requests, p99 ms", false, p99.of}
 	storeMean  = measure{"etcd requests, mean ms", false, func(s sample) float64 { return s.MeanMs }}
 
+	loadPeak    = measure{"peak while loading, MiB", false, func(s sample) float64 { return s.LoadPeakMiB }}
+	restartPeak = measure{"peak after a restart, MiB", false, func(s sample) float64 { return s.RestartPeakMiB }}
+	anonymous   = measure{"without mapped files, MiB", false, func(s sample) float64 { return s.AnonymousMiB }}
+	restartTime = measure{"restart, s", false, func(s sample) float64 { return s.RestartSeconds }}
+
 	threeNodes = topology{nodes: 3, tls: true}
 	oneNode    = topology{nodes: 1}
 )
 
 var rows = []row{
 	{name: "put", title: "put 256 B, 1 client", topology: threeNodes,
-		prepare: puts, targets: []target{{throughput, 1.8}, {p99, 0.5}}},
+		prepare: puts(1), targets: []target{{throughput, 1.8}, {p99, 0.5}}},
 	{name: "txn-paced", title: "compare-and-put 4 KiB, 500/s", topology: threeNodes,
 		prepare: compareAndPuts(500), targets: []target{{cpu, 0.4}, {p99, 0}}},
 	{name: "txn", title: "compare-and-put 4 KiB, 100 clients", topology: threeNodes,
@@ -43,6 +48,14 @@ var rows = []row{
 		prepare: gets, targets: []target{{cpu, 0.25}, {throughput, 0}}},
 	{name: "list", title: "list 5,000 × 4 KiB, one node, plain text", topology: oneNode,
 		prepare: lists, targets: []target{{throughput, 2.5}, {cpu, 0}}},
+	{name: "watch", title: "put to 1,000 watchers on 1,000 streams", topology: threeNodes,
+		prepare: fanOut(watchers), targets: []target{{cpu, 0}, {p99, 0}}},
+	{name: "watch-shared", title: "put to 1,000 watchers on 3 streams", topology: threeNodes,
+		prepare: fanOut(3), targets: []target{{cpu, 0}, {p99, 0}}},
+	{name: "lease", title: "lease keep-alive, 100 clients", topology: threeNodes,
+		prepare: keepAlives, targets: []target{{cpu, 0}, {throughput, 0}}},
+	{name: "memory", title: "memory with 256 B values, one node", topology: oneNode,
+		prepare: restarts, targets: []target{{loadPeak, 0.5}, {restartPeak, 0}, {anonymous, 0}, {restartTime, 1}}},
 	{name: "kubernetes", title: "kube-apiserver, Pod and Lease churn", topology: threeNodes,
 		prepare: churn, targets: []target{{storeCPU, 0.4}, {storeP99, 0.6}, {storeMean, 0}}},
 }

@@ -32,18 +32,25 @@ type workload struct {
 	helpers []int
 	// If set, returns the latencies to report instead of those that the clients saw.
 	latencies func(from, to time.Time, requests int) ([]time.Duration, error)
+	// If set, takes the sample instead of the clients.
+	takeSample func() (sample, error)
 }
 
 // A sample is one product's result in one round.
 type sample struct {
-	PerSecond, MeanMs, P99Ms float64
+	PerSecond, MeanMs, P50Ms, P99Ms float64
 	// CPU time per second.
 	ServerCores, ClientCores float64
 	// The share of the machine that neither the servers nor the load generator used, and that was not idle.
 	OtherPercent float64
+	// The memory row sets these, and no others.
+	RestartSeconds, LoadPeakMiB, RestartPeakMiB, AnonymousMiB float64 `json:",omitempty"`
 }
 
 func takeSample(c *cluster, w workload, length time.Duration) (sample, error) {
+	if w.takeSample != nil {
+		return w.takeSample()
+	}
 	if _, err := w.run(warmUp); err != nil {
 		return sample{}, err
 	}
@@ -62,7 +69,7 @@ func takeSample(c *cluster, w workload, length time.Duration) (sample, error) {
 	if err != nil {
 		return sample{}, err
 	}
-	s.P99Ms = percentileMs(latencies, 99)
+	s.P50Ms, s.P99Ms = percentileMs(latencies, 50), percentileMs(latencies, 99)
 	for _, latency := range latencies {
 		s.MeanMs += latency.Seconds() * 1e3 / float64(len(latencies))
 	}

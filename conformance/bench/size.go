@@ -203,22 +203,13 @@ func (r *sizeRun) writeDuringSnapshot() error {
 }
 
 func (r *sizeRun) restart() error {
-	name := r.Nodes[0].Name
-	_, stopErr := r.command("stop", name)
-	start := time.Now()
-	_, startErr := r.command("start", name)
-	restarted, readyErr := r.command("ready", name)
-	// The harness waits for a minute, and a restart from disk can take longer.
-	for startErr == nil && readyErr != nil && r.check() == nil && time.Since(start) < snapshotTimeout {
-		log.Printf("%d keys: still restarting", r.keys)
-		restarted, readyErr = r.command("ready", name)
-	}
-	if err := errors.Join(stopErr, startErr, readyErr); err != nil {
+	elapsed, err := r.cluster.restart()
+	if err != nil {
 		return err
 	}
-	r.record("Restart, s", time.Since(start).Seconds())
-	readBytes, readErr := restarted.proc("io", "rchar")
-	peakKiB, peakErr := restarted.proc("status", "VmHWM")
+	r.record("Restart, s", elapsed.Seconds())
+	readBytes, readErr := r.Nodes[0].proc("io", "rchar")
+	peakKiB, peakErr := r.Nodes[0].proc("status", "VmHWM")
 	r.record("Read by the restart, % of the values' size", 100*readBytes/float64(r.keys*objectBytes))
 	r.record("Peak memory after the restart, MiB", peakKiB/1024)
 	return errors.Join(readErr, peakErr)
