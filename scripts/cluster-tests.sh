@@ -6,7 +6,7 @@
 #   scripts/cluster-tests.sh NAME...          some; more arguments are passed on (--seed, --times, --keep, --nodes,
 #                                             --store seaweedfs)
 #   scripts/cluster-tests.sh etcd [NAME...]   the same scenarios against a real etcd (scripts/etcd.sh builds it)
-#   scripts/cluster-tests.sh bench [ARGS...]  measures failover, throughput and restoring beside etcd (docs/benchmarks.md)
+#   scripts/cluster-tests.sh bench [ARGS...]  measures failover and restoring beside etcd (docs/benchmarks.md)
 #
 # As root, nodes get network namespaces and small disks of their own, without leaving any behind; otherwise scenarios
 # that cut the network or fill a disk say that they were skipped. SeaweedFS comes from scripts/tools.sh.
@@ -15,7 +15,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 if [ "${1:-}" = bench ]; then
     scripts/etcd.sh >/dev/null
-    cargo build --release -p netsy-bench -p netsy-cluster-tests
+    cargo build --release -p netsy-cluster-tests
     if [ -z "${NETSY_BIN:-}" ]; then
         # As it is installed (docs/decisions/0019).
         cargo build --profile dist -p netsy

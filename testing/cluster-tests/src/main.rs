@@ -52,7 +52,7 @@ enum Command {
     List(Common),
     /// Puts load on a cluster that somebody else runs, and checks what its clients saw. Told on standard input what happens.
     Load(load::LoadArgs),
-    /// Measures failover, throughput and restoring of clusters, and prints a table.
+    /// Measures failover and restoring of clusters, and prints a table.
     Bench(BenchRun),
 }
 

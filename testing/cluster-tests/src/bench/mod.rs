@@ -1,4 +1,4 @@
-//! Cluster benchmarks of netsy and etcd: failover, three-node throughput and restore.
+//! Cluster benchmarks of netsy and etcd: failover and restore.
 //!
 //! They use default settings and the file store with added latency, on one machine's loopback or network namespaces.
 
@@ -6,7 +6,6 @@ mod failover;
 mod pulse;
 mod restore;
 mod table;
-mod throughput;
 
 use crate::scenario::{Scenario, ServerKind};
 use crate::setup::{self, Programs};
@@ -20,8 +19,7 @@ use std::path::PathBuf;
 /// What is to be measured, and how.
 #[derive(Args, Clone, Debug)]
 pub struct BenchArgs {
-    /// Rows: kill-primary, kill-both, cut-primary, kill-elector, hand-over, stop-primary, throughput (which is put-1,
-    /// put-1000 and get-300), restore; or all.
+    /// Rows: kill-primary, kill-both, cut-primary, kill-elector, hand-over, stop-primary, restore; or all.
     #[arg(long, value_delimiter = ',', default_value = "all")]
     rows: Vec<String>,
     /// What is measured.
@@ -30,12 +28,6 @@ pub struct BenchArgs {
     /// Rounds of each failover row.
     #[arg(long, default_value_t = 20)]
     rounds: u32,
-    /// Rounds of the throughput rows.
-    #[arg(long, default_value_t = 20)]
-    load_rounds: u32,
-    /// Measured seconds of each of those.
-    #[arg(long, default_value_t = 5.0)]
-    seconds: f64,
     /// Rounds of the restoring rows; of etcd's a quarter.
     #[arg(long, default_value_t = 3)]
     restore_rounds: u32,
@@ -52,9 +44,6 @@ pub struct BenchArgs {
     /// Time added to each call of the object store, milliseconds.
     #[arg(long, default_value_t = 30)]
     store_latency_ms: u64,
-    /// The load generator.
-    #[arg(long, env = "NETSY_BENCH_BIN")]
-    netsy_bench: Option<PathBuf>,
     /// Write the table here, too.
     #[arg(long)]
     markdown: Option<PathBuf>,
@@ -67,14 +56,11 @@ pub struct BenchArgs {
 pub struct Bench {
     servers: Vec<ServerKind>,
     rounds: u32,
-    load_rounds: u32,
-    seconds: f64,
     restore_rounds: u32,
     new_node_disk: Option<PathBuf>,
     remove_aside: bool,
     gib: f64,
     store_latency_ms: u64,
-    netsy_bench: PathBuf,
     programs: Programs,
     isolation: Isolation,
     data_root: PathBuf,
@@ -94,31 +80,22 @@ impl Bench {
 
 /// Measures the selected rows, prints the table and writes the output files.
 pub async fn run(args: &BenchArgs, programs: Programs, isolation: Isolation, data_root: PathBuf) -> Result<()> {
-    ensure!(
-        (1..=1000).contains(&args.rounds) && args.load_rounds >= 1 && args.restore_rounds >= 1,
-        "rounds: 1 to 1000"
-    );
+    ensure!((1..=1000).contains(&args.rounds) && args.restore_rounds >= 1, "rounds: 1 to 1000");
     ensure!((0.001..=16.0).contains(&args.gib), "--gib: 0.001 to 16");
-    let beside = std::env::current_exe()?.with_file_name("netsy-bench");
     let bench = Bench {
         servers: args.servers.clone(),
         rounds: args.rounds,
-        load_rounds: args.load_rounds,
-        seconds: args.seconds,
         restore_rounds: args.restore_rounds,
         new_node_disk: args.new_node_disk.clone(),
         remove_aside: args.remove_aside,
         gib: args.gib,
         store_latency_ms: args.store_latency_ms,
-        netsy_bench: args.netsy_bench.clone().unwrap_or(beside),
         programs,
         isolation,
         data_root,
         seed: 1,
     };
-    let known = Event::ALL.iter().map(|(_, name, ..)| *name).chain(throughput::names());
-    let known = known.chain(["throughput", "restore", "all"]);
-    let known: Vec<&str> = known.collect();
+    let known: Vec<&str> = Event::ALL.iter().map(|(_, name, ..)| *name).chain(["restore", "all"]).collect();
     for name in &args.rows {
         if !known.contains(&name.as_str()) {
             bail!("there is no row {name:?}; there are: {}", known.join(", "));
@@ -135,10 +112,6 @@ pub async fn run(args: &BenchArgs, programs: Programs, isolation: Isolation, dat
             continue;
         }
         rows.push(failover::row(&bench, event, what, goal).await?);
-    }
-    let load_wanted = |name: &str| wanted("throughput") || wanted(name);
-    if throughput::names().any(load_wanted) {
-        rows.extend(throughput::rows(&bench, load_wanted).await?);
     }
     if wanted("restore") {
         rows.extend(restore::rows(&bench).await?);

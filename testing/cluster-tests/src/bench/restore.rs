@@ -10,15 +10,18 @@ use anyhow::{Context, Result, ensure};
 use netsy_api::etcdserverpb::RangeRequest;
 use netsy_api::etcdserverpb::{MemberAddRequest, MemberListRequest, MemberRemoveRequest};
 use netsy_harness::ops;
+use netsy_harness::random::Random;
 use netsy_harness::{Cluster, name};
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::Stdio;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio::process::Command;
 
 const VALUE_BYTES: u64 = 4096;
+/// Concurrent writers that store the data before the measurement.
+const FILLERS: usize = 100;
+const PUT_WITHIN: Duration = Duration::from_secs(60);
 /// 1,000 writes per second over three nodes.
 const EVERY: Duration = Duration::from_millis(3);
 const CALM: Duration = Duration::from_secs(5);
@@ -127,16 +130,27 @@ impl Joined {
     }
 }
 
+/// Puts incompressible values under keys of 32 bytes, one per request.
 async fn fill(bench: &Bench, cluster: &Cluster) -> Result<()> {
     let keys = (bench.gib * (1u64 << 30) as f64) as u64 / VALUE_BYTES;
     let node = primary(cluster).await?;
-    let mut command = Command::new(&bench.netsy_bench);
-    command.args(["run", "load", "--rounds=1", "--name=fill"]);
-    command.arg(format!("--endpoint={}", cluster.nodes[node].view.address));
-    command.args([format!("--keys={keys}"), format!("--value-size={VALUE_BYTES}")]);
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
-    let output = command.output().await.with_context(|| format!("start {}", bench.netsy_bench.display()))?;
-    ensure!(output.status.success(), "netsy-bench: {}", String::from_utf8_lossy(&output.stderr));
+    let mut seeds = Random::new(bench.seed);
+    let mut fillers = tokio::task::JoinSet::new();
+    for first in 0..FILLERS as u64 {
+        let client = connect(cluster.nodes[node].view.address).await?;
+        let mut random = seeds.fork();
+        fillers.spawn(async move {
+            for index in (first..keys).step_by(FILLERS) {
+                let value: Vec<u8> = (0..VALUE_BYTES / 8).flat_map(|_| random.number().to_le_bytes()).collect();
+                let put = client.try_put(ops::put(format!("bench/{index:026}"), value));
+                tokio::time::timeout(PUT_WITHIN, put).await??;
+            }
+            anyhow::Ok(())
+        });
+    }
+    while let Some(filled) = fillers.join_next().await {
+        filled?.context("store the data to restore")?;
+    }
     Ok(())
 }
 

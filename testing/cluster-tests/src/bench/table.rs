@@ -9,10 +9,6 @@ pub enum Goal {
     AtMostMs(f64, f64),
     /// Limits on the median and the maximum, for values that are ratios.
     AtMostTimes(f64, f64),
-    /// At most this multiple of etcd's median.
-    RatioAtMost(f64),
-    /// At least this multiple of etcd's median.
-    RatioAtLeast(f64),
     /// No target; the row is informational.
     None,
 }
@@ -63,14 +59,10 @@ impl Measured {
         self.sorted().last().copied()
     }
 
-    /// The median and the worst value, which is the minimum where more is better.
-    fn cell(&self, unit: &str, goal: Goal) -> String {
+    /// The median and the maximum.
+    fn cell(&self, unit: &str) -> String {
         let number = |value: Option<f64>| value.map_or("-".to_owned(), number);
-        let (name, worst) = match goal {
-            Goal::RatioAtLeast(_) => ("min", self.sorted().first().copied()),
-            _ => ("max", self.max()),
-        };
-        let mut text = format!("{} ({name} {}, {} rounds)", number(self.median()), number(worst), self.values.len());
+        let mut text = format!("{} (max {}, {} rounds)", number(self.median()), number(self.max()), self.values.len());
         if self.values.len() == 1 {
             text = number(self.median());
         }
@@ -110,8 +102,6 @@ impl Row {
             Goal::AtMostMs(median, max) | Goal::AtMostTimes(median, max) => {
                 Some(netsy.failures.is_empty() && netsy.median()? <= median && netsy.max()? <= max)
             }
-            Goal::RatioAtMost(limit) => Some(self.ratio()? <= limit),
-            Goal::RatioAtLeast(limit) => Some(self.ratio()? >= limit),
         }
     }
 
@@ -123,8 +113,6 @@ impl Row {
             Goal::AtMostTimes(median, max) if median == max => format!("≤ {median} ×"),
             Goal::AtMostTimes(median, f64::INFINITY) => format!("median ≤ {median} ×"),
             Goal::AtMostTimes(median, max) => format!("median ≤ {median} ×, max ≤ {max} ×"),
-            Goal::RatioAtMost(limit) => format!("≤ {limit} ×"),
-            Goal::RatioAtLeast(limit) => format!("≥ {limit} ×"),
         }
     }
 }
@@ -133,8 +121,7 @@ impl Row {
 pub fn markdown(rows: &[Row]) -> String {
     let mut text = String::from("| what | netsy | etcd | ratio | target | reached |\n|---|---|---|---|---|---|\n");
     for row in rows {
-        let cell =
-            |measured: &Option<Measured>| measured.as_ref().map_or("-".to_owned(), |one| one.cell(row.unit, row.goal));
+        let cell = |measured: &Option<Measured>| measured.as_ref().map_or("-".to_owned(), |one| one.cell(row.unit));
         let reached = row.reached().map_or("", |reached| if reached { "yes" } else { "**no**" });
         let ratio = row.ratio().map(|ratio| format!("{} ×", number(ratio))).unwrap_or_default();
         text += &format!(
@@ -188,8 +175,7 @@ mod tests {
         assert_eq!(row(limit, &[], &[]).reached(), None);
         let times = row(Goal::AtMostTimes(2.0, 2.0), &[1.5, 2.5], &[]);
         assert_eq!((times.reached(), times.goal()), (Some(false), "≤ 2 ×".to_owned()));
-        assert_eq!(row(Goal::RatioAtLeast(3.0), &[6.0], &[2.0]).reached(), Some(true));
-        assert_eq!(row(Goal::RatioAtMost(0.5), &[6.0], &[2.0]).reached(), Some(false));
+        assert_eq!(row(Goal::None, &[6.0], &[2.0]).ratio(), Some(3.0));
         let mut failed = row(limit, &[5.0], &[]);
         failed.netsy = Some(Measured { values: vec![5.0], failures: vec!["no".into()] });
         assert_eq!(failed.reached(), Some(false));
