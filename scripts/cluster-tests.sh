@@ -5,32 +5,39 @@
 #   scripts/cluster-tests.sh all              every scenario
 #   scripts/cluster-tests.sh NAME...          some; more arguments are passed on (--seed, --times, --keep, --nodes,
 #                                             --store seaweedfs)
-#   scripts/cluster-tests.sh etcd [NAME...]   the same scenarios against a real etcd (scripts/etcd.sh builds it)
+#   scripts/cluster-tests.sh etcd [NAME...]   the same scenarios against a real etcd (scripts/tools.sh builds it)
 #   scripts/cluster-tests.sh bench [ARGS...]  measures failover and restoring beside etcd (docs/benchmarks.md)
 #
 # As root, nodes get network namespaces and small disks of their own, without leaving any behind; otherwise scenarios
 # that cut the network or fill a disk say that they were skipped. SeaweedFS comes from scripts/tools.sh.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+
+need_etcd() {
+    ETCD_BIN=${ETCD_BIN:-$(scripts/tools.sh etcd37)/etcd37/bin/etcd}
+    export ETCD_BIN
+}
 
 if [ "${1:-}" = bench ]; then
-    scripts/etcd.sh >/dev/null
+    need_etcd
     cargo build --release -p netsy-cluster-tests
     if [ -z "${NETSY_BIN:-}" ]; then
         # As it is installed (docs/decisions/0019).
         cargo build --profile dist -p netsy
-        export NETSY_BIN=$PWD/target/dist/netsy
+        export NETSY_BIN=$target/dist/netsy
     fi
-    exec target/release/netsy-cluster-tests "$@"
+    exec "$target/release/netsy-cluster-tests" "$@"
 fi
 server=netsy
 if [ "${1:-}" = etcd ]; then
     server=etcd
     shift
-    scripts/etcd.sh >/dev/null
+    need_etcd
 else
-    scripts/tools.sh --no-s3s >/dev/null
+    scripts/tools.sh seaweedfs >/dev/null
 fi
 [ $# -gt 0 ] || set -- ci
-cargo build -p netsy -p netsy-cluster-tests
-exec target/debug/netsy-cluster-tests run "$@" --server "$server"
+# With a test target, cargo resolves the same features as in scripts/test, and shares its build.
+cargo build --workspace --bin netsy --bin netsy-cluster-tests --test one_node
+exec "$target/debug/netsy-cluster-tests" run "$@" --server "$server"

@@ -1,7 +1,6 @@
 //! The workload's connections, with or without mutual TLS.
 
 use anyhow::{Context, Result, anyhow, ensure};
-use clap::Args;
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use netsy_harness::net::Host;
@@ -20,17 +19,14 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The client's CA and certificate files. They are read for each connection, because they may be renewed.
 static CLIENT: parking_lot::RwLock<Option<Files>> = parking_lot::RwLock::new(None);
 
-/// As `netsy` and etcdctl take them.
-#[derive(Args, Clone, Debug)]
+/// The TLS files of a client.
+#[derive(Clone, Debug)]
 pub struct Files {
     /// The CA that signed the nodes' certificates, in PEM.
-    #[arg(long)]
     pub cacert: PathBuf,
     /// A client's certificate, in PEM.
-    #[arg(long)]
     pub cert: PathBuf,
     /// Its key.
-    #[arg(long)]
     pub key: PathBuf,
 }
 

@@ -13,7 +13,6 @@ mod clients;
 mod connection;
 mod faults;
 mod kept;
-mod load;
 mod logs;
 mod operator;
 mod record;
@@ -50,8 +49,6 @@ enum Command {
     Run(RunArgs),
     /// Lists the scenarios.
     List(Common),
-    /// Puts load on a cluster that somebody else runs, and checks what its clients saw. Told on standard input what happens.
-    Load(load::LoadArgs),
     /// Measures failover and restoring of clusters, and prints a table.
     Bench(BenchRun),
 }
@@ -73,7 +70,7 @@ struct Machine {
     #[arg(long, env = "NETSY_RELEASED_BIN", value_delimiter = ':')]
     released: Vec<PathBuf>,
     /// The etcd program.
-    #[arg(long, env = "ETCD_BIN", default_value = ".tools/etcd")]
+    #[arg(long, env = "ETCD_BIN", default_value = ".tools/etcd37/bin/etcd")]
     etcd: PathBuf,
     /// Where clusters keep their data.
     #[arg(long, default_value_os_t = std::env::temp_dir())]
@@ -140,7 +137,6 @@ fn main() -> ExitCode {
     let done = match Cli::parse().command {
         Command::List(common) => list(&common).map(|()| Ran::Good),
         Command::Run(args) => run_all(&args),
-        Command::Load(args) => runtime().and_then(|runtime| runtime.block_on(load::run(args))).map(|()| Ran::Good),
         Command::Bench(run) => measure(&run).map(|()| Ran::Good),
     };
     match done {

@@ -83,11 +83,6 @@ impl Shared {
         self.ops.lock().push(op);
     }
 
-    /// The operations that returned at or after `at`.
-    pub fn returned_since(&self, at: u64) -> Vec<Op> {
-        self.ops.lock().iter().filter(|op| op.returned >= at).cloned().collect()
-    }
-
     /// Takes the errors of requests with an unknown outcome, most frequent first.
     pub fn told_unknown(&self) -> Vec<(String, u64)> {
         let mut told: Vec<(String, u64)> = std::mem::take(&mut *self.unknown.lock()).into_iter().collect();

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 /// Makes a command that hangs fail its test.
 const DONE_WITHIN: &str = "--command-timeout=20s";
 
-/// The binary in `ETCDCTL_BIN`, or else Debian's `etcd-client`, or else `.tools/etcdctl`.
+/// The binary in `ETCDCTL_BIN`, or else Debian's `etcd-client`, or else `.tools/bin/etcdctl`.
 fn program() -> PathBuf {
-    find_program("ETCDCTL_BIN", &["/usr/bin/etcdctl", "../../.tools/etcdctl"], "apt-get install etcd-client")
+    find_program("ETCDCTL_BIN", &["/usr/bin/etcdctl", "../../.tools/bin/etcdctl"], "apt-get install etcd-client")
 }
 
 /// `etcdctl` with its endpoints and TLS flags.

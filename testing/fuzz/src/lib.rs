@@ -7,7 +7,7 @@
 //! (`crates/objects`), the local database (`crates/localdb`), entries and rows entering the state machine
 //! (`crates/mvcc`), requests and connections (`crates/server`), auth tokens (`crates/service`), imported files
 //! (`crates/backup`) and the configuration (`crates/netsy`). With the other tests they run a fixed number of inputs;
-//! `scripts/fuzz SECONDS` runs them for longer.
+//! `NETSY_FUZZ_SECONDS=60 cargo test --workspace fuzz_` runs them for longer.
 //!
 //! - `NETSY_FUZZ_SECONDS`: runs each test for this long instead.
 //! - `NETSY_SEED`: repeats a run.

@@ -52,7 +52,9 @@ impl Kind {
     pub fn program(self) -> PathBuf {
         match self {
             Self::Netsy => find_program("NETSY_BIN", &["netsy", "../release/netsy"], "build it: cargo build -p netsy"),
-            Self::Etcd => find_program("ETCD_BIN", &["../../.tools/etcd"], "build it: scripts/etcd.sh"),
+            Self::Etcd => {
+                find_program("ETCD_BIN", &["../../.tools/etcd37/bin/etcd"], "build it: scripts/tools.sh etcd37")
+            }
         }
     }
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Set by scripts/status-page: the path for the manual's screenshot, which is taken once the charts are full.
+/// The path for the manual's screenshot (`docs/status.png`), which is taken once the charts are full.
 const SCREENSHOT: &str = "NETSY_SCREENSHOT";
 /// The size limit of that screenshot.
 const SCREENSHOT_BYTES_MAX: usize = 250_000;
