@@ -85,7 +85,7 @@ impl Proposer {
         let result = self.send(primary, request, Some(permit), reservation).await;
         time.ended(&result);
         let confirmed = match &result {
-            Ok(written) => written.made,
+            Ok(written) => written.created_entry,
             Err(error) => !matches!(error, NodeError::Mvcc(_)),
         };
         if !confirmed && !skips_confirmation {
@@ -147,7 +147,7 @@ impl<'a> WriteTimer<'a> {
 
     fn ended(mut self, result: &Result<Written, NodeError>) {
         self.end = match result {
-            Ok(written) if written.made => End::Committed,
+            Ok(written) if written.created_entry => End::Committed,
             Ok(_) | Err(NodeError::Mvcc(_)) => End::NoEntry,
             Err(NodeError::Unavailable(Unavailable::NotPrimary | Unavailable::TooManyRequests)) => End::NoEntry,
             Err(_) => End::Failed,
@@ -175,14 +175,14 @@ mod tests {
     use std::time::Duration;
     #[tokio::test]
     async fn writes_that_wait_for_their_commit_are_bounded_in_bytes() {
-        let folder = tempfile::tempdir().expect("folder");
-        let node = alone(folder.path(), |config| config.copies_min = 1).await;
+        let directory = tempfile::tempdir().expect("folder");
+        let node = alone(directory.path(), |config| config.copies_min = 1).await;
         let put = |bytes| {
             WriteRequest::Put(PutRequest { key: "k".into(), value: vec![0; bytes].into(), ..PutRequest::default() })
         };
         let permits = node.0.proposer.permits.clone();
         // Committed writes are now neither applied nor acknowledged.
-        let held = node.0.driver.hold_commands().await;
+        let guard = node.0.driver.pause_commands().await;
         let (writer, large, before) = (node.clone(), put(1 << 20), node.0.state.applied_index());
         let written = tokio::spawn(async move { writer.write(large).await });
         while node.0.driver.committed() == before {
@@ -197,7 +197,7 @@ mod tests {
         let delete = DeleteRangeRequest { key: vec![b'k'; 1_000].into(), ..DeleteRangeRequest::default() };
         let refused = node.write(WriteRequest::DeleteRange(delete)).now_or_never();
         assert_eq!(refused, Some(Err(Unavailable::TooManyRequests.into())), "a delete, too");
-        drop((held, others));
+        drop((guard, others));
         node.write(put(1_000)).await.expect("the queue has space again");
         assert_eq!(permits.available_permits(), WAITING_BYTES_MAX);
         node.finish().await;

@@ -14,23 +14,28 @@ use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-/// The bucket that all nodes below `folder` share.
-pub(crate) async fn buckets(folder: &Path) -> Buckets {
-    let storage = netsy_objects::StorageConfig::file(folder.join("store"));
+/// The bucket that all nodes below `directory` share.
+pub(crate) async fn buckets(directory: &Path) -> Buckets {
+    let storage = netsy_objects::StorageConfig::file(directory.join("store"));
     netsy_objects::open(&storage).await.expect("a bucket")
 }
 
 /// Starts a node without peers, and waits until it serves.
-pub(crate) async fn alone(folder: &Path, adjust: impl FnOnce(&mut NodeConfig)) -> Node {
-    let mut config = config(&folder.join("node"));
+pub(crate) async fn alone(directory: &Path, adjust: impl FnOnce(&mut NodeConfig)) -> Node {
+    let mut config = config(&directory.join("node"));
     adjust(&mut config);
-    serving(Node::start(config, buckets(folder).await, None).await.expect("starts")).await
+    serving(Node::start(config, buckets(directory).await, None).await.expect("starts")).await
 }
 
 /// Starts one member of a cluster, and waits until it serves.
-pub(crate) async fn member(folder: &Path, name: &str, buckets: Buckets, adjust: impl FnOnce(&mut NodeConfig)) -> Node {
+pub(crate) async fn member(
+    directory: &Path,
+    name: &str,
+    buckets: Buckets,
+    adjust: impl FnOnce(&mut NodeConfig),
+) -> Node {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let mut config = config(&folder.join(name));
+    let mut config = config(&directory.join(name));
     config.node_id = NodeId::new(name).expect("a name");
     config.advertise_peer = vec![format!("http://{}", listener.local_addr().expect("an address"))];
     adjust(&mut config);

@@ -111,8 +111,8 @@ mod tests {
     use crate::test_nodes::alone;
     #[tokio::test]
     async fn a_wait_for_local_durability_fails_when_the_node_halts() {
-        let folder = tempfile::tempdir().expect("folder");
-        let node = alone(folder.path(), |_| ()).await;
+        let directory = tempfile::tempdir().expect("folder");
+        let node = alone(directory.path(), |_| ()).await;
         // A hash waits like this for an entry that was committed in object storage before the local database had it.
         let mut stored = Box::pin(node.0.local.wait_durable(node.0.state.applied_index().next()));
         assert!(futures::poll!(&mut stored).is_pending());

@@ -143,11 +143,11 @@ mod tests {
 
     #[tokio::test]
     async fn members_are_listed_from_memory_while_object_storage_hangs() {
-        let folder = tempfile::tempdir().expect("folder");
-        let mut buckets = buckets(folder.path()).await;
+        let directory = tempfile::tempdir().expect("folder");
+        let mut buckets = buckets(directory.path()).await;
         let bucket = Arc::new(FaultBucket::new(buckets.control));
         buckets.control = bucket.clone();
-        let node = Node::start(crate::config::tests::config(&folder.path().join("node")), buckets, None).await;
+        let node = Node::start(crate::config::tests::config(&directory.path().join("node")), buckets, None).await;
         let node = node.expect("starts");
         node.serving().await.expect("serves");
         let known = node.members_as_of(Duration::ZERO).await;
@@ -166,8 +166,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_empty_voter_set_makes_no_node_a_learner() {
-        let folder = tempfile::tempdir().expect("folder");
-        let node = alone(folder.path(), |_| ()).await;
+        let directory = tempfile::tempdir().expect("folder");
+        let node = alone(directory.path(), |_| ()).await;
         // The manifest as the last node to stop leaves it, with a version above any pending change.
         let mut manifest = Manifest::clone(&node.0.registry.manifest().expect("it serves"));
         manifest.voters.clear();
@@ -181,8 +181,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_member_that_registered_since_the_list_was_read_is_found() {
-        let folder = tempfile::tempdir().expect("folder");
-        let node = alone(folder.path(), |_| ()).await;
+        let directory = tempfile::tempdir().expect("folder");
+        let node = alone(directory.path(), |_| ()).await;
         let me = node.identity();
         let mut other = node.0.driver.registrations(Duration::ZERO).await.first().cloned().expect("its own");
         other.node_id = NodeId::new("other").expect("a name");

@@ -12,10 +12,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Interval for polling whether a request has taken effect.
-const LOOK_PAUSE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a leadership transfer is retried after transient rejections, and the pause between attempts.
-const MOVE_TRIES: Duration = Duration::from_secs(5);
-const MOVE_PAUSE: Duration = Duration::from_millis(500);
+const TRANSFER_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+const TRANSFER_RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Cached registrations older than this are read again.
 const REGISTRATIONS_AGE_MAX: Duration = Duration::from_secs(1);
 
@@ -204,10 +204,10 @@ impl Node {
                 Rejection::NotCaughtUp => to.as_ref().is_none_or(is_voter),
                 Rejection::Other => false,
             };
-            if !passes || began.elapsed() >= MOVE_TRIES {
+            if !passes || began.elapsed() >= TRANSFER_RETRY_TIMEOUT {
                 return Err(why);
             }
-            tokio::time::sleep(MOVE_PAUSE).await;
+            tokio::time::sleep(TRANSFER_RETRY_PAUSE).await;
         }
     }
 
@@ -256,7 +256,7 @@ impl Node {
             .await?;
         // The registration is marked as stopped separately. The caller's timeout bounds this wait.
         while self.0.driver.refresh_registrations().await.iter().any(|r| r.node_id == name && !r.stopped) {
-            tokio::time::sleep(LOOK_PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -16,9 +16,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How long a request waits for a recovery, which may continue afterwards.
-const RECOVERY_MAX: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The most chunks that are searched backwards for the newest entry.
-const CHUNKS_LOOKED_AT: u64 = 64;
+const CHUNKS_SEARCHED_MAX: u64 = 64;
 
 /// What a recovery would keep if the given voters were declared lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,14 +35,14 @@ pub struct RecoveryPlan {
 
 /// The confirmation token. It names the cluster, the term and the lost databases, so that it cannot be replayed, or
 /// used for another cluster or other nodes.
-fn word(cluster_id: &str, term: Term, lost: &BTreeSet<&Voter>) -> String {
+fn confirmation_token(cluster_id: &str, term: Term, lost: &BTreeSet<&Voter>) -> String {
     let databases: Vec<String> = lost.iter().map(|v| format!("{}/{}", v.node_id, v.incarnation)).collect();
     let sum = fnv1a(databases.join(",").as_bytes()) & u64::from(u32::MAX);
     format!("{cluster_id}/{term}/{sum:08x}")
 }
 
 /// The databases that are declared lost along with these nodes.
-fn given_up<'a>(manifest: &'a Manifest, lost: &[NodeId]) -> BTreeSet<&'a Voter> {
+fn lost_databases<'a>(manifest: &'a Manifest, lost: &[NodeId]) -> BTreeSet<&'a Voter> {
     manifest.election_participants().filter(|v| lost.contains(&v.node_id)).collect()
 }
 
@@ -54,7 +54,7 @@ impl Node {
         check(node, &manifest, lost)?;
         let (object_log, term) =
             end_of(&node.object_log).await.map_err(|e| format!("the object log cannot be read: {e}"))?;
-        let confirm = word(&node.config.cluster_id, manifest.term, &given_up(&manifest, lost));
+        let confirm = confirmation_token(&node.config.cluster_id, manifest.term, &lost_databases(&manifest, lost));
         let view = self.cluster_view().await;
         let own_term = node.driver.term_at(object_log.index);
         let kept = longer(object_log, term, view.own_log, own_term);
@@ -74,14 +74,14 @@ impl Node {
             ));
         }
         check(node, &manifest, &lost)?;
-        let databases = given_up(&manifest, &lost);
-        if confirm != word(cluster, term, &databases) {
+        let databases = lost_databases(&manifest, &lost);
+        if confirm != confirmation_token(cluster, term, &databases) {
             // The same format as in the printed plan.
-            let shown = |v: &&Voter| format!("{} ({:08x})", v.node_id, v.incarnation.0 >> 96);
+            let describe = |v: &&Voter| format!("{} ({:08x})", v.node_id, v.incarnation.0 >> 96);
             return Err(format!(
                 "--confirm {confirm} does not match the lost databases {}: run the command without --confirm for a \
                  current plan",
-                databases.iter().map(shown).collect::<Vec<_>>().join(", ")
+                databases.iter().map(describe).collect::<Vec<_>>().join(", ")
             ));
         }
         tracing::warn!(
@@ -101,13 +101,13 @@ impl Node {
                 .await
                 .map_err(|e| format!("the voters were declared lost, but the new Primary does not respond: {e}"))
         };
-        match tokio::time::timeout(RECOVERY_MAX, recovery).await {
+        match tokio::time::timeout(RECOVERY_TIMEOUT, recovery).await {
             Ok(done) => done?,
             Err(_) => {
                 let kept = node.registry.manifest().filter(|m| m.term > term).and_then(|m| m.kept.clone());
                 let kept = kept.map(|v| format!(". It needs the log of {}", v.node_id));
                 return Err(format!(
-                    "the recovery has started, but the cluster is not serving after {RECOVERY_MAX:?}: check the nodes' \
+                    "the recovery has started, but the cluster is not serving after {RECOVERY_TIMEOUT:?}: check the nodes' \
                      logs{}",
                     kept.unwrap_or_default()
                 ));
@@ -210,7 +210,7 @@ async fn end_of(log: &ObjectLog) -> Result<(LogEnd, Option<Term>), ReadError> {
     let newest = log.list(ChunkSeq(0)).await?.end();
     let mut end = LogEnd::default();
     let mut term = None;
-    for seq in (1..=newest.0).rev().take(usize::try_from(CHUNKS_LOOKED_AT).unwrap_or(usize::MAX)) {
+    for seq in (1..=newest.0).rev().take(usize::try_from(CHUNKS_SEARCHED_MAX).unwrap_or(usize::MAX)) {
         // Chunks before the newest may have been merged into a segment.
         let Some(chunk) = log.read_chunk(ChunkSeq(seq)).await? else { break };
         if seq == newest.0 {
@@ -248,13 +248,13 @@ mod tests {
             node_id: NodeId::new(name).expect("a name"),
             incarnation: Incarnation(database),
         };
-        let (a, b, c, b_anew) = (voter("a", 1), voter("b", 2), voter("c", 3), voter("b", 4));
-        let said = |lost: &[&Voter]| word("dev", Term(7), &lost.iter().copied().collect());
-        let planned = said(&[&a, &b]);
+        let (a, b, c, b_replaced) = (voter("a", 1), voter("b", 2), voter("c", 3), voter("b", 4));
+        let token = |lost: &[&Voter]| confirmation_token("dev", Term(7), &lost.iter().copied().collect());
+        let planned = token(&[&a, &b]);
         assert!(planned.starts_with("dev/7/") && planned.len() == "dev/7/".len() + 8, "{planned}");
-        assert_eq!(planned, said(&[&b, &a]), "in whatever order they are named");
-        for other in [&[&a][..], &[&a, &b, &c], &[&a, &c], &[&a, &b_anew]] {
-            assert_ne!(planned, said(other), "{other:?}");
+        assert_eq!(planned, token(&[&b, &a]), "in whatever order they are named");
+        for other in [&[&a][..], &[&a, &b, &c], &[&a, &c], &[&a, &b_replaced]] {
+            assert_ne!(planned, token(other), "{other:?}");
         }
     }
 }

@@ -397,27 +397,27 @@ mod tests {
 
     #[tokio::test]
     async fn a_small_batch_is_applied_without_the_thread() {
-        let folder = tempfile::tempdir().expect("folder");
-        let a = member(folder.path(), "a", buckets(folder.path()).await, |_| ()).await;
-        let b = member(folder.path(), "b", buckets(folder.path()).await, |_| ()).await;
+        let directory = tempfile::tempdir().expect("folder");
+        let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
+        let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
         a.write(put("k".into(), 1)).await.expect("a write");
         b.0.state.wait_applied(a.0.state.applied_index()).await.expect("it has come");
         // Stop the thread but keep the node running.
         b.0.driver.applier().stop();
         tokio::time::sleep(Duration::from_millis(200)).await;
         b.0.driver.applier().queue.lock().stopped = false;
-        let mut shown = false;
+        let mut applied = false;
         for _ in 0..5 {
             a.write(put("k".into(), 1)).await.expect("a write");
-            shown = tokio::time::timeout(Duration::from_secs(2), b.0.state.wait_applied(a.0.state.applied_index()))
+            applied = tokio::time::timeout(Duration::from_secs(2), b.0.state.wait_applied(a.0.state.applied_index()))
                 .await
                 .is_ok();
-            if shown {
+            if applied {
                 break;
             }
             // A concurrent read left the entry to the thread. The next write applies both.
         }
-        assert!(shown);
+        assert!(applied);
         for node in [b, a] {
             node.finish().await;
         }
@@ -425,9 +425,9 @@ mod tests {
 
     #[tokio::test]
     async fn small_and_large_batches_are_applied_in_order() {
-        let folder = tempfile::tempdir().expect("folder");
-        let a = member(folder.path(), "a", buckets(folder.path()).await, |_| ()).await;
-        let b = member(folder.path(), "b", buckets(folder.path()).await, |_| ()).await;
+        let directory = tempfile::tempdir().expect("folder");
+        let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
+        let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
         for round in 0..20 {
             // A single write, many concurrent ones, and a large one.
             for (count, bytes) in [(1, 1), (5 * INLINE_MUTATIONS_MAX, 1), (1, 2 * INLINE_BYTES_MAX)] {

@@ -224,7 +224,7 @@ mod tests {
 
     /// Drains a stream with one watch. Returns the events' revisions, and the compact revision if that canceled the
     /// watch.
-    fn told(hub: &WatchHub, stream: &crate::watch::WatchStream) -> (Vec<i64>, Option<i64>) {
+    fn received(hub: &WatchHub, stream: &crate::watch::WatchStream) -> (Vec<i64>, Option<i64>) {
         let (mut revisions, mut compacted) = (vec![], None);
         for _ in 0..20 {
             hub.step(Instant::now());
@@ -246,8 +246,8 @@ mod tests {
 
     #[test]
     fn an_installed_snapshot_is_not_replayed_before_it_is_applied() {
-        let folder = tempfile::tempdir().expect("folder");
-        let (mut db, readers, _) = LocalDb::open(folder.path(), &OpenOptions::new("test")).expect("opens");
+        let directory = tempfile::tempdir().expect("folder");
+        let (mut db, readers, _) = LocalDb::open(directory.path(), &OpenOptions::new("test")).expect("opens");
         let old: Vec<_> = (1..=5).map(entry).collect();
         let placed: Vec<_> = old.iter().map(|e| (Position(e.index.0), e.clone())).collect();
         db.commit(&Batch { entries: &placed, ..Batch::default() }).expect("commits");
@@ -284,13 +284,13 @@ mod tests {
         };
         let stream = hub.open(false);
         stream.create(from(3));
-        assert_eq!(told(&hub, &stream), (vec![], None), "it waits");
+        assert_eq!(received(&hub, &stream), (vec![], None), "it waits");
 
         **store.write() = state(&new);
         hub.skip_to(Revision(9));
-        assert_eq!(told(&hub, &stream), (vec![], Some(8)));
+        assert_eq!(received(&hub, &stream), (vec![], Some(8)));
         let stream = hub.open(false);
         stream.create(from(8));
-        assert_eq!(told(&hub, &stream), (vec![8, 9], None));
+        assert_eq!(received(&hub, &stream), (vec![8, 9], None));
     }
 }

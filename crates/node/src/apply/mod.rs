@@ -152,8 +152,8 @@ mod tests {
     use netsy_mvcc::WriteRequest;
     #[tokio::test]
     async fn a_write_wakes_no_background_task() {
-        let folder = tempfile::tempdir().expect("folder");
-        let node = alone(folder.path(), |_| ()).await;
+        let directory = tempfile::tempdir().expect("folder");
+        let node = alone(directory.path(), |_| ()).await;
         let compaction = node.0.state.watch_compact_revision();
         let notified = || compaction.has_changed().expect("the node is there");
         let put = || WriteRequest::Put(PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() });

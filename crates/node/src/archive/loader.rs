@@ -70,7 +70,7 @@ pub(crate) struct LoadProgress {
     /// The current backoff after refused loads.
     pause: Mutex<Duration>,
     /// Set if the last snapshot that was read did not fit on the disk.
-    pub(super) no_room: AtomicBool,
+    pub(super) disk_full: AtomicBool,
     /// The last failed load was caused by the local database, not by the bucket.
     failed_locally: AtomicBool,
     prefetch: Mutex<Option<Prefetch>>,
@@ -174,7 +174,7 @@ impl Loader {
         let state = &self.progress;
         match loaded {
             Ok(point) => {
-                state.no_room.store(false, Ordering::Relaxed);
+                state.disk_full.store(false, Ordering::Relaxed);
                 *state.loaded.lock() = Some(point);
                 self.local.observe_uploaded(point);
                 failpoint::hit("start.adopted");
@@ -190,7 +190,9 @@ impl Loader {
                 state.failed_locally.store(is_local, Ordering::Relaxed);
                 match &error {
                     StartError::Diverged(why) => driver.halt(why.clone()),
-                    StartError::Database(error) if error.is_disk_full() => state.no_room.store(true, Ordering::Relaxed),
+                    StartError::Database(error) if error.is_disk_full() => {
+                        state.disk_full.store(true, Ordering::Relaxed)
+                    }
                     _ => {}
                 }
                 failed_call(error)
@@ -280,7 +282,7 @@ impl Loader {
             );
         }
         // Any further delay comes from the local disk, not from the bucket.
-        sink.waiting.answered();
+        sink.waiting.responded();
         sink.install().await?;
         sink.stored().await?;
         if sink.rows + sink.entries > 0 {

@@ -94,7 +94,7 @@ impl Building {
 /// as the disk holds. The first attempt is not checked, because a compressing file system may fit more than it reports.
 async fn check_free_space(loader: &Loader, manifest: &SnapshotManifest) -> Result<(), StartError> {
     let bytes = manifest.rows_bytes();
-    let was_full = loader.progress.no_room.load(Ordering::Relaxed);
+    let was_full = loader.progress.disk_full.load(Ordering::Relaxed);
     if !was_full || !Disk::of(&loader.data_dir).await.is_ok_and(|disk| disk.lacks(bytes)) {
         return Ok(());
     }
@@ -148,7 +148,7 @@ impl<'a, 'c> EngineSink<'a, 'c> {
 
     /// Resumes waiting for the bucket after a part is processed, and records any error.
     fn finish_part(&mut self, result: Result<(), StartError>) -> Result<(), SinkError> {
-        self.waiting.again();
+        self.waiting.restart();
         result.map_err(|error| {
             let text = SinkError(error.to_string());
             self.error = Some(error);
@@ -173,7 +173,7 @@ impl<'a, 'c> EngineSink<'a, 'c> {
         let Some(manifest) = snapshot else {
             let empty = |db: &mut localdb::Writer| db.end() == localdb::LogEnd::EMPTY;
             // After a full disk, write through the database instead, which keeps its progress and waits for free space.
-            let fits = !self.loader.progress.no_room.load(Ordering::Relaxed);
+            let fits = !self.loader.progress.disk_full.load(Ordering::Relaxed);
             if log_bytes >= limit(BUILT_FROM_BYTES, 2 << 10) && fits && self.loader.log_thread.with(empty).await? {
                 tracing::info!(event = "restore_from_log_begun", "restoring from the object log alone");
                 let built = self.loader.log_thread.with(|db| db.begin_restore()).await??;
@@ -301,19 +301,19 @@ impl<'a, 'c> EngineSink<'a, 'c> {
 #[async_trait]
 impl RestoreSink for EngineSink<'_, '_> {
     async fn begin(&mut self, snapshot: Option<&SnapshotManifest>, log_bytes: u64) -> Result<(), SinkError> {
-        self.waiting.answered();
+        self.waiting.responded();
         let begun = self.begin(snapshot, log_bytes).await;
         self.finish_part(begun)
     }
 
     async fn rows(&mut self, rows: Vec<Row>) -> Result<(), SinkError> {
-        self.waiting.answered();
+        self.waiting.responded();
         let taken = self.rows(rows).await;
         self.finish_part(taken)
     }
 
     async fn entries(&mut self, entries: &[Arc<Entry>], chunks: &[ChunkInfo], end: &LogPoint) -> Result<(), SinkError> {
-        self.waiting.answered();
+        self.waiting.responded();
         let taken = self.entries(entries, chunks, end).await;
         if taken.is_ok() && self.building.is_none() {
             // If this attempt fails or is cancelled, the next one resumes here.

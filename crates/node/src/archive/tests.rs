@@ -13,8 +13,8 @@ use std::sync::atomic::Ordering;
 
 #[tokio::test]
 async fn the_object_log_is_read_no_further_once_the_node_ended() {
-    let folder = tempfile::tempdir().expect("folder");
-    let node = alone(folder.path(), |_| ()).await;
+    let directory = tempfile::tempdir().expect("folder");
+    let node = alone(directory.path(), |_| ()).await;
     node.finish().await;
     let mut waiting = node.0.health.log.call();
     let mut sink = EngineSink::new(node.0.driver.loader(), &*node.0.driver, CallId(0), &mut waiting);
@@ -26,8 +26,8 @@ async fn the_object_log_is_read_no_further_once_the_node_ended() {
 
 #[tokio::test]
 async fn an_interrupted_load_resumes_where_it_stopped() {
-    let folder = tempfile::tempdir().expect("folder");
-    let node = alone(folder.path(), |_| ()).await;
+    let directory = tempfile::tempdir().expect("folder");
+    let node = alone(directory.path(), |_| ()).await;
     let end = LogPoint { seq: node.0.local.uploaded().seq.next(), ..node.0.local.uploaded() };
     let mut waiting = node.0.health.log.call();
     let mut sink = EngineSink::new(node.0.driver.loader(), &*node.0.driver, CallId(0), &mut waiting);
@@ -42,9 +42,9 @@ async fn an_interrupted_load_resumes_where_it_stopped() {
 
 #[tokio::test]
 async fn only_the_primary_counts_as_elected_for_a_load() {
-    let folder = tempfile::tempdir().expect("folder");
-    let a = member(folder.path(), "a", buckets(folder.path()).await, |_| ()).await;
-    let b = member(folder.path(), "b", buckets(folder.path()).await, |_| ()).await;
+    let directory = tempfile::tempdir().expect("folder");
+    let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
+    let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
     assert!(LoadEvents::is_elected(&*a.0.driver));
     assert!(!LoadEvents::is_elected(&*b.0.driver), "it follows");
     b.finish().await;
@@ -54,8 +54,8 @@ async fn only_the_primary_counts_as_elected_for_a_load() {
 /// R4: the chunk may be another seal that fell into a hole left by garbage collection.
 #[tokio::test]
 async fn a_chunk_at_the_seals_number_does_not_advance_the_uploaded_point() {
-    let folder = tempfile::tempdir().expect("folder");
-    let node = alone(folder.path(), |_| ()).await;
+    let directory = tempfile::tempdir().expect("folder");
+    let node = alone(directory.path(), |_| ()).await;
     let (tail, term) = (node.0.local.uploaded(), node.term().next());
     let other = NewChunk::encode(ChunkWriter::new(&node.0.registry, term).meta_after(&tail), &[]).expect("a seal");
     assert!(matches!(node.0.object_log.create(&other).await, Ok(Created::Landed)));
@@ -68,8 +68,8 @@ async fn a_chunk_at_the_seals_number_does_not_advance_the_uploaded_point() {
 
 #[tokio::test]
 async fn a_long_log_without_a_snapshot_is_built_beside_the_database() {
-    let folder = tempfile::tempdir().expect("folder");
-    let node = alone(folder.path(), |_| ()).await;
+    let directory = tempfile::tempdir().expect("folder");
+    let node = alone(directory.path(), |_| ()).await;
     {
         let mut waiting = node.0.health.log.call();
         let mut sink = EngineSink::new(node.0.driver.loader(), &*node.0.driver, CallId(0), &mut waiting);
@@ -77,7 +77,7 @@ async fn a_long_log_without_a_snapshot_is_built_beside_the_database() {
         assert!(sink.building.is_none(), "not for a little");
         sink.begin(None, BUILT_FROM_BYTES).await.expect("it begins");
         assert!(sink.building.is_some());
-        node.0.driver.loader().progress.no_room.store(true, Ordering::Relaxed);
+        node.0.driver.loader().progress.disk_full.store(true, Ordering::Relaxed);
         sink.begin(None, BUILT_FROM_BYTES).await.expect("it begins");
         assert!(sink.building.is_none(), "it did not fit: each try would read all of it again");
     }
@@ -96,7 +96,7 @@ async fn a_long_log_without_a_snapshot_is_built_beside_the_database() {
     let end = node.0.state.store.read().last_index();
     node.finish().await;
     let again = tempfile::tempdir().expect("folder");
-    std::fs::rename(folder.path().join("store"), again.path().join("store")).expect("the bucket alone");
+    std::fs::rename(directory.path().join("store"), again.path().join("store")).expect("the bucket alone");
     let node = alone(again.path(), |_| ()).await;
     let partial = node.0.log_thread.with(|db| db.progress().partial_through).await.expect("the log thread");
     assert_eq!(partial, LogIndex(0), "all of its entries are whole");
@@ -108,8 +108,8 @@ async fn a_long_log_without_a_snapshot_is_built_beside_the_database() {
 
 #[tokio::test]
 async fn a_snapshot_that_did_not_fit_is_not_read_again_without_free_space() {
-    let folder = tempfile::tempdir().expect("folder");
-    let node = alone(folder.path(), |_| ()).await;
+    let directory = tempfile::tempdir().expect("folder");
+    let node = alone(directory.path(), |_| ()).await;
     let part = SnapshotPart {
         key: String::new(),
         sha256: String::new(),
@@ -142,7 +142,7 @@ async fn a_snapshot_that_did_not_fit_is_not_read_again_without_free_space() {
     let mut waiting = node.0.health.log.call();
     let mut sink = EngineSink::new(node.0.driver.loader(), &*node.0.driver, CallId(0), &mut waiting);
     sink.begin(Some(&manifest), 0).await.expect("it is tried");
-    node.0.driver.loader().progress.no_room.store(true, Ordering::Relaxed);
+    node.0.driver.loader().progress.disk_full.store(true, Ordering::Relaxed);
     let again = sink.begin(Some(&manifest), 0).await;
     assert!(again.as_ref().is_err_and(|e| e.to_string().contains("free space there")), "{again:?}");
     node.finish().await;

@@ -178,7 +178,7 @@ impl Uploader {
             match self.object_log.create(&chunk).await {
                 Ok(Created::Landed) => break,
                 Ok(Created::Taken(other)) => {
-                    request.answered();
+                    request.responded();
                     return Err(UploadEnd::Deposed {
                         by: Some(other.meta.term),
                         why: format!(
@@ -189,7 +189,7 @@ impl Uploader {
                 }
                 // A chunk is deleted only by a node that knows of a later one, so another node has continued the log.
                 Ok(Created::CleanedUp) => {
-                    request.answered();
+                    request.responded();
                     return Err(UploadEnd::Deposed {
                         by: None,
                         why: format!("chunk {} was written and merged by another node", next.seq),
@@ -228,13 +228,13 @@ impl Uploader {
                 return Err(UploadEnd::Stopped);
             }
         }
-        request.answered();
+        request.responded();
         drop(uploads);
         failpoint::hit("upload.after-create");
         let call = started.elapsed();
         let waiting = primary.uploads.chunk_uploaded();
         tracing::debug!(seq = next.seq.0, entries = entry_count, waiting, ?call, "chunk uploaded");
-        batching.landed(Instant::now(), call, entry_count, waiting);
+        batching.uploaded(Instant::now(), call, entry_count, waiting);
         self.metrics.chunk_creates.observe_duration(call);
         self.metrics.chunks.fetch_add(1, Ordering::Relaxed);
         self.metrics.chunk_bytes.fetch_add(size, Ordering::Relaxed);

@@ -164,7 +164,7 @@ impl ControlCalls {
         };
         let next = to_stored(&wanted, self.with_reach(before.as_ref().map(|(manifest, _)| &manifest.extra)));
         Ok(match self.registry.store.swap(before.as_ref().map(|(_, version)| version), &next).await? {
-            Swapped::Mine(version) => {
+            Swapped::Won(version) => {
                 self.registry.observe_manifest(&wanted);
                 remembered.put(next.nonce, next, version);
                 if let Some(beginning) = beginning {
@@ -234,7 +234,7 @@ impl ControlCalls {
             extra,
         };
         Ok(match self.registry.store.swap_lock(before.as_ref().map(|(_, version)| version), &next).await? {
-            Swapped::Mine(version) => {
+            Swapped::Won(version) => {
                 remembered.put(next.nonce, next, version);
                 StoreResult::Done
             }
@@ -327,7 +327,7 @@ pub(crate) async fn mark_stopped(
         if let Some(reach) = store.reach() {
             reach.record(&mut stopped.extra);
         }
-        if let Swapped::Mine(_) = store.swap_registration(Some(&version), &stopped).await? {
+        if let Swapped::Won(_) = store.swap_registration(Some(&version), &stopped).await? {
             break;
         }
     }
@@ -343,14 +343,14 @@ mod tests {
 
     #[tokio::test]
     async fn an_invalid_bootstrap_file_is_retried_with_backoff() {
-        let folder = tempfile::tempdir().expect("folder");
-        let buckets = crate::test_nodes::buckets(folder.path()).await;
-        std::fs::create_dir_all(folder.path().join("store")).expect("the store's folder");
-        let file = folder.path().join("store").join(keys::BOOTSTRAP);
+        let directory = tempfile::tempdir().expect("folder");
+        let buckets = crate::test_nodes::buckets(directory.path()).await;
+        std::fs::create_dir_all(directory.path().join("store")).expect("the store's folder");
+        let file = directory.path().join("store").join(keys::BOOTSTRAP);
         std::fs::write(&file, "no such file").expect("put there");
         let metrics = buckets.metrics.clone();
         let reads = || metrics.of(ObjectKind::Other).reads.count_of(CallOutcome::Success);
-        let config = crate::config::tests::config(&folder.path().join("node"));
+        let config = crate::config::tests::config(&directory.path().join("node"));
         let node = Node::start(config, buckets, None).await.expect("starts");
         let before = reads();
         while reads() == before {

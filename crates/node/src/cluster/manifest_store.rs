@@ -24,7 +24,7 @@ const READS_MAX: usize = 32;
 #[derive(Debug)]
 pub(crate) enum Swapped {
     /// This write succeeded.
-    Mine(Version),
+    Won(Version),
     /// Another write came first. The caller must read again.
     Lost,
 }
@@ -117,7 +117,7 @@ impl ManifestStore {
         *known = (*known).max(LogReach::of(fields));
     }
 
-    pub(crate) fn saw(&self, manifest: &ClusterManifest) {
+    pub(crate) fn observe(&self, manifest: &ClusterManifest) {
         self.observe_reach(&manifest.extra);
         self.level_seen.fetch_max(manifest.feature_level().0, Ordering::Relaxed);
         let mut newest = self.newest.lock();
@@ -143,9 +143,9 @@ impl ManifestStore {
                 "it belongs to the cluster with identity {found}, and this node to the one with identity {own}: put this \
                  cluster's objects back, or see \"When the bucket is gone\" in docs/troubleshooting.md"
             );
-            return Err(of_object(keys::CLUSTER, ManifestError::Invalid(why)).into());
+            return Err(with_key(keys::CLUSTER, ManifestError::Invalid(why)).into());
         }
-        self.saw(&manifest);
+        self.observe(&manifest);
         Ok(Some((manifest, version)))
     }
 
@@ -172,13 +172,13 @@ impl ManifestStore {
         let is_mine = |found: &ClusterManifest| {
             // An earlier attempt at this write may have carried a higher level.
             if found.cluster_uid().is_none_or(|uid| manifest.cluster_uid().is_none_or(|own| own == uid)) {
-                self.saw(found);
+                self.observe(found);
             }
             found.nonce == manifest.nonce
         };
         let swapped = self.put(keys::CLUSTER, expected, &manifest, is_mine).await?;
-        if matches!(swapped, Swapped::Mine(_)) {
-            self.saw(&manifest);
+        if matches!(swapped, Swapped::Won(_)) {
+            self.observe(&manifest);
         }
         Ok(swapped)
     }
@@ -236,7 +236,7 @@ impl ManifestStore {
                 break;
             }
             changed.nonce = nonce()?;
-            if let Swapped::Mine(_) = self.swap_registration(Some(&version), &changed).await? {
+            if let Swapped::Won(_) = self.swap_registration(Some(&version), &changed).await? {
                 break;
             }
         }
@@ -257,13 +257,13 @@ impl ManifestStore {
                 (Ok(read), Some(error)) => {
                     tracing::warn!(
                         event = "object_damaged_on_way",
-                        error = %of_object(key, error),
+                        error = %with_key(key, error),
                         "object damaged in transit; a second read was intact"
                     );
                     return Ok(Some((read, object.version)));
                 }
                 (Err(error), None) => before = Some(error),
-                (Err(error), Some(_)) => return Err(of_object(key, error).into()),
+                (Err(error), Some(_)) => return Err(with_key(key, error).into()),
             }
         }
     }
@@ -282,14 +282,14 @@ impl ManifestStore {
             Some(_) => swap_settled(&*self.bucket, key, expected, bytes, &is_mine).await?,
         };
         Ok(match settled {
-            Settled::Mine(version) => Swapped::Mine(version),
+            Settled::Mine(version) => Swapped::Won(version),
             Settled::Theirs(_) | Settled::Missing => Swapped::Lost,
         })
     }
 }
 
 /// Adds the object's key to an error.
-fn of_object(key: &str, error: ManifestError) -> ManifestError {
+fn with_key(key: &str, error: ManifestError) -> ManifestError {
     match error {
         ManifestError::Invalid(why) => ManifestError::Invalid(format!("object {key}: {why}")),
         ManifestError::Unsupported(why) => ManifestError::Unsupported(format!("object {key}: {why}")),

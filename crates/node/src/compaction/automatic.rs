@@ -89,13 +89,13 @@ mod tests {
     use netsy_api::etcdserverpb::PutRequest;
     #[tokio::test]
     async fn history_within_the_retention_is_not_compacted() {
-        let folder = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("folder");
         let retention = Duration::from_secs(1);
         let often = |config: &mut crate::NodeConfig| {
             (config.copies_min, config.compaction_retention) = (1, retention);
             config.compaction_interval = Duration::from_millis(100);
         };
-        let node = alone(folder.path(), often).await;
+        let node = alone(directory.path(), often).await;
         let (mut begun, started) = (Vec::new(), Instant::now());
         let mut compactions = std::collections::BTreeSet::new();
         while compactions.len() < 3 {
@@ -115,12 +115,12 @@ mod tests {
 
     #[tokio::test]
     async fn old_history_is_compacted_despite_frequent_primary_changes() {
-        let folder = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("folder");
         let often = |config: &mut crate::NodeConfig| {
             (config.copies_min, config.compaction_retention) = (1, Duration::from_secs(3));
             config.compaction_interval = Duration::from_millis(100);
         };
-        let node = alone(folder.path(), often).await;
+        let node = alone(directory.path(), often).await;
         let began = Instant::now();
         while node.compact_revision() < Revision(2) {
             assert!(began.elapsed() < Duration::from_secs(60), "nothing is compacted");

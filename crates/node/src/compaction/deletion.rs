@@ -212,8 +212,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_compaction_neither_waits_for_a_snapshot_nor_changes_it() {
-        let folder = tempfile::tempdir().expect("folder");
-        let node = alone(folder.path(), |_| ()).await;
+        let directory = tempfile::tempdir().expect("folder");
+        let node = alone(directory.path(), |_| ()).await;
         let put = || node.write(WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() }));
         put().await.expect("a write");
         put().await.expect("a write");

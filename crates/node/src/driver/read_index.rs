@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// How often a read is retried when its lease expires before it finishes.
-pub(crate) const READ_TRIES_MAX: usize = 16;
+pub(crate) const READ_ATTEMPTS_MAX: usize = 16;
 /// The pause before a read that found no Primary tries again.
 const NO_PRIMARY_PAUSE: Duration = Duration::from_millis(20);
 
@@ -85,7 +85,7 @@ impl Driver {
 
     /// Returns once the applied state includes everything that was committed at the call.
     pub(crate) async fn read_index(&self) -> Result<(), NodeError> {
-        for _ in 0..READ_TRIES_MAX {
+        for _ in 0..READ_ATTEMPTS_MAX {
             if self.is_valid(self.begin_read().await?) {
                 return Ok(());
             }
@@ -96,7 +96,7 @@ impl Driver {
     /// Confirms that `primary` still leads. A request that it evaluated without creating an entry is a read and needs this.
     /// `NotPrimary` means that the request had no effect and can be forwarded.
     pub(crate) async fn confirm_leadership(&self, primary: &Primary) -> Result<(), NodeError> {
-        for _ in 0..READ_TRIES_MAX {
+        for _ in 0..READ_ATTEMPTS_MAX {
             if !self.role.is_current(primary) {
                 return Err(Unavailable::NotPrimary.into());
             }

@@ -46,7 +46,7 @@ impl Driver {
     }
 
     /// The last entry for which a replica has sent a receipt.
-    pub(crate) fn held_by_replica(&self, node_id: &NodeId) -> Option<LogIndex> {
+    pub(crate) fn replica_durable_index(&self, node_id: &NodeId) -> Option<LogIndex> {
         self.query(|engine, _| engine.durable_index_of(node_id))
     }
 

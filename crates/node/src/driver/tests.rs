@@ -17,9 +17,9 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 /// Keeps the driver from executing its outputs until it is dropped.
-pub(crate) struct HeldCommands(Arc<Driver>);
+pub(crate) struct PausedCommands(Arc<Driver>);
 
-impl Drop for HeldCommands {
+impl Drop for PausedCommands {
     fn drop(&mut self) {
         self.0.outputs.lock().draining = false;
         self.0.drain();
@@ -27,9 +27,9 @@ impl Drop for HeldCommands {
 }
 
 impl Driver {
-    pub(crate) async fn hold_commands(self: &Arc<Self>) -> HeldCommands {
+    pub(crate) async fn pause_commands(self: &Arc<Self>) -> PausedCommands {
         eventually("the commands to drain", || !std::mem::replace(&mut self.outputs.lock().draining, true)).await;
-        HeldCommands(self.clone())
+        PausedCommands(self.clone())
     }
 
     /// Ends `term` as if a Primary of the next one had written the next chunk.
@@ -51,26 +51,26 @@ fn put(key: &'static str) -> WriteRequest {
 }
 
 /// Starts a write and waits until the engine has committed it. The engine's commands are paused, so it is not applied.
-async fn committed_and_held(node: &Arc<Components>) -> (HeldCommands, JoinHandle<Result<Written, NodeError>>) {
+async fn committed_but_not_applied(node: &Arc<Components>) -> (PausedCommands, JoinHandle<Result<Written, NodeError>>) {
     let before = node.state.applied_index();
-    let held = node.driver.hold_commands().await;
+    let guard = node.driver.pause_commands().await;
     let writer = node.clone();
     let written = tokio::spawn(async move { writer.proposer.submit(put("k")).await });
     eventually("the commit", || node.driver.committed() != before).await;
-    (held, written)
+    (guard, written)
 }
 
 #[tokio::test]
 async fn committed_entries_are_applied_at_step_down_despite_a_queued_apply_command() {
-    let folder = tempfile::tempdir().expect("folder");
-    let node = alone(folder.path(), |config| config.copies_min = 1).await;
+    let directory = tempfile::tempdir().expect("folder");
+    let node = alone(directory.path(), |config| config.copies_min = 1).await;
     let (inner, before) = (node.0.clone(), node.0.state.applied_index());
-    let (held, written) = committed_and_held(&inner).await;
+    let (guard, written) = committed_but_not_applied(&inner).await;
     assert_eq!(inner.state.applied_index(), before, "it waits");
     let term = node.term();
     inner.driver.depose(term);
     inner.log_thread.with(|_| ()).await.expect("the log thread drained its queue");
-    drop(held);
+    drop(guard);
     written.await.expect("no panic").expect("acknowledged");
     let key = RangeRequest { key: "k".into(), serializable: true, ..RangeRequest::default() };
     assert_eq!(node.range(&key).await.expect("a read").count, 1, "and there");
@@ -82,8 +82,8 @@ async fn committed_entries_are_applied_at_step_down_despite_a_queued_apply_comma
 
 #[tokio::test]
 async fn a_new_watch_floor_invalidates_earlier_watch_needs() {
-    let folder = tempfile::tempdir().expect("folder");
-    let node = alone(folder.path(), |_| ()).await;
+    let directory = tempfile::tempdir().expect("folder");
+    let node = alone(directory.path(), |_| ()).await;
     let needs = node.0.driver.watch_needs();
     assert!(node.0.driver.is_current(&needs));
     node.0.driver.refuse_watches_below(Revision(1));
@@ -94,23 +94,23 @@ async fn a_new_watch_floor_invalidates_earlier_watch_needs() {
 
 #[tokio::test]
 async fn a_halt_reports_a_pending_write_as_unknown_not_rejected() {
-    let folder = tempfile::tempdir().expect("folder");
-    let node = alone(folder.path(), |config| config.copies_min = 1).await;
+    let directory = tempfile::tempdir().expect("folder");
+    let node = alone(directory.path(), |config| config.copies_min = 1).await;
     let inner = node.0.clone();
-    let (held, written) = committed_and_held(&inner).await;
+    let (guard, written) = committed_but_not_applied(&inner).await;
     inner.driver.halt("a test".into());
     // For a write, etcd returns "no leader" only if it was never proposed.
     assert_eq!(written.await.expect("no panic"), Err(Unavailable::LeaderChanged.into()));
-    drop(held);
+    drop(guard);
     node.finish().await;
 }
 
 #[tokio::test]
 async fn a_read_that_waits_for_a_read_index_fails_when_the_node_halts() {
-    let folder = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("folder");
     // Leadership is confirmed by reading the manifest, which does not start while commands are paused.
-    let node = alone(folder.path(), |_| ()).await;
-    let held = node.0.driver.hold_commands().await;
+    let node = alone(directory.path(), |_| ()).await;
+    let guard = node.0.driver.pause_commands().await;
     let mut read = Box::pin(node.read_index());
     assert!(futures::poll!(&mut read).is_pending());
     // The halt does not come from the engine.
@@ -119,16 +119,16 @@ async fn a_read_that_waits_for_a_read_index_fails_when_the_node_halts() {
     assert_eq!(read, Err(Unavailable::Stopped.into()));
     let later = tokio::time::timeout(Duration::from_secs(5), node.read_index()).await.expect("nor does the next");
     assert_eq!(later, Err(Unavailable::Stopped.into()));
-    drop(held);
+    drop(guard);
     node.finish().await;
 }
 
 /// R8: after a late quorum, writes commit through the bucket only until the voters have caught up.
 #[tokio::test]
 async fn writes_commit_by_quorum_again_once_it_has_caught_up() {
-    let folder = tempfile::tempdir().expect("folder");
-    let a = member(folder.path(), "a", buckets(folder.path()).await, |_| ()).await;
-    let b = member(folder.path(), "b", buckets(folder.path()).await, |_| ()).await;
+    let directory = tempfile::tempdir().expect("folder");
+    let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
+    let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
     let put = || WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
     let by_quorum = || async {
         let began = Instant::now();
@@ -150,8 +150,8 @@ async fn writes_commit_by_quorum_again_once_it_has_caught_up() {
 
 #[tokio::test]
 async fn an_upload_failure_after_its_term_does_not_halt_the_node() {
-    let folder = tempfile::tempdir().expect("folder");
-    let node = alone(folder.path(), |_| ()).await;
+    let directory = tempfile::tempdir().expect("folder");
+    let node = alone(directory.path(), |_| ()).await;
     let of_term = |term| Primary::new(term, node.0.state.clone(), UploadBuffer::new(LogIndex(0), true, 1));
     let primary = of_term(Term(1));
     primary.end(Unavailable::LeaderChanged);

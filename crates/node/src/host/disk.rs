@@ -31,9 +31,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_disk_has_a_size_and_a_missing_one_an_error() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let disk = Disk::of(folder.path()).await.expect("its disk");
+        let directory = tempfile::tempdir().expect("a folder");
+        let disk = Disk::of(directory.path()).await.expect("its disk");
         assert!(disk.size > 1 << 20 && disk.available <= disk.size, "{disk:?}");
-        assert!(Disk::of(&folder.path().join("missing")).await.is_err());
+        assert!(Disk::of(&directory.path().join("missing")).await.is_err());
     }
 }

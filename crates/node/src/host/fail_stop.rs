@@ -71,9 +71,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_contained_panic_ends_only_the_node() {
-        let folder = tempfile::tempdir().expect("folder");
-        let config = crate::config::tests::config(&folder.path().join("node"));
-        let opened = Opened::open(config, buckets(folder.path()).await).await.expect("opens");
+        let directory = tempfile::tempdir().expect("folder");
+        let config = crate::config::tests::config(&directory.path().join("node"));
+        let opened = Opened::open(config, buckets(directory.path()).await).await.expect("opens");
         let node = Node::start_opened(opened.contain_panics(), None).await.expect("starts");
         node.serving().await.expect("serves");
         node.0.log_thread.with::<()>(|_| panic!("on purpose")).await.expect_err("the thread is gone");

@@ -73,13 +73,18 @@ impl Integrity {
             own
         };
         let (own, first) = tokio::join!(timed, self.any_remote_digest(point));
-        self.judge(point, own.ok_or("the local digest is unavailable")?, first).await
+        self.compare_with_witnesses(point, own.ok_or("the local digest is unavailable")?, first).await
     }
 
     /// Judges `own`, given the `first` digest from another node, and acts on the verdict. An error is transient.
-    pub(super) async fn judge(&self, point: DigestPoint, own: u64, first: Option<u64>) -> Result<Verdict, String> {
+    pub(super) async fn compare_with_witnesses(
+        &self,
+        point: DigestPoint,
+        own: u64,
+        first: Option<u64>,
+    ) -> Result<Verdict, String> {
         let (verdict, digests) = if first.is_some_and(|first| first != own) || self.needs_every_source(first).await? {
-            self.ask_every_source(point, own, first).await?
+            self.query_every_source(point, own, first).await?
         } else {
             (if first.is_some() { Verdict::Confirmed } else { Verdict::Unconfirmed }, String::new())
         };
@@ -101,7 +106,7 @@ impl Integrity {
     }
 
     /// Also returns the digests as text.
-    async fn ask_every_source(
+    async fn query_every_source(
         &self,
         point: DigestPoint,
         own: u64,
@@ -130,13 +135,13 @@ impl Integrity {
         if verdict == Verdict::Damaged {
             self.local.readers.report_damage(&format!("its state digest is wrong: {digests}"));
         }
-        let has_company = self.peers.any_connected();
+        let has_peers = self.peers.any_connected();
         let mut status = self.findings.status.lock();
         match verdict {
             Verdict::Unconfirmed => {
                 status.digests_skipped += 1;
                 // The last node beside a damaged bucket must be able to repair it.
-                status.mismatch.take_if(|_| !has_company && self.local.readers.damage().is_none());
+                status.mismatch.take_if(|_| !has_peers && self.local.readers.damage().is_none());
             }
             Verdict::Confirmed | Verdict::ConfirmedByMajority => {
                 status.digests_matched += 1;

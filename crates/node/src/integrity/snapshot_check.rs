@@ -66,7 +66,7 @@ impl SnapshotCheck {
             integrity.local.readers.report_damage(detail);
             return Err(detail.to_owned());
         }
-        integrity.judge(digest.point(), digest.finish(), remote.await).await?;
+        integrity.compare_with_witnesses(digest.point(), digest.finish(), remote.await).await?;
         if integrity.findings.status.lock().mismatch.is_some() {
             return Err("this node's state digest differs from another source's".to_owned());
         }

@@ -37,8 +37,8 @@ fn revert_to_schema_1(directory: &Path, balance: &str) {
 
 #[tokio::test]
 async fn the_scrub_finds_a_value_that_nobody_reads() {
-    let folder = tempfile::tempdir().expect("folder");
-    let node = alone(folder.path(), |_| ()).await;
+    let directory = tempfile::tempdir().expect("folder");
+    let node = alone(directory.path(), |_| ()).await;
     put(&node, "account", "1000").await;
     node.0.local.wait_durable(node.0.state.applied_index()).await.expect("stored");
     node.0.integrity.scrub_pass().await.expect("intact");
@@ -51,12 +51,12 @@ async fn the_scrub_finds_a_value_that_nobody_reads() {
 
 #[tokio::test]
 async fn a_lone_node_confirms_a_migration_against_the_bucket() {
-    let folder = tempfile::tempdir().expect("folder");
-    let node = alone(folder.path(), |_| ()).await;
+    let directory = tempfile::tempdir().expect("folder");
+    let node = alone(directory.path(), |_| ()).await;
     put(&node, "account", "1000").await;
     stop(node).await;
-    revert_to_schema_1(&folder.path().join("node"), "1000");
-    let node = alone(folder.path(), |_| ()).await;
+    revert_to_schema_1(&directory.path().join("node"), "1000");
+    let node = alone(directory.path(), |_| ()).await;
     eventually("a match", || node.integrity_status().digests_matched > 0).await;
     assert!(!node.0.log_thread.with(|db| db.is_migration_unconfirmed()).await.expect("log thread"));
     assert_eq!(node.damage(), None);
@@ -65,29 +65,29 @@ async fn a_lone_node_confirms_a_migration_against_the_bucket() {
 
 #[tokio::test]
 async fn a_lone_node_does_not_archive_a_value_that_the_bucket_contradicts() {
-    let folder = tempfile::tempdir().expect("folder");
-    let node = alone(folder.path(), |_| ()).await;
+    let directory = tempfile::tempdir().expect("folder");
+    let node = alone(directory.path(), |_| ()).await;
     put(&node, "account", "1000").await;
     stop(node).await;
-    revert_to_schema_1(&folder.path().join("node"), "9000");
-    let node = alone(folder.path(), |config| config.snapshot_records = 1).await;
+    revert_to_schema_1(&directory.path().join("node"), "9000");
+    let node = alone(directory.path(), |config| config.snapshot_records = 1).await;
     eventually("damage", || node.damage().is_some()).await;
     assert!(newest_snapshot(&**node.0.object_log.bucket(), "c").await.expect("bucket").is_none());
     node.close_damaged().await.expect("close");
-    let node = alone(folder.path(), |_| ()).await;
+    let node = alone(directory.path(), |_| ()).await;
     assert_eq!(balance(&node).await, ValueRef::Here("1000".into()));
     node.finish().await;
 }
 
 #[tokio::test]
 async fn only_the_outvoted_node_rebuilds() {
-    let folder = tempfile::tempdir().expect("folder");
-    let start = async |name| member(folder.path(), name, buckets(folder.path()).await, |_| ()).await;
+    let directory = tempfile::tempdir().expect("folder");
+    let start = async |name| member(directory.path(), name, buckets(directory.path()).await, |_| ()).await;
     let (a, b, c) = (start("a").await, start("b").await, start("c").await);
     put(&a, "account", "1000").await;
     assert_eq!(balance(&c).await, ValueRef::Here("1000".into()));
     stop(c).await;
-    revert_to_schema_1(&folder.path().join("c"), "9000");
+    revert_to_schema_1(&directory.path().join("c"), "9000");
     let c = start("c").await;
     eventually("damage", || c.damage().is_some()).await;
     c.close_damaged().await.expect("close");
@@ -101,9 +101,9 @@ async fn only_the_outvoted_node_rebuilds() {
 
 #[tokio::test]
 async fn digests_agree_while_compaction_deletes_rows() {
-    let folder = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("folder");
     let start =
-        async |name| member(folder.path(), name, buckets(folder.path()).await, |c| c.snapshot_records = 1).await;
+        async |name| member(directory.path(), name, buckets(directory.path()).await, |c| c.snapshot_records = 1).await;
     let nodes = [start("a").await, start("b").await];
     let primary = &nodes[0];
     let mut round = 0;
@@ -131,8 +131,8 @@ async fn digests_agree_while_compaction_deletes_rows() {
 
 #[tokio::test]
 async fn deleting_superseded_rows_changes_no_digest() {
-    let folder = tempfile::tempdir().expect("folder");
-    let node = alone(folder.path(), |config| config.copies_min = 1).await;
+    let directory = tempfile::tempdir().expect("folder");
+    let node = alone(directory.path(), |config| config.copies_min = 1).await;
     put(&node, "key", "value").await;
     let point = || {
         let (index, revision) = (node.0.state.applied_index(), node.0.state.revision());

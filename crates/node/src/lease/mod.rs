@@ -25,7 +25,7 @@ use std::sync::atomic::Ordering;
 /// Random candidate ids for a grant without an id. With 2^63 ids one is enough, but more cost nothing.
 const LEASE_CANDIDATES: usize = 4;
 /// A response that reports a lease's TTL counts as late after this long.
-const LATE_ANSWER_MS: u64 = 100;
+const LATE_RESPONSE_MS: u64 = 100;
 
 /// A lease, as LeaseTimeToLive reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,7 +113,7 @@ impl Leases {
     /// Renews the lease again if the response is late, for example after waiting for a commit, because clients count
     /// the TTL from the response. Returns false if the lease has already expired.
     fn renew_if_late(&self, id: LeaseId, began_ms: u64) -> bool {
-        if boot_millis().saturating_sub(began_ms) < LATE_ANSWER_MS {
+        if boot_millis().saturating_sub(began_ms) < LATE_RESPONSE_MS {
             return true;
         }
         let mut store = self.state.store.write();
@@ -151,7 +151,7 @@ impl Leases {
     async fn expire_lease(&self, id: LeaseId, now_ms: u64) -> Result<(), NodeError> {
         loop {
             let written = self.proposer.submit(WriteRequest::LeaseExpire { id, now_ms }).await?;
-            if !written.made || written.outcome == (Outcome::LeaseExpire { revoked: true }) {
+            if !written.created_entry || written.outcome == (Outcome::LeaseExpire { revoked: true }) {
                 return Ok(());
             }
         }

@@ -1,4 +1,4 @@
-use super::LATE_ANSWER_MS;
+use super::LATE_RESPONSE_MS;
 use crate::error::Unavailable;
 use crate::host::clock::boot_millis;
 use crate::test_nodes::{alone, eventually};
@@ -11,8 +11,8 @@ const HANGS: Duration = Duration::from_secs(5);
 
 #[tokio::test]
 async fn the_first_renewal_of_a_term_leaves_an_entry() {
-    let folder = tempfile::tempdir().expect("folder");
-    let node = alone(folder.path(), |_| ()).await;
+    let directory = tempfile::tempdir().expect("folder");
+    let node = alone(directory.path(), |_| ()).await;
     let log_end = || {
         let store = node.0.state.store.read();
         (store.last_term(), store.last_index())
@@ -38,25 +38,25 @@ async fn the_first_renewal_of_a_term_leaves_an_entry() {
 
 #[tokio::test]
 async fn a_lease_has_its_full_ttl_at_the_time_of_the_response() {
-    let folder = tempfile::tempdir().expect("folder");
-    let node = alone(folder.path(), |_| ()).await;
-    let (lease, late) = (LeaseId(7), Duration::from_millis(2 * LATE_ANSWER_MS));
+    let directory = tempfile::tempdir().expect("folder");
+    let node = alone(directory.path(), |_| ()).await;
+    let (lease, late) = (LeaseId(7), Duration::from_millis(2 * LATE_RESPONSE_MS));
     let left_at = |then| node.0.state.store.read().lease(lease, then).map(|info| info.remaining_seconds);
     // While commands are paused, committed entries are not applied and leadership is not confirmed.
-    let held = node.0.driver.hold_commands().await;
+    let guard = node.0.driver.pause_commands().await;
     let mut granted = Box::pin(node.lease_grant(lease, 60));
     assert!(futures::poll!(&mut granted).is_pending());
     tokio::time::sleep(late).await;
     let before = boot_millis();
-    drop(held);
+    drop(guard);
     granted.await.expect("granted");
     assert!(left_at(before) >= Some(60), "{:?}", left_at(before));
-    let held = node.0.driver.hold_commands().await;
+    let guard = node.0.driver.pause_commands().await;
     let mut renewed = Box::pin(node.lease_keep_alive(lease));
     assert!(futures::poll!(&mut renewed).is_pending());
     tokio::time::sleep(late).await;
     let before = boot_millis();
-    drop(held);
+    drop(guard);
     assert_eq!(renewed.await, Ok(Some(60)));
     assert!(left_at(before) >= Some(60), "{:?}", left_at(before));
     node.finish().await;
@@ -64,41 +64,41 @@ async fn a_lease_has_its_full_ttl_at_the_time_of_the_response() {
 
 #[tokio::test]
 async fn a_renewal_that_waits_for_leadership_confirmation_goes_to_the_next_primary() {
-    let folder = tempfile::tempdir().expect("folder");
-    let node = alone(folder.path(), |_| ()).await;
+    let directory = tempfile::tempdir().expect("folder");
+    let node = alone(directory.path(), |_| ()).await;
     node.lease_grant(LeaseId(7), 60).await.expect("granted");
     let primary = node.0.driver.role().primary().expect("it leads");
     // Leadership is confirmed by reading the manifest, which does not start while commands are paused.
-    let held = node.0.driver.hold_commands().await;
+    let guard = node.0.driver.pause_commands().await;
     let mut renewed = Box::pin(node.lease_keep_alive(LeaseId(7)));
     assert!(futures::poll!(&mut renewed).is_pending());
     primary.end(Unavailable::LeaderChanged);
     let renewed = tokio::time::timeout(HANGS, renewed).await.expect("it does not wait any more");
     assert_eq!(renewed, Err(Unavailable::NotPrimary.into()));
-    drop(held);
+    drop(guard);
     node.finish().await;
 }
 
 #[tokio::test]
 async fn a_committed_lease_is_found_even_if_not_applied_yet() {
-    let folder = tempfile::tempdir().expect("folder");
-    let node = alone(folder.path(), |config| config.copies_min = 1).await;
+    let directory = tempfile::tempdir().expect("folder");
+    let node = alone(directory.path(), |config| config.copies_min = 1).await;
     // The grant is committed, so replicas may have applied it, but this node has not yet.
     let (granting, before) = (node.clone(), node.0.state.applied_index());
-    let held = node.0.driver.hold_commands().await;
+    let guard = node.0.driver.pause_commands().await;
     let granted = tokio::spawn(async move { granting.lease_grant(LeaseId(7), 60).await });
     eventually("the commit", || node.0.driver.committed() != before).await;
     let mut found = Box::pin(node.lease_time_to_live(LeaseId(7), false));
     assert!(futures::poll!(&mut found).is_pending());
-    drop(held);
+    drop(guard);
     assert_eq!(found.await.expect("a response").map(|lease| lease.granted_ttl), Some(60));
     granted.await.expect("no panic").expect("granted");
     node.finish().await;
 }
 #[tokio::test]
 async fn only_expired_leases_are_counted_as_expired() {
-    let folder = tempfile::tempdir().expect("folder");
-    let node = alone(folder.path(), |config| config.copies_min = 1).await;
+    let directory = tempfile::tempdir().expect("folder");
+    let node = alone(directory.path(), |config| config.copies_min = 1).await;
     let expired = || node.0.metrics.leases_expired.load(Ordering::Relaxed);
     // The client has already revoked the lease.
     let expire = |now_ms| node.0.proposer.submit(WriteRequest::LeaseExpire { id: LeaseId(7), now_ms });
@@ -113,10 +113,10 @@ async fn only_expired_leases_are_counted_as_expired() {
 
 #[tokio::test]
 async fn expiries_interrupted_by_the_end_of_a_term_are_not_failures() {
-    let folder = tempfile::tempdir().expect("folder");
-    let node = alone(folder.path(), |config| config.copies_min = 1).await;
+    let directory = tempfile::tempdir().expect("folder");
+    let node = alone(directory.path(), |config| config.copies_min = 1).await;
     let primary = node.0.driver.role().primary().expect("it leads");
-    let held = node.0.driver.hold_commands().await;
+    let guard = node.0.driver.pause_commands().await;
     // Requests behind an uncommitted write wait for it.
     let put = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
     let mut written = Box::pin(node.write(WriteRequest::Put(put)));
@@ -128,14 +128,14 @@ async fn expiries_interrupted_by_the_end_of_a_term_are_not_failures() {
     primary.end(Unavailable::LeaderChanged);
     assert_eq!(ended.await, None);
     assert_eq!(written.await, Err(Unavailable::LeaderChanged.into()), "it was begun: nobody knows");
-    drop(held);
+    drop(guard);
     node.finish().await;
 }
 
 #[tokio::test]
 async fn one_check_revokes_every_expired_lease() {
-    let folder = tempfile::tempdir().expect("folder");
-    let node = alone(folder.path(), |config| config.copies_min = 1).await;
+    let directory = tempfile::tempdir().expect("folder");
+    let node = alone(directory.path(), |config| config.copies_min = 1).await;
     let primary = node.0.driver.role().primary().expect("it leads");
     let grants = (1..=1_700).map(|id| node.lease_grant(LeaseId(id), 60));
     futures::future::try_join_all(grants).await.expect("granted");

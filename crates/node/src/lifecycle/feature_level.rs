@@ -130,14 +130,14 @@ mod tests {
     use netsy_api::ids::NodeId;
     use std::path::Path;
 
-    async fn open(folder: &Path, name: &str, max: u32) -> Result<Opened, StartError> {
-        let mut config = crate::config::tests::config(&folder.join(name));
+    async fn open(directory: &Path, name: &str, max: u32) -> Result<Opened, StartError> {
+        let mut config = crate::config::tests::config(&directory.join(name));
         config.node_id = NodeId::new(name).expect("name");
-        Opened::open_with_feature_level_max(config, buckets(folder).await, FeatureLevel(max)).await
+        Opened::open_with_feature_level_max(config, buckets(directory).await, FeatureLevel(max)).await
     }
 
-    async fn start(folder: &Path, max: u32) -> Node {
-        let node = Node::start_opened(open(folder, "a", max).await.expect("open"), None).await.expect("start");
+    async fn start(directory: &Path, max: u32) -> Node {
+        let node = Node::start_opened(open(directory, "a", max).await.expect("open"), None).await.expect("start");
         node.serving().await.expect("serves");
         node
     }
@@ -147,36 +147,36 @@ mod tests {
         node.0.local.readers.close();
     }
 
-    fn has_checksums(folder: &Path) -> [bool; 3] {
-        let read = |key| std::fs::read_to_string(folder.join("store").join(key)).expect("object");
+    fn has_checksums(directory: &Path) -> [bool; 3] {
+        let read = |key| std::fs::read_to_string(directory.join("store").join(key)).expect("object");
         ["cluster.json", "elector.json", "nodes/a.json"].map(|key| read(key).contains("\"checksum\""))
     }
 
     #[tokio::test]
     async fn the_level_rises_when_the_last_member_accepts_it_and_never_falls() {
-        let folder = tempfile::tempdir().expect("folder");
-        let folder = folder.path();
-        drop(open(folder, "b", 1).await.expect("b registers"));
-        let node = start(folder, 2).await;
+        let directory = tempfile::tempdir().expect("folder");
+        let directory = directory.path();
+        drop(open(directory, "b", 1).await.expect("b registers"));
+        let node = start(directory, 2).await;
         tokio::time::sleep(POLL_INTERVAL * 3).await;
-        assert_eq!((node.feature_level(), has_checksums(folder)), (FeatureLevel(1), [false; 3]));
-        drop(open(folder, "b", 2).await.expect("b is upgraded"));
+        assert_eq!((node.feature_level(), has_checksums(directory)), (FeatureLevel(1), [false; 3]));
+        drop(open(directory, "b", 2).await.expect("b is upgraded"));
         node.0.driver.refresh_registrations().await;
-        eventually("checksums", || has_checksums(folder) == [true; 3]).await;
+        eventually("checksums", || has_checksums(directory) == [true; 3]).await;
         assert_eq!(node.feature_level(), FeatureLevel(2));
         stop(node).await;
-        let node = start(folder, 1).await;
-        assert_eq!((node.feature_level(), has_checksums(folder)), (FeatureLevel(2), [true; 3]));
+        let node = start(directory, 1).await;
+        assert_eq!((node.feature_level(), has_checksums(directory)), (FeatureLevel(2), [true; 3]));
         stop(node).await;
     }
 
     #[tokio::test]
     async fn a_host_name_as_node_id_needs_level_2() {
-        let folder = tempfile::tempdir().expect("folder");
-        stop(start(folder.path(), 1).await).await;
-        let refused = open(folder.path(), "b.example.org", 2).await.err().expect("refused");
+        let directory = tempfile::tempdir().expect("folder");
+        stop(start(directory.path(), 1).await).await;
+        let refused = open(directory.path(), "b.example.org", 2).await.err().expect("refused");
         assert!(refused.to_string().contains("needs feature level 2"), "{refused}");
-        stop(start(folder.path(), 2).await).await;
-        open(folder.path(), "b.example.org", 2).await.expect("accepted");
+        stop(start(directory.path(), 2).await).await;
+        open(directory.path(), "b.example.org", 2).await.expect("accepted");
     }
 }

@@ -71,8 +71,8 @@ pub(super) async fn save_idle_progress(
 
 pub(super) async fn log_outages(health: Arc<BucketHealth>) {
     loop {
-        health.log.look();
-        health.control.look();
+        health.log.log_if_new();
+        health.control.log_if_new();
         tokio::time::sleep(OUTAGE_INTERVAL).await;
     }
 }
@@ -96,12 +96,12 @@ mod tests {
     use tokio::time::Instant;
     #[tokio::test]
     async fn the_applied_index_is_persisted_without_a_further_entry() {
-        let folder = tempfile::tempdir().expect("folder");
-        let node = alone(folder.path(), |config| config.copies_min = 1).await;
+        let directory = tempfile::tempdir().expect("folder");
+        let node = alone(directory.path(), |config| config.copies_min = 1).await;
         let put = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
         node.write(WriteRequest::Put(put)).await.expect("a write");
-        let (shown, began) = (node.0.state.applied_index(), Instant::now());
-        while node.0.log_thread.with(|db| db.progress().visible_index).await.expect("the log thread") < shown {
+        let (applied, began) = (node.0.state.applied_index(), Instant::now());
+        while node.0.log_thread.with(|db| db.progress().visible_index).await.expect("the log thread") < applied {
             assert!(began.elapsed() < Duration::from_secs(30), "killed now, the node would go back");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

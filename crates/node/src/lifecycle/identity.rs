@@ -65,7 +65,7 @@ impl Binding {
             // A bucket that knows this database has merely lost the identity.
             let uid = self.uid.filter(|_| self.has_entries).unwrap_or(ClusterUid(random_128()?));
             found = match store.propose_identity(uid).await? {
-                Swapped::Mine(_) => Some(uid),
+                Swapped::Won(_) => Some(uid),
                 Swapped::Lost => store.read_identity().await?,
             };
         }

@@ -241,7 +241,7 @@ pub(super) async fn open_current(
                 }
                 report_backup();
                 blocking(move || readers.close()).await?;
-                set_aside(config, identity.incarnation).await?;
+                quarantine_database(config, identity.incarnation).await?;
             }
             Err(e) => return Err(e),
         }
@@ -289,7 +289,7 @@ pub(super) fn report_backup() {
 
 /// Quarantines a database that must not be used again. It must have no readers or writers. The next start creates a new
 /// one, as a new incarnation (R11).
-pub(crate) async fn set_aside(config: &NodeConfig, incarnation: Incarnation) -> Result<(), StartError> {
+pub(crate) async fn quarantine_database(config: &NodeConfig, incarnation: Incarnation) -> Result<(), StartError> {
     let data_dir = config.data_dir.clone();
     let mut aside = data_dir.join(format!("set-aside-{incarnation}"));
     // A backup has the same incarnation as its original, which may already be quarantined and must not be overwritten.
@@ -326,14 +326,14 @@ mod tests {
     use crate::test_nodes::buckets;
     #[tokio::test]
     async fn a_database_from_a_start_that_never_registered_is_replaced() {
-        let folder = tempfile::tempdir().expect("folder");
-        let buckets = buckets(folder.path()).await;
+        let directory = tempfile::tempdir().expect("folder");
+        let buckets = buckets(directory.path()).await;
         let (manifest, log) = (ManifestStore::new(buckets.control), ObjectLog::new(buckets.data, "c"));
         let options = OpenOptions::default();
-        let mut config = crate::config::tests::config(&folder.path().join("node"));
+        let mut config = crate::config::tests::config(&directory.path().join("node"));
         drop(open_current(&config, &manifest, &log, &options).await.expect("the first start"));
         // The disk is lost, and the next process is killed right after it creates a database.
-        config.data_dir = folder.path().join("new");
+        config.data_dir = directory.path().join("new");
         let (db, readers, killed) = open(&config).await.expect("a database");
         drop((db, readers));
         let (db, _readers, identity) = open_current(&config, &manifest, &log, &options).await.expect("it registers");

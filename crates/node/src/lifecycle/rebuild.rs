@@ -11,7 +11,7 @@ use crate::error::StartError;
 use crate::host::{blocking, report_files};
 use crate::integrity::{DAMAGE_REPORTS, REBUILDS};
 use crate::lifecycle::former_vote::{Removal, bucket_has_all};
-use crate::lifecycle::open::set_aside;
+use crate::lifecycle::open::quarantine_database;
 use async_trait::async_trait;
 use netsy_api::ids::{Incarnation, LogIndex};
 use netsy_api::log::{Entry, Row};
@@ -86,7 +86,7 @@ pub(crate) async fn quarantine(
          Check the disk. Then delete that directory, and this file to clear the alert.\n"
     );
     report_files::write(DAMAGE_REPORTS.path(&config.data_dir, incarnation), text).await?;
-    set_aside(config, incarnation).await?;
+    quarantine_database(config, incarnation).await?;
     REBUILDS.fetch_add(1, Ordering::Relaxed);
     Ok(())
 }

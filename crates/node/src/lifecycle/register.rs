@@ -128,7 +128,7 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
             registration.set_membership(&Membership { name, ..registration.membership().unwrap_or_default() });
         }
         tried = Some(registration.nonce);
-        if let Swapped::Mine(_) = store.swap_registration(found.as_ref().map(|(_, v)| v), &registration).await? {
+        if let Swapped::Won(_) = store.swap_registration(found.as_ref().map(|(_, v)| v), &registration).await? {
             failpoint::hit("start.registered");
             return Ok(boot);
         }
@@ -201,13 +201,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_database_with_entries_that_the_bucket_does_not_know_is_refused() {
-        let folder = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("folder");
         let bucket = async |name: &str| {
-            let storage = netsy_objects::StorageConfig::file(folder.path().join(name));
+            let storage = netsy_objects::StorageConfig::file(directory.path().join(name));
             ManifestStore::new(netsy_objects::open(&storage).await.expect("a bucket").control)
         };
         let (own, other) = (bucket("own").await, bucket("other").await);
-        let config = crate::config::tests::config(&folder.path().join("node"));
+        let config = crate::config::tests::config(&directory.path().join("node"));
         let start = async |store: &ManifestStore, config: &NodeConfig| {
             let (mut db, _readers, identity) = open(config);
             register(store, config, &OpenOptions::default(), &identity, &mut db).await
@@ -254,13 +254,13 @@ mod tests {
     /// The Elector marks the registration because the node has been down for a long time.
     #[tokio::test]
     async fn a_start_recognizes_its_own_registration_after_it_was_marked_as_stopped() {
-        let folder = tempfile::tempdir().expect("folder");
-        let storage = netsy_objects::StorageConfig::file(folder.path().join("store"));
+        let directory = tempfile::tempdir().expect("folder");
+        let storage = netsy_objects::StorageConfig::file(directory.path().join("store"));
         let bucket = netsy_objects::open(&storage).await.expect("a bucket").control;
         let elector = ManifestStore::new(bucket.clone());
         let faulty = Arc::new(FaultBucket::new(bucket));
         let store = ManifestStore::new(faulty.clone());
-        let config = crate::config::tests::config(&folder.path().join("node"));
+        let config = crate::config::tests::config(&directory.path().join("node"));
         let start = async || {
             let (mut db, _readers, identity) = open(&config);
             register(&store, &config, &OpenOptions::default(), &identity, &mut db).await
@@ -286,11 +286,11 @@ mod tests {
     /// Found by simulator seed 1114: a restored backup whose first start fails must still be detected at the next.
     #[tokio::test]
     async fn a_restored_backup_is_still_detected_after_failed_starts() {
-        let folder = tempfile::tempdir().expect("folder");
-        let storage = netsy_objects::StorageConfig::file(folder.path().join("store"));
+        let directory = tempfile::tempdir().expect("folder");
+        let storage = netsy_objects::StorageConfig::file(directory.path().join("store"));
         let buckets = netsy_objects::open(&storage).await.expect("a bucket");
         let store = ManifestStore::new(buckets.control);
-        let config = crate::config::tests::config(&folder.path().join("node"));
+        let config = crate::config::tests::config(&directory.path().join("node"));
         let start = async || {
             let (mut db, readers, identity) = open(&config);
             let registered = register(&store, &config, &OpenOptions::default(), &identity, &mut db).await;
@@ -298,18 +298,18 @@ mod tests {
             registered
         };
         start().await.expect("the first start");
-        let backup = folder.path().join("backup");
+        let backup = directory.path().join("backup");
         copy_files(&config.data_dir, &backup);
         start().await.expect("the second start");
-        localdb::LocalDb::quarantine(&config.data_dir, &folder.path().join("newer")).expect("quarantined");
+        localdb::LocalDb::quarantine(&config.data_dir, &directory.path().join("newer")).expect("quarantined");
         copy_files(&backup, &config.data_dir);
         for _ in 0..3 {
             assert!(matches!(start().await, Err(StartError::Behind)));
         }
         // The same holds after the node was wiped and has registered another database.
-        localdb::LocalDb::quarantine(&config.data_dir, &folder.path().join("again")).expect("quarantined");
+        localdb::LocalDb::quarantine(&config.data_dir, &directory.path().join("again")).expect("quarantined");
         start().await.expect("a wiped node");
-        localdb::LocalDb::quarantine(&config.data_dir, &folder.path().join("wiped")).expect("quarantined");
+        localdb::LocalDb::quarantine(&config.data_dir, &directory.path().join("wiped")).expect("quarantined");
         copy_files(&backup, &config.data_dir);
         assert!(matches!(start().await, Err(StartError::Behind)));
     }

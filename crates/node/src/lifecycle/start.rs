@@ -306,9 +306,9 @@ mod tests {
     use tokio::net::TcpListener;
     #[tokio::test]
     async fn nodes_registered_before_the_peer_listener_started_are_dialed() {
-        let folder = tempfile::tempdir().expect("folder");
-        let node = alone(folder.path(), |_| ()).await;
-        let mut config = crate::config::tests::config(&folder.path().join("other"));
+        let directory = tempfile::tempdir().expect("folder");
+        let node = alone(directory.path(), |_| ()).await;
+        let mut config = crate::config::tests::config(&directory.path().join("other"));
         config.node_id = NodeId::new("other").expect("a name");
         config.advertise_peer = vec!["http://127.0.0.1:1".to_string()];
         drop(

@@ -3,7 +3,7 @@
 use crate::api::{Components, Node};
 use crate::error::{Ended, StartError, Unavailable};
 use crate::host::{blocking, failpoint};
-use crate::lifecycle::open::set_aside;
+use crate::lifecycle::open::quarantine_database;
 use crate::log::progress::save_progress;
 use crate::telemetry::metrics::SET_ASIDE;
 use std::sync::atomic::Ordering;
@@ -80,7 +80,7 @@ impl Node {
     pub async fn set_aside(&self) -> Result<(), StartError> {
         let readers = self.0.local.readers.clone();
         blocking(move || readers.close()).await?;
-        set_aside(&self.0.config, self.0.registry.me.incarnation).await?;
+        quarantine_database(&self.0.config, self.0.registry.me.incarnation).await?;
         SET_ASIDE.given_up.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
@@ -131,8 +131,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_hung_disk_does_not_block_the_exit() {
-        let folder = tempfile::tempdir().expect("folder");
-        let node = alone(folder.path(), |_| ()).await;
+        let directory = tempfile::tempdir().expect("folder");
+        let node = alone(directory.path(), |_| ()).await;
         let disk = HungDisk::of(&node).await;
         let ended = tokio::time::timeout(STOP_GRACE * 2, node.finish_in_time()).await;
         assert!(ended.is_ok(), "it waits for the disk");
@@ -141,23 +141,23 @@ mod tests {
 
     #[tokio::test]
     async fn a_stop_is_incomplete_if_the_node_fails_meanwhile() {
-        let folder = tempfile::tempdir().expect("folder");
-        let node = alone(folder.path(), |config| config.copies_min = 1).await;
-        let held = node.0.driver.hold_commands().await;
+        let directory = tempfile::tempdir().expect("folder");
+        let node = alone(directory.path(), |config| config.copies_min = 1).await;
+        let guard = node.0.driver.pause_commands().await;
         let mut drained = Box::pin(node.drain());
         assert!(futures::poll!(&mut drained).is_pending());
         node.0.driver.halt("a disk that fails".into());
         let failed = |drained: Result<(), String>| drained.is_err_and(|why| why.contains("a disk that fails"));
         assert!(failed(drained.await), "the bucket may lack what was acknowledged");
         assert!(failed(node.drain().await), "also where it had failed before");
-        drop(held);
+        drop(guard);
         node.finish().await;
     }
 
     #[tokio::test]
     async fn requests_do_not_wait_for_a_primary_on_a_node_that_ended() {
-        let folder = tempfile::tempdir().expect("folder");
-        let node = alone(folder.path(), |_| ()).await;
+        let directory = tempfile::tempdir().expect("folder");
+        let node = alone(directory.path(), |_| ()).await;
         assert!(!node.is_over());
         node.0.driver.end(Unavailable::LeaderChanged, Ended::Rebuild("a test".into()));
         assert!(node.is_over());
@@ -166,31 +166,31 @@ mod tests {
 
     #[tokio::test]
     async fn an_ended_node_quarantines_its_database_and_starts_with_a_new_one() {
-        let folder = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("folder");
         // The first node and its tasks stay alive, as in a process that restarts its node.
-        let first = alone(folder.path(), |_| ()).await;
+        let first = alone(directory.path(), |_| ()).await;
         first.finish().await;
         first.set_aside().await.expect("nobody uses it any more");
         assert!(first.0.local.readers.in_use_bytes().is_err(), "it is not read either");
-        let second = alone(folder.path(), |_| ()).await;
+        let second = alone(directory.path(), |_| ()).await;
         assert_ne!(first.0.registry.me.incarnation, second.0.registry.me.incarnation);
         second.finish().await;
     }
 
     #[tokio::test]
     async fn quarantining_a_backup_does_not_overwrite_its_quarantined_original() {
-        let folder = tempfile::tempdir().expect("folder");
-        let first = alone(folder.path(), |_| ()).await;
+        let directory = tempfile::tempdir().expect("folder");
+        let first = alone(directory.path(), |_| ()).await;
         first.finish().await;
         first.set_aside().await.expect("quarantined");
-        let data = folder.path().join("node");
+        let data = directory.path().join("node");
         let aside = data.join(format!("set-aside-{}", first.0.registry.me.incarnation));
         for file in std::fs::read_dir(&aside).expect("the folder") {
             let file = file.expect("a file");
             std::fs::copy(file.path(), data.join(file.file_name())).expect("a copy");
         }
         let kept = std::fs::read(aside.join("db.sqlite3")).expect("the first database");
-        let restored = alone(folder.path(), |_| ()).await;
+        let restored = alone(directory.path(), |_| ()).await;
         assert_eq!(first.0.registry.me.incarnation, restored.0.registry.me.incarnation);
         restored.finish().await;
         restored.set_aside().await.expect("also quarantined");
@@ -209,8 +209,8 @@ mod tests {
             }
         }
 
-        let folder = tempfile::tempdir().expect("folder");
-        let node = member(folder.path(), "a", buckets(folder.path()).await, |_| ()).await;
+        let directory = tempfile::tempdir().expect("folder");
+        let node = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
         let (handle, state) = (Arc::downgrade(&node.0), Arc::downgrade(&node.0.state));
         drop(node);
         let node = Node(handle.upgrade().expect("it runs without a handle"));

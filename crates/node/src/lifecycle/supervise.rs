@@ -117,13 +117,13 @@ impl Node {
     }
 
     async fn stop_gracefully(&self, stop_serving: impl Future<Output = ()>) -> Exit {
-        let company = self.has_company();
-        let how = match company {
+        let has_peers = self.has_company();
+        let how = match has_peers {
             true => "other nodes take over, then in-flight requests finish",
             false => "in-flight requests finish, then everything is uploaded to object storage",
         };
         tracing::info!(event = "drain_begun", "stopping: {how}");
-        let drained = if company {
+        let drained = if has_peers {
             let drained = self.drain().await;
             // Until the last response this node still follows, or is the last Primary.
             stop_serving.await;
@@ -138,7 +138,7 @@ impl Node {
             tracing::error!(event = "drain_incomplete", %undone, "shutdown incomplete");
             return Exit::Incomplete(undone);
         }
-        let what = if company { "the other nodes keep serving" } else { "object storage has everything" };
+        let what = if has_peers { "the other nodes keep serving" } else { "object storage has everything" };
         tracing::info!(event = "drain_done", "stopped: {what}");
         Exit::Stopped
     }

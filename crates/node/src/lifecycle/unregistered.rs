@@ -96,7 +96,7 @@ async fn open_unregistered(
         Session(random_128()?),
         options.feature_level_max,
     );
-    manifest.saw(&cache.manifest);
+    manifest.observe(&cache.manifest);
     if let Some(uid) = Binding::of(&db)?.uid {
         manifest.bind(uid);
     }

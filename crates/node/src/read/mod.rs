@@ -12,7 +12,7 @@ use crate::apply::AppliedState;
 use crate::apply::history::{StoredValues, stored_at};
 use crate::apply::store::ReadEpoch;
 use crate::driver::Driver;
-use crate::driver::read_index::READ_TRIES_MAX;
+use crate::driver::read_index::READ_ATTEMPTS_MAX;
 use crate::error::{NodeError, Unavailable};
 use crate::log::LocalLog;
 use crate::read::budget::{Reservation, ResponseBudget};
@@ -43,7 +43,7 @@ pub(crate) async fn linearized<T, F: Future<Output = Result<T, NodeError>>>(
     serializable: bool,
     read: impl Fn() -> F,
 ) -> Result<T, NodeError> {
-    for _ in 0..READ_TRIES_MAX {
+    for _ in 0..READ_ATTEMPTS_MAX {
         let permit = if serializable { None } else { Some(driver.begin_read().await?) };
         let result = read().await;
         if permit.is_none_or(|permit| driver.is_valid(permit)) {

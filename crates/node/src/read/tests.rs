@@ -36,8 +36,8 @@ fn one(key: &'static str, revision: Revision) -> RangeRequest {
 
 /// A node without a value cache. It has the keys `a` and `z`, and `between` keys between them.
 async fn started(between: usize) -> (Node, tempfile::TempDir) {
-    let folder = tempfile::tempdir().expect("folder");
-    let node = crate::test_nodes::alone(folder.path(), |config| config.value_cache_bytes_max = 0).await;
+    let directory = tempfile::tempdir().expect("folder");
+    let node = crate::test_nodes::alone(directory.path(), |config| config.value_cache_bytes_max = 0).await;
     node.write(WriteRequest::Put(put("a", "old"))).await.expect("a write");
     let keys: Vec<String> = (0..between).map(|n| format!("m{n:04}")).collect();
     for keys in keys.chunks(100) {
@@ -48,7 +48,7 @@ async fn started(between: usize) -> (Node, tempfile::TempDir) {
     node.write(WriteRequest::Put(put("z", "old"))).await.expect("a write");
     // The object log commits here, and a value stays in memory until it is also durable locally.
     node.0.local.wait_durable(node.0.state.applied_index()).await.expect("held");
-    (node, folder)
+    (node, directory)
 }
 
 /// All rows of the local database.
@@ -105,7 +105,7 @@ async fn install_built(node: &Components, (_, built): (LogIndex, Restore)) {
 }
 
 /// Applies the installed snapshot, as the applier thread would.
-async fn show(node: &Node) {
+async fn apply_installed(node: &Node) {
     let end = node.0.log_thread.with(|db| db.end()).await.expect("the log thread");
     let store = crate::apply::load::load_snapshot(end, &node.0.local.readers, store_config(&node.0.config));
     node.0.state.replace(store.expect("loads"));
@@ -124,7 +124,7 @@ fn values(result: &RangeResult) -> Vec<(&[u8], &[u8])> {
 
 #[tokio::test]
 async fn a_read_of_rows_that_a_snapshot_removed_waits_and_restarts() {
-    let (node, _folder) = started(0).await;
+    let (node, _directory) = started(0).await;
     let before = node.revision();
     install(&node).await;
     let (now, old) = (one("z", Revision(0)), one("z", before));
@@ -146,7 +146,7 @@ async fn a_read_of_rows_that_a_snapshot_removed_waits_and_restarts() {
         let node = node.clone();
         async move { node.hash_kv(Revision(0)).await }
     });
-    show(&node).await;
+    apply_installed(&node).await;
     assert_eq!(values(&now.await.expect("read")), [(&b"z"[..], &b"new"[..])]);
     assert_eq!(old.await, Err(COMPACTED));
     let (result, _) = txn.await.expect("read");
@@ -158,13 +158,13 @@ async fn a_read_of_rows_that_a_snapshot_removed_waits_and_restarts() {
 
 #[tokio::test]
 async fn a_long_read_restarts_when_a_snapshot_is_installed() {
-    let (node, _folder) = started(600).await;
+    let (node, _directory) = started(600).await;
     let range = RequestOp { request: Some(Request::RequestRange(all())) };
     let txn = TxnRequest { success: vec![range], ..TxnRequest::default() };
     let mut txn = pin!(node.read_txn(&txn));
     assert!(poll!(&mut txn).is_pending(), "after its first step");
     install(&node).await;
-    show(&node).await;
+    apply_installed(&node).await;
     let (result, _) = txn.await.expect("read");
     let [OpResult::Range(range)] = &result.responses[..] else { panic!("{result:?}") };
     assert_eq!(range.kvs.len(), 602);
@@ -174,7 +174,7 @@ async fn a_long_read_restarts_when_a_snapshot_is_installed() {
 
 #[tokio::test]
 async fn the_engine_knows_of_a_state_that_is_still_being_built() {
-    let (node, _folder) = started(0).await;
+    let (node, _directory) = started(0).await;
     let inner = &node.0;
     let building = || inner.driver.status().building;
     let (index, built) = snapshot(inner).await;
@@ -193,28 +193,28 @@ async fn the_engine_knows_of_a_state_that_is_still_being_built() {
 
 #[tokio::test]
 async fn watches_need_the_revisions_of_a_snapshot_that_is_not_applied_yet() {
-    let (node, _folder) = started(0).await;
+    let (node, _directory) = started(0).await;
     let before = node.revision();
     let stream = node.watch_hub().open(false);
     stream.create(NewWatch { key: "z".into(), ..NewWatch::default() });
     assert_eq!(node.oldest_watched(), None, "it is up to date");
     install(&node).await;
     assert_eq!(node.oldest_watched(), Some(before.next()), "it will be behind");
-    show(&node).await;
+    apply_installed(&node).await;
     eventually("the watch to catch up", || node.oldest_watched().is_none()).await;
     node.finish().await;
 }
 
 #[tokio::test]
 async fn a_snapshot_scan_fails_once_another_snapshot_is_installed() {
-    let (node, _folder) = started(0).await;
+    let (node, _directory) = started(0).await;
     let state = node.0.state.store.read().generation();
     let rows = || node.0.bucket_checker.snapshotter.rows_before(state, Position(u64::MAX));
     let before: Vec<_> = rows().collect().await;
     assert!(!before.is_empty() && before.iter().all(Result::is_ok));
     install(&node).await;
     assert!(pin!(rows()).next().await.expect("an end").is_err());
-    show(&node).await;
+    apply_installed(&node).await;
     assert!(pin!(rows()).next().await.expect("an end").is_err());
     node.finish().await;
 }
@@ -222,7 +222,7 @@ async fn a_snapshot_scan_fails_once_another_snapshot_is_installed() {
 /// The snapshot comes from a node that had not deleted any compacted rows yet.
 #[tokio::test]
 async fn a_snapshot_installed_during_a_compaction_resurrects_no_deleted_key() {
-    let (node, _folder) = started(0).await;
+    let (node, _directory) = started(0).await;
     let compact = |revision| node.write(WriteRequest::Compact { revision });
     let delete = DeleteRangeRequest { key: "a".into(), ..DeleteRangeRequest::default() };
     let deleted = node.write(WriteRequest::DeleteRange(delete)).await.expect("a write").revision;
@@ -242,7 +242,7 @@ async fn a_snapshot_installed_during_a_compaction_resurrects_no_deleted_key() {
     drop(rows_stay);
     // Wait until the row deleter has had the lock.
     drop(node.0.local.deletions.lock().await);
-    show(&node).await;
+    apply_installed(&node).await;
     let found = node.range(&all()).await.expect("read");
     assert_eq!(values(&found), [(&b"m"[..], &b"old"[..]), (&b"z"[..], &b"new"[..])]);
     node.finish().await;
@@ -250,7 +250,7 @@ async fn a_snapshot_installed_during_a_compaction_resurrects_no_deleted_key() {
 
 #[tokio::test]
 async fn pages_of_a_range_never_mix_states_across_a_snapshot() {
-    let (node, _folder) = started(0).await;
+    let (node, _directory) = started(0).await;
     let mut begun = node.range_pages(all(), 1).await.expect("begins");
     let slice = begun.next(1).await.expect("read").expect("a slice");
     assert_eq!(values(&slice), [(&b"a"[..], &b"old"[..])]);
@@ -261,7 +261,7 @@ async fn pages_of_a_range_never_mix_states_across_a_snapshot() {
     {
         let (mut next, mut first) = (pin!(begun.next(1)), pin!(untold.next(10)));
         assert!(poll!(&mut next).is_pending() && poll!(&mut first).is_pending());
-        show(&node).await;
+        apply_installed(&node).await;
         assert!(matches!(next.await, Err(COMPACTED)), "an earlier page came from the old state");
         let whole = first.await.expect("read").expect("a slice");
         assert_eq!(values(&whole), [(&b"a"[..], &b"old"[..]), (&b"z"[..], &b"new"[..])]);

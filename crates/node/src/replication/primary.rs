@@ -173,7 +173,7 @@ impl Streams {
                 tokio::time::sleep(Duration::from_millis(2)).await;
                 continue;
             }
-            if batch.is_long_to_encode() {
+            if batch.is_slow_to_encode() {
                 let long = batch.clone();
                 let encoding = spawn_blocking(move || {
                     long.encoded();

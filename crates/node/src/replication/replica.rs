@@ -3,7 +3,7 @@
 use super::{FRAMES_MAX, Handle, wire};
 use crate::host::clock::boot_millis;
 use crate::replication::{StreamEvents, Streams};
-use crate::write::window::LONG_BYTES;
+use crate::write::window::LARGE_BYTES;
 use netsy_api::ids::NodeId;
 use netsy_api::peer::{PrimaryFrame, primary_frame};
 use netsy_peer::FrameReceiver;
@@ -115,7 +115,7 @@ impl Streams {
                     return;
                 }
             };
-            let parts = if entries_bytes(&frame) < LONG_BYTES {
+            let parts = if entries_bytes(&frame) < LARGE_BYTES {
                 wire::to_replica(frame)
             } else {
                 let mut decoding = spawn_blocking(move || wire::to_replica(frame));

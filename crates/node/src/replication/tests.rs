@@ -4,7 +4,7 @@ use crate::lifecycle::peer_handler::PeerHandler;
 use crate::lifecycle::peer_handler::PeerListen;
 use crate::telemetry::metrics::ObjectKind;
 use crate::test_nodes::{HungDisk, alone, buckets, member};
-use crate::write::window::{LONG_BYTES, WINDOW_BYTES_MAX};
+use crate::write::window::{LARGE_BYTES, WINDOW_BYTES_MAX};
 use netsy_api::etcdserverpb::PutRequest;
 use netsy_api::ids::{Incarnation, LogIndex, NodeId, Session, Term};
 use netsy_mvcc::WriteRequest;
@@ -21,8 +21,8 @@ use tokio::task::spawn_blocking;
 
 #[tokio::test]
 async fn a_new_node_loads_a_large_backlog_from_the_bucket() {
-    let folder = tempfile::tempdir().expect("folder");
-    let a = member(folder.path(), "a", buckets(folder.path()).await, |_| ()).await;
+    let directory = tempfile::tempdir().expect("folder");
+    let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
     let value = bytes::Bytes::from(vec![b'v'; 1 << 20]);
     let put =
         |key: String| WriteRequest::Put(PutRequest { key: key.into(), value: value.clone(), ..PutRequest::default() });
@@ -30,13 +30,13 @@ async fn a_new_node_loads_a_large_backlog_from_the_bucket() {
     for number in 0..4 {
         a.write(put(format!("few-{number}"))).await.expect("a write");
     }
-    let b = member(folder.path(), "b", buckets(folder.path()).await, |_| ()).await;
+    let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
     assert_eq!((b.revision(), chunks(&b)), (a.revision(), 0), "it was streamed");
     for number in 0..=WINDOW_BYTES_MAX / value.len() {
         a.write(put(format!("much-{number}"))).await.expect("a write");
     }
     a.0.local.watch_uploaded().wait_for(|end| end.last_index >= a.0.state.applied_index()).await.expect("uploaded");
-    let c = member(folder.path(), "c", buckets(folder.path()).await, |_| ()).await;
+    let c = member(directory.path(), "c", buckets(directory.path()).await, |_| ()).await;
     assert_eq!(c.revision(), a.revision());
     assert!(chunks(&c) > 0);
     for node in [c, b, a] {
@@ -46,8 +46,8 @@ async fn a_new_node_loads_a_large_backlog_from_the_bucket() {
 
 #[tokio::test]
 async fn a_heartbeat_is_late_after_two_intervals() {
-    let folder = tempfile::tempdir().expect("folder");
-    let node = alone(folder.path(), |_| ()).await;
+    let directory = tempfile::tempdir().expect("folder");
+    let node = alone(directory.path(), |_| ()).await;
     let (streams, stream) = (&node.0.streams, netsy_protocol::event::StreamId(1));
     let (now, interval) = (crate::host::clock::boot_millis(), streams.heartbeat_interval.as_millis() as u64);
     for (beat_at, late) in [(None, 0), (Some(u64::MAX), 0), (Some(now - 3 * interval), 1)] {
@@ -62,32 +62,32 @@ async fn a_heartbeat_is_late_after_two_intervals() {
 
 #[tokio::test]
 async fn a_large_entry_counts_in_a_replicas_backlog() {
-    let folder = tempfile::tempdir().expect("folder");
-    let node = alone(folder.path(), |config| config.copies_min = 1).await;
+    let directory = tempfile::tempdir().expect("folder");
+    let node = alone(directory.path(), |config| config.copies_min = 1).await;
     let put = |bytes| {
         WriteRequest::Put(PutRequest { key: "k".into(), value: vec![b'v'; bytes].into(), ..PutRequest::default() })
     };
     for _ in 0..100 {
         node.write(put(10)).await.expect("a write");
     }
-    let held = node.0.state.applied_index();
+    let durable = node.0.state.applied_index();
     node.write(put(1 << 20)).await.expect("a write");
     assert!(node.0.streams.entry_bytes(node.0.driver.role().acting(), LogIndex(0)) < 1 << 20, "of all");
-    assert!(node.0.streams.entry_bytes(node.0.driver.role().acting(), held) >= 1 << 20);
+    assert!(node.0.streams.entry_bytes(node.0.driver.role().acting(), durable) >= 1 << 20);
     node.finish().await;
 }
 
 #[tokio::test]
 async fn a_replica_with_a_slow_disk_does_not_time_out_its_primary() {
-    let folder = tempfile::tempdir().expect("folder");
-    let a = member(folder.path(), "a", buckets(folder.path()).await, |_| ()).await;
-    let b = member(folder.path(), "b", buckets(folder.path()).await, |_| ()).await;
+    let directory = tempfile::tempdir().expect("folder");
+    let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
+    let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
     let disk = HungDisk::of(&b).await;
     let value = bytes::Bytes::from(vec![b'v'; 1 << 20]);
     let put = || WriteRequest::Put(PutRequest { key: "k".into(), value: value.clone(), ..PutRequest::default() });
-    let has_room =
+    let has_capacity =
         async || tokio::time::timeout(Duration::from_millis(50), b.0.log_thread.queue.wait_for_space()).await.is_ok();
-    while has_room().await {
+    while has_capacity().await {
         a.write(put()).await.expect("a write");
     }
     // These writes wait for space in the replica's queue.
@@ -106,7 +106,7 @@ async fn a_replica_with_a_slow_disk_does_not_time_out_its_primary() {
 }
 
 /// Opens a replication stream to `node` from a bare peer, which runs no node.
-async fn stranger(node: &Node, address: String) -> (Peers, ProcessId, PrimaryStream) {
+async fn bare_peer(node: &Node, address: String) -> (Peers, ProcessId, PrimaryStream) {
     let me =
         ProcessId { node_id: NodeId::new("other").expect("a name"), incarnation: Incarnation(1), session: Session(1) };
     let local = LocalNode {
@@ -148,10 +148,10 @@ fn hello(process: ProcessId, term: Term, session: Session) -> Hello {
 
 #[tokio::test]
 async fn a_long_entry_reaches_a_replica() {
-    let folder = tempfile::tempdir().expect("folder");
-    let a = member(folder.path(), "a", buckets(folder.path()).await, |_| ()).await;
-    let b = member(folder.path(), "b", buckets(folder.path()).await, |_| ()).await;
-    let value = vec![b'v'; LONG_BYTES + 1].into();
+    let directory = tempfile::tempdir().expect("folder");
+    let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
+    let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
+    let value = vec![b'v'; LARGE_BYTES + 1].into();
     a.write(WriteRequest::Put(PutRequest { key: "k".into(), value, ..PutRequest::default() })).await.expect("a write");
     b.0.state.wait_applied(a.0.state.applied_index()).await.expect("it has come");
     assert_eq!(b.revision(), a.revision());
@@ -169,8 +169,8 @@ fn heartbeats_continue_while_entries_are_read_back_for_a_replica() {
         .build()
         .expect("a runtime");
     runtime.block_on(async {
-        let folder = tempfile::tempdir().expect("folder");
-        let node = member(folder.path(), "a", buckets(folder.path()).await, |config| config.copies_min = 1).await;
+        let directory = tempfile::tempdir().expect("folder");
+        let node = member(directory.path(), "a", buckets(directory.path()).await, |config| config.copies_min = 1).await;
         let put = WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
         node.write(put).await.expect("a write");
         // Entries of an earlier term are not in memory.
@@ -182,7 +182,7 @@ fn heartbeats_continue_while_entries_are_read_back_for_a_replica() {
                 _ => tokio::time::sleep(Duration::from_millis(5)).await,
             }
         };
-        let (peers, me, mut stream) = stranger(&node, node.0.config.advertise_peer[0].clone()).await;
+        let (peers, me, mut stream) = bare_peer(&node, node.0.config.advertise_peer[0].clone()).await;
         // Occupy every blocking thread, so that no entries can be read.
         let (release, hangs) = std::sync::mpsc::channel::<()>();
         let hangs = Arc::new(Mutex::new(hangs));
@@ -222,14 +222,14 @@ fn heartbeats_continue_while_entries_are_read_back_for_a_replica() {
 
 #[tokio::test]
 async fn a_stream_ends_with_its_connection() {
-    let folder = tempfile::tempdir().expect("folder");
-    let storage = netsy_objects::StorageConfig::file(folder.path().join("store"));
+    let directory = tempfile::tempdir().expect("folder");
+    let storage = netsy_objects::StorageConfig::file(directory.path().join("store"));
     let buckets = netsy_objects::open(&storage).await.expect("a bucket");
-    let config = crate::config::tests::config(&folder.path().join("node"));
+    let config = crate::config::tests::config(&directory.path().join("node"));
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address").to_string();
     let node = Node::start(config, buckets, Some(PeerListen { listener, tls: None })).await.expect("starts");
-    let (peers, me, stream) = stranger(&node, address).await;
+    let (peers, me, stream) = bare_peer(&node, address).await;
     // The engine rejects this handshake, and leaves it to the peer to close the stream.
     let hello = hello(me, Term(0), Session(0));
     stream.sender.send(&wire::follow(&hello)).await.expect("sent");

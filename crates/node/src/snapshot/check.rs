@@ -109,7 +109,7 @@ impl BucketChecker {
             self.audit.status.lock().history_start = None;
             self.audit.status.lock().conditions_ignored = None;
             let (mut interval, mut checked) = (INTERVAL_MIN, None);
-            let mut checks_since_conditions_held = 0;
+            let mut checks_since_conditions_verified = 0;
             loop {
                 tokio::time::sleep(interval).await;
                 let uploaded = Some(self.local.uploaded());
@@ -117,13 +117,14 @@ impl BucketChecker {
                 interval = (interval * 2).min(INTERVAL_MAX);
                 let verdict = self.check_and_repair(if is_idle { IDLE_BUDGET } else { PERIODIC_BUDGET }).await;
                 let mut passed = matches!(verdict, Verdict::Intact { .. });
-                checks_since_conditions_held += 1;
-                let is_due = !is_idle || checks_since_conditions_held >= IDLE_CHECKS_PER_CONDITION_CHECK;
+                checks_since_conditions_verified += 1;
+                let is_due = !is_idle || checks_since_conditions_verified >= IDLE_CHECKS_PER_CONDITION_CHECK;
                 if is_due && !matches!(verdict, Verdict::Inconclusive(_)) {
-                    let held = self.check_conditions().await;
+                    let conditions_hold = self.check_conditions().await;
                     // After a failure, the next check repeats it.
-                    checks_since_conditions_held = if held { 0 } else { IDLE_CHECKS_PER_CONDITION_CHECK };
-                    passed &= held;
+                    checks_since_conditions_verified =
+                        if conditions_hold { 0 } else { IDLE_CHECKS_PER_CONDITION_CHECK };
+                    passed &= conditions_hold;
                 }
                 if !passed {
                     self.metrics.background_failures.fetch_add(1, Ordering::Relaxed);

@@ -206,13 +206,18 @@ mod tests {
 
     #[tokio::test]
     async fn a_replica_that_cannot_write_snapshots_leaves_them_to_another_node() {
-        let folder = tempfile::tempdir().expect("folder");
-        let shared = buckets(folder.path()).await;
+        let directory = tempfile::tempdir().expect("folder");
+        let shared = buckets(directory.path()).await;
         let refuses = FaultBucket::new(shared.data.clone());
         let refused = refuses.inject(BucketOp::Create, "snapshots/", 0, u64::MAX, BucketFault::Refused);
         let often = |config: &mut crate::NodeConfig| config.snapshot_records = 1;
-        let a = member(folder.path(), "a", shared.clone(), often).await;
-        let b = member(folder.path(), "b", Buckets { data: Arc::new(refuses), ..buckets(folder.path()).await }, often);
+        let a = member(directory.path(), "a", shared.clone(), often).await;
+        let b = member(
+            directory.path(),
+            "b",
+            Buckets { data: Arc::new(refuses), ..buckets(directory.path()).await },
+            often,
+        );
         let b = b.await;
         let put = || WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
         // A snapshot is due only when a share of the rows has changed, so the writes go on until the last one.

@@ -50,7 +50,7 @@ impl Elections {
     /// Records which Primary serves. Call it periodically.
     pub(crate) fn observe(&mut self, status: &Status) {
         let serving = status.primary.as_ref().filter(|_| status.primary_ready);
-        self.look(serving.map(|(term, process)| (*term, &process.node_id)), Instant::now(), unix_millis());
+        self.record(serving.map(|(term, process)| (*term, &process.node_id)), Instant::now(), unix_millis());
     }
 
     /// Newest first.
@@ -58,7 +58,7 @@ impl Elections {
         self.seen.iter().rev().cloned().collect()
     }
 
-    fn look(&mut self, serving: Option<(Term, &NodeId)>, now: Instant, at: UnixMillis) {
+    fn record(&mut self, serving: Option<(Term, &NodeId)>, now: Instant, at: UnixMillis) {
         let Some((term, primary)) = serving else {
             if !self.seen.is_empty() {
                 self.missed_since.get_or_insert(now);
@@ -92,23 +92,23 @@ mod tests {
         let (mut elections, begun) = (Elections::default(), Instant::now());
         let name = |name| NodeId::new(name).expect("valid");
         let (a, b) = (name("a"), name("b"));
-        let look = |elections: &mut Elections, serving: Option<(Term, &NodeId)>, ms: u64| {
-            elections.look(serving, begun + Duration::from_millis(ms), UnixMillis(ms as i64));
+        let record = |elections: &mut Elections, serving: Option<(Term, &NodeId)>, ms: u64| {
+            elections.record(serving, begun + Duration::from_millis(ms), UnixMillis(ms as i64));
         };
-        look(&mut elections, None, 0);
-        look(&mut elections, Some((Term(3), &a)), 500);
-        look(&mut elections, Some((Term(3), &a)), 600);
+        record(&mut elections, None, 0);
+        record(&mut elections, Some((Term(3), &a)), 500);
+        record(&mut elections, Some((Term(3), &a)), 600);
         // A brief loss of the same Primary is not an election.
-        look(&mut elections, None, 700);
-        look(&mut elections, Some((Term(3), &a)), 800);
+        record(&mut elections, None, 700);
+        record(&mut elections, Some((Term(3), &a)), 800);
         elections.began = Some((Term(4), "the Primary has stopped"));
-        look(&mut elections, None, 1_000);
-        look(&mut elections, None, 1_100);
-        look(&mut elections, Some((Term(4), &b)), 1_250);
+        record(&mut elections, None, 1_000);
+        record(&mut elections, None, 1_100);
+        record(&mut elections, Some((Term(4), &b)), 1_250);
         // Another Elector ran this election.
-        look(&mut elections, Some((Term(5), &a)), 2_000);
+        record(&mut elections, Some((Term(5), &a)), 2_000);
         // A delayed report of an earlier term.
-        look(&mut elections, Some((Term(4), &b)), 2_100);
+        record(&mut elections, Some((Term(4), &b)), 2_100);
         let seen = |term, primary: &NodeId, at, why: Option<&str>, without| ElectionSeen {
             term: Term(term),
             primary: primary.clone(),
@@ -123,7 +123,7 @@ mod tests {
         ];
         assert_eq!(elections.seen, expected);
         for term in 6..40 {
-            look(&mut elections, Some((Term(term), &a)), 3_000);
+            record(&mut elections, Some((Term(term), &a)), 3_000);
         }
         assert_eq!((elections.seen.len(), elections.seen[0].term), (ELECTIONS_MAX, Term(30)));
     }

@@ -13,9 +13,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How often a persistent fault is logged again.
-const SAID_EVERY: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// A fault expires if the call is not retried for this long. Pauses between retries are shorter.
-const KEPT: Duration = Duration::from_secs(15);
+const FAULT_TTL: Duration = Duration::from_secs(15);
 
 /// The object or prefix that a call accesses, by the name that operators know. Reads and writes are tracked separately,
 /// because one may fail without the other.
@@ -24,12 +24,12 @@ pub(crate) struct Subject {
     name: &'static str,
     writes: bool,
     /// Whether it is the object log, which every node needs. The others serve elections and leadership confirmation.
-    of_log: bool,
+    is_object_log: bool,
 }
 
 impl Subject {
     pub(crate) fn of(call: &StoreCall) -> Self {
-        let (name, writes, of_log) = match call {
+        let (name, writes, is_object_log) = match call {
             StoreCall::ReadManifest => (keys::CLUSTER, false, false),
             StoreCall::SwapManifest { .. } => (keys::CLUSTER, true, false),
             StoreCall::ReadLock => (keys::ELECTOR, false, false),
@@ -39,7 +39,7 @@ impl Subject {
             StoreCall::LoadLog | StoreCall::CheckSeal { .. } => (keys::LOG, false, true),
             StoreCall::CreateSeal { .. } => (keys::LOG, true, true),
         };
-        Self { name, writes, of_log }
+        Self { name, writes, is_object_log }
     }
 }
 
@@ -50,28 +50,28 @@ pub(crate) struct Faults(Mutex<HashMap<Subject, Fault>>);
 struct Fault {
     why: String,
     since: Instant,
-    said: Instant,
+    logged_at: Instant,
     last: Instant,
     /// A retry is in flight.
-    under_way: bool,
+    in_flight: bool,
     /// The bucket is healthy, but the local database could not store what was read.
     local: bool,
 }
 
 /// What to log.
 #[derive(Debug, PartialEq, Eq)]
-enum Say {
+enum LogAction {
     Nothing,
     /// The fault has lasted this long.
-    Wrong(Duration),
-    Well(Duration),
+    Failing(Duration),
+    Recovered(Duration),
 }
 
 impl Faults {
     /// Call this before each object storage call.
     pub(crate) fn begun(&self, subject: Subject) {
         if let Some(fault) = self.0.lock().get_mut(&subject) {
-            fault.under_way = true;
+            fault.in_flight = true;
         }
     }
 
@@ -81,11 +81,11 @@ impl Faults {
         let was_local = faults.get(&subject).is_some_and(|fault| fault.local);
         let what = if subject.writes { "writing" } else { "reading" };
         // Log under the lock, so that the lines are in the order of the state changes.
-        match note(&mut faults, subject, result, local, Instant::now()) {
-            Say::Nothing => {}
-            Say::Wrong(lasts) => {
+        match record(&mut faults, subject, result, local, Instant::now()) {
+            LogAction::Nothing => {}
+            LogAction::Failing(duration) => {
                 let why = faults.get(&subject).map(|fault| fault.why.as_str()).unwrap_or_default();
-                let (key, seconds) = (subject.name, lasts.as_secs());
+                let (key, seconds) = (subject.name, duration.as_secs());
                 if local {
                     tracing::warn!(
                         event = "load_not_stored",
@@ -103,18 +103,18 @@ impl Faults {
                     "object storage: {what} is failing; retrying until it succeeds"
                 );
             }
-            Say::Well(lasted) if was_local => {
+            LogAction::Recovered(duration) if was_local => {
                 tracing::info!(
                     event = "load_stored",
-                    seconds = lasted.as_secs(),
+                    seconds = duration.as_secs(),
                     "local database: storing entries loaded from the object log again"
                 );
             }
-            Say::Well(lasted) => {
+            LogAction::Recovered(duration) => {
                 tracing::info!(
                     event = "bucket_call_well",
                     of = subject.name,
-                    seconds = lasted.as_secs(),
+                    seconds = duration.as_secs(),
                     "object storage: {what} has recovered"
                 );
             }
@@ -122,8 +122,8 @@ impl Faults {
     }
 
     /// The oldest current fault of the object log, or of any subject if `all` is set.
-    pub(crate) fn lasts(&self, all: bool) -> Option<String> {
-        lasts(&self.0.lock(), all, Instant::now())
+    pub(crate) fn current(&self, all: bool) -> Option<String> {
+        current(&self.0.lock(), all, Instant::now())
     }
 
     /// The oldest current fault of the bucket itself, ignoring those of the local database.
@@ -132,34 +132,34 @@ impl Faults {
     }
 }
 
-fn note(
+fn record(
     faults: &mut HashMap<Subject, Fault>,
     subject: Subject,
     result: &StoreResult,
     local: bool,
     now: Instant,
-) -> Say {
+) -> LogAction {
     match result {
         StoreResult::Refused(why) => {
-            let new = || Fault { why: String::new(), since: now, said: now, last: now, under_way: false, local };
+            let new = || Fault { why: String::new(), since: now, logged_at: now, last: now, in_flight: false, local };
             let fault = faults.entry(subject).or_insert_with(new);
-            (fault.last, fault.under_way, fault.local) = (now, false, local);
-            if cause(&fault.why) == cause(why) && now.saturating_duration_since(fault.said) < SAID_EVERY {
-                return Say::Nothing;
+            (fault.last, fault.in_flight, fault.local) = (now, false, local);
+            if cause(&fault.why) == cause(why) && now.saturating_duration_since(fault.logged_at) < LOG_INTERVAL {
+                return LogAction::Nothing;
             }
-            (fault.why, fault.said) = (why.clone(), now);
-            Say::Wrong(now.saturating_duration_since(fault.since))
+            (fault.why, fault.logged_at) = (why.clone(), now);
+            LogAction::Failing(now.saturating_duration_since(fault.since))
         }
         // Neither result shows whether the fault persists.
         StoreResult::Unknown | StoreResult::Lost => {
             if let Some(fault) = faults.get_mut(&subject) {
-                fault.under_way = false;
+                fault.in_flight = false;
             }
-            Say::Nothing
+            LogAction::Nothing
         }
         _ => match faults.remove(&subject) {
-            Some(fault) => Say::Well(now.saturating_duration_since(fault.since)),
-            None => Say::Nothing,
+            Some(fault) => LogAction::Recovered(now.saturating_duration_since(fault.since)),
+            None => LogAction::Nothing,
         },
     }
 }
@@ -185,12 +185,12 @@ fn is_time(word: &str) -> bool {
     number.len() < word.len() && number.parse::<f64>().is_ok()
 }
 
-fn lasts(faults: &HashMap<Subject, Fault>, all: bool, now: Instant) -> Option<String> {
-    oldest(faults, |subject, _| all || subject.of_log, now)
+fn current(faults: &HashMap<Subject, Fault>, all: bool, now: Instant) -> Option<String> {
+    oldest(faults, |subject, _| all || subject.is_object_log, now)
 }
 
 fn oldest(faults: &HashMap<Subject, Fault>, counts: impl Fn(&Subject, &Fault) -> bool, now: Instant) -> Option<String> {
-    let holds = |fault: &Fault| fault.under_way || now.saturating_duration_since(fault.last) < KEPT;
+    let holds = |fault: &Fault| fault.in_flight || now.saturating_duration_since(fault.last) < FAULT_TTL;
     let found = faults.iter().filter(|(subject, fault)| counts(subject, fault) && holds(fault));
     let (_, oldest) = found.min_by_key(|(_, fault)| fault.since)?;
     let of = if oldest.local { "local database" } else { "object storage" };
@@ -207,17 +207,21 @@ mod tests {
         let at = |seconds| begun + Duration::from_secs(seconds);
         let of = Subject::of(&StoreCall::LoadLog);
         let refused = |why: &str| StoreResult::Refused(why.to_owned());
-        let note = |faults: &mut _, result, seconds| note(faults, of, &result, false, at(seconds));
-        assert_eq!(note(&mut faults, StoreResult::Loaded(None), 0), Say::Nothing);
-        assert_eq!(note(&mut faults, refused("chunk 7"), 0), Say::Wrong(Duration::ZERO));
+        let record = |faults: &mut _, result, seconds| record(faults, of, &result, false, at(seconds));
+        assert_eq!(record(&mut faults, StoreResult::Loaded(None), 0), LogAction::Nothing);
+        assert_eq!(record(&mut faults, refused("chunk 7"), 0), LogAction::Failing(Duration::ZERO));
         for second in 1..50 {
-            assert_eq!(note(&mut faults, refused("chunk 7"), second), Say::Nothing);
+            assert_eq!(record(&mut faults, refused("chunk 7"), second), LogAction::Nothing);
         }
-        assert_eq!(note(&mut faults, refused("chunk 8"), 50), Say::Wrong(Duration::from_secs(50)), "it changed");
-        assert_eq!(note(&mut faults, StoreResult::Unknown, 51), Say::Nothing);
-        assert_eq!(note(&mut faults, refused("chunk 8"), 109), Say::Nothing);
-        assert_eq!(note(&mut faults, refused("chunk 8"), 110), Say::Wrong(Duration::from_secs(110)));
-        assert_eq!(note(&mut faults, StoreResult::Loaded(None), 111), Say::Well(Duration::from_secs(111)));
+        assert_eq!(
+            record(&mut faults, refused("chunk 8"), 50),
+            LogAction::Failing(Duration::from_secs(50)),
+            "it changed"
+        );
+        assert_eq!(record(&mut faults, StoreResult::Unknown, 51), LogAction::Nothing);
+        assert_eq!(record(&mut faults, refused("chunk 8"), 109), LogAction::Nothing);
+        assert_eq!(record(&mut faults, refused("chunk 8"), 110), LogAction::Failing(Duration::from_secs(110)));
+        assert_eq!(record(&mut faults, StoreResult::Loaded(None), 111), LogAction::Recovered(Duration::from_secs(111)));
         assert!(faults.is_empty());
     }
 
@@ -225,18 +229,21 @@ mod tests {
     fn errors_that_differ_only_in_request_id_and_duration_are_one_fault() {
         let (mut faults, begun) = (HashMap::new(), Instant::now());
         let of = Subject::of(&StoreCall::ReadLock);
-        let mut note = |code: &str, took: &str, id: &str, seconds| {
+        let mut record = |code: &str, took: &str, id: &str, seconds| {
             let why = format!(
                 "object storage: get \"elector.json\": Error performing GET https://b.s3.amazonaws.com/elector.json in \
                  {took} - Server returned non-2xx status code: 403 Forbidden: <Error><Code>{code}</Code>\
                  <RequestId>{id}</RequestId><HostId>{id}/+=</HostId></Error>"
             );
-            note(&mut faults, of, &StoreResult::Refused(why), false, begun + Duration::from_secs(seconds))
+            record(&mut faults, of, &StoreResult::Refused(why), false, begun + Duration::from_secs(seconds))
         };
-        assert_eq!(note("AccessDenied", "31.337ms", "4442587FB7D0A2F9", 0), Say::Wrong(Duration::ZERO));
-        assert_eq!(note("AccessDenied", "1.2s", "0A49CE4060975EAC", 1), Say::Nothing);
-        assert_eq!(note("AccessDenied", "912.4µs,", "79104EXAMPLEB723", 2), Say::Nothing);
-        assert_eq!(note("InvalidAccessKeyId", "31ms", "656c76696e6727", 3), Say::Wrong(Duration::from_secs(3)));
+        assert_eq!(record("AccessDenied", "31.337ms", "4442587FB7D0A2F9", 0), LogAction::Failing(Duration::ZERO));
+        assert_eq!(record("AccessDenied", "1.2s", "0A49CE4060975EAC", 1), LogAction::Nothing);
+        assert_eq!(record("AccessDenied", "912.4µs,", "79104EXAMPLEB723", 2), LogAction::Nothing);
+        assert_eq!(
+            record("InvalidAccessKeyId", "31ms", "656c76696e6727", 3),
+            LogAction::Failing(Duration::from_secs(3))
+        );
     }
 
     #[test]
@@ -244,16 +251,16 @@ mod tests {
         let (mut faults, begun) = (HashMap::new(), Instant::now());
         let at = |seconds| begun + Duration::from_secs(seconds);
         let (log, lock) = (Subject::of(&StoreCall::LoadLog), Subject::of(&StoreCall::ReadLock));
-        note(&mut faults, lock, &StoreResult::Refused("elector.json: no JSON".to_owned()), false, at(0));
-        assert_eq!(lasts(&faults, false, at(1)), None, "whoever follows a Primary needs no Elector");
-        assert_eq!(lasts(&faults, true, at(1)).unwrap(), "object storage: elector.json: no JSON");
-        assert_eq!(lasts(&faults, true, at(20)), None, "not retried since");
-        note(&mut faults, log, &StoreResult::Refused("chunk 7".to_owned()), false, at(20));
-        assert_eq!(lasts(&faults, false, at(21)).unwrap(), "object storage: chunk 7");
-        faults.get_mut(&log).unwrap().under_way = true;
-        assert_eq!(lasts(&faults, false, at(99)).unwrap(), "object storage: chunk 7", "a long load");
-        note(&mut faults, log, &StoreResult::Unknown, false, at(100));
-        assert_eq!(lasts(&faults, true, at(100)), None, "abandoned");
+        record(&mut faults, lock, &StoreResult::Refused("elector.json: no JSON".to_owned()), false, at(0));
+        assert_eq!(current(&faults, false, at(1)), None, "whoever follows a Primary needs no Elector");
+        assert_eq!(current(&faults, true, at(1)).unwrap(), "object storage: elector.json: no JSON");
+        assert_eq!(current(&faults, true, at(20)), None, "not retried since");
+        record(&mut faults, log, &StoreResult::Refused("chunk 7".to_owned()), false, at(20));
+        assert_eq!(current(&faults, false, at(21)).unwrap(), "object storage: chunk 7");
+        faults.get_mut(&log).unwrap().in_flight = true;
+        assert_eq!(current(&faults, false, at(99)).unwrap(), "object storage: chunk 7", "a long load");
+        record(&mut faults, log, &StoreResult::Unknown, false, at(100));
+        assert_eq!(current(&faults, true, at(100)), None, "abandoned");
     }
 
     #[test]
@@ -261,10 +268,10 @@ mod tests {
         let faults = Faults::default();
         let log = Subject::of(&StoreCall::LoadLog);
         faults.ended(log, &StoreResult::Refused("no space left".to_owned()), true);
-        assert_eq!(faults.lasts(false).as_deref(), Some("local database: no space left"));
+        assert_eq!(faults.current(false).as_deref(), Some("local database: no space left"));
         assert_eq!(faults.of_bucket(), None);
         faults.ended(log, &StoreResult::Refused("chunk 7".to_owned()), false);
-        assert_eq!(faults.lasts(false).as_deref(), Some("object storage: chunk 7"));
-        assert_eq!(faults.of_bucket(), faults.lasts(false));
+        assert_eq!(faults.current(false).as_deref(), Some("object storage: chunk 7"));
+        assert_eq!(faults.of_bucket(), faults.current(false));
     }
 }

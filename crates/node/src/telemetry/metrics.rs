@@ -340,18 +340,18 @@ mod tests {
     #[test]
     fn only_writes_without_a_definite_outcome_count_as_failed() {
         let metrics = Metrics::default();
-        let figures = || {
+        let counts = || {
             let of = |figure: &AtomicU64| figure.load(Ordering::Relaxed);
             (of(&metrics.proposals_pending), of(&metrics.proposals_failed))
         };
         let (first, second) = (metrics.proposal(), metrics.proposal());
-        assert_eq!(figures(), (2, 0));
+        assert_eq!(counts(), (2, 0));
         first.ended(None);
         second.ended(Some(&NodeError::Mvcc(netsy_mvcc::Error::Compacted)));
         metrics.proposal().ended(Some(&Unavailable::NotPrimary.into()));
-        assert_eq!(figures(), (0, 0));
+        assert_eq!(counts(), (0, 0));
         metrics.proposal().ended(Some(&Unavailable::LeaderChanged.into()));
         drop(metrics.proposal());
-        assert_eq!(figures(), (0, 2));
+        assert_eq!(counts(), (0, 2));
     }
 }

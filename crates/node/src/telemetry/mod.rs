@@ -30,7 +30,7 @@ impl BucketHealth {
 
     /// Describes the current outage, if there is one.
     pub(crate) fn outage(&self) -> Option<String> {
-        self.log.lasts().or_else(|| self.control.lasts())
+        self.log.current().or_else(|| self.control.current())
     }
 }
 
@@ -38,6 +38,6 @@ impl BucketHealth {
 pub(crate) fn settle(request: &mut Call<'_>, error: Option<&StartError>) {
     match error.filter(|error| error.storage_is_out()) {
         Some(error) => request.failed(error.to_string()),
-        None => request.answered(),
+        None => request.responded(),
     }
 }

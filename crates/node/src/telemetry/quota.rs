@@ -235,9 +235,9 @@ mod tests {
     #[test]
     fn entries_take_no_more_space_than_estimated() {
         for length in [100, 2_500, 20_000] {
-            let folder = tempfile::tempdir().expect("folder");
+            let directory = tempfile::tempdir().expect("folder");
             let options = netsy_localdb::OpenOptions::new("test");
-            let (mut writer, readers, _) = netsy_localdb::LocalDb::open(folder.path(), &options).expect("open");
+            let (mut writer, readers, _) = netsy_localdb::LocalDb::open(directory.path(), &options).expect("open");
             let before = readers.in_use_bytes().expect("a size");
             let mut counted = 0;
             let entries = (1..=(8 << 20) / length as u64).map(|at| {

@@ -21,7 +21,7 @@ pub struct CommittedEvents {
 /// An event's memory overhead in addition to its keys and values.
 const EVENT_OVERHEAD_BYTES: usize = 192;
 
-pub(super) fn held_bytes(kv: &KvRef) -> usize {
+pub(super) fn memory_bytes(kv: &KvRef) -> usize {
     let value = match &kv.value {
         ValueRef::Here(value) => value.len(),
         ValueRef::Stored(_) | ValueRef::Omitted => 0,
@@ -34,7 +34,7 @@ impl CommittedEvents {
     pub(super) fn bytes(&self) -> usize {
         self.events
             .iter()
-            .map(|e| EVENT_OVERHEAD_BYTES + held_bytes(&e.kv) + e.prev.as_ref().map_or(0, held_bytes))
+            .map(|e| EVENT_OVERHEAD_BYTES + memory_bytes(&e.kv) + e.prev.as_ref().map_or(0, memory_bytes))
             .sum()
     }
 }
@@ -68,11 +68,11 @@ struct Resolving {
 /// The state of the values that a stream requested.
 pub(super) enum Awaited {
     /// Already loaded.
-    There(Arc<RevisionEvents>),
+    Loaded(Arc<RevisionEvents>),
     /// This is the first request, so the caller must schedule the read.
     First,
     /// A read is in progress.
-    Soon,
+    Loading,
 }
 
 /// The events of one revision, shared between streams and encoded once.
@@ -159,10 +159,10 @@ impl RevisionEvents {
     pub(super) fn await_values(&self, stream: &Arc<StreamQueue>) -> Awaited {
         let mut resolving = self.resolving.lock();
         if let Some(resolved) = resolving.resolved.upgrade() {
-            return Awaited::There(resolved);
+            return Awaited::Loaded(resolved);
         }
         resolving.waiting.push(stream.clone());
-        if std::mem::replace(&mut resolving.requested, true) { Awaited::Soon } else { Awaited::First }
+        if std::mem::replace(&mut resolving.requested, true) { Awaited::Loading } else { Awaited::First }
     }
 
     /// Positions of the evicted values, in the order that `resolve` expects.

@@ -103,7 +103,7 @@ impl WatchHub {
             state.publish_one(CommittedEvents { revision: first.kv.mod_revision, events }, &mut wakers);
         }
         state.flush(&mut wakers);
-        let replay = state.anyone_waits();
+        let replay = state.has_waiting();
         drop(state);
         if replay {
             self.0.0.replay.raise();
@@ -265,8 +265,8 @@ impl Shared {
     pub(super) fn resolve_later(&self, events: Arc<RevisionEvents>, stream: &Arc<StreamQueue>) {
         match events.await_values(stream) {
             Awaited::First => self.resolver.push(events),
-            Awaited::Soon => {}
-            Awaited::There(resolved) => stream.resolved(&events, Ok(resolved)),
+            Awaited::Loading => {}
+            Awaited::Loaded(resolved) => stream.resolved(&events, Ok(resolved)),
         }
     }
 

@@ -44,7 +44,7 @@ impl State {
                 }
                 let current = watcher.phase == Phase::Synced && watcher.progress_from <= revision;
                 let item = WatchItem::Progress { watch_id: watcher.id, revision };
-                if std::mem::replace(&mut watcher.quiet, true) && current && queue.fits(item.overhead_bytes()) {
+                if std::mem::replace(&mut watcher.idle, true) && current && queue.fits(item.overhead_bytes()) {
                     queue.push(item, 0);
                 }
             }

@@ -51,7 +51,7 @@ impl State {
                     return;
                 }
                 watcher.mark = mark;
-                watcher.quiet = false;
+                watcher.idle = false;
                 let delivery = Delivery {
                     watch_id: watcher.id,
                     prev_kv: watcher.prev_kv,

@@ -80,7 +80,7 @@ impl Shared {
                 if state.stopped {
                     return;
                 }
-                if round == Round::Idle && state.anyone_waits() {
+                if round == Round::Idle && state.has_waiting() {
                     continue;
                 }
                 let lag = (round == Round::Lagging).then(|| Instant::now() + LAG_WAIT);
@@ -106,7 +106,7 @@ impl Shared {
             (targets, source)
         };
         match self.find(&targets, source) {
-            Ok(found) => self.hand_over(&targets, found),
+            Ok(found) => self.deliver(&targets, found),
             Err(error) => {
                 tracing::error!(
                     event = "watch_history_unreadable",
@@ -208,7 +208,7 @@ impl Shared {
                 // The `Arc` is not shared yet, so this does not copy.
                 let committed = Arc::make_mut(&mut matched[*at].committed);
                 committed.events[*place].prev = prev;
-                bytes += committed.events[*place].prev.as_ref().map_or(0, super::events::held_bytes);
+                bytes += committed.events[*place].prev.as_ref().map_or(0, super::events::memory_bytes);
             }
             done += some.len();
             // All revisions before that of the next wanted key are complete.
@@ -225,10 +225,10 @@ impl Shared {
     }
 
     /// Takes the hub's lock, queues the events that were found, and advances each target.
-    fn hand_over(&self, targets: &[Target], mut found: Found) -> Round {
+    fn deliver(&self, targets: &[Target], mut found: Found) -> Round {
         let mut wakers: Vec<Waker> = Vec::new();
         let mut state = self.state.lock();
-        let mut joining = Joining { budget: self.options.join_events_max, made: HashMap::new() };
+        let mut joining = Joining { budget: self.options.join_events_max, prepared: HashMap::new() };
         let mut worked = false;
         // Group by stream, so that a stream is charged once for events that several of its watchers receive.
         let mut order: Vec<usize> = (0..targets.len()).collect();
@@ -240,7 +240,7 @@ impl Shared {
                 continue;
             }
             if target.next < found.compacted {
-                state.kill(target.at, found.compacted);
+                state.cancel_compacted(target.at, found.compacted);
                 wakers.extend(state.stream(target.stream).and_then(|s| s.queue.append().waker()));
                 worked = true;
                 continue;
@@ -257,7 +257,7 @@ impl Shared {
                 state.park(target.at, target.next);
                 continue;
             }
-            joining.go_on(&mut state, target.at, found.through.next(), &mut wakers);
+            joining.advance(&mut state, target.at, found.through.next(), &mut wakers);
         }
         drop(state);
         wakers.into_iter().for_each(Waker::wake);
@@ -360,7 +360,7 @@ fn append(state: &mut State, at: u32, parts: Vec<(Arc<RevisionEvents>, Selection
     }
     let revision = state.published;
     let Some(watcher) = state.watchers[at as usize].as_mut() else { return true };
-    watcher.quiet = false;
+    watcher.idle = false;
     let replayed =
         Replayed { watch_id: watcher.id, prev_kv: watcher.prev_kv, fragment: watcher.fragment, revision, parts };
     let slot = watcher.stream;
@@ -384,12 +384,12 @@ fn append(state: &mut State, at: u32, parts: Vec<(Arc<RevisionEvents>, Selection
 struct Joining {
     budget: usize,
     /// Recent events prepared in this round, shared between streams.
-    made: HashMap<Revision, Arc<RevisionEvents>>,
+    prepared: HashMap<Revision, Arc<RevisionEvents>>,
 }
 
 impl Joining {
     /// W4: syncs a watcher that has all events below `next`, or schedules it for another round.
-    fn go_on(&mut self, state: &mut State, at: u32, next: Revision, wakers: &mut Vec<Waker>) {
+    fn advance(&mut self, state: &mut State, at: u32, next: Revision, wakers: &mut Vec<Waker>) {
         if next > state.published {
             return state.set_phase(at, Phase::Synced);
         }
@@ -419,7 +419,7 @@ impl Joining {
                 }
             }
             if let Some(selection) = selection {
-                let shared = self.made.entry(committed.revision);
+                let shared = self.prepared.entry(committed.revision);
                 let events = shared.or_insert_with(|| Arc::new(RevisionEvents::new(committed.clone())));
                 parts.push((events.clone(), selection));
             }

@@ -74,7 +74,7 @@ pub(super) struct Watcher {
     pub(super) fragment: bool,
     pub(super) progress_notify: bool,
     /// No event since the last tick.
-    pub(super) quiet: bool,
+    pub(super) idle: bool,
     /// The lowest revision it wants.
     pub(super) first: Revision,
     /// No progress notification is sent below this revision.
@@ -251,7 +251,7 @@ impl State {
         }
         let start = Revision(new.start_revision);
         if start.0 > 0 && start < compacted {
-            self.kill(at, compacted);
+            self.cancel_compacted(at, compacted);
             return false;
         }
         let next = start.max(FIRST_CHANGE);
@@ -298,7 +298,7 @@ impl State {
             prev_kv: new.prev_kv,
             fragment: new.fragment,
             progress_notify: new.progress_notify,
-            quiet: true,
+            idle: true,
             first,
             progress_from,
             phase: Phase::Dead,
@@ -395,7 +395,7 @@ impl State {
     }
 
     /// Cancels a watcher whose history is compacted (W6).
-    pub(super) fn kill(&mut self, at: u32, compacted: Revision) {
+    pub(super) fn cancel_compacted(&mut self, at: u32, compacted: Revision) {
         self.set_phase(at, Phase::Dead);
         let Some((slot, watch_id)) = self.watchers[at as usize].as_ref().map(|w| (w.stream, w.id)) else { return };
         let revision = header_revision(compacted, self.published);
@@ -441,7 +441,7 @@ impl State {
     }
 
     /// Whether any watcher waits for replay.
-    pub(super) fn anyone_waits(&self) -> bool {
+    pub(super) fn has_waiting(&self) -> bool {
         !self.waiting_by_turn.is_empty()
     }
 

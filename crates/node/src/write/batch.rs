@@ -95,18 +95,18 @@ impl LogWorker {
                         continue; // Cancelled before evaluation.
                     }
                     waiting_bytes = waiting_bytes.saturating_sub(request.change.bytes(quota::request_bytes));
-                    let answer = self.evaluate(&primary, &mut batch, &mut store, request).map(|written| {
+                    let result = self.evaluate(&primary, &mut batch, &mut store, request).map(|written| {
                         let epoch = has_stored_values(&written.outcome).then(|| store.epoch());
                         Response { written, epoch }
                     });
-                    if let (Some(span), Ok(Response { written, .. })) = (&reply.span, &answer)
-                        && written.made
+                    if let (Some(span), Ok(Response { written, .. })) = (&reply.span, &result)
+                        && written.created_entry
                     {
                         let index = ("netsy.index", (store.last_index().0 as i64).into());
                         span.event("evaluated", [index, ("netsy.revision", written.revision.0.into())]);
                         batch.traced.push(span.clone());
                     }
-                    batch.waiting.push(PendingResponse { index: store.last_index(), reply, answer });
+                    batch.waiting.push(PendingResponse { index: store.last_index(), reply, result });
                     if batch.bytes >= BATCH_BYTES_MAX {
                         break;
                     }
@@ -166,7 +166,7 @@ impl LogWorker {
                 outcome: Outcome::Txn(TxnResult::default()),
                 revision: store.head_revision(),
                 term: primary.term,
-                made: false,
+                created_entry: false,
                 refusal: Some(refusal),
             },
         })
@@ -192,7 +192,7 @@ impl LogWorker {
         primary.append(&entries);
         failpoint::hit("write.handed-to-uploader");
         // A promise requested before this batch must be durable before it (R2).
-        self.locals(Some(seq)).await?;
+        self.run_local_ops(Some(seq)).await?;
         failpoint::hit("write.before-local-commit");
         let count = entries.len() as i64;
         let commit = |span: &Span| span.part("local commit", [("netsy.entries", count.into())]);
@@ -228,7 +228,7 @@ impl LogWorker {
 
     fn take(&self, primary: &Primary, batch: &mut Batch, evaluated: Evaluated) -> Written {
         let Evaluated { entry, first_position, outcome, events, revision } = evaluated;
-        let made = entry.is_some();
+        let created_entry = entry.is_some();
         if let Some(entry) = entry {
             log_alarm(&entry);
             self.metrics.lease(&outcome);
@@ -242,7 +242,7 @@ impl LogWorker {
             }
             batch.entries.push((first_position, entry));
         }
-        Written { outcome, revision, term: primary.term, made, refusal: None }
+        Written { outcome, revision, term: primary.term, created_entry, refusal: None }
     }
 
     /// Whether `bytes` more would bring the database to its quota.

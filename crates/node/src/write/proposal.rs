@@ -20,7 +20,7 @@ pub struct Written {
     /// The term it was written in.
     pub term: Term,
     /// Whether it created an entry. If not, it is treated as a read (R9).
-    pub(crate) made: bool,
+    pub(crate) created_entry: bool,
     /// A refusal depends on the log like any other result, and is released the same way.
     pub(super) refusal: Option<AuthError>,
 }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 pub(crate) struct PendingResponse {
     pub(crate) index: LogIndex,
     pub(crate) reply: Responder,
-    pub(crate) answer: Result<Response, NodeError>,
+    pub(crate) result: Result<Response, NodeError>,
 }
 
 /// Key changes of one entry, for watchers.
@@ -61,10 +61,10 @@ impl Publisher {
         state.events.extend(events);
         let committed = state.committed;
         for pending in waiting {
-            let is_early =
-                is_mutant("ProofAlone") && !pending.answer.as_ref().is_ok_and(|response| response.written.made);
+            let is_early = is_mutant("ProofAlone")
+                && !pending.result.as_ref().is_ok_and(|response| response.written.created_entry);
             if pending.index <= committed && state.waiting.is_empty() || is_early {
-                pending.reply.send(pending.answer);
+                pending.reply.send(pending.result);
             } else {
                 state.waiting.push_back(pending);
             }
@@ -97,7 +97,7 @@ impl Publisher {
                 if let Some(span) = &pending.reply.span {
                     span.event("committed", [("netsy.write_path", path.name().into())]);
                 }
-                pending.reply.send(pending.answer);
+                pending.reply.send(pending.result);
             }
         }
         failpoint::hit("write.answered");

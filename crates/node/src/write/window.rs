@@ -15,7 +15,7 @@ pub(crate) const WINDOW_BYTES_MAX: usize = 64 << 20;
 
 /// Entries of this size are encoded and decoded on a blocking thread: they may have millions of keys, which takes
 /// seconds.
-pub(crate) const LONG_BYTES: usize = 8 << 20;
+pub(crate) const LARGE_BYTES: usize = 8 << 20;
 
 /// The most byte-offset marks kept for evicted entries. Beyond it, every second mark is dropped.
 const MARKS_MAX: usize = 1024;
@@ -54,8 +54,8 @@ impl EntryBatch {
     }
 
     /// Whether [`encoded`](Self::encoded) may take seconds, because the batch is large and not encoded yet.
-    pub(crate) fn is_long_to_encode(&self) -> bool {
-        self.bytes >= LONG_BYTES && self.encoded.get().is_none()
+    pub(crate) fn is_slow_to_encode(&self) -> bool {
+        self.bytes >= LARGE_BYTES && self.encoded.get().is_none()
     }
 
     /// The entries in wire format, encoded on first use.
@@ -82,20 +82,20 @@ struct State {
 }
 
 impl State {
-    /// The index of the first batch with an entry after `held`.
+    /// The index of the first batch with an entry after `durable`.
     ///
     /// Replicas are usually close behind, so the newest batches are scanned first. A binary search on every write would
     /// cause cache misses.
-    fn after(&self, held: LogIndex) -> usize {
-        let newer = self.batches.iter().rev().take(BATCHES_CLOSE).take_while(|batch| batch.last() > held).count();
+    fn after(&self, durable: LogIndex) -> usize {
+        let newer = self.batches.iter().rev().take(BATCHES_CLOSE).take_while(|batch| batch.last() > durable).count();
         match newer {
-            BATCHES_CLOSE => self.batches.partition_point(|batch| batch.last() <= held),
+            BATCHES_CLOSE => self.batches.partition_point(|batch| batch.last() <= durable),
             _ => self.batches.len() - newer,
         }
     }
 
     /// Evicts the oldest batch.
-    fn leave(&mut self) {
+    fn evict_oldest(&mut self) {
         let Some(batch) = self.batches.pop_front() else { return };
         self.bytes -= batch.bytes;
         self.mark_every = self.mark_every.max(MARK_EVERY_BYTES);
@@ -139,7 +139,7 @@ impl Window {
         state.bytes += batch.bytes;
         state.batches.push_back(Arc::new(batch));
         while state.bytes > limit(WINDOW_BYTES_MAX, 1 << 10) && state.batches.len() > 1 {
-            state.leave();
+            state.evict_oldest();
         }
         drop(state);
         self.end.send_replace(last.index);
@@ -162,20 +162,24 @@ impl Window {
         Next::Entries(Arc::new(EntryBatch::new(rest)))
     }
 
-    /// The bytes of this term's entries after `held`. For evicted entries, it is estimated from the marks.
-    pub(crate) fn bytes_after(&self, held: LogIndex) -> u64 {
+    /// The bytes of this term's entries after `durable`. For evicted entries, it is estimated from the marks.
+    pub(crate) fn bytes_after(&self, durable: LogIndex) -> u64 {
         let state = self.state.lock();
         let pushed = state.batches.back().map_or(0, |batch| batch.through());
-        let next = state.after(held);
+        let next = state.after(durable);
         let before = match state.batches.get(next) {
             None => pushed,
-            Some(batch) if batch.first() <= held.next() => {
+            Some(batch) if batch.first() <= durable.next() => {
                 batch.before
-                    + batch.entries.iter().take_while(|e| e.index <= held).map(|entry| entry_cost(entry)).sum::<usize>()
-                        as u64
+                    + batch
+                        .entries
+                        .iter()
+                        .take_while(|e| e.index <= durable)
+                        .map(|entry| entry_cost(entry))
+                        .sum::<usize>() as u64
             }
             Some(_) => {
-                let after = state.marks.partition_point(|(last, _)| *last <= held);
+                let after = state.marks.partition_point(|(last, _)| *last <= durable);
                 after.checked_sub(1).and_then(|at| state.marks.get(at)).map_or(0, |(_, pushed)| *pushed)
             }
         };
@@ -251,8 +255,8 @@ mod tests {
             window.push(&[entry(first, MIB as usize), entry(first + 1, MIB as usize)]);
         }
         let one = MIB + 1 + ENTRY_OVERHEAD_BYTES as u64;
-        for (held, lacks) in [(204, 0), (203, 1), (202, 2), (150, 54)] {
-            assert_eq!(window.bytes_after(LogIndex(held)), lacks * one, "{held}");
+        for (durable, lacks) in [(204, 0), (203, 1), (202, 2), (150, 54)] {
+            assert_eq!(window.bytes_after(LogIndex(durable)), lacks * one, "{durable}");
         }
         // Evicted entries are counted to within one batch, and earlier terms not at all.
         assert_eq!(window.bytes_after(LogIndex(24)), 180 * one);
@@ -268,7 +272,7 @@ mod tests {
             (batch.bytes, batch.before) = (MARK_EVERY_BYTES as usize, (number - 1) * MARK_EVERY_BYTES);
             state.bytes += batch.bytes;
             state.batches.push_back(Arc::new(batch));
-            state.leave();
+            state.evict_oldest();
             assert!(state.marks.len() <= MARKS_MAX);
         }
         assert!(state.marks.len() > MARKS_MAX / 4);

@@ -94,7 +94,7 @@ impl LogWorker {
                     Command::Wake => {}
                     Command::Run(task) => {
                         self.batch(&mut requests).await?;
-                        self.locals(None).await?;
+                        self.run_local_ops(None).await?;
                         self.handle.tasks.fetch_add(1, Ordering::AcqRel);
                         simulation::delay(Work::DiskWrite).await;
                         task(&mut self.db);
@@ -103,7 +103,7 @@ impl LogWorker {
                     }
                     Command::Stop { done } => {
                         self.batch(&mut requests).await?;
-                        self.locals(None).await?;
+                        self.run_local_ops(None).await?;
                         // If the caller is gone, the database just closes.
                         let _ = done.send(self.db);
                         return Ok(());
@@ -111,7 +111,7 @@ impl LogWorker {
                 }
             }
             self.batch(&mut requests).await?;
-            self.locals(None).await?;
+            self.run_local_ops(None).await?;
             if self.progress.leading.is_none() {
                 // Reject the paused proposals, so that they go to the new Primary.
                 self.batch(&mut requests).await?;
@@ -122,7 +122,7 @@ impl LogWorker {
 
     /// Executes the engine's queued operations; with `before`, only those that precede it. Consecutive entries share a
     /// sync.
-    pub(super) async fn locals(&mut self, before: Option<LocalSeq>) -> Result<(), NotStored> {
+    pub(super) async fn run_local_ops(&mut self, before: Option<LocalSeq>) -> Result<(), NotStored> {
         if before.is_none() {
             self.handle.queue.notified.store(false, Ordering::Release);
         }
@@ -403,15 +403,15 @@ mod tests {
 
     #[tokio::test]
     async fn nothing_is_stored_after_a_failed_operation() {
-        let folder = tempfile::tempdir().expect("folder");
-        let node = alone(folder.path(), |_| ()).await;
+        let directory = tempfile::tempdir().expect("folder");
+        let node = alone(directory.path(), |_| ()).await;
         // Queue an entry that leaves a gap in the log, then a promise.
         let (index, seq) = (LogIndex(1 << 40), LocalSeq(1 << 40));
         let entry = Entry { index, term: Term(1), time: UnixMillis(0), revision: Revision(1 << 40), mutations: vec![] };
         let mut payload = Payload { entries: vec![Arc::new(entry)], ..Payload::default() };
-        let locals = &node.0.log_thread.queue;
-        locals.push(seq, LocalOp::Store { from: index, through: index }, &mut payload);
-        locals.push(LocalSeq(seq.0 + 1), LocalOp::Promise(Term(1 << 40)), &mut payload);
+        let queue = &node.0.log_thread.queue;
+        queue.push(seq, LocalOp::Store { from: index, through: index }, &mut payload);
+        queue.push(LocalSeq(seq.0 + 1), LocalOp::Promise(Term(1 << 40)), &mut payload);
         let promised = node.0.log_thread.with(|db| db.promised_term()).await;
         assert!(promised.is_err(), "{promised:?}");
         assert!(node.0.host.is_ended());
@@ -421,9 +421,9 @@ mod tests {
     /// The engine did not request the maintenance task, and does not see the writes queued behind it.
     #[tokio::test]
     async fn a_primary_whose_disk_hangs_in_maintenance_is_replaced() {
-        let folder = tempfile::tempdir().expect("folder");
-        let a = member(folder.path(), "a", buckets(folder.path()).await, |_| ()).await;
-        let b = member(folder.path(), "b", buckets(folder.path()).await, |_| ()).await;
+        let directory = tempfile::tempdir().expect("folder");
+        let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
+        let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
         let voters = || a.0.driver.status().manifest.map_or(0, |known| known.voters.len());
         let began = Instant::now();
         while voters() < 2 {
@@ -444,8 +444,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_write_waits_for_another_process_that_locks_the_database() {
-        let folder = tempfile::tempdir().expect("folder");
-        let node = alone(folder.path(), |_| ()).await;
+        let directory = tempfile::tempdir().expect("folder");
+        let node = alone(directory.path(), |_| ()).await;
         let other = rusqlite::Connection::open(node.0.config.data_dir.join("db.sqlite3")).expect("open");
         other.execute_batch("BEGIN IMMEDIATE").expect("begin");
         let ends = async {
@@ -463,8 +463,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_write_queued_behind_a_hung_disk_is_abandoned_when_the_term_ends() {
-        let folder = tempfile::tempdir().expect("folder");
-        let node = alone(folder.path(), |_| ()).await;
+        let directory = tempfile::tempdir().expect("folder");
+        let node = alone(directory.path(), |_| ()).await;
         let disk = HungDisk::of(&node).await;
         let put = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
         let mut written = Box::pin(node.write(WriteRequest::Put(put)));

@@ -45,7 +45,7 @@ enum Op {
     /// Replaces the database with a snapshot that is compacted this far below the visible revision.
     Install(i64),
     /// Applies the installed snapshot.
-    ShowInstalled,
+    ApplyInstalled,
 }
 
 #[derive(Clone, Debug)]
@@ -82,7 +82,7 @@ fn op() -> impl Strategy<Value = Op> {
         3 => (1usize..6).prop_map(Op::Publish),
         2 => (0i64..8).prop_map(Op::Compact),
         1 => (0i64..8).prop_map(Op::Install),
-        1 => Just(Op::ShowInstalled),
+        1 => Just(Op::ApplyInstalled),
         1 => (any::<usize>(), create_op()).prop_map(|(s, c)| Op::Create(s, c)),
         1 => (any::<usize>(), any::<usize>()).prop_map(|(s, w)| Op::Cancel(s, w)),
     ];
@@ -110,7 +110,7 @@ fn plain_op() -> impl Strategy<Value = Op> {
         1 => Just(Op::Skip),
         1 => (0usize..4, 1usize..3).prop_map(|(at, n)| Op::Gap(at, n)),
         1 => (0i64..8).prop_map(Op::Install),
-        1 => Just(Op::ShowInstalled),
+        1 => Just(Op::ApplyInstalled),
     ]
 }
 
@@ -177,9 +177,9 @@ impl Run {
                 let to = Revision(world.lock().visible.0 - back);
                 Box::new(move || world.install(to))
             }
-            Op::ShowInstalled => {
+            Op::ApplyInstalled => {
                 let world = self.world.clone();
-                Box::new(move || world.show_installed())
+                Box::new(move || world.apply_installed())
             }
             Op::Create(number, create) => {
                 let new = self.new_watch(&create);
@@ -227,7 +227,7 @@ impl Run {
                     self.unpublished.push_back(events);
                 }
             }
-            Op::Publish(_) | Op::Create(..) | Op::Cancel(..) | Op::Install(_) | Op::ShowInstalled => {
+            Op::Publish(_) | Op::Create(..) | Op::Cancel(..) | Op::Install(_) | Op::ApplyInstalled => {
                 self.deferred(op)()
             }
             Op::Store(count) => {
@@ -299,7 +299,7 @@ impl Run {
     /// Publishes, stores and drains everything, then checks that every watcher is complete.
     fn settle(&mut self) {
         self.publish(usize::MAX);
-        self.world.show_installed();
+        self.world.apply_installed();
         {
             let mut state = self.world.lock();
             state.readable = state.visible;
@@ -321,11 +321,11 @@ impl Run {
         for observer in &mut self.observers {
             assert_eq!(observer.ended, None);
             observer.finish(published);
-            let before = observer.progress_answers();
+            let before = observer.progress_responses();
             observer.request_progress();
             observer.drain(usize::MAX);
             if observer.live() > 0 && observer.all_started(published) {
-                assert_eq!(observer.progress_answers(), before + 1, "no progress response though all are synced");
+                assert_eq!(observer.progress_responses(), before + 1, "no progress response though all are synced");
             }
         }
     }
@@ -373,7 +373,7 @@ fn nothing_is_replayed_from_a_snapshot_that_is_not_applied_yet() {
         run.apply(Op::Drain(0, usize::MAX));
     }
     assert_eq!((run.observers[0].live(), run.hub.stats().unsynced), (2, 2));
-    run.apply(Op::ShowInstalled);
+    run.apply(Op::ApplyInstalled);
     // The observer checks each response against the true history, so a missing event fails the test.
     run.settle();
     assert_eq!(run.observers[0].live(), 1);

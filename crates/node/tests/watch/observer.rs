@@ -19,13 +19,13 @@ struct Watched {
     /// The lowest revision that it may receive.
     first: Revision,
     /// It has received every event through this revision.
-    told: Revision,
+    received_through: Revision,
     canceled: bool,
 }
 
 /// A request that has no response yet.
 #[derive(Debug)]
-enum Asked {
+enum PendingRequest {
     Create(NewWatch),
     Cancel(i64),
 }
@@ -34,11 +34,11 @@ enum Asked {
 pub struct Observer {
     world: World,
     stream: Arc<WatchStream>,
-    asked: VecDeque<Asked>,
+    pending: VecDeque<PendingRequest>,
     watched: BTreeMap<i64, Watched>,
     used: BTreeSet<i64>,
     next_id: i64,
-    progress_answers: usize,
+    progress_responses: usize,
     last_progress: Revision,
     pub ended: Option<StreamEnd>,
 }
@@ -48,11 +48,11 @@ impl Observer {
         Self {
             world: world.clone(),
             stream: Arc::new(hub.open(false)),
-            asked: VecDeque::new(),
+            pending: VecDeque::new(),
             watched: BTreeMap::new(),
             used: BTreeSet::new(),
             next_id: 0,
-            progress_answers: 0,
+            progress_responses: 0,
             last_progress: Revision(0),
             ended: None,
         }
@@ -60,7 +60,7 @@ impl Observer {
 
     /// Returns a closure that creates the watcher.
     pub fn create(&mut self, new: NewWatch) -> Box<dyn FnOnce() + Send> {
-        self.asked.push_back(Asked::Create(new.clone()));
+        self.pending.push_back(PendingRequest::Create(new.clone()));
         let stream = self.stream.clone();
         Box::new(move || stream.create(new))
     }
@@ -73,10 +73,10 @@ impl Observer {
             return Box::new(move || stream.cancel(987_654));
         };
         // Allow only one pending cancel per id, because a new watcher may reuse the id.
-        if self.asked.iter().any(|a| matches!(a, Asked::Cancel(asked) if *asked == id)) {
+        if self.pending.iter().any(|a| matches!(a, PendingRequest::Cancel(other) if *other == id)) {
             return Box::new(|| ());
         }
-        self.asked.push_back(Asked::Cancel(id));
+        self.pending.push_back(PendingRequest::Cancel(id));
         Box::new(move || stream.cancel(id))
     }
 
@@ -84,8 +84,8 @@ impl Observer {
         self.stream.request_progress();
     }
 
-    pub fn progress_answers(&self) -> usize {
-        self.progress_answers
+    pub fn progress_responses(&self) -> usize {
+        self.progress_responses
     }
 
     pub fn queued_bytes(&self) -> usize {
@@ -123,14 +123,14 @@ impl Observer {
     }
 
     /// Whether every request has had its response.
-    pub fn is_answered(&self) -> bool {
-        self.asked.is_empty()
+    pub fn has_no_pending(&self) -> bool {
+        self.pending.is_empty()
     }
 
     /// Whether every live watcher has received all events through `published`.
     pub fn is_complete(&self, published: Revision) -> bool {
         let complete = |w: &Watched| w.canceled || self.next_due(w).is_none_or(|due| due > published);
-        self.asked.is_empty() && self.watched.values().all(complete)
+        self.pending.is_empty() && self.watched.values().all(complete)
     }
 
     fn check(&mut self, item: WatchItem) {
@@ -139,7 +139,7 @@ impl Observer {
             WatchItem::CreateFailed { error, revision: _ } => self.refused(error),
             WatchItem::Canceled { watch_id, compacted, revision: _ } => self.canceled(watch_id, compacted),
             WatchItem::Progress { watch_id: ALL_WATCHES, revision } => {
-                self.progress_answers += 1;
+                self.progress_responses += 1;
                 assert!(revision >= self.last_progress, "manual progress goes back");
                 self.last_progress = revision;
                 let ids: Vec<i64> = self.watched.keys().copied().collect();
@@ -173,9 +173,9 @@ impl Observer {
 
     /// Takes the oldest pending create request, because responses arrive in order.
     fn oldest_create(&mut self) -> NewWatch {
-        let at = self.asked.iter().position(|a| matches!(a, Asked::Create(_))).expect("a create is pending");
-        match self.asked.remove(at) {
-            Some(Asked::Create(new)) => new,
+        let at = self.pending.iter().position(|a| matches!(a, PendingRequest::Create(_))).expect("a create is pending");
+        match self.pending.remove(at) {
+            Some(PendingRequest::Create(new)) => new,
             _ => unreachable!(),
         }
     }
@@ -197,8 +197,8 @@ impl Observer {
         let range = KeyRange::new(&new.key, &new.range_end);
         assert!(!range.is_empty(), "an empty range was accepted");
         let first = if new.start_revision == 0 { revision.next() } else { Revision(new.start_revision) };
-        let told = Revision(first.0 - 1);
-        self.watched.insert(id, Watched { new, range, first, told, canceled: false });
+        let received_through = Revision(first.0 - 1);
+        self.watched.insert(id, Watched { new, range, first, received_through, canceled: false });
     }
 
     fn refused(&mut self, error: CreateError) {
@@ -214,8 +214,8 @@ impl Observer {
         let watched = self.watched.get_mut(&id).expect("cancel of an unknown watcher");
         match compacted {
             None => {
-                let at = self.asked.iter().position(|a| matches!(a, Asked::Cancel(asked) if *asked == id));
-                assert!(self.asked.remove(at.expect("a cancel is pending")).is_some());
+                let at = self.pending.iter().position(|a| matches!(a, PendingRequest::Cancel(other) if *other == id));
+                assert!(self.pending.remove(at.expect("a cancel is pending")).is_some());
                 self.watched.remove(&id);
                 self.used.remove(&id);
             }
@@ -223,7 +223,7 @@ impl Observer {
                 assert!(!watched.canceled, "canceled twice");
                 watched.canceled = true;
                 assert!(revision <= self.world.lock().compacted);
-                assert!(revision > watched.told.next(), "what it needs next is not compacted");
+                assert!(revision > watched.received_through.next(), "what it needs next is not compacted");
             }
         }
     }
@@ -236,10 +236,10 @@ impl Observer {
         (0u32..).zip(events).filter(|(_, e)| wants(e)).map(|(at, _)| at).collect()
     }
 
-    /// The lowest revision above `told` with an event for this watcher.
+    /// The lowest revision above `received_through` with an event for this watcher.
     fn next_due(&self, watched: &Watched) -> Option<Revision> {
         let state = self.world.lock();
-        let later = state.changes.range(watched.told.next()..);
+        let later = state.changes.range(watched.received_through.next()..);
         let mut later =
             later.map(|(&revision, changes)| (revision, changes.iter().map(|c| c.event(revision)).collect::<Vec<_>>()));
         later.find(|(_, events)| !self.matching(watched, events).is_empty()).map(|(revision, _)| revision)
@@ -271,7 +271,7 @@ impl Observer {
             }
         }
         if let Some(watched) = self.watched.get_mut(&id) {
-            watched.told = revision;
+            watched.received_through = revision;
         }
     }
 
@@ -284,12 +284,12 @@ impl Observer {
         assert!(revision.0 >= watched.first.0 - 1, "progress from before the start");
         assert!(revision.0 >= watched.new.start_revision, "progress from before the start");
         assert!(due.is_none_or(|due| due > revision), "progress overtook events");
-        watched.told = watched.told.max(revision);
+        watched.received_through = watched.received_through.max(revision);
     }
 
     /// Checks that nothing is missing. Call it after everything is published and drained.
     pub fn finish(&self, published: Revision) {
-        assert!(self.asked.is_empty(), "requests without a response: {:?}", self.asked);
+        assert!(self.pending.is_empty(), "requests without a response: {:?}", self.pending);
         for (id, watched) in self.watched.iter().filter(|(_, w)| !w.canceled) {
             let due = self.next_due(watched);
             assert!(due.is_none_or(|due| due > published), "watcher {id} never received revision {due:?}: {watched:?}");

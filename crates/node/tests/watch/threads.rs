@@ -131,7 +131,7 @@ fn wait(world: &World, hub: &WatchHub, last: &AtomicI64, prev_kv: bool, bytes_ma
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let mut observer = Observer::open(world, hub);
     loop {
-        if observer.live() == 0 && observer.is_answered() {
+        if observer.live() == 0 && observer.has_no_pending() {
             // Create the watch initially, and again after a compaction cancels it, as a client would.
             let start_revision = world.lock().compacted.0.max(1);
             let range_end = Bytes::from_static(b"\0");

@@ -168,7 +168,7 @@ impl World {
     }
 
     /// Applies the installed snapshot.
-    pub fn show_installed(&self) {
+    pub fn apply_installed(&self) {
         let mut state = self.lock();
         if let Some(compacted) = state.installed.take() {
             state.compacted = state.compacted.max(compacted);

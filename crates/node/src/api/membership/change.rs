@@ -117,8 +117,9 @@ impl Node {
         }
         // etcd's rule: it has 90 % of the log. The receipt of a learner that has just started may still be on its way.
         let committed = node.driver.committed();
-        let held = || node.driver.held_by_replica(node_id);
-        let in_sync = || *node_id == node.config.node_id || held().is_some_and(|held| held.0 * 10 >= committed.0 * 9);
+        let durable = || node.driver.replica_durable_index(node_id);
+        let in_sync =
+            || *node_id == node.config.node_id || durable().is_some_and(|durable| durable.0 * 10 >= committed.0 * 9);
         wait_until(RECEIPT_TIMEOUT, || in_sync() || !self.is_connected(node_id)).await;
         if !in_sync() {
             return Err(MemberError::LearnerBehind);

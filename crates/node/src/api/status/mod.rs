@@ -101,7 +101,7 @@ impl Node {
     fn storage_missed(&self) -> Option<String> {
         let (role, health) = (self.0.driver.role(), &self.0.health);
         let (primary, leaderless) = (role.primary(), !role.has_leader());
-        let fault = health.faults.lasts(primary.is_some() || leaderless);
+        let fault = health.faults.current(primary.is_some() || leaderless);
         let needed = primary.map_or(leaderless, |primary| primary.uploads.is_immediate());
         fault.or_else(|| if needed { health.outage() } else { None })
     }

@@ -172,7 +172,7 @@ pub(super) async fn progress_of(
     };
     let age = oldest.map(|made| Duration::from_millis(unix_millis().0.saturating_sub(made.0).max(0) as u64));
     let progress = names.iter().map(|name| {
-        let (held, known_by) = held(node, status, primary, name)?;
+        let (held, known_by) = durable_index(node, status, primary, name)?;
         let unarchived = held.0.saturating_sub(logged.last_index.0);
         Some(Progress {
             held,
@@ -196,7 +196,12 @@ async fn current_registrations(node: &Arc<Components>) -> Arc<Vec<Registration>>
 }
 
 /// A node's durable index, if this node knows it.
-fn held(node: &Components, status: &Status, primary: Option<&NodeId>, name: &NodeId) -> Option<(LogIndex, KnownBy)> {
+fn durable_index(
+    node: &Components,
+    status: &Status,
+    primary: Option<&NodeId>,
+    name: &NodeId,
+) -> Option<(LogIndex, KnownBy)> {
     if *name == node.config.node_id {
         return Some((node.local.durable_index(), KnownBy::Itself));
     }
