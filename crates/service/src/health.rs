@@ -13,7 +13,7 @@ pub(crate) fn check(service: &Service, request: &HealthCheckRequest) -> Result<B
     if !request.service.is_empty() {
         return Err(Status::new(Code::NotFound, "unknown service"));
     }
-    Ok(Body::of(&answer(serving(service.is_draining()))))
+    Ok(Body::of(&health_response(serving(service.is_draining()))))
 }
 
 /// Watch: the state now, and again whenever it changes.
@@ -25,13 +25,13 @@ pub(crate) async fn watch(
     let request: HealthCheckRequest = requests.single().await?;
     let known = request.service.is_empty();
     let first = if known { serving(service.is_draining()) } else { ServingStatus::ServiceUnknown };
-    sink.send_body(Body::of(&answer(first))).await?;
+    sink.send_body(Body::of(&health_response(first))).await?;
     tokio::select! {
         biased;
         () = sink.gone() => Err(cancelled()),
         () = service.draining() => {
             if known && first == ServingStatus::Serving {
-                sink.send_body(Body::of(&answer(ServingStatus::NotServing))).await?;
+                sink.send_body(Body::of(&health_response(ServingStatus::NotServing))).await?;
             }
             Err(server_stopped())
         }
@@ -42,6 +42,6 @@ fn serving(draining: bool) -> ServingStatus {
     if draining { ServingStatus::NotServing } else { ServingStatus::Serving }
 }
 
-fn answer(status: ServingStatus) -> HealthCheckResponse {
+fn health_response(status: ServingStatus) -> HealthCheckResponse {
     HealthCheckResponse { status: status as i32 }
 }

@@ -67,7 +67,7 @@ pub(crate) async fn recover(
     request: wire::RecoverRequest,
 ) -> Result<Body, Status> {
     let lost = request.lost.iter().map(|name| node_id(name)).collect::<Result<Vec<_>, _>>()?;
-    let answer = if request.confirm.is_empty() {
+    let response = if request.confirm.is_empty() {
         let plan = service.node.plan_recovery(&lost).await.map_err(declined)?;
         wire::RecoverResponse {
             view: Some(encoded(plan.view)),
@@ -79,7 +79,7 @@ pub(crate) async fn recover(
         let seen = service.node.recover(lost, &request.confirm).await.map_err(declined)?;
         wire::RecoverResponse { view: Some(encoded(seen)), ..wire::RecoverResponse::default() }
     };
-    Ok(Body::of(&answer))
+    Ok(Body::of(&response))
 }
 
 /// The largest key prefixes on this node.

@@ -179,7 +179,7 @@ impl Service {
 }
 
 /// Runs `work`, which may compute for long, in a task of its own. Dropping the future ends the task.
-pub(crate) async fn apart<T: Send + 'static>(
+pub(crate) async fn in_own_task<T: Send + 'static>(
     work: impl Future<Output = Result<T, Status>> + Send + 'static,
 ) -> Result<T, Status> {
     let mut tasks = JoinSet::new();

@@ -138,10 +138,10 @@ mod tests {
 
     #[test]
     fn keys_are_checked_when_they_are_loaded() {
-        let folder = tempfile::tempdir().expect("a directory");
+        let directory = tempfile::tempdir().expect("a directory");
         let pair = |name: &str, algorithm| {
             let key = rcgen::KeyPair::generate_for(algorithm).expect("a key");
-            let (public, private) = (folder.path().join(format!("{name}.pub")), folder.path().join(name));
+            let (public, private) = (directory.path().join(format!("{name}.pub")), directory.path().join(name));
             std::fs::write(&public, key.public_key_pem()).expect("written");
             std::fs::write(&private, key.serialize_pem()).expect("written");
             (format!("pub-key={}", public.display()), format!("priv-key={}", private.display()))

@@ -20,7 +20,7 @@ use netsy_api::ids::NodeId;
 use netsy_mvcc::{ResultEstimate, WriteRequest};
 use netsy_node::metrics::Proposal;
 use netsy_node::{Unavailable, WAITING_BYTES_MAX};
-use relay::{Passed, pass_on, passes};
+use relay::{ForwardOutcome, forward_to_primary, is_transient};
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
@@ -55,41 +55,41 @@ pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope:
             result_bytes = until(cx.deadline, timed_out, service.node.estimate_result(estimate)).await?;
         }
     }
-    let mut asked: Option<Asked<'_>> = None;
+    let mut forwarded: Option<ForwardedWrite<'_>> = None;
     loop {
         let mut before: Option<NodeId>;
         if service.node.is_primary() {
             // Local execution records its own metrics.
-            asked.take().into_iter().for_each(Asked::forget);
+            forwarded.take().into_iter().for_each(ForwardedWrite::forget);
             let request = decoded.take().map_or_else(|| Request::decode(rpc, body.clone()), Ok)?;
             match service.run(cx, request).await {
-                Err(status) if Cause::of(&status) == Cause::NotPrimary || passes(rpc, &status) => {
+                Err(status) if Cause::of(&status) == Cause::NotPrimary || is_transient(rpc, &status) => {
                     // This node may still appear to be Primary for a moment, so pause before the retry.
                     before = Some(service.node.identity().node_id.clone());
                 }
                 outcome => return outcome,
             }
         } else if let Some(primary) = service.node.other_primary() {
-            asked = asked.or_else(|| Asked::begin(service, cx, rpc));
-            match pass_on(service, cx, rpc, body.clone(), &primary, result_bytes).await {
-                Passed::Answered(outcome) => {
-                    if let Some(asked) = asked {
-                        asked.answered(&outcome);
+            forwarded = forwarded.or_else(|| ForwardedWrite::begin(service, cx, rpc));
+            match forward_to_primary(service, cx, rpc, body.clone(), &primary, result_bytes).await {
+                ForwardOutcome::Done(outcome) => {
+                    if let Some(forwarded) = forwarded {
+                        forwarded.finish(&outcome);
                     }
                     return outcome;
                 }
-                Passed::Again => before = Some(primary),
+                ForwardOutcome::Retry => before = Some(primary),
             }
         } else {
             // This node may still appear to be Primary for a moment after its term has ended.
             before = Some(service.node.identity().node_id.clone());
         }
-        asked = asked.or_else(|| Asked::begin(service, cx, rpc));
+        forwarded = forwarded.or_else(|| ForwardedWrite::begin(service, cx, rpc));
         if cx.require_leader && !service.has_leader() {
             return Err(no_leader());
         }
         if Instant::now() >= cx.deadline {
-            return Err(if is_operators(rpc) && !service.has_leader() { no_primary(service) } else { timed_out() });
+            return Err(if is_operator_rpc(rpc) && !service.has_leader() { no_primary(service) } else { timed_out() });
         }
         // This node is stopping and has no Primary to forward to, so fail now rather than at the deadline.
         let draining = service.is_draining();
@@ -119,7 +119,7 @@ pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope:
 }
 
 /// Whether this is an operator RPC. No etcd client calls those, so their errors need not use etcd's texts.
-fn is_operators(rpc: Rpc) -> bool {
+fn is_operator_rpc(rpc: Rpc) -> bool {
     matches!(rpc, Rpc::OperatorMovePrimary | Rpc::OperatorSetCluster | Rpc::OperatorRemoveNode)
 }
 
@@ -132,12 +132,12 @@ fn no_primary(service: &Service) -> Status {
 }
 
 /// The metrics of a write that waits for another node. Dropping it counts the write as failed.
-struct Asked<'a> {
+struct ForwardedWrite<'a> {
     proposal: Proposal<'a>,
     timing: Timing<'a>,
 }
 
-impl<'a> Asked<'a> {
+impl<'a> ForwardedWrite<'a> {
     /// Returns `None` if `rpc` is not a write.
     fn begin(service: &'a Service, cx: &RequestContext, rpc: Rpc) -> Option<Self> {
         let what = RequestType::of_write(rpc)?;
@@ -151,7 +151,7 @@ impl<'a> Asked<'a> {
         self.timing.forget();
     }
 
-    fn answered(self, outcome: &Result<Body, Status>) {
+    fn finish(self, outcome: &Result<Body, Status>) {
         let failed = |status: &Status| {
             matches!(status.code, Code::Unavailable | Code::DeadlineExceeded | Code::Unknown | Code::Internal)
         };

@@ -1,7 +1,7 @@
 //! Sends a request to the Primary, and adopts its response.
 
 use super::incoming::encode_token_caller;
-use super::is_operators;
+use super::is_operator_rpc;
 use crate::Service;
 use crate::auth::certificate::Certificate;
 use crate::body::{Body, PREFIX_BYTES, put_prefix};
@@ -30,55 +30,55 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(4);
 /// The tag of length-delimited field 1, which is the header in every response.
 const HEADER_TAG: u8 = 0x0a;
 
-pub(super) enum Passed {
-    Answered(Result<Body, Status>),
+pub(super) enum ForwardOutcome {
+    Done(Result<Body, Status>),
     /// Safe to retry: the request was not executed, or is idempotent.
-    Again,
+    Retry,
 }
 
 /// Whether `rpc` is idempotent. As in etcd, it is then retried if its outcome is unknown.
-fn is_repeatable(rpc: Rpc) -> bool {
+fn is_idempotent(rpc: Rpc) -> bool {
     matches!(rpc, Rpc::LeaseKeepAlive | Rpc::LeaseTimeToLive)
 }
 
 /// Whether `rpc` changes state other than keys, so that its response's revision does not show whether this node has
 /// applied it.
-fn is_beside_revisions(rpc: Rpc) -> bool {
+fn changes_more_than_keys(rpc: Rpc) -> bool {
     matches!(rpc, Rpc::LeaseGrant | Rpc::LeaseRevoke | Rpc::Compact | Rpc::Alarm) || rpc.changes_auth()
 }
 
 /// Whether `status` is a transient failure of an idempotent request, which the same or the next Primary may serve.
-pub(super) fn passes(rpc: Rpc, status: &Status) -> bool {
-    is_repeatable(rpc) && status.code == Code::Unavailable
+pub(super) fn is_transient(rpc: Rpc, status: &Status) -> bool {
+    is_idempotent(rpc) && status.code == Code::Unavailable
 }
 
-pub(super) async fn pass_on(
+pub(super) async fn forward_to_primary(
     service: &Service,
     cx: &RequestContext,
     rpc: Rpc,
     body: Bytes,
     primary: &NodeId,
     result_bytes: usize,
-) -> Passed {
+) -> ForwardOutcome {
     let (body, physical) = match rpc {
         Rpc::Compact => match only_logical(body) {
             Ok(split) => split,
-            Err(status) => return Passed::Answered(Err(status)),
+            Err(status) => return ForwardOutcome::Done(Err(status)),
         },
         _ => (body, None),
     };
-    let passed = send_on(service, cx, rpc, body, primary, result_bytes).await;
-    let compacted = match &passed {
-        Passed::Answered(Ok(_)) => true,
-        Passed::Answered(Err(status)) => Cause::of(status) == Cause::Compacted,
-        Passed::Again => false,
+    let attempt = send(service, cx, rpc, body, primary, result_bytes).await;
+    let compacted = match &attempt {
+        ForwardOutcome::Done(Ok(_)) => true,
+        ForwardOutcome::Done(Err(status)) => Cause::of(status) == Cause::Compacted,
+        ForwardOutcome::Retry => false,
     };
     if let Some(revision) = physical.filter(|_| compacted)
         && let Err(error) = service.node.compact_wait(revision).await
     {
-        return Passed::Answered(Err(status(error)));
+        return ForwardOutcome::Done(Err(status(error)));
     }
-    passed
+    attempt
 }
 
 /// Clears `physical` in a compaction, so that the Primary responds once it commits. If it was set, also returns the
@@ -91,19 +91,19 @@ fn only_logical(body: Bytes) -> Result<(Bytes, Option<Revision>), Status> {
     Ok((request.encode_to_vec().into(), Some(Revision(request.revision))))
 }
 
-async fn send_on(
+async fn send(
     service: &Service,
     cx: &RequestContext,
     rpc: Rpc,
     body: Bytes,
     primary: &NodeId,
     result_bytes: usize,
-) -> Passed {
+) -> ForwardOutcome {
     // Reserve the estimated size now, while the write can still be refused.
     let mut reservation = Reservation::default();
     let reserved = service.node.response_budget().resize(&mut reservation, result_bytes);
     if let Err(refused) = until(cx.deadline, timed_out, reserved).await.and_then(|reserved| reserved.map_err(status)) {
-        return Passed::Answered(Err(refused));
+        return ForwardOutcome::Done(Err(refused));
     }
     let span = trace::current().map(|span| span.call("forward", primary));
     // Boxed, as each nested future would otherwise store its own copy.
@@ -116,41 +116,43 @@ async fn send_on(
         token: encode_token_caller(&cx.caller),
         trace: span.as_ref().map(Span::headers).unwrap_or_default(),
     });
-    let asked = is_repeatable(rpc).then(|| primary.clone());
+    let target = is_idempotent(rpc).then(|| primary.clone());
     let outcome = tokio::select! {
         biased;
         outcome = service.node.forward(primary, request) => outcome,
         // An unresponsive Primary may have stalled, so retry an idempotent request as soon as another is elected.
-        () = service.node.leader_changed(&asked), if asked.is_some() => return Passed::Again,
+        () = service.node.leader_changed(&target), if target.is_some() => return ForwardOutcome::Retry,
     };
     drop(span);
     match outcome {
-        Ok(Outcome::Answer { begin, rest }) => Passed::Answered(own(service, cx, rpc, begin, rest, reservation).await),
+        Ok(Outcome::Answer { begin, rest }) => {
+            ForwardOutcome::Done(adopt_response(service, cx, rpc, begin, rest, reservation).await)
+        }
         Ok(Outcome::Status(status)) => {
             let code = i32::try_from(status.code).map_or(Code::Unknown, Code::from_i32);
             let status = Status::new(code, status.message);
-            if passes(rpc, &status) { Passed::Again } else { Passed::Answered(Err(status)) }
+            if is_transient(rpc, &status) { ForwardOutcome::Retry } else { ForwardOutcome::Done(Err(status)) }
         }
         Err(CallError::NotSent(reason)) => {
             tracing::debug!(%primary, %reason, "a request was not forwarded");
-            Passed::Again
+            ForwardOutcome::Retry
         }
-        Err(CallError::Unknown(NoResponse::Deadline)) => Passed::Answered(Err(timed_out())),
+        Err(CallError::Unknown(NoResponse::Deadline)) => ForwardOutcome::Done(Err(timed_out())),
         Err(CallError::Unknown(reason)) => {
             tracing::debug!(%primary, %reason, "a forwarded request got no response");
-            if is_repeatable(rpc) || is_mutant("ForwardAgain") {
-                return Passed::Again;
+            if is_idempotent(rpc) || is_mutant("ForwardAgain") {
+                return ForwardOutcome::Retry;
             }
             // The write may have been executed. This is etcd's text for that case.
             let text = "etcdserver: request timed out, possibly due to connection lost";
-            Passed::Answered(Err(Status::new(Code::Unavailable, text)))
+            ForwardOutcome::Done(Err(Status::new(Code::Unavailable, text)))
         }
     }
 }
 
 /// Adopts the Primary's response: puts this node's member ID in the header, and waits until this node has applied the
 /// write, so that later local reads see it. The wait lasts at most [`CATCH_UP_MAX`].
-async fn own(
+async fn adopt_response(
     service: &Service,
     cx: &RequestContext,
     rpc: Rpc,
@@ -160,7 +162,7 @@ async fn own(
 ) -> Result<Body, Status> {
     let (begin, revision) = match rpc {
         // Operator responses have no header.
-        _ if is_operators(rpc) => (begin, None),
+        _ if is_operator_rpc(rpc) => (begin, None),
         // The TTL is already running, so do not delay the client until this node has caught up.
         Rpc::LeaseKeepAlive => {
             (with_own_header(begin, service.node.identity().member_id(), service.node.revision())?.0, None)
@@ -174,7 +176,7 @@ async fn own(
     if let Some(revision) = revision {
         // Ignore a timeout or a shutdown: the write is committed regardless.
         let latest = cx.deadline.min(Instant::now() + CATCH_UP_MAX);
-        let _ = if is_beside_revisions(rpc) {
+        let _ = if changes_more_than_keys(rpc) {
             until(latest, timed_out, service.node.read_index().boxed()).await
         } else {
             until(latest, timed_out, service.node.wait_revision(revision)).await
@@ -191,12 +193,12 @@ async fn own(
 
 /// Sets `member_id` in an encoded response's header, and caps the header's revision at `latest`. Also returns that
 /// revision. A response without a header is unchanged.
-fn with_own_header(answer: Bytes, member_id: u64, latest: Revision) -> Result<(Bytes, Option<Revision>), Status> {
-    if answer.first() != Some(&HEADER_TAG) {
-        return Ok((answer, None));
+fn with_own_header(response: Bytes, member_id: u64, latest: Revision) -> Result<(Bytes, Option<Revision>), Status> {
+    if response.first() != Some(&HEADER_TAG) {
+        return Ok((response, None));
     }
     let bad = |e: prost::DecodeError| Status::internal(format!("netsy: the Primary's response cannot be decoded: {e}"));
-    let mut rest = answer.slice(1..);
+    let mut rest = response.slice(1..);
     let length = prost::encoding::decode_varint(&mut rest).map_err(bad)?;
     let length = usize::try_from(length).ok().filter(|length| *length <= rest.len());
     let Some(length) = length else {
@@ -206,7 +208,7 @@ fn with_own_header(answer: Bytes, member_id: u64, latest: Revision) -> Result<(B
     header.member_id = member_id;
     header.revision = header.revision.min(latest.0);
     let revision = (header.revision > 0).then_some(Revision(header.revision));
-    let mut out = BytesMut::with_capacity(answer.len() + 16);
+    let mut out = BytesMut::with_capacity(response.len() + 16);
     out.put_u8(HEADER_TAG);
     prost::encoding::encode_varint(header.encoded_len() as u64, &mut out);
     header.encode_raw(&mut out);
@@ -231,13 +233,13 @@ mod tests {
     fn a_forwarded_response_gets_this_nodes_header() {
         let header = ResponseHeader { cluster_id: 1, member_id: 2, revision: 300, raft_term: 4 };
         let prev_kv = Some(netsy_api::mvccpb::KeyValue { key: "k".into(), ..Default::default() });
-        let answer = PutResponse { header: Some(header), prev_kv };
+        let response = PutResponse { header: Some(header), prev_kv };
         let patched =
-            |latest| with_own_header(answer.encode_to_vec().into(), u64::MAX, Revision(latest)).expect("an answer");
+            |latest| with_own_header(response.encode_to_vec().into(), u64::MAX, Revision(latest)).expect("an answer");
         assert_eq!(patched(200).1, Some(Revision(200)), "not later than what this node shows");
         let (patched, revision) = patched(i64::MAX);
         assert_eq!(revision, Some(Revision(300)));
-        let mut expected = answer;
+        let mut expected = response;
         expected.header.as_mut().expect("a header").member_id = u64::MAX;
         assert_eq!(PutResponse::decode(patched), Ok(expected));
         let bare = Bytes::from_static(&[0x12, 0]);

@@ -128,7 +128,7 @@ struct Pieces {
 }
 
 impl Pieces {
-    fn hand_out(&mut self) -> Bytes {
+    fn take_piece(&mut self) -> Bytes {
         std::mem::replace(&mut self.out, PieceBuffer::take()).freeze()
     }
 }
@@ -159,7 +159,7 @@ impl Iterator for Pieces {
             match &kv.value {
                 ValueRef::Here(value) if value.len() >= OWN_PIECE_BYTES => {
                     self.own = Some((value.clone(), kv));
-                    return Some(self.hand_out());
+                    return Some(self.take_piece());
                 }
                 _ => out.put_slice(value_of(&kv)),
             }
@@ -168,7 +168,7 @@ impl Iterator for Pieces {
         if out.is_empty() {
             return None;
         }
-        Some(self.hand_out())
+        Some(self.take_piece())
     }
 }
 

@@ -12,7 +12,7 @@ use crate::context::RequestContext;
 use crate::deadline::until;
 use crate::errors::{refused, status, timed_out, wrong_outcome};
 use crate::metrics::{RequestType, Timing};
-use crate::service::{Service, apart};
+use crate::service::{Service, in_own_task};
 use crate::status::Status;
 use encode::range_response;
 use futures::{FutureExt, TryFutureExt};
@@ -30,7 +30,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 /// A range that may scan more keys than this runs in its own task, so that it does not block the connection's other
 /// calls.
-const KEYS_HERE_MAX: i64 = 64;
+const INLINE_KEYS_MAX: i64 = 64;
 
 /// Range.
 pub(crate) async fn range(service: &Service, cx: &RequestContext, request: RangeRequest) -> Result<Body, Status> {
@@ -187,7 +187,7 @@ async fn long_read<T: Send + 'static>(
     if !serializable {
         until(cx.deadline, timed_out, service.node.read_index()).await?.map_err(status)?;
     }
-    let read = apart(read.map_err(status));
+    let read = in_own_task(read.map_err(status));
     let result = match cx.client_deadline {
         Some(gives_up) => until(gives_up, timed_out, read).await??,
         None => read.await?,
@@ -198,7 +198,7 @@ async fn long_read<T: Send + 'static>(
 /// Whether a range may scan many keys.
 fn may_take_long(request: &RangeRequest) -> bool {
     let small =
-        request.limit > 0 && request.limit <= KEYS_HERE_MAX && request.sort_order == 0 && request.sort_target == 0;
+        request.limit > 0 && request.limit <= INLINE_KEYS_MAX && request.sort_order == 0 && request.sort_target == 0;
     !request.range_end.is_empty() && !small
 }
 

@@ -7,14 +7,14 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 /// The pool's size, which exceeds what one stream holds at a time.
-const KEPT_MAX: usize = 16;
+const POOL_BUFFERS_MAX: usize = 16;
 /// Spare capacity for the key-value that takes a piece past its target size.
 const SPARE_BYTES: usize = 36 << 10;
 /// A buffer that has grown beyond this is not returned to the pool.
-const KEPT_BYTES_MAX: usize = 2 * PieceBuffer::BYTES;
+const POOLED_BYTES_MAX: usize = 2 * PieceBuffer::BYTES;
 
 /// The pool, used as a stack so that the most recently used buffer is taken first.
-static KEPT: Mutex<Vec<Vec<u8>>> = Mutex::new(Vec::new());
+static POOL: Mutex<Vec<Vec<u8>>> = Mutex::new(Vec::new());
 
 /// The buffer of one piece. It returns to the pool when the piece is sent or dropped.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ impl PieceBuffer {
 
     /// Takes an empty buffer.
     pub(crate) fn take() -> Self {
-        let kept = KEPT.lock().pop();
+        let kept = POOL.lock().pop();
         Self(kept.unwrap_or_default())
     }
 
@@ -53,12 +53,12 @@ impl AsRef<[u8]> for PieceBuffer {
 impl Drop for PieceBuffer {
     fn drop(&mut self) {
         let mut bytes = std::mem::take(&mut self.0);
-        if bytes.capacity() == 0 || bytes.capacity() > KEPT_BYTES_MAX {
+        if bytes.capacity() == 0 || bytes.capacity() > POOLED_BYTES_MAX {
             return;
         }
         bytes.clear();
-        let mut kept = KEPT.lock();
-        if kept.len() < KEPT_MAX {
+        let mut kept = POOL.lock();
+        if kept.len() < POOL_BUFFERS_MAX {
             kept.push(bytes);
         }
     }
@@ -77,18 +77,18 @@ mod tests {
         let head = bytes.split_to(2);
         drop(bytes);
         assert_eq!(&head[..], b"he");
-        assert!(!KEPT.lock().iter().any(|kept| kept.as_ptr() == at), "still in use");
+        assert!(!POOL.lock().iter().any(|kept| kept.as_ptr() == at), "still in use");
         drop(head);
         // Another test may have taken the buffer, so check only that all pooled ones are empty.
-        assert!(KEPT.lock().iter().all(|kept| kept.is_empty() && kept.capacity() > 0));
-        assert!(KEPT.lock().len() <= KEPT_MAX);
+        assert!(POOL.lock().iter().all(|kept| kept.is_empty() && kept.capacity() > 0));
+        assert!(POOL.lock().len() <= POOL_BUFFERS_MAX);
     }
 
     #[test]
     fn a_grown_buffer_is_not_pooled() {
         let mut buffer = PieceBuffer::take();
-        buffer.bytes().resize(KEPT_BYTES_MAX + 1, 0);
+        buffer.bytes().resize(POOLED_BYTES_MAX + 1, 0);
         drop(buffer);
-        assert!(KEPT.lock().iter().all(|kept| kept.capacity() <= KEPT_BYTES_MAX));
+        assert!(POOL.lock().iter().all(|kept| kept.capacity() <= POOLED_BYTES_MAX));
     }
 }

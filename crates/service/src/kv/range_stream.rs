@@ -24,7 +24,7 @@ const FIRST_KEYS: usize = 10;
 /// a physical compaction waits for the slowest client.
 const COMPACTED_MAX: Duration = Duration::from_secs(10);
 /// How often to check for such a compaction while the client is not reading.
-const LOOK_PAUSE: Duration = Duration::from_secs(1);
+const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The most keys in one slice, which is what the node reads in one step. With a higher target, slices of large values
 /// would take many rounds to shrink.
 const KEYS_MAX: usize = netsy_node::KEYS_PER_STEP;
@@ -81,18 +81,18 @@ pub(crate) async fn range_stream(
             tokio::select! {
                 biased;
                 sent = &mut sending => break sent?,
-                () = tokio::time::sleep(LOOK_PAUSE) => {}
+                () = tokio::time::sleep(COMPACTION_CHECK_INTERVAL) => {}
             }
-            give_up_if_compacted(&pages, &mut compacted)?;
+            fail_if_compacted(&pages, &mut compacted)?;
         }
-        give_up_if_compacted(&pages, &mut compacted)?;
+        fail_if_compacted(&pages, &mut compacted)?;
         service.metrics.sent(Rpc::RangeStream);
     }
     Ok(())
 }
 
 /// Fails once the read revision has been compacted for [`COMPACTED_MAX`]. `since` records when that was first seen.
-fn give_up_if_compacted(pages: &RangePages, since: &mut Option<Instant>) -> Result<(), Status> {
+fn fail_if_compacted(pages: &RangePages, since: &mut Option<Instant>) -> Result<(), Status> {
     if !pages.is_compacted() {
         return Ok(());
     }

@@ -53,14 +53,14 @@ pub(crate) async fn keep_alive(
                     service.metrics.sent(Rpc::LeaseKeepAlive);
                 }
             }
-            Some(answer) = renewals.next(), if sending.is_empty() => {
-                let answer: Body = answer?;
-                sending = answer.into_contiguous(service.node.response_budget()).await.map_err(status)?;
+            Some(response) = renewals.next(), if sending.is_empty() => {
+                let response: Body = response?;
+                sending = response.into_contiguous(service.node.response_budget()).await.map_err(status)?;
             }
             request = requests.next(), if end.is_none() && renewals.len() < RENEWALS_MAX => match request {
                 Ok(Some(request)) => {
                     service.metrics.received(Rpc::LeaseKeepAlive);
-                    renewals.push_back(decide(service, context, request));
+                    renewals.push_back(route_renewal(service, context, request));
                 }
                 Ok(None) => end = Some(Ok(())),
                 Err(status) if sending.is_empty() => return Err(status),
@@ -74,7 +74,11 @@ pub(crate) async fn keep_alive(
 }
 
 /// Routes one renewal to the Primary.
-async fn decide(service: &Service, context: &RequestContext, request: LeaseKeepAliveRequest) -> Result<Body, Status> {
+async fn route_renewal(
+    service: &Service,
+    context: &RequestContext,
+    request: LeaseKeepAliveRequest,
+) -> Result<Body, Status> {
     // Each renewal waits for a Primary; the stream itself ends if there is none for long.
     service.route(&context.nested(service.request_timeout), Request::LeaseKeepAlive(request).into()).await
 }

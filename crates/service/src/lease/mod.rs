@@ -48,8 +48,8 @@ pub(crate) async fn time_to_live(
     cx: &RequestContext,
     request: LeaseTimeToLiveRequest,
 ) -> Result<Body, Status> {
-    let asked = service.node.lease_time_to_live(LeaseId(request.id), request.keys);
-    let found = until(cx.deadline, timed_out, asked).await?.map_err(status)?;
+    let requested = service.node.lease_time_to_live(LeaseId(request.id), request.keys);
+    let found = until(cx.deadline, timed_out, requested).await?.map_err(status)?;
     // Keys may have been attached since the request was authorized.
     let auth = service.node.auth();
     found

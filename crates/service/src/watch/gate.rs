@@ -8,46 +8,46 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
-struct News {
-    there: AtomicBool,
+struct Wakeup {
+    woken: AtomicBool,
     task: AtomicWaker,
 }
 
-impl Wake for News {
+impl Wake for Wakeup {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        self.there.store(true, Ordering::Release);
+        self.woken.store(true, Ordering::Release);
         self.task.wake();
     }
 }
 
 /// Tracks whether a source needs polling.
 pub(super) struct Gate {
-    news: Arc<News>,
+    wakeup: Arc<Wakeup>,
     waker: Waker,
 }
 
 impl Gate {
     /// A gate whose first poll reaches the source.
     pub(super) fn new() -> Self {
-        let news = Arc::new(News { there: AtomicBool::new(true), task: AtomicWaker::new() });
-        Self { waker: Waker::from(news.clone()), news }
+        let wakeup = Arc::new(Wakeup { woken: AtomicBool::new(true), task: AtomicWaker::new() });
+        Self { waker: Waker::from(wakeup.clone()), wakeup }
     }
 
     /// Polls `behind` if it has signalled a wakeup since it was last pending.
     pub(super) fn poll<T>(&self, cx: &mut Context<'_>, behind: impl FnOnce(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
         // Register first: a later wakeup then wakes the task, and an earlier one is seen below.
-        self.news.task.register(cx.waker());
-        if !self.news.there.swap(false, Ordering::AcqRel) {
+        self.wakeup.task.register(cx.waker());
+        if !self.wakeup.woken.swap(false, Ordering::AcqRel) {
             return Poll::Pending;
         }
         let polled = behind(&mut Context::from_waker(&self.waker));
         if polled.is_ready() {
             // There may be more.
-            self.news.there.store(true, Ordering::Release);
+            self.wakeup.woken.store(true, Ordering::Release);
         }
         polled
     }

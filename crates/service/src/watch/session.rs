@@ -23,8 +23,8 @@ const OUT_BYTES: usize = 64 << 10;
 /// The bytes of items to take from the hub at a time.
 const ITEMS_BYTES: usize = 128 << 10;
 /// One watcher's events from several revisions share a response, up to this size and number of revisions.
-const ANSWER_BYTES: usize = 256 << 10;
-const ANSWER_REVISIONS_MAX: usize = 1000;
+const RESPONSE_BYTES: usize = 256 << 10;
+const RESPONSE_REVISIONS_MAX: usize = 1000;
 
 /// The state of one stream between polls.
 pub(super) struct Session<'a> {
@@ -230,7 +230,7 @@ impl<'a> Session<'a> {
         let mut bytes = events.bytes();
         while let Some(WatchItem::Live { events, deliveries: Deliveries::One(next) }) = self.items.front() {
             bytes += events.bytes();
-            if recipient(next) != to || bytes > ANSWER_BYTES || more.len() + 1 >= ANSWER_REVISIONS_MAX {
+            if recipient(next) != to || bytes > RESPONSE_BYTES || more.len() + 1 >= RESPONSE_REVISIONS_MAX {
                 break;
             }
             if let Some(WatchItem::Live { events, deliveries: Deliveries::One(next) }) = self.items.pop_front() {
@@ -253,9 +253,9 @@ impl<'a> Session<'a> {
             }
             let rest = &replayed.parts[self.done..];
             let mut bytes = 0;
-            let fits = rest.iter().take(ANSWER_REVISIONS_MAX).take_while(|(events, _)| {
+            let fits = rest.iter().take(RESPONSE_REVISIONS_MAX).take_while(|(events, _)| {
                 bytes += events.bytes();
-                bytes <= ANSWER_BYTES
+                bytes <= RESPONSE_BYTES
             });
             let count = fits.count().max(1);
             let parts = rest[..count].iter().map(|(events, selection)| (&**events, selection));
