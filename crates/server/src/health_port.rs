@@ -36,7 +36,7 @@ pub(crate) fn listening<R>(
         acceptor,
         limits: health_limits(),
         connections_max: HEALTH_CONNECTIONS_MAX.min(ConnectionCaps::current().probes),
-        always_new: true,
+        always_evictable: true,
         closes,
         traffic: metrics.health_traffic(),
         connections: metrics.health_connections(),
@@ -75,7 +75,7 @@ pub(crate) struct NoNodeYet(pub(crate) watch::Receiver<String>);
 impl NoNodeYet {
     fn answer(&self, head: &http::request::Parts) -> Response<Bytes> {
         let why = self.0.borrow().clone();
-        web::before_a_node(head, &why)
+        web::while_starting(head, &why)
     }
 }
 

@@ -206,7 +206,7 @@ impl ClientListeners {
             acceptor,
             limits: self.limits.clone(),
             connections_max,
-            always_new: false,
+            always_evictable: false,
             closes: true,
             traffic: self.metrics.traffic(),
             connections: self.metrics.connections(),

@@ -82,11 +82,11 @@ async fn headers_inside_transactions_have_a_revision_only() {
         ],
         failure: vec![],
     };
-    let answer = kv.txn(request).await.unwrap().into_inner();
-    assert_full(answer.header, &server.node, 2);
-    assert!(answer.succeeded);
+    let response = kv.txn(request).await.unwrap().into_inner();
+    assert_full(response.header, &server.node, 2);
+    assert!(response.succeeded);
     let only = |revision| Some(ResponseHeader { revision, ..ResponseHeader::default() });
-    let responses: Vec<Answer> = answer.responses.into_iter().map(|r| r.response.unwrap()).collect();
+    let responses: Vec<Answer> = response.responses.into_iter().map(|r| r.response.unwrap()).collect();
     let [
         Answer::ResponseRange(before),
         Answer::ResponsePut(put),
@@ -324,13 +324,13 @@ async fn leases() {
     assert_full(listed.header, &server.node, 2);
     assert_eq!(listed.leases.iter().map(|l| l.id).collect::<Vec<_>>(), [granted.id, 42]);
     let requests = tokio_stream::iter([42, 7].map(|id| LeaseKeepAliveRequest { id }));
-    let mut answers = lease.lease_keep_alive(requests).await.unwrap().into_inner();
-    let kept = answers.message().await.unwrap().unwrap();
+    let mut responses = lease.lease_keep_alive(requests).await.unwrap().into_inner();
+    let kept = responses.message().await.unwrap().unwrap();
     assert_full(kept.header, &server.node, 2);
     assert_eq!((kept.id, kept.ttl), (42, 100));
-    let lost = answers.message().await.unwrap().unwrap();
+    let lost = responses.message().await.unwrap().unwrap();
     assert_eq!((lost.id, lost.ttl), (7, 0));
-    assert!(answers.message().await.unwrap().is_none());
+    assert!(responses.message().await.unwrap().is_none());
     let revoked = lease.lease_revoke(LeaseRevokeRequest { id: 42 }).await.unwrap().into_inner();
     assert_full(revoked.header, &server.node, 3);
     assert_eq!(kv.range(key("a")).await.unwrap().into_inner().count, 0);
@@ -452,8 +452,8 @@ async fn a_client_whose_calls_are_rejected_may_ping() {
             .body(())
             .unwrap();
         send = send.ready().await.unwrap();
-        let (answer, _) = send.send_request(request, true).unwrap();
-        assert_eq!(answer.await.unwrap().headers().get("grpc-status").unwrap(), "12");
+        let (response, _) = send.send_request(request, true).unwrap();
+        assert_eq!(response.await.unwrap().headers().get("grpc-status").unwrap(), "12");
         pings.ping(h2::Ping::opaque()).await.unwrap();
     }
 }
@@ -517,12 +517,12 @@ async fn renewals_of_one_stream_share_leadership_confirmations() {
     let ids: Vec<i64> = (1000..1300).map(|id| if id % 2 == 0 { 42 } else { id }).collect();
     let requests = tokio_stream::iter(ids.clone().into_iter().map(|id| LeaseKeepAliveRequest { id }));
     let began = Instant::now();
-    let mut answers = lease.lease_keep_alive(requests).await.unwrap().into_inner();
+    let mut responses = lease.lease_keep_alive(requests).await.unwrap().into_inner();
     for id in ids {
-        let answer = answers.message().await.unwrap().unwrap();
-        assert_eq!((answer.id, answer.ttl), (id, if id == 42 { 100 } else { 0 }));
+        let response = responses.message().await.unwrap().unwrap();
+        assert_eq!((response.id, response.ttl), (id, if id == 42 { 100 } else { 0 }));
     }
-    assert!(answers.message().await.unwrap().is_none());
+    assert!(responses.message().await.unwrap().is_none());
     // Sequential confirmations would take 30 s.
     assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
 }

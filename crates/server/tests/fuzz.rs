@@ -20,7 +20,7 @@ use tokio::runtime::Runtime;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The test abandons a connection that is still open after this long.
-const ANSWER_WITHIN: Duration = Duration::from_millis(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(60);
 
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let mut frame = (payload.len() as u32).to_be_bytes()[1..].to_vec();
@@ -117,21 +117,21 @@ async fn send(running: &Running, bytes: &[u8]) -> bool {
     let mut socket = TcpStream::connect(running.addr).await.expect("the server accepts connections");
     // It may have closed before everything was sent.
     let _ = socket.write_all(bytes).await;
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     let answered = async {
-        while !has_answer(&answer) {
-            if socket.read_buf(&mut answer).await.is_ok_and(|read| read > 0) {
+        while !has_response(&response) {
+            if socket.read_buf(&mut response).await.is_ok_and(|read| read > 0) {
                 continue;
             }
-            return answer.starts_with(b"HTTP/1.1 ");
+            return response.starts_with(b"HTTP/1.1 ");
         }
         true
     };
-    tokio::time::timeout(ANSWER_WITHIN, answered).await.unwrap_or(false)
+    tokio::time::timeout(RESPONSE_TIMEOUT, answered).await.unwrap_or(false)
 }
 
 /// Whether these frames include a HEADERS frame that ends a stream.
-fn has_answer(mut frames: &[u8]) -> bool {
+fn has_response(mut frames: &[u8]) -> bool {
     while let [a, b, c, kind, flags, _, _, _, _, rest @ ..] = frames {
         if *kind == 1 && flags & 1 != 0 {
             return true;

@@ -67,7 +67,7 @@ impl Raw {
     }
 
     /// A connection with a zero window, which receives only response headers.
-    async fn without_room(running: &Running) -> Self {
+    async fn without_memory(running: &Running) -> Self {
         let socket = tokio::net::TcpStream::connect(running.addr).await.unwrap();
         let (send, connection) = h2::client::Builder::new().initial_window_size(0).handshake(socket).await.unwrap();
         tokio::spawn(async move {
@@ -83,20 +83,20 @@ impl Raw {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let (answer, mut stream) =
+        let (response, mut stream) =
             self.0.clone().ready().await.unwrap().send_request(request.body(()).unwrap(), false).unwrap();
         for mut frame in frames {
             while !frame.is_empty() {
                 stream.reserve_capacity(frame.len());
                 // `None` or an error means that the server responded before the request was complete.
-                let Some(Ok(room)) = std::future::poll_fn(|cx| stream.poll_capacity(cx)).await else { break };
-                if stream.send_data(frame.split_to(room.min(frame.len())), false).is_err() {
+                let Some(Ok(capacity)) = std::future::poll_fn(|cx| stream.poll_capacity(cx)).await else { break };
+                if stream.send_data(frame.split_to(capacity.min(frame.len())), false).is_err() {
                     break;
                 }
             }
         }
         let _ = stream.send_data(Bytes::new(), true);
-        let (head, mut received) = answer.await.unwrap().into_parts();
+        let (head, mut received) = response.await.unwrap().into_parts();
         let mut body = BytesMut::new();
         let mut headers = head.headers;
         while let Some(data) = received.data().await {
@@ -135,11 +135,11 @@ async fn unary_and_streaming_requests_may_be_compressed() {
     raw.call("Lease/LeaseGrant", GZIP, vec![frame(1, &zip(&grant))]).await.message::<LeaseGrantResponse>();
     let alive = LeaseKeepAliveRequest { id: 7 }.encode_to_vec();
     let frames = vec![frame(1, &zip(&alive)), frame(0, &alive), frame(1, &zip(&alive))];
-    let answers = raw.call("Lease/LeaseKeepAlive", GZIP, frames).await;
+    let responses = raw.call("Lease/LeaseKeepAlive", GZIP, frames).await;
     let first: LeaseKeepAliveResponse =
-        LeaseKeepAliveResponse::decode(&answers.body[5..][..answers.body[4].into()]).unwrap();
-    assert_eq!((answers.code, first.ttl), (0, 60));
-    assert_eq!(answers.body.len() % 3, 0, "three answers of one length");
+        LeaseKeepAliveResponse::decode(&responses.body[5..][..responses.body[4].into()]).unwrap();
+    assert_eq!((responses.code, first.ttl), (0, 60));
+    assert_eq!(responses.body.len() % 3, 0, "three answers of one length");
 }
 
 #[tokio::test]
@@ -242,7 +242,7 @@ async fn an_unread_stream_does_not_block_other_compressed_calls() {
         storage.extra_latency = Duration::from_millis(10);
     };
     let running = start_with(change, ServerConfig::default()).await;
-    let raw = Raw::without_room(&running).await;
+    let raw = Raw::without_memory(&running).await;
     let renewals = vec![long_renewal(); 100];
     let unread = raw.clone();
     tokio::spawn(async move { unread.call("Lease/LeaseKeepAlive", GZIP, renewals).await });
@@ -261,13 +261,13 @@ async fn an_unread_stream_does_not_block_other_compressed_calls() {
 #[tokio::test]
 async fn a_graceful_stop_leaves_no_request_half_read() {
     let running = start().await;
-    let raw = Raw::without_room(&running).await;
+    let raw = Raw::without_memory(&running).await;
     let request = http::Request::post("http://localhost/etcdserverpb.KV/Put")
         .header("content-type", "application/grpc")
         .header("grpc-encoding", "gzip")
         .body(())
         .unwrap();
-    let (answer, mut stream) = raw.0.clone().ready().await.unwrap().send_request(request, false).unwrap();
+    let (response, mut stream) = raw.0.clone().ready().await.unwrap().send_request(request, false).unwrap();
     // Decompressing them takes longer than the stop needs to reach their stream.
     let renewals = vec![long_renewal(); 200];
     tokio::spawn(async move { raw.call("Lease/LeaseKeepAlive", GZIP, renewals).await });
@@ -276,7 +276,7 @@ async fn a_graceful_stop_leaves_no_request_half_read() {
     tokio::time::sleep(Duration::from_millis(500)).await;
     // The rejection is a trailers-only response, which flow control does not block.
     stream.send_data(frame(1, &zip(&put("", "1").encode_to_vec())), true).unwrap();
-    let refused = tokio::time::timeout(Duration::from_secs(10), answer).await.expect("an answer").unwrap();
+    let refused = tokio::time::timeout(Duration::from_secs(10), response).await.expect("an answer").unwrap();
     assert_eq!(refused.headers()["grpc-status"], "3");
 }
 

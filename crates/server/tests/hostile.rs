@@ -54,14 +54,14 @@ async fn call(running: &Running, path: &str, message: &[u8], headers: &[(String,
         request = request.header(name, value.as_slice());
     }
     let mut send = send.ready().await.unwrap();
-    let (answer, mut stream) = send.send_request(request.body(()).unwrap(), false).unwrap();
+    let (response, mut stream) = send.send_request(request.body(()).unwrap(), false).unwrap();
     let mut framed = BytesMut::new();
     framed.put_u8(0);
     framed.put_u32(message.len() as u32);
     framed.put_slice(message);
     // This fails if the server has already responded to the headers.
     let _ = stream.send_data(framed.freeze(), true);
-    let (head, mut body) = answer.await.unwrap().into_parts();
+    let (head, mut body) = response.await.unwrap().into_parts();
     let status = |headers: &http::HeaderMap| headers.get("grpc-status")?.to_str().ok()?.parse().ok();
     let code = match status(&head.headers) {
         Some(code) => code,

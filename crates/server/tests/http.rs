@@ -409,10 +409,10 @@ async fn a_head_request_gets_no_body() {
         });
         let mut send = send.ready().await.unwrap();
         let request = http::Request::head("http://localhost/health").body(()).unwrap();
-        let (answer, _) = send.send_request(request, true).unwrap();
-        let answer = answer.await.unwrap();
-        assert_eq!(answer.status(), 405);
-        assert!(answer.into_body().data().await.is_none());
+        let (response, _) = send.send_request(request, true).unwrap();
+        let response = response.await.unwrap();
+        assert_eq!(response.status(), 405);
+        assert!(response.into_body().data().await.is_none());
     }
 }
 
@@ -431,9 +431,9 @@ async fn unread_responses_are_bounded() {
         for _ in 0..100 {
             send = send.ready().await.unwrap();
             let request = http::Request::get("http://localhost/metrics").body(()).unwrap();
-            let (answer, _) = send.send_request(request, true).unwrap();
-            let Ok(answer) = tokio::time::timeout(Duration::from_secs(1), answer).await else { break };
-            unread.push(answer.unwrap().into_body());
+            let (response, _) = send.send_request(request, true).unwrap();
+            let Ok(response) = tokio::time::timeout(Duration::from_secs(1), response).await else { break };
+            unread.push(response.unwrap().into_body());
         }
         assert!((1..=most).contains(&unread.len()), "{} answers are kept, and {most} may be", unread.len());
         assert_eq!(http_get(addr, "/livez").await.0, 200);

@@ -31,7 +31,7 @@ fn list() -> Asked {
 }
 
 /// Sends a request without reading the response body. Returns the status, if the headers had one.
-async fn ask_unread(addr: std::net::SocketAddr, (method, message): Asked) -> (Option<String>, h2::RecvStream) {
+async fn request_unread(addr: std::net::SocketAddr, (method, message): Asked) -> (Option<String>, h2::RecvStream) {
     let socket = tokio::net::TcpStream::connect(addr).await.unwrap();
     let (send, connection) = h2::client::handshake(socket).await.unwrap();
     tokio::spawn(async move {
@@ -41,24 +41,24 @@ async fn ask_unread(addr: std::net::SocketAddr, (method, message): Asked) -> (Op
         .header("content-type", "application/grpc")
         .body(())
         .unwrap();
-    let (answer, mut stream) = send.ready().await.unwrap().send_request(request, false).unwrap();
+    let (response, mut stream) = send.ready().await.unwrap().send_request(request, false).unwrap();
     let mut framed = BytesMut::new();
     framed.put_u8(0);
     framed.put_u32(message.len() as u32);
     framed.put_slice(&message);
     stream.send_data(framed.freeze(), true).unwrap();
-    let (head, body) = answer.await.unwrap().into_parts();
+    let (head, body) = response.await.unwrap().into_parts();
     (head.headers.get("grpc-message").map(|text| text.to_str().unwrap().to_owned()), body)
 }
 
 /// Sends `clients` such requests at once, while another client writes and reads. Returns the unread responses, the
 /// number rejected, and the peak growth in memory.
-async fn answers_unread(running: &Running, clients: usize, asked: Asked) -> (Vec<h2::RecvStream>, usize, usize) {
+async fn responses_unread(running: &Running, clients: usize, asked: Asked) -> (Vec<h2::RecvStream>, usize, usize) {
     let mut kv = running.kv().await;
     let before = resident_bytes();
     let mut lists = tokio::task::JoinSet::new();
     for _ in 0..clients {
-        lists.spawn(ask_unread(running.addr, asked.clone()));
+        lists.spawn(request_unread(running.addr, asked.clone()));
     }
     let mut most = 0;
     let mut held = vec![];
@@ -103,7 +103,7 @@ async fn lists_that_nobody_reads_take_bounded_memory() {
     let _alone = ALONE.lock().await;
     let running = with_values().await;
     let mut kv = running.kv().await;
-    let (held, refused, most) = answers_unread(&running, CLIENTS, list()).await;
+    let (held, refused, most) = responses_unread(&running, CLIENTS, list()).await;
     println!("{} lists unread, {refused} refused, {} MiB more at most", held.len(), most >> 20);
     assert!(!held.is_empty() && refused > 0);
     assert!(most < 460 << 20, "{} MiB for lists of {CLIENTS} x {VALUES} MiB", most >> 20);
@@ -121,7 +121,7 @@ async fn transactions_that_nobody_reads_take_bounded_memory() {
     let success = vec![RequestOp { request: Some(Request::RequestRange(all())) }];
     let txn = TxnRequest { success, ..TxnRequest::default() };
     let clients = 2 * CLIENTS;
-    let (held, refused, most) = answers_unread(&running, clients, ("Txn", txn.encode_to_vec())).await;
+    let (held, refused, most) = responses_unread(&running, clients, ("Txn", txn.encode_to_vec())).await;
     println!("{} answers unread, {refused} refused, {} MiB more at most", held.len(), most >> 20);
     assert!(!held.is_empty() && refused > 0);
     // The limit covers values waiting to be copied, and their copies.
@@ -146,7 +146,7 @@ async fn long_lists_of_keys_that_nobody_reads_take_bounded_memory() {
     }
     let list_bytes = TXNS * KEYS_PER_TXN * KEY_BYTES;
     let clients = (768 << 20) / list_bytes;
-    let (held, refused, most) = answers_unread(&running, clients, list()).await;
+    let (held, refused, most) = responses_unread(&running, clients, list()).await;
     println!("{} lists unread, {refused} refused, {} MiB more at most", held.len(), most >> 20);
     assert!(!held.is_empty() && refused > 0);
     // Resident memory varies with load, so the limit lies well between the pool, 256 MiB, and what was requested.

@@ -96,7 +96,7 @@ pub(crate) fn unary<S: CallSite>(
         .catch_unwind();
         // An abandoned list or wait ends early. A write happens anyway, and a hash would keep its thread.
         let caller = matches!(rpc, Rpc::Range | Rpc::Lock | Rpc::Campaign).then_some(&mut responder.send);
-        let outcome = WhileWanted { work: within(span.clone(), work), caller }
+        let outcome = UntilCancelled { work: within(span.clone(), work), caller }
             .await
             .unwrap_or_else(|_| Err(panicked(site.metrics(), rpc)));
         let code = match &outcome {
@@ -177,14 +177,14 @@ pub(crate) fn metadata(
 
 pin_project! {
     /// Cancels `work` when the client resets the stream, if `caller` is set.
-    struct WhileWanted<'a, F> {
+    struct UntilCancelled<'a, F> {
         #[pin]
         work: F,
         caller: Option<&'a mut SendResponse<Bytes>>,
     }
 }
 
-impl<F: Future<Output = std::thread::Result<Result<Body, Status>>>> Future for WhileWanted<'_, F> {
+impl<F: Future<Output = std::thread::Result<Result<Body, Status>>>> Future for UntilCancelled<'_, F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {

@@ -21,9 +21,9 @@ const STEP_OUT_BYTES: usize = 64 << 10;
 const EXCESS_BYTES: usize = 4 << 10;
 
 /// A member's header, without its optional fields.
-const HEAD_BYTES: usize = 10;
+const HEADER_BYTES: usize = 10;
 /// A member's trailer: checksum and length.
-const TAIL_BYTES: usize = 8;
+const TRAILER_BYTES: usize = 8;
 
 /// Whether `grpc-encoding` allows compressed messages. Fails for an unsupported encoding.
 pub(crate) fn is_gzip(headers: &HeaderMap) -> Result<bool, Status> {
@@ -76,13 +76,13 @@ impl Gunzip {
             if self.input.is_empty() && self.any_member {
                 return Ok(Some(std::mem::take(&mut self.out).into_boxed_slice().into()));
             }
-            self.read_head()?;
+            self.read_header()?;
             (self.in_member, self.any_member) = (true, true);
             return Ok(None);
         }
         let from = self.out.len();
-        let room = self.message_bytes_max - from + 1;
-        self.out.reserve(STEP_OUT_BYTES.min(room));
+        let capacity = self.message_bytes_max - from + 1;
+        self.out.reserve(STEP_OUT_BYTES.min(capacity));
         let input = &self.input[..self.input.len().min(STEP_IN_BYTES)];
         let read_before = self.inflate.total_in();
         let inflated = self
@@ -103,7 +103,7 @@ impl Gunzip {
             return Err(damaged("the compressed data is much larger than its content"));
         }
         if inflated == Inflated::StreamEnd {
-            self.read_tail()?;
+            self.read_trailer()?;
             self.in_member = false;
         } else if read == 0 && self.out.len() == from {
             return Err(damaged("unexpected EOF"));
@@ -111,15 +111,15 @@ impl Gunzip {
         Ok(None)
     }
 
-    fn read_head(&mut self) -> Result<(), Status> {
+    fn read_header(&mut self) -> Result<(), Status> {
         const HAS_CHECKSUM: u8 = 2;
         const HAS_EXTRA: u8 = 4;
         const HAS_NAME: u8 = 8;
         const HAS_COMMENT: u8 = 16;
         let all = &self.input[..];
-        let mut at = HEAD_BYTES;
+        let mut at = HEADER_BYTES;
         let &[0x1f, 0x8b, 8, flags, ..] = all else {
-            return Err(damaged(if all.len() < HEAD_BYTES { "unexpected EOF" } else { "gzip: invalid header" }));
+            return Err(damaged(if all.len() < HEADER_BYTES { "unexpected EOF" } else { "gzip: invalid header" }));
         };
         if flags & HAS_EXTRA != 0 {
             let &[a, b] = all.get(at..at + 2).ok_or_else(ended)? else { return Err(ended()) };
@@ -149,8 +149,8 @@ impl Gunzip {
         Ok(())
     }
 
-    fn read_tail(&mut self) -> Result<(), Status> {
-        if self.input.len() < TAIL_BYTES {
+    fn read_trailer(&mut self) -> Result<(), Status> {
+        if self.input.len() < TRAILER_BYTES {
             return Err(ended());
         }
         if (self.input.get_u32_le(), self.input.get_u32_le()) != (self.crc.sum(), self.crc.amount()) {
@@ -196,7 +196,7 @@ mod tests {
             let step = gunzip.step();
             if was_in_member {
                 let read = left - gunzip.input.len();
-                assert!(read <= STEP_IN_BYTES + TAIL_BYTES, "one step read {read} bytes");
+                assert!(read <= STEP_IN_BYTES + TRAILER_BYTES, "one step read {read} bytes");
                 // Deflate's maximum compression ratio is 1,032:1.
                 let came = gunzip.out.len() - out;
                 assert!(came <= 1_032 * (STEP_IN_BYTES + 8), "one step came to {came} bytes");
@@ -230,7 +230,7 @@ mod tests {
         let mut crc = Crc::new();
         crc.update(&whole);
         whole.extend(&crc.sum().to_le_bytes()[..2]);
-        whole.extend(&bare[HEAD_BYTES..]);
+        whole.extend(&bare[HEADER_BYTES..]);
         assert_eq!(unzip(whole.clone()).unwrap(), &b"hello"[..]);
         for length in 0..whole.len() {
             assert_eq!(unzip(whole[..length].to_vec()).unwrap_err().code, Code::Internal, "cut to {length} bytes");

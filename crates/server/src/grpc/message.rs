@@ -32,14 +32,14 @@ pub(crate) struct MessageReader {
 
 /// A compressed message. It needs the connection's only decompression permit before it can proceed.
 struct Inflating {
-    turn: Turn,
+    turn: Permit,
     gunzip: Gunzip,
 }
 
-enum Turn {
-    Waits(BoxFuture<'static, Option<OwnedSemaphorePermit>>),
+enum Permit {
+    Waiting(BoxFuture<'static, Option<OwnedSemaphorePermit>>),
     /// The permit is `None` if the connection is gone.
-    Here {
+    Acquired {
         _permit: Option<OwnedSemaphorePermit>,
     },
 }
@@ -62,7 +62,7 @@ impl MessageReader {
     }
 
     /// Stops reading. Abandons a partly decompressed message, as the connection's other calls wait for its permit.
-    pub(crate) fn give_up(&mut self) {
+    pub(crate) fn abandon(&mut self) {
         if self.inflating.take().is_some() {
             self.held.release();
         }
@@ -112,8 +112,8 @@ impl MessageReader {
         let turns = self.held.shared().inflating.clone();
         Ok(Box::new(Inflating {
             turn: match turns.clone().try_acquire_owned() {
-                Ok(permit) => Turn::Here { _permit: Some(permit) },
-                Err(_) => Turn::Waits(Box::pin(async move { turns.acquire_owned().await.ok() })),
+                Ok(permit) => Permit::Acquired { _permit: Some(permit) },
+                Err(_) => Permit::Waiting(Box::pin(async move { turns.acquire_owned().await.ok() })),
             },
             gunzip: Gunzip::new(bytes, self.message_bytes_max),
         }))
@@ -123,9 +123,9 @@ impl MessageReader {
 impl Inflating {
     /// Decompresses for up to [`INFLATING_MAX`], then yields.
     fn poll(&mut self, cx: &mut Context<'_>, held: &mut HeldBytes) -> Poll<Result<Bytes, Status>> {
-        if let Turn::Waits(turn) = &mut self.turn {
+        if let Permit::Waiting(turn) = &mut self.turn {
             let permit = ready!(turn.as_mut().poll(cx));
-            self.turn = Turn::Here { _permit: permit };
+            self.turn = Permit::Acquired { _permit: permit };
         }
         let began = Instant::now();
         loop {

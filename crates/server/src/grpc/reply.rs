@@ -51,11 +51,11 @@ impl Responder {
 
     /// Ends the call with a trailers-only response.
     pub(crate) fn refuse(&mut self, status: &Status) {
-        self.refuse_under(response_head(), status);
+        self.refuse_with_head(response_head(), status);
     }
 
     /// Like [`Self::refuse`], with the given HTTP status and headers.
-    pub(crate) fn refuse_under(&mut self, mut response: Response<()>, status: &Status) {
+    pub(crate) fn refuse_with_head(&mut self, mut response: Response<()>, status: &Status) {
         self.shared.has_sent.store(true, Ordering::Relaxed);
         write_status(status, response.headers_mut());
         // An error here means that the client is gone.
@@ -107,14 +107,14 @@ pub(crate) async fn send_all(
 ) -> Result<(), Status> {
     while !bytes.is_empty() {
         stream.reserve_capacity(bytes.len());
-        let mut room = stream.capacity();
-        if room == 0 {
-            room = match poll_fn(|cx| stream.poll_capacity(cx)).await {
-                Some(Ok(room)) => room,
+        let mut capacity = stream.capacity();
+        if capacity == 0 {
+            capacity = match poll_fn(|cx| stream.poll_capacity(cx)).await {
+                Some(Ok(capacity)) => capacity,
                 Some(Err(_)) | None => return Err(cancelled()),
             };
         }
-        let part = bytes.split_to(room.min(bytes.len()));
+        let part = bytes.split_to(capacity.min(bytes.len()));
         if !part.is_empty() {
             // Set it for every frame: grpc-go clients ping once per round trip while data arrives.
             shared.has_sent.store(true, Ordering::Relaxed);

@@ -68,19 +68,19 @@ fn refuse(incoming: Incoming) -> Work {
 fn refuse_as(incoming: Incoming, http: StatusCode, status: &Status) -> Work {
     let mut head = response_head();
     *head.status_mut() = http;
-    refuse_under(incoming, head, status)
+    refuse_with_head(incoming, head, status)
 }
 
 /// Rejects an unsupported compression, and lists the supported ones in the response.
 fn refuse_encoding(incoming: Incoming, status: &Status) -> Work {
     let mut head = response_head();
     head.headers_mut().insert("grpc-accept-encoding", HeaderValue::from_static(ENCODINGS));
-    refuse_under(incoming, head, status)
+    refuse_with_head(incoming, head, status)
 }
 
-fn refuse_under(incoming: Incoming, head: Response<()>, status: &Status) -> Work {
+fn refuse_with_head(incoming: Incoming, head: Response<()>, status: &Status) -> Work {
     let Incoming { send, shared, .. } = incoming;
     log_refusal(shared.peer, &format_args!("{:?}", status.message));
-    Responder { send, shared }.refuse_under(head, status);
+    Responder { send, shared }.refuse_with_head(head, status);
     Work::Here(std::future::ready(()).boxed())
 }

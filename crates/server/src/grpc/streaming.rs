@@ -115,14 +115,14 @@ impl ResponseSink {
         self.shared.has_sent.store(true, Ordering::Relaxed);
         let stream = self.open()?;
         stream.reserve_capacity(bytes.len());
-        let mut room = stream.capacity();
-        while room == 0 {
-            room = match ready!(stream.poll_capacity(cx)) {
-                Some(Ok(room)) => room,
+        let mut capacity = stream.capacity();
+        while capacity == 0 {
+            capacity = match ready!(stream.poll_capacity(cx)) {
+                Some(Ok(capacity)) => capacity,
                 Some(Err(_)) | None => return Poll::Ready(Err(cancelled())),
             };
         }
-        let part = bytes.split_to(room.min(bytes.len()));
+        let part = bytes.split_to(capacity.min(bytes.len()));
         Poll::Ready(stream.send_data(part, false).map_err(|_| cancelled()))
     }
 
@@ -166,7 +166,7 @@ impl<M> Requests for RequestStream<M> {
     }
 
     fn close(&mut self) {
-        self.reader.give_up();
+        self.reader.abandon();
     }
 }
 

@@ -161,7 +161,7 @@ impl World {
             acceptor: Plain,
             limits: ConnectionLimits::default(),
             connections_max: 100,
-            always_new: false,
+            always_evictable: false,
             closes: true,
             traffic: metrics.traffic(),
             connections: metrics.connections(),
@@ -275,11 +275,11 @@ async fn created_first_ids_from_zero_then_events_with_their_revision() {
     world.put("other", "x");
     let at = world.put("k", "v");
     for id in 0..3 {
-        let answer = watching.next().await;
-        assert_eq!((answer.watch_id, revision(&answer), keys(&answer)), (id, at, vec!["k".to_string()]));
-        let kv = answer.events[0].kv.as_ref().unwrap();
+        let response = watching.next().await;
+        assert_eq!((response.watch_id, revision(&response), keys(&response)), (id, at, vec!["k".to_string()]));
+        let kv = response.events[0].kv.as_ref().unwrap();
         assert_eq!((kv.create_revision, kv.mod_revision, kv.version, &kv.value[..]), (at, at, 1, &b"v"[..]));
-        assert_eq!(answer.events[0].prev_kv, None);
+        assert_eq!(response.events[0].prev_kv, None);
     }
 }
 
@@ -287,7 +287,7 @@ async fn created_first_ids_from_zero_then_events_with_their_revision() {
 async fn headers_carry_the_current_term() {
     let world = World::start().await;
     let mut watching = world.open().await;
-    let of = |answer: WatchResponse| answer.header.map(|header| (header.revision, header.raft_term)).unwrap();
+    let of = |response: WatchResponse| response.header.map(|header| (header.revision, header.raft_term)).unwrap();
     assert_eq!(of(watching.create(create("k", "")).await), (1, 33));
     let at = world.put("k", "v");
     assert_eq!(of(watching.next().await), (at, 33));
@@ -310,9 +310,9 @@ async fn failed_creates_are_created_and_canceled_with_etcds_reasons() {
         (duplicate, "mvcc: duplicate watch ID provided on the WatchStream"),
         (negative, "etcdserver: mvcc: required revision has been compacted"),
     ] {
-        let answer = watching.create(request).await;
-        assert_eq!((answer.created, answer.canceled, answer.watch_id), (true, true, -1), "{reason}");
-        assert_eq!((answer.cancel_reason.as_str(), answer.compact_revision), (reason, 0));
+        let response = watching.create(request).await;
+        assert_eq!((response.created, response.canceled, response.watch_id), (true, true, -1), "{reason}");
+        assert_eq!((response.cancel_reason.as_str(), response.compact_revision), (reason, 0));
     }
     // None of them consumed an ID.
     assert_eq!(watching.create(create("k", "")).await.watch_id, 0);
@@ -344,10 +344,10 @@ async fn history_with_previous_values_and_filters() {
     assert!(watching.create(all).await.created);
     let mut events = Vec::new();
     while events.len() < 3 {
-        let answer = watching.next().await;
+        let response = watching.next().await;
         // The header has the store's revision, which is at least that of the events.
-        assert_eq!(revision(&answer), 4);
-        events.extend(answer.events);
+        assert_eq!(revision(&response), 4);
+        events.extend(response.events);
     }
     assert_eq!(events[0].prev_kv, None);
     assert_eq!(&events[1].prev_kv.as_ref().unwrap().value[..], b"1");
@@ -359,9 +359,9 @@ async fn history_with_previous_values_and_filters() {
     let filters = vec![FilterType::Noput as i32];
     let deletes = WatchCreateRequest { start_revision: 2, filters, ..create("k", "") };
     assert!(watching.create(deletes).await.created);
-    let answer = watching.next().await;
-    assert_eq!((answer.watch_id, answer.events.len()), (1, 1));
-    assert_eq!(answer.events[0].r#type, EventType::Delete as i32);
+    let response = watching.next().await;
+    assert_eq!((response.watch_id, response.events.len()), (1, 1));
+    assert_eq!(response.events[0].r#type, EventType::Delete as i32);
 }
 
 #[tokio::test]
@@ -393,8 +393,8 @@ async fn a_start_in_the_future_gets_nothing_earlier_and_holds_progress_back() {
     world.put("k", "3");
     watching.progress().await;
     let at = world.put("k", "4");
-    let answer = watching.next().await;
-    assert_eq!((revision(&answer), answer.events.len(), at), (4, 1, 4));
+    let response = watching.next().await;
+    assert_eq!((revision(&response), response.events.len(), at), (4, 1, 4));
     watching.progress().await;
     let progress = watching.next().await;
     assert_eq!((progress.watch_id, revision(&progress), progress.events.len()), (-1, 4, 0));
@@ -409,8 +409,8 @@ async fn progress_is_silent_without_watchers_and_follows_events() {
     for _ in 0..100 {
         let at = world.put("k", "v");
         watching.progress().await;
-        let answer = watching.next().await;
-        assert_eq!((answer.watch_id, revision(&answer)), (0, at));
+        let response = watching.next().await;
+        assert_eq!((response.watch_id, revision(&response)), (0, at));
         let progress = watching.next().await;
         assert_eq!((progress.watch_id, revision(&progress)), (-1, at));
     }
@@ -445,15 +445,15 @@ async fn a_revision_is_one_response_unless_fragments_are_requested() {
     let mut fragments = Vec::new();
     let mut wholes = Vec::new();
     while fragments.iter().map(Vec::len).sum::<usize>() < 7 || wholes.is_empty() {
-        let answer = watching.next().await;
-        assert_eq!(revision(&answer), at);
-        if answer.watch_id == 0 {
-            assert!(!answer.fragment);
-            wholes.push(keys(&answer));
+        let response = watching.next().await;
+        assert_eq!(revision(&response), at);
+        if response.watch_id == 0 {
+            assert!(!response.fragment);
+            wholes.push(keys(&response));
         } else {
-            fragments.push(keys(&answer));
+            fragments.push(keys(&response));
             let last = fragments.iter().map(Vec::len).sum::<usize>() == 7;
-            assert_eq!(answer.fragment, !last);
+            assert_eq!(response.fragment, !last);
         }
     }
     assert_eq!(wholes, std::slice::from_ref(&names));

@@ -21,7 +21,7 @@ const QUEUE_MAX: usize = 4096;
 
 /// Drops new SYNs, while pending handshakes still complete. On systems without socket filters, a connection can still
 /// arrive between the last accept and the close, and is reset.
-pub(super) fn begin_no_more(listener: &TcpListener) -> io::Result<()> {
+pub(super) fn drop_new_syns(listener: &TcpListener) -> io::Result<()> {
     #[cfg(any(target_os = "linux", target_os = "android"))]
     {
         use socket2::SockFilter;

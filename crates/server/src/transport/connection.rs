@@ -59,9 +59,9 @@ pub(crate) struct ConnectionLimits {
     /// The connection is closed if nothing arrives within this time after the ping.
     pub(crate) ping_timeout: Duration,
     /// The time limit for protocol detection, and for the protocol's handshake.
-    pub(crate) greeting_timeout: Duration,
+    pub(crate) handshake_timeout: Duration,
     /// Once the server drains, the time left for a handshake. A client with a request to send handshakes immediately.
-    pub(crate) greeting_timeout_draining: Duration,
+    pub(crate) handshake_timeout_draining: Duration,
     /// The time limit from an HTTP/1 response to the end of the next request's headers.
     pub(crate) idle_timeout: Duration,
 }
@@ -81,8 +81,8 @@ impl Default for ConnectionLimits {
             client_ping_interval_min: WITH_CALLS,
             ping_after: Duration::from_secs(2 * 3600),
             ping_timeout: Duration::from_secs(20),
-            greeting_timeout: Duration::from_secs(10),
-            greeting_timeout_draining: Duration::from_secs(1),
+            handshake_timeout: Duration::from_secs(10),
+            handshake_timeout_draining: Duration::from_secs(1),
             // Longer than Prometheus's default scrape interval of one minute.
             idle_timeout: Duration::from_secs(90),
         }
@@ -115,17 +115,17 @@ where
         // streams over the connection's whole lifetime, it closes the connection.
         .max_concurrent_reset_streams(limits.resets_max)
         .max_header_list_size(limits.header_bytes_max);
-    let greeting_wire = wire.clone();
+    let handshake_wire = wire.clone();
     let mut handshake = pin!(builder.handshake::<_, Bytes>(wire.clone()));
-    let greeted = poll_fn(move |cx| {
-        greeting_wire.begin_turn();
+    let flushed_handshake = poll_fn(move |cx| {
+        handshake_wire.begin_turn();
         let result = handshake.as_mut().poll(cx);
-        match greeting_wire.poll_drain(cx) {
+        match handshake_wire.poll_drain(cx) {
             Poll::Ready(Err(e)) => Poll::Ready(Err(e)),
             _ => result.map(|r| r.map_err(h2_error)),
         }
     });
-    let mut h2 = tokio::time::timeout(limits.greeting_timeout, greeted)
+    let mut h2 = tokio::time::timeout(limits.handshake_timeout, flushed_handshake)
         .await
         .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
     let ping_pong = h2.ping_pong();
@@ -167,7 +167,7 @@ where
         let wire = driver.wire.clone();
         drop(driver);
         // Everything has been sent. Close after LINGER even if the client has not.
-        let _ = tokio::time::timeout(LINGER, poll_fn(|cx| wire.poll_ignore(cx))).await;
+        let _ = tokio::time::timeout(LINGER, poll_fn(|cx| wire.poll_discard(cx))).await;
     }
     ended
 }
@@ -221,7 +221,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, R: Routes> Driver<S, R> {
                 break;
             }
         }
-        self.judge_pings(cx);
+        self.enforce_ping_policy(cx);
         self.poll_write(cx)?;
         if self.wire.is_congested() {
             self.check_eviction(cx)?;
@@ -292,7 +292,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, R: Routes> Driver<S, R> {
         }
     }
 
-    fn judge_pings(&mut self, cx: &mut Context<'_>) {
+    fn enforce_ping_policy(&mut self, cx: &mut Context<'_>) {
         let pings = self.wire.take_pings();
         if pings == 0 {
             return;

@@ -40,14 +40,14 @@ where
     R: Routes,
 {
     wire.write_through();
-    let asked = Arc::new(AtomicBool::new(false));
-    let asks = asked.clone();
+    let got_request = Arc::new(AtomicBool::new(false));
+    let got_request_flag = got_request.clone();
     let shared = ConnShared::new(client, drain.clone(), routes.response_budget());
     let (peeked, connection_shared) = (wire.clone(), shared.clone());
     let blocked = Arc::new(AtomicBool::new(false));
     let wire = Watched { wire, blocked: blocked.clone() };
     let service = service_fn(move |request: Request<Incoming>| {
-        asks.store(true, Ordering::Relaxed);
+        got_request_flag.store(true, Ordering::Relaxed);
         let (head, body) = request.into_parts();
         let wire = peeked.clone();
         // Go's server also takes a half-close for a disconnect. A pipelined request means that the client is still there.
@@ -78,7 +78,7 @@ where
         let _ = drain.wait_for(|&draining| draining).await;
     });
     // The first request needs its own timer: hyper has one header timeout for all requests, which includes idle time.
-    let mut greeting = pin!(tokio::time::sleep(limits.greeting_timeout));
+    let mut first_request_timer = pin!(tokio::time::sleep(limits.handshake_timeout));
     let mut draining = false;
     let mut eviction: Option<BoxFuture<'static, ()>> = None;
     std::future::poll_fn(|cx| {
@@ -87,7 +87,10 @@ where
             connection.as_mut().graceful_shutdown();
         }
         let served = connection.as_mut().poll(cx).map_err(io::Error::other);
-        if served.is_pending() && !asked.load(Ordering::Relaxed) && greeting.as_mut().poll(cx).is_ready() {
+        if served.is_pending()
+            && !got_request.load(Ordering::Relaxed)
+            && first_request_timer.as_mut().poll(cx).is_ready()
+        {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         if served.is_pending() && blocked.swap(false, Ordering::Relaxed) {

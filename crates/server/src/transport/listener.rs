@@ -77,7 +77,7 @@ pub(crate) struct Listening<R, A> {
     pub(crate) connections_max: usize,
     /// Whether connections stay evictable after their handshake. For ports with unauthenticated clients and short
     /// requests.
-    pub(crate) always_new: bool,
+    pub(crate) always_evictable: bool,
     /// Whether the socket closes after the drain. If not, another listener shares it and inherits its accept queue.
     pub(crate) closes: bool,
     pub(crate) traffic: Traffic,
@@ -106,11 +106,11 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
         let admission = Admission { newcomers, full, leaving };
         {
             let accept_failures = LogRateLimit::default();
-            let mut over = pin!(this.over(&listeners, &mut drain));
+            let mut stop_accepting = pin!(this.stop_accepting(&listeners, &mut drain));
             loop {
                 let accepted = tokio::select! {
                     biased;
-                    () = &mut over => break,
+                    () = &mut stop_accepting => break,
                     Some(ended) = tasks.join_next(), if !tasks.is_empty() => {
                         note_end(ended);
                         continue;
@@ -160,13 +160,13 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
     }
 
     /// Completes when it is time to stop accepting, except for the connections already queued.
-    async fn over(&self, listeners: &Listeners, drain: &mut watch::Receiver<bool>) {
+    async fn stop_accepting(&self, listeners: &Listeners, drain: &mut watch::Receiver<bool>) {
         // An error means that the server is gone, which counts as draining.
         let _ = drain.wait_for(|&draining| draining).await;
         if self.closes {
             let mut filtered = false;
             for listener in listeners.as_slice().iter().filter_map(Listener::as_tcp) {
-                match accept_queue::begin_no_more(listener) {
+                match accept_queue::drop_new_syns(listener) {
                     Ok(()) => filtered = true,
                     Err(error) => debug!(%error, "new connections may arrive until the socket is closed"),
                 }
@@ -222,25 +222,25 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
             let keepalive = TcpKeepalive::new().with_time(TCP_KEEPALIVE_AFTER).with_interval(TCP_KEEPALIVE_AFTER);
             SockRef::from(socket).set_tcp_keepalive(&keepalive)?;
         }
-        let greeting = async {
+        let handshake = async {
             let (stream, certificate) = self.acceptor.handshake(connection).await?;
             let wire = Wire::new(stream, self.traffic.clone());
-            let head = poll_fn(|cx| wire.poll_peek(cx, tells_protocol)).await?;
+            let head = poll_fn(|cx| wire.poll_peek(cx, identifies_protocol)).await?;
             Ok::<_, io::Error>((wire, certificate, head.starts_with(PREFACE)))
         };
-        let last_call = async {
+        let drain_deadline = async {
             draining(drain.clone()).await;
-            tokio::time::sleep(self.limits.greeting_timeout_draining).await;
+            tokio::time::sleep(self.limits.handshake_timeout_draining).await;
         };
         let (wire, certificate, is_http2) = tokio::select! {
-            greeted = tokio::time::timeout(self.limits.greeting_timeout, greeting) => {
-                greeted.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??
+            result = tokio::time::timeout(self.limits.handshake_timeout, handshake) => {
+                result.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??
             }
-            () = last_call => return Ok(()),
-            () = newcomer.evicted() => return Err(gave_way()),
+            () = drain_deadline => return Ok(()),
+            () = newcomer.evicted() => return Err(evicted()),
         };
-        if !self.always_new && !newcomer.complete() {
-            return Err(gave_way());
+        if !self.always_evictable && !newcomer.complete() {
+            return Err(evicted());
         }
         tokio::select! {
             biased;
@@ -252,7 +252,7 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
                     http1::serve(wire, self.routes.clone(), &self.limits, client, drain).await
                 }
             } => served,
-            () = newcomer.evicted(), if self.always_new => Err(gave_way()),
+            () = newcomer.evicted(), if self.always_evictable => Err(evicted()),
         }
     }
 }
@@ -264,7 +264,7 @@ struct Admission {
     leaving: watch::Receiver<bool>,
 }
 
-fn gave_way() -> io::Error {
+fn evicted() -> io::Error {
     io::Error::other("evicted by a newer connection")
 }
 
@@ -274,7 +274,7 @@ async fn draining(mut drain: watch::Receiver<bool>) {
 }
 
 /// Whether `head` is long enough to tell HTTP/2 from HTTP/1.
-fn tells_protocol(head: &[u8]) -> bool {
+fn identifies_protocol(head: &[u8]) -> bool {
     head.len() >= PREFACE.len() || !PREFACE.starts_with(head)
 }
 
@@ -298,10 +298,10 @@ mod tests {
 
     #[test]
     fn the_protocol_is_detected_as_early_as_possible() {
-        assert!(!tells_protocol(b""));
-        assert!(!tells_protocol(b"PRI * HT"));
-        assert!(tells_protocol(b"GET "));
-        assert!(tells_protocol(b"PRX"));
-        assert!(tells_protocol(PREFACE));
+        assert!(!identifies_protocol(b""));
+        assert!(!identifies_protocol(b"PRI * HT"));
+        assert!(identifies_protocol(b"GET "));
+        assert!(identifies_protocol(b"PRX"));
+        assert!(identifies_protocol(PREFACE));
     }
 }

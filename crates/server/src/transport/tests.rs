@@ -115,7 +115,7 @@ fn start_as<A: Acceptor>(
     acceptor: A,
     limits: ConnectionLimits,
     connections_max: usize,
-    always_new: bool,
+    always_evictable: bool,
 ) -> Running {
     let metrics = Metrics::new().unwrap();
     let addr = listener.local_addr().unwrap();
@@ -125,7 +125,7 @@ fn start_as<A: Acceptor>(
         acceptor,
         limits,
         connections_max,
-        always_new,
+        always_evictable,
         closes: true,
         traffic: metrics.traffic(),
         connections: metrics.connections(),
@@ -169,8 +169,8 @@ fn key(text: &str) -> PutRequest {
 async fn serves_small_large_and_concurrent_calls() {
     let server = start().await;
     let mut client = server.client().await.max_decoding_message_size(64 << 20);
-    let answer = client.put(key("a")).await.unwrap();
-    assert_eq!(answer.metadata().get("content-type").unwrap(), "application/grpc");
+    let response = client.put(key("a")).await.unwrap();
+    assert_eq!(response.metadata().get("content-type").unwrap(), "application/grpc");
     // Larger than any window, in both directions.
     let big = RangeRequest { key: Bytes::from(vec![7; 1 << 20]), limit: 20, ..RangeRequest::default() };
     let kvs = client.range(big).await.unwrap().into_inner().kvs;
@@ -240,10 +240,10 @@ async fn http1_is_served_on_the_same_port() {
     let server = start().await;
     let mut socket = TcpStream::connect(server.addr).await.unwrap();
     socket.write_all(b"GET /some/path HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await.unwrap();
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).await.unwrap();
-    assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{answer}");
-    assert!(answer.ends_with("you asked for /some/path"), "{answer}");
+    let mut response = String::new();
+    socket.read_to_string(&mut response).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
+    assert!(response.ends_with("you asked for /some/path"), "{response}");
 }
 
 #[tokio::test]
@@ -252,14 +252,14 @@ async fn an_http1_client_may_half_close_after_its_request() {
     let mut socket = TcpStream::connect(server.addr).await.unwrap();
     socket.write_all(b"GET /health HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
     socket.shutdown().await.unwrap();
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).await.unwrap();
-    assert!(answer.ends_with("you asked for /health"), "{answer:?}");
+    let mut response = String::new();
+    socket.read_to_string(&mut response).await.unwrap();
+    assert!(response.ends_with("you asked for /health"), "{response:?}");
 }
 
 #[tokio::test]
 async fn a_silent_client_is_disconnected() {
-    let limits = ConnectionLimits { greeting_timeout: Duration::from_millis(100), ..ConnectionLimits::default() };
+    let limits = ConnectionLimits { handshake_timeout: Duration::from_millis(100), ..ConnectionLimits::default() };
     let server = start_with(limits, 100).await;
     for greeting in [&b""[..], b"PRI * HTTP", b"GET / HTTP/1.1\r\nhos"] {
         let mut socket = TcpStream::connect(server.addr).await.unwrap();
@@ -273,14 +273,14 @@ async fn a_silent_client_is_disconnected() {
 /// Prometheus keeps its connection idle between scrapes.
 #[tokio::test]
 async fn an_http1_client_may_idle_between_requests() {
-    let limits = ConnectionLimits { greeting_timeout: Duration::from_millis(100), ..ConnectionLimits::default() };
+    let limits = ConnectionLimits { handshake_timeout: Duration::from_millis(100), ..ConnectionLimits::default() };
     let server = start_with(limits, 100).await;
     let mut socket = TcpStream::connect(server.addr).await.unwrap();
     for _ in 0..2 {
         socket.write_all(b"GET /metrics HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
-        let mut answer = Vec::new();
-        while !answer.ends_with(b"you asked for /metrics") {
-            let read = tokio::time::timeout(Duration::from_secs(5), socket.read_buf(&mut answer)).await;
+        let mut response = Vec::new();
+        while !response.ends_with(b"you asked for /metrics") {
+            let read = tokio::time::timeout(Duration::from_secs(5), socket.read_buf(&mut response)).await;
             assert!(read.expect("an answer").unwrap() > 0, "closed");
         }
         tokio::time::sleep(Duration::from_millis(300)).await;
@@ -301,10 +301,10 @@ async fn connections_are_bounded() {
 /// Sends a put on this connection and waits for the response.
 async fn put_over(h2: h2::client::SendRequest<Bytes>) -> h2::client::SendRequest<Bytes> {
     let mut h2 = h2.ready().await.unwrap();
-    let (answer, mut send) = h2.send_request(grpc_request("/etcdserverpb.KV/Put"), false).unwrap();
+    let (response, mut send) = h2.send_request(grpc_request("/etcdserverpb.KV/Put"), false).unwrap();
     send.send_data(framed(&key("a")), true).unwrap();
-    let answer = tokio::time::timeout(Duration::from_secs(10), answer).await.expect("an answer").unwrap();
-    assert_eq!(answer.status(), 200);
+    let response = tokio::time::timeout(Duration::from_secs(10), response).await.expect("an answer").unwrap();
+    assert_eq!(response.status(), 200);
     h2
 }
 
@@ -382,10 +382,10 @@ async fn a_client_may_ping_during_a_long_response() {
         let _ = connection.await;
     });
     let mut h2 = send.ready().await.unwrap();
-    let (answer, mut request) = h2.send_request(grpc_request("/etcdserverpb.KV/Range"), false).unwrap();
+    let (response, mut request) = h2.send_request(grpc_request("/etcdserverpb.KV/Range"), false).unwrap();
     let long = RangeRequest { key: Bytes::from(vec![7; 1 << 10]), limit: 2 << 10, ..RangeRequest::default() };
     request.send_data(framed(&long), true).unwrap();
-    let mut body = answer.await.unwrap().into_body();
+    let mut body = response.await.unwrap().into_body();
     let mut since_ping = 0;
     while let Some(data) = body.data().await {
         let length = data.unwrap().len();
@@ -404,7 +404,7 @@ async fn a_client_may_ping_during_a_long_response() {
 async fn a_range_ends_when_its_client_cancels_it() {
     let server = start_with(ConnectionLimits { calls_max: 1, ..ConnectionLimits::default() }, 100).await;
     let mut h2 = server.h2().await;
-    let (_answer, mut request) = h2.send_request(grpc_request("/etcdserverpb.KV/Range"), false).unwrap();
+    let (_response, mut request) = h2.send_request(grpc_request("/etcdserverpb.KV/Range"), false).unwrap();
     let endless = RangeRequest { key: Bytes::from_static(b"endless"), ..RangeRequest::default() };
     request.send_data(framed(&endless), true).unwrap();
     // Let the call start.
@@ -427,10 +427,10 @@ async fn broken_framing_gets_a_status() {
         (b"\0\0\0\0\x02\xff\xff", "13"),
     ] {
         let mut h2 = server.h2().await;
-        let (answer, mut send) = h2.send_request(grpc_request("/etcdserverpb.KV/Put"), false).unwrap();
+        let (response, mut send) = h2.send_request(grpc_request("/etcdserverpb.KV/Put"), false).unwrap();
         send.send_data(Bytes::from_static(bytes), true).unwrap();
-        let answer = answer.await.unwrap();
-        assert_eq!(answer.headers().get("grpc-status").unwrap(), code, "{bytes:?}");
+        let response = response.await.unwrap();
+        assert_eq!(response.headers().get("grpc-status").unwrap(), code, "{bytes:?}");
     }
 }
 
@@ -438,13 +438,13 @@ async fn broken_framing_gets_a_status() {
 async fn a_message_may_come_byte_by_byte() {
     let server = start().await;
     let mut h2 = server.h2().await;
-    let (answer, mut send) = h2.send_request(grpc_request("/etcdserverpb.KV/Put"), false).unwrap();
+    let (response, mut send) = h2.send_request(grpc_request("/etcdserverpb.KV/Put"), false).unwrap();
     for &byte in b"\0\0\0\0\x03\x0a\x01k" {
         send.send_data(Bytes::copy_from_slice(&[byte]), false).unwrap();
         tokio::task::yield_now().await;
     }
     // The response comes although the client has not half-closed.
-    let mut body = answer.await.unwrap().into_body();
+    let mut body = response.await.unwrap().into_body();
     while body.data().await.is_some() {}
     assert_eq!(body.trailers().await.unwrap().unwrap().get("grpc-status").unwrap(), "0");
 }
@@ -457,7 +457,7 @@ async fn short_messages_may_wait_to_be_read() {
     const FRAME_HEAD_BYTES: u64 = 9;
     let server = start().await;
     let mut h2 = server.h2().await;
-    let (_answer, mut request) = h2.send_request(grpc_request("/etcdserverpb.KV/Range"), false).unwrap();
+    let (_response, mut request) = h2.send_request(grpc_request("/etcdserverpb.KV/Range"), false).unwrap();
     let endless = RangeRequest { key: Bytes::from_static(b"endless"), ..RangeRequest::default() };
     request.send_data(framed(&endless), false).unwrap();
     // Almost fills the stream's window.
@@ -601,7 +601,7 @@ proptest::proptest! {
             let mut h2 = server.h2().await;
             let Ok(request) = Request::post(format!("http://localhost{path}"))
                 .header("content-type", "application/grpc").body(()) else { return };
-            let (answer, mut send) = h2.send_request(request, false).unwrap();
+            let (response, mut send) = h2.send_request(request, false).unwrap();
             let mut data = BytesMut::new();
             if framed {
                 data.put_u8(0);
@@ -609,7 +609,7 @@ proptest::proptest! {
             }
             data.put_slice(&body);
             send.send_data(data.freeze(), true).unwrap();
-            let (head, mut body) = answer.await.unwrap().into_parts();
+            let (head, mut body) = response.await.unwrap().into_parts();
             while body.data().await.is_some() {}
             let trailers = body.trailers().await.unwrap_or(None).unwrap_or_default();
             assert!(head.headers.contains_key("grpc-status") || trailers.contains_key("grpc-status"));

@@ -28,7 +28,7 @@ const TURN_BYTES: usize = 1 << 20;
 /// A write of this size is probably one of many, so it reserves the whole buffer at once.
 const LARGE_BYTES: usize = 4 << 10;
 /// The buffer's full capacity: the write threshold in [`SIZES`], plus one more frame.
-const ROOM_BYTES: usize = SIZES.write + (16 << 10) + LARGE_BYTES;
+const BUFFER_BYTES: usize = SIZES.write + (16 << 10) + LARGE_BYTES;
 
 /// A handle to the wrapped socket. Clones share it.
 pub(crate) struct Wire<S>(Arc<Mutex<Inner<S>>>);
@@ -128,7 +128,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
     }
 
     /// Reads and discards data until the peer closes. Yields after each read.
-    pub(crate) fn poll_ignore(&self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_discard(&self, cx: &mut Context<'_>) -> Poll<()> {
         let mut space = [0u8; 4 << 10];
         let mut buf = ReadBuf::new(&mut space);
         match ready!(Pin::new(&mut self.0.lock().socket.socket).poll_read(cx, &mut buf)) {
@@ -232,7 +232,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Wire<S> {
             return Poll::Pending;
         }
         if bytes.len() >= LARGE_BYTES {
-            inner.socket.reserve(ROOM_BYTES);
+            inner.socket.reserve(BUFFER_BYTES);
         }
         let taken = ready!(inner.socket.poll_buffer(cx, bytes, |n| wrote(&inner.traffic, n)))?;
         inner.observe_sent(&bytes[..taken]);

@@ -1,7 +1,7 @@
 //! `/livez` and `/readyz`: named checks for kubelets, alone (`/readyz/NAME`) or together.
 
 use super::health::linearizable_read;
-use super::{Query, TEXT, answer};
+use super::{Query, TEXT, respond};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use netsy_api::log::AlarmKind;
@@ -83,7 +83,7 @@ pub(super) async fn probe(service: &Service, path: &str, query: Query<'_>) -> Re
         Some(name) => all.iter().copied().filter(|check| check.name() == name).collect(),
     };
     if checks.is_empty() {
-        return answer(StatusCode::NOT_FOUND, TEXT, "404 page not found\n");
+        return respond(StatusCode::NOT_FOUND, TEXT, "404 page not found\n");
     }
     let mut failed = false;
     let mut report = String::new();
@@ -103,11 +103,11 @@ pub(super) async fn probe(service: &Service, path: &str, query: Query<'_>) -> Re
         };
     }
     if failed {
-        return answer(StatusCode::SERVICE_UNAVAILABLE, TEXT, report);
+        return respond(StatusCode::SERVICE_UNAVAILABLE, TEXT, report);
     }
     if query.has("verbose") {
         report.push_str("ok\n");
-        return answer(StatusCode::OK, TEXT, report);
+        return respond(StatusCode::OK, TEXT, report);
     }
-    answer(StatusCode::OK, TEXT, "ok\n")
+    respond(StatusCode::OK, TEXT, "ok\n")
 }

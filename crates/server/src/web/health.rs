@@ -1,6 +1,6 @@
 //! `/health`: one result with a reason, in the format that etcd's older clients expect.
 
-use super::{JSON, Query, answer};
+use super::{JSON, Query, respond};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use netsy_service::deadline::until;
@@ -9,18 +9,18 @@ use netsy_service::{Service, alarm_name};
 use tokio::time::Instant;
 
 pub(super) async fn health(service: &Service, query: Query<'_>) -> Response<Bytes> {
-    let trouble = trouble(service, query).await;
-    service.metrics().health_checked(trouble.is_none());
-    let reason = match trouble {
-        None => return answer(StatusCode::OK, JSON, r#"{"health":"true","reason":""}"#),
+    let failure = failure_reason(service, query).await;
+    service.metrics().health_checked(failure.is_none());
+    let reason = match failure {
+        None => return respond(StatusCode::OK, JSON, r#"{"health":"true","reason":""}"#),
         Some(reason) => reason,
     };
     let body = serde_json::json!({ "health": "false", "reason": reason });
-    answer(StatusCode::SERVICE_UNAVAILABLE, JSON, body.to_string())
+    respond(StatusCode::SERVICE_UNAVAILABLE, JSON, body.to_string())
 }
 
 /// The reason why the node is unhealthy, if it is.
-async fn trouble(service: &Service, query: Query<'_>) -> Option<String> {
+async fn failure_reason(service: &Service, query: Query<'_>) -> Option<String> {
     let status = service.node().status();
     for (_, kind) in &status.alarms {
         let name = alarm_name(*kind);

@@ -26,7 +26,7 @@ const JSON: &str = "application/json";
 
 /// Handles a request over HTTP/2, where a client could open many and read none of the responses. The request counts as
 /// one of the connection's calls, and a semaphore limits the unread responses.
-pub(crate) async fn over_http2<F>(incoming: Incoming, answer: impl FnOnce(Request<()>) -> F)
+pub(crate) async fn over_http2<F>(incoming: Incoming, handler: impl FnOnce(Request<()>) -> F)
 where
     F: Future<Output = Response<Bytes>>,
 {
@@ -35,7 +35,7 @@ where
     // The semaphore is never closed. If it were, responding without a permit would be the better failure.
     let _slot = shared.connection.long_reads.clone().acquire_owned().await.ok();
     let method = head.method.clone();
-    let response = answer(Request::from_parts(head, ())).await;
+    let response = handler(Request::from_parts(head, ())).await;
     Responder { send, shared }.finish_http(method, response).await;
 }
 
@@ -43,7 +43,7 @@ where
 pub(crate) async fn client_port(service: Arc<Service>, request: Request<()>) -> Response<Bytes> {
     match request.uri().path() {
         // As in etcd, whatever the node's health. HAProxy's checks use this method by default.
-        _ if request.method() == Method::OPTIONS => answer(StatusCode::OK, TEXT, ""),
+        _ if request.method() == Method::OPTIONS => respond(StatusCode::OK, TEXT, ""),
         "/version" => get(&request).unwrap_or_else(|| version(&service)),
         _ => health_port(service, request).await,
     }
@@ -55,7 +55,7 @@ pub(crate) async fn health_port(service: Arc<Service>, request: Request<()>) -> 
     let query = Query(request.uri().query().unwrap_or(""));
     let is_probe = |root: &str| path == root || path.strip_prefix(root).is_some_and(|rest| rest.starts_with('/'));
     if !(matches!(path, "/" | "/status" | "/metrics" | "/health") || is_probe("/livez") || is_probe("/readyz")) {
-        return answer(StatusCode::NOT_FOUND, TEXT, "404 page not found\n");
+        return respond(StatusCode::NOT_FOUND, TEXT, "404 page not found\n");
     }
     if let Some(refusal) = get(&request).filter(|_| path != "/metrics") {
         return refusal;
@@ -70,7 +70,7 @@ pub(crate) async fn health_port(service: Arc<Service>, request: Request<()>) -> 
 }
 
 /// Handles a request on the health port before the node has started: the process is live but not ready.
-pub(crate) fn before_a_node(head: &http::request::Parts, why: &str) -> Response<Bytes> {
+pub(crate) fn while_starting(head: &http::request::Parts, why: &str) -> Response<Bytes> {
     let path = head.uri.path();
     if head.method != Method::GET {
         return not_allowed();
@@ -78,16 +78,16 @@ pub(crate) fn before_a_node(head: &http::request::Parts, why: &str) -> Response<
     let is_probe = |root: &str| path == root || path.strip_prefix(root).is_some_and(|rest| rest.starts_with('/'));
     let unready = StatusCode::SERVICE_UNAVAILABLE;
     match path {
-        _ if is_probe("/livez") => answer(StatusCode::OK, TEXT, "ok\n"),
-        _ if is_probe("/readyz") => answer(unready, TEXT, format!("[-]start failed: {why}\n")),
+        _ if is_probe("/livez") => respond(StatusCode::OK, TEXT, "ok\n"),
+        _ if is_probe("/readyz") => respond(unready, TEXT, format!("[-]start failed: {why}\n")),
         "/health" => {
             let body = serde_json::json!({ "health": "false", "reason": why });
-            answer(unready, JSON, body.to_string())
+            respond(unready, JSON, body.to_string())
         }
         "/" => page::page(),
-        "/status" => status::not_yet(why),
-        "/metrics" => answer(unready, TEXT, format!("{why}\n")),
-        _ => answer(StatusCode::NOT_FOUND, TEXT, "404 page not found\n"),
+        "/status" => status::starting(why),
+        "/metrics" => respond(unready, TEXT, format!("{why}\n")),
+        _ => respond(StatusCode::NOT_FOUND, TEXT, "404 page not found\n"),
     }
 }
 
@@ -98,7 +98,7 @@ fn version(service: &Service) -> Response<Bytes> {
         versions::of(service.node()).server,
         versions::of(service.node()).cluster
     );
-    answer(StatusCode::OK, JSON, text)
+    respond(StatusCode::OK, JSON, text)
 }
 
 /// The 405 response, if the method is not GET.
@@ -110,12 +110,12 @@ fn get(request: &Request<()>) -> Option<Response<Bytes>> {
 }
 
 fn not_allowed() -> Response<Bytes> {
-    let mut refusal = answer(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n");
+    let mut refusal = respond(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n");
     refusal.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
     refusal
 }
 
-fn answer(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response<Bytes> {
+fn respond(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response<Bytes> {
     let mut response = Response::new(body.into());
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
@@ -153,7 +153,7 @@ mod tests {
     fn a_starting_node_reports_that_it_is_starting() {
         let get = |path| {
             let (head, ()) = Request::get(path).body(()).unwrap().into_parts();
-            before_a_node(&head, "object storage is not responding")
+            while_starting(&head, "object storage is not responding")
         };
         let status = get("/status");
         assert_eq!(status.status(), StatusCode::SERVICE_UNAVAILABLE);

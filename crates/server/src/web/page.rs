@@ -1,7 +1,7 @@
 //! `/`: a page that displays `/status`. It is embedded in the binary and served as one response, and its content
 //! security policy forbids requests to any other host.
 
-use super::answer;
+use super::respond;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
@@ -42,7 +42,7 @@ fn digest(text: &str) -> String {
 }
 
 pub(super) fn page() -> Response<Bytes> {
-    let mut response = answer(StatusCode::OK, "text/html; charset=utf-8", Bytes::from_static(PAGE.as_bytes()));
+    let mut response = respond(StatusCode::OK, "text/html; charset=utf-8", Bytes::from_static(PAGE.as_bytes()));
     let headers: [(HeaderName, HeaderValue); 4] = [
         (CONTENT_SECURITY_POLICY, POLICY.clone()),
         (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),

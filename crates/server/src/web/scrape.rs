@@ -4,7 +4,7 @@
 
 use super::exposition::Page;
 use super::process::Process;
-use super::{TEXT, answer, etcd_metrics};
+use super::{TEXT, etcd_metrics, respond};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use netsy_api::log::AlarmKind;
@@ -20,16 +20,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub(super) fn scrape(service: &Service) -> Response<Bytes> {
     let mut page = Page(service.metrics().registry().gather());
-    let (metrics, figures) = (service.node().metrics(), service.node().figures());
+    let (metrics, stats) = (service.node().metrics(), service.node().figures());
     node(service, &mut page);
-    states(service, &figures, &mut page);
+    states(service, &stats, &mut page);
     storage(metrics, &mut page);
     integrity(service, &mut page);
-    writes(metrics, &figures, &mut page);
-    replication(metrics, &figures, &mut page);
-    peers(&figures, &mut page);
-    certificates(&figures, &mut page);
-    elections(metrics, &figures, &mut page);
+    writes(metrics, &stats, &mut page);
+    replication(metrics, &stats, &mut page);
+    peers(&stats, &mut page);
+    certificates(&stats, &mut page);
+    elections(metrics, &stats, &mut page);
     object_storage(&metrics.store, &mut page);
     archive(service, &mut page);
     watches(service, &mut page);
@@ -38,10 +38,10 @@ pub(super) fn scrape(service: &Service) -> Response<Bytes> {
     traces(&mut page);
     process(&mut page);
     match page.encode() {
-        Ok(text) => answer(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text),
+        Ok(text) => respond(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text),
         Err(error) => {
             tracing::error!(event = "metrics_not_encoded", %error, "metrics could not be encoded");
-            answer(StatusCode::INTERNAL_SERVER_ERROR, TEXT, "metrics could not be encoded\n")
+            respond(StatusCode::INTERNAL_SERVER_ERROR, TEXT, "metrics could not be encoded\n")
         }
     }
 }
@@ -91,9 +91,9 @@ fn node(service: &Service, page: &mut Page) {
     page.sample(&[("cluster_version", versions::of(service.node()).cluster)], 1);
 }
 
-fn states(service: &Service, figures: &Figures, page: &mut Page) {
+fn states(service: &Service, stats: &Figures, page: &mut Page) {
     let identity = service.node().identity();
-    let quorum = match figures.quorum {
+    let quorum = match stats.quorum {
         0 => "disabled".to_owned(),
         receipts if receipts > 0 => format!("static:{receipts}"),
         _ => "majority".to_owned(),
@@ -106,17 +106,17 @@ fn states(service: &Service, figures: &Figures, page: &mut Page) {
     ];
     page.head(MetricType::GAUGE, "netsy_info", "This node's version, identity and quorum configuration.");
     page.sample(&labels, 1);
-    let health = match figures.health {
+    let health = match stats.health {
         Health::Loading => "loading",
         Health::Healthy => "healthy",
         Health::Degraded => "degraded",
     };
     let all = ["loading", "healthy", "degraded"];
     page.state("netsy_state_health", "The node's health state.", "state", &all, Some(health));
-    let elector = if figures.elector.is_some() { "leader" } else { "follower" };
+    let elector = if stats.elector.is_some() { "leader" } else { "follower" };
     let all = ["follower", "leader"];
     page.state("netsy_state_elector", "Whether the node is the Elector.", "state", &all, Some(elector));
-    let primary = match figures.role {
+    let primary = match stats.role {
         Role::Replica => "replica",
         Role::TakingOver => "starting",
         Role::Primary => "active",
@@ -230,8 +230,8 @@ fn archive(service: &Service, page: &mut Page) {
 /// The label of each [`WritePath`], by discriminant. The names are those of the original netsy.
 const PATHS: [&str; WritePath::ALL.len()] = ["quorum", "sync"];
 
-fn writes(metrics: &Metrics, figures: &Figures, page: &mut Page) {
-    let primary = figures.primary.as_ref();
+fn writes(metrics: &Metrics, stats: &Figures, page: &mut Page) {
+    let primary = stats.primary.as_ref();
     let help = "Entries per group commit.";
     page.histogram("netsy_write_batch_entries", help, &metrics.batches);
     let now = primary.map(|primary| PATHS[primary.path as usize]);
@@ -264,8 +264,8 @@ fn writes(metrics: &Metrics, figures: &Figures, page: &mut Page) {
     page.gauge_if(name, "Age of the oldest entry not in the bucket.", unarchived.map(|u| u.age.as_secs_f64()));
 }
 
-fn replication(metrics: &Metrics, figures: &Figures, page: &mut Page) {
-    let primary = figures.primary.as_ref();
+fn replication(metrics: &Metrics, stats: &Figures, page: &mut Page) {
+    let primary = stats.primary.as_ref();
     let name = "netsy_primary_required_receipts";
     page.gauge_if(name, "Replica receipts that a write needs.", primary.map(|p| p.required_receipts));
     let replicas = || primary.into_iter().flat_map(|primary| &primary.replicas);
@@ -292,7 +292,7 @@ fn replication(metrics: &Metrics, figures: &Figures, page: &mut Page) {
     for (replica, silent) in replicas().filter_map(|replica| Some((replica, replica.silent_for?))) {
         page.sample(&[("node_id", replica.node_id.as_str())], silent.as_secs_f64());
     }
-    let age = figures.receipt_age.as_ref().map(Duration::as_secs_f64);
+    let age = stats.receipt_age.as_ref().map(Duration::as_secs_f64);
     page.gauge_if("netsy_replica_receipt_age_seconds", "Time since this replica sent a receipt or heartbeat.", age);
     let name = "netsy_replica_proxy_request_duration_seconds";
     page.head(MetricType::HISTOGRAM, name, "Latency of requests forwarded to the Primary.");
@@ -303,8 +303,8 @@ fn replication(metrics: &Metrics, figures: &Figures, page: &mut Page) {
     }
 }
 
-fn peers(figures: &Figures, page: &mut Page) {
-    let peers: Vec<_> = figures.peers.iter().map(|peer| (format!("{:x}", peer.member_id), peer)).collect();
+fn peers(stats: &Figures, page: &mut Page) {
+    let peers: Vec<_> = stats.peers.iter().map(|peer| (format!("{:x}", peer.member_id), peer)).collect();
     let name = "etcd_network_peer_sent_bytes_total";
     page.head(MetricType::COUNTER, name, "Bytes sent to other nodes.");
     for (id, peer) in &peers {
@@ -322,10 +322,10 @@ fn peers(figures: &Figures, page: &mut Page) {
     }
 }
 
-fn certificates(figures: &Figures, page: &mut Page) {
+fn certificates(stats: &Figures, page: &mut Page) {
     let name = "netsy_certificate_ttl_seconds";
     page.head(MetricType::GAUGE, name, "Time until a certificate expires.");
-    let Some(Expiry { server, client, ca }) = figures.certificates else { return };
+    let Some(Expiry { server, client, ca }) = stats.certificates else { return };
     // Fails only if the clock is before 1970.
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() as i64;
     for (certificate, end) in [("server", server), ("client", client), ("ca", ca)] {
@@ -341,8 +341,8 @@ const ELECTION_ENDS: [(ElectionEnd, &str); 4] = [
     (ElectionEnd::Declined, "declined"),
 ];
 
-fn elections(metrics: &Metrics, figures: &Figures, page: &mut Page) {
-    let (elections, elector) = (&metrics.elections, figures.elector);
+fn elections(metrics: &Metrics, stats: &Figures, page: &mut Page) {
+    let (elections, elector) = (&metrics.elections, stats.elector);
     // A successor runs the election of a leadership transfer without being the Elector.
     let elects = elector.is_some() || ELECTION_ENDS.iter().any(|(end, _)| elections.ended(*end).count() > 0);
     let ends = || ELECTION_ENDS.into_iter().filter(move |_| elects);
@@ -374,7 +374,7 @@ fn elections(metrics: &Metrics, figures: &Figures, page: &mut Page) {
     page.gauge_if("netsy_elector_degraded_nodes", "Unresponsive registered nodes.", degraded);
     let name = "netsy_primary_take_over_duration_seconds";
     page.head(MetricType::HISTOGRAM, name, "Time from election to serving requests.");
-    if figures.primary.is_some() {
+    if stats.primary.is_some() {
         page.buckets(&[], &metrics.take_overs);
     }
 }

@@ -3,7 +3,7 @@
 //! docs/status.md describes it. Fields are never removed and never change their meaning. It contains no client keys or
 //! values.
 
-use super::{JSON, answer};
+use super::{JSON, respond};
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, HeaderValue};
 use http::{Response, StatusCode};
@@ -20,7 +20,7 @@ pub(super) async fn status(service: &Service, with_history: bool) -> Response<By
     let overview = service.node().overview().await;
     // Read first, so that no sample is newer than the status.
     let history = with_history.then(|| service.write_history());
-    let mut status = described(service, &overview);
+    let mut status = to_json(service, &overview);
     if let Some(history) = history {
         let sample = |sample: &WriteSample| json!({ "up_ms": sample.up.as_millis() as u64, "writes": writes(sample) });
         status["history"] = history.iter().map(sample).collect();
@@ -29,17 +29,17 @@ pub(super) async fn status(service: &Service, with_history: bool) -> Response<By
 }
 
 /// The response before the node has started.
-pub(super) fn not_yet(why: &str) -> Response<Bytes> {
+pub(super) fn starting(why: &str) -> Response<Bytes> {
     fresh(StatusCode::SERVICE_UNAVAILABLE, &json!({ "starting": why }))
 }
 
 fn fresh(code: StatusCode, body: &Value) -> Response<Bytes> {
-    let mut response = answer(code, JSON, body.to_string());
+    let mut response = respond(code, JSON, body.to_string());
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }
 
-fn described(service: &Service, overview: &Overview) -> Value {
+fn to_json(service: &Service, overview: &Overview) -> Value {
     let cluster = &overview.cluster;
     let status = service.node().status();
     let sample = service.write_sample();
@@ -104,7 +104,7 @@ fn trouble(status: &NodeStatus, overview: &Overview) -> Vec<String> {
     }));
     let missed = cluster.nodes.iter().filter(|node| node.votes_with.is_some() && !node.answers);
     found.extend(missed.map(|node| format!("voter {} is not connected to this node", node.node_id)));
-    found.extend(cluster.nodes.iter().filter(|node| node.answers && other_votes(node)).map(|node| {
+    found.extend(cluster.nodes.iter().filter(|node| node.answers && has_lost_vote(node)).map(|node| {
         format!("voter {} has a new database: it cannot vote until it has caught up with the Primary", node.node_id)
     }));
     // Avoid a duplicate: if the node depends on the bucket, its readiness error is the same message.
@@ -114,7 +114,7 @@ fn trouble(status: &NodeStatus, overview: &Overview) -> Vec<String> {
 }
 
 /// Whether the node runs a different database from the one that holds its vote (R11).
-fn other_votes(node: &NodeView) -> bool {
+fn has_lost_vote(node: &NodeView) -> bool {
     node.votes_with.zip(node.database).is_some_and(|(votes, runs)| votes != runs)
 }
 
@@ -131,14 +131,14 @@ fn seconds(duration: Duration) -> f64 {
 fn node_of(service: &Service, overview: &Overview, node: &NodeView, progress: Option<&Progress>) -> Value {
     let cluster = &overview.cluster;
     let is = |role: &Option<NodeId>| role.as_ref() == Some(&node.node_id);
-    let other_votes = other_votes(node);
+    let has_lost_vote = has_lost_vote(node);
     json!({
         "name": node.node_id.as_str(),
         "member_name": service.node().member_name(&node.node_id),
         "primary": is(&cluster.primary),
         "elector": is(&cluster.elector),
-        "voter": node.votes_with.is_some() && !other_votes,
-        "voter_lost": other_votes,
+        "voter": node.votes_with.is_some() && !has_lost_vote,
+        "voter_lost": has_lost_vote,
         "connected": node.answers,
         "stopped": node.stopped,
         "version": text(&node.version),

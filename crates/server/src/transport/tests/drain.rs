@@ -64,13 +64,13 @@ impl AsyncWrite for Begun {
 async fn put_is_safe(socket: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
     let (mut h2, connection) = h2::client::handshake(socket).await.unwrap();
     let ended = tokio::spawn(connection);
-    let (answer, mut send) = h2.send_request(grpc_request("/etcdserverpb.KV/Put"), false).unwrap();
+    let (response, mut send) = h2.send_request(grpc_request("/etcdserverpb.KV/Put"), false).unwrap();
     drop(h2);
     // This fails if the stream was already refused.
     let _ = send.send_data(Bytes::from_static(b"\0\0\0\0\x03\x0a\x01k"), true);
-    match answer.await {
-        Ok(answer) => {
-            let mut body = answer.into_body();
+    match response.await {
+        Ok(response) => {
+            let mut body = response.into_body();
             while let Some(data) = body.data().await {
                 data.unwrap();
             }
@@ -93,7 +93,7 @@ async fn drain(server: &Running, witness: TcpStream) {
 
 /// Limits under which handshakes do not time out during the drain.
 fn patient() -> ConnectionLimits {
-    ConnectionLimits { greeting_timeout_draining: Duration::from_secs(60), ..ConnectionLimits::default() }
+    ConnectionLimits { handshake_timeout_draining: Duration::from_secs(60), ..ConnectionLimits::default() }
 }
 
 async fn over(server: Running) {
