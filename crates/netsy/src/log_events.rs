@@ -144,8 +144,8 @@ fn faults(sources: &[(String, String)], page: &str) -> Vec<String> {
     wrong
 }
 
-fn read(folder: &Path, sources: &mut Vec<(String, String)>) {
-    let entries = std::fs::read_dir(folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+fn read(directory: &Path, sources: &mut Vec<(String, String)>) {
+    let entries = std::fs::read_dir(directory).unwrap_or_else(|error| panic!("{}: {error}", directory.display()));
     for path in entries.map(|entry| entry.expect("an entry").path()) {
         if path.is_dir() {
             read(&path, sources);

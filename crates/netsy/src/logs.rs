@@ -102,7 +102,7 @@ fn lines<W>(args: &LogArgs, colours: bool, writer: W) -> anyhow::Result<Dispatch
 where
     W: for<'w> MakeWriter<'w> + Send + Sync + 'static,
 {
-    let filter = EnvFilter::try_new(without_tries(&args.log))
+    let filter = EnvFilter::try_new(without_retry_logs(&args.log))
         .with_context(|| format!("log filter {:?} (--log, NETSY_LOG)", args.log))?;
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
@@ -111,13 +111,13 @@ where
         // Internal errors go to standard error, which panics if that is what cannot be written.
         .log_internal_errors(false);
     Ok(match args.log_format {
-        LogFormat::Text => builder.fmt_fields(EventLast).finish().with(filter_fn(tells_no_secret)).into(),
-        LogFormat::Json => builder.json().flatten_event(true).finish().with(filter_fn(tells_no_secret)).into(),
+        LogFormat::Text => builder.fmt_fields(EventLast).finish().with(filter_fn(has_no_secrets)).into(),
+        LogFormat::Json => builder.json().flatten_event(true).finish().with(filter_fn(has_no_secrets)).into(),
     })
 }
 
 /// Reports the error with which the process exits.
-pub fn last_line(error: &str) {
+pub fn fatal_error(error: &str) {
     if JSON.load(Ordering::Relaxed) && tracing::enabled!(Level::ERROR) {
         tracing::error!(event = "process_failed", error, "exiting after an error");
     } else {
@@ -131,7 +131,7 @@ pub fn on_stderr(line: &str) {
 }
 
 /// The AWS libraries log whole requests, including their credentials, at trace level.
-fn tells_no_secret(line: &Metadata<'_>) -> bool {
+fn has_no_secrets(line: &Metadata<'_>) -> bool {
     *line.level() != Level::TRACE || !line.target().starts_with("aws_")
 }
 
@@ -196,7 +196,7 @@ impl Visit for WithoutEvent<'_> {
 }
 
 /// Limits the object storage client to warnings, if the filter would log more and does not name it.
-fn without_tries(filter: &str) -> Cow<'_, str> {
+fn without_retry_logs(filter: &str) -> Cow<'_, str> {
     // An empty filter would log only errors.
     let filter = if filter.is_empty() { "info" } else { filter };
     // A filter's default level is its last bare level.
@@ -344,7 +344,7 @@ mod tests {
     fn a_log_that_nobody_reads_ends_nothing() {
         if started_again().is_some() {
             election();
-            last_line("an error");
+            fatal_error("an error");
             std::process::exit(7); // Proves that the child reached this line.
         }
         let ended = again("logs::tests::a_log_that_nobody_reads_ends_nothing", "log", "text", false);

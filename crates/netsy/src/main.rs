@@ -96,7 +96,7 @@ fn main() -> ExitCode {
     match unsafe { parse_command() }.and_then(run) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            logs::last_line(&in_one_line(&error));
+            logs::fatal_error(&in_one_line(&error));
             ExitCode::FAILURE
         }
     }

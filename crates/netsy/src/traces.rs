@@ -24,7 +24,7 @@ const BATCH_SPANS_MAX: usize = 512;
 /// How long a batch waits to fill.
 const BATCH_AGE_MAX: Duration = Duration::from_secs(1);
 /// How long the process waits at exit for the remaining spans to be exported.
-const LAST_BATCHES_MAX: Duration = Duration::from_secs(2);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The running trace exporter.
 pub struct Traces {
@@ -35,7 +35,7 @@ pub struct Traces {
 impl Traces {
     /// Starts tracing requests if the environment names a collector. Must be called in a Tokio runtime.
     pub fn start(cluster_id: &str, node_id: &str) -> anyhow::Result<Option<Self>> {
-        let Some((because, endpoint)) = asked_for(&variable)? else { return Ok(None) };
+        let Some((because, endpoint)) = configured_endpoint(&variable)? else { return Ok(None) };
         let sampler = sampler(&variable)?;
         let mut exporter = Otlp::builder().with_tonic();
         if !endpoint.starts_with("http://") {
@@ -61,7 +61,7 @@ impl Traces {
     pub async fn finish(self) {
         // Closes the queue.
         let _ = self.provider.shutdown();
-        let _ = timeout(LAST_BATCHES_MAX, self.sending).await;
+        let _ = timeout(FLUSH_TIMEOUT, self.sending).await;
     }
 }
 
@@ -73,7 +73,7 @@ fn variable(name: &str) -> Option<String> {
 type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// The variable that enables tracing, and the endpoint that it names.
-fn asked_for(variable: Variables<'_>) -> anyhow::Result<Option<(&'static str, String)>> {
+fn configured_endpoint(variable: Variables<'_>) -> anyhow::Result<Option<(&'static str, String)>> {
     let first = |names: [&'static str; 2]| names.into_iter().find_map(|name| Some((name, variable(name)?)));
     let endpoint = first(["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"]);
     let Some((because, endpoint)) = endpoint else { return Ok(None) };
@@ -226,7 +226,7 @@ mod tests {
 
     #[test]
     fn an_endpoint_turns_traces_on() {
-        let asked = |set: &[(&str, &str)]| asked_for(&environment(set)).map_err(|e| e.to_string());
+        let asked = |set: &[(&str, &str)]| configured_endpoint(&environment(set)).map_err(|e| e.to_string());
         let of = |name, url: &str| Ok(Some((name, url.to_owned())));
         assert_eq!(asked(&[]), Ok(None));
         assert_eq!(asked(&[("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf")]), Ok(None), "no endpoint is set");

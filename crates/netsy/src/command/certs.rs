@@ -46,7 +46,7 @@ pub struct CaArgs {
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
-    place: Place,
+    place: OutputDir,
     /// Validity period.
     #[arg(long, default_value_t = 3650, value_name = "DAYS")]
     days: u32,
@@ -60,7 +60,7 @@ pub struct NodeArgs {
     #[arg(long = "host", value_name = "HOST", value_delimiter = ',')]
     hosts: Vec<String>,
     #[command(flatten)]
-    place: Place,
+    place: OutputDir,
     /// Validity period.
     #[arg(long, default_value_t = 365, value_name = "DAYS")]
     days: u32,
@@ -79,14 +79,14 @@ pub struct ClientArgs {
     /// Name that identifies the holder in logs.
     name: String,
     #[command(flatten)]
-    place: Place,
+    place: OutputDir,
     /// Validity period.
     #[arg(long, default_value_t = 365, value_name = "DAYS")]
     days: u32,
 }
 
 #[derive(Args)]
-struct Place {
+struct OutputDir {
     /// Certificate directory.
     #[arg(long, default_value = "./netsy-certs", value_name = "DIR")]
     dir: PathBuf,
@@ -162,7 +162,7 @@ fn make_node(args: NodeArgs) -> anyhow::Result<String> {
 fn make_client(args: ClientArgs) -> anyhow::Result<String> {
     let ca = Ca::open(&args.place.dir)?;
     let identity = Identity::client(&ca.cluster_id, &args.name)?;
-    make_own(&args, &ca, &identity, |tls| {
+    issue_client(&args, &ca, &identity, |tls| {
         format!(
             "etcdctl --endpoints=https://localhost:2379 --cacert={} \\\n\x20       --cert={} --key={} get hello",
             tls[0], tls[1], tls[2]
@@ -173,7 +173,7 @@ fn make_client(args: ClientArgs) -> anyhow::Result<String> {
 fn make_operator(args: ClientArgs) -> anyhow::Result<String> {
     let ca = Ca::open(&args.place.dir)?;
     let identity = Identity::operator(&ca.cluster_id, &args.name)?;
-    make_own(&args, &ca, &identity, |tls| {
+    issue_client(&args, &ca, &identity, |tls| {
         format!(
             "netsy member list --endpoints https://localhost:2379 --cacert {} \\\n\x20       --cert {} --key {}",
             tls[0], tls[1], tls[2]
@@ -182,7 +182,7 @@ fn make_operator(args: ClientArgs) -> anyhow::Result<String> {
 }
 
 /// Issues a client or operator certificate. `command` builds an example command from the CA, certificate and key paths.
-fn make_own(
+fn issue_client(
     args: &ClientArgs,
     ca: &Ca,
     identity: &Identity,
@@ -299,8 +299,8 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
     use tempfile::TempDir;
 
-    fn place(dir: &TempDir) -> Place {
-        Place { dir: dir.path().join("certs") }
+    fn place(dir: &TempDir) -> OutputDir {
+        OutputDir { dir: dir.path().join("certs") }
     }
 
     fn ca(dir: &TempDir, cluster: &str) -> anyhow::Result<String> {

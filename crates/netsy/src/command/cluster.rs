@@ -1,6 +1,6 @@
 //! `netsy cluster`: displays or changes the replication settings of a running cluster.
 
-use super::node_client::{NodeArgs, described, say};
+use super::node_client::{NodeArgs, describe_cluster, say};
 use anyhow::ensure;
 use clap::{Args, Subcommand};
 use netsy_api::operator::{ClusterRequest, ClusterView, SetClusterRequest};
@@ -34,11 +34,11 @@ pub struct SetArgs {
 
 pub fn run(command: ClusterCommand) -> anyhow::Result<()> {
     let view: ClusterView = match command {
-        ClusterCommand::Show(args) => args.node.ask("Cluster", &ClusterRequest {})?,
+        ClusterCommand::Show(args) => args.node.call("Cluster", &ClusterRequest {})?,
         ClusterCommand::Set(SetArgs { quorum, copies_min, node }) => {
             ensure!(quorum.is_some() || copies_min.is_some(), "nothing to set: pass --quorum or --copies-min");
-            node.ask("SetCluster", &SetClusterRequest { quorum, copies_min })?
+            node.call("SetCluster", &SetClusterRequest { quorum, copies_min })?
         }
     };
-    say(&described(&view))
+    say(&describe_cluster(&view))
 }

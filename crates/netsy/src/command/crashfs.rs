@@ -29,17 +29,17 @@ pub fn recover(dir: &Path) -> anyhow::Result<()> {
         _ => Loss::All,
     };
     let dir = dir.canonicalize().with_context(|| format!("directory {}", dir.display()))?;
-    let mut folders = vec![dir.clone()];
+    let mut directories = vec![dir.clone()];
     for item in fs::read_dir(&dir).with_context(|| format!("directory {}", dir.display()))? {
         let path = item?.path();
         // A tracked directory's undo records are beside it, and are deleted once they are applied.
         if path.is_dir() && path.extension().is_none_or(|extension| extension != "undo") {
-            folders.push(path);
+            directories.push(path);
         }
     }
-    for folder in folders {
-        crash_vfs::drop_unsynced(&folder, loss)
-            .with_context(|| format!("discarding unsynced writes in {}", folder.display()))?;
+    for directory in directories {
+        crash_vfs::drop_unsynced(&directory, loss)
+            .with_context(|| format!("discarding unsynced writes in {}", directory.display()))?;
     }
     Ok(())
 }

@@ -88,7 +88,7 @@ fn serve(args: DevArgs) -> anyhow::Result<()> {
         std::fs::write(&path, text).with_context(|| format!("writing {}", path.display()))?;
         return dev_nodes::run(&Cluster {
             data_dir,
-            shown: args.data_dir.clone(),
+            display_dir: args.data_dir.clone(),
             config: path,
             nodes: args.nodes,
             listen_client: args.listen_client,

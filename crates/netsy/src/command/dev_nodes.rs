@@ -21,9 +21,9 @@ use tokio::signal::unix::{SignalKind, signal};
 /// More nodes add nothing to a trial on one machine.
 pub const NODES_MAX: u16 = 9;
 /// How long to wait for the nodes before printing the welcome message anyway.
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval for polling the nodes.
-const LOOK_PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A stopping node may take `drain_timeout` to transfer leadership, `drain_timeout` again to finish its requests, and
 /// 15 s for the rest. It is killed after both drain timeouts plus this.
 const STOP_GRACE: Duration = Duration::from_secs(20);
@@ -35,7 +35,7 @@ pub struct Cluster {
     /// The absolute path of the directory that holds all files.
     pub data_dir: PathBuf,
     /// That directory as the user typed it.
-    pub shown: PathBuf,
+    pub display_dir: PathBuf,
     /// The cluster file, which is rewritten on each start.
     pub config: PathBuf,
     pub nodes: u16,
@@ -52,13 +52,13 @@ struct Node {
     name: String,
     client: SocketAddr,
     peer: SocketAddr,
-    folder: PathBuf,
+    data_dir: PathBuf,
     log: PathBuf,
     child: Option<Child>,
 }
 
 /// Prints a line. Unlike `println!`, it does not panic on a closed standard output, which would stop the nodes.
-fn tell(line: &str) {
+fn print_line(line: &str) {
     let _ = say(&format!("{line}\n"));
 }
 
@@ -83,11 +83,11 @@ fn nodes_of(cluster: &Cluster) -> anyhow::Result<Vec<Node>> {
         .map(|number| {
             let name = format!("dev-{number}");
             // The first node uses the same directory as `netsy dev` without --nodes.
-            let folder = if number == 1 { "node".to_string() } else { format!("node-{number}") };
+            let dir_name = if number == 1 { "node".to_string() } else { format!("node-{number}") };
             Ok(Node {
                 client: port(2 * (number - 1))?,
                 peer: port(2 * (number - 1) + 1)?,
-                folder: cluster.data_dir.join(folder),
+                data_dir: cluster.data_dir.join(dir_name),
                 log: cluster.data_dir.join(format!("{name}.log")),
                 name,
                 child: None,
@@ -100,15 +100,15 @@ impl Node {
     fn start(&mut self, cluster: &Cluster) -> anyhow::Result<()> {
         let log = File::options().create(true).append(true).open(&self.log);
         let log = log.with_context(|| format!("log {}", self.log.display()))?;
-        let program = std::env::current_exe().context("locating the netsy binary")?;
-        let mut command = std::process::Command::new(program);
+        let binary = std::env::current_exe().context("locating the netsy binary")?;
+        let mut command = std::process::Command::new(binary);
         command
             .arg("server")
             .arg("--config")
             .arg(&cluster.config)
             .args(["--node-id", &self.name])
             .arg("--data-dir")
-            .arg(&self.folder)
+            .arg(&self.data_dir)
             .args(["--bind-client", &self.client.to_string()])
             .args(["--bind-peer", &self.peer.to_string()])
             .args(["--bind-health", &SocketAddr::new(self.client.ip(), 0).to_string()])
@@ -153,13 +153,13 @@ impl Node {
     }
 
     /// The exit status, if the node has exited since the last call.
-    fn ended(&mut self) -> anyhow::Result<Option<ExitStatus>> {
+    fn exit_status(&mut self) -> anyhow::Result<Option<ExitStatus>> {
         let Some(child) = &mut self.child else { return Ok(None) };
-        let ended = child.try_wait().with_context(|| format!("checking {}", self.name))?;
-        if ended.is_some() {
+        let exit_status = child.try_wait().with_context(|| format!("checking {}", self.name))?;
+        if exit_status.is_some() {
             self.child = None;
         }
-        Ok(ended)
+        Ok(exit_status)
     }
 
     fn last_lines(&self) -> String {
@@ -169,7 +169,7 @@ impl Node {
     }
 
     async fn view(&self) -> Option<ClusterView> {
-        let view = NodeArgs::at(self.client).ask_async("Cluster", &ClusterRequest {}).await;
+        let view = NodeArgs::at(self.client).call_async("Cluster", &ClusterRequest {}).await;
         view.ok().filter(|view: &ClusterView| !view.primary.is_empty())
     }
 }
@@ -199,26 +199,26 @@ async fn serve(cluster: &Cluster) -> anyhow::Result<()> {
             _ = interrupt.recv() => stop = true,
             line = typed.next_line(), if terminal => match line {
                 Ok(Some(line)) => {
-                    if let Err(error) = obey(&mut nodes, cluster, &line) {
-                        tell(&format!("{error:#}"));
+                    if let Err(error) = run_command(&mut nodes, cluster, &line) {
+                        print_line(&format!("{error:#}"));
                     }
                 }
                 // Standard input is closed or unreadable. The nodes keep running.
                 _ => terminal = false,
             },
-            () = tokio::time::sleep(LOOK_PAUSE) => {
+            () = tokio::time::sleep(POLL_INTERVAL) => {
                 for node in &mut nodes {
-                    let Some(status) = node.ended()? else { continue };
+                    let Some(status) = node.exit_status()? else { continue };
                     if !welcomed && status.signal().is_none() {
                         failed = Some(anyhow!("{} exited ({status}) before it was ready:\n{}", node.name, node.last_lines()));
                         stop = true;
                     } else {
-                        tell(&format!("{} exited ({status}); `start {}` starts it again", node.name, node.name));
+                        print_line(&format!("{} exited ({status}); `start {}` starts it again", node.name, node.name));
                     }
                 }
                 if !welcomed && !stop {
                     let view = all_serve(&nodes, cluster.voters_max).await;
-                    if view.is_some() || started.elapsed() > READY_WITHIN {
+                    if view.is_some() || started.elapsed() > READY_TIMEOUT {
                         welcome(cluster, &nodes, view.as_ref());
                         welcomed = true;
                     }
@@ -226,7 +226,7 @@ async fn serve(cluster: &Cluster) -> anyhow::Result<()> {
             }
         }
     }
-    tell("stopping the nodes; Ctrl-C again kills them");
+    print_line("stopping the nodes; Ctrl-C again kills them");
     let stopped = stop_all(&mut nodes, cluster.drain_timeout * 2 + STOP_GRACE, &mut interrupt).await;
     match failed {
         Some(error) => Err(error),
@@ -251,7 +251,7 @@ fn all_vote(view: &ClusterView, nodes: usize, voters_max: usize) -> bool {
 }
 
 /// Runs one interactive command.
-fn obey(nodes: &mut [Node], cluster: &Cluster, line: &str) -> anyhow::Result<()> {
+fn run_command(nodes: &mut [Node], cluster: &Cluster, line: &str) -> anyhow::Result<()> {
     const COMMANDS: &str =
         "kill N (kill -9), stop N (SIGTERM), start N, wipe N (its database, once it has exited), list";
     let mut words = line.split_whitespace();
@@ -260,8 +260,8 @@ fn obey(nodes: &mut [Node], cluster: &Cluster, line: &str) -> anyhow::Result<()>
     if what == "list" {
         for node in nodes.iter() {
             match node.pid() {
-                Some(pid) => tell(&format!("{}  {}  pid {pid}", node.name, node.client)),
-                None => tell(&format!("{}  {}  not running", node.name, node.client)),
+                Some(pid) => print_line(&format!("{}  {}  pid {pid}", node.name, node.client)),
+                None => print_line(&format!("{}  {}  not running", node.name, node.client)),
             }
         }
         return Ok(());
@@ -275,17 +275,17 @@ fn obey(nodes: &mut [Node], cluster: &Cluster, line: &str) -> anyhow::Result<()>
         "start" => {
             ensure!(node.child.is_none(), "{name} is already running");
             node.start(cluster)?;
-            tell(&format!("{name} is starting, pid {}", node.pid().unwrap_or_default()));
+            print_line(&format!("{name} is starting, pid {}", node.pid().unwrap_or_default()));
             Ok(())
         }
         "wipe" => {
             ensure!(node.child.is_none(), "{name} is running: kill it or stop it first");
-            match std::fs::remove_dir_all(&node.folder) {
+            match std::fs::remove_dir_all(&node.data_dir) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                    Err(error).with_context(|| format!("removing {}", node.folder.display()))
+                    Err(error).with_context(|| format!("removing {}", node.data_dir.display()))
                 }
                 _ => {
-                    tell(&format!(
+                    print_line(&format!(
                         "deleted the database of {name}: at its next start it restores from the other nodes or the \
                          store"
                     ));
@@ -306,21 +306,21 @@ async fn stop_all(
     // Signal all nodes at once. The cluster orders their shutdown itself.
     for node in nodes.iter().filter(|node| node.child.is_some()) {
         if let Err(error) = node.signal(rustix::process::Signal::TERM) {
-            tell(&format!("{error:#}"));
+            print_line(&format!("{error:#}"));
         }
     }
     let begun = Instant::now();
-    let (mut unclean, mut told) = (vec![], false);
+    let (mut unclean, mut logged) = (vec![], false);
     while nodes.iter().any(|node| node.child.is_some()) {
         let kill = tokio::select! {
             _ = interrupt.recv() => true,
-            () = tokio::time::sleep(LOOK_PAUSE) => begun.elapsed() > limit,
+            () = tokio::time::sleep(POLL_INTERVAL) => begun.elapsed() > limit,
         };
-        if kill && !std::mem::replace(&mut told, true) {
-            tell("killing the remaining nodes: writes that were not uploaded are in their databases");
+        if kill && !std::mem::replace(&mut logged, true) {
+            print_line("killing the remaining nodes: writes that were not uploaded are in their databases");
         }
         for node in nodes.iter_mut() {
-            if let Some(status) = node.ended()?
+            if let Some(status) = node.exit_status()?
                 && !status.success()
             {
                 unclean.push(format!(
@@ -336,38 +336,42 @@ async fn stop_all(
     }
     ensure!(unclean.is_empty(), "{}", unclean.join("\n"));
     if none_runs {
-        tell("no node was running: writes that killed nodes had not uploaded are only in their databases");
+        print_line("no node was running: writes that killed nodes had not uploaded are only in their databases");
     } else {
-        tell("stopped: the object store has everything");
+        print_line("stopped: the object store has everything");
     }
     Ok(())
 }
 
 fn welcome(cluster: &Cluster, nodes: &[Node], view: Option<&ClusterView>) {
     let endpoints: Vec<String> = nodes.iter().map(|node| node.client.to_string()).collect();
-    tell(&format!(
+    print_line(&format!(
         "netsy {}: {} nodes for development, one cluster, serving the etcd v3 API\n",
         env!("CARGO_PKG_VERSION"),
         nodes.len()
     ));
     for node in nodes {
-        let relative = |path: &Path| cluster.shown.join(path.file_name().unwrap_or_default()).display().to_string();
-        tell(&format!(
+        let relative =
+            |path: &Path| cluster.display_dir.join(path.file_name().unwrap_or_default()).display().to_string();
+        print_line(&format!(
             "  {}  {}  pid {:<8}  database {}  log {}",
             node.name,
             node.client,
             node.pid().unwrap_or_default(),
-            relative(&node.folder),
+            relative(&node.data_dir),
             relative(&node.log)
         ));
     }
-    tell(&format!("\n  object store  {}    the permanent copy of everything", cluster.shown.join("store").display()));
+    print_line(&format!(
+        "\n  object store  {}    the permanent copy of everything",
+        cluster.display_dir.join("store").display()
+    ));
     match view {
-        Some(view) => tell(&format!("  durability    {}\n  Primary       {}", view.survives, view.primary)),
-        None => tell("  not all nodes are ready yet: see the logs"),
+        Some(view) => print_line(&format!("  durability    {}\n  Primary       {}", view.survives, view.primary)),
+        None => print_line("  not all nodes are ready yet: see the logs"),
     }
     let example = nodes.last().and_then(Node::pid).unwrap_or_default();
-    tell(&format!(
+    print_line(&format!(
         "\n\
          Try:  etcdctl --endpoints={all} put hello world\n\
          \x20     etcdctl --endpoints={last} get hello\n\

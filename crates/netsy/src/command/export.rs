@@ -25,7 +25,7 @@ const ENTRY_BYTES: usize = 1 << 20;
 /// The most keys in one entry.
 const ENTRY_KEYS: usize = 1000;
 /// The most attempts to read all keys. Reading restarts if the source compacts the revision that is being read.
-const TRIES_MAX: usize = 5;
+const ATTEMPTS_MAX: usize = 5;
 /// The error message of etcd and netsy for a compacted revision.
 const COMPACTED: &str = "required revision has been compacted";
 /// How often progress is reported.
@@ -57,7 +57,7 @@ pub fn run(args: ExportArgs) -> anyhow::Result<()> {
             found.keys,
             found.leases,
             found.revision,
-            found.begins
+            found.initial_revision
         )),
         Err(error) => {
             // A partial file is useless. If it cannot be removed, a node rejects it as damaged.
@@ -74,15 +74,15 @@ struct Exported {
     /// The source cluster's revision.
     revision: i64,
     /// The new cluster's initial revision.
-    begins: i64,
+    initial_revision: i64,
 }
 
 fn export(node: &NodeArgs) -> anyhow::Result<Exported> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting the runtime")?;
     let (kvs, leases, revision) = runtime.block_on(async {
         let node = node.connect().await?;
-        let ask = async |request: RangeRequest| node.ask::<RangeResponse>("/etcdserverpb.KV/Range", &request).await;
-        let (mut kvs, revision) = all_keys(&ask).await?;
+        let range = async |request: RangeRequest| node.call::<RangeResponse>("/etcdserverpb.KV/Range", &request).await;
+        let (mut kvs, revision) = all_keys(&range).await?;
         let leases = leases_of(&node, &kvs).await?;
         // Keys whose lease has ended meanwhile are gone from the source too.
         kvs.retain(|kv| kv.lease == 0 || leases.contains_key(&kv.lease));
@@ -93,26 +93,26 @@ fn export(node: &NodeArgs) -> anyhow::Result<Exported> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as i64);
     let entries = entries(kvs, &leases, revision, UnixMillis(now));
     let bytes = bootstrap::encode(&entries, UnixMillis(now)).context("encoding the bootstrap file")?;
-    let begins = entries.last().map_or(revision, |entry| entry.revision.0);
-    Ok(Exported { bytes, keys, leases: count, revision, begins })
+    let initial_revision = entries.last().map_or(revision, |entry| entry.revision.0);
+    Ok(Exported { bytes, keys, leases: count, revision, initial_revision })
 }
 
 /// Reads all keys at one revision, and returns them with that revision.
 async fn all_keys(
-    ask: &impl AsyncFn(RangeRequest) -> anyhow::Result<RangeResponse>,
+    range: &impl AsyncFn(RangeRequest) -> anyhow::Result<RangeResponse>,
 ) -> anyhow::Result<(Vec<KeyValue>, i64)> {
-    for tries in 1..TRIES_MAX {
-        match keys_of_now(ask).await {
+    for attempt in 1..ATTEMPTS_MAX {
+        match read_keys(range).await {
             Err(error) if is_compacted(&error) => on_stderr(&format!(
-                "the old cluster compacted what was being read: restarting, retry {tries} of {}",
-                TRIES_MAX - 1
+                "the old cluster compacted what was being read: restarting, retry {attempt} of {}",
+                ATTEMPTS_MAX - 1
             )),
             done => return done,
         }
     }
-    keys_of_now(ask).await.map_err(|error| match is_compacted(&error) {
+    read_keys(range).await.map_err(|error| match is_compacted(&error) {
         true => error.context(format!(
-            "the old cluster compacted what was being read, {TRIES_MAX} times: pause whatever compacts it, such as \
+            "the old cluster compacted what was being read, {ATTEMPTS_MAX} times: pause whatever compacts it, such as \
              Kubernetes' API servers or etcd's --auto-compaction-retention, and export again"
         )),
         false => error,
@@ -124,18 +124,18 @@ fn is_compacted(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| cause.to_string().ends_with(COMPACTED))
 }
 
-async fn keys_of_now(
-    ask: &impl AsyncFn(RangeRequest) -> anyhow::Result<RangeResponse>,
+async fn read_keys(
+    range: &impl AsyncFn(RangeRequest) -> anyhow::Result<RangeResponse>,
 ) -> anyhow::Result<(Vec<KeyValue>, i64)> {
     let (mut kvs, mut bytes, mut revision) = (Vec::new(), 0, 0);
     let mut pages = RangePages::new(vec![0], vec![0]);
-    let mut told = Instant::now();
-    while let Some(answer) = pages.next(ask).await? {
+    let mut reported_at = Instant::now();
+    while let Some(response) = pages.next(range).await? {
         if revision == 0 {
-            revision = answer.header.as_ref().context("the response has no revision")?.revision;
+            revision = response.header.as_ref().context("the response has no revision")?.revision;
             pages.pin(revision);
         }
-        bytes += answer.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>();
+        bytes += response.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>();
         // Check while reading, because checking at the end could take several times the memory.
         ensure!(
             bytes <= BODY_BYTES_MAX,
@@ -143,9 +143,9 @@ async fn keys_of_now(
              `etcdctl make-mirror`",
             BODY_BYTES_MAX >> 30
         );
-        kvs.extend(answer.kvs);
-        if answer.more && told.elapsed() >= PROGRESS_EVERY {
-            told = Instant::now();
+        kvs.extend(response.kvs);
+        if response.more && reported_at.elapsed() >= PROGRESS_EVERY {
+            reported_at = Instant::now();
             on_stderr(&format!("{} keys so far", kvs.len()));
         }
     }
@@ -160,8 +160,8 @@ async fn leases_of(node: &Connected, kvs: &[KeyValue]) -> anyhow::Result<BTreeMa
             continue;
         }
         let request = LeaseTimeToLiveRequest { id, keys: false };
-        let answer: LeaseTimeToLiveResponse = node.ask("/etcdserverpb.Lease/LeaseTimeToLive", &request).await?;
-        leases.insert(id, if answer.ttl < 0 { 0 } else { answer.granted_ttl });
+        let response: LeaseTimeToLiveResponse = node.call("/etcdserverpb.Lease/LeaseTimeToLive", &request).await?;
+        leases.insert(id, if response.ttl < 0 { 0 } else { response.granted_ttl });
     }
     leases.retain(|_, ttl| *ttl > 0);
     Ok(leases)
@@ -224,32 +224,32 @@ mod tests {
     /// Reads two keys, one per request, from a mock source whose revision rises with each request. The request for the
     /// second key fails as compacted `times` times. Also returns the number of requests.
     async fn read_while_it_compacts(times: usize) -> (anyhow::Result<(Vec<KeyValue>, i64)>, i64) {
-        let (asked, compactions) = (Cell::new(0), Cell::new(0));
-        let ask = async |request: RangeRequest| {
-            asked.set(asked.get() + 1);
+        let (requests, compactions) = (Cell::new(0), Cell::new(0));
+        let range = async |request: RangeRequest| {
+            requests.set(requests.get() + 1);
             let first = request.revision == 0;
             if !first && compactions.get() < times {
                 compactions.set(compactions.get() + 1);
                 bail!("etcdserver: mvcc: {COMPACTED}");
             }
-            let header = Some(ResponseHeader { revision: 100 + asked.get(), ..ResponseHeader::default() });
+            let header = Some(ResponseHeader { revision: 100 + requests.get(), ..ResponseHeader::default() });
             let kvs = vec![kv(if first { 1 } else { 2 }, 10, 0)];
             Ok(RangeResponse { header, kvs, more: first, ..RangeResponse::default() })
         };
-        let read = all_keys(&ask).await;
-        (read, asked.get())
+        let read = all_keys(&range).await;
+        (read, requests.get())
     }
 
     #[tokio::test]
     async fn a_compaction_during_the_export_restarts_the_read() {
-        let (read, asked) = read_while_it_compacts(TRIES_MAX - 1).await;
+        let (read, requests) = read_while_it_compacts(ATTEMPTS_MAX - 1).await;
         let (kvs, revision) = read.expect("read at last");
         assert_eq!(kvs, [kv(1, 10, 0), kv(2, 10, 0)], "none of the times before");
-        assert_eq!(revision, 100 + asked - 1, "that of the last beginning");
-        let (read, asked) = read_while_it_compacts(usize::MAX).await;
+        assert_eq!(revision, 100 + requests - 1, "that of the last beginning");
+        let (read, requests) = read_while_it_compacts(usize::MAX).await;
         let error = format!("{:#}", read.expect_err("it never ends"));
         assert!(error.contains("pause whatever compacts it") && error.ends_with(COMPACTED), "{error}");
-        assert_eq!(asked, 2 * TRIES_MAX as i64);
+        assert_eq!(requests, 2 * ATTEMPTS_MAX as i64);
     }
 
     #[test]

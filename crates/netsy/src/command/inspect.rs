@@ -84,8 +84,8 @@ mod tests {
 
     #[test]
     fn a_nodes_database_is_distinguished_from_a_damaged_file() {
-        let folder = tempfile::tempdir().expect("folder");
-        let path = folder.path().join("db.sqlite3");
+        let directory = tempfile::tempdir().expect("folder");
+        let path = directory.path().join("db.sqlite3");
         let name = path.to_str().expect("a path of text");
         std::fs::write(&path, [SQLITE, b"pages"].concat()).expect("a file");
         let refused = read_path(name).expect_err("a database").to_string();

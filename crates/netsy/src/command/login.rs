@@ -61,7 +61,7 @@ impl Login {
         });
         let source = if self.user_is_flag { "--user" } else { "ETCDCTL_USER" };
         let user = format!("{source} {:?}", self.redacted_name().unwrap_or_default());
-        match node.ask::<AuthenticateResponse>("/etcdserverpb.Auth/Authenticate", &request).await {
+        match node.call::<AuthenticateResponse>("/etcdserverpb.Auth/Authenticate", &request).await {
             Ok(response) => {
                 node.token = Some(response.token.try_into().context("the node returned a malformed token")?);
                 Ok(())

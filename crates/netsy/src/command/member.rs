@@ -1,16 +1,16 @@
 //! `netsy member`: lists and removes members, and transfers leadership.
 
 use super::member_names::MemberNames;
-use super::node_client::{NodeArgs, described, say, short};
+use super::node_client::{NodeArgs, describe_cluster, say, short};
 use anyhow::bail;
 use clap::{Args, Subcommand};
 use netsy_api::operator::{ClusterRequest, ClusterView, MovePrimaryRequest, NodeView, RemoveNodeRequest};
 use std::time::{Duration, Instant};
 
 /// How long to wait for the new Primary after a leadership transfer.
-const TAKES_OVER_WITHIN: Duration = Duration::from_secs(5);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval for polling the cluster view.
-const LOOK_PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Subcommand)]
 pub enum MemberCommand {
@@ -47,26 +47,26 @@ pub struct RemoveArgs {
 pub fn run(command: MemberCommand) -> anyhow::Result<()> {
     match command {
         MemberCommand::List(args) => {
-            let view = args.node.ask("Cluster", &ClusterRequest {})?;
+            let view = args.node.call("Cluster", &ClusterRequest {})?;
             let view = MemberNames::fetch(&args.node).in_view(view);
-            say(&format!("{}\n{}", described(&view), table(&view)))
+            say(&format!("{}\n{}", describe_cluster(&view), table(&view)))
         }
         MemberCommand::MovePrimary(args) => {
             let names = MemberNames::fetch(&args.node);
             let question = MovePrimaryRequest { to: names.id(&args.to.unwrap_or_default()) };
-            let mut view: ClusterView = args.node.ask("MovePrimary", &question)?;
+            let mut view: ClusterView = args.node.call("MovePrimary", &question)?;
             // The contacted node may not have learned of the transfer yet.
             let (asked, term) = (Instant::now(), view.term);
-            while (moved(&view, &question.to).is_err() || view.term < term) && asked.elapsed() < TAKES_OVER_WITHIN {
-                std::thread::sleep(LOOK_PAUSE);
-                view = args.node.ask("Cluster", &ClusterRequest {})?;
+            while (moved(&view, &question.to).is_err() || view.term < term) && asked.elapsed() < TRANSFER_TIMEOUT {
+                std::thread::sleep(POLL_INTERVAL);
+                view = args.node.call("Cluster", &ClusterRequest {})?;
             }
             say(&moved(&names.in_view(view), names.name(&question.to))?)
         }
         MemberCommand::Remove(args) => {
             let names = MemberNames::fetch(&args.node);
             let view =
-                names.in_view(args.node.ask("RemoveNode", &RemoveNodeRequest { node_id: names.id(&args.name) })?);
+                names.in_view(args.node.call("RemoveNode", &RemoveNodeRequest { node_id: names.id(&args.name) })?);
             say(&format!("{} was removed from cluster {}\n\n{}", args.name, view.cluster_id, table(&view)))
         }
     }
@@ -76,7 +76,7 @@ pub fn run(command: MemberCommand) -> anyhow::Result<()> {
 fn moved(view: &ClusterView, to: &str) -> anyhow::Result<String> {
     match view.primary.as_str() {
         "" => bail!(
-            "the Primary stepped down, and {} saw no other within {TAKES_OVER_WITHIN:?}: `netsy member list` shows \
+            "the Primary stepped down, and {} saw no other within {TRANSFER_TIMEOUT:?}: `netsy member list` shows \
              once there is one",
             view.seen_by
         ),

@@ -1,7 +1,7 @@
 //! The client for operator commands, which each make a gRPC call to a running node's client port.
 
 use super::login::Login;
-use super::node_connection::{ANSWER_MAX, Connected, RequestMessage};
+use super::node_connection::{Connected, RESPONSE_TIMEOUT, RequestMessage};
 use crate::input;
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
@@ -18,9 +18,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// The timeout for each step of connecting.
-const CONNECT_MAX: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 5 });
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 5 });
 /// The timeout for an HTTP GET, to which a node responds immediately.
-const GET_MAX: Duration = Duration::from_secs(10);
+const GET_TIMEOUT: Duration = Duration::from_secs(10);
 /// The only method without a client-side timeout.
 pub const RECOVER: &str = "Recover";
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
@@ -126,30 +126,30 @@ impl NodeArgs {
 
     /// Calls an Operator method on the first node that completes a handshake. A request that was sent is never retried
     /// on another node.
-    pub fn ask<Answer: Message + Default + 'static>(
+    pub fn call<Response: Message + Default + 'static>(
         &self,
         method: &str,
         question: &impl RequestMessage,
-    ) -> anyhow::Result<Answer> {
+    ) -> anyhow::Result<Response> {
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting the runtime")?;
-        runtime.block_on(self.ask_async(method, question))
+        runtime.block_on(self.call_async(method, question))
     }
 
-    /// Like [`ask`](Self::ask), inside a runtime.
-    pub async fn ask_async<Answer: Message + Default + 'static>(
+    /// Like [`call`](Self::call), inside a runtime.
+    pub async fn call_async<Response: Message + Default + 'static>(
         &self,
         method: &str,
         question: &impl RequestMessage,
-    ) -> anyhow::Result<Answer> {
+    ) -> anyhow::Result<Response> {
         let node = self.connect().await?;
         let path = format!("/netsy.operator.Operator/{method}");
         let call = node.unary(&path, question);
         let response = if method == RECOVER {
             call.await
         } else {
-            tokio::time::timeout(ANSWER_MAX, call).await.unwrap_or_else(|_| {
-                Err(anyhow!("no response within {ANSWER_MAX:?}: the requested change may still be applied"))
+            tokio::time::timeout(RESPONSE_TIMEOUT, call).await.unwrap_or_else(|_| {
+                Err(anyhow!("no response within {RESPONSE_TIMEOUT:?}: the requested change may still be applied"))
             })
         };
         response.with_context(|| format!("node at {}", node.endpoint))
@@ -175,8 +175,9 @@ impl NodeArgs {
     /// needs no user, and the health port has no Auth service.
     pub async fn get(&self, path: &str) -> anyhow::Result<(String, StatusCode, Bytes)> {
         let node = self.connect_anonymously().await?;
-        let response =
-            tokio::time::timeout(GET_MAX, node.get(path)).await.map_err(|_| anyhow!("no response within {GET_MAX:?}"));
+        let response = tokio::time::timeout(GET_TIMEOUT, node.get(path))
+            .await
+            .map_err(|_| anyhow!("no response within {GET_TIMEOUT:?}"));
         let (status, body) = response.flatten().with_context(|| format!("node at {}", node.endpoint))?;
         Ok((node.endpoint, status, body))
     }
@@ -206,43 +207,45 @@ impl NodeArgs {
                 !secure || tls.is_some(),
                 "endpoint {endpoint}: https needs --cacert, and usually --cert and --key"
             );
-            let stream = match tokio::time::timeout(CONNECT_MAX, Stream::connect(url.target())).await {
+            let stream = match tokio::time::timeout(CONNECT_TIMEOUT, Stream::connect(url.target())).await {
                 Ok(Ok(stream)) => stream,
                 Ok(Err(error)) => {
                     problems.push(format!("{endpoint}: {error}"));
                     continue;
                 }
                 Err(_) => {
-                    problems.push(format!("{endpoint}: no connection within {CONNECT_MAX:?}"));
+                    problems.push(format!("{endpoint}: no connection within {CONNECT_TIMEOUT:?}"));
                     continue;
                 }
             };
             let stream = match tls.as_ref().filter(|_| secure) {
                 // The handshake needs a timeout, because the kernel accepts connections even for a hung process.
-                Some(tls) => match tokio::time::timeout(CONNECT_MAX, tls.handshake(url.server_name(), stream)).await {
-                    Ok(Ok(greeted)) => greeted,
-                    // Try the next node: only this one's certificate may have expired, or be from another CA during a
-                    // rotation.
-                    Ok(Err(error)) => {
-                        problems.push(format!("{endpoint}: TLS: {error}"));
-                        continue;
+                Some(tls) => {
+                    match tokio::time::timeout(CONNECT_TIMEOUT, tls.handshake(url.server_name(), stream)).await {
+                        Ok(Ok(connected)) => connected,
+                        // Try the next node: only this one's certificate may have expired, or be from another CA during a
+                        // rotation.
+                        Ok(Err(error)) => {
+                            problems.push(format!("{endpoint}: TLS: {error}"));
+                            continue;
+                        }
+                        Err(_) => {
+                            problems.push(format!("{endpoint}: no TLS handshake within {CONNECT_TIMEOUT:?}"));
+                            continue;
+                        }
                     }
-                    Err(_) => {
-                        problems.push(format!("{endpoint}: no TLS handshake within {CONNECT_MAX:?}"));
-                        continue;
-                    }
-                },
+                }
                 None => Socket::Plain(stream),
             };
             let authority = if matches!(url.target(), Target::Unix(_)) { "localhost" } else { address };
             let origin = format!("{}://{authority}", if secure { "https" } else { "http" });
-            match tokio::time::timeout(CONNECT_MAX, Connected::open(endpoint, &origin, stream)).await {
+            match tokio::time::timeout(CONNECT_TIMEOUT, Connected::open(endpoint, &origin, stream)).await {
                 Ok(Ok(node)) => return Ok(node),
                 // A TLS port closes a plain-text connection.
                 Ok(Err(error)) if !secure => problems
                     .push(format!("{endpoint}: {error:#} (if it serves with TLS, pass --cacert, --cert and --key)")),
                 Ok(Err(error)) => problems.push(format!("{endpoint}: {error:#}")),
-                Err(_) => problems.push(format!("{endpoint}: no response within {CONNECT_MAX:?}")),
+                Err(_) => problems.push(format!("{endpoint}: no response within {CONNECT_TIMEOUT:?}")),
             }
         }
         bail!("no node responds: {}; set --endpoints to a running node", problems.join("; "))
@@ -250,7 +253,7 @@ impl NodeArgs {
 }
 
 /// Formats a Unix time in milliseconds as UTC.
-pub fn moment(time_ms: i64) -> String {
+pub fn format_time(time_ms: i64) -> String {
     let at = time::OffsetDateTime::from_unix_timestamp_nanos(i128::from(time_ms) * 1_000_000);
     match at {
         Ok(at) => format!(
@@ -274,7 +277,7 @@ pub fn log_end(end: &LogEnd) -> String {
         out.push_str(&format!(", revision {}", end.revision));
     }
     if end.time_ms != 0 {
-        out.push_str(&format!(", created at {}", moment(end.time_ms)));
+        out.push_str(&format!(", created at {}", format_time(end.time_ms)));
     }
     out
 }
@@ -304,7 +307,7 @@ pub fn say(text: &str) -> anyhow::Result<()> {
 }
 
 /// Summarizes the cluster in a few lines.
-pub fn described(view: &ClusterView) -> String {
+pub fn describe_cluster(view: &ClusterView) -> String {
     let or = |text: &str, none: &str| if text.is_empty() { none.to_string() } else { text.to_string() };
     let mut out = format!(
         "cluster {}, term {}, as {} sees it: Primary {}, Elector {}\nquorum {}, copies_min {}: {}\n",
@@ -346,19 +349,19 @@ mod tests {
     #[test]
     fn a_command_times_out_on_a_hung_node() {
         let (_listener, address) = hangs();
-        let asked = NodeArgs::at(address).ask::<ClusterView>("Cluster", &ClusterRequest {});
+        let asked = NodeArgs::at(address).call::<ClusterView>("Cluster", &ClusterRequest {});
         let error = format!("{:#}", asked.expect_err("no node responds"));
         assert!(error.contains(&address.to_string()) && error.contains("no response within"), "{error}");
     }
 
-    /// Arguments for an operator with TLS. Creates the certificates in `folder`.
-    fn with_tls(folder: &tempfile::TempDir, endpoints: [SocketAddr; 2]) -> NodeArgs {
-        let dir = folder.path().to_str().expect("a path of text");
+    /// Arguments for an operator with TLS. Creates the certificates in `directory`.
+    fn with_tls(directory: &tempfile::TempDir, endpoints: [SocketAddr; 2]) -> NodeArgs {
+        let dir = directory.path().to_str().expect("a path of text");
         for command in [&["ca", "--cluster-id", "c"][..], &["operator", "me"]] {
             let line = [&["certs"][..], command, &["--dir", dir]].concat();
             certs::run(Certs::parse_from(line).command).expect("certificates");
         }
-        let file = |name: &str| Some(folder.path().join(name));
+        let file = |name: &str| Some(directory.path().join(name));
         NodeArgs {
             endpoints: endpoints.iter().map(SocketAddr::to_string).collect(),
             cacert: file("ca.crt"),
@@ -370,19 +373,19 @@ mod tests {
 
     #[test]
     fn the_next_endpoint_is_tried_after_a_handshake_timeout() {
-        let folder = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("folder");
         let ((_first, first), (_second, second)) = (hangs(), hangs());
-        let asked = with_tls(&folder, [first, second]).ask::<ClusterView>("Cluster", &ClusterRequest {});
+        let asked = with_tls(&directory, [first, second]).call::<ClusterView>("Cluster", &ClusterRequest {});
         let error = format!("{:#}", asked.expect_err("no node responds"));
         assert!(error.contains(&first.to_string()) && error.contains(&second.to_string()), "{error}");
     }
 
     #[test]
     fn the_next_endpoint_is_tried_after_a_failed_handshake() {
-        let folder = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("folder");
         let ((listener, first), (_second, second)) = (hangs(), hangs());
         let closes = std::thread::spawn(move || drop(listener.accept()));
-        let asked = with_tls(&folder, [first, second]).ask::<ClusterView>("Cluster", &ClusterRequest {});
+        let asked = with_tls(&directory, [first, second]).call::<ClusterView>("Cluster", &ClusterRequest {});
         closes.join().expect("it was connected to");
         let error = format!("{:#}", asked.expect_err("no node responds"));
         assert!(error.contains(&format!("{first}: TLS: ")) && error.contains(&second.to_string()), "{error}");
@@ -392,7 +395,7 @@ mod tests {
     fn without_tls_a_recovery_tries_the_next_endpoint_after_a_hung_node() {
         let ((_first, first), (_second, second)) = (hangs(), hangs());
         let node = NodeArgs { endpoints: vec![first.to_string(), second.to_string()], ..NodeArgs::at(first) };
-        let asked = node.ask::<RecoverResponse>(RECOVER, &RecoverRequest::default());
+        let asked = node.call::<RecoverResponse>(RECOVER, &RecoverRequest::default());
         let error = format!("{:#}", asked.expect_err("no node responds"));
         assert!(error.contains(&first.to_string()) && error.contains(&second.to_string()), "{error}");
     }
@@ -401,7 +404,7 @@ mod tests {
     fn a_closed_plain_connection_suggests_the_tls_flags() {
         let (listener, address) = hangs();
         let closes = std::thread::spawn(move || drop(listener.accept()));
-        let asked = NodeArgs::at(address).ask::<ClusterView>("Cluster", &ClusterRequest {});
+        let asked = NodeArgs::at(address).call::<ClusterView>("Cluster", &ClusterRequest {});
         closes.join().expect("it was connected to");
         let error = format!("{:#}", asked.expect_err("it closes"));
         assert!(error.contains("pass --cacert, --cert and --key"), "{error}");
@@ -410,7 +413,7 @@ mod tests {
     #[test]
     fn the_error_for_an_endpoint_without_a_port_gives_the_syntax() {
         let node = NodeArgs { endpoints: vec!["n1".into()], ..NodeArgs::default() };
-        let asked = node.ask::<ClusterView>("Cluster", &ClusterRequest {});
+        let asked = node.call::<ClusterView>("Cluster", &ClusterRequest {});
         let error = format!("{:#}", asked.expect_err("no port"));
         assert!(error.contains("n1: ") && error.contains("write HOST:PORT"), "{error}");
     }
@@ -478,8 +481,8 @@ mod tests {
 
     #[test]
     fn times_are_formatted_in_utc() {
-        assert_eq!(moment(0), "1970-01-01 00:00:00.000 UTC");
-        assert_eq!(moment(1_764_077_696_123), "2025-11-25 13:34:56.123 UTC");
-        assert_eq!(moment(i64::MAX), format!("{} ms after 1970", i64::MAX));
+        assert_eq!(format_time(0), "1970-01-01 00:00:00.000 UTC");
+        assert_eq!(format_time(1_764_077_696_123), "2025-11-25 13:34:56.123 UTC");
+        assert_eq!(format_time(i64::MAX), format!("{} ms after 1970", i64::MAX));
     }
 }

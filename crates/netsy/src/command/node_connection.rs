@@ -14,7 +14,7 @@ use tonic::body::Body;
 use tonic::{Code, Status, Streaming};
 
 /// A node fails a request after 7 s, so one that stays silent for longer has stalled.
-pub(super) const ANSWER_MAX: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 20 });
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 20 });
 /// The largest response that is accepted.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// One value at the highest `limits.request_bytes_max`, with its envelope.
@@ -118,7 +118,7 @@ impl Connected {
     }
 
     /// A unary call with a timeout.
-    pub async fn ask<M: Message + Default + 'static>(
+    pub async fn call<M: Message + Default + 'static>(
         &self,
         path: &str,
         request: &impl RequestMessage,
@@ -131,7 +131,7 @@ impl Connected {
         path: &str,
         request: &impl RequestMessage,
     ) -> anyhow::Result<M> {
-        let mut responses = self.call(path, request).await?;
+        let mut responses = self.start_call(path, request).await?;
         let response = responses.message().await.map_err(CallError)?.context("the response is empty")?;
         responses.trailers().await.map_err(CallError)?;
         Ok(response)
@@ -144,14 +144,14 @@ impl Connected {
         request: &impl RequestMessage,
         mut visit: impl FnMut(M) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let mut responses = in_time(self.call(path, request)).await?;
+        let mut responses = in_time(self.start_call(path, request)).await?;
         while let Some(response) = in_time(async { Ok(responses.message().await.map_err(CallError)?) }).await? {
             visit(response)?;
         }
         Ok(())
     }
 
-    async fn call<Q: RequestMessage, M: Message + Default + 'static>(
+    async fn start_call<Q: RequestMessage, M: Message + Default + 'static>(
         &self,
         path: &str,
         request: &Q,
@@ -188,5 +188,7 @@ impl Connected {
 }
 
 async fn in_time<T>(call: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    tokio::time::timeout(ANSWER_MAX, call).await.map_err(|_| anyhow!("no response within {ANSWER_MAX:?}"))?
+    tokio::time::timeout(RESPONSE_TIMEOUT, call)
+        .await
+        .map_err(|_| anyhow!("no response within {RESPONSE_TIMEOUT:?}"))?
 }

@@ -1,6 +1,6 @@
 //! `netsy recover`: recovery from permanent quorum loss (R12).
 
-use super::node_client::{NodeArgs, RECOVER, described, log_end, say, short};
+use super::node_client::{NodeArgs, RECOVER, describe_cluster, log_end, say, short};
 use crate::input;
 use anyhow::{Context, ensure};
 use clap::Args;
@@ -26,8 +26,8 @@ pub fn run(mut args: RecoverArgs) -> anyhow::Result<()> {
     let confirm = args.confirm.clone().unwrap_or_default();
     ensure!(args.confirm.is_none() || !confirm.is_empty(), "--confirm is empty: run the command without it first");
     let question = RecoverRequest { lost: args.lost.clone(), confirm };
-    let answer: RecoverResponse = args.node.ask(RECOVER, &question)?;
-    let view = answer.view.clone().context("the response has no cluster view")?;
+    let response: RecoverResponse = args.node.call(RECOVER, &question)?;
+    let view = response.view.clone().context("the response has no cluster view")?;
     if args.confirm.is_some() {
         return say(&done(&view));
     }
@@ -39,11 +39,11 @@ pub fn run(mut args: RecoverArgs) -> anyhow::Result<()> {
         "that is not enough: {} must be reachable with the database listed above, or be added to --lost. Nothing was done",
         needed.join(", ")
     );
-    say(&plan(&args, &view, &answer))
+    say(&plan(&args, &view, &response))
 }
 
 /// Describes the state of a database that the cluster waits for.
-fn fate(node: &NodeView, wanted: &str, given_up: bool) -> String {
+fn database_state(node: &NodeView, wanted: &str, given_up: bool) -> String {
     let other = !node.database.is_empty() && node.database != wanted;
     match (given_up, node.answers) {
         (true, true) if other => {
@@ -59,29 +59,29 @@ fn fate(node: &NodeView, wanted: &str, given_up: bool) -> String {
 }
 
 /// Whether the node has a voting or kept database, but is not reachable with it.
-fn must_come(node: &NodeView) -> bool {
+fn is_missing(node: &NodeView) -> bool {
     let wanted = [&node.voting_database, &node.kept_database];
     wanted.into_iter().any(|wanted| !wanted.is_empty() && (!node.answers || node.database != *wanted))
 }
 
 /// The nodes that the cluster waits for and that are neither reachable nor declared lost.
 fn needed<'a>(lost: &[String], view: &'a ClusterView) -> Vec<&'a str> {
-    view.nodes.iter().filter(|n| !lost.contains(&n.node_id) && must_come(n)).map(|n| n.node_id.as_str()).collect()
+    view.nodes.iter().filter(|n| !lost.contains(&n.node_id) && is_missing(n)).map(|n| n.node_id.as_str()).collect()
 }
 
 /// Describes the cluster, and each database that it waits for.
 fn waited_for(args: &RecoverArgs, view: &ClusterView) -> String {
-    let mut out = format!("{}\nVoters, and the databases they vote with:\n", described(view));
+    let mut out = format!("{}\nVoters, and the databases they vote with:\n", describe_cluster(view));
     for node in view.nodes.iter().filter(|n| !n.voting_database.is_empty()) {
         let given_up = args.lost.contains(&node.node_id);
-        let fate = fate(node, &node.voting_database, given_up);
-        out.push_str(&format!("  {}  {}  {fate}\n", node.node_id, short(&node.voting_database)));
+        let state = database_state(node, &node.voting_database, given_up);
+        out.push_str(&format!("  {}  {}  {state}\n", node.node_id, short(&node.voting_database)));
     }
     if let Some(node) = view.nodes.iter().find(|n| !n.kept_database.is_empty()) {
-        let fate = fate(node, &node.kept_database, args.lost.contains(&node.node_id));
+        let state = database_state(node, &node.kept_database, args.lost.contains(&node.node_id));
         out.push_str(&format!(
             "\nThe last recovery kept the log of this node, and no Primary has served with it yet, so it is \
-             needed like a voter:\n  {}  {}  {fate}\n",
+             needed like a voter:\n  {}  {}  {state}\n",
             node.node_id,
             short(&node.kept_database),
         ));
@@ -90,10 +90,10 @@ fn waited_for(args: &RecoverArgs, view: &ClusterView) -> String {
 }
 
 /// Describes what the recovery would keep and lose, and the command that confirms it.
-fn plan(args: &RecoverArgs, view: &ClusterView, answer: &RecoverResponse) -> String {
-    let object_log = answer.object_log.unwrap_or_default();
+fn plan(args: &RecoverArgs, view: &ClusterView, response: &RecoverResponse) -> String {
+    let object_log = response.object_log.unwrap_or_default();
     let own = view.own_log.unwrap_or_default();
-    let kept = answer.kept.unwrap_or(object_log);
+    let kept = response.kept.unwrap_or(object_log);
     format!(
         "\nIf {} {} declared lost, the cluster resumes from the longest remaining log:\n\
          \x20 object log  {} ({})\n\
@@ -117,7 +117,7 @@ fn plan(args: &RecoverArgs, view: &ClusterView, answer: &RecoverResponse) -> Str
         log_end(&own),
         log_end(&kept),
         args.lost.join(","),
-        answer.confirm,
+        response.confirm,
         args.node.as_options(),
     )
 }

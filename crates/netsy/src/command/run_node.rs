@@ -17,7 +17,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
 /// If startup takes longer than this, the node begins to respond to health probes meanwhile.
-const QUIET_START: Duration = Duration::from_secs(2);
+const PROBES_AFTER: Duration = Duration::from_secs(2);
 
 const OPENING: &str = "opening the local database and object storage";
 
@@ -119,7 +119,7 @@ pub fn store_latency_from_environment() -> anyhow::Result<Duration> {
 }
 
 /// For tests: whether to run on crashfs, which loses unsynced writes at a kill.
-fn forgets_what_is_not_synced() -> anyhow::Result<bool> {
+fn uses_crashfs() -> anyhow::Result<bool> {
     let asked = match std::env::var("NETSY_CRASHFS") {
         Err(_) => false,
         Ok(text) => match text.as_str() {
@@ -139,7 +139,7 @@ fn forgets_what_is_not_synced() -> anyhow::Result<bool> {
 
 /// Opens the bucket. Also returns the SQLite VFS for the local database, if it is not the default.
 async fn open_storage(storage: &StorageConfig, data_dir: &Path) -> anyhow::Result<(Buckets, Option<String>)> {
-    if forgets_what_is_not_synced()? {
+    if uses_crashfs()? {
         #[cfg(feature = "crashfs")]
         {
             let vfs = super::crashfs::track(data_dir)?;
@@ -186,7 +186,7 @@ async fn until_end(mut serve: impl AsyncFnMut(&mut Signals) -> anyhow::Result<Ne
         terminate: signal(SignalKind::terminate()).context("listening for SIGTERM")?,
         interrupt: signal(SignalKind::interrupt()).context("listening for SIGINT")?,
     };
-    while let Next::Again = serve(&mut signals).await? {}
+    while let Next::Restart = serve(&mut signals).await? {}
     Ok(())
 }
 
@@ -257,7 +257,7 @@ async fn serve<M: Mode>(
         Exit::Restart if requested => {
             stopped_early("stopped with an unusable local database, which the next start rebuilds")
         }
-        Exit::Restart => Ok(Next::Again),
+        Exit::Restart => Ok(Next::Restart),
         Exit::Incomplete(undone) if !M::STOP_ALWAYS_SUCCEEDS => bail!("shutdown incomplete: {undone}"),
         Exit::Stopped | Exit::Incomplete(_) => Ok(Next::End),
         Exit::Failed(why) => bail!("the node cannot continue: {why}"),
@@ -284,7 +284,7 @@ async fn start(launch: &Launch, mode: &impl Mode, sockets: Sockets) -> anyhow::R
             () = systemd::extend_start(|| why.obstacle().is_none()) => unreachable!("it never returns"),
         }
     });
-    let ((opened, peers), sockets) = match tokio::time::timeout(QUIET_START, &mut opening).await {
+    let ((opened, peers), sockets) = match tokio::time::timeout(PROBES_AFTER, &mut opening).await {
         Ok(opened) => (opened?, sockets),
         Err(_) => {
             let starting = sockets.answer_probes(status)?;
@@ -324,7 +324,7 @@ async fn wait_for_storage<T>(why: &StartStatus, attempt: impl AsyncFn() -> anyho
 /// Whether the process exits or restarts the node after it has stopped.
 enum Next {
     End,
-    Again,
+    Restart,
 }
 
 #[cfg(test)]
@@ -341,7 +341,7 @@ mod tests {
                 rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::TERM)?;
                 // A listener created after this misses the signal.
                 told.recv().await;
-                return Ok(Next::Again);
+                return Ok(Next::Restart);
             }
             let missed = tokio::time::timeout(Duration::from_secs(10), signals.terminate.recv()).await;
             missed.context("the signal was missed")?;

@@ -2,7 +2,7 @@
 
 use super::backup::output::escaped;
 use super::member_names::MemberNames;
-use super::node_client::{NodeArgs, moment, say};
+use super::node_client::{NodeArgs, format_time, say};
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use netsy_api::operator::{PrefixesRequest, PrefixesResponse};
@@ -27,34 +27,34 @@ pub struct StatusArgs {
 pub fn run(args: &StatusArgs) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting the runtime")?;
     runtime.block_on(async {
-        let first = ask(&args.node).await?;
+        let first = fetch(&args.node).await?;
         if args.json {
             return say(&format!("{first:#}\n"));
         }
         tokio::time::sleep(PAUSE).await;
-        let mut second = ask(&args.node).await?;
+        let mut second = fetch(&args.node).await?;
         MemberNames::of(&second).apply(&mut second);
-        say(&described(&first, &second))?;
+        say(&format_status(&first, &second))?;
         // After the samples, so that the scan does not distort the latency.
         let response =
-            tokio::time::timeout(PREFIXES_TIMEOUT, args.node.ask_async("Prefixes", &PrefixesRequest {})).await;
+            tokio::time::timeout(PREFIXES_TIMEOUT, args.node.call_async("Prefixes", &PrefixesRequest {})).await;
         say(&prefixes(response.unwrap_or_else(|_| Err(anyhow!("no response within {PREFIXES_TIMEOUT:?}")))))
     })
 }
 
-async fn ask(node: &NodeArgs) -> anyhow::Result<Value> {
+async fn fetch(node: &NodeArgs) -> anyhow::Result<Value> {
     let (endpoint, code, body) = node.get("/status").await?;
-    let answer: Option<Value> = serde_json::from_slice(&body).ok();
-    if let Some(why) = answer.as_ref().and_then(|answer| answer["starting"].as_str()) {
+    let response: Option<Value> = serde_json::from_slice(&body).ok();
+    if let Some(why) = response.as_ref().and_then(|response| response["starting"].as_str()) {
         bail!("node at {endpoint} has not started yet: {why}");
     }
-    answer.filter(|_| code.is_success()).ok_or_else(|| {
+    response.filter(|_| code.is_success()).ok_or_else(|| {
         anyhow!("node at {endpoint} returned {code} instead of its status: is it netsy, and not of an older release?")
     })
 }
 
 /// Formats a status, with rates since the previous sample.
-fn described(before: &Value, now: &Value) -> String {
+fn format_status(before: &Value, now: &Value) -> String {
     let cluster = &now["cluster"];
     let mut out = format!(
         "cluster {}, term {}, revision {}, reported by {}: Primary {}, Elector {}\n",
@@ -236,7 +236,7 @@ fn restorable(range: &Value) -> String {
     }
     // An imported cluster's log starts at a later revision than 1.
     let from = match range["from_ms"].as_i64() {
-        Some(time) => format!("revision {} ({})", number(&range["from_revision"]), moment(time)),
+        Some(time) => format!("revision {} ({})", number(&range["from_revision"]), format_time(time)),
         None => "the start of the log".to_owned(),
     };
     format!("from {from} to revision {}", number(&range["to_revision"]))
@@ -276,7 +276,7 @@ fn snapshot(made: &Value) -> Vec<String> {
 }
 
 fn at(event: &Value) -> String {
-    event["at_ms"].as_i64().map_or_else(|| UNKNOWN.to_owned(), moment)
+    event["at_ms"].as_i64().map_or_else(|| UNKNOWN.to_owned(), format_time)
 }
 
 #[cfg(test)]
@@ -317,7 +317,7 @@ mod tests {
 
     #[test]
     fn a_status_is_formatted_as_text() {
-        let shown = described(&status(1_000, 100, 50), &status(3_000, 300, 60));
+        let shown = format_status(&status(1_000, 100, 50), &status(3_000, 300, 60));
         for line in [
             "cluster c, term 3, revision 7, reported by n2: Primary n1, Elector unknown",
             "PROBLEM: voter n3 is not connected to this node",
@@ -334,15 +334,15 @@ mod tests {
         ] {
             assert!(shown.lines().any(|found| found == line), "no line {line:?} in\n{shown}");
         }
-        let quiet = described(&status(1_000, 100, 50), &status(2_000, 100, 50));
+        let quiet = format_status(&status(1_000, 100, 50), &status(2_000, 100, 50));
         assert!(quiet.contains("writes      0/s; none sent to n2"), "{quiet}");
         // Only 140 of 150 writes fall within the histogram's highest bound.
         let mut slow = status(3_000, 300, 200);
         slow["writes"]["answered_within"][1][1] = json!(190);
-        let slow = described(&status(1_000, 100, 50), &slow);
+        let slow = format_status(&status(1_000, 100, 50), &slow);
         assert!(slow.contains("mean 2.0 ms, p99 above 8 s"), "{slow}");
         // The node restarted between the samples.
-        let again = described(&status(3_000, 100, 50), &status(500, 3, 1));
+        let again = format_status(&status(3_000, 100, 50), &status(500, 3, 1));
         assert!(again.contains("writes      unknown: the node restarted"), "{again}");
     }
 
@@ -351,7 +351,7 @@ mod tests {
         let mut old = status(1_000, 100, 50);
         old["database"] = Value::Null;
         old["bucket"]["restorable"] = Value::Null;
-        let shown = described(&old, &old);
+        let shown = format_status(&old, &old);
         assert!(shown.contains("database    unknown\ncontents    unknown\n") && shown.contains("restorable  unknown"));
     }
 

@@ -28,7 +28,8 @@ pub fn run(
     progress::run(async |progress| {
         let mut terminate = signal(SignalKind::terminate()).context("listening for SIGTERM")?;
         let mut interrupt = signal(SignalKind::interrupt()).context("listening for SIGINT")?;
-        let reporter = Reporter { status: watch::Sender::new(Status::new()), failure_shown: Cell::new(None), progress };
+        let reporter =
+            Reporter { status: watch::Sender::new(Status::new()), failure_reported_at: Cell::new(None), progress };
         if let Some(address) = listen_metrics {
             let listener = TcpListener::bind(address).await.with_context(|| format!("--listen-metrics {address}"))?;
             note(&format!("serving metrics at http://{}/metrics", listener.local_addr()?));
@@ -59,7 +60,7 @@ fn note(text: &str) {
 struct Reporter<'a> {
     status: watch::Sender<Status>,
     /// When a failure was last printed, unless a pass has succeeded since.
-    failure_shown: Cell<Option<Instant>>,
+    failure_reported_at: Cell<Option<Instant>>,
     progress: &'a Progress,
 }
 
@@ -85,7 +86,7 @@ impl Reporter<'_> {
             }
             Followed::Synced { as_of, revision, complete_until } => {
                 self.status.send_modify(|status| *status = Status { as_of, revision, complete_until, ..*status });
-                if self.failure_shown.take().is_some() {
+                if self.failure_reported_at.take().is_some() {
                     note(&format!("the backup is up to date, at revision {revision}"));
                 }
             }
@@ -98,8 +99,8 @@ impl Reporter<'_> {
     fn failed(&self, error: &dyn std::fmt::Display) {
         self.progress.begin(progress::FOLLOWING);
         self.status.send_modify(|status| status.failures += 1);
-        if self.failure_shown.get().is_none_or(|shown| shown.elapsed() >= REPEAT_INTERVAL) {
-            self.failure_shown.set(Some(Instant::now()));
+        if self.failure_reported_at.get().is_none_or(|shown| shown.elapsed() >= REPEAT_INTERVAL) {
+            self.failure_reported_at.set(Some(Instant::now()));
             note(&format!("warning: {error}; retrying"));
         }
     }

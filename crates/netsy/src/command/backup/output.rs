@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use std::io;
 
 /// Of a longer value, people see only the start.
-const SHOWN_BYTES_MAX: usize = 120;
+const PRINTED_BYTES_MAX: usize = 120;
 
 /// Escapes control characters, quotes and invalid UTF-8.
 pub fn escaped(bytes: &[u8]) -> String {
@@ -20,7 +20,7 @@ pub fn text(bytes: &[u8]) -> String {
 }
 
 pub fn value(value: &[u8], lease: i64) -> String {
-    let shown = match value.get(..SHOWN_BYTES_MAX) {
+    let shown = match value.get(..PRINTED_BYTES_MAX) {
         Some(start) if start.len() < value.len() => format!("{}… ({} bytes)", text(start), value.len()),
         _ => text(value),
     };

@@ -26,7 +26,7 @@ pub async fn check_identity(source: &Timeline, node: &Connected) -> anyhow::Resu
         )),
         // Without identities, a cluster's own bucket is the one that names its nodes' databases.
         _ => {
-            let view: ClusterView = node.ask("/netsy.operator.Operator/Cluster", &ClusterRequest {}).await?;
+            let view: ClusterView = node.call("/netsy.operator.Operator/Cluster", &ClusterRequest {}).await?;
             let stored: Vec<_> = source.databases().iter().map(ToString::to_string).collect();
             ensure!(
                 view.nodes.iter().any(|node| stored.contains(&node.database) || stored.contains(&node.voting_database)),

@@ -54,7 +54,7 @@ impl Plan {
         let mut ended = HashSet::new();
         for id in steps.iter().map(lease_of).filter(|id| *id != 0).collect::<BTreeSet<_>>() {
             let request = LeaseTimeToLiveRequest { id, keys: false };
-            let lease: LeaseTimeToLiveResponse = node.ask("/etcdserverpb.Lease/LeaseTimeToLive", &request).await?;
+            let lease: LeaseTimeToLiveResponse = node.call("/etcdserverpb.Lease/LeaseTimeToLive", &request).await?;
             ended.extend((lease.ttl < 0).then_some(id));
         }
         let (skipped, steps) = steps.into_iter().partition(|step| ended.contains(&lease_of(step)));
@@ -69,7 +69,7 @@ async fn for_each_key(
     mut visit: impl FnMut(KeyValue),
 ) -> anyhow::Result<ResponseHeader> {
     let key = if prefix.is_empty() { vec![0] } else { prefix.to_vec() };
-    let send = async |request: RangeRequest| node.ask::<RangeResponse>("/etcdserverpb.KV/Range", &request).await;
+    let send = async |request: RangeRequest| node.call::<RangeResponse>("/etcdserverpb.KV/Range", &request).await;
     let (mut pages, mut header) = (RangePages::new(key, prefix_end(prefix)), None);
     while let Some(page) = pages.next(&send).await? {
         page.kvs.into_iter().for_each(&mut visit);

@@ -55,7 +55,8 @@ async fn write(node: &Connected, step: &Step, values: &Values) -> anyhow::Result
         }
         None => None,
     };
-    match node.ask::<TxnResponse>("/etcdserverpb.KV/Txn", &guarded(key.clone(), step.mod_revision, put.clone())).await {
+    match node.call::<TxnResponse>("/etcdserverpb.KV/Txn", &guarded(key.clone(), step.mod_revision, put.clone())).await
+    {
         Err(error) if is_too_large(&error) => write_unguarded(node, key, step.mod_revision, put).await,
         response => Ok((!response?.succeeded).then(|| CHANGED.to_owned())),
     }
@@ -95,7 +96,7 @@ async fn write_unguarded(
         Some(put) => put_largest(node, put).await?,
         None => {
             let request = DeleteRangeRequest { key: key.clone(), ..Default::default() };
-            let response: DeleteRangeResponse = node.ask("/etcdserverpb.KV/DeleteRange", &request).await?;
+            let response: DeleteRangeResponse = node.call("/etcdserverpb.KV/DeleteRange", &request).await?;
             if response.deleted == 0 {
                 return Ok(Some(CHANGED.to_owned()));
             }
@@ -109,7 +110,7 @@ async fn write_unguarded(
 /// Returns the revision that wrote the value. A client can attach a lease later to a value that leaves no space for one.
 async fn put_largest(node: &Connected, put: PutRequest) -> anyhow::Result<i64> {
     let send = async |request: &PutRequest| {
-        let response: PutResponse = node.ask("/etcdserverpb.KV/Put", request).await?;
+        let response: PutResponse = node.call("/etcdserverpb.KV/Put", request).await?;
         anyhow::Ok(response.header.unwrap_or_default().revision)
     };
     match send(&put).await {
@@ -125,6 +126,6 @@ async fn put_largest(node: &Connected, put: PutRequest) -> anyhow::Result<i64> {
 /// 0 if the key does not exist. Revision 0 is the current one.
 async fn mod_revision(node: &Connected, key: &Bytes, revision: i64) -> anyhow::Result<i64> {
     let request = RangeRequest { key: key.clone(), revision, keys_only: true, ..Default::default() };
-    let response: RangeResponse = node.ask("/etcdserverpb.KV/Range", &request).await?;
+    let response: RangeResponse = node.call("/etcdserverpb.KV/Range", &request).await?;
     Ok(response.kvs.first().map_or(0, |kv| kv.mod_revision))
 }
