@@ -36,7 +36,7 @@ impl Upgrade {
                 cluster.stop(node, false).await?;
             }
             self.manifest(cluster)?;
-            cluster.nodes[node].set_program(self.programs.of(build)?)?;
+            cluster.nodes[node].set_binary(self.programs.of(build)?)?;
             let variables = &mut cluster.nodes[node].options_mut().env;
             variables.retain(|(name, _)| name != LEVEL_VARIABLE);
             variables.extend(level_max.map(|level| (LEVEL_VARIABLE.into(), level.to_string())));
@@ -55,7 +55,7 @@ impl Upgrade {
     ) -> Result<()> {
         for &node in nodes {
             let log_start = std::fs::read(cluster.nodes[node].process.log())?.len();
-            cluster.nodes[node].set_program(self.programs.of(release)?)?;
+            cluster.nodes[node].set_binary(self.programs.of(release)?)?;
             cluster.start(node)?;
             let process = &mut cluster.nodes[node].process;
             let status = process.wait(REFUSAL_TIMEOUT).await?;

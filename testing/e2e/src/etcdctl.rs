@@ -1,6 +1,6 @@
 //! Runs the real `etcdctl` against a server.
 
-use crate::server::{Server, find_program};
+use crate::server::{Server, find_binary};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -11,7 +11,7 @@ const DONE_WITHIN: &str = "--command-timeout=20s";
 
 /// The binary in `ETCDCTL_BIN`, or else Debian's `etcd-client`, or else `.tools/bin/etcdctl`.
 fn program() -> PathBuf {
-    find_program("ETCDCTL_BIN", &["/usr/bin/etcdctl", "../../.tools/bin/etcdctl"], "apt-get install etcd-client")
+    find_binary("ETCDCTL_BIN", &["/usr/bin/etcdctl", "../../.tools/bin/etcdctl"], "apt-get install etcd-client")
 }
 
 /// `etcdctl` with its endpoints and TLS flags.

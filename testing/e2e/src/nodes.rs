@@ -16,7 +16,7 @@ pub struct Nodes {
 impl Nodes {
     /// Nodes that are not started yet. `settings` are further members of the cluster file's JSON object.
     pub fn new(count: usize, settings: &str) -> Self {
-        let mut spec = Spec::new(Kind::Netsy, &Kind::Netsy.program(), count);
+        let mut spec = Spec::new(Kind::Netsy, &Kind::Netsy.binary(), count);
         spec.config = format!(r#"{{ {settings} "cluster_id": "e2e" }}"#).parse::<Value>().expect("the settings");
         let directory = Directory::temporary_in(&std::env::temp_dir()).expect("the cluster's directory");
         let store = Store::File(directory.path().join(STORE));

@@ -8,13 +8,13 @@ use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
 /// A CA, and certificates for the nodes, an operator and a client.
 pub struct Certificates {
-    program: PathBuf,
+    binary: PathBuf,
     directory: PathBuf,
 }
 
 impl Certificates {
-    pub(crate) fn create(program: &Path, directory: PathBuf, cluster_id: &str) -> Result<Self> {
-        let this = Self { program: program.to_owned(), directory };
+    pub(crate) fn create(binary: &Path, directory: PathBuf, cluster_id: &str) -> Result<Self> {
+        let this = Self { binary: binary.to_owned(), directory };
         this.run(&this.directory, &["ca", "--cluster-id", cluster_id])?;
         this.run(&this.directory, &["operator", "tests"])?;
         this.run(&this.directory, &["client", "app"])?;
@@ -61,7 +61,7 @@ impl Certificates {
     }
 
     fn run(&self, directory: &Path, args: &[&str]) -> Result<()> {
-        let output = Command::new(&self.program).arg("certs").args(args).arg("--dir").arg(directory).output()?;
+        let output = Command::new(&self.binary).arg("certs").args(args).arg("--dir").arg(directory).output()?;
         ensure!(output.status.success(), "netsy certs {args:?}: {}", String::from_utf8_lossy(&output.stderr));
         Ok(())
     }

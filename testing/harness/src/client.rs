@@ -90,8 +90,8 @@ impl Client {
 
     /// Puts a key and returns the revision. Panics on an error.
     pub async fn put(&self, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> i64 {
-        let answer = self.try_put(ops::put(key, value)).await.expect("put");
-        answer.header.expect("a put response has a header").revision
+        let response = self.try_put(ops::put(key, value)).await.expect("put");
+        response.header.expect("a put response has a header").revision
     }
 
     /// Sends a Put request.
@@ -116,8 +116,8 @@ impl Client {
 
     /// Deletes a key. Returns the header's revision and the number of deleted keys.
     pub async fn delete(&self, key: impl Into<Vec<u8>>) -> (i64, i64) {
-        let answer = self.delete_range(ops::delete(key)).await.expect("delete");
-        (answer.header.expect("a delete response has a header").revision, answer.deleted)
+        let response = self.delete_range(ops::delete(key)).await.expect("delete");
+        (response.header.expect("a delete response has a header").revision, response.deleted)
     }
 
     /// Sends a DeleteRange request.

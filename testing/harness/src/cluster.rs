@@ -34,15 +34,15 @@ pub enum CommandLine {
 #[derive(Clone, Debug)]
 pub struct Spec {
     pub kind: Kind,
-    pub program: PathBuf,
+    pub binary: PathBuf,
     pub command_line: CommandLine,
     pub nodes: usize,
     /// Merged into the cluster file of `netsy server`.
     pub config: Value,
     /// Mutual TLS for clients and peers. Not for `netsy dev`.
     pub tls: bool,
-    /// The netsy binary that creates the certificates; by default `program`, which must then be netsy.
-    pub certs_program: Option<PathBuf>,
+    /// The netsy binary that creates the certificates; by default `binary`, which must then be netsy.
+    pub certs_binary: Option<PathBuf>,
     /// Mounts a tmpfs of this size for each node's data. Needs isolation.
     pub disk_mib: Option<u64>,
     /// Preloads the library that delays fsync and shifts the clock.
@@ -53,15 +53,15 @@ pub struct Spec {
 
 impl Spec {
     /// `netsy server` or etcd, with default settings.
-    pub fn new(kind: Kind, program: &Path, nodes: usize) -> Self {
+    pub fn new(kind: Kind, binary: &Path, nodes: usize) -> Self {
         Self {
             kind,
-            program: program.to_owned(),
+            binary: binary.to_owned(),
             command_line: CommandLine::Server,
             nodes,
             config: Value::Null,
             tls: false,
-            certs_program: None,
+            certs_binary: None,
             disk_mib: None,
             shim: false,
             options: Options::default(),
@@ -98,15 +98,15 @@ impl Cluster {
         if spec.tls {
             let id = config["cluster_id"].as_str().context("cluster_id is not a string")?;
             let directory = cluster.directory().join("certificates");
-            let program = spec.certs_program.as_ref().unwrap_or(&spec.program);
-            cluster.certificates = Some(Certificates::create(program, directory, id)?);
+            let binary = spec.certs_binary.as_ref().unwrap_or(&spec.binary);
+            cluster.certificates = Some(Certificates::create(binary, directory, id)?);
         }
         let shim = spec.shim.then(|| Shim::build(cluster.directory())).transpose()?;
         for index in 0..spec.nodes {
             let directory = Directory::at(&cluster.directory().join(name(index)))?;
             let host = cluster.net.address(Host::Node(index));
             let mut node = Server::at(spec.kind, &name(index), host, directory, spec.options.clone());
-            node.set_program(&spec.program)?;
+            node.set_binary(&spec.binary)?;
             node.namespace = cluster.net.namespace(index);
             if let Some(certificates) = &cluster.certificates {
                 certificates.issue(&name(index), host)?;

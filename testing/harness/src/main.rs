@@ -87,9 +87,9 @@ async fn serve(cli: Cli) -> Result<()> {
 
 async fn create(cli: Cli) -> Result<Cluster> {
     let netsy = std::env::current_exe()?.with_file_name("netsy");
-    let program = cli.program.unwrap_or_else(|| netsy.clone());
-    let mut spec = Spec { command_line: cli.command_line, tls: cli.tls, ..Spec::new(cli.server, &program, cli.nodes) };
-    spec.certs_program = cli.certs_program.or((cli.server == Kind::Etcd).then_some(netsy));
+    let binary = cli.program.unwrap_or_else(|| netsy.clone());
+    let mut spec = Spec { command_line: cli.command_line, tls: cli.tls, ..Spec::new(cli.server, &binary, cli.nodes) };
+    spec.certs_binary = cli.certs_program.or((cli.server == Kind::Etcd).then_some(netsy));
     spec.config = cli.config.unwrap_or_default();
     spec.options.progress_interval = cli.progress_interval.map(|interval| &*interval.leak());
     spec.options.quota_bytes = cli.quota_bytes;

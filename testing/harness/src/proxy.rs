@@ -84,8 +84,8 @@ async fn serve(
         Mode::Fail { percent } if count.fetch_add(37, Ordering::Relaxed) % 100 < percent => {
             let mut head = vec![0; BUFFER];
             let _ = client.read(&mut head).await?;
-            let answer = b"HTTP/1.1 503 Slow Down\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
-            return Ok(client.write_all(answer).await?);
+            let response = b"HTTP/1.1 503 Slow Down\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
+            return Ok(client.write_all(response).await?);
         }
         _ => {}
     }

@@ -7,14 +7,14 @@ use tonic::{Code, Status};
 
 /// Sends one request.
 pub async fn send(client: &Client, request: &Request) -> Result<Done, Status> {
-    fn done(header: Option<ResponseHeader>, answer: impl Into<Answer>) -> Result<Done, Status> {
+    fn done(header: Option<ResponseHeader>, response: impl Into<Answer>) -> Result<Done, Status> {
         let header = header.ok_or_else(|| Status::internal("an answer without a header"))?;
-        Ok(Done { revision: header.revision, answer: answer.into() })
+        Ok(Done { revision: header.revision, answer: response.into() })
     }
     macro_rules! call {
         ($call:expr) => {{
-            let mut answer = $call.await?;
-            done(answer.header.take(), answer)
+            let mut response = $call.await?;
+            done(response.header.take(), response)
         }};
     }
     match request {

@@ -49,18 +49,18 @@ impl Kind {
     }
 
     /// The binary, as seen from a cargo test.
-    pub fn program(self) -> PathBuf {
+    pub fn binary(self) -> PathBuf {
         match self {
-            Self::Netsy => find_program("NETSY_BIN", &["netsy", "../release/netsy"], "build it: cargo build -p netsy"),
+            Self::Netsy => find_binary("NETSY_BIN", &["netsy", "../release/netsy"], "build it: cargo build -p netsy"),
             Self::Etcd => {
-                find_program("ETCD_BIN", &["../../.tools/etcd37/bin/etcd"], "build it: scripts/tools.sh etcd37")
+                find_binary("ETCD_BIN", &["../../.tools/etcd37/bin/etcd"], "build it: scripts/tools.sh etcd37")
             }
         }
     }
 }
 
 /// The binary that `variable` names, or the first of `places` (relative to `target/PROFILE`) that exists.
-pub fn find_program(variable: &str, places: &[&str], remedy: &str) -> PathBuf {
+pub fn find_binary(variable: &str, places: &[&str], remedy: &str) -> PathBuf {
     if let Some(path) = std::env::var_os(variable) {
         return PathBuf::from(path);
     }
@@ -90,7 +90,7 @@ pub struct Options {
     /// use `{name}`, `{scheme}`, the directory `{data}`, and the addresses `{client}`, `{peer}` and `{health}`.
     pub template: Option<(&'static str, String)>,
     /// Another binary.
-    pub program: Option<PathBuf>,
+    pub binary: Option<PathBuf>,
     /// Additional environment variables.
     pub env: Vec<(String, String)>,
     /// Arguments after the template's.
@@ -195,7 +195,7 @@ impl Server {
             (None, Kind::Etcd) => (ETCD_ARGS, ""),
         };
         std::fs::write(&config, template::fill(settings, &values).join("\n"))?;
-        let mut command = self.program_command();
+        let mut command = self.binary_command();
         command.args(template::fill(args, &values)).args(&self.options.extra_args).current_dir(self.directory.path());
         if let Some(namespace) = &self.namespace {
             net::enter(&mut command, namespace);
@@ -206,20 +206,20 @@ impl Server {
     }
 
     /// The binary that it runs.
-    pub fn program(&self) -> PathBuf {
-        self.options.program.clone().unwrap_or_else(|| self.kind.program())
+    pub fn binary(&self) -> PathBuf {
+        self.options.binary.clone().unwrap_or_else(|| self.kind.binary())
     }
 
     /// Replaces the binary from the next start on.
-    pub fn set_program(&mut self, program: &Path) -> Result<()> {
-        ensure!(program.exists(), "{} does not exist: build it, or name another binary", program.display());
+    pub fn set_binary(&mut self, binary: &Path) -> Result<()> {
+        ensure!(binary.exists(), "{} does not exist: build it, or name another binary", binary.display());
         // The server runs in its own directory.
-        self.options.program = Some(std::path::absolute(program)?);
+        self.options.binary = Some(std::path::absolute(binary)?);
         Ok(())
     }
 
-    fn program_command(&self) -> Command {
-        let mut command = Command::new(self.program());
+    fn binary_command(&self) -> Command {
+        let mut command = Command::new(self.binary());
         command.envs(self.options.env.iter().map(|(name, value)| (name, value)));
         command
     }
@@ -299,7 +299,7 @@ impl Server {
 
     /// Runs the binary with other arguments, such as an operator's command, and returns its output.
     pub fn command(&self, args: &[&str]) -> Result<String, String> {
-        let output = self.program_command().args(args).output().map_err(|error| format!("run {args:?}: {error}"))?;
+        let output = self.binary_command().args(args).output().map_err(|error| format!("run {args:?}: {error}"))?;
         if output.status.success() {
             Ok(String::from_utf8_lossy(&output.stdout).into_owned())
         } else {

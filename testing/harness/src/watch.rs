@@ -13,19 +13,19 @@ use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 
 /// Far longer than a response takes, even on a busy machine.
-const ANSWER_WITHIN: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The most requests queued for sending.
 const REQUESTS_MAX: usize = 64;
 
 /// One watch stream. Dropping it closes the stream.
 pub struct WatchStream {
     requests: mpsc::Sender<pb::WatchRequest>,
-    answers: Answers,
+    responses: Responses,
 }
 
 /// The response side. A server may send nothing before the first request, not even headers, so the call stays pending
 /// until then.
-enum Answers {
+enum Responses {
     Opening(JoinHandle<Result<tonic::Response<tonic::Streaming<pb::WatchResponse>>, Status>>),
     Open(Box<tonic::Streaming<pb::WatchResponse>>),
     Failed,
@@ -36,8 +36,8 @@ impl WatchStream {
         let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
         let mut request = tonic::Request::new(ReceiverStream::new(receiver));
         *request.metadata_mut() = metadata;
-        let answers = Answers::Opening(tokio::spawn(async move { service.watch(request).await }));
-        Self { requests, answers }
+        let responses = Responses::Opening(tokio::spawn(async move { service.watch(request).await }));
+        Self { requests, responses }
     }
 
     /// Sends a request.
@@ -55,23 +55,23 @@ impl WatchStream {
     pub async fn end(&mut self) -> Status {
         match self.try_next().await {
             Err(status) => status,
-            Ok(answer) => panic!("expected the stream to end with an error, got {answer:?}"),
+            Ok(response) => panic!("expected the stream to end with an error, got {response:?}"),
         }
     }
 
     /// Creates a watch and returns the `created` response.
     pub async fn create(&mut self, request: pb::WatchCreateRequest) -> pb::WatchResponse {
         self.send(RequestUnion::CreateRequest(request)).await;
-        let answer = self.next().await;
-        assert!(answer.created, "expected a `created` response, got {answer:?}");
-        answer
+        let response = self.next().await;
+        assert!(response.created, "expected a `created` response, got {response:?}");
+        response
     }
 
     /// Creates a watch that must be accepted, and returns its id.
     pub async fn add(&mut self, request: pb::WatchCreateRequest) -> i64 {
-        let answer = self.create(request).await;
-        assert!(!answer.canceled, "the watch was refused: {answer:?}");
-        answer.watch_id
+        let response = self.create(request).await;
+        assert!(!response.canceled, "the watch was refused: {response:?}");
+        response.watch_id
     }
 
     /// Sends a cancel request.
@@ -80,46 +80,46 @@ impl WatchStream {
     }
 
     /// Sends a progress request.
-    pub async fn ask_progress(&self) {
+    pub async fn request_progress(&self) {
         self.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
     }
 
     /// The next response. Panics if the stream ends or times out.
     pub async fn next(&mut self) -> pb::WatchResponse {
-        match tokio::time::timeout(ANSWER_WITHIN, self.try_next()).await {
-            Ok(Ok(Some(answer))) => answer,
+        match tokio::time::timeout(RESPONSE_TIMEOUT, self.try_next()).await {
+            Ok(Ok(Some(response))) => response,
             Ok(other) => panic!("the watch stream ended: {other:?}"),
-            Err(_) => panic!("the watch stream was silent for {ANSWER_WITHIN:?}"),
+            Err(_) => panic!("the watch stream was silent for {RESPONSE_TIMEOUT:?}"),
         }
     }
 
     /// The next response, the end of the stream, or its error.
     pub async fn try_next(&mut self) -> Result<Option<pb::WatchResponse>, Status> {
         // Cancel-safe: the state changes only after the call has completed.
-        if let Answers::Opening(call) = &mut self.answers {
-            let answer = call.await.map_err(|error| Status::internal(error.to_string()))?;
-            self.answers = Answers::Failed;
-            self.answers = Answers::Open(Box::new(answer?.into_inner()));
+        if let Responses::Opening(call) = &mut self.responses {
+            let response = call.await.map_err(|error| Status::internal(error.to_string()))?;
+            self.responses = Responses::Failed;
+            self.responses = Responses::Open(Box::new(response?.into_inner()));
         }
-        match &mut self.answers {
-            Answers::Open(answers) => answers.message().await,
-            Answers::Opening(_) | Answers::Failed => Ok(None),
+        match &mut self.responses {
+            Responses::Open(responses) => responses.message().await,
+            Responses::Opening(_) | Responses::Failed => Ok(None),
         }
     }
 
     /// The next response, if one arrives within `limit`.
     pub async fn next_within(&mut self, limit: Duration) -> Option<pb::WatchResponse> {
         match tokio::time::timeout(limit, self.try_next()).await {
-            Ok(Ok(Some(answer))) => Some(answer),
+            Ok(Ok(Some(response))) => Some(response),
             Ok(other) => panic!("the watch stream ended: {other:?}"),
             Err(_) => None,
         }
     }
 
     /// Asserts that no response arrives for this long.
-    pub async fn silent_for(&mut self, while_: Duration) {
-        if let Some(answer) = self.next_within(while_).await {
-            panic!("expected no response, got {answer:?}");
+    pub async fn assert_no_response_for(&mut self, while_: Duration) {
+        if let Some(response) = self.next_within(while_).await {
+            panic!("expected no response, got {response:?}");
         }
     }
 
@@ -127,9 +127,9 @@ impl WatchStream {
     pub async fn events(&mut self, count: usize) -> Vec<Event> {
         let mut events = Vec::new();
         while events.len() < count {
-            let answer = self.next().await;
-            assert!(!answer.created && !answer.canceled, "expected events, got {answer:?}");
-            events.extend(answer.events);
+            let response = self.next().await;
+            assert!(!response.created && !response.canceled, "expected events, got {response:?}");
+            events.extend(response.events);
         }
         assert_eq!(events.len(), count, "more events came than were due");
         events
@@ -140,14 +140,14 @@ impl WatchStream {
         let mut events = Vec::new();
         let mut asked = 0;
         loop {
-            self.ask_progress().await;
+            self.request_progress().await;
             asked += 1;
             assert!(asked < 200, "no response to {asked} progress requests");
-            while let Some(answer) = self.next_within(Duration::from_millis(100)).await {
-                if answer.watch_id == -1 && answer.events.is_empty() {
-                    return (answer.header.expect("a progress response has a header").revision, events);
+            while let Some(response) = self.next_within(Duration::from_millis(100)).await {
+                if response.watch_id == -1 && response.events.is_empty() {
+                    return (response.header.expect("a progress response has a header").revision, events);
                 }
-                events.extend(answer.events);
+                events.extend(response.events);
             }
         }
     }
@@ -166,7 +166,7 @@ pub fn short(event: &Event) -> String {
 
 impl Drop for WatchStream {
     fn drop(&mut self) {
-        if let Answers::Opening(call) = &self.answers {
+        if let Responses::Opening(call) = &self.responses {
             call.abort();
         }
     }

@@ -17,7 +17,7 @@ struct Harness {
 impl Harness {
     fn start(args: &[&str]) -> (Self, Value) {
         let mut command = Command::new(env!("CARGO_BIN_EXE_netsy-harness"));
-        command.args(args).env("NETSY_BIN", Kind::Netsy.program()).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command.args(args).env("NETSY_BIN", Kind::Netsy.binary()).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.spawn().unwrap();
         let mut harness = Self { output: BufReader::new(child.stdout.take().unwrap()).lines(), child };
         let cluster = harness.read();

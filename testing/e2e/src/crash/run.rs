@@ -115,7 +115,7 @@ pub async fn run(plan: Plan) -> Result<Report, String> {
         ..Options::default()
     };
     if let Some(program) = &plan.crashfs {
-        options.program = Some(program.clone());
+        options.binary = Some(program.clone());
         options.env.push(("NETSY_CRASHFS".to_owned(), "1".to_owned()));
     }
     let watch = |name: &str, prefix: &str, prev_kv| Watcher {

@@ -25,7 +25,7 @@ struct Dev {
 
 impl Dev {
     fn start(folder: &Path, first: &str) -> Self {
-        let mut child = Command::new(Kind::Netsy.program())
+        let mut child = Command::new(Kind::Netsy.binary())
             .args(["dev", "--nodes", "3", "--log-format", "json", "--listen-client", first, "--data-dir"])
             .arg(folder)
             .stdin(Stdio::piped())

@@ -31,7 +31,7 @@ async fn conflicts(server: &Server) -> f64 {
 fn the_binary_named_etcd_reports_etcds_version_first() {
     let directory = tempfile::tempdir().unwrap();
     let link = directory.path().join("etcd");
-    std::os::unix::fs::symlink(Kind::Netsy.program().canonicalize().unwrap(), &link).unwrap();
+    std::os::unix::fs::symlink(Kind::Netsy.binary().canonicalize().unwrap(), &link).unwrap();
     let output = Command::new(link).arg("-version").output().unwrap();
     assert!(output.status.success() && output.stdout.starts_with(b"etcd Version: 3."), "{output:?}");
 }

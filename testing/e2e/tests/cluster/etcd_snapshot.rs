@@ -28,7 +28,7 @@ pub fn etcdctl(server: &Server, command: &str) -> String {
 /// Saves a snapshot of `source` and starts an etcd from it.
 async fn restored(source: &Server, login: &str) -> Server {
     let options =
-        Options { template: Some((ETCD_ARGS, String::new())), program: Some(tool("etcd")), ..Options::default() };
+        Options { template: Some((ETCD_ARGS, String::new())), binary: Some(tool("etcd")), ..Options::default() };
     let mut etcd = Server::new(options);
     std::fs::create_dir_all(etcd.data_dir()).unwrap();
     let [file, data] = ["snapshot.db", "etcd"].map(|name| etcd.data_dir().join(name).display().to_string());

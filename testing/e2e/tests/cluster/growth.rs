@@ -50,7 +50,7 @@ async fn churn(client: &Client, mib: u64) -> Vec<u8> {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_live_data_fills_the_quota_during_a_bucket_outage() {
     netsy_only!();
-    let mut spec = Spec::new(Kind::Netsy, &Kind::Netsy.program(), 3);
+    let mut spec = Spec::new(Kind::Netsy, &Kind::Netsy.binary(), 3);
     spec.config = json!({ "limits": { "db_bytes_max": "6 MiB" }, "replication": { "quorum_timeout": "30s" } });
     let directory = Directory::temporary_in(&std::env::temp_dir()).unwrap();
     let store = Store::start(StoreKind::Fake, free_address().parse().unwrap(), directory.path()).await.unwrap();

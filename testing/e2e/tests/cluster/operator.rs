@@ -113,7 +113,7 @@ async fn settings_are_changed_while_the_cluster_serves() {
     let manifest = std::fs::read_to_string(nodes.store().join("cluster.json")).expect("cluster.json");
     assert!(manifest.contains("\"quorum\": 0"), "{manifest}");
     // A closed pipe is not an error.
-    let mut list = std::process::Command::new(netsy_e2e::Kind::Netsy.program());
+    let mut list = std::process::Command::new(netsy_e2e::Kind::Netsy.binary());
     list.args(["member", "list", "--endpoints", nodes.node(1).address()]).stdout(std::process::Stdio::piped());
     let mut list = list.stderr(std::process::Stdio::piped()).spawn().expect("start");
     drop(list.stdout.take());

@@ -149,7 +149,7 @@ async fn a_watch_from_now_on_a_starting_node_gets_no_earlier_events() {
     };
     let mut stream = late.watch().await;
     stream.send(RequestUnion::CreateRequest(ops::watch_key("k"))).await;
-    stream.silent_for(Duration::from_millis(300)).await;
+    stream.assert_no_response_for(Duration::from_millis(300)).await;
     for number in [primary, other] {
         nodes.node(number).signal(libc::SIGCONT);
     }

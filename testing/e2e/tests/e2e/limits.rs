@@ -284,9 +284,9 @@ async fn start_under_ulimit(arguments: &str) -> Server {
     );
     let config = r#"{ "cluster_id": "e2e", "storage": { "provider": "file", "path": "{data}/store" } }"#;
     Server::start_with(Options {
-        program: Some("sh".into()),
+        binary: Some("sh".into()),
         template: Some((args.leak(), config.into())),
-        env: vec![("NETSY".into(), Kind::Netsy.program().display().to_string())],
+        env: vec![("NETSY".into(), Kind::Netsy.binary().display().to_string())],
         ..Options::default()
     })
     .await

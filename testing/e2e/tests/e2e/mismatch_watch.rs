@@ -125,16 +125,16 @@ async fn cancel_of_an_unknown_id_is_silent() {
     let client = server.client().await;
     let mut stream = client.watch().await;
     stream.cancel(42).await;
-    stream.silent_for(Duration::from_millis(500)).await;
+    stream.assert_no_response_for(Duration::from_millis(500)).await;
     let id = stream.add(watch_key("a")).await;
     stream.cancel(id).await;
     let canceled = stream.next().await;
     assert_eq!((canceled.watch_id, canceled.canceled, canceled.created), (id, true, false));
     assert_eq!((canceled.cancel_reason.as_str(), canceled.compact_revision), ("", 0));
     stream.cancel(id).await;
-    stream.silent_for(Duration::from_millis(500)).await;
+    stream.assert_no_response_for(Duration::from_millis(500)).await;
     client.put("a", "1").await;
-    stream.silent_for(Duration::from_millis(300)).await;
+    stream.assert_no_response_for(Duration::from_millis(300)).await;
 }
 
 #[tokio::test]
@@ -147,8 +147,8 @@ async fn a_watch_from_a_future_revision_gets_nothing_earlier() {
         assert_eq!(client.put("a", at.to_string()).await, at);
     }
     // It gets no progress notification either, as that revision would be before its start.
-    stream.ask_progress().await;
-    stream.silent_for(Duration::from_millis(500)).await;
+    stream.request_progress().await;
+    stream.assert_no_response_for(Duration::from_millis(500)).await;
     client.put("a", "6").await;
     client.put("a", "7").await;
     assert_eq!(all_short(&stream.events(2).await), ["P a=6 @6", "P a=7 @7"]);
@@ -160,8 +160,8 @@ async fn progress_never_overtakes_events() {
     let server = Server::start().await;
     let client = server.client().await;
     let mut stream = client.watch().await;
-    stream.ask_progress().await;
-    stream.silent_for(Duration::from_millis(300)).await; // No response without a watch.
+    stream.request_progress().await;
+    stream.assert_no_response_for(Duration::from_millis(300)).await; // No response without a watch.
 
     for at in 0..300 {
         client.put("a", at.to_string()).await;
@@ -177,7 +177,7 @@ async fn progress_never_overtakes_events() {
     };
     let (mut last, mut answered) = (1, 0);
     while last < 601 || answered == 0 {
-        stream.ask_progress().await;
+        stream.request_progress().await;
         while let Some(answer) = stream.next_within(Duration::from_millis(5)).await {
             if answer.events.is_empty() {
                 assert_eq!((answer.watch_id, answer.created, answer.canceled), (-1, false, false));

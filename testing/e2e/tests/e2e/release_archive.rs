@@ -23,7 +23,7 @@ fn succeed(command: &mut Command) -> String {
 async fn the_unpacked_binary_serves_outside_the_checkout() {
     netsy_only!();
     let (packed, unpacked) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let archive = succeed(release_archive(packed.path()).env("NETSY_BIN", Kind::Netsy.program()));
+    let archive = succeed(release_archive(packed.path()).env("NETSY_BIN", Kind::Netsy.binary()));
     succeed(Command::new("sha256sum").args(["--check", &format!("{archive}.sha256")]).current_dir(packed.path()));
     // The archive is dated by the last commit, which tar reports if that is ahead of this machine's clock.
     let extract = ["--extract", "--touch", "--strip-components=1", "--file", &archive];
@@ -33,7 +33,7 @@ async fn the_unpacked_binary_serves_outside_the_checkout() {
     }
 
     // The default template runs `netsy dev`, in a temporary directory.
-    let options = Options { program: Some(unpacked.path().join("netsy")), ..Options::default() };
+    let options = Options { binary: Some(unpacked.path().join("netsy")), ..Options::default() };
     let mut server = Server::start_with(options).await;
     let client = server.client().await;
     client.put("hello", "world").await;

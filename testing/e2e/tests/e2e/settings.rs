@@ -24,7 +24,7 @@ fn options(config: &Value, variables: &[(&str, &str)]) -> Options {
 
 /// Runs a command with only these variables set. Returns whether it succeeded, and everything it printed.
 fn netsy(arguments: &[&str], variables: &[(&str, &str)]) -> (bool, String) {
-    let mut command = Command::new(Kind::Netsy.program());
+    let mut command = Command::new(Kind::Netsy.binary());
     let output = command.args(arguments).env_clear().envs(variables.iter().copied()).output().unwrap();
     (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }

@@ -33,7 +33,7 @@ async fn ranges_of_keys() {
                 .push(String::from_utf8_lossy(&event.kv.expect("kv").key).into_owned());
         }
     }
-    stream.silent_for(Duration::from_millis(200)).await;
+    stream.assert_no_response_for(Duration::from_millis(200)).await;
     assert_eq!(seen[&key], ["b"]);
     assert_eq!(seen[&half_open], ["b", "bb"]);
     assert_eq!(seen[&from], ["b", "bb", "c"]);
@@ -50,7 +50,7 @@ async fn start_revision_0_means_from_now() {
     let mut stream = client.watch().await;
     let created = stream.create(watch_key("a")).await;
     assert_eq!(revision(&created.header), 2);
-    stream.silent_for(Duration::from_millis(300)).await;
+    stream.assert_no_response_for(Duration::from_millis(300)).await;
     client.put("a", "2").await;
     let answer = stream.next().await;
     assert_eq!(revision(&answer.header), 3, "a live event comes with its own revision");
@@ -59,7 +59,7 @@ async fn start_revision_0_means_from_now() {
     stream.add(pb::WatchCreateRequest { start_revision: 3, ..watch_key("a") }).await;
     assert_eq!(all_short(&stream.events(1).await), ["P a=2 @3"]);
     stream.add(pb::WatchCreateRequest { start_revision: 4, ..watch_key("a") }).await;
-    stream.silent_for(Duration::from_millis(300)).await;
+    stream.assert_no_response_for(Duration::from_millis(300)).await;
 }
 
 #[tokio::test]

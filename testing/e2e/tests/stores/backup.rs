@@ -77,7 +77,7 @@ async fn a_follower_outlasts_outages_and_restarts_and_its_backup_replaces_the_lo
     let files = tempfile::tempdir().unwrap();
     let [from, backup, to] = [&s3, &azure, &gcs].map(|store| cluster_file(store, files.path()));
     let start = |log: &str| {
-        let mut command = Command::new(Kind::Netsy.program());
+        let mut command = Command::new(Kind::Netsy.binary());
         command.envs(environment()).args(["backup", "--follow", "--config", &from, "--to", &backup]);
         let mut follower = Process::new("follower", files.path().join(log));
         follower.start(command.args(["--listen-metrics", "127.0.0.1:0"])).unwrap();

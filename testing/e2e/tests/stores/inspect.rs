@@ -45,7 +45,7 @@ async fn filled(store: &FakeStore) -> (Server, usize) {
 
 /// Runs `netsy inspect`. Returns whether it succeeded, and its output.
 fn inspect(server: &Server, env: &[(&str, &str)], args: &[&str]) -> (bool, String) {
-    let output = std::process::Command::new(server.program())
+    let output = std::process::Command::new(server.binary())
         .arg("inspect")
         .args(args)
         .envs(environment())

@@ -36,7 +36,7 @@ fn text(path: impl AsRef<Path>) -> String {
 }
 
 fn netsy(args: &[&str]) -> Command {
-    let mut command = Command::new(Kind::Netsy.program());
+    let mut command = Command::new(Kind::Netsy.binary());
     command.args(args);
     command
 }

@@ -11,12 +11,12 @@ use std::process::Command;
 
 fn use_etcd(server: &mut Server) {
     let options = server.options_mut();
-    (options.template, options.program) = (Some(("--log-level=warn", String::new())), Some(tool("etcd")));
+    (options.template, options.binary) = (Some(("--log-level=warn", String::new())), Some(tool("etcd")));
 }
 
 fn use_netsy(server: &mut Server) {
     let options = server.options_mut();
-    (options.template, options.program) = (Some(("etcd", String::new())), None);
+    (options.template, options.binary) = (Some(("etcd", String::new())), None);
 }
 
 /// Starts the servers together, and waits until each serves.

@@ -17,7 +17,7 @@ fn replaced_values(members: &Members) -> Vec<String> {
     let mut earlier: Vec<_> = bucket(members).join("replaced").read_dir().unwrap().map(|e| e.unwrap().path()).collect();
     earlier.sort();
     let last_value = |prefix: &std::path::PathBuf| {
-        let netsy = |args: &[&str]| Command::new(Kind::Netsy.program()).args(args).arg(prefix).output().unwrap();
+        let netsy = |args: &[&str]| Command::new(Kind::Netsy.binary()).args(args).arg(prefix).output().unwrap();
         assert!(netsy(&["verify"]).status.success(), "{}", prefix.display());
         let history = String::from_utf8(netsy(&["history", "key", "--bucket"]).stdout).unwrap();
         history.lines().rfind(|line| line.contains(" put ")).unwrap().split('"').nth(1).unwrap().to_owned()
