@@ -4,7 +4,7 @@ use crate::record::Recorder;
 use anyhow::{Result, bail};
 use netsy_api::etcdserverpb as pb;
 use netsy_harness::ops;
-use netsy_history::{Answer, Outcome, Request};
+use netsy_history::{Outcome, Request, Response};
 
 /// The lease ID.
 pub const LEASE: i64 = 77;
@@ -28,8 +28,8 @@ pub async fn grant(client: &mut Recorder, node: usize) -> Result<()> {
 /// Checks on `node` that the lease and its key still exist.
 pub async fn check(client: &mut Recorder, node: usize) -> Result<()> {
     match client.ask(node, Request::LeaseTimeToLive { id: LEASE, keys: true }).await {
-        Some(Outcome::Done(done)) => match done.answer {
-            Answer::LeaseTimeToLive { ttl, granted: TTL, keys } if ttl > 0 && keys == [KEY] => Ok(()),
+        Some(Outcome::Done(done)) => match done.response {
+            Response::LeaseTimeToLive { ttl, granted: TTL, keys } if ttl > 0 && keys == [KEY] => Ok(()),
             other => bail!("the lease of {TTL} s of the run's beginning is not there: {other:?}"),
         },
         other => bail!("asking for the lease of the run's beginning: {other:?}"),

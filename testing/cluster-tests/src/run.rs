@@ -16,7 +16,7 @@ use netsy_harness::net::Isolation;
 use netsy_harness::ops;
 use netsy_harness::random::Random;
 use netsy_harness::{Cluster, name};
-use netsy_history::{History, Log, NodeState, Outcome, Report, Request, Rules, Step, Told, WatchRecord, steps};
+use netsy_history::{History, Log, NodeState, Outcome, Report, Request, Rules, Step, WatchContent, WatchRecord, steps};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -402,12 +402,12 @@ pub fn assemble(
     for record in &mut records {
         // A record that ended with a compaction need not reach the head.
         let ended = record.sessions.last().and_then(|session| session.messages.last());
-        if head > 0 && !matches!(ended.map(|message| &message.told), Some(Told::Cancelled { .. })) {
-            record.whole_to = Some(head);
+        if head > 0 && !matches!(ended.map(|message| &message.told), Some(WatchContent::Cancelled { .. })) {
+            record.complete_through = Some(head);
         }
         for session in record.sessions.iter().filter(|session| is_of_everything(&session.request)) {
             let events = session.messages.iter().filter_map(|message| match &message.told {
-                Told::Events { events, .. } => Some(events.iter().cloned()),
+                WatchContent::Events { events, .. } => Some(events.iter().cloned()),
                 _ => None,
             });
             parts.push((format!("{} (node {})", record.name, session.node), steps(events.flatten())));
@@ -447,7 +447,7 @@ fn dump(history: &History, to: &Path) -> Result<()> {
         writeln!(file, "{step:?}")?;
     }
     for watch in &history.watches {
-        writeln!(file, "--- {} up to {:?}", watch.name, watch.whole_to)?;
+        writeln!(file, "--- {} up to {:?}", watch.name, watch.complete_through)?;
         for session in &watch.sessions {
             writeln!(file, "stream at node {}: {:?}", session.node, session.request)?;
             for message in &session.messages {
@@ -461,7 +461,7 @@ fn dump(history: &History, to: &Path) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use netsy_history::{Answer, Done, Kind, Op};
+    use netsy_history::{Done, Kind, Op, Response};
 
     #[test]
     fn nodes_that_are_compacted_differently_are_not_compared() {
@@ -473,7 +473,7 @@ mod tests {
     #[test]
     fn a_last_write_that_no_watcher_received_is_lost() {
         let shared = Shared::new(Vec::new());
-        let outcome = Outcome::Done(Done { revision: 2, answer: Answer::Put { prev: None } });
+        let outcome = Outcome::Done(Done { revision: 2, response: Response::Put { prev: None } });
         let request = Request::Put(ops::put("end", "end"));
         shared.add(Op { client: LAST_CLIENT, node: 1, session: 1, invoked: 1, returned: 2, request, outcome });
         let mut report = Report::default();

@@ -7,7 +7,7 @@ use netsy_api::etcdserverpb as pb;
 use netsy_api::etcdserverpb::watch_request::RequestUnion;
 use netsy_harness::random::Random;
 use netsy_harness::{WatchStream, ops};
-use netsy_history::{Told, WatchMessage, WatchRecord, WatchSession};
+use netsy_history::{WatchContent, WatchMessage, WatchRecord, WatchSession};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
@@ -48,7 +48,7 @@ impl Watcher {
     }
 
     fn new(shared: Arc<Shared>, home: Option<usize>, prefix: Vec<u8>, random: Random, name: String) -> Self {
-        let record = WatchRecord { name: name.clone(), sessions: Vec::new(), whole_to: None };
+        let record = WatchRecord { name: name.clone(), sessions: Vec::new(), complete_through: None };
         Self { shared, home, prefix, random, reached: Arc::new(AtomicI64::new(1)), records: vec![record], name }
     }
 
@@ -99,7 +99,7 @@ impl Watcher {
         }
         if let Some(revision) = compacted {
             // The compacted events are lost to this watcher, so a new record starts at the compaction.
-            self.records.push(WatchRecord { name: self.name.clone(), sessions: Vec::new(), whole_to: None });
+            self.records.push(WatchRecord { name: self.name.clone(), sessions: Vec::new(), complete_through: None });
             self.reached.store(revision - 1, Ordering::SeqCst);
         }
     }
@@ -133,12 +133,12 @@ impl Watcher {
                 Ok(Ok(Some(answer))) => {
                     heard = Instant::now();
                     let message = WatchMessage::of(answer, self.shared.now());
-                    if let Told::Cancelled { compact_revision, .. } = message.told {
+                    if let WatchContent::Cancelled { compact_revision, .. } = message.told {
                         *compacted = (compact_revision > 0).then_some(compact_revision);
                         session.messages.push(message);
                         return;
                     }
-                    parts = matches!(message.told, Told::Events { fragment: true, .. });
+                    parts = matches!(message.told, WatchContent::Events { fragment: true, .. });
                     if !parts {
                         self.follow(&message);
                     }
@@ -149,7 +149,7 @@ impl Watcher {
                     while parts
                         && matches!(
                             session.messages.last(),
-                            Some(WatchMessage { told: Told::Events { fragment: true, .. }, .. })
+                            Some(WatchMessage { told: WatchContent::Events { fragment: true, .. }, .. })
                         )
                     {
                         session.messages.pop();
@@ -162,10 +162,10 @@ impl Watcher {
 
     fn follow(&self, message: &WatchMessage) {
         let told = match &message.told {
-            Told::Events { events, .. } => {
+            WatchContent::Events { events, .. } => {
                 events.iter().filter_map(|event| event.kv.as_ref()).map(|kv| kv.mod_revision).max().unwrap_or(0)
             }
-            Told::Progress => message.revision,
+            WatchContent::Progress => message.revision,
             _ => return,
         };
         self.shared.revision.fetch_max(told, Ordering::SeqCst);

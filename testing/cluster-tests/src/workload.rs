@@ -6,7 +6,7 @@ use bytes::Bytes;
 use netsy_api::etcdserverpb as pb;
 use netsy_harness::ops;
 use netsy_harness::random::Random;
-use netsy_history::{Answer, Outcome, Request};
+use netsy_history::{Outcome, Request, Response};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -57,7 +57,7 @@ impl Worker {
     fn learn(&mut self, request: &Request, outcome: &Outcome) {
         match (request, outcome) {
             (Request::Range(range), Outcome::Done(done)) if range.range_end.is_empty() && range.revision == 0 => {
-                if let Answer::Range(answer) = &done.answer {
+                if let Response::Range(answer) = &done.response {
                     let found = answer.kvs.first().map_or(0, |kv| kv.mod_revision);
                     self.seen.insert(String::from_utf8_lossy(&range.key).into_owned(), found);
                 }
@@ -71,7 +71,7 @@ impl Worker {
             }
             (Request::LeaseRevoke { id }, _) => self.leases.retain(|lease| lease != id),
             (Request::LeaseKeepAlive { id }, Outcome::Done(done))
-                if done.answer == (Answer::LeaseKeepAlive { ttl: 0 }) =>
+                if done.response == (Response::LeaseKeepAlive { ttl: 0 }) =>
             {
                 self.leases.retain(|lease| lease != id);
             }

@@ -6,7 +6,7 @@ use netsy_e2e::crash::LONG_TTL;
 use netsy_e2e::crash::recovery::{Observation, Verified};
 use netsy_e2e::crash::watch_checker::WatchChecker;
 use netsy_e2e::ops;
-use netsy_history::{Answer, Done, Kind, Op, Outcome, RangeAnswer, Request, Step, steps};
+use netsy_history::{Done, Kind, Op, Outcome, RangeAnswer, Request, Response, Step, steps};
 
 const LEASE: i64 = 70;
 
@@ -28,8 +28,8 @@ fn told(event: &mut Event) -> &mut KeyValue {
     event.kv.as_mut().expect("a key")
 }
 
-fn op(at: u64, request: Request, response: Option<(i64, Answer)>) -> Op {
-    let outcome = response.map_or(Outcome::Unknown, |(revision, answer)| Outcome::Done(Done { revision, answer }));
+fn op(at: u64, request: Request, response: Option<(i64, Response)>) -> Op {
+    let outcome = response.map_or(Outcome::Unknown, |(revision, response)| Outcome::Done(Done { revision, response }));
     Op { client: 0, node: 0, session: 0, invoked: at, returned: at + 1, request, outcome }
 }
 
@@ -40,8 +40,8 @@ fn leased() -> KeyValue {
 /// An observation of these keys and, if it has a granted TTL, of the lease.
 fn observed(at: u64, head: i64, log: Vec<Event>, kvs: Vec<KeyValue>, granted: Option<i64>) -> Observation {
     let keys = kvs.iter().filter(|kv| kv.lease == LEASE && granted.is_some()).map(|kv| kv.key.clone()).collect();
-    let lease = Answer::LeaseTimeToLive { ttl: granted.unwrap_or(-1), granted: granted.unwrap_or(0), keys };
-    let all = Answer::Range(RangeAnswer { count: kvs.len() as i64, kvs, more: false });
+    let lease = Response::LeaseTimeToLive { ttl: granted.unwrap_or(-1), granted: granted.unwrap_or(0), keys };
+    let all = Response::Range(RangeAnswer { count: kvs.len() as i64, kvs, more: false });
     let reads = vec![
         op(at, Request::LeaseTimeToLive { id: LEASE, keys: true }, Some((head, lease))),
         op(at + 2, Request::Range(ops::range(ops::OPEN, ops::OPEN)), Some((head, all))),

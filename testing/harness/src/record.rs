@@ -2,14 +2,14 @@
 
 use crate::Client;
 use netsy_api::etcdserverpb::ResponseHeader;
-use netsy_history::{Answer, Done, Outcome, Refusal, Request};
+use netsy_history::{Done, Outcome, Refusal, Request, Response};
 use tonic::{Code, Status};
 
 /// Sends one request.
 pub async fn send(client: &Client, request: &Request) -> Result<Done, Status> {
-    fn done(header: Option<ResponseHeader>, response: impl Into<Answer>) -> Result<Done, Status> {
+    fn done(header: Option<ResponseHeader>, response: impl Into<Response>) -> Result<Done, Status> {
         let header = header.ok_or_else(|| Status::internal("an answer without a header"))?;
-        Ok(Done { revision: header.revision, answer: response.into() })
+        Ok(Done { revision: header.revision, response: response.into() })
     }
     macro_rules! call {
         ($call:expr) => {{
@@ -32,7 +32,7 @@ pub async fn send(client: &Client, request: &Request) -> Result<Done, Status> {
 
 /// `Refused` for errors that guarantee that the request had no effect, otherwise `Unknown`.
 pub fn outcome_of(status: &Status) -> Outcome {
-    if let Some(refusal) = Refusal::of_error(status.message()) {
+    if let Some(refusal) = Refusal::from_error(status.message()) {
         return Outcome::Refused(refusal);
     }
     match status.code() {

@@ -1,6 +1,6 @@
 //! Removes a revision bump from a history, so that the checks for dense revisions apply to it.
 
-use crate::{Answer, History, Op, Outcome, Request, Told};
+use crate::{History, Op, Outcome, Request, Response, WatchContent};
 use netsy_api::etcdserverpb::TxnRequest;
 use netsy_api::etcdserverpb::compare::TargetUnion;
 use netsy_api::etcdserverpb::request_op::Request as OpRequest;
@@ -23,20 +23,20 @@ impl History {
             bump.request(&mut op.request);
             if let Outcome::Done(done) = &mut op.outcome {
                 bump.observed(&mut done.revision);
-                bump.answer(&mut done.answer);
+                bump.shift_response(&mut done.response);
             }
         }
         for record in &mut self.watches {
-            record.whole_to.iter_mut().for_each(|revision| bump.observed(revision));
+            record.complete_through.iter_mut().for_each(|revision| bump.observed(revision));
             for session in &mut record.sessions {
                 // The bump cancels even a watch that is up to date, which no other compaction may do. A watch that has
                 // not passed the bump may receive the revision of a later compaction.
                 let mut is_past = session.request.start_revision >= bump.to;
                 session.messages.retain(|message| match message.told {
-                    Told::Cancelled { compact_revision, .. } => {
+                    WatchContent::Cancelled { compact_revision, .. } => {
                         compact_revision < bump.to || is_past && compact_revision > bump.to
                     }
-                    Told::Created if session.request.start_revision != 0 => true,
+                    WatchContent::Created if session.request.start_revision != 0 => true,
                     _ => {
                         is_past |= message.revision >= bump.to;
                         true
@@ -46,9 +46,9 @@ impl History {
                 for message in &mut session.messages {
                     bump.observed(&mut message.revision);
                     match &mut message.told {
-                        Told::Events { events, .. } => bump.events(events),
-                        Told::Cancelled { compact_revision, .. } => bump.observed(compact_revision),
-                        Told::Created | Told::Progress => {}
+                        WatchContent::Events { events, .. } => bump.events(events),
+                        WatchContent::Cancelled { compact_revision, .. } => bump.observed(compact_revision),
+                        WatchContent::Created | WatchContent::Progress => {}
                     }
                 }
             }
@@ -118,12 +118,12 @@ impl Bump {
         }
     }
 
-    fn answer(self, answer: &mut Answer) {
-        match answer {
-            Answer::Put { prev } => self.key_values(prev),
-            Answer::DeleteRange { prevs, .. } => self.key_values(prevs),
-            Answer::Range(range) => self.key_values(&mut range.kvs),
-            Answer::Txn { responses, .. } => responses.iter_mut().for_each(|response| self.answer(response)),
+    fn shift_response(self, response: &mut Response) {
+        match response {
+            Response::Put { prev } => self.key_values(prev),
+            Response::DeleteRange { prevs, .. } => self.key_values(prevs),
+            Response::Range(range) => self.key_values(&mut range.kvs),
+            Response::Txn { responses, .. } => responses.iter_mut().for_each(|response| self.shift_response(response)),
             _ => {}
         }
     }
@@ -142,7 +142,7 @@ mod tests {
         for (time, revision) in [10, 20].into_iter().zip(revisions) {
             let key = bytes::Bytes::from(format!("k{time}"));
             let request = Request::Put(PutRequest { key: key.clone(), ..PutRequest::default() });
-            let outcome = Outcome::Done(Done { revision, answer: Answer::Put { prev: None } });
+            let outcome = Outcome::Done(Done { revision, response: Response::Put { prev: None } });
             history.ops.push(Op {
                 client: 1,
                 node: 1,
@@ -167,7 +167,7 @@ mod tests {
             let cancelled = WatchResponse { canceled: true, compact_revision, ..WatchResponse::default() };
             let session = WatchSession { node: 1, request, messages: vec![WatchMessage::of(cancelled, 30)] };
             let mut history = history([2, 1001]);
-            history.watches.push(WatchRecord { name: "w".into(), sessions: vec![session], whole_to: None });
+            history.watches.push(WatchRecord { name: "w".into(), sessions: vec![session], complete_through: None });
             history.remove_bump(Bump { from: 2, to: 1000 }, 15);
             history.watches[0].sessions[0].messages.is_empty()
         };

@@ -25,7 +25,7 @@ pub struct Rules {
     /// watch. Holds only for runs in which no node was down or disconnected.
     pub compactions_wait_for_watches: bool,
     /// A node's response revisions never decrease, even across its restarts.
-    pub nodes_never_go_back: bool,
+    pub monotonic_across_restarts: bool,
     /// How long a node waits to apply a forwarded write before it responds anyway, in time units. Also covers
     /// transactions that could have written. `None` means that it always waits.
     pub catch_up_max: Option<u64>,
@@ -65,13 +65,13 @@ impl History {
         // Indexed by position in the log, so a gap (reported above) shifts the times.
         order.set_possible_from(sent.collect());
 
-        reads::check_answers(ops, log, &timeline, &mut report);
+        reads::check_responses(ops, log, &timeline, &mut report);
         reads::check_real_time(ops, &order, &mut report);
-        reads::check_went_back(ops, rules, &mut report);
+        reads::check_monotonic(ops, rules, &mut report);
         reads::check_attached(ops, log, &causes, &timeline, &leases, &mut report);
-        leases.check_answers(&order, &timeline, &mut report);
+        leases.check_responses(&order, &timeline, &mut report);
         refusals::check(ops, &order, &timeline, &leases, &compactions, &mut report);
-        let truth = watch_check::Truth { log, timeline: &timeline, order: &order, compactions: &compactions };
+        let truth = watch_check::Expected { log, timeline: &timeline, order: &order, compactions: &compactions };
         for record in watches {
             watch_check::check(record, &truth, &mut report);
         }

@@ -16,7 +16,7 @@
 #![deny(clippy::disallowed_methods, clippy::iter_over_hash_type)]
 #![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::unreachable))]
 
-mod answer;
+mod against_logs;
 mod bump;
 mod check;
 mod leases;
@@ -28,21 +28,21 @@ mod op;
 mod order;
 mod reads;
 mod refusals;
+mod response;
 mod states;
 mod timeline;
-mod told;
 mod violation;
 mod watch;
 mod watch_check;
 mod writes;
 
-pub use answer::{Answer, RangeAnswer};
+pub use against_logs::check_against_logs;
 pub use bump::Bump;
 pub use check::{History, Rules};
 pub use log::{Log, Step, revision_of, steps};
 pub use op::{Done, Op, Outcome, Refusal, Request};
+pub use response::{RangeAnswer, Response};
 pub use states::{NodeState, check_states};
 pub use timeline::{Timeline, View};
-pub use told::check_told;
 pub use violation::{Kind, Report, Violation};
-pub use watch::{Told, WatchMessage, WatchRecord, WatchSession};
+pub use watch::{WatchContent, WatchMessage, WatchRecord, WatchSession};

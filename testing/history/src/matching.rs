@@ -27,7 +27,7 @@ impl Matching {
                 match self.effect_of[cause] {
                     Some(rival) => queue.push_back(rival),
                     None => {
-                        self.turn(&by, cause, at);
+                        self.augment(&by, cause, at);
                         return true;
                     }
                 }
@@ -37,7 +37,7 @@ impl Matching {
     }
 
     /// Flips the augmenting path, from the free cause backwards.
-    fn turn(&mut self, by: &[(usize, usize)], mut cause: usize, mut effect: usize) {
+    fn augment(&mut self, by: &[(usize, usize)], mut cause: usize, mut effect: usize) {
         loop {
             let before = self.cause_of[effect].replace(cause);
             self.effect_of[cause] = Some(effect);

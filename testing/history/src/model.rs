@@ -1,8 +1,8 @@
 //! A reference model of etcd's Put, DeleteRange, Range and Txn, written for clarity rather than speed.
 
-use crate::answer::{Answer, RangeAnswer};
 use crate::model_range;
 use crate::op::{Refusal, Request};
+use crate::response::{RangeAnswer, Response};
 use crate::timeline::{View, within};
 use bytes::Bytes;
 use netsy_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Evaluated {
     /// The expected response.
-    pub answer: Answer,
+    pub response: Response,
     /// The key changes, at the next revision.
     pub events: Vec<Event>,
 }
@@ -25,21 +25,21 @@ pub struct Evaluated {
 /// Evaluates a KV request or a lease revoke, and returns `None` for any other. Does not check that leases exist.
 pub fn evaluate(view: View<'_>, request: &Request) -> Option<Result<Evaluated, Refusal>> {
     let mut run = Run { view, overlay: BTreeMap::new(), events: Vec::new() };
-    let answer = match request {
+    let response = match request {
         Request::Put(put) => run.put(put),
         Request::DeleteRange(delete) => Ok(run.delete(delete)),
         Request::Txn(txn) => {
             let path = choose(view, txn);
             run.check(&path).and_then(|()| run.run(&path))
         }
-        Request::Range(range) => run.range(range).map(Answer::Range),
+        Request::Range(range) => run.range(range).map(Response::Range),
         Request::LeaseRevoke { id } => {
             run.end_lease(*id);
-            Ok(Answer::LeaseRevoke)
+            Ok(Response::LeaseRevoke)
         }
         _ => return None,
     };
-    Some(answer.map(|answer| Evaluated { answer, events: run.events }))
+    Some(response.map(|response| Evaluated { response, events: run.events }))
 }
 
 /// The deletions caused by a lease's expiry or revocation.
@@ -159,18 +159,18 @@ impl Run<'_> {
         Ok(())
     }
 
-    fn run(&mut self, path: &Path<'_>) -> Result<Answer, Refusal> {
+    fn run(&mut self, path: &Path<'_>) -> Result<Response, Refusal> {
         let mut responses = Vec::with_capacity(path.ops.len());
         for op in &path.ops {
             responses.push(match op {
-                PathOp::Range(range) => Answer::Range(self.range(range)?),
+                PathOp::Range(range) => Response::Range(self.range(range)?),
                 PathOp::Put(put) => self.put(put)?,
                 PathOp::Delete(delete) => self.delete(delete),
                 PathOp::Txn(path) => self.run(path)?,
-                PathOp::Nothing => Answer::Nothing,
+                PathOp::Nothing => Response::Nothing,
             });
         }
-        Ok(Answer::Txn { succeeded: path.succeeded, responses })
+        Ok(Response::Txn { succeeded: path.succeeded, responses })
     }
 
     fn range(&self, range: &RangeRequest) -> Result<RangeAnswer, Refusal> {
@@ -184,7 +184,7 @@ impl Run<'_> {
         Ok(model_range::range(keys, range))
     }
 
-    fn put(&mut self, put: &PutRequest) -> Result<Answer, Refusal> {
+    fn put(&mut self, put: &PutRequest) -> Result<Response, Refusal> {
         let revision = self.new_revision();
         let prev = self.get(&put.key);
         let mut kv = KeyValue {
@@ -211,15 +211,15 @@ impl Run<'_> {
         }
         self.overlay.insert(kv.key.clone(), Some(kv.clone()));
         self.events.push(Event { r#type: EventType::Put as i32, kv: Some(kv), prev_kv: None });
-        Ok(Answer::Put { prev: prev.filter(|_| put.prev_kv) })
+        Ok(Response::Put { prev: prev.filter(|_| put.prev_kv) })
     }
 
-    fn delete(&mut self, delete: &DeleteRangeRequest) -> Answer {
+    fn delete(&mut self, delete: &DeleteRangeRequest) -> Response {
         let gone = self.scan(&delete.key, &delete.range_end);
         for kv in &gone {
             self.remove(kv.key.clone());
         }
-        Answer::DeleteRange { deleted: gone.len() as i64, prevs: if delete.prev_kv { gone } else { Vec::new() } }
+        Response::DeleteRange { deleted: gone.len() as i64, prevs: if delete.prev_kv { gone } else { Vec::new() } }
     }
 
     fn end_lease(&mut self, id: i64) {
@@ -235,31 +235,33 @@ impl Run<'_> {
     }
 }
 
-/// Whether the model allows the response `told`.
-pub fn allowed(told: &Answer, expected: &Answer, request: &Request) -> bool {
-    match (request, told, expected) {
-        (Request::Range(request), Answer::Range(told), Answer::Range(expected)) => {
-            model_range::allowed(told, expected, request)
+/// Whether the model allows the response `actual`.
+pub fn allowed(actual: &Response, expected: &Response, request: &Request) -> bool {
+    match (request, actual, expected) {
+        (Request::Range(request), Response::Range(actual), Response::Range(expected)) => {
+            model_range::allowed(actual, expected, request)
         }
-        (Request::Txn(request), told, expected) => txn_allowed(told, expected, request),
-        _ => told == expected,
+        (Request::Txn(request), actual, expected) => txn_allowed(actual, expected, request),
+        _ => actual == expected,
     }
 }
 
-fn txn_allowed(told: &Answer, expected: &Answer, request: &TxnRequest) -> bool {
-    let (Answer::Txn { succeeded, responses }, Answer::Txn { succeeded: expects, responses: expected }) =
-        (told, expected)
+fn txn_allowed(actual: &Response, expected: &Response, request: &TxnRequest) -> bool {
+    let (Response::Txn { succeeded, responses }, Response::Txn { succeeded: expects, responses: expected }) =
+        (actual, expected)
     else {
         return false;
     };
     let ops = if *expects { &request.success } else { &request.failure };
     succeeded == expects
         && responses.len() == expected.len()
-        && responses.iter().zip(expected).zip(ops).all(|((told, expected), op)| match (&op.request, told, expected) {
-            (Some(OpRequest::RequestRange(request)), Answer::Range(told), Answer::Range(expected)) => {
-                model_range::allowed(told, expected, request)
+        && responses.iter().zip(expected).zip(ops).all(|((actual, expected), op)| {
+            match (&op.request, actual, expected) {
+                (Some(OpRequest::RequestRange(request)), Response::Range(actual), Response::Range(expected)) => {
+                    model_range::allowed(actual, expected, request)
+                }
+                (Some(OpRequest::RequestTxn(request)), actual, expected) => txn_allowed(actual, expected, request),
+                _ => actual == expected,
             }
-            (Some(OpRequest::RequestTxn(request)), told, expected) => txn_allowed(told, expected, request),
-            _ => told == expected,
         })
 }

@@ -1,6 +1,6 @@
 //! The reference model of Range: filters, sorting and limits.
 
-use crate::answer::RangeAnswer;
+use crate::response::RangeAnswer;
 use bytes::Bytes;
 use netsy_api::etcdserverpb::RangeRequest;
 use netsy_api::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -14,7 +14,7 @@ pub fn range(keys: Vec<KeyValue>, request: &RangeRequest) -> RangeAnswer {
         return RangeAnswer { kvs: Vec::new(), more: false, count };
     }
     let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
-    let mut kvs: Vec<KeyValue> = keys.into_iter().filter(|kv| wanted(kv, request)).collect();
+    let mut kvs: Vec<KeyValue> = keys.into_iter().filter(|kv| passes_filters(kv, request)).collect();
     let more = kvs.len() > limit;
     // With no sort order and no filter, etcd applies the limit in key order, before it sorts.
     if request.sort_order == SortOrder::None as i32 && !filters(request) {
@@ -35,7 +35,7 @@ fn filters(request: &RangeRequest) -> bool {
     [min_mod_revision, max_mod_revision, min_create_revision, max_create_revision].iter().any(|bound| **bound != 0)
 }
 
-fn wanted(kv: &KeyValue, request: &RangeRequest) -> bool {
+fn passes_filters(kv: &KeyValue, request: &RangeRequest) -> bool {
     let within = |value: i64, min: i64, max: i64| (min == 0 || value >= min) && (max == 0 || value <= max);
     within(kv.mod_revision, request.min_mod_revision, request.max_mod_revision)
         && within(kv.create_revision, request.min_create_revision, request.max_create_revision)
@@ -60,18 +60,18 @@ fn sort(kvs: &mut [KeyValue], request: &RangeRequest) {
     kvs.sort_by(|a, b| if descend { compare(b, a) } else { compare(a, b) });
 }
 
-/// Whether the model allows the response `told`. The order of ties in a sort is unspecified, as is the lease field with
+/// Whether the model allows the response `actual`. The order of ties in a sort is unspecified, as is the lease field with
 /// `keys_only`.
-pub fn allowed(told: &RangeAnswer, expected: &RangeAnswer, request: &RangeRequest) -> bool {
+pub fn allowed(actual: &RangeAnswer, expected: &RangeAnswer, request: &RangeRequest) -> bool {
     let plain = |kv: &KeyValue| match request.keys_only {
         true => KeyValue { lease: 0, ..kv.clone() },
         false => kv.clone(),
     };
-    if (told.more, told.count, told.kvs.len()) != (expected.more, expected.count, expected.kvs.len()) {
+    if (actual.more, actual.count, actual.kvs.len()) != (expected.more, expected.count, expected.kvs.len()) {
         return false;
     }
     if request.sort_target == SortTarget::Key as i32 {
-        return told.kvs.iter().zip(&expected.kvs).all(|(a, b)| plain(a) == plain(b));
+        return actual.kvs.iter().zip(&expected.kvs).all(|(a, b)| plain(a) == plain(b));
     }
     if expected.more && (request.sort_order != SortOrder::None as i32 || filters(request)) {
         // The limit may have cut off any of several tied keys.
@@ -82,5 +82,5 @@ pub fn allowed(told: &RangeAnswer, expected: &RangeAnswer, request: &RangeReques
         kvs.sort_by(|a, b| a.key.cmp(&b.key));
         kvs
     };
-    in_order(&told.kvs) == in_order(&expected.kvs)
+    in_order(&actual.kvs) == in_order(&expected.kvs)
 }

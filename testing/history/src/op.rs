@@ -1,6 +1,6 @@
 //! Client operations: request, node, times and outcome.
 
-use crate::answer::Answer;
+use crate::response::Response;
 use netsy_api::etcdserverpb::request_op::Request as OpRequest;
 use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use std::fmt;
@@ -83,7 +83,7 @@ pub struct Done {
     /// The revision in the header.
     pub revision: i64,
     /// The rest of the response.
-    pub answer: Answer,
+    pub response: Response,
 }
 
 /// Errors that guarantee that the request had no effect.
@@ -105,7 +105,7 @@ pub enum Refusal {
 
 impl Refusal {
     /// Classifies one of etcd's error messages. On `None`, the caller must classify the error by its gRPC code.
-    pub fn of_text(text: &str) -> Option<Self> {
+    pub fn from_message(text: &str) -> Option<Self> {
         Some(match text {
             "etcdserver: mvcc: required revision has been compacted" => Self::Compacted,
             "etcdserver: mvcc: required revision is a future revision" => Self::FutureRevision,
@@ -116,10 +116,10 @@ impl Refusal {
         })
     }
 
-    /// Like [`of_text`](Self::of_text), with the two errors after which etcd's clients may safely retry a write.
-    pub fn of_error(text: &str) -> Option<Self> {
+    /// Like [`from_message`](Self::from_message), with the two errors after which etcd's clients may safely retry a write.
+    pub fn from_error(text: &str) -> Option<Self> {
         let is_undone = ["etcdserver: leader changed", "etcdserver: no leader"].contains(&text);
-        Self::of_text(text).or_else(|| is_undone.then(|| Self::Other(text.to_owned())))
+        Self::from_message(text).or_else(|| is_undone.then(|| Self::Other(text.to_owned())))
     }
 }
 
@@ -140,7 +140,7 @@ impl Op {
     /// Whether the response shows that keys changed, in which case its header has the write's revision. A revoke's
     /// response never shows this.
     pub fn wrote(&self) -> bool {
-        self.done().is_some_and(|done| done.answer.wrote())
+        self.done().is_some_and(|done| done.response.wrote())
     }
 }
 
@@ -175,7 +175,7 @@ impl Request {
     }
 
     /// Whether this is a Put, DeleteRange, Txn or Range. One node's revisions never decrease across such responses.
-    pub(crate) fn is_of_keys(&self) -> bool {
+    pub(crate) fn is_kv(&self) -> bool {
         matches!(self, Self::Put(_) | Self::DeleteRange(_) | Self::Txn(_) | Self::Range(_))
     }
 }
@@ -189,7 +189,7 @@ fn ops_write(ops: &[RequestOp]) -> bool {
 }
 
 /// Printed requests and responses are truncated to this many bytes.
-const SHOWN_MAX: usize = 400;
+const PRINTED_BYTES_MAX: usize = 400;
 
 impl fmt::Display for Op {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -199,17 +199,17 @@ impl fmt::Display for Op {
             Outcome::Unknown => write!(f, "?")?,
             _ => write!(f, "{returned}")?,
         }
-        write!(f, ": {} -> ", cut(format!("{request:?}")))?;
+        write!(f, ": {} -> ", truncate(format!("{request:?}")))?;
         match outcome {
-            Outcome::Done(done) => write!(f, "@{} {}", done.revision, cut(format!("{:?}", done.answer))),
+            Outcome::Done(done) => write!(f, "@{} {}", done.revision, truncate(format!("{:?}", done.response))),
             other => write!(f, "{other:?}"),
         }
     }
 }
 
-fn cut(mut text: String) -> String {
-    if text.len() > SHOWN_MAX {
-        let at = (0..=SHOWN_MAX).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
+fn truncate(mut text: String) -> String {
+    if text.len() > PRINTED_BYTES_MAX {
+        let at = (0..=PRINTED_BYTES_MAX).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
         text.truncate(at);
         text.push('…');
     }

@@ -2,52 +2,52 @@
 
 use crate::log::revision_of;
 use crate::op::Op;
-use crate::watch::{Told, WatchRecord};
+use crate::watch::{WatchContent, WatchRecord};
 
-/// When each revision was first observed ("told") by a client, and when it could first have existed.
+/// When each revision was first observed by a client, and when it could first have existed.
 pub struct Order {
     base: i64,
     head: i64,
     /// In time order: (time, highest revision observed up to and including that time, the operation that observed it).
-    told: Vec<(u64, i64, Option<usize>)>,
+    observed: Vec<(u64, i64, Option<usize>)>,
     /// For each revision after the base, when it or a later one was first observed.
-    first_told: Vec<u64>,
+    first_observed: Vec<u64>,
     /// For each revision after the base, the earliest time at which it could have existed.
     possible_from: Vec<u64>,
 }
 
 impl Order {
     pub fn new(ops: &[Op], watches: &[WatchRecord], base: i64, head: i64) -> Self {
-        let mut told: Vec<(u64, i64, Option<usize>)> = Vec::new();
+        let mut observed: Vec<(u64, i64, Option<usize>)> = Vec::new();
         for (at, op) in ops.iter().enumerate() {
             if let Some(done) = op.done() {
-                told.push((op.returned, done.revision, Some(at)));
+                observed.push((op.returned, done.revision, Some(at)));
             }
         }
         for message in watches.iter().flat_map(|watch| &watch.sessions).flat_map(|session| &session.messages) {
             let newest = match &message.told {
-                Told::Events { events, .. } => events.iter().map(revision_of).max().unwrap_or(0),
-                Told::Created | Told::Progress => message.revision,
-                Told::Cancelled { .. } => continue,
+                WatchContent::Events { events, .. } => events.iter().map(revision_of).max().unwrap_or(0),
+                WatchContent::Created | WatchContent::Progress => message.revision,
+                WatchContent::Cancelled { .. } => continue,
             };
-            told.push((message.at, newest, None));
+            observed.push((message.at, newest, None));
         }
-        told.sort_unstable();
-        let mut first_told = vec![u64::MAX; usize::try_from(head - base).unwrap_or(0)];
+        observed.sort_unstable();
+        let mut first_observed = vec![u64::MAX; usize::try_from(head - base).unwrap_or(0)];
         let mut reached = base;
         let mut newest = (i64::MIN, None);
-        for (at, revision, by) in &mut told {
+        for (at, revision, by) in &mut observed {
             if *revision > newest.0 {
                 newest = (*revision, *by);
             }
             while reached < newest.0.min(head) {
-                first_told[(reached - base) as usize] = *at;
+                first_observed[(reached - base) as usize] = *at;
                 reached += 1;
             }
             (*revision, *by) = newest;
         }
-        let possible_from = vec![0; first_told.len()];
-        Self { base, head, told, first_told, possible_from }
+        let possible_from = vec![0; first_observed.len()];
+        Self { base, head, observed, first_observed, possible_from }
     }
 
     /// Sets the earliest time at which each revision after the base could have existed.
@@ -61,15 +61,19 @@ impl Order {
     }
 
     /// The highest revision that any client observed before `time`, and the operation that observed it.
-    pub fn told_before(&self, time: u64) -> (i64, Option<usize>) {
-        let before = self.told.partition_point(|(at, ..)| *at < time);
-        before.checked_sub(1).map_or((self.base, None), |at| (self.told[at].1.max(self.base), self.told[at].2))
+    pub fn observed_before(&self, time: u64) -> (i64, Option<usize>) {
+        let before = self.observed.partition_point(|(at, ..)| *at < time);
+        before.checked_sub(1).map_or((self.base, None), |at| (self.observed[at].1.max(self.base), self.observed[at].2))
     }
 
     /// When this revision or a later one was first observed, or `u64::MAX` if never.
-    pub fn first_told(&self, revision: i64) -> u64 {
+    pub fn first_observed(&self, revision: i64) -> u64 {
         let at = usize::try_from(revision - self.base - 1).ok();
-        at.and_then(|at| self.first_told.get(at)).copied().unwrap_or(if revision <= self.base { 0 } else { u64::MAX })
+        at.and_then(|at| self.first_observed.get(at)).copied().unwrap_or(if revision <= self.base {
+            0
+        } else {
+            u64::MAX
+        })
     }
 
     /// The highest revision that could have existed at `time`.

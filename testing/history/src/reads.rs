@@ -13,7 +13,7 @@ use netsy_api::mvccpb::event::EventType;
 use std::collections::BTreeMap;
 
 /// Checks every response that changed no key against the state at its header revision.
-pub fn check_answers(ops: &[Op], log: &Log, timeline: &Timeline, report: &mut Report) {
+pub fn check_responses(ops: &[Op], log: &Log, timeline: &Timeline, report: &mut Report) {
     let mut compactions: Vec<(u64, i64, usize)> = Vec::new();
     for (at, op) in ops.iter().enumerate() {
         if let (Request::Compact { revision }, Outcome::Done(_)) = (&op.request, &op.outcome) {
@@ -42,9 +42,9 @@ pub fn check_answers(ops: &[Op], log: &Log, timeline: &Timeline, report: &mut Re
             Some(Ok(expected)) if !expected.events.is_empty() => {
                 report.add_ops(Kind::WrongAnswer, "it was to write, and says it did not".to_owned(), &[op]);
             }
-            Some(Ok(expected)) if model::allowed(&done.answer, &expected.answer, &op.request) => {}
+            Some(Ok(expected)) if model::allowed(&done.response, &expected.response, &op.request) => {}
             Some(Ok(expected)) => {
-                let text = format!("at revision {} the answer is {:?}", done.revision, expected.answer);
+                let text = format!("at revision {} the answer is {:?}", done.revision, expected.response);
                 report.add_ops(Kind::WrongAnswer, text, &[op]);
             }
             Some(Err(refusal)) => {
@@ -75,22 +75,23 @@ pub fn check_real_time(ops: &[Op], order: &Order, report: &mut Report) {
         if !op.request.is_linearizable() {
             continue;
         }
-        let (told, by) = order.told_before(op.invoked);
-        if done.revision < told || op.wrote() && done.revision == told {
+        let (observed, by) = order.observed_before(op.invoked);
+        if done.revision < observed || op.wrote() && done.revision == observed {
             let mut show = vec![op];
             show.extend(by.map(|by| &ops[by]));
-            let text = format!("answered with revision {}; before it was sent, {told} had been told", done.revision);
+            let text =
+                format!("answered with revision {}; before it was sent, {observed} had been told", done.revision);
             report.add_ops(Kind::RealTime, text, &show);
         }
     }
 }
 
 /// Checks that the revisions of KV responses never decrease within one process or, if the rules say so, one node.
-pub fn check_went_back(ops: &[Op], rules: &Rules, report: &mut Report) {
+pub fn check_monotonic(ops: &[Op], rules: &Rules, report: &mut Report) {
     let mut by_node: BTreeMap<(u32, u64), Vec<usize>> = BTreeMap::new();
     for (at, op) in ops.iter().enumerate() {
-        if op.request.is_of_keys() && op.done().is_some() {
-            let session = if rules.nodes_never_go_back { 0 } else { op.session };
+        if op.request.is_kv() && op.done().is_some() {
+            let session = if rules.monotonic_across_restarts { 0 } else { op.session };
             by_node.entry((op.node, session)).or_default().push(at);
         }
     }

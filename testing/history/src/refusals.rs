@@ -40,15 +40,15 @@ impl Compactions {
 
     /// Whether the store may have been compacted at `revision` or later by `time`.
     pub fn may_have_reached(&self, revision: i64, time: u64) -> bool {
-        self.auto || self.asked_for(revision, time)
+        self.auto || self.was_requested(revision, time)
     }
 
     /// Whether a compaction may have overtaken an active watch whose next revision was `next`.
     pub fn may_have_overtaken(&self, next: i64, time: u64) -> bool {
-        !self.waits || self.asked_for(next + 1, time)
+        !self.waits || self.was_requested(next + 1, time)
     }
 
-    fn asked_for(&self, revision: i64, time: u64) -> bool {
+    fn was_requested(&self, revision: i64, time: u64) -> bool {
         let before = self.sent.partition_point(|(sent, _)| *sent < time);
         before > 0 && self.sent[before - 1].1 >= revision
     }
@@ -66,7 +66,7 @@ pub fn check(
     for op in ops {
         let Outcome::Refused(refusal) = &op.outcome else { continue };
         let asked = revisions(&op.request);
-        let (from, to) = (order.told_before(op.invoked).0, order.possible_at(op.returned));
+        let (from, to) = (order.observed_before(op.invoked).0, order.possible_at(op.returned));
         let right = match refusal {
             Refusal::Compacted => asked.iter().any(|asked| {
                 let at = if matches!(op.request, Request::Compact { .. }) { *asked } else { asked + 1 };
@@ -85,7 +85,7 @@ pub fn check(
             }
             Refusal::LeaseNotFound => {
                 let named = leases_of(&op.request);
-                named.is_empty() || !named.iter().all(|id| leases.surely_lives(*id, op.invoked, op.returned))
+                named.is_empty() || !named.iter().all(|id| leases.is_certainly_alive(*id, op.invoked, op.returned))
             }
             Refusal::LeaseExists => match op.request {
                 Request::LeaseGrant { id, .. } => leases.may_exist(id),
@@ -100,12 +100,12 @@ pub fn check(
     }
 }
 
-fn flat(ops: &[RequestOp], each: &mut impl FnMut(&OpRequest)) {
+fn for_each_op(ops: &[RequestOp], each: &mut impl FnMut(&OpRequest)) {
     for op in ops.iter().filter_map(|op| op.request.as_ref()) {
         match op {
             OpRequest::RequestTxn(txn) => {
-                flat(&txn.success, each);
-                flat(&txn.failure, each);
+                for_each_op(&txn.success, each);
+                for_each_op(&txn.failure, each);
             }
             op => each(op),
         }
@@ -120,7 +120,7 @@ fn revisions(request: &Request) -> Vec<i64> {
         Request::Compact { revision } => return vec![*revision],
         Request::Txn(txn) => {
             for ops in [&txn.success, &txn.failure] {
-                flat(ops, &mut |op| {
+                for_each_op(ops, &mut |op| {
                     if let OpRequest::RequestRange(range) = op {
                         found.push(range.revision);
                     }
@@ -141,7 +141,7 @@ fn leases_of(request: &Request) -> Vec<i64> {
         Request::LeaseRevoke { id } => found.push(*id),
         Request::Txn(txn) => {
             for ops in [&txn.success, &txn.failure] {
-                flat(ops, &mut |op| {
+                for_each_op(ops, &mut |op| {
                     if let OpRequest::RequestPut(put) = op {
                         found.push(put.lease);
                     }

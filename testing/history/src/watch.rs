@@ -11,7 +11,7 @@ pub struct WatchRecord {
     /// Its streams, in order.
     pub sessions: Vec<WatchSession>,
     /// The watcher waited for this revision, so every event up to it must have arrived.
-    pub whole_to: Option<i64>,
+    pub complete_through: Option<i64>,
 }
 
 /// One watch on one stream.
@@ -33,7 +33,7 @@ pub struct WatchMessage {
     /// The revision in the header.
     pub revision: i64,
     /// The rest of the response.
-    pub told: Told,
+    pub told: WatchContent,
 }
 
 impl WatchMessage {
@@ -41,13 +41,13 @@ impl WatchMessage {
     pub fn of(response: WatchResponse, at: u64) -> Self {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         let told = if response.canceled {
-            Told::Cancelled { compact_revision: response.compact_revision, reason: response.cancel_reason }
+            WatchContent::Cancelled { compact_revision: response.compact_revision, reason: response.cancel_reason }
         } else if response.created {
-            Told::Created
+            WatchContent::Created
         } else if response.events.is_empty() {
-            Told::Progress
+            WatchContent::Progress
         } else {
-            Told::Events { events: response.events, fragment: response.fragment }
+            WatchContent::Events { events: response.events, fragment: response.fragment }
         };
         Self { at, revision, told }
     }
@@ -55,7 +55,7 @@ impl WatchMessage {
 
 /// The content of a watch response.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Told {
+pub enum WatchContent {
     /// The watch was created.
     Created,
     /// Key changes.

@@ -6,14 +6,14 @@ use crate::order::Order;
 use crate::refusals::Compactions;
 use crate::timeline::{Timeline, within};
 use crate::violation::{Kind, Report};
-use crate::watch::{Told, WatchMessage, WatchRecord, WatchSession};
+use crate::watch::{WatchContent, WatchMessage, WatchRecord, WatchSession};
 use netsy_api::etcdserverpb::WatchCreateRequest;
 use netsy_api::etcdserverpb::watch_create_request::FilterType;
 use netsy_api::mvccpb::Event;
 use netsy_api::mvccpb::event::EventType;
 
 /// The facts that watches are checked against.
-pub struct Truth<'a> {
+pub struct Expected<'a> {
     pub log: &'a Log,
     pub timeline: &'a Timeline,
     pub order: &'a Order,
@@ -21,16 +21,16 @@ pub struct Truth<'a> {
 }
 
 /// Checks one watcher over all its streams.
-pub fn check(record: &WatchRecord, truth: &Truth<'_>, report: &mut Report) {
+pub fn check(record: &WatchRecord, truth: &Expected<'_>, report: &mut Report) {
     // The revision up to which everything was delivered; `None` until the first watch is created.
-    let mut told: Option<i64> = None;
+    let mut received: Option<i64> = None;
     for (number, session) in record.sessions.iter().enumerate() {
         let name = format!("{}, stream {number} at node {}", record.name, session.node);
         let start = session.request.start_revision;
-        if let Some(told) = told.filter(|told| start == 0 || start > told + 1) {
-            report.add(Kind::WatchGap, format!("{name} goes on at {start}, it was told all up to {told}"));
+        if let Some(received) = received.filter(|received| start == 0 || start > received + 1) {
+            report.add(Kind::WatchGap, format!("{name} goes on at {start}, it was told all up to {received}"));
         }
-        let first = told.is_none();
+        let first = received.is_none();
         let mut one = Session {
             name,
             session,
@@ -46,13 +46,13 @@ pub fn check(record: &WatchRecord, truth: &Truth<'_>, report: &mut Report) {
         one.run();
         if one.created || !first {
             // A later stream may start at a revision that was already delivered.
-            told = Some((one.next - 1).max(told.unwrap_or(0)));
+            received = Some((one.next - 1).max(received.unwrap_or(0)));
         }
     }
-    let Some(whole_to) = record.whole_to else { return };
+    let Some(complete_through) = record.complete_through else { return };
     let Some(session) = record.sessions.last() else { return };
-    let due = due(truth.log, &session.request, told.unwrap_or(truth.log.base_revision) + 1);
-    for missed in due.filter(|step| step.revision <= whole_to) {
+    let due = due(truth.log, &session.request, received.unwrap_or(truth.log.base_revision) + 1);
+    for missed in due.filter(|step| step.revision <= complete_through) {
         report.add(Kind::WatchGap, format!("{}: revision {} never came", record.name, missed.revision));
     }
 }
@@ -77,7 +77,7 @@ fn wants(request: &WatchCreateRequest, event: &Event) -> bool {
 struct Session<'a> {
     name: String,
     session: &'a WatchSession,
-    truth: &'a Truth<'a>,
+    truth: &'a Expected<'a>,
     report: &'a mut Report,
     created: bool,
     /// Every revision below this has been delivered.
@@ -93,41 +93,43 @@ struct Session<'a> {
 }
 
 impl Session<'_> {
-    fn wrong(&mut self, kind: Kind, text: String) {
+    fn violation(&mut self, kind: Kind, text: String) {
         self.report.add(kind, format!("{}: {text}", self.name));
     }
 
     fn run(&mut self) {
         for message in &self.session.messages {
-            if !self.created && !matches!(message.told, Told::Created) {
-                self.wrong(Kind::WatchOrder, format!("before it was created, this came: {message:?}"));
+            if !self.created && !matches!(message.told, WatchContent::Created) {
+                self.violation(Kind::WatchOrder, format!("before it was created, this came: {message:?}"));
             }
             let possible = self.truth.order.possible_at(message.at);
             let newest = match &message.told {
-                Told::Events { events, .. } => events.iter().map(revision_of).max().unwrap_or(0),
+                WatchContent::Events { events, .. } => events.iter().map(revision_of).max().unwrap_or(0),
                 _ => message.revision,
             };
             if newest > possible {
                 let text = format!("was told of revision {newest} when only {possible} was asked for");
-                self.wrong(Kind::FromTheFuture, text);
+                self.violation(Kind::FromTheFuture, text);
             }
             match &message.told {
-                Told::Created => self.created(message),
-                Told::Events { events, fragment: true } => self.fragments.extend_from_slice(events),
-                Told::Events { events, fragment: false } => {
+                WatchContent::Created => self.created(message),
+                WatchContent::Events { events, fragment: true } => self.fragments.extend_from_slice(events),
+                WatchContent::Events { events, fragment: false } => {
                     let mut all = std::mem::take(&mut self.fragments);
                     all.extend_from_slice(events);
                     self.events(all, message);
                 }
-                Told::Progress => self.progress(message.revision),
-                Told::Cancelled { compact_revision, reason } => self.cancelled(*compact_revision, reason, message),
+                WatchContent::Progress => self.progress(message.revision),
+                WatchContent::Cancelled { compact_revision, reason } => {
+                    self.cancelled(*compact_revision, reason, message)
+                }
             }
         }
     }
 
     fn created(&mut self, message: &WatchMessage) {
         if self.created {
-            self.wrong(Kind::WatchOrder, "it was created twice".to_owned());
+            self.violation(Kind::WatchOrder, "it was created twice".to_owned());
         }
         self.created = true;
         if self.session.request.start_revision == 0 {
@@ -138,7 +140,7 @@ impl Session<'_> {
     fn events(&mut self, events: Vec<Event>, message: &WatchMessage) {
         if !events.windows(2).all(|two| revision_of(&two[0]) <= revision_of(&two[1])) {
             let revisions: Vec<i64> = events.iter().map(revision_of).collect();
-            self.wrong(Kind::WatchOrder, format!("an answer has its revisions out of order: {revisions:?}"));
+            self.violation(Kind::WatchOrder, format!("an answer has its revisions out of order: {revisions:?}"));
         }
         let newest = events.iter().map(revision_of).max().unwrap_or(0);
         for (number, step) in steps(events).into_iter().enumerate() {
@@ -146,7 +148,7 @@ impl Session<'_> {
         }
         if message.revision < newest {
             let text = format!("an answer with revision {newest} has the header's {}", message.revision);
-            self.wrong(Kind::WatchWrong, text);
+            self.violation(Kind::WatchWrong, text);
         }
         self.open = Some(self.last);
     }
@@ -154,14 +156,14 @@ impl Session<'_> {
     fn step(&mut self, step: Step, first: bool, message: &WatchMessage) {
         let revision = step.revision;
         if revision < self.next {
-            let kind = self.why_again(revision, first);
+            let kind = self.classify_repeat(revision, first);
             let text = format!("revision {revision} came when all up to {} had been told", self.next - 1);
-            return self.wrong(kind, text);
+            return self.violation(kind, text);
         }
         let truth = self.truth;
         let mut due = due(truth.log, &self.session.request, self.next).peekable();
         while let Some(missed) = due.next_if(|due| due.revision < revision) {
-            self.wrong(Kind::WatchGap, format!("revision {} was left out, {revision} came", missed.revision));
+            self.violation(Kind::WatchGap, format!("revision {} was left out, {revision} came", missed.revision));
         }
         match due.peek() {
             Some(expected) if expected.revision == revision => {
@@ -174,25 +176,25 @@ impl Session<'_> {
                     });
                 if part {
                     let text = format!("of revision {revision} only a part came: {step:?} of {expected:?}");
-                    self.wrong(Kind::WatchSplit, text);
+                    self.violation(Kind::WatchSplit, text);
                 } else if !same_events(&expected.events, &step.events) {
                     let text = format!("revision {revision} is {:?}, {:?} was told", expected.events, step.events);
-                    self.wrong(Kind::WatchWrong, text);
+                    self.violation(Kind::WatchWrong, text);
                 }
             }
             _ => {
                 let text = format!("was told {:?}, which is not in the log for it", step.events);
-                self.wrong(Kind::WatchWrong, text);
+                self.violation(Kind::WatchWrong, text);
             }
         }
         for event in &step.events {
-            self.previous(event, message.at);
+            self.check_prev_kv(event, message.at);
         }
         self.next = revision + 1;
         self.last = self.last.max(revision);
     }
 
-    fn why_again(&self, revision: i64, first: bool) -> Kind {
+    fn classify_repeat(&self, revision: i64, first: bool) -> Kind {
         let start = self.session.request.start_revision;
         if self.open == Some(revision) && first {
             Kind::WatchSplit
@@ -200,7 +202,7 @@ impl Session<'_> {
             Kind::WatchResume
         } else if self.progress < revision {
             let earlier = self.session.messages.iter().filter(|message| match &message.told {
-                Told::Events { events, .. } => events.iter().any(|event| revision_of(event) == revision),
+                WatchContent::Events { events, .. } => events.iter().any(|event| revision_of(event) == revision),
                 _ => false,
             });
             if earlier.count() > 1 { Kind::WatchTwice } else { Kind::WatchOrder }
@@ -209,7 +211,7 @@ impl Session<'_> {
         }
     }
 
-    fn previous(&mut self, event: &Event, at: u64) {
+    fn check_prev_kv(&mut self, event: &Event, at: u64) {
         let Some(kv) = &event.kv else { return };
         // A put that creates its key has no `prev_kv`, even if the same transaction deleted the key first.
         let creates = event.r#type == EventType::Put as i32 && kv.create_revision == kv.mod_revision;
@@ -219,11 +221,11 @@ impl Session<'_> {
             (None, Some(_)) => {
                 !self.session.request.prev_kv || self.truth.compactions.may_have_reached(kv.mod_revision, at)
             }
-            (Some(told), before) => self.session.request.prev_kv && before == Some(told),
+            (Some(received), before) => self.session.request.prev_kv && before == Some(received),
         };
         if !right {
             let text = format!("before {kv:?} there was {before:?}, it was told {:?}", event.prev_kv);
-            self.wrong(Kind::WatchWrong, text);
+            self.violation(Kind::WatchWrong, text);
         }
     }
 
@@ -231,15 +233,15 @@ impl Session<'_> {
         let start = self.session.request.start_revision;
         if revision < self.last || revision + 1 < start {
             let text = format!("progress {revision} after {} and a start at {start}", self.last);
-            return self.wrong(Kind::WatchProgress, text);
+            return self.violation(Kind::WatchProgress, text);
         }
         let truth = self.truth;
         for missed in due(truth.log, &self.session.request, self.next).take_while(|due| due.revision <= revision) {
             let text = format!("progress {revision} came before revision {}", missed.revision);
-            self.wrong(Kind::WatchProgress, text);
+            self.violation(Kind::WatchProgress, text);
         }
         if !self.fragments.is_empty() {
-            self.wrong(Kind::WatchProgress, "progress came between the parts of an answer".to_owned());
+            self.violation(Kind::WatchProgress, "progress came between the parts of an answer".to_owned());
         }
         self.last = revision;
         self.progress = revision;
@@ -248,17 +250,17 @@ impl Session<'_> {
 
     fn cancelled(&mut self, compact_revision: i64, reason: &str, message: &WatchMessage) {
         if compact_revision == 0 {
-            return self.wrong(Kind::WatchResume, format!("the server ended it: {reason:?}"));
+            return self.violation(Kind::WatchResume, format!("the server ended it: {reason:?}"));
         }
         if compact_revision <= self.next || !self.truth.compactions.may_have_reached(compact_revision, message.at) {
             let text = format!("ended as compacted at {compact_revision}, {} was to come next", self.next);
-            return self.wrong(Kind::WatchResume, text);
+            return self.violation(Kind::WatchResume, text);
         }
         // A watch that has received nothing may have started below the compaction.
-        let under_way = self.next > self.session.request.start_revision;
-        if under_way && !self.truth.compactions.may_have_overtaken(self.next, message.at) {
+        let in_flight = self.next > self.session.request.start_revision;
+        if in_flight && !self.truth.compactions.may_have_overtaken(self.next, message.at) {
             let text = format!("overtaken by the server's own compaction at {compact_revision}, {} was due", self.next);
-            self.wrong(Kind::WatchResume, text);
+            self.violation(Kind::WatchResume, text);
         }
     }
 }

@@ -44,12 +44,12 @@ pub fn find_causes(
             Some(op) => check_claim(&ops[op], step, timeline, report),
             None => {
                 let view = timeline.at(step.revision - 1);
-                let first_told = order.first_told(step.revision);
+                let first_observed = order.first_observed(step.revision);
                 let fits = |op: &usize| {
                     let op = &ops[*op];
-                    op.invoked <= first_told
+                    op.invoked <= first_observed
                         && op.done().is_none_or(|done| done.revision >= step.revision)
-                        && makes(op, step, timeline)
+                        && produces(op, step, timeline)
                 };
                 possible[at] = index.candidates(step, &view).into_iter().filter(fits).collect();
                 expiry[at] = expired_lease(step, timeline, leases);
@@ -63,7 +63,8 @@ pub fn find_causes(
         matching.add(*at, &possible);
     }
     for at in open.iter().filter(|at| expiry[**at].is_some()) {
-        let early = expiry[*at].is_some_and(|id| order.first_told(log.steps[*at].revision) < leases.lives_until(id));
+        let early =
+            expiry[*at].is_some_and(|id| order.first_observed(log.steps[*at].revision) < leases.earliest_expiry(id));
         if early {
             matching.add(*at, &possible);
         }
@@ -73,12 +74,12 @@ pub fn find_causes(
             return Cause::Op(op);
         }
         if let Some(id) = expiry[at] {
-            let (first_told, lives) = (order.first_told(step.revision), leases.lives_until(id));
-            if first_told < lives {
+            let (first_observed, lives) = (order.first_observed(step.revision), leases.earliest_expiry(id));
+            if first_observed < lives {
                 report.add(
                     Kind::LeaseEarly,
                     format!(
-                        "revision {} ends lease {id}; it was seen at {first_told}, the lease was to live until {lives}",
+                        "revision {} ends lease {id}; it was seen at {first_observed}, the lease was to live until {lives}",
                         step.revision
                     ),
                 );
@@ -114,12 +115,12 @@ fn claims(ops: &[Op], log: &Log, report: &mut Report) -> Vec<Option<usize>> {
 fn check_claim(op: &Op, step: &Step, timeline: &Timeline, report: &mut Report) {
     let revision = step.revision;
     match model::evaluate(timeline.at(revision - 1), &op.request) {
-        Some(Ok(Evaluated { answer, events })) => {
+        Some(Ok(Evaluated { response, events })) => {
             if !same_events(&events, &step.events) {
                 let text = format!("at revision {revision} there is not what was acknowledged, but {:?}", step.events);
                 report.add_ops(Kind::LostWrite, text, &[op]);
-            } else if !op.done().is_some_and(|done| model::allowed(&done.answer, &answer, &op.request)) {
-                report.add_ops(Kind::WrongAnswer, format!("the answer was to be {answer:?}"), &[op]);
+            } else if !op.done().is_some_and(|done| model::allowed(&done.response, &response, &op.request)) {
+                report.add_ops(Kind::WrongAnswer, format!("the answer was to be {response:?}"), &[op]);
             }
         }
         Some(Err(refusal)) => {
@@ -131,7 +132,7 @@ fn check_claim(op: &Op, step: &Step, timeline: &Timeline, report: &mut Report) {
 }
 
 /// Whether the operation would produce exactly this step's events.
-fn makes(op: &Op, step: &Step, timeline: &Timeline) -> bool {
+fn produces(op: &Op, step: &Step, timeline: &Timeline) -> bool {
     let done = model::evaluate(timeline.at(step.revision - 1), &op.request);
     matches!(done, Some(Ok(done)) if same_events(&done.events, &step.events))
 }
@@ -147,11 +148,11 @@ fn expired_lease(step: &Step, timeline: &Timeline, leases: &Leases<'_>) -> Optio
 
 fn report_unexplained(ops: &[Op], step: &Step, timeline: &Timeline, order: &Order, report: &mut Report) {
     let text = format!("no operation explains revision {}: {:?}", step.revision, step.events);
-    let by = ops.iter().filter(|op| op.request.may_write() && makes(op, step, timeline));
+    let by = ops.iter().filter(|op| op.request.may_write() && produces(op, step, timeline));
     let by: Vec<&Op> = by.take(3).collect();
     let text = match by.first().map(|op| &op.outcome) {
         Some(Outcome::Refused(_)) => format!("{text}: it was refused"),
-        Some(_) if by.iter().all(|op| op.invoked > order.first_told(step.revision)) => {
+        Some(_) if by.iter().all(|op| op.invoked > order.first_observed(step.revision)) => {
             format!("{text}: it was told before it was asked for")
         }
         Some(_) => format!("{text}: it was done more than once, or not as it was answered"),
@@ -165,7 +166,7 @@ struct Index<'a> {
     /// Puts by key and value.
     puts: BTreeMap<(&'a Bytes, &'a Bytes), Vec<usize>>,
     /// Puts with `ignore_value`, by key.
-    keeping: BTreeMap<&'a Bytes, Vec<usize>>,
+    ignore_value_puts: BTreeMap<&'a Bytes, Vec<usize>>,
     /// Deletes of one key.
     deletes: BTreeMap<&'a Bytes, Vec<usize>>,
     /// Deletes of a range.
@@ -178,7 +179,7 @@ impl<'a> Index<'a> {
     fn new(ops: &'a [Op]) -> Self {
         let mut index = Self {
             puts: BTreeMap::new(),
-            keeping: BTreeMap::new(),
+            ignore_value_puts: BTreeMap::new(),
             deletes: BTreeMap::new(),
             ranges: Vec::new(),
             revokes: BTreeMap::new(),
@@ -202,7 +203,7 @@ impl<'a> Index<'a> {
 
     fn put(&mut self, put: &'a PutRequest, at: usize) {
         let list = match put.ignore_value {
-            true => self.keeping.entry(&put.key).or_default(),
+            true => self.ignore_value_puts.entry(&put.key).or_default(),
             false => self.puts.entry((&put.key, &put.value)).or_default(),
         };
         list.push(at);
@@ -235,7 +236,7 @@ impl<'a> Index<'a> {
         let Some(kv) = put.or(step.events.first()).and_then(|event| event.kv.as_ref()) else { return Vec::new() };
         let mut found: Vec<usize> = if put.is_some() {
             let puts = self.puts.get(&(&kv.key, &kv.value)).into_iter().flatten();
-            puts.chain(self.keeping.get(&kv.key).into_iter().flatten()).copied().collect()
+            puts.chain(self.ignore_value_puts.get(&kv.key).into_iter().flatten()).copied().collect()
         } else {
             let lease = view.get(&kv.key).map_or(0, |kv| kv.lease);
             let deletes = self.deletes.get(&kv.key).into_iter().flatten();

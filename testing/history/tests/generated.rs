@@ -19,7 +19,7 @@ impl Random {
 }
 
 /// A linearizable store: each operation takes effect on a map at one instant between its request and response.
-struct Perfect {
+struct CorrectStore {
     random: Random,
     now: u64,
     revision: i64,
@@ -30,7 +30,7 @@ struct Perfect {
     ops: Vec<Op>,
 }
 
-impl Perfect {
+impl CorrectStore {
     fn new(seed: u64) -> Self {
         Self {
             random: Random(seed),
@@ -46,7 +46,7 @@ impl Perfect {
     fn put(&mut self, key: &str, value: &str) -> Option<KeyValue> {
         let before = self.keys.get(key).cloned();
         let now = match &before {
-            Some(before) => again(before, value, self.revision),
+            Some(before) => next_version(before, value, self.revision),
             None => kv(key, value, self.revision),
         };
         self.events.push(put_event(now.clone()));
@@ -59,11 +59,11 @@ impl Perfect {
         let key = format!("k{:02}", self.random.below(30));
         let value = format!("v{number}");
         let kind = self.random.below(100);
-        let (request, revision, answer) = match kind {
+        let (request, revision, response) = match kind {
             0..40 => {
                 self.revision += 1;
                 self.put(&key, &value);
-                (put(&key, &value), self.revision, Answer::Put { prev: None })
+                (put(&key, &value), self.revision, Response::Put { prev: None })
             }
             40..50 => {
                 let end = format!("k{:02}", self.random.below(30));
@@ -75,7 +75,7 @@ impl Perfect {
                     self.events.push(delete_event(key, self.revision));
                 }
                 let deleted = gone.len() as i64;
-                (delete(&key, &end), self.revision, Answer::DeleteRange { deleted, prevs: vec![] })
+                (delete(&key, &end), self.revision, Response::DeleteRange { deleted, prevs: vec![] })
             }
             50..60 => {
                 let is = self.keys.get(&key).map_or(0, |kv| kv.mod_revision);
@@ -87,24 +87,24 @@ impl Perfect {
                 if succeeded {
                     self.revision += 1;
                     self.put(&key, &value);
-                    responses.push(Answer::Put { prev: None });
+                    responses.push(Response::Put { prev: None });
                 }
-                responses.push(range_answer(self.keys.get(&key).cloned().into_iter().collect()));
-                (request, self.revision, Answer::Txn { succeeded, responses })
+                responses.push(range_response(self.keys.get(&key).cloned().into_iter().collect()));
+                (request, self.revision, Response::Txn { succeeded, responses })
             }
             60..90 => {
                 let kvs = self.keys.get(&key).cloned().into_iter().collect();
-                (get(&key), self.revision, range_answer(kvs))
+                (get(&key), self.revision, range_response(kvs))
             }
             _ => {
                 let kvs = self.keys.values().cloned().collect();
-                (Request::Range(range_request("a", "\0")), self.revision, range_answer(kvs))
+                (Request::Range(range_request("a", "\0")), self.revision, range_response(kvs))
             }
         };
         let (before, after) = (self.random.below(100), self.random.below(100));
         let node = 1 + self.random.below(3) as u32;
         let lost = kind < 60 && self.random.below(20) == 0;
-        let outcome = if lost { Outcome::Unknown } else { done(revision, answer) };
+        let outcome = if lost { Outcome::Unknown } else { done(revision, response) };
         let (invoked, returned) = (self.now - before, self.now + after);
         self.ops.push(Op { client: 0, node, session: 0, invoked, returned, request, outcome });
         if self.random.below(50) == 0 {
@@ -117,7 +117,7 @@ impl Perfect {
         for (number, (revision, keys)) in self.past.iter().enumerate() {
             let at = self.now + 1000 + number as u64 * 2;
             let request = Request::Range(RangeRequest { serializable: true, ..range_request("a", "\0") });
-            let outcome = done(*revision, range_answer(keys.values().cloned().collect()));
+            let outcome = done(*revision, range_response(keys.values().cloned().collect()));
             self.ops.push(Op { node: 9, ..op(at, at + 1, request, outcome) });
         }
     }
@@ -128,13 +128,14 @@ impl Perfect {
             perfect.step(number);
         }
         perfect.serializable_reads();
-        let told: Vec<WatchMessage> = perfect
+        let received: Vec<WatchMessage> = perfect
             .events
             .chunk_by(|a, b| revision(a) == revision(b))
             .map(|events_| events(perfect.now + 500, events_.to_vec()))
             .collect();
-        let messages = [vec![created(perfect.now + 400, perfect.revision)], told].concat();
-        let watch = WatchRecord { whole_to: Some(perfect.revision), ..record(vec![session(watch_all(2), messages)]) };
+        let messages = [vec![created(perfect.now + 400, perfect.revision)], received].concat();
+        let watch =
+            WatchRecord { complete_through: Some(perfect.revision), ..record(vec![session(watch_all(2), messages)]) };
         History { ops: perfect.ops, log: Log::new(steps(perfect.events)), watches: vec![watch], ..History::default() }
     }
 }
@@ -146,22 +147,22 @@ fn revision(event: &Event) -> i64 {
 #[test]
 fn histories_of_a_correct_store_pass() {
     for seed in 0..100 {
-        assert_good(&Perfect::run(seed, 300));
+        assert_passes(&CorrectStore::run(seed, 300));
     }
 }
 
 #[test]
 fn long_histories() {
-    let history = Perfect::run(1, 100_000);
+    let history = CorrectStore::run(1, 100_000);
     let start = Instant::now();
-    assert_good(&history);
+    assert_passes(&history);
     println!("{} operations, {} revisions: {:?}", history.ops.len(), history.log.steps.len(), start.elapsed());
 }
 
 #[test]
 fn any_single_mutation_is_detected() {
     for seed in 0..300 {
-        let mut history = Perfect::run(seed, 300);
+        let mut history = CorrectStore::run(seed, 300);
         let mut random = Random(seed);
         let what = match seed % 5 {
             0 => {
@@ -172,10 +173,10 @@ fn any_single_mutation_is_detected() {
             }
             1 => {
                 let reads: Vec<usize> = (0..history.ops.len())
-                    .filter(|at| matches!(history.ops[*at].done(), Some(Done { answer: Answer::Range(_), .. })))
+                    .filter(|at| matches!(history.ops[*at].done(), Some(Done { response: Response::Range(_), .. })))
                     .collect();
                 let at = reads[random.below(reads.len() as u64) as usize];
-                let Outcome::Done(Done { answer: Answer::Range(range), .. }) = &mut history.ops[at].outcome else {
+                let Outcome::Done(Done { response: Response::Range(range), .. }) = &mut history.ops[at].outcome else {
                     panic!()
                 };
                 range.kvs.push(kv("zz", "extra", 2));

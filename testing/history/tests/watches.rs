@@ -13,9 +13,9 @@ fn of(revisions: &[i64]) -> Vec<Event> {
     revisions.iter().map(|revision| base().log.steps[*revision as usize - 2].events[0].clone()).collect()
 }
 
-fn kinds(sessions: Vec<WatchSession>, whole_to: Option<i64>) -> Vec<Kind> {
+fn kinds(sessions: Vec<WatchSession>, complete_through: Option<i64>) -> Vec<Kind> {
     let mut history = base();
-    history.watches = vec![WatchRecord { whole_to, ..record(sessions) }];
+    history.watches = vec![WatchRecord { complete_through, ..record(sessions) }];
     history.check().kinds()
 }
 
@@ -59,11 +59,11 @@ fn reliable() {
 #[test]
 fn events_must_match_the_watched_range_and_the_log() {
     let of_b = WatchCreateRequest { key: bytes("b"), start_revision: 2, ..Default::default() };
-    let told = |revisions: &[i64]| {
+    let violations = |revisions: &[i64]| {
         kinds(vec![session(of_b.clone(), vec![created(10, 5), events(11, of(revisions))])], Some(5))
     };
-    assert_eq!(told(&[4]), []);
-    assert_eq!(told(&[3, 4]), [Kind::WatchWrong]);
+    assert_eq!(violations(&[4]), []);
+    assert_eq!(violations(&[3, 4]), [Kind::WatchWrong]);
     let mut wrong = of(&[2]);
     wrong[0].kv.as_mut().unwrap().value = bytes("else");
     assert_eq!(one(2, vec![events(11, wrong)]), [Kind::WatchWrong]);
@@ -80,11 +80,11 @@ fn events_must_match_the_watched_range_and_the_log() {
 #[test]
 fn filters() {
     let no_deletes = WatchCreateRequest { filters: vec![FilterType::Nodelete as i32], ..watch_all(2) };
-    let told = |revisions: &[i64]| {
+    let violations = |revisions: &[i64]| {
         kinds(vec![session(no_deletes.clone(), vec![created(10, 5), events(11, of(revisions))])], Some(5))
     };
-    assert_eq!(told(&[2, 3, 4]), []);
-    assert_eq!(told(&[2, 3, 4, 5]), [Kind::WatchWrong]);
+    assert_eq!(violations(&[2, 3, 4]), []);
+    assert_eq!(violations(&[2, 3, 4, 5]), [Kind::WatchWrong]);
 }
 
 #[test]
@@ -94,20 +94,20 @@ fn atomic() {
     history.log.steps.extend(steps(both.clone()));
     let request = txn(vec![], vec![op_put("c", "x"), op_put("d", "y")], vec![]);
     history.ops.push(op(9, 10, request, Outcome::Unknown));
-    let mut told = |messages: Vec<WatchMessage>| {
+    let mut violations = |messages: Vec<WatchMessage>| {
         history.watches = vec![record(vec![session(watch_all(6), messages)])];
         history.check().kinds()
     };
     let (c, d) = (vec![both[0].clone()], vec![both[1].clone()]);
-    assert_eq!(told(vec![created(11, 5), events(12, both.clone())]), []);
-    assert_eq!(told(vec![created(11, 5), events(12, c.clone()), events(13, d.clone())]), [Kind::WatchSplit]);
-    assert_eq!(told(vec![created(11, 5), events(12, c.clone())]), [Kind::WatchSplit]);
+    assert_eq!(violations(vec![created(11, 5), events(12, both.clone())]), []);
+    assert_eq!(violations(vec![created(11, 5), events(12, c.clone()), events(13, d.clone())]), [Kind::WatchSplit]);
+    assert_eq!(violations(vec![created(11, 5), events(12, c.clone())]), [Kind::WatchSplit]);
     let swapped = vec![both[1].clone(), both[0].clone()];
-    assert_eq!(told(vec![created(11, 5), events(12, swapped)]), [Kind::WatchWrong]);
+    assert_eq!(violations(vec![created(11, 5), events(12, swapped)]), [Kind::WatchWrong]);
     // A revision may be split across responses that are marked as fragments.
-    let first = WatchMessage { at: 12, revision: 6, told: Told::Events { events: c, fragment: true } };
-    assert_eq!(told(vec![created(11, 5), first.clone(), events(13, d)]), []);
-    assert_eq!(told(vec![created(11, 5), first, progress(13, 6)]), [Kind::WatchProgress]);
+    let first = WatchMessage { at: 12, revision: 6, told: WatchContent::Events { events: c, fragment: true } };
+    assert_eq!(violations(vec![created(11, 5), first.clone(), events(13, d)]), []);
+    assert_eq!(violations(vec![created(11, 5), first, progress(13, 6)]), [Kind::WatchProgress]);
 }
 
 #[test]
@@ -126,8 +126,11 @@ fn resumable() {
     assert_eq!(goes_on(5, vec![created(12, 5), events(13, of(&[5]))]), [Kind::WatchGap]);
     // Resuming at an earlier revision delivers it again, which is correct.
     assert_eq!(goes_on(3, vec![created(12, 5), events(13, of(&[3, 4, 5]))]), []);
-    let ended =
-        WatchMessage { at: 13, revision: 5, told: Told::Cancelled { compact_revision: 0, reason: "why not".into() } };
+    let ended = WatchMessage {
+        at: 13,
+        revision: 5,
+        told: WatchContent::Cancelled { compact_revision: 0, reason: "why not".into() },
+    };
     assert_eq!(one(2, vec![events(11, of(&[2, 3, 4, 5])), ended]), [Kind::WatchResume]);
 }
 
@@ -136,12 +139,12 @@ fn compacted() {
     let ended = |at: u64, compact_revision: i64| WatchMessage {
         at,
         revision: 0,
-        told: Told::Cancelled { compact_revision, reason: String::new() },
+        told: WatchContent::Cancelled { compact_revision, reason: String::new() },
     };
     let check = |start: i64, compact_revision: i64, compacted: bool| {
         let mut history = base();
         if compacted {
-            history.ops.push(op(9, 10, Request::Compact { revision: 4 }, done(5, Answer::Compact)));
+            history.ops.push(op(9, 10, Request::Compact { revision: 4 }, done(5, Response::Compact)));
         }
         history.watches =
             vec![record(vec![session(watch_all(start), vec![created(11, 5), ended(12, compact_revision)])])];
@@ -155,12 +158,12 @@ fn compacted() {
 
 #[test]
 fn automatic_compaction_waits_for_watches_on_connected_nodes() {
-    let told = Told::Cancelled { compact_revision: 5, reason: String::new() };
+    let told = WatchContent::Cancelled { compact_revision: 5, reason: String::new() };
     let ended = WatchMessage { at: 12, revision: 5, told };
     let check = |waits: bool, told: &[i64], asked_for: Option<i64>| {
         let mut history = base();
         (history.rules.auto_compaction, history.rules.compactions_wait_for_watches) = (true, waits);
-        let compact = |revision| op(9, 10, Request::Compact { revision }, done(5, Answer::Compact));
+        let compact = |revision| op(9, 10, Request::Compact { revision }, done(5, Response::Compact));
         history.ops.extend(asked_for.map(compact));
         let mut messages = vec![created(10, 5)];
         messages.extend((!told.is_empty()).then(|| events(11, of(told))));
@@ -207,17 +210,17 @@ fn from_a_future_revision() {
 #[test]
 fn previous_values() {
     let with_prev = WatchCreateRequest { prev_kv: true, ..watch_all(5) };
-    let told = |request: &WatchCreateRequest, prev| {
+    let violations = |request: &WatchCreateRequest, prev| {
         let mut deleted = of(&[5]);
         deleted[0].prev_kv = prev;
         kinds(vec![session(request.clone(), vec![created(10, 5), events(11, deleted)])], None)
     };
-    let a2 = again(&kv("a", "1", 2), "2", 3);
-    assert_eq!(told(&with_prev, Some(a2.clone())), []);
-    assert_eq!(told(&with_prev, Some(kv("a", "1", 2))), [Kind::WatchWrong]);
-    assert_eq!(told(&with_prev, None), [Kind::WatchWrong]);
-    assert_eq!(told(&watch_all(5), Some(a2)), [Kind::WatchWrong]);
-    assert_eq!(told(&watch_all(5), None), []);
+    let a2 = next_version(&kv("a", "1", 2), "2", 3);
+    assert_eq!(violations(&with_prev, Some(a2.clone())), []);
+    assert_eq!(violations(&with_prev, Some(kv("a", "1", 2))), [Kind::WatchWrong]);
+    assert_eq!(violations(&with_prev, None), [Kind::WatchWrong]);
+    assert_eq!(violations(&watch_all(5), Some(a2)), [Kind::WatchWrong]);
+    assert_eq!(violations(&watch_all(5), None), []);
 }
 
 #[test]
@@ -229,30 +232,30 @@ fn a_key_that_is_deleted_and_created_in_one_revision_has_no_previous_value() {
     history.ops.push(op(9, 10, request, Outcome::Unknown));
     history.log.steps.extend(steps([delete_event("b", 6), put_event(b.clone())]));
     let with_prev = WatchCreateRequest { prev_kv: true, ..watch_all(6) };
-    let mut told = |of_put| {
+    let mut violations = |of_put| {
         let deleted = Event { prev_kv: Some(kv("b", "3", 4)), ..delete_event("b", 6) };
         let put = Event { prev_kv: of_put, ..put_event(b.clone()) };
         history.watches =
             vec![record(vec![session(with_prev.clone(), vec![created(11, 5), events(12, vec![deleted, put])])])];
         history.check().kinds()
     };
-    assert_eq!(told(None), []);
-    assert_eq!(told(Some(kv("b", "3", 4))), [Kind::WatchWrong]);
+    assert_eq!(violations(None), []);
+    assert_eq!(violations(Some(kv("b", "3", 4))), [Kind::WatchWrong]);
 }
 
 #[test]
 fn after_a_recovery_each_stream_and_read_matches_one_log() {
     let lost = base().log;
     // The logs diverge at revision 4.
-    let (a, c, d) = (again(&kv("a", "1", 2), "2", 3), kv("c", "new", 4), kv("d", "new", 5));
+    let (a, c, d) = (next_version(&kv("a", "1", 2), "2", 3), kv("c", "new", 4), kv("d", "new", 5));
     let mut kept = Log::new(lost.steps[..2].to_vec());
     kept.steps.extend(steps([put_event(c.clone()), put_event(d.clone())]));
     let logs = [lost, kept];
     let rules = Rules { auto_compaction: true, ..Rules::default() };
     let stream = |told: Vec<Event>| {
         let one = session(watch_all(2), vec![created(10, 5), events(11, told)]);
-        let watches = [WatchRecord { whole_to: Some(5), ..record(vec![one]) }];
-        check_told(&[], &watches, &logs, &rules).kinds()
+        let watches = [WatchRecord { complete_through: Some(5), ..record(vec![one]) }];
+        check_against_logs(&[], &watches, &logs, &rules).kinds()
     };
     let new = [put_event(c), put_event(d)];
     assert_eq!(stream(of(&[2, 3, 4, 5])), []);
@@ -261,8 +264,8 @@ fn after_a_recovery_each_stream_and_read_matches_one_log() {
     assert_eq!(stream([of(&[2]), new.to_vec()].concat()), [Kind::WatchGap]);
 
     let read = |revision: i64, kvs| {
-        let one = op(12, 13, serializable("a"), done(revision, range_answer(kvs)));
-        check_told(&[one], &[], &logs, &rules).kinds()
+        let one = op(12, 13, serializable("a"), done(revision, range_response(kvs)));
+        check_against_logs(&[one], &[], &logs, &rules).kinds()
     };
     // `a` is deleted in one log and still exists in the other.
     assert_eq!(read(5, vec![]), []);
@@ -278,7 +281,7 @@ fn a_read_reflects_earlier_watch_events() {
     history.ops.truncate(3);
     history.log.steps.truncate(3);
     history.watches = vec![record(vec![session(watch_all(4), vec![created(5, 3), events(7, of(&[4]))])])];
-    assert_good(&history);
-    history.ops.push(op(8, 9, get("b"), done(3, range_answer(vec![]))));
+    assert_passes(&history);
+    history.ops.push(op(8, 9, get("b"), done(3, range_response(vec![]))));
     assert_kinds(&history, &[Kind::RealTime]);
 }

@@ -208,7 +208,11 @@ async fn quiesce(world: &World) {
         let clients = &mut *world.clients.lock();
         let is_quiet =
             clients.in_flight == 0 && clients.watchers.iter().all(|watcher| watcher.reached >= Some(revision));
-        clients.watchers.iter_mut().filter(|_| is_quiet).for_each(|watcher| watcher.record().whole_to = Some(revision));
+        clients
+            .watchers
+            .iter_mut()
+            .filter(|_| is_quiet)
+            .for_each(|watcher| watcher.record().complete_through = Some(revision));
         is_quiet
     };
     if !wait_until(QUIET_MAX, is_quiet).await {

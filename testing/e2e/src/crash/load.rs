@@ -5,7 +5,7 @@ use crate::ops;
 use crate::random::Random;
 use netsy_api::etcdserverpb as pb;
 use netsy_harness::record::{outcome_of, send};
-use netsy_history::{Answer, Done, Op, Outcome, Request};
+use netsy_history::{Done, Op, Outcome, Request, Response};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -167,9 +167,9 @@ impl Writer {
         let compare = ops::mod_is(key.as_str(), self.known.get(&key).copied().unwrap_or(0));
         let put = ops::op(self.put(&key));
         let revision = match self.txn(vec![compare], vec![put]).await? {
-            Some(done) if done.answer.wrote() => done.revision,
-            _ => match self.send(Request::Range(ops::get(key.as_str()))).await?.map(|done| done.answer) {
-                Some(Answer::Range(found)) => found.kvs.first().map_or(0, |kv| kv.mod_revision),
+            Some(done) if done.response.wrote() => done.revision,
+            _ => match self.send(Request::Range(ops::get(key.as_str()))).await?.map(|done| done.response) {
+                Some(Response::Range(found)) => found.kvs.first().map_or(0, |kv| kv.mod_revision),
                 _ => 0,
             },
         };

@@ -6,7 +6,7 @@ use crate::client::Client;
 use crate::ops;
 use netsy_api::etcdserverpb as pb;
 use netsy_api::mvccpb::Event;
-use netsy_history::{Answer, Done, Request, WatchMessage, WatchRecord, WatchSession, revision_of, steps};
+use netsy_history::{Done, Request, Response, WatchMessage, WatchRecord, WatchSession, revision_of, steps};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -22,7 +22,7 @@ pub async fn observe(client: &Client, from: i64, expected: BTreeSet<i64>) -> Res
     let mut page = pb::RangeRequest { limit: PAGE_KEYS, ..ops::range(ops::OPEN, ops::OPEN) };
     loop {
         let done = read(client, Request::Range(page.clone()), &mut seen).await?;
-        let Answer::Range(found) = done.answer else { break };
+        let Response::Range(found) = done.response else { break };
         let Some(last) = found.kvs.last().filter(|_| found.more) else { break };
         page.key = [&last.key[..], b"\0"].concat().into();
         if page.revision == 0 {
@@ -69,7 +69,7 @@ async fn read_log(client: &Client, from: i64, seen: &mut Observation) -> Result<
     }
     seen.log = steps(events);
     let sessions = vec![WatchSession { node: 0, request, messages }];
-    seen.watch = Some(WatchRecord { name: "the log".to_owned(), sessions, whole_to: Some(seen.head) });
+    seen.watch = Some(WatchRecord { name: "the log".to_owned(), sessions, complete_through: Some(seen.head) });
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use super::load::{LONG_TTL, UNITS_PER_SECOND};
 use crate::ops::OPEN;
 use netsy_api::mvccpb::KeyValue;
 use netsy_api::mvccpb::event::EventType;
-use netsy_history::{Answer, Done, History, Kind, Log, Op, Outcome, Report, Request, Rules, Timeline, WatchRecord};
+use netsy_history::{Done, History, Kind, Log, Op, Outcome, Report, Request, Response, Rules, Timeline, WatchRecord};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What a restarted server returns before new work is sent.
@@ -94,7 +94,7 @@ impl Verified {
         let (id, mut ttl) = grant_of(&op)?;
         if ttl == LONG_TTL {
             ttl = *self.leases.get(&id)?;
-            op.outcome = Outcome::Done(Done { revision: self.revision(), answer: Answer::LeaseGrant { ttl } });
+            op.outcome = Outcome::Done(Done { revision: self.revision(), response: Response::LeaseGrant { ttl } });
         } else if let Outcome::Done(done) = &mut op.outcome {
             done.revision = self.revision();
         }
@@ -112,8 +112,10 @@ fn grant_of(op: &Op) -> Option<(i64, i64)> {
 
 /// The ID and granted TTL of a lease that a lookup found.
 fn existing_lease(op: &Op) -> Option<(i64, i64)> {
-    match (&op.request, &op.done()?.answer) {
-        (Request::LeaseTimeToLive { id, .. }, Answer::LeaseTimeToLive { granted: ttl @ 1.., .. }) => Some((*id, *ttl)),
+    match (&op.request, &op.done()?.response) {
+        (Request::LeaseTimeToLive { id, .. }, Response::LeaseTimeToLive { granted: ttl @ 1.., .. }) => {
+            Some((*id, *ttl))
+        }
         _ => None,
     }
 }

@@ -4,7 +4,9 @@
 use crate::ops;
 use netsy_api::etcdserverpb::WatchCreateRequest;
 use netsy_api::mvccpb::Event;
-use netsy_history::{Log, Rules, Step, Told, WatchMessage, WatchRecord, WatchSession, check_told, revision_of};
+use netsy_history::{
+    Log, Rules, Step, WatchContent, WatchMessage, WatchRecord, WatchSession, check_against_logs, revision_of,
+};
 
 /// One watch of all keys that begin with `prefix`.
 #[derive(Clone, Debug)]
@@ -40,15 +42,16 @@ impl WatchChecker {
     pub fn check(&mut self, answers: &[Vec<Event>], log: &[Step], head: i64, whole: bool) -> Vec<String> {
         let steps = log.iter().filter(|step| step.revision > self.told && step.revision <= head).cloned().collect();
         let log = Log { base_revision: self.told, base: Vec::new(), steps };
-        let mut messages = vec![WatchMessage { at: 0, revision: self.told, told: Told::Created }];
+        let mut messages = vec![WatchMessage { at: 0, revision: self.told, told: WatchContent::Created }];
         messages.extend(answers.iter().map(|answer| {
             // The state before this part of the log is unknown here, so `prev_kv` is checked with the whole history.
             let events = answer.iter().map(|event| Event { prev_kv: None, ..event.clone() }).collect();
-            WatchMessage { at: 0, revision: newest(answer), told: Told::Events { events, fragment: false } }
+            WatchMessage { at: 0, revision: newest(answer), told: WatchContent::Events { events, fragment: false } }
         }));
         let session = WatchSession { node: 0, request: self.request(), messages };
-        let record = WatchRecord { name: self.name.clone(), sessions: vec![session], whole_to: whole.then_some(head) };
-        let report = check_told(&[], &[record], &[log], &Rules::default());
+        let record =
+            WatchRecord { name: self.name.clone(), sessions: vec![session], complete_through: whole.then_some(head) };
+        let report = check_against_logs(&[], &[record], &[log], &Rules::default());
         self.told = self.told_with(answers);
         if whole {
             self.told = self.told.max(head);

@@ -28,7 +28,7 @@ pub fn kv(key: &str, value: &str, revision: i64) -> KeyValue {
 }
 
 /// The next version of `kv`.
-pub fn again(kv: &KeyValue, value: &str, revision: i64) -> KeyValue {
+pub fn next_version(kv: &KeyValue, value: &str, revision: i64) -> KeyValue {
     KeyValue { value: bytes(value), mod_revision: revision, version: kv.version + 1, ..kv.clone() }
 }
 
@@ -103,16 +103,16 @@ pub fn mod_is(key: &str, revision: i64) -> Compare {
     }
 }
 
-pub fn done(revision: i64, answer: Answer) -> Outcome {
-    Outcome::Done(Done { revision, answer })
+pub fn done(revision: i64, response: Response) -> Outcome {
+    Outcome::Done(Done { revision, response })
 }
 
 pub fn put_done(revision: i64) -> Outcome {
-    done(revision, Answer::Put { prev: None })
+    done(revision, Response::Put { prev: None })
 }
 
-pub fn range_answer(kvs: Vec<KeyValue>) -> Answer {
-    Answer::Range(RangeAnswer { count: kvs.len() as i64, kvs, more: false })
+pub fn range_response(kvs: Vec<KeyValue>) -> Response {
+    Response::Range(RangeAnswer { count: kvs.len() as i64, kvs, more: false })
 }
 
 pub fn op(invoked: u64, returned: u64, request: Request, outcome: Outcome) -> Op {
@@ -122,12 +122,17 @@ pub fn op(invoked: u64, returned: u64, request: Request, outcome: Outcome) -> Op
 /// Two puts of `a`, one of `b` and a delete of `a`: revisions 2 to 5, acknowledged at times 2, 4, 6 and 8.
 pub fn base() -> History {
     let (a, b) = (kv("a", "1", 2), kv("b", "3", 4));
-    let log = Log::new(steps([put_event(a.clone()), put_event(again(&a, "2", 3)), put_event(b), delete_event("a", 5)]));
+    let log = Log::new(steps([
+        put_event(a.clone()),
+        put_event(next_version(&a, "2", 3)),
+        put_event(b),
+        delete_event("a", 5),
+    ]));
     let ops = vec![
         op(1, 2, put("a", "1"), put_done(2)),
         op(3, 4, put("a", "2"), put_done(3)),
         op(5, 6, put("b", "3"), put_done(4)),
-        op(7, 8, delete("a", ""), done(5, Answer::DeleteRange { deleted: 1, prevs: vec![] })),
+        op(7, 8, delete("a", ""), done(5, Response::DeleteRange { deleted: 1, prevs: vec![] })),
     ];
     let rules = Rules { units_per_second: Some(1), ..Rules::default() };
     History { ops, log, rules, ..History::default() }
@@ -146,16 +151,16 @@ pub fn watch_all(start_revision: i64) -> WatchCreateRequest {
 }
 
 pub fn created(at: u64, revision: i64) -> WatchMessage {
-    WatchMessage { at, revision, told: Told::Created }
+    WatchMessage { at, revision, told: WatchContent::Created }
 }
 
 pub fn progress(at: u64, revision: i64) -> WatchMessage {
-    WatchMessage { at, revision, told: Told::Progress }
+    WatchMessage { at, revision, told: WatchContent::Progress }
 }
 
 pub fn events(at: u64, events: Vec<Event>) -> WatchMessage {
     let revision = events.iter().filter_map(|event| event.kv.as_ref()).map(|kv| kv.mod_revision).max().unwrap_or(0);
-    WatchMessage { at, revision, told: Told::Events { events, fragment: false } }
+    WatchMessage { at, revision, told: WatchContent::Events { events, fragment: false } }
 }
 
 pub fn session(request: WatchCreateRequest, messages: Vec<WatchMessage>) -> WatchSession {
@@ -163,7 +168,7 @@ pub fn session(request: WatchCreateRequest, messages: Vec<WatchMessage>) -> Watc
 }
 
 pub fn record(sessions: Vec<WatchSession>) -> WatchRecord {
-    WatchRecord { name: "w".into(), sessions, whole_to: None }
+    WatchRecord { name: "w".into(), sessions, complete_through: None }
 }
 
 /// Asserts that the check finds exactly these kinds of violation.
@@ -174,6 +179,6 @@ pub fn assert_kinds(history: &History, kinds: &[Kind]) {
 }
 
 #[track_caller]
-pub fn assert_good(history: &History) {
+pub fn assert_passes(history: &History) {
     assert_kinds(history, &[]);
 }

@@ -5,7 +5,7 @@ use crate::world::World;
 use netsy_api::log::{Entry, Mutation};
 use netsy_api::mvccpb::event::EventType;
 use netsy_api::mvccpb::{Event, KeyValue};
-use netsy_history::{Bump, History, Log, NodeState, Op, Outcome, Rules, WatchRecord, check_told, steps};
+use netsy_history::{Bump, History, Log, NodeState, Op, Outcome, Rules, WatchRecord, check_against_logs, steps};
 
 /// How long a forwarded write waits for its own node to apply it (`service/src/forward/relay.rs`).
 const CATCH_UP_MS: u64 = 4_000;
@@ -23,7 +23,7 @@ pub(crate) fn check(world: &World, states: Vec<NodeState>) {
         lease_slack: 100 + world.scenario.drift_ppm / 100,
         auto_compaction: true,
         compactions_wait_for_watches: world.scenario.nobody_away,
-        nodes_never_go_back: false,
+        monotonic_across_restarts: false,
         catch_up_max: Some(CATCH_UP_MS),
     };
     let mut log = world.log.lock();
@@ -56,7 +56,7 @@ pub(crate) fn check(world: &World, states: Vec<NodeState>) {
             };
             let streams = streams(&watches, |newest| log_of(newest) == number);
             let stale = history(ops.iter().filter(is_here).cloned().collect(), streams);
-            reports.push(check_told(&stale.ops, &stale.watches, &[stale.log], &rules));
+            reports.push(check_against_logs(&stale.ops, &stale.watches, &[stale.log], &rules));
         }
     }
     for report in reports.iter().filter(|report| !report.is_empty()) {
@@ -88,7 +88,11 @@ fn streams(watches: &[WatchRecord], wanted: impl Fn(i64) -> bool) -> Vec<WatchRe
     for record in watches {
         for session in &record.sessions {
             if session.messages.iter().map(|message| message.revision).max().is_some_and(&wanted) {
-                found.push(WatchRecord { name: record.name.clone(), sessions: vec![session.clone()], whole_to: None });
+                found.push(WatchRecord {
+                    name: record.name.clone(),
+                    sessions: vec![session.clone()],
+                    complete_through: None,
+                });
             }
         }
     }

@@ -78,7 +78,7 @@ async fn call(client: &Client, request: Request) -> Result<Done, Status> {
     macro_rules! done {
         ($call:ident($request:expr) -> $response:ident) => {{
             let response: pb::$response = client.call(Call::$call($request)).await?;
-            Done { revision: response.header.as_ref().map_or(0, |header| header.revision), answer: response.into() }
+            Done { revision: response.header.as_ref().map_or(0, |header| header.revision), response: response.into() }
         }};
     }
     Ok(match request {
@@ -106,6 +106,7 @@ fn outcome(result: Result<Done, Status>) -> Outcome {
         Err(status) => status,
     };
     let is_denied = matches!(status.code, Code::InvalidArgument | Code::Unauthenticated | Code::PermissionDenied);
-    let refusal = Refusal::of_error(&status.message).or_else(|| is_denied.then(|| Refusal::Other(status.to_string())));
+    let refusal =
+        Refusal::from_error(&status.message).or_else(|| is_denied.then(|| Refusal::Other(status.to_string())));
     refusal.map_or(Outcome::Unknown, Outcome::Refused)
 }

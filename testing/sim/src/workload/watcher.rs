@@ -4,7 +4,7 @@ use super::auth;
 use super::client::accepting;
 use crate::world::{World, sleep, within};
 use netsy_api::etcdserverpb::WatchCreateRequest;
-use netsy_history::{Told, WatchMessage, WatchRecord, WatchSession};
+use netsy_history::{WatchContent, WatchMessage, WatchRecord, WatchSession};
 use netsy_service::Client;
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ pub(crate) struct Watcher {
 
 impl Watcher {
     pub(super) fn new(number: usize) -> Self {
-        let record = WatchRecord { name: format!("watcher {number}"), sessions: vec![], whole_to: None };
+        let record = WatchRecord { name: format!("watcher {number}"), sessions: vec![], complete_through: None };
         Self { records: vec![record], reached: None, range: [("k", "l"), ("k0", "k5"), ("k1", "")][number % 3] }
     }
 
@@ -36,17 +36,17 @@ impl Watcher {
         let session = self.record().sessions.last_mut().expect("an open stream");
         let (start, revision) = (session.request.start_revision, message.revision);
         let reached = match &message.told {
-            Told::Created if start == 0 => Some(revision),
-            Told::Created => Some(start - 1),
-            Told::Events { events, .. } => events.last().map(netsy_history::revision_of),
-            Told::Progress => Some(revision),
-            Told::Cancelled { .. } => None,
+            WatchContent::Created if start == 0 => Some(revision),
+            WatchContent::Created => Some(start - 1),
+            WatchContent::Events { events, .. } => events.last().map(netsy_history::revision_of),
+            WatchContent::Progress => Some(revision),
+            WatchContent::Cancelled { .. } => None,
         };
         session.messages.push(message);
         self.reached = reached.max(self.reached).filter(|_| reached.is_some());
         if reached.is_none() {
             let name = format!("{}'", self.record().name);
-            self.records.push(WatchRecord { name, sessions: vec![], whole_to: None });
+            self.records.push(WatchRecord { name, sessions: vec![], complete_through: None });
         }
         reached.is_some()
     }

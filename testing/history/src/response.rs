@@ -1,12 +1,12 @@
 //! Responses, without their headers.
 
 use netsy_api::etcdserverpb as pb;
-use netsy_api::etcdserverpb::response_op::Response;
+use netsy_api::etcdserverpb::response_op;
 use netsy_api::mvccpb::KeyValue;
 
 /// The response to a successful operation, without its header.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Answer {
+pub enum Response {
     /// The response to Put.
     Put {
         /// The previous key-value pair, if `prev_kv` was set.
@@ -24,7 +24,7 @@ pub enum Answer {
         /// Whether all compares succeeded.
         succeeded: bool,
         /// One for each operation of the branch taken.
-        responses: Vec<Answer>,
+        responses: Vec<Response>,
     },
     /// The response to Range.
     Range(RangeAnswer),
@@ -66,7 +66,7 @@ pub struct RangeAnswer {
     pub count: i64,
 }
 
-impl Answer {
+impl Response {
     /// Whether the response shows that keys were changed.
     pub fn wrote(&self) -> bool {
         match self {
@@ -84,62 +84,62 @@ impl From<pb::RangeResponse> for RangeAnswer {
     }
 }
 
-impl From<pb::RangeResponse> for Answer {
+impl From<pb::RangeResponse> for Response {
     fn from(from: pb::RangeResponse) -> Self {
         Self::Range(from.into())
     }
 }
 
-impl From<pb::PutResponse> for Answer {
+impl From<pb::PutResponse> for Response {
     fn from(from: pb::PutResponse) -> Self {
         Self::Put { prev: from.prev_kv }
     }
 }
 
-impl From<pb::DeleteRangeResponse> for Answer {
+impl From<pb::DeleteRangeResponse> for Response {
     fn from(from: pb::DeleteRangeResponse) -> Self {
         Self::DeleteRange { deleted: from.deleted, prevs: from.prev_kvs }
     }
 }
 
-impl From<pb::TxnResponse> for Answer {
+impl From<pb::TxnResponse> for Response {
     fn from(from: pb::TxnResponse) -> Self {
         let responses = from.responses.into_iter().map(|op| match op.response {
-            Some(Response::ResponseRange(range)) => range.into(),
-            Some(Response::ResponsePut(put)) => put.into(),
-            Some(Response::ResponseDeleteRange(delete)) => delete.into(),
-            Some(Response::ResponseTxn(txn)) => txn.into(),
+            Some(response_op::Response::ResponseRange(range)) => range.into(),
+            Some(response_op::Response::ResponsePut(put)) => put.into(),
+            Some(response_op::Response::ResponseDeleteRange(delete)) => delete.into(),
+            Some(response_op::Response::ResponseTxn(txn)) => txn.into(),
             None => Self::Nothing,
         });
         Self::Txn { succeeded: from.succeeded, responses: responses.collect() }
     }
 }
 
-impl From<pb::LeaseGrantResponse> for Answer {
+impl From<pb::LeaseGrantResponse> for Response {
     fn from(from: pb::LeaseGrantResponse) -> Self {
         Self::LeaseGrant { ttl: from.ttl }
     }
 }
 
-impl From<pb::LeaseRevokeResponse> for Answer {
+impl From<pb::LeaseRevokeResponse> for Response {
     fn from(_: pb::LeaseRevokeResponse) -> Self {
         Self::LeaseRevoke
     }
 }
 
-impl From<pb::LeaseKeepAliveResponse> for Answer {
+impl From<pb::LeaseKeepAliveResponse> for Response {
     fn from(from: pb::LeaseKeepAliveResponse) -> Self {
         Self::LeaseKeepAlive { ttl: from.ttl }
     }
 }
 
-impl From<pb::LeaseTimeToLiveResponse> for Answer {
+impl From<pb::LeaseTimeToLiveResponse> for Response {
     fn from(from: pb::LeaseTimeToLiveResponse) -> Self {
         Self::LeaseTimeToLive { ttl: from.ttl, granted: from.granted_ttl, keys: from.keys }
     }
 }
 
-impl From<pb::CompactionResponse> for Answer {
+impl From<pb::CompactionResponse> for Response {
     fn from(_: pb::CompactionResponse) -> Self {
         Self::Compact
     }
