@@ -24,7 +24,7 @@ impl Scenario {
 
     /// One node falls behind again and again, and installs snapshots while its threads are busy.
     fn focus_on_catching_up(&mut self, rng: &mut Rng) {
-        (self.nodes, self.started, self.think, self.keys) = (3, 3, 20, 8);
+        (self.nodes, self.started, self.think_time_max, self.keys) = (3, 3, 20, 8);
         self.upkeep = Upkeep {
             chunk_age: 100,
             snapshot_records: 10,
@@ -49,7 +49,7 @@ impl Scenario {
     /// One of a replica's threads stalls until the replica has fallen behind and installed a snapshot.
     fn focus_on_stalled_replicas(&mut self, rng: &mut Rng) {
         self.focus_on_catching_up(rng);
-        (self.lagging_nodes, self.clients, self.think) = (vec![0, 1], 8, 40);
+        (self.lagging_nodes, self.clients, self.think_time_max) = (vec![0, 1], 8, 40);
         (self.weather.load_ms, self.weather.apply_ms, self.weather.contention) = ((0, 50), (0, 5), 500);
         self.faults.clear();
         // An isolated replica delegates snapshots to the other one, so this always hits the one that writes them.
@@ -125,7 +125,7 @@ impl Scenario {
     /// Primaries are deposed in quick succession while their threads lag.
     fn focus_on_failover(&mut self, rng: &mut Rng) {
         let nodes = self.nodes.max(3);
-        (self.nodes, self.started, self.think) = (nodes, nodes, 20);
+        (self.nodes, self.started, self.think_time_max) = (nodes, nodes, 20);
         (self.weather.contention, self.weather.store_ms) = (500, (2, 10));
         self.replace_faults(rng, (500, 3_000), |rng| {
             let (node, length) = (rng.below(nodes as u64) as usize, rng.range(500, 4_000));
@@ -223,15 +223,15 @@ impl Scenario {
             faults,
             clients: rng.range(8, 14) as usize,
             clients_from: 0,
-            asks: vec![],
+            requests: vec![],
             watchers: rng.range(1, 3) as usize,
-            think: *rng.pick(&[20, 50, 200]).unwrap_or(&50),
+            think_time_max: *rng.pick(&[20, 50, 200]).unwrap_or(&50),
             keys: *rng.pick(&[3, 8, 30]).unwrap_or(&8),
             drift_ppm: *rng.pick(&[0, 500, 4_000]).unwrap_or(&0),
             calm_at,
-            least: (OPS_MIN, FAULTS_MIN),
+            minimums: (OPS_MIN, FAULTS_MIN),
             client_compactions: rng.chance(300),
-            nobody_away: false,
+            always_connected: false,
             lagging_nodes: vec![],
             other_lease: if rng.chance(200) { rng.pick(&[0, 1_000, 8_000]).copied() } else { None },
         }

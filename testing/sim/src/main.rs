@@ -7,7 +7,7 @@
 
 use netsy_protocol::mutant::Mutant;
 use netsy_sim::rare::{hardly_served, unreached};
-use netsy_sim::run::{Finding, run};
+use netsy_sim::run::{RunResult, run};
 use netsy_sim::scenario::{FAULTS_MIN, OPS_MIN, Scenario};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -83,8 +83,8 @@ fn main() -> ExitCode {
             let Some(seed) = seeds.lock().next() else { break };
             let finding = run(Scenario::of_seed(seed), mutant, args.trace);
             let mut sweep = sweep.lock();
-            if !finding.breaches.is_empty() {
-                tell(seed, &finding, name);
+            if !finding.violations.is_empty() {
+                print_failure(seed, &finding, name);
             }
             sweep.add(seed, finding);
         }
@@ -95,13 +95,13 @@ fn main() -> ExitCode {
             scope.spawn(one_after_another);
         }
     });
-    sweep.into_inner().sum_up(began.elapsed().as_secs_f64(), args.mutant.is_none())
+    sweep.into_inner().print_summary(began.elapsed().as_secs_f64(), args.mutant.is_none())
 }
 
-fn tell(seed: u64, finding: &Finding, mutant: Option<&str>) {
+fn print_failure(seed: u64, finding: &RunResult, mutant: Option<&str>) {
     println!("seed {seed} FAILED after {} steps:", finding.steps);
-    for breach in &finding.breaches {
-        let text: String = breach.chars().take(3_000).collect();
+    for violation in &finding.violations {
+        let text: String = violation.chars().take(3_000).collect();
         println!("  {text}");
     }
     let mutant = mutant.map(|name| format!(" --mutant {name}")).unwrap_or_default();
@@ -114,7 +114,7 @@ struct Sweep {
     runs: u64,
     failed: Vec<u64>,
     /// The first violation of each failed seed, repeated in the summary.
-    breaches: Vec<String>,
+    violations: Vec<String>,
     steps: u64,
     simulated_ms: u64,
     settled_ms: Vec<u64>,
@@ -126,7 +126,7 @@ struct Sweep {
 }
 
 impl Sweep {
-    fn add(&mut self, seed: u64, finding: Finding) {
+    fn add(&mut self, seed: u64, finding: RunResult) {
         self.runs += 1;
         self.steps += finding.steps;
         self.simulated_ms += finding.simulated;
@@ -134,21 +134,21 @@ impl Sweep {
             println!("seed {seed} settled only after {ms} ms");
         }
         self.settled_ms.extend(finding.settled_ms);
-        self.short.extend(finding.too_little((OPS_MIN, FAULTS_MIN)).map(|why| format!("seed {seed}: {why}")));
-        if finding.breaches.is_empty() {
+        self.short.extend(finding.inconclusive((OPS_MIN, FAULTS_MIN)).map(|why| format!("seed {seed}: {why}")));
+        if finding.violations.is_empty() {
             self.ops_min = Some(self.ops_min.map_or(finding.ops, |least| least.min(finding.ops)));
             self.faults_min = Some(self.faults_min.map_or(finding.faults, |least| least.min(finding.faults)));
         } else {
             self.failed.push(seed);
-            let breach: String = finding.breaches[0].chars().take(300).collect();
-            self.breaches.push(format!("seed {seed}: {}", breach.replace('\n', " ")));
+            let violation: String = finding.violations[0].chars().take(300).collect();
+            self.violations.push(format!("seed {seed}: {}", violation.replace('\n', " ")));
         }
         for (what, n) in finding.counters {
             *self.counters.entry(what).or_default() += n;
         }
     }
 
-    fn sum_up(mut self, seconds: f64, all_paths: bool) -> ExitCode {
+    fn print_summary(mut self, seconds: f64, all_paths: bool) -> ExitCode {
         self.settled_ms.sort_unstable();
         println!(
             "{} runs, {} failed {:?}, {} steps, {} s simulated in {seconds:.1} s; at least {:?} operations and {:?} faults \
@@ -167,8 +167,8 @@ impl Sweep {
             println!("  {n:>10} {what}");
         }
         // Printed last, because a long log may be cut to its tail. The test script looks for this prefix.
-        for breach in &self.breaches {
-            println!("went wrong: {breach}");
+        for violation in &self.violations {
+            println!("went wrong: {violation}");
         }
         let mut whole = self.failed.is_empty();
         if all_paths {
@@ -195,10 +195,10 @@ fn sweep_mutants(seeds: Range<u64>) -> ExitCode {
     for (mutant, name, _) in Mutant::ALL {
         let caught = seeds.clone().find_map(|seed| {
             let finding = run(Scenario::of_seed(seed), Some(*mutant), false);
-            finding.breaches.first().map(|b| (seed, b.chars().take(160).collect::<String>()))
+            finding.violations.first().map(|b| (seed, b.chars().take(160).collect::<String>()))
         });
         match caught {
-            Some((seed, breach)) => println!("{name}: seed {seed}: {}", breach.replace('\n', " ")),
+            Some((seed, violation)) => println!("{name}: seed {seed}: {}", violation.replace('\n', " ")),
             None => {
                 missed += 1;
                 println!("{name}: NOT CAUGHT");

@@ -28,9 +28,9 @@ const POLL_INTERVAL: u64 = 100;
 
 /// The result of a run.
 #[derive(Debug, Default)]
-pub struct Finding {
+pub struct RunResult {
     /// The violations. A run ends at the first.
-    pub breaches: Vec<String>,
+    pub violations: Vec<String>,
     /// The nodes' log events by name, and the simulator's own events.
     pub counters: BTreeMap<String, u64>,
     /// Operations sent.
@@ -53,10 +53,10 @@ pub struct Finding {
     pub digest: u64,
 }
 
-impl Finding {
+impl RunResult {
     /// Why a run without violations proves too little, if it does. A halted run may have been cut short.
-    pub fn too_little(&self, (ops, faults): (u64, u64)) -> Option<String> {
-        let enough = self.halted || !self.breaches.is_empty() || self.ops >= ops && self.faults >= faults;
+    pub fn inconclusive(&self, (ops, faults): (u64, u64)) -> Option<String> {
+        let enough = self.halted || !self.violations.is_empty() || self.ops >= ops && self.faults >= faults;
         (!enough)
             .then(|| format!("{} operations and {} faults, but {ops} and {faults} are required", self.ops, self.faults))
     }
@@ -68,17 +68,17 @@ impl Finding {
 }
 
 /// Runs and checks a scenario. With `trace`, prints the nodes' logs, the faults and the operations to standard error.
-pub fn run(scenario: Scenario, mutant: Option<Mutant>, trace: bool) -> Finding {
+pub fn run(scenario: Scenario, mutant: Option<Mutant>, trace: bool) -> RunResult {
     simulate(scenario, mutant, trace, |world| async move { direct(&world).await })
 }
 
 /// Runs `script` in a new world, until it ends or there is a violation.
-pub(crate) fn simulate<F: Future<Output = Finding> + Send + 'static>(
+pub(crate) fn simulate<F: Future<Output = RunResult> + Send + 'static>(
     scenario: Scenario,
     mutant: Option<Mutant>,
     trace: bool,
     script: impl FnOnce(Arc<World>) -> F,
-) -> Finding {
+) -> RunResult {
     let mutant = Mutant::ALL.iter().find(|(known, ..)| Some(*known) == mutant).map(|(_, name, _)| *name);
     let directory = tempfile::Builder::new().prefix("netsy-sim-").tempdir_in(scratch()).expect("a temporary directory");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
@@ -95,10 +95,10 @@ pub(crate) fn simulate<F: Future<Output = Finding> + Send + 'static>(
         let record = std::mem::take(&mut *journal.record.lock());
         (0..world.scenario.nodes).filter_map(|index| world.process(index)).for_each(|process| process.kill());
         world.scheduler.cancel(None);
-        let (breaches, counters, steps, digest) =
+        let (violations, counters, steps, digest) =
             (record.violations, record.counters, record.steps, record.digest.finish());
-        Finding {
-            breaches,
+        RunResult {
+            violations,
             counters,
             ops,
             faults,
@@ -117,7 +117,7 @@ fn scratch() -> PathBuf {
     if std::env::var_os("TMPDIR").is_none() && memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() }
 }
 
-async fn direct(world: &Arc<World>) -> Finding {
+async fn direct(world: &Arc<World>) -> RunResult {
     for machine in 0..world.scenario.started {
         boot_after(world, machine, world.between((0, 300)));
     }
@@ -131,7 +131,7 @@ async fn direct(world: &Arc<World>) -> Finding {
     if settled_ms.is_none() && !halted {
         world.journal.violation(format!("not settled {SETTLE_MAX} ms after the last fault: {}", describe(world)));
     }
-    while !halted && world.journal.counted(OPS) < world.scenario.least.0 {
+    while !halted && world.journal.counted(OPS) < world.scenario.minimums.0 {
         sleep(POLL_INTERVAL).await;
     }
     world.clients.lock().stopped = true;
@@ -152,12 +152,12 @@ async fn direct(world: &Arc<World>) -> Finding {
     let is_put = |op: &&Op| matches!(op.request, Request::Put(_)) && op.done().is_some();
     let puts = world.clients.lock().ops.iter().filter(is_put).map(|op| op.returned).collect();
     history::check(world, states);
-    Finding { halted, puts, settled_ms, ..Finding::default() }
+    RunResult { halted, puts, settled_ms, ..RunResult::default() }
 }
 
 /// Lasts until the scenario's end, and longer while there have been too few operations or faults.
 async fn suffer_faults(world: &Arc<World>) {
-    let (calm_at, (ops, faults)) = (world.scenario.calm_at, world.scenario.least);
+    let (calm_at, (ops, faults)) = (world.scenario.calm_at, world.scenario.minimums);
     world.sleep_until(calm_at).await;
     let mut had_quorum_at = calm_at;
     while (world.journal.counted(OPS) < ops || world.journal.counted(FAULTS) < faults)

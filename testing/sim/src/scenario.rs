@@ -192,20 +192,20 @@ pub struct Scenario {
     /// When the clients start.
     pub clients_from: u64,
     /// Scripted requests, as (time, node, request).
-    pub asks: Vec<(u64, usize, Request)>,
+    pub requests: Vec<(u64, usize, Request)>,
     pub watchers: usize,
     /// The longest pause between a client's operations.
-    pub think: u64,
+    pub think_time_max: u64,
     pub keys: u64,
     /// Clock rates differ by up to this many parts per million.
     pub drift_ppm: u64,
-    /// When faults stop, provided that `least` has been reached.
+    /// When faults stop, provided that `minimums` has been reached.
     pub calm_at: u64,
     /// The minimum numbers of operations and of faults.
-    pub least: (u64, u64),
+    pub minimums: (u64, u64),
     pub client_compactions: bool,
     /// No node ever loses contact with its Primary, so automatic compaction must not overtake a watch.
-    pub nobody_away: bool,
+    pub always_connected: bool,
     /// During the faults, these nodes get only serializable reads, so that clients keep the other nodes busy.
     pub lagging_nodes: Vec<usize>,
 }
@@ -235,15 +235,15 @@ impl Scenario {
             faults: faults.to_vec(),
             clients: 4,
             clients_from: 0,
-            asks: vec![],
+            requests: vec![],
             watchers: 1,
-            think: 60,
+            think_time_max: 60,
             keys: 8,
             drift_ppm: 0,
             calm_at,
-            least: (0, 0),
+            minimums: (0, 0),
             client_compactions: false,
-            nobody_away: false,
+            always_connected: false,
             lagging_nodes: vec![],
         }
     }

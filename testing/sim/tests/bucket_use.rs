@@ -1,6 +1,6 @@
 //! What a cluster requests from the bucket while idle, and how many requests a failover or a transfer waits for.
 
-use netsy_sim::run::{Finding, run};
+use netsy_sim::run::{RunResult, run};
 use netsy_sim::scenario::{DiskFate, Fault, Scenario};
 
 /// By this time an undisturbed cluster is steady.
@@ -8,9 +8,9 @@ const STEADY: u64 = 60_000;
 /// Long enough to make the network and the disks negligible.
 const CALL_MS: u64 = 100;
 
-fn clean(scenario: Scenario) -> Finding {
+fn clean(scenario: Scenario) -> RunResult {
     let finding = run(scenario, None, false);
-    assert!(finding.breaches.is_empty(), "{:?}", finding.breaches);
+    assert!(finding.violations.is_empty(), "{:?}", finding.violations);
     finding
 }
 
@@ -24,7 +24,7 @@ fn idle(nodes: usize, clients_from: u64, end: u64, faults: &[(u64, Fault)]) -> S
 /// The longest time without an acknowledged put around `fault`, in bucket calls.
 fn pause(at: u64, fault: Fault, seed: u64) -> f64 {
     let mut scenario = idle(3, at - 1_500, at + 3_000, &[(at, fault)]);
-    (scenario.seed, scenario.clients, scenario.think) = (seed, 12, 2);
+    (scenario.seed, scenario.clients, scenario.think_time_max) = (seed, 12, 2);
     (scenario.weather.store_ms, scenario.weather.sync_ms) = ((CALL_MS, CALL_MS), (1, 1));
     let finding = clean(scenario);
     assert_eq!(finding.count("primary_begun"), 2);

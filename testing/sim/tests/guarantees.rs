@@ -3,7 +3,7 @@
 
 use netsy_api::etcdserverpb::PutRequest;
 use netsy_history::Request;
-use netsy_sim::run::{Finding, run};
+use netsy_sim::run::{RunResult, run};
 use netsy_sim::scenario::{DiskFate, Fault, Scenario, Weather};
 
 /// When the fault begins, in milliseconds. n0 is Primary at that time.
@@ -19,15 +19,15 @@ const STORE_PAUSE_MAX: u64 = 8_000;
 
 /// The effect of a fault on clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Seen {
+enum Availability {
     /// Writes continue, after a bounded pause.
-    GoesOn,
+    Continues,
     /// No write is acknowledged during the fault; writes resume afterwards.
     Waits,
     /// No write is acknowledged until an operator declares voters lost (R12).
     Halts,
 }
-use Seen::{GoesOn, Halts, Waits};
+use Availability::{Continues, Halts, Waits};
 
 struct Row {
     /// The row's text in the table.
@@ -35,12 +35,12 @@ struct Row {
     nodes: usize,
     faults: Vec<(u64, Fault)>,
     /// The expected effect with `quorum` -1 (majority) or 1 (one receipt).
-    quorum: Seen,
+    quorum: Availability,
     /// The expected effect with `quorum` 0 (object storage).
-    store: Seen,
+    store: Availability,
 }
 
-fn row(what: &'static str, quorum: Seen, store: Seen, faults: &[Fault]) -> Row {
+fn row(what: &'static str, quorum: Availability, store: Availability, faults: &[Fault]) -> Row {
     let faults = faults.iter().map(|fault| (FROM, *fault)).collect();
     Row { what, nodes: 3, faults, quorum, store }
 }
@@ -55,12 +55,12 @@ fn rows() -> Vec<Row> {
     let thrown_away = (0..3).map(|node| (FROM + LENGTH - 500, Fault::Wipe { node }));
     let jump = |node| (FROM + 50, Fault::Clock { node, by: 3_600_000 });
     vec![
-        row("a node that is not Primary crashes", GoesOn, GoesOn, &[crash(1, kept)]),
-        row("the Primary crashes", GoesOn, GoesOn, &[crash(0, kept)]),
-        row("a node loses its disk", GoesOn, GoesOn, &[crash(1, wiped)]),
-        Row { nodes: 5, ..row("a minority crashes", GoesOn, GoesOn, &[crash(1, kept), crash(2, kept)]) },
-        row("a majority crashes, the Primary is left", GoesOn, GoesOn, &[crash(1, kept), crash(2, kept)]),
-        row("a majority crashes, the Primary among them", Waits, GoesOn, &[crash(0, kept), crash(1, kept)]),
+        row("a node that is not Primary crashes", Continues, Continues, &[crash(1, kept)]),
+        row("the Primary crashes", Continues, Continues, &[crash(0, kept)]),
+        row("a node loses its disk", Continues, Continues, &[crash(1, wiped)]),
+        Row { nodes: 5, ..row("a minority crashes", Continues, Continues, &[crash(1, kept), crash(2, kept)]) },
+        row("a majority crashes, the Primary is left", Continues, Continues, &[crash(1, kept), crash(2, kept)]),
+        row("a majority crashes, the Primary among them", Waits, Continues, &[crash(0, kept), crash(1, kept)]),
         row("all lose power", Waits, Waits, &[crash(0, kept), crash(1, kept), crash(2, kept)]),
         Row {
             faults: [(FROM, Fault::StopAll { down: length })].into_iter().chain(thrown_away).collect(),
@@ -69,35 +69,35 @@ fn rows() -> Vec<Row> {
         row(
             "the disks of a majority are lost at once, without a shutdown",
             Halts,
-            GoesOn,
+            Continues,
             &[crash(0, wiped), crash(1, wiped)],
         ),
-        row("the bucket is unavailable", GoesOn, Waits, &[Fault::StoreDown { length }]),
-        row("the bucket is slow, or fails intermittently", GoesOn, GoesOn, &[Fault::Weather(slow)]),
-        row("only the Primary cannot reach the bucket", GoesOn, GoesOn, &[Fault::CutStore { node: 0, length }]),
-        row("the network is partitioned", GoesOn, GoesOn, &[Fault::Isolate { node: 0, length }]),
-        row("a process pauses, then resumes", GoesOn, GoesOn, &[Fault::Pause { node: 0, length }]),
+        row("the bucket is unavailable", Continues, Waits, &[Fault::StoreDown { length }]),
+        row("the bucket is slow, or fails intermittently", Continues, Continues, &[Fault::Weather(slow)]),
+        row("only the Primary cannot reach the bucket", Continues, Continues, &[Fault::CutStore { node: 0, length }]),
+        row("the network is partitioned", Continues, Continues, &[Fault::Isolate { node: 0, length }]),
+        row("a process pauses, then resumes", Continues, Continues, &[Fault::Pause { node: 0, length }]),
         Row {
             faults: vec![(FROM, crash(0, kept)), jump(0), (FROM + 10_000, crash(1, kept)), (FROM + 10_050, jump(1).1)],
-            ..row("a clock is wrong, or jumps", GoesOn, GoesOn, &[])
+            ..row("a clock is wrong, or jumps", Continues, Continues, &[])
         },
-        row("a disk is full", GoesOn, GoesOn, &[Fault::FullDisk { node: 0, length }]),
-        row("a disk is slow, or hangs", GoesOn, GoesOn, &[Fault::SlowDisk { node: 0, length }]),
+        row("a disk is full", Continues, Continues, &[Fault::FullDisk { node: 0, length }]),
+        row("a disk is slow, or hangs", Continues, Continues, &[Fault::SlowDisk { node: 0, length }]),
     ]
 }
 
 /// Runs a row with a put through each node four times a second.
-fn see(row: &Row, quorum: i32) -> Finding {
+fn run_row(row: &Row, quorum: i32) -> RunResult {
     let mut scenario = Scenario::scripted(32, row.nodes, quorum, END + 1_000, &[(4_000, Fault::MoveTo { node: 0 })]);
     // Another node becomes the Elector. A Primary that is also the Elector adds the lock's timeout to some pauses.
     scenario.faults.push((0, Fault::CutStore { node: 0, length: 1_000 }));
     scenario.faults.extend(row.faults.iter().copied());
-    scenario.think = 300;
+    scenario.think_time_max = 300;
     let put = |at: u64, node: usize| {
         let (key, value) = (format!("row{node}"), at.to_string());
         (at, node, Request::Put(PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() }))
     };
-    scenario.asks = (FROM..END).step_by(250).flat_map(|at| (0..row.nodes).map(move |node| put(at, node))).collect();
+    scenario.requests = (FROM..END).step_by(250).flat_map(|at| (0..row.nodes).map(move |node| put(at, node))).collect();
     run(scenario, None, false)
 }
 
@@ -106,7 +106,7 @@ fn each_row_of_the_guarantees_in_each_mode() {
     let mut wrong = vec![];
     for row in rows() {
         for quorum in [-1, 1, 0] {
-            let finding = see(&row, quorum);
+            let finding = run_row(&row, quorum);
             let expected = if quorum == 0 { row.store } else { row.quorum };
             let inside: Vec<u64> = finding.puts.iter().copied().filter(|at| (FROM..END).contains(at)).collect();
             let marks: Vec<u64> = [FROM].into_iter().chain(inside.iter().copied()).chain([END]).collect();
@@ -117,13 +117,13 @@ fn each_row_of_the_guarantees_in_each_mode() {
             let seen = match (meanwhile, later) {
                 _ if finding.halted => Halts,
                 (0, 1..) => Waits,
-                _ => GoesOn,
+                _ => Continues,
             };
             println!("{:62} quorum {quorum:2}: {seen:?}, longest pause {pause} ms", row.what);
-            if !finding.breaches.is_empty() {
-                wrong.push(format!("{}, quorum {quorum}: not kept: {:?}", row.what, finding.breaches));
+            if !finding.violations.is_empty() {
+                wrong.push(format!("{}, quorum {quorum}: not kept: {:?}", row.what, finding.violations));
             }
-            if seen != expected || seen == GoesOn && pause > if quorum == 0 { STORE_PAUSE_MAX } else { PAUSE_MAX } {
+            if seen != expected || seen == Continues && pause > if quorum == 0 { STORE_PAUSE_MAX } else { PAUSE_MAX } {
                 wrong.push(format!("{}, quorum {quorum}: {seen:?}, with a pause of {pause} ms", row.what));
             }
         }
@@ -136,7 +136,7 @@ fn the_documented_table_matches_the_tested_rows() {
     let page = include_str!("../../../docs/guarantees.md");
     let (_, table) = page.split_once("| what fails | majority |").expect("the table");
     let lines = table.lines().skip(2).take_while(|line| line.starts_with("| "));
-    let said: Vec<&str> = lines.filter_map(|line| line.split(" | ").next()?.strip_prefix("| ")).collect();
+    let documented: Vec<&str> = lines.filter_map(|line| line.split(" | ").next()?.strip_prefix("| ")).collect();
     let run: Vec<&str> = rows().iter().map(|row| row.what).collect();
-    assert_eq!(said, run);
+    assert_eq!(documented, run);
 }

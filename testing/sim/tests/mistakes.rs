@@ -1,24 +1,28 @@
 //! Mistakes with buckets neither split, replace nor rewind a cluster (R13, R14).
 
 use netsy_protocol::mutant::Mutant;
-use netsy_sim::run::{Finding, run};
+use netsy_sim::run::{RunResult, run};
 use netsy_sim::scenario::{DiskFate, Fault, Scenario};
 
 /// Runs the scenario, which must pass, and must fail with the mutant for the reason `text`.
-fn holds(mutant: Mutant, text: &str, scenario: Scenario) -> Finding {
-    let broken = run(scenario.clone(), Some(mutant), false).breaches;
-    assert!(broken.iter().any(|breach| breach.contains(text)), "{mutant:?}: {broken:?}");
+fn holds(mutant: Mutant, text: &str, scenario: Scenario) -> RunResult {
+    let broken = run(scenario.clone(), Some(mutant), false).violations;
+    assert!(broken.iter().any(|violation| violation.contains(text)), "{mutant:?}: {broken:?}");
     clean(scenario)
 }
 
-fn clean(scenario: Scenario) -> Finding {
+fn clean(scenario: Scenario) -> RunResult {
     let finding = run(scenario, None, false);
-    assert!(finding.breaches.is_empty(), "{:?}", finding.breaches);
+    assert!(finding.violations.is_empty(), "{:?}", finding.violations);
     finding
 }
 
 fn after(nodes: usize, at: u64, fault: Fault) -> Scenario {
-    Scenario { clients_from: at - 2_000, think: 500, ..Scenario::scripted(1, nodes, -1, at + 20_000, &[(at, fault)]) }
+    Scenario {
+        clients_from: at - 2_000,
+        think_time_max: 500,
+        ..Scenario::scripted(1, nodes, -1, at + 20_000, &[(at, fault)])
+    }
 }
 
 #[test]

@@ -10,7 +10,7 @@ const SEARCHED: u64 = 400;
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: run by scripts/test --full mutants")]
 fn each_seeded_mutant_is_caught() {
-    let fails = |mutant, seed| !run(Scenario::of_seed(seed), mutant, false).breaches.is_empty();
+    let fails = |mutant, seed| !run(Scenario::of_seed(seed), mutant, false).violations.is_empty();
     // Any change to the simulated crates shifts all schedules.
     let is_missed = |&&(mutant, named): &&(Mutant, u64)| {
         let found = [named].into_iter().chain(1..=SEARCHED).find(|seed| fails(Some(mutant), *seed));
@@ -153,13 +153,13 @@ fn every_mutant_is_accounted_for() {
 
 /// The source text of all tests with scripted schedules.
 fn scripts() -> String {
-    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
+    let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
     let read = |path: std::path::PathBuf| std::fs::read_to_string(path).expect("a file of tests");
-    let rules = std::fs::read_dir(folder.join("tests/rules")).expect("the rules' tests");
+    let rules = std::fs::read_dir(directory.join("tests/rules")).expect("the rules' tests");
     let mut all: String = rules.map(|file| read(file.expect("a file").path())).collect();
-    all += &read(folder.join("tests/scenarios.rs"));
-    all += &read(folder.join("tests/mistakes.rs"));
-    let checks = read(folder.join("src/checks/objects.rs"));
+    all += &read(directory.join("tests/scenarios.rs"));
+    all += &read(directory.join("tests/mistakes.rs"));
+    let checks = read(directory.join("src/checks/objects.rs"));
     all += checks.split_once("mod tests").expect("its tests").1;
     all
 }

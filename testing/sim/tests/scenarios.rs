@@ -4,23 +4,23 @@ use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use netsy_history::Request;
 use netsy_protocol::mutant::Mutant;
 use netsy_sim::rare::{OPS, RUNS_MIN, SERVED, hardly_served};
-use netsy_sim::run::{Finding, run};
+use netsy_sim::run::{RunResult, run};
 use netsy_sim::scenario::{DiskFate, Fault, Scenario};
 use std::collections::BTreeMap;
 
-fn clean(scenario: Scenario) -> Finding {
+fn clean(scenario: Scenario) -> RunResult {
     let finding = run(scenario, None, false);
-    assert!(finding.breaches.is_empty(), "{:?}", finding.breaches);
+    assert!(finding.violations.is_empty(), "{:?}", finding.violations);
     finding
 }
 
 #[test]
 fn a_run_with_few_operations_or_faults_is_inconclusive() {
-    let finding = |ops, faults, halted| Finding { ops, faults, halted, ..Finding::default() };
-    assert_eq!(finding(1_000, 20, false).too_little((1_000, 20)), None);
-    assert!(finding(999, 20, false).too_little((1_000, 20)).is_some());
-    assert!(finding(1_000, 19, false).too_little((1_000, 20)).is_some());
-    assert_eq!(finding(10, 2, true).too_little((1_000, 20)), None);
+    let finding = |ops, faults, halted| RunResult { ops, faults, halted, ..RunResult::default() };
+    assert_eq!(finding(1_000, 20, false).inconclusive((1_000, 20)), None);
+    assert!(finding(999, 20, false).inconclusive((1_000, 20)).is_some());
+    assert!(finding(1_000, 19, false).inconclusive((1_000, 20)).is_some());
+    assert_eq!(finding(10, 2, true).inconclusive((1_000, 20)), None);
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn the_primary_moves_on_request() {
 fn automatic_compaction_waits_for_watches_on_connected_nodes() {
     let mut scenario = Scenario::scripted(29, 3, -1, 40_000, &[]);
     // Nothing is written before all nodes follow.
-    (scenario.watchers, scenario.clients_from, scenario.nobody_away) = (3, 5_000, true);
+    (scenario.watchers, scenario.clients_from, scenario.always_connected) = (3, 5_000, true);
     let finding = clean(scenario);
     assert!(finding.count("compaction_automatic") > 0, "{:?}", finding.counters);
 }
@@ -79,7 +79,7 @@ fn only_an_operator_recovers_from_permanent_quorum_loss() {
     let quiet = |faults: &[(u64, Fault)]| {
         let mut scenario = Scenario::scripted(8, 3, -1, 32_000, faults);
         // A light load, so that everything is uploaded when the voters are lost.
-        (scenario.clients, scenario.think) = (3, 3_000);
+        (scenario.clients, scenario.think_time_max) = (3, 3_000);
         scenario
     };
     let finding = clean(quiet(&gone));
@@ -92,7 +92,7 @@ fn only_an_operator_recovers_from_permanent_quorum_loss() {
     assert_eq!(finding.count("quorum lost for good"), 0);
 }
 
-fn voters(finding: &Finding) -> Vec<String> {
+fn voters(finding: &RunResult) -> Vec<String> {
     let mut voters: Vec<String> =
         finding.manifest.iter().flat_map(|m| &m.voters).map(|v| v.node_id.to_string()).collect();
     voters.sort();
@@ -167,7 +167,7 @@ fn a_node_that_returns_with_discarded_entries_rebuilds() {
     assert_eq!(finding.count("recovery lost entries"), 1);
     assert_eq!(finding.count("database_unusable"), 2, "{:?}", finding.counters);
     let halts = run(Scenario::scripted(16, 3, -1, 30_000, &faults), Some(Mutant::HaltOnRecovered), false);
-    assert!(halts.breaches.iter().any(|b| b.contains("committed_entries_lost")), "{:?}", halts.breaches);
+    assert!(halts.violations.iter().any(|b| b.contains("committed_entries_lost")), "{:?}", halts.violations);
     let without_an_operator: Vec<(u64, Fault)> = faults[..5].to_vec();
     let finding = clean(Scenario::scripted(16, 3, -1, 30_000, &without_an_operator));
     assert_eq!(finding.count("database_unusable"), 0);
@@ -225,7 +225,7 @@ fn a_cluster_that_lost_all_disks_resumes_after_a_recovery() {
         let mut faults: Vec<(u64, Fault)> = (0..nodes).map(wipe).collect();
         let quiet = |faults: &[(u64, Fault)]| {
             let mut scenario = Scenario::scripted(8, nodes, -1, 32_000, faults);
-            (scenario.clients, scenario.think) = (3, 3_000);
+            (scenario.clients, scenario.think_time_max) = (3, 3_000);
             scenario.settings.copies_min = copies;
             scenario
         };
@@ -246,7 +246,7 @@ fn a_new_node_reads_the_object_log_and_follows() {
     let joins = (3_000, Fault::Crash { node: 2, down: 10, disk: DiskFate::Wiped });
     let run_with = |faults: &[(u64, Fault)]| {
         let mut scenario = Scenario::scripted(17, 3, -1, 12_000, faults);
-        (scenario.started, scenario.upkeep.small_limits, scenario.think) = (2, true, 10);
+        (scenario.started, scenario.upkeep.small_limits, scenario.think_time_max) = (2, true, 10);
         scenario.clients_from = 1_500;
         let finding = clean(scenario);
         assert_eq!(voters(&finding), ["n0", "n1", "n2"]);
@@ -273,7 +273,7 @@ fn losing_the_elector_alone_stops_no_write() {
     let apart = (5_000, Fault::Move);
     let finding = run_with(&[apart, (8_000, Fault::CrashElector { down: 3_000 })]);
     assert!(finding.count("elector_begun") >= 2);
-    let term = |finding: &Finding| finding.manifest.as_ref().map(|m| m.term);
+    let term = |finding: &RunResult| finding.manifest.as_ref().map(|m| m.term);
     assert_eq!(term(&finding), term(&run_with(&[apart])), "the Primary stays");
     // At most the four clients' requests that were in flight on the crashed node fail.
     assert!(finding.count("op failed") <= 4, "{:?}", finding.counters);
@@ -285,21 +285,21 @@ fn the_primary_repairs_a_snapshot_that_lost_a_part() {
     // One snapshot before the loss, and none due after it.
     (scenario.clients_from, scenario.upkeep.snapshot_records) = (29_000, 100);
     let put = |at: u64| PutRequest { key: "k".into(), value: at.to_string().into(), ..PutRequest::default() };
-    scenario.asks = (3_000..4_200).step_by(10).map(|at| (at, 0, Request::Put(put(at)))).collect();
+    scenario.requests = (3_000..4_200).step_by(10).map(|at| (at, 0, Request::Put(put(at)))).collect();
     let finding = clean(scenario);
     assert_eq!((finding.count("bucket_damaged"), finding.count("bucket_repaired")), (1, 1), "{:?}", finding.counters);
 }
 
 /// Asserts that the scenario passes, and that with the mutant it has a violation that contains `sign`.
-fn caught(mutant: Mutant, scenario: &Scenario, sign: &str) -> Finding {
+fn caught(mutant: Mutant, scenario: &Scenario, sign: &str) -> RunResult {
     let finding = clean(scenario.clone());
-    let breaches = run(scenario.clone(), Some(mutant), false).breaches;
-    assert!(breaches.iter().any(|b| b.contains(sign)), "{mutant:?} shows {breaches:?}");
+    let violations = run(scenario.clone(), Some(mutant), false).violations;
+    assert!(violations.iter().any(|b| b.contains(sign)), "{mutant:?} shows {violations:?}");
     finding
 }
 
 /// The Primary loses its peers and the bucket. Afterwards another node takes a write, and the old Primary gets `request`.
-fn deposed_unawares(request: Request) -> Scenario {
+fn unaware_deposed_primary(request: Request) -> Scenario {
     let faults = [
         (5_000, Fault::MoveTo { node: 0 }),
         (9_000, Fault::Isolate { node: 0, length: 12_000 }),
@@ -308,13 +308,13 @@ fn deposed_unawares(request: Request) -> Scenario {
     let mut scenario = Scenario::scripted(30, 3, -1, 22_000, &faults);
     (scenario.watchers, scenario.clients_from) = (0, 21_000);
     let put = PutRequest { key: "k".into(), value: "v".into(), ..Default::default() };
-    scenario.asks = vec![(16_000, 1, Request::Put(put)), (17_000, 0, request)];
+    scenario.requests = vec![(16_000, 1, Request::Put(put)), (17_000, 0, request)];
     scenario
 }
 
 #[test]
 fn a_deposed_primary_serves_no_read() {
-    let scenario = deposed_unawares(Request::Range(RangeRequest { key: "k".into(), ..Default::default() }));
+    let scenario = unaware_deposed_primary(Request::Range(RangeRequest { key: "k".into(), ..Default::default() }));
     caught(Mutant::NoReadCheck, &scenario, "RealTime");
     caught(Mutant::ConfirmQuorumMinusOne, &scenario, "RealTime");
 }
@@ -322,7 +322,7 @@ fn a_deposed_primary_serves_no_read() {
 #[test]
 fn a_deposed_primary_does_not_report_that_a_write_changed_nothing() {
     let delete = Request::DeleteRange(DeleteRangeRequest { key: "k".into(), ..Default::default() });
-    caught(Mutant::UnprovenAnswers, &deposed_unawares(delete), "RealTime");
+    caught(Mutant::UnprovenAnswers, &unaware_deposed_primary(delete), "RealTime");
 }
 
 /// With no voters an election needs no promises. Otherwise a cluster could not restart from the bucket alone.
@@ -354,7 +354,7 @@ fn a_read_lease_release_is_withdrawn_before_the_lease_is_used_again() {
         scenario
     });
     let breaks =
-        |scenario: &Scenario| !run(scenario.clone(), Some(Mutant::ReleasedLeaseUsed), false).breaches.is_empty();
+        |scenario: &Scenario| !run(scenario.clone(), Some(Mutant::ReleasedLeaseUsed), false).violations.is_empty();
     let scenario = scenarios.find(breaks).expect("a seed that catches the mutant");
     caught(Mutant::ReleasedLeaseUsed, &scenario, "RealTime");
 }
@@ -417,7 +417,7 @@ fn a_late_upload_response_from_an_earlier_term_commits_nothing() {
     ];
     let mut scenario = Scenario::scripted(24, 3, 0, 22_000, &faults);
     (scenario.clients, scenario.settings.read_lease) = (12, 0);
-    scenario.asks =
+    scenario.requests =
         vec![(17_100, 0, Request::Put(PutRequest { key: "k".into(), value: "v".into(), ..Default::default() }))];
     let finding = caught(Mutant::UploadAnswerOfAnyTerm, &scenario, "another entry is committed");
     assert!(finding.count("primary_begun") >= 3, "{:?}", finding.counters);
@@ -429,16 +429,16 @@ fn obsolete_rows_are_not_deleted_before_they_are_uploaded() {
     let mut scenario = Scenario::scripted(25, 3, -1, 14_000, &[(5_000, Fault::MoveTo { node: 0 })]);
     (scenario.watchers, scenario.clients_from, scenario.weather.store_ms) = (0, 14_000, (100, 200));
     let keys = ["k0", "k1", "k2", "k3", "k4"];
-    scenario.asks = keys.iter().enumerate().map(|(i, key)| (8_000 + 20 * i as u64, 0, put(key))).collect();
+    scenario.requests = keys.iter().enumerate().map(|(i, key)| (8_000 + 20 * i as u64, 0, put(key))).collect();
     let grants = (1..=40).map(|n| (9_000 + 10 * n, 0, Request::LeaseGrant { id: 1_000 + n as i64, ttl: 60 }));
-    scenario.asks.extend(grants);
+    scenario.requests.extend(grants);
     // The newest revision is compacted. Leases are then revoked without changing the revision.
-    scenario.asks.push((12_000, 0, Request::Compact { revision: 6 }));
-    scenario.asks.extend((1..=40).map(|n| (12_010 + 40 * n, 0, Request::LeaseRevoke { id: 1_000 + n as i64 })));
+    scenario.requests.push((12_000, 0, Request::Compact { revision: 6 }));
+    scenario.requests.extend((1..=40).map(|n| (12_010 + 40 * n, 0, Request::LeaseRevoke { id: 1_000 + n as i64 })));
     // Whether a revocation falls between the compaction's upload and its deletions depends on the bucket's latencies.
     let mut scenarios = (25..45).map(|seed| Scenario { seed, ..scenario.clone() });
     let is_hit =
-        |scenario: &Scenario| !run(scenario.clone(), Some(Mutant::DeadRowsGoBeforeLogged), false).breaches.is_empty();
+        |scenario: &Scenario| !run(scenario.clone(), Some(Mutant::DeadRowsGoBeforeLogged), false).violations.is_empty();
     let scenario = scenarios.find(is_hit).expect("a schedule that catches the mutant");
     let finding = caught(Mutant::DeadRowsGoBeforeLogged, &scenario, "deleted rows of entry");
     assert!(finding.count("compaction_done") > 0);
@@ -460,9 +460,9 @@ fn an_old_primary_does_not_expire_a_renewed_lease() {
     ];
     let mut scenario = Scenario::scripted(26, 3, -1, 40_000, &faults);
     (scenario.watchers, scenario.clients_from) = (0, 30_000);
-    scenario.asks =
+    scenario.requests =
         vec![(10_000, 0, Request::LeaseGrant { id: 1_001, ttl: 8 }), keep_alive(16_000, 1), keep_alive(16_000, 2)];
-    scenario.asks.extend([keep_alive(22_000, 0), keep_alive(22_100, 1), keep_alive(22_200, 2)]);
+    scenario.requests.extend([keep_alive(22_000, 0), keep_alive(22_100, 1), keep_alive(22_200, 2)]);
     let finding = caught(Mutant::RenewalLeavesNoEntry, &scenario, "LeaseEarly");
     assert!(finding.count("primary_begun") >= 4);
 }
@@ -484,7 +484,7 @@ fn committing_an_earlier_entry_does_not_confirm_leadership_for_a_request() {
     let mut scenario = Scenario::scripted(27, 3, -1, 30_000, &faults);
     (scenario.watchers, scenario.clients_from, scenario.weather.slow_sync_ms) = (0, 28_000, (4_500, 4_500));
     // The others have a new Primary by the time that n0 receives a no-op delete. Then n0's sync completes.
-    scenario.asks = vec![(9_010, 0, put("old")), (11_500, 1, put("new")), (12_500, 0, nothing)];
+    scenario.requests = vec![(9_010, 0, put("old")), (11_500, 1, put("new")), (12_500, 0, nothing)];
     let finding = caught(Mutant::CommitBeforeProves, &scenario, "RealTime");
     assert!(finding.count("primary_begun") >= 3);
 }
@@ -500,7 +500,7 @@ fn failover_waits_for_one_throttled_lock_write_at_most() {
             scenario.weather.write_interval_ms = 1_000;
             let put = |at: u64| PutRequest { key: "k".into(), value: at.to_string().into(), ..PutRequest::default() };
             let times = (crash..crash + 5_000).step_by(50);
-            scenario.asks = times.map(|at| (at, (node + 1) % 3, Request::Put(put(at)))).collect();
+            scenario.requests = times.map(|at| (at, (node + 1) % 3, Request::Put(put(at)))).collect();
             // Responses in flight at the crash do not count.
             clean(scenario).puts.into_iter().find(|at| *at > crash + 50).expect("writes resume") - crash
         };
@@ -532,18 +532,18 @@ fn a_late_first_manifest_replaces_none() {
         scenario
     };
     let is_caught =
-        |scenario: &Scenario| !run(scenario.clone(), Some(Mutant::BlindFirstManifest), false).breaches.is_empty();
+        |scenario: &Scenario| !run(scenario.clone(), Some(Mutant::BlindFirstManifest), false).violations.is_empty();
     clean((100..1_000).step_by(10).map(scenario).find(is_caught).expect("a pause just before the first write"));
 }
 
 /// n0 is Primary, and the bucket is down from 6 s to 60 s.
-fn outage(faults: &[(u64, Fault)]) -> Finding {
+fn outage(faults: &[(u64, Fault)]) -> RunResult {
     let mut all = vec![(3_000, Fault::MoveTo { node: 0 }), (6_000, Fault::StoreDown { length: 54_000 })];
     all.extend(faults);
     clean(Scenario::scripted(1, 3, -1, 68_000, &all))
 }
 
-fn puts_between(finding: &Finding, from: u64, to: u64) -> usize {
+fn puts_between(finding: &RunResult, from: u64, to: u64) -> usize {
     finding.puts.iter().filter(|at| (from..to).contains(at)).count()
 }
 
@@ -579,5 +579,5 @@ fn a_backup_from_before_a_start_without_the_bucket_elects_nobody() {
     ];
     let scenario = Scenario::scripted(1, 3, -1, 50_000, &faults);
     assert_eq!(clean(scenario.clone()).count("database_unusable"), 1);
-    assert!(!run(scenario, Some(Mutant::StampsIgnored), false).breaches.is_empty());
+    assert!(!run(scenario, Some(Mutant::StampsIgnored), false).violations.is_empty());
 }

@@ -22,7 +22,7 @@ pub(crate) fn check(world: &World, states: Vec<NodeState>) {
         units_per_second: Some(1_000),
         lease_slack: 100 + world.scenario.drift_ppm / 100,
         auto_compaction: true,
-        compactions_wait_for_watches: world.scenario.nobody_away,
+        compactions_wait_for_watches: world.scenario.always_connected,
         monotonic_across_restarts: false,
         catch_up_max: Some(CATCH_UP_MS),
     };

@@ -158,7 +158,7 @@ mod tests {
     use crate::environment::bucket::buckets;
     use crate::environment::process::Process;
     use crate::node::{CLUSTER_ID, node_id};
-    use crate::run::{Finding, simulate};
+    use crate::run::{RunResult, simulate};
     use crate::scenario::Scenario;
     use netsy_api::ids::{LeaseId, LogIndex, Position, Session, Term, UnixMillis};
     use netsy_objects::format::ChunkMeta;
@@ -187,7 +187,7 @@ mod tests {
     }
 
     /// After the chunks were listed, another node deletes the last one of the run, and a stale seal fills the gap.
-    fn merge_across_a_stale_seal(mutant: Option<Mutant>) -> Finding {
+    fn merge_across_a_stale_seal(mutant: Option<Mutant>) -> RunResult {
         simulate(Scenario::scripted(1, 1, -1, 0, &[]), mutant, false, |world| async move {
             let process = Process::new(&world, 0);
             let log = ObjectLog::new(buckets(&process).data, CLUSTER_ID);
@@ -201,14 +201,14 @@ mod tests {
                 merge(&log, run, &MergePolicy { run_chunks_min: 2, ..MergePolicy::default() }, &mut vec![]).await
             };
             assert!(process.run(merging).await.unwrap().is_err());
-            Finding::default()
+            RunResult::default()
         })
     }
 
     #[test]
     fn a_seal_in_a_gap_is_not_merged_into_a_segment() {
-        assert_eq!(merge_across_a_stale_seal(None).breaches, [""; 0]);
-        let breaches = merge_across_a_stale_seal(Some(Mutant::FoldUnchecked)).breaches;
-        assert!(breaches.iter().any(|breach| breach.contains("is not the object log's")), "{breaches:?}");
+        assert_eq!(merge_across_a_stale_seal(None).violations, [""; 0]);
+        let violations = merge_across_a_stale_seal(Some(Mutant::FoldUnchecked)).violations;
+        assert!(violations.iter().any(|violation| violation.contains("is not the object log's")), "{violations:?}");
     }
 }

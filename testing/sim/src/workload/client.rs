@@ -22,8 +22,8 @@ const BURST_INTERVAL_MS: u64 = 250;
 pub(super) async fn run(world: Arc<World>, number: u32) {
     world.sleep_until(world.scenario.clients_from.max(500)).await;
     loop {
-        sleep(world.between((1, world.scenario.think))).await;
-        while world.scenario.least.0 > 0 && world.journal.counted(OPS) > world.now() / OP_INTERVAL_MS {
+        sleep(world.between((1, world.scenario.think_time_max))).await;
+        while world.scenario.minimums.0 > 0 && world.journal.counted(OPS) > world.now() / OP_INTERVAL_MS {
             sleep(BURST_INTERVAL_MS - world.now() % BURST_INTERVAL_MS).await;
         }
         if world.clients.lock().stopped {

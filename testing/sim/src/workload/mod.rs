@@ -34,7 +34,7 @@ pub(crate) fn start(world: &Arc<World>) {
     for number in 0..scenario.clients {
         world.spawn(|world| client::run(world, number as u32));
     }
-    for (number, (at, machine, request)) in (scenario.clients as u32..).zip(scenario.asks.iter().cloned()) {
+    for (number, (at, machine, request)) in (scenario.clients as u32..).zip(scenario.requests.iter().cloned()) {
         world.spawn(|world| async move {
             world.sleep_until(at).await;
             if let Some(process) = world.process(machine) {

@@ -80,7 +80,7 @@ pub(crate) struct Bench {
     /// Swaps of the manifest and the lock time out without effect.
     pub(crate) read_only: bool,
     /// All store calls time out.
-    pub(crate) out: bool,
+    pub(crate) bucket_down: bool,
     pub(crate) hold_reads: bool,
     pub(crate) held_reads: Vec<CallId>,
     /// Delays reads of the elector lock, as `hold_reads` does for the manifest.
@@ -89,7 +89,7 @@ pub(crate) struct Bench {
     /// Whether each successive listing after a seal finds a later chunk. False once these are used up.
     pub(crate) after_seal: Vec<bool>,
     /// The results of the first attempts to create a seal. Later attempts succeed.
-    pub(crate) seal_answers: Vec<StoreResult>,
+    pub(crate) seal_results: Vec<StoreResult>,
     pub(crate) seals: Vec<ChunkSeq>,
     pub(crate) pieces: Vec<LogPiece>,
     pub(crate) log_end: ChunkMeta,
@@ -124,13 +124,13 @@ impl Bench {
             held_lead: None,
             hold_uploads: false,
             read_only: false,
-            out: false,
+            bucket_down: false,
             hold_reads: false,
             held_reads: vec![],
             hold_lock_reads: false,
             held_lock_reads: vec![],
             after_seal: vec![],
-            seal_answers: vec![],
+            seal_results: vec![],
             seals: vec![],
             pieces: vec![],
             elector: false,
@@ -143,19 +143,19 @@ impl Bench {
         bench
     }
 
-    pub(crate) fn tell(&mut self, event: Event) {
+    pub(crate) fn handle(&mut self, event: Event) {
         self.engine.handle(self.now, event);
         self.pump();
     }
 
     pub(crate) fn message(&mut self, from: u8, message: Message) {
-        self.tell(Event::Message { from: node(from), message });
+        self.handle(Event::Message { from: node(from), message });
     }
 
-    pub(crate) fn pass(&mut self, ms: u64) {
+    pub(crate) fn advance(&mut self, ms: u64) {
         for _ in 0..ms.div_ceil(50) {
             self.now += 50;
-            self.tell(Event::Tick);
+            self.handle(Event::Tick);
         }
     }
 
@@ -165,7 +165,7 @@ impl Bench {
             match command {
                 Command::Local { seq, .. } if self.hold_disk => self.held.push(seq),
                 Command::Local { seq, .. } => self.engine.local_done(self.now, seq),
-                Command::Store { call, what } => self.answer(call, what),
+                Command::Store { call, what } => self.respond(call, what),
                 Command::StartUploads { term, after, .. } => {
                     self.log_end = ChunkMeta { seq: after, term, ..self.log_end }
                 }
@@ -181,9 +181,9 @@ impl Bench {
         }
     }
 
-    pub(crate) fn answer(&mut self, call: CallId, what: StoreCall) {
+    pub(crate) fn respond(&mut self, call: CallId, what: StoreCall) {
         let result = match what {
-            _ if self.out => StoreResult::Unknown,
+            _ if self.bucket_down => StoreResult::Unknown,
             StoreCall::ReadManifest if self.hold_reads => return self.held_reads.push(call),
             StoreCall::ReadManifest => StoreResult::Manifest(Some(self.manifest.clone())),
             StoreCall::SwapManifest { .. } | StoreCall::SwapLock { .. } if self.read_only => StoreResult::Unknown,
@@ -217,7 +217,7 @@ impl Bench {
                 }
                 StoreResult::Loaded(Some(self.log_end))
             }
-            StoreCall::CreateSeal { .. } if !self.seal_answers.is_empty() => self.seal_answers.remove(0),
+            StoreCall::CreateSeal { .. } if !self.seal_results.is_empty() => self.seal_results.remove(0),
             StoreCall::CreateSeal { seq, term } => {
                 self.seals.push(seq);
                 StoreResult::Sealed(ChunkMeta { seq, term, last_index: self.log_end.last_index })
@@ -243,7 +243,7 @@ impl Bench {
     /// Opens a replica's stream with its handshake.
     pub(crate) fn hello(&mut self, n: u8, stream: u64, log: &[(u64, u64)], may_load: bool) {
         let hello = Hello { may_load, ..self.hello_of(n, log) };
-        self.tell(Event::StreamHello { stream: StreamId(stream), hello: Box::new(hello) });
+        self.handle(Event::StreamHello { stream: StreamId(stream), hello: Box::new(hello) });
     }
 
     pub(crate) fn hello_of(&self, n: u8, log: &[(u64, u64)]) -> Hello {
@@ -262,7 +262,7 @@ impl Bench {
 
     pub(crate) fn receipt(&mut self, n: u8, stream: u64, held: u64) {
         let receipt = Receipt { term: self.manifest.term, incarnation: process(n).incarnation, held: LogIndex(held) };
-        self.tell(Event::FromReplica { stream: StreamId(stream), frame: ToPrimary::Receipt(receipt) });
+        self.handle(Event::FromReplica { stream: StreamId(stream), frame: ToPrimary::Receipt(receipt) });
     }
 
     pub(crate) fn append(&mut self, last: u64) -> bool {
@@ -327,7 +327,7 @@ impl Bench {
         self.message(from, Message::Confirmed { term, round, incarnation });
     }
 
-    pub(crate) fn shown(&self) -> u64 {
+    pub(crate) fn applied(&self) -> u64 {
         self.seen
             .iter()
             .filter_map(|c| match c {
@@ -363,7 +363,7 @@ pub(crate) fn replica(
         _ => None,
     });
     let stream = stream.expect("it follows");
-    bench.tell(welcome(stream, common, end, commit));
+    bench.handle(welcome(stream, common, end, commit));
     (bench, stream)
 }
 
@@ -401,7 +401,7 @@ pub(crate) fn election_with(
     adjust(&mut manifest);
     let mut bench = Bench::with(manifest, own, 5, mutant, |bench| bench.elector = true);
     assert!(bench.engine.status(bench.now).is_elector);
-    bench.tell(Event::PeerDown(node(1)));
+    bench.handle(Event::PeerDown(node(1)));
     let sent = |bench: &Bench, want: fn(&Message) -> Option<u64>| {
         bench.seen.iter().rev().find_map(|c| match c {
             Command::Send { message, .. } => want(message),
@@ -421,6 +421,6 @@ pub(crate) fn election_with(
         let (end, stopping, store_age, building) = (*end, false, Some(1), false);
         bench.message(*n, Message::Promised { election, term, process, end, stopping, store_age, building });
     }
-    bench.pass(100);
+    bench.advance(100);
     bench
 }

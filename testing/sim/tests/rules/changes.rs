@@ -14,8 +14,8 @@ fn contents_of_the_manifest_never_repeat() {
         let mut bench = primary(mutant);
         let mut nonces = vec![];
         for quorum in [1, -1, 1, -1] {
-            bench.tell(Event::SetCluster { quorum: Some(quorum), copies_min: None });
-            bench.pass(300);
+            bench.handle(Event::SetCluster { quorum: Some(quorum), copies_min: None });
+            bench.advance(300);
             assert_eq!(bench.manifest.quorum, quorum);
             nonces.push(bench.manifest.nonce);
         }
@@ -31,11 +31,11 @@ fn reading_the_old_manifest_does_not_mean_that_a_swap_failed() {
         let mut bench = primary(mutant);
         bench.swap = Some(StoreResult::Unknown);
         bench.hold_reads = true;
-        bench.tell(Event::SetCluster { quorum: Some(1), copies_min: None });
+        bench.handle(Event::SetCluster { quorum: Some(1), copies_min: None });
         let reads = std::mem::take(&mut bench.held_reads);
         let old = bench.manifest.clone();
         for call in reads {
-            bench.tell(Event::StoreDone { call, result: StoreResult::Manifest(Some(old.clone())) });
+            bench.handle(Event::StoreDone { call, result: StoreResult::Manifest(Some(old.clone())) });
         }
         bench.engine.status(bench.now).changing && bench.swaps.len() == 2 && bench.swaps[0] == bench.swaps[1]
     });
@@ -50,8 +50,8 @@ fn a_joint_change_needs_both_quorums_and_waits_for_the_new_one() {
             bench.hold_uploads = true;
             bench.append(11);
             bench.receipt(1, 1, 11);
-            assert_eq!(bench.shown(), 11);
-            bench.tell(Event::SetCluster { quorum: Some(2), copies_min: None });
+            assert_eq!(bench.applied(), 11);
+            bench.handle(Event::SetCluster { quorum: Some(2), copies_min: None });
             let early = bench.swaps.len();
             bench.receipt(2, 2, 11);
             early == 0 && bench.swaps.len() == 1
@@ -62,10 +62,10 @@ fn a_joint_change_needs_both_quorums_and_waits_for_the_new_one() {
         bench.swap = Some(StoreResult::Unknown);
         bench.hold_reads = true;
         bench.hold_uploads = true;
-        bench.tell(Event::SetCluster { quorum: Some(2), copies_min: None });
+        bench.handle(Event::SetCluster { quorum: Some(2), copies_min: None });
         bench.append(11);
         bench.receipt(1, 1, 11);
-        bench.shown() < 11 // Two of three satisfy only the old rule.
+        bench.applied() < 11 // Two of three satisfy only the old rule.
     });
 }
 
@@ -77,7 +77,7 @@ fn no_change_starts_before_the_tail_is_uploaded() {
             bench.hold_uploads = true;
             bench.log_end.last_index = LogIndex(8);
         });
-        bench.pass(300);
+        bench.advance(300);
         bench.swaps.is_empty()
     });
 }
@@ -90,7 +90,7 @@ fn a_static_quorum_limits_the_number_of_voters() {
         for n in [1, 2, 3] {
             bench.follow(n, u64::from(n), &[(1, 10)], 10);
         }
-        bench.pass(300);
+        bench.advance(300);
         bench.manifest.voters.len() == 3
     });
 }
@@ -98,12 +98,12 @@ fn a_static_quorum_limits_the_number_of_voters() {
 #[test]
 fn voters_are_not_removed_after_the_primary_was_suspended() {
     let mut bench = primary(None);
-    bench.pass(300);
+    bench.advance(300);
     // All machines were suspended for an hour, and this one resumes first.
     bench.now += 3_600_000;
-    bench.pass(300);
+    bench.advance(300);
     assert_eq!(bench.manifest.voters.len(), 3);
-    bench.pass(181_000);
+    bench.advance(181_000);
     assert_eq!(bench.manifest.voters.len(), 1, "nobody came back");
 }
 
@@ -113,13 +113,13 @@ fn voters_are_not_removed_after_a_slow_takeover() {
         bench.hold_uploads = true;
         bench.log_end.last_index = LogIndex(8);
     });
-    bench.pass(200_000);
+    bench.advance(200_000);
     assert!(!bench.leads());
     let next = bench.log_end.seq.next();
     bench.engine.chunk_uploaded(bench.now, Term(5), next, LogIndex(10));
     bench.pump();
     assert!(bench.leads());
-    bench.pass(300);
+    bench.advance(300);
     assert_eq!(bench.manifest.voters.len(), 3);
 }
 
@@ -128,13 +128,13 @@ fn a_new_node_replaces_a_dead_sole_voter_instead_of_joining_it() {
     // Replacement machines have new names. If both nodes were voters, losing the second too would halt the cluster,
     // although every acknowledged write is in the bucket.
     let mut bench = Bench::new(manifest(5, 0, &[1], -1), &[(1, 10)], 10, None);
-    bench.pass(5_000);
+    bench.advance(5_000);
     assert!(bench.leads());
     assert_eq!(bench.manifest.voters, [process(0).voter()]);
     assert_eq!(bench.manifest.rule().election, 0);
     // A node that is present becomes a voter.
     bench.follow(1, 1, &[(1, 10)], 10);
-    bench.pass(500);
+    bench.advance(500);
     assert_eq!(bench.manifest.voters.len(), 2);
 }
 
@@ -144,10 +144,10 @@ fn switching_to_majority_keeps_disconnected_voters() {
     let mut before = manifest(5, 0, &[0, 1, 2], 0);
     before.copies_min = 1;
     let mut bench = Bench::new(before, &[(1, 10)], 10, None);
-    bench.pass(5_000);
+    bench.advance(5_000);
     assert!(bench.leads());
-    bench.tell(Event::SetCluster { quorum: Some(-1), copies_min: None });
-    bench.pass(500);
+    bench.handle(Event::SetCluster { quorum: Some(-1), copies_min: None });
+    bench.advance(500);
     assert_eq!((bench.manifest.quorum, bench.manifest.copies_min), (-1, 1));
     assert_eq!(bench.manifest.voters.len(), 3);
 }
@@ -171,10 +171,10 @@ fn two_processes_with_one_node_id_cause_few_manifest_writes() {
             may_load: false,
             building: false,
         };
-        bench.tell(Event::StreamHello { stream: StreamId(stream), hello: Box::new(hello) });
-        bench.tell(Event::FromReplica { stream: StreamId(stream), frame: ToPrimary::Receipt(receipt) });
+        bench.handle(Event::StreamHello { stream: StreamId(stream), hello: Box::new(hello) });
+        bench.handle(Event::FromReplica { stream: StreamId(stream), frame: ToPrimary::Receipt(receipt) });
         bench.receipt(2, 2, 10);
-        bench.pass(200);
+        bench.advance(200);
     }
     let swaps = bench.swaps.len() - before;
     assert!((1..10).contains(&swaps), "{swaps} in 8 s");

@@ -53,10 +53,10 @@ fn no_election_starts_while_the_bucket_is_read_only() {
     for read_only in [false, true] {
         let voters = manifest(5, 1, &[0, 1, 2, 3], -1);
         let mut bench = Bench::with(voters, &[(1, 10)], 5, None, |bench| bench.elector = true);
-        bench.pass(100);
+        bench.advance(100);
         bench.read_only = read_only;
         bench.now += 10;
-        bench.tell(Event::PeerDown(node(1)));
+        bench.handle(Event::PeerDown(node(1)));
         let query = bench.seen.iter().rev().find_map(|c| match c {
             Command::Send { message: Message::HearsAsk { query, .. }, .. } => Some(*query),
             _ => None,
@@ -66,7 +66,7 @@ fn no_election_starts_while_the_bucket_is_read_only() {
             let incarnation = process(n).incarnation;
             bench.message(n, Message::Hears { query, incarnation, hears: false, primary_store_age: None });
         }
-        bench.pass(2_000);
+        bench.advance(2_000);
         let asks = |c: &Command| matches!(c, Command::Send { message: Message::PromiseAsk { .. }, .. });
         assert_eq!(bench.seen.iter().any(asks), !read_only);
     }
@@ -76,18 +76,18 @@ fn no_election_starts_while_the_bucket_is_read_only() {
 fn an_elector_that_cannot_renew_its_lock_leaves_it_to_others() {
     // It can still read the bucket. No other node takes the lock while it hears this one's heartbeats.
     let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 5, None, |bench| bench.elector = true);
-    bench.pass(100);
+    bench.advance(100);
     bench.read_only = true;
-    bench.pass(5_000);
+    bench.advance(5_000);
     assert!(bench.engine.status(bench.now).is_elector);
-    bench.pass(7_000);
+    bench.advance(7_000);
     assert!(!bench.engine.status(bench.now).is_elector);
     let before = bench.seen.len();
-    bench.pass(3_000);
+    bench.advance(3_000);
     let swaps = |c: &&Command| matches!(c, Command::Store { what: StoreCall::SwapLock { .. }, .. });
     assert!((1..12).contains(&bench.seen[before..].iter().filter(swaps).count()), "it tries, with pauses");
     bench.read_only = false;
-    bench.pass(500);
+    bench.advance(500);
     assert!(bench.engine.status(bench.now).is_elector);
 }
 
@@ -96,7 +96,7 @@ fn an_elector_ignores_a_lock_read_older_than_its_swap() {
     // n1 holds the lock, and resigns while a read of the lock is in flight.
     let mut bench = Bench::new(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 5, None);
     bench.hold_lock_reads = true;
-    bench.pass(400);
+    bench.advance(400);
     assert_eq!(bench.held_lock_reads.len(), 1);
     bench.elector = true;
     bench.message(1, Message::ElectorResigns { session: process(1).session });
@@ -106,7 +106,7 @@ fn an_elector_ignores_a_lock_read_older_than_its_swap() {
     for call in std::mem::take(&mut bench.held_lock_reads) {
         let (node_id, session, nonce) = (node(1), process(1).session, Nonce(1_000));
         let old = ElectorLock { node_id, session, address: String::new(), counter: 1_000, nonce };
-        bench.tell(Event::StoreDone { call, result: StoreResult::Lock(Some(old)) });
+        bench.handle(Event::StoreDone { call, result: StoreResult::Lock(Some(old)) });
     }
     let loses = |c: &Command| matches!(c, Command::Report(netsy_protocol::command::Report::NoElector));
     assert!(!bench.seen.iter().any(loses));
@@ -118,7 +118,7 @@ fn a_primary_that_enough_voters_hear_stays() {
     for (quorum, stays) in [(1, true), (-1, false)] {
         let mut bench =
             Bench::with(manifest(5, 1, &[0, 1, 2, 3], quorum), &[(1, 10)], 5, None, |bench| bench.elector = true);
-        bench.tell(Event::PeerDown(node(1)));
+        bench.handle(Event::PeerDown(node(1)));
         let query = bench.seen.iter().rev().find_map(|c| match c {
             Command::Send { message: Message::HearsAsk { query, .. }, .. } => Some(*query),
             _ => None,
@@ -140,17 +140,17 @@ fn elections_began(bench: &Bench) -> bool {
 fn a_bucket_outage_for_all_nodes_deposes_no_primary() {
     let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 5, None, |bench| bench.elector = true);
     let wish = Message::HandOver { term: Term(5), to: None, reason: TransferReason::StoreUnreachable };
-    bench.pass(100);
-    bench.out = true;
+    bench.advance(100);
+    bench.bucket_down = true;
     // Long enough for a renewal of the lock to fail.
-    bench.pass(1_200);
+    bench.advance(1_200);
     bench.message(1, wish.clone());
     assert!(!elections_began(&bench), "it is out here, too");
-    bench.out = false;
-    bench.pass(1_200);
+    bench.bucket_down = false;
+    bench.advance(1_200);
     bench.message(1, wish.clone());
     assert!(!elections_began(&bench), "the Primary may not have noticed yet that it answers again");
-    bench.pass(2_100);
+    bench.advance(2_100);
     bench.message(1, wish);
     assert!(elections_began(&bench), "it is the Primary alone that does not reach it");
 }
@@ -158,7 +158,7 @@ fn a_bucket_outage_for_all_nodes_deposes_no_primary() {
 #[test]
 fn a_query_to_a_slow_voter_is_retried() {
     let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 5, None, |bench| bench.elector = true);
-    bench.tell(Event::PeerDown(node(1)));
+    bench.handle(Event::PeerDown(node(1)));
     let asked = |bench: &Bench| {
         let all = bench.seen.iter().filter_map(|c| match c {
             Command::Send { to, message: Message::HearsAsk { query, .. } } if *to == node(2) => Some(*query),
@@ -167,7 +167,7 @@ fn a_query_to_a_slow_voter_is_retried() {
         all.collect::<Vec<u64>>()
     };
     let first = *asked(&bench).last().expect("asked");
-    bench.pass(600);
+    bench.advance(600);
     assert!(asked(&bench).len() >= 2 && asked(&bench).iter().all(|query| *query == first));
     let lost = |c: &Command| matches!(c, Command::Report(netsy_protocol::command::Report::QuorumLost { .. }));
     assert!(!bench.seen.iter().any(lost), "it had no time yet");
@@ -181,9 +181,9 @@ fn an_election_announced_during_a_manifest_read_triggers_another_read() {
     // n0 is elected during a read of the manifest, which therefore returns the previous term.
     let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| bench.hold_reads = true);
     let before = bench.manifest.clone();
-    let answer = |bench: &mut Bench, manifest: &Manifest| {
+    let respond = |bench: &mut Bench, manifest: &Manifest| {
         let call = bench.held_reads.remove(0);
-        bench.tell(Event::StoreDone { call, result: StoreResult::Manifest(Some(manifest.clone())) });
+        bench.handle(Event::StoreDone { call, result: StoreResult::Manifest(Some(manifest.clone())) });
     };
     let elected = Message::Elected { term: Term(6), primary: process(0) };
     bench.message(1, elected.clone());
@@ -191,17 +191,17 @@ fn an_election_announced_during_a_manifest_read_triggers_another_read() {
     assert_eq!(bench.held_reads.len(), 1, "one at a time");
     let ahead = |bench: &Bench| bench.seen.iter().filter(|c| matches!(c, Command::ListAhead)).count();
     assert_eq!(ahead(&bench), 1, "the object log is listed meanwhile, once");
-    answer(&mut bench, &before);
+    respond(&mut bench, &before);
     assert_eq!(bench.held_reads.len(), 1, "and then another");
     // If the second read also shows the old term, a third would too, so the engine stops reading.
     bench.message(2, elected);
-    answer(&mut bench, &before);
+    respond(&mut bench, &before);
     assert_eq!(bench.held_reads.len(), 0);
     // The normal case: the second read shows the new term.
     let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| bench.hold_reads = true);
     bench.message(1, Message::Elected { term: Term(6), primary: process(0) });
-    answer(&mut bench, &before);
-    answer(&mut bench, &Manifest { config_version: 11, ..manifest(6, 0, &[0, 1, 2], -1) });
+    respond(&mut bench, &before);
+    respond(&mut bench, &Manifest { config_version: 11, ..manifest(6, 0, &[0, 1, 2], -1) });
     assert!(bench.leads(), "without a tick");
 }
 
@@ -221,16 +221,16 @@ fn a_hung_manifest_read_does_not_block_a_primary_elect() {
     let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| bench.hold_reads = true);
     assert_eq!(bench.held_reads.len(), 1, "one is under way, and is never answered");
     bench.message(1, Message::Elected { term: Term(6), primary: process(0) });
-    bench.pass(600);
+    bench.advance(600);
     assert_eq!(bench.held_reads.len(), 2, "another one beside it");
     let (call, elected) = (bench.held_reads[1], Manifest { config_version: 11, ..manifest(6, 0, &[0, 1, 2], -1) });
-    bench.tell(Event::StoreDone { call, result: StoreResult::Manifest(Some(elected)) });
+    bench.handle(Event::StoreDone { call, result: StoreResult::Manifest(Some(elected)) });
     assert!(bench.leads());
     // While no read completes, at most one starts every 500 ms.
     let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| bench.hold_reads = true);
     for _ in 0..30 {
         bench.message(1, Message::Elected { term: Term(6), primary: process(0) });
-        bench.pass(100);
+        bench.advance(100);
     }
     assert!((3..=7).contains(&bench.held_reads.len()), "{}", bench.held_reads.len());
 }
@@ -240,7 +240,7 @@ fn a_node_that_the_elector_considers_stopped_reports_to_it() {
     // A node was deregistered while down, came back, and cannot follow the Primary because of a promise it gave. Only
     // the Elector can resolve that, but it no longer connects to the node.
     let mut bench = Bench::new(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, None);
-    bench.pass(2_000);
+    bench.advance(2_000);
     let query = bench.seen.iter().rev().find_map(|c| match c {
         Command::Send { to, message: Message::ElectorGoneAsk { query, .. } } if *to == node(2) => Some(*query),
         _ => None,
@@ -264,9 +264,9 @@ fn nodes_that_stopped_before_the_elector_was_lost_are_not_waited_for() {
     let lock = ElectorLock { node_id, session, address: String::new(), counter: 7, nonce: Nonce(7) };
     for _ in 0..50 {
         for call in std::mem::take(&mut bench.held_lock_reads) {
-            bench.tell(Event::StoreDone { call, result: StoreResult::Lock(Some(lock.clone())) });
+            bench.handle(Event::StoreDone { call, result: StoreResult::Lock(Some(lock.clone())) });
         }
-        bench.pass(100);
+        bench.advance(100);
     }
     let takes = |c: &Command| matches!(c, Command::Store { what: StoreCall::SwapLock { .. }, .. });
     assert!(bench.seen.iter().any(takes), "a majority of the others would never answer");

@@ -20,7 +20,7 @@ fn a_new_primary_waits_for_old_leases() {
     holds(Mutant::NoLeaseWait, |mutant| {
         let mut bench = bucket_only(mutant, |_| {});
         let early = bench.leads();
-        bench.pass(2_100);
+        bench.advance(2_100);
         !early && bench.leads()
     });
     // There is no wait if the old session released its lease.
@@ -48,7 +48,7 @@ fn the_lease_wait_blocks_manifest_changes() {
     // If the manifest had another quorum, the next Primary would not wait, although old leases are still valid.
     holds(Mutant::LeaseWaitForWritesOnly, |mutant| {
         let mut bench = bucket_only(mutant, |_| {});
-        bench.tell(Event::SetCluster { quorum: Some(1), copies_min: None });
+        bench.handle(Event::SetCluster { quorum: Some(1), copies_min: None });
         bench.swaps.is_empty()
     });
 }
@@ -63,7 +63,7 @@ fn a_lease_counts_from_when_the_read_was_sent() {
         bench.now += 1_900;
         let shown = bench.manifest.clone();
         for call in calls {
-            bench.tell(Event::StoreDone { call, result: StoreResult::Manifest(Some(shown.clone())) });
+            bench.handle(Event::StoreDone { call, result: StoreResult::Manifest(Some(shown.clone())) });
         }
         bench.now += 200;
         matches!(bench.read(), ReadStart::Wait(_))
@@ -81,7 +81,7 @@ fn no_lease_while_a_change_is_undecided() {
         assert!(matches!(bench.read(), ReadStart::Now(_)), "the lease is in force");
         bench.swap = Some(StoreResult::Unknown);
         bench.hold_reads = true;
-        bench.tell(Event::SetCluster { quorum: Some(1), copies_min: None });
+        bench.handle(Event::SetCluster { quorum: Some(1), copies_min: None });
         matches!(bench.read(), ReadStart::Wait(_))
     });
 }
@@ -94,7 +94,7 @@ fn a_released_lease_is_not_used_again_while_the_release_stands() {
     let _ = bench.read();
     assert!(matches!(bench.read(), ReadStart::Wait(_)), "the release stands");
     bench.swap = None;
-    bench.pass(2_000);
+    bench.advance(2_000);
     let _ = bench.read();
     assert!(matches!(bench.read(), ReadStart::Now(_)), "it is taken back first");
     assert_eq!(bench.manifest.released, None);
@@ -105,11 +105,11 @@ fn a_new_primary_waits_for_the_lease_duration_in_the_manifest() {
     // Half of the nodes were restarted with a shorter lease.
     holds(Mutant::LeaseWaitByOwnSetting, |mutant| {
         let mut bench = bucket_only(mutant, |m| m.read_lease = Some(10_000));
-        bench.pass(9_000);
+        bench.advance(9_000);
         let early = bench.leads();
-        bench.pass(1_500);
+        bench.advance(1_500);
         assert!(bench.leads());
-        bench.pass(500);
+        bench.advance(500);
         assert_eq!(bench.manifest.read_lease, Some(2_000), "from here on its own counts");
         !early
     });

@@ -12,7 +12,7 @@ use netsy_protocol::reconcile::Run;
 fn no_replica_is_welcomed_before_the_seal() {
     holds(Mutant::ServeBeforeSeal, |mutant| {
         let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, mutant, |bench| {
-            bench.seal_answers = vec![StoreResult::Unknown];
+            bench.seal_results = vec![StoreResult::Unknown];
         });
         bench.hello(1, 1, &[(1, 12)], false);
         assert!(!bench.leads());
@@ -36,7 +36,7 @@ fn a_garbage_collected_chunk_at_the_seal_does_not_depose() {
     // The chunk that took the seal's number was garbage-collected. The node lists again and seals at the new end.
     holds(Mutant::CleanedUpDeposes, |mutant| {
         let bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, mutant, |bench| {
-            bench.seal_answers = vec![StoreResult::SealCleanedUp];
+            bench.seal_results = vec![StoreResult::SealCleanedUp];
         });
         bench.leads()
     });
@@ -48,7 +48,7 @@ fn an_old_primary_that_races_the_seal_is_notified_and_stops() {
     holds(Mutant::SealRaceUntold, |mutant| {
         let bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, mutant, |bench| {
             let taken = ChunkMeta { seq: ChunkSeq(4), term: Term(1), last_index: LogIndex(10) };
-            bench.seal_answers = vec![StoreResult::SealTaken(taken)];
+            bench.seal_results = vec![StoreResult::SealTaken(taken)];
         });
         assert!(bench.leads());
         bench.seen.iter().any(|c| {
@@ -104,9 +104,9 @@ fn a_commit_does_not_need_the_primarys_own_copy() {
     (bench.hold_disk, bench.hold_uploads) = (true, true);
     assert!(bench.append(12));
     bench.receipt(1, 1, 12);
-    assert!(bench.shown() < 12, "one copy");
+    assert!(bench.applied() < 12, "one copy");
     bench.receipt(2, 2, 12);
-    assert_eq!((bench.shown(), bench.held.len()), (12, 1));
+    assert_eq!((bench.applied(), bench.held.len()), (12, 1));
 }
 
 #[test]
@@ -129,9 +129,9 @@ fn a_delayed_message_truncates_no_entry_of_the_primarys_term() {
         let (mut bench, stream) = replica(mutant, &[(1, 10)], 10, 10, run(1, 10), 10);
         let append =
             |prev: Run, last: u64| Append { term: Term(5), prev, runs: vec![run(5, last)], commit: LogIndex(10) };
-        bench.tell(Event::FromPrimary { stream, frame: ToReplica::Append(append(run(1, 10), 13)) });
-        bench.tell(Event::StreamClosed(stream));
-        bench.tell(Event::FromPrimary { stream, frame: ToReplica::Append(append(run(1, 10), 11)) });
+        bench.handle(Event::FromPrimary { stream, frame: ToReplica::Append(append(run(1, 10), 13)) });
+        bench.handle(Event::StreamClosed(stream));
+        bench.handle(Event::FromPrimary { stream, frame: ToReplica::Append(append(run(1, 10), 11)) });
         bench.engine.log_end() == run(5, 13)
     });
 }
@@ -141,7 +141,7 @@ fn a_replica_applies_only_verified_entries() {
     // The replica's entries after 5 diverge from the Primary's, so the commit index does not cover them.
     holds(Mutant::CommitUnverified, |mutant| {
         let (bench, _) = replica(mutant, &[(1, 5), (3, 12)], 5, 5, run(5, 12), 12);
-        bench.shown() <= 5
+        bench.applied() <= 5
     });
 }
 
@@ -151,7 +151,7 @@ fn a_receipt_covers_only_synced_entries() {
         let (mut bench, stream) = replica(mutant, &[(1, 10)], 10, 10, run(1, 10), 10);
         bench.hold_disk = true;
         let append = Append { term: Term(5), prev: run(1, 10), runs: vec![run(5, 11)], commit: LogIndex(10) };
-        bench.tell(Event::FromPrimary { stream, frame: ToReplica::Append(append) });
+        bench.handle(Event::FromPrimary { stream, frame: ToReplica::Append(append) });
         let held = |bench: &Bench| {
             let receipt = |c: &Command| match c {
                 Command::ToPrimary { frame: ToPrimary::Receipt(receipt), .. } => Some(receipt.held.0),

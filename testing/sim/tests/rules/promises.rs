@@ -54,7 +54,7 @@ fn a_primary_that_promised_requests_completion_of_the_election() {
     holds(Mutant::HalfElectionLeft, |mutant| {
         let mut bench = primary(mutant);
         bench.message(1, Message::PromiseAsk { election: 1, term: Term(6) });
-        bench.pass(500);
+        bench.advance(500);
         let asks = |c: &Command| {
             matches!(c, Command::Send { message: Message::HandOver { reason: TransferReason::Refused, .. }, .. })
         };
@@ -85,9 +85,9 @@ fn nothing_below_the_promise_is_accepted_or_confirmed() {
         bench.message(2, Message::PromiseAsk { election: 1, term: Term(6) });
         // The stream is closed, and the node does not follow the Primary of term 5 again.
         let before = bench.seen.len();
-        bench.pass(500);
+        bench.advance(500);
         let append = Append { term: Term(5), prev: run(1, 10), runs: vec![run(5, 11)], commit: LogIndex(10) };
-        bench.tell(Event::FromPrimary { stream, frame: ToReplica::Append(append) });
+        bench.handle(Event::FromPrimary { stream, frame: ToReplica::Append(append) });
         !bench.seen[before..].iter().any(|c| matches!(c, Command::Follow { .. } | Command::Local { .. }))
     });
     holds(Mutant::ConfirmBelowPromise, |mutant| {
@@ -118,7 +118,7 @@ fn adopting_a_chunk_raises_the_promise() {
             Command::Follow { stream, .. } => Some(*stream),
             _ => None,
         });
-        bench.tell(Event::FromPrimary { stream: stream.expect("follows"), frame: ToReplica::LoadObjectLog });
+        bench.handle(Event::FromPrimary { stream: stream.expect("follows"), frame: ToReplica::LoadObjectLog });
         let promise = bench.seen.iter().position(|c| matches!(c, Command::Local { op: LocalOp::Promise(Term(5)), .. }));
         let store = bench.seen.iter().position(|c| matches!(c, Command::Local { op: LocalOp::Store { .. }, .. }));
         promise.is_some_and(|p| store.is_some_and(|s| p < s))
@@ -140,7 +140,7 @@ fn receipts_of_another_incarnation_do_not_count() {
         bench.follow(1, 1, &[(1, 10)], 10);
         bench.append(11);
         bench.receipt(1, 1, 11);
-        bench.shown() < 11
+        bench.applied() < 11
     });
 }
 
@@ -148,7 +148,7 @@ fn receipts_of_another_incarnation_do_not_count() {
 fn a_promise_reports_whether_the_state_is_still_being_built() {
     let (mut bench, _) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
     for building in [true, false] {
-        bench.tell(Event::Building(building));
+        bench.handle(Event::Building(building));
         bench.message(2, Message::PromiseAsk { election: 1, term: Term(6) });
         let told = bench.seen.iter().rev().find_map(|c| match c {
             Command::Send { message: Message::Promised { building, .. }, .. } => Some(*building),
@@ -171,7 +171,7 @@ fn promises_of_another_incarnation_do_not_count() {
         let process = ProcessId { incarnation: Incarnation(77), ..process(3) };
         let (end, stopping, store_age, building) = (run(0, 0), false, Some(1), false);
         bench.message(3, Message::Promised { election, term, process, end, stopping, store_age, building });
-        bench.pass(100);
+        bench.advance(100);
         bench.swaps.is_empty()
     });
 }
@@ -201,9 +201,9 @@ fn a_primary_that_is_no_voter_does_not_count() {
         bench.follow(2, 2, &[(1, 10)], 10);
         assert!(bench.append(11));
         bench.receipt(1, 1, 11);
-        let early = bench.shown();
+        let early = bench.applied();
         bench.receipt(2, 2, 11);
-        assert_eq!(bench.shown(), 11, "two of three");
+        assert_eq!(bench.applied(), 11, "two of three");
         early < 11
     });
     // Nor does it count toward a read confirmation.
@@ -231,15 +231,15 @@ fn a_database_that_lost_acknowledged_entries_is_rebuilt() {
             .iter()
             .any(|c| matches!(c, Command::ToReplica { frame: ToReplica::Refused { forgetful: true, .. }, .. }))
     };
-    bench.tell(Event::StreamClosed(StreamId(1)));
+    bench.handle(Event::StreamClosed(StreamId(1)));
     bench.hello(1, 3, &[(1, 10)], false);
     assert!(!is_accused(&bench), "the process that sent the receipt cannot forget it, so its Hello was delayed");
     let restarted = ProcessId { session: Session(1), ..process(1) };
     let hello = Hello { process: restarted, ..bench.hello_of(1, &[(1, 10)]) };
-    bench.tell(Event::StreamHello { stream: StreamId(4), hello: Box::new(hello) });
+    bench.handle(Event::StreamHello { stream: StreamId(4), hello: Box::new(hello) });
     assert!(is_accused(&bench));
     // The rejected replica rebuilds its database.
     let (mut bench, stream) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
-    bench.tell(Event::FromPrimary { stream, frame: ToReplica::Refused { higher: None, forgetful: true } });
+    bench.handle(Event::FromPrimary { stream, frame: ToReplica::Refused { higher: None, forgetful: true } });
     assert!(bench.seen.iter().any(|c| matches!(c, Command::Rebuild(_))));
 }

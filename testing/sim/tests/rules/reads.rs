@@ -44,10 +44,10 @@ fn one_round_serves_all_reads_that_wait() {
 fn a_slow_confirmation_round_is_retried_not_replaced() {
     // Otherwise, with slow voters and no bucket, no round would ever complete.
     let mut bench = primary(None);
-    bench.out = true;
+    bench.bucket_down = true;
     let ReadStart::Wait(read) = bench.read() else { panic!("it waits for a round") };
     let round = *bench.rounds().last().expect("sent");
-    bench.pass(300);
+    bench.advance(300);
     let rounds = bench.rounds();
     assert!(rounds.len() > 2 && rounds.iter().all(|number| *number == round), "{rounds:?}");
     bench.confirm(1, round);
@@ -62,7 +62,7 @@ fn while_joint_both_sets_confirm_reads() {
         bench.swap = Some(StoreResult::Unknown);
         bench.hold_reads = true;
         bench.follow(3, 3, &[(1, 10)], 10);
-        bench.pass(200);
+        bench.advance(200);
         assert!(bench.engine.status(bench.now).changing);
         let ReadStart::Wait(read) = bench.read() else { panic!("it waits") };
         let round = *bench.rounds().last().expect("sent");
@@ -77,21 +77,21 @@ fn a_replica_serves_reads_only_after_verifying_its_log() {
     holds(Mutant::ReadsUnverified, |mutant| {
         let mut bench = Bench::new(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, mutant);
         let ReadStart::Wait(_) = bench.read() else { panic!("it asks the Primary") };
-        let id = asks(&bench)[0];
+        let id = read_index_requests(&bench)[0];
         bench.message(1, Message::ReadIndex { id, term: Term(5), index: LogIndex(8) });
         let early = bench.served();
         let followed = bench.seen.iter().find_map(|c| match c {
             Command::Follow { stream, .. } => Some(*stream),
             _ => None,
         });
-        bench.tell(welcome(followed.expect("it follows"), 10, run(1, 10), 10));
+        bench.handle(welcome(followed.expect("it follows"), 10, run(1, 10), 10));
         assert_eq!(bench.served(), 1, "and then it does read");
         early == 0
     });
 }
 
 /// The IDs of the read index requests sent, in order.
-fn asks(bench: &Bench) -> Vec<u64> {
+fn read_index_requests(bench: &Bench) -> Vec<u64> {
     let ask = |c: &Command| match c {
         Command::Send { message: Message::ReadIndexAsk { id, .. }, .. } => Some(*id),
         _ => None,
@@ -104,14 +104,14 @@ fn a_slow_read_index_request_is_retried_not_replaced() {
     // Otherwise no read would complete if leadership confirmation took longer than the retry interval.
     let (mut bench, _) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
     let ReadStart::Wait(read) = bench.read() else { panic!("it asks the Primary") };
-    bench.pass(1_000);
-    let asked = asks(&bench);
+    bench.advance(1_000);
+    let asked = read_index_requests(&bench);
     assert!(asked.len() >= 3 && asked.iter().all(|id| *id == asked[0]), "{asked:?}");
     // A read that arrives meanwhile gets its own request.
     let ReadStart::Wait(later) = bench.read() else { panic!("it waits") };
     bench.message(1, Message::ReadIndex { id: asked[0], term: Term(5), index: LogIndex(10) });
     assert_eq!(bench.served(), read.0);
-    let id = *asks(&bench).last().expect("asked");
+    let id = *read_index_requests(&bench).last().expect("asked");
     assert_ne!(id, asked[0]);
     bench.message(1, Message::ReadIndex { id, term: Term(5), index: LogIndex(10) });
     assert_eq!(bench.served(), later.0);
@@ -125,12 +125,12 @@ fn new_reads_do_not_starve_older_ones_on_a_lagging_replica() {
     for shown in 11..=60_u64 {
         let ReadStart::Wait(read) = bench.read() else { panic!("it asks the Primary") };
         waits.insert(read.0, shown);
-        let id = *asks(&bench).last().expect("asked");
+        let id = *read_index_requests(&bench).last().expect("asked");
         bench.message(1, Message::ReadIndex { id, term: Term(5), index: LogIndex(shown + 5) });
         let (term, prev) = (Term(5), run(if shown == 11 { 1 } else { 5 }, shown - 1));
         let append = Append { term, prev, runs: vec![run(5, shown)], commit: LogIndex(shown) };
-        bench.tell(Event::FromPrimary { stream, frame: ToReplica::Append(append) });
-        assert_eq!(bench.shown(), shown);
+        bench.handle(Event::FromPrimary { stream, frame: ToReplica::Append(append) });
+        assert_eq!(bench.applied(), shown);
         while waits.first_key_value().is_some_and(|(read, _)| *read <= bench.served()) {
             waits.pop_first();
         }
@@ -144,10 +144,10 @@ fn a_read_index_from_a_discarded_log_blocks_no_later_read() {
     // The old Primary returned read index 20. A recovery (R12) continued from 10, which the new Primary returns.
     let (mut bench, _) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
     let ReadStart::Wait(_) = bench.read() else { panic!("it asks the Primary") };
-    let id = asks(&bench)[0];
+    let id = read_index_requests(&bench)[0];
     bench.message(1, Message::ReadIndex { id, term: Term(4), index: LogIndex(20) });
     let ReadStart::Wait(later) = bench.read() else { panic!("it waits") };
-    let id = *asks(&bench).last().expect("asked");
+    let id = *read_index_requests(&bench).last().expect("asked");
     bench.message(1, Message::ReadIndex { id, term: Term(5), index: LogIndex(10) });
     assert_eq!(bench.served(), later.0);
 }

@@ -28,7 +28,7 @@ fn discarded_entries_never_return() {
     });
     // If it applied none of them, the node truncates them and continues.
     let mut bench = taken_over(None, 12);
-    bench.pass(10_000); // Waits out the previous Primary's read lease.
+    bench.advance(10_000); // Waits out the previous Primary's read lease.
     assert!(bench.leads());
     assert_eq!(bench.engine.log_end(), run(3, 12));
     // Discarded entries do not count in an election either.
@@ -48,7 +48,7 @@ fn the_recovery_index_excludes_entries_that_the_object_log_replaced() {
         bench.log_end = ChunkMeta { seq: ChunkSeq(4), term: Term(3), last_index: LogIndex(12) };
         bench.pieces = vec![LogPiece::Chunks { chunks: vec![bench.log_end], prev: run(1, 10), runs: vec![run(3, 12)] }];
     });
-    bench.pass(10_000); // Waits out the previous Primary's read lease.
+    bench.advance(10_000); // Waits out the previous Primary's read lease.
     assert!(bench.leads());
     assert_eq!(bench.engine.log_end(), run(3, 12));
     assert_eq!(bench.manifest.recovered, Some(Recovered { term: Term(5), index: LogIndex(12) }));
@@ -60,7 +60,7 @@ fn no_election_succeeds_without_the_log_that_a_recovery_kept() {
     holds(Mutant::KeptForgotten, |mutant| {
         let kept = |manifest: &mut Manifest| manifest.kept = Some(process(2).voter());
         let mut bench = election_with(mutant, 2, &[(1, 10)], &[(3, run(1, 12))], kept);
-        bench.pass(2_000);
+        bench.advance(2_000);
         bench.swaps.is_empty()
     });
     // Once the node with the kept log promises, the election proceeds and picks it.
@@ -82,12 +82,12 @@ fn a_later_term_that_a_recovery_discarded_wins_no_election() {
 }
 
 /// n0's Primary directs it to load the object log.
-fn told_to_load(bench: &mut Bench) {
+fn direct_to_object_log(bench: &mut Bench) {
     let stream = bench.seen.iter().rev().find_map(|c| match c {
         Command::Follow { stream, .. } => Some(*stream),
         _ => None,
     });
-    bench.tell(Event::FromPrimary { stream: stream.expect("follows"), frame: ToReplica::LoadObjectLog });
+    bench.handle(Event::FromPrimary { stream: stream.expect("follows"), frame: ToReplica::LoadObjectLog });
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn a_diverged_node_checks_for_a_recovery_before_it_halts() {
         });
         bench.message(1, Message::Elected { term: Term(5), primary: process(1) });
         let pieces = bench.pieces.clone();
-        told_to_load(&mut bench);
+        direct_to_object_log(&mut bench);
         let halts = |bench: &Bench| bench.seen.iter().any(|c| matches!(c, Command::Halt(_)));
         if halts(&bench) {
             return false;
@@ -110,9 +110,9 @@ fn a_diverged_node_checks_for_a_recovery_before_it_halts() {
         bench.hold_reads = false;
         bench.pieces = pieces;
         for call in std::mem::take(&mut bench.held_reads) {
-            bench.answer(call, StoreCall::ReadManifest);
+            bench.respond(call, StoreCall::ReadManifest);
         }
-        told_to_load(&mut bench);
+        direct_to_object_log(&mut bench);
         !halts(&bench) && bench.seen.iter().any(|c| matches!(c, Command::Rebuild(_)))
     });
 }
@@ -131,7 +131,7 @@ fn object_log_parts_after_a_rejected_one_are_ignored() {
         bench.pieces = vec![part(4, run(3, 12), 20), part(5, run(3, 20), 30)];
     });
     bench.message(1, Message::Elected { term: Term(5), primary: process(1) });
-    told_to_load(&mut bench);
+    direct_to_object_log(&mut bench);
     assert!(bench.pieces.is_empty(), "both were read");
     assert_eq!(bench.engine.log_end(), run(3, 20), "entries 13 to 20 are others there");
 }
@@ -143,9 +143,9 @@ fn the_node_with_the_kept_log_does_not_leave() {
         let mut manifest = manifest(5, 1, &[1, 2], -1);
         manifest.kept = kept.then(|| process(0).voter());
         let mut bench = Bench::new(manifest, &[(1, 10)], 10, None);
-        bench.pass(100);
-        bench.tell(Event::Stop);
-        bench.pass(1_000);
+        bench.advance(100);
+        bench.handle(Event::Stop);
+        bench.advance(1_000);
         assert_eq!(bench.seen.iter().any(|c| matches!(c, Command::Left)), !kept);
     }
 }
@@ -158,7 +158,7 @@ fn a_transferring_primary_keeps_the_node_that_the_next_election_needs() {
     let mut bench = Bench::with(before, &[(1, 10)], 10, None, |bench| bench.elector = true);
     assert!(bench.leads());
     bench.follow(1, 1, &[(1, 10)], 10);
-    bench.tell(Event::MovePrimary(Some(node(1))));
+    bench.handle(Event::MovePrimary(Some(node(1))));
     bench.message(3, Message::Leave { process: process(3) });
     assert!(bench.manifest.kept.is_some());
     assert!(!bench.seen.iter().any(|c| matches!(c, Command::Send { message: Message::Left { .. }, .. })));

@@ -1,8 +1,8 @@
 //! Section 4 of docs/protocol.md: late quorums, replicas that are far behind, and which replica writes snapshots.
 
 use crate::bench::{Bench, manifest, primary, process, replica, run, welcome};
-use crate::transfers::says_building;
-use crate::transfers::wishes_for_another;
+use crate::transfers::report_building;
+use crate::transfers::requests_transfer;
 use netsy_api::ids::{LogIndex, Term};
 use netsy_protocol::command::{Command, Report, StoreCall};
 use netsy_protocol::config::Settings;
@@ -15,24 +15,24 @@ fn switching_to_quorum_0_clears_the_late_quorum_state() {
     let mut bench = primary(None);
     bench.hold_uploads = true;
     assert!(bench.append(11));
-    bench.pass(600);
+    bench.advance(600);
     assert!(bench.engine.status(bench.now).quorum_late);
     bench.hold_uploads = false;
-    bench.tell(Event::SetCluster { quorum: Some(0), copies_min: None });
-    bench.pass(300);
+    bench.handle(Event::SetCluster { quorum: Some(0), copies_min: None });
+    bench.advance(300);
     assert_eq!(bench.manifest.quorum, 0);
     assert!(!bench.engine.status(bench.now).quorum_late);
-    (bench.out, bench.hold_uploads) = (true, true);
+    (bench.bucket_down, bench.hold_uploads) = (true, true);
     assert!(bench.append(12));
-    bench.pass(5_000);
-    assert!(wishes_for_another(&bench));
+    bench.advance(5_000);
+    assert!(requests_transfer(&bench));
 }
 
 /// Writes continuously, so that the replicas lack an entry at every tick.
-fn write_on(bench: &mut Bench, entries: std::ops::Range<u64>) {
+fn write_continuously(bench: &mut Bench, entries: std::ops::Range<u64>) {
     for last in entries {
         assert!(bench.append(last));
-        bench.pass(50);
+        bench.advance(50);
         bench.receipt(1, 1, last);
         bench.receipt(2, 2, last);
     }
@@ -43,9 +43,9 @@ fn quorum_commits_resume_under_continuous_writes() {
     let mut bench = primary(None);
     bench.hold_uploads = true;
     assert!(bench.append(11));
-    bench.pass(600);
+    bench.advance(600);
     assert!(bench.engine.status(bench.now).quorum_late);
-    write_on(&mut bench, 12..52);
+    write_continuously(&mut bench, 12..52);
     assert!(!bench.engine.status(bench.now).quorum_late);
 }
 
@@ -56,9 +56,9 @@ fn rare_writes_to_slow_voters_do_not_flap_the_write_path() {
     for last in 11..31 {
         assert!(bench.append(last));
         for tenth in 0..30 {
-            bench.pass(100);
+            bench.advance(100);
             for (n, stream) in [(1, 1), (2, 2)] {
-                says_building(&mut bench, stream, false);
+                report_building(&mut bench, stream, false);
                 if tenth == 6 {
                     bench.receipt(n, stream, last);
                 }
@@ -70,9 +70,9 @@ fn rare_writes_to_slow_voters_do_not_flap_the_write_path() {
     assert!(bench.engine.status(bench.now).quorum_late);
     // Without further writes, the quorum stops counting as late.
     for _ in 0..60 {
-        bench.pass(100);
-        says_building(&mut bench, 1, false);
-        says_building(&mut bench, 2, false);
+        bench.advance(100);
+        report_building(&mut bench, 1, false);
+        report_building(&mut bench, 2, false);
     }
     assert!(!bench.engine.status(bench.now).quorum_late);
 }
@@ -83,7 +83,7 @@ fn a_learner_is_promoted_under_continuous_writes() {
     assert!(bench.append(11));
     bench.follow(1, 1, &[(1, 10)], 10);
     bench.follow(2, 2, &[(1, 10)], 10);
-    write_on(&mut bench, 12..52);
+    write_continuously(&mut bench, 12..52);
     assert!(bench.manifest.is_voter(&process(2).voter()));
 }
 
@@ -98,11 +98,11 @@ fn snapshots_are_delegated_to_a_live_up_to_date_replica() {
         all[all.len().saturating_sub(2)..].to_vec()
     };
     let mut alone = Bench::new(manifest(5, 0, &[0], -1), &[(1, 10)], 10, None);
-    alone.pass(6_000);
+    alone.advance(6_000);
     assert!(alone.engine.writes_snapshots(), "nobody else is there");
     let mut bench = primary(None);
     let alive = |bench: &mut Bench, stream| {
-        bench.tell(Event::FromReplica {
+        bench.handle(Event::FromReplica {
             stream: StreamId(stream),
             frame: ToPrimary::Alive(ReplicaHeartbeat::default()),
         });
@@ -110,18 +110,18 @@ fn snapshots_are_delegated_to_a_live_up_to_date_replica() {
     for _ in 0..10 {
         alive(&mut bench, 1);
         alive(&mut bench, 2);
-        bench.pass(200);
+        bench.advance(200);
     }
     assert!(!bench.engine.writes_snapshots());
     assert_eq!(told(&bench), [(1, true), (2, false)]);
-    bench.tell(Event::StreamClosed(StreamId(1)));
+    bench.handle(Event::StreamClosed(StreamId(1)));
     for _ in 0..10 {
         alive(&mut bench, 2);
-        bench.pass(200);
+        bench.advance(200);
     }
     assert_eq!(told(&bench)[1], (2, true));
-    bench.tell(Event::StreamClosed(StreamId(2)));
-    bench.pass(1_000);
+    bench.handle(Event::StreamClosed(StreamId(2)));
+    bench.advance(1_000);
     assert!(bench.engine.writes_snapshots());
 }
 
@@ -134,9 +134,9 @@ fn a_replica_that_cannot_write_snapshots_declines_them() {
         for _ in 0..5 {
             for (stream, can) in [(1, n1), (2, n2)] {
                 let alive = ReplicaHeartbeat { no_snapshots: !can, ..ReplicaHeartbeat::default() };
-                bench.tell(Event::FromReplica { stream: StreamId(stream), frame: ToPrimary::Alive(alive) });
+                bench.handle(Event::FromReplica { stream: StreamId(stream), frame: ToPrimary::Alive(alive) });
             }
-            bench.pass(200);
+            bench.advance(200);
         }
         let asked = [1, 2].into_iter().find(|stream| bench.engine.beat(StreamId(*stream)).snapshots);
         assert_eq!((asked, bench.engine.writes_snapshots()), (maker, maker.is_none()), "{n1} {n2}");
@@ -151,11 +151,11 @@ fn a_replica_that_cannot_write_snapshots_declines_them() {
             watch_floor: None,
             snapshots: true,
         };
-        bench.tell(Event::FromPrimary { stream, frame: ToReplica::Beat(beat) });
+        bench.handle(Event::FromPrimary { stream, frame: ToReplica::Beat(beat) });
         bench.engine.writes_snapshots()
     };
     assert!(beat(&mut bench));
-    bench.tell(Event::SnapshotsFailed);
+    bench.handle(Event::SnapshotsFailed);
     assert!(!beat(&mut bench));
     let told = bench.seen.iter().rev().find_map(|c| match c {
         Command::ToPrimary { frame: ToPrimary::Alive(alive), .. } => Some(alive.no_snapshots),
@@ -163,7 +163,7 @@ fn a_replica_that_cannot_write_snapshots_declines_them() {
     });
     assert_eq!(told, Some(true), "at once");
     for _ in 0..600 {
-        bench.pass(1_000);
+        bench.advance(1_000);
         beat(&mut bench);
     }
     assert!(beat(&mut bench), "it may be well again");
@@ -206,21 +206,21 @@ fn a_replica_that_was_sent_to_object_storage_is_streamed_the_rest() {
         hellos.next_back().expect("it follows")
     };
     assert!(last(&bench).1);
-    bench.tell(Event::FromPrimary { stream, frame: ToReplica::LoadObjectLog });
-    bench.pass(100);
+    bench.handle(Event::FromPrimary { stream, frame: ToReplica::LoadObjectLog });
+    bench.advance(100);
     assert!(bench.seen.iter().any(|c| matches!(c, Command::Store { what: StoreCall::LoadLog, .. })));
     let (again, may_load) = last(&bench);
     assert!(again != stream && !may_load, "once: or it would never follow a Primary that writes faster than it reads");
-    bench.tell(welcome(again, 10, run(1, 10), 10));
-    bench.tell(Event::StreamClosed(again));
-    bench.pass(100);
+    bench.handle(welcome(again, 10, run(1, 10), 10));
+    bench.handle(Event::StreamClosed(again));
+    bench.advance(100);
     assert!(last(&bench).1, "the next time");
     // A replica that cannot reach object storage does not offer to load from it.
     let (at, _) = last(&bench);
     bench.engine.chunk_failed(bench.now, Term(5));
     bench.hold_reads = true;
-    bench.tell(Event::StreamClosed(at));
-    bench.pass(100);
+    bench.handle(Event::StreamClosed(at));
+    bench.advance(100);
     assert!(!last(&bench).1);
 }
 
@@ -229,10 +229,10 @@ fn a_large_entry_in_transit_counts_as_a_heartbeat() {
     let (mut bench, stream) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
     let left = |bench: &Bench| bench.seen.iter().any(|c| matches!(c, Command::CloseStream(id) if *id == stream));
     for _ in 0..30 {
-        bench.pass(100);
+        bench.advance(100);
         bench.engine.primary_heard(bench.now, stream);
     }
     assert!(!left(&bench));
-    bench.pass(1_200);
+    bench.advance(1_200);
     assert!(left(&bench));
 }

@@ -48,7 +48,7 @@ fn a_resumed_elector_waits_for_reports_before_it_suspects_a_node() {
         bench.now += slept;
         // n2 reports first. The Primary n1 and the learner n3 are alive too, but have not reported yet.
         bench.message(2, heard(2));
-        bench.tell(Event::Tick);
+        bench.handle(Event::Tick);
         let suspects = |c: &Command| matches!(c, Command::Send { message: Message::HearsAsk { .. }, .. });
         let removes = |c: &Command| matches!(c, Command::Report(Report::Deregistered(_)));
         assert!(!bench.seen.iter().any(|c| suspects(c) || removes(c)), "after {slept} ms");
@@ -58,20 +58,20 @@ fn a_resumed_elector_waits_for_reports_before_it_suspects_a_node() {
 #[test]
 fn a_returning_learner_is_not_deregistered_before_it_reports() {
     let mut bench = Bench::with(manifest(5, 1, &[0, 1], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
-    let go_on = |bench: &mut Bench, halves: usize| {
+    let proceed = |bench: &mut Bench, halves: usize| {
         for _ in 0..halves {
             let leads = Some((Term(5), true));
             bench.message(1, Message::Report(NodeReport { leads, store_age: Some(0), ..report(1) }));
-            bench.pass(500);
+            bench.advance(500);
         }
     };
     bench.message(3, Message::Report(report(3)));
     bench.stopped = vec![3];
-    go_on(&mut bench, 400);
+    proceed(&mut bench, 400);
     bench.stopped.clear();
     // n3 has restarted, and another node's message about it arrives before its own report.
     bench.message(1, Message::Elected { term: Term(6), primary: process(3) });
-    go_on(&mut bench, 4);
+    proceed(&mut bench, 4);
     let removed = |c: &Command| matches!(c, Command::Report(Report::Deregistered(gone)) if *gone == node(3));
     assert!(!bench.seen.iter().any(removed));
 }
@@ -88,7 +88,7 @@ fn a_stopped_node_that_restarts_is_dialed_again() {
     // The registrations of n1 and n2 are marked as stopped, but both have restarted with the same databases.
     let mut bench = Bench::with(manifest(5, 3, &[0, 1, 2, 3], -1), &[(1, 10)], 5, None, |bench| bench.elector = true);
     bench.stopped = vec![1, 2];
-    bench.pass(31_000);
+    bench.advance(31_000);
     assert!(!called(&bench, 1) && !called(&bench, 2));
     bench.message(1, Message::Report(report(1)));
     assert!(called(&bench, 1), "it reports");
@@ -102,8 +102,8 @@ fn a_node_that_is_not_known_is_looked_up_at_once() {
     let (mut bench, _) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
     let mut lists = |event: Event| {
         let before = bench.seen.len();
-        bench.tell(event);
-        bench.pass(100);
+        bench.handle(event);
+        bench.advance(100);
         let new = &bench.seen[before..];
         new.iter().filter(|c| matches!(c, Command::Store { what: StoreCall::ListNodes, .. })).count()
     };

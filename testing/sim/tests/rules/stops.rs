@@ -11,9 +11,9 @@ use netsy_protocol::message::{Message, NodeReport, TransferReason};
 fn a_node_that_has_left_follows_until_it_exits_but_joins_no_election() {
     let stopping = |voters: &[u8]| {
         let mut bench = Bench::with(manifest(5, 1, voters, -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
-        bench.pass(100);
-        bench.tell(Event::Stop);
-        bench.pass(500);
+        bench.advance(100);
+        bench.handle(Event::Stop);
+        bench.advance(500);
         bench
     };
     let left = |bench: &Bench| bench.seen.iter().filter(|c| matches!(c, Command::Left)).count();
@@ -27,12 +27,12 @@ fn a_node_that_has_left_follows_until_it_exits_but_joins_no_election() {
     let mut bench = stopping(&[]);
     assert_eq!(left(&bench), 1);
     assert!(!bench.seen.iter().any(|c| matches!(c, Command::Stopped { .. })));
-    bench.tell(Event::PeerDown(node(1)));
-    bench.pass(3_000);
+    bench.handle(Event::PeerDown(node(1)));
+    bench.advance(3_000);
     bench.message(2, Message::PromiseAsk { election: 1, term: Term(6) });
     assert_eq!(bench.promised(), None);
     assert!(!elects(&bench) && bench.swaps.is_empty());
-    bench.tell(Event::Finish);
+    bench.handle(Event::Finish);
     assert!(bench.seen.iter().any(|c| matches!(c, Command::Stopped { undone } if undone.is_empty())));
     assert_eq!(left(&bench), 1);
 }
@@ -41,17 +41,17 @@ fn a_node_that_has_left_follows_until_it_exits_but_joins_no_election() {
 fn the_last_primary_that_has_paused_writes_to_stop_waits_for_nobody() {
     let mut bench = Bench::new(manifest(5, 0, &[0], -1), &[(1, 10)], 10, None);
     // Longer than a new Primary waits for its predecessor's read lease.
-    bench.pass(5_000);
+    bench.advance(5_000);
     bench.hold_uploads = true;
     assert!(bench.append(11));
-    bench.tell(Event::Stop);
+    bench.handle(Event::Stop);
     assert_eq!(bench.engine.may_create(Term(5)), Creating::Paused);
     // Another node starts while the last entries are being uploaded.
     bench.follow(1, 1, &[(1, 10)], 10);
     let next = bench.log_end.seq.next();
     bench.engine.chunk_uploaded(bench.now, Term(5), next, LogIndex(11));
     bench.pump();
-    bench.pass(500);
+    bench.advance(500);
     assert!(bench.manifest.voters.is_empty());
     assert!(bench.seen.iter().any(|c| matches!(c, Command::Left)));
 }
@@ -65,8 +65,8 @@ fn shutdown_does_not_wait_for_a_stalled_takeover() {
             bench.hold_uploads = true;
             bench.log_end.last_index = LogIndex(8);
         });
-        bench.tell(Event::Stop);
-        bench.pass(6_000);
+        bench.handle(Event::Stop);
+        bench.advance(6_000);
         assert!(!bench.leads());
         assert_eq!(bench.seen.iter().any(|c| matches!(c, Command::Left)), goes);
     }
@@ -76,12 +76,12 @@ fn shutdown_does_not_wait_for_a_stalled_takeover() {
 fn shutdown_does_not_wait_for_a_cluster_that_does_not_exist() {
     // The cluster cannot be created, for example because its bootstrap file is invalid.
     let mut bench = Bench::with(manifest(5, 1, &[1], -1), &[], 0, None, |bench| bench.hold_reads = true);
-    bench.tell(Event::Stop);
+    bench.handle(Event::Stop);
     for _ in 0..10 {
         for call in std::mem::take(&mut bench.held_reads) {
-            bench.tell(Event::StoreDone { call, result: StoreResult::Manifest(None) });
+            bench.handle(Event::StoreDone { call, result: StoreResult::Manifest(None) });
         }
-        bench.pass(100);
+        bench.advance(100);
     }
     assert!(bench.seen.iter().any(|c| matches!(c, Command::Left)));
 }
@@ -111,35 +111,35 @@ fn a_new_node_is_elected_while_the_last_primary_drains_its_requests() {
             let leads = Some((Term(5), true));
             let report = NodeReport { leads, store_age: Some(0), stopping: has_left, ..report(1) };
             bench.message(1, Message::Report(report));
-            bench.pass(100);
+            bench.advance(100);
         }
         assert_eq!(elects(&bench), has_left);
     }
     // The same where that Primary is the Elector, too.
     let mut bench = Bench::with(manifest(5, 0, &[0], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
-    bench.pass(5_000);
-    bench.tell(Event::Stop);
-    bench.pass(1_000);
+    bench.advance(5_000);
+    bench.handle(Event::Stop);
+    bench.advance(1_000);
     assert!(bench.seen.iter().any(|c| matches!(c, Command::Left)));
     assert!(!elects(&bench), "nobody is there");
     bench.message(1, Message::Report(report(1)));
-    bench.pass(100);
+    bench.advance(100);
     assert!(elects(&bench));
 }
 
 /// n0 is the Elector, and has left the cluster that n1 leads.
 fn stopping_elector() -> Bench {
     let mut bench = Bench::with(manifest(5, 1, &[1, 2], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
-    let go_on = |bench: &mut Bench| {
+    let proceed = |bench: &mut Bench| {
         for _ in 0..5 {
             let leads = Some((Term(5), true));
             bench.message(1, Message::Report(NodeReport { leads, store_age: Some(0), ..report(1) }));
-            bench.pass(100);
+            bench.advance(100);
         }
     };
-    go_on(&mut bench);
-    bench.tell(Event::Stop);
-    go_on(&mut bench);
+    proceed(&mut bench);
+    bench.handle(Event::Stop);
+    proceed(&mut bench);
     assert!(bench.seen.iter().any(|c| matches!(c, Command::Left)));
     bench
 }
@@ -154,7 +154,7 @@ fn a_stopping_elector_completes_its_election() {
         _ => None,
     });
     let election = election.expect("an election began");
-    bench.tell(Event::Finish);
+    bench.handle(Event::Finish);
     let ended = |bench: &Bench| bench.seen.iter().any(|c| matches!(c, Command::Stopped { .. }));
     assert!(!ended(&bench), "n1 and n2 may have promised");
     for n in [1, 2] {
@@ -163,17 +163,17 @@ fn a_stopping_elector_completes_its_election() {
         bench.message(n, Message::Promised { election, term, process, end, stopping, store_age, building });
     }
     assert_eq!(bench.manifest.primary, process(2));
-    bench.pass(300);
+    bench.advance(300);
     assert!(ended(&bench));
 }
 
 #[test]
 fn an_elector_that_cannot_be_marked_as_stopped_leaves_its_lock_to_others() {
     let mut bench = stopping_elector();
-    bench.out = true;
+    bench.bucket_down = true;
     let before = bench.seen.len();
-    bench.tell(Event::Finish);
-    bench.pass(3_000);
+    bench.handle(Event::Finish);
+    bench.advance(3_000);
     let after = &bench.seen[before..];
     assert!(!after.iter().any(|c| matches!(c, Command::Stopped { .. })));
     assert!(after.iter().any(|c| matches!(c, Command::Send { message: Message::ElectorResigns { .. }, .. })));

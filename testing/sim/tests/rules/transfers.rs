@@ -10,7 +10,7 @@ use netsy_protocol::message::{Message, NodeReport, ReplicaHeartbeat, ToPrimary, 
 use netsy_protocol::mutant::Mutant;
 
 /// The successor that the Primary named in its leadership transfer request.
-fn wished(bench: &Bench) -> Option<NodeId> {
+fn transfer_target(bench: &Bench) -> Option<NodeId> {
     bench.seen.iter().find_map(|c| match c {
         Command::Send { message: Message::HandOver { to, .. }, .. } => to.clone(),
         _ => None,
@@ -25,23 +25,23 @@ fn a_primary_with_a_full_disk_transfers_leadership_to_a_replica() {
     // The entry is committed by n1 and n2, although n0's disk has no space for it.
     bench.receipt(1, 1, 11);
     bench.receipt(2, 2, 11);
-    assert_eq!(bench.shown(), 11);
-    bench.tell(Event::DiskFull(true));
-    bench.pass(500);
-    assert_eq!(wished(&bench), None, "a disk may be full for a moment");
+    assert_eq!(bench.applied(), 11);
+    bench.handle(Event::DiskFull(true));
+    bench.advance(500);
+    assert_eq!(transfer_target(&bench), None, "a disk may be full for a moment");
     for _ in 0..40 {
-        bench.pass(100);
+        bench.advance(100);
         bench.receipt(1, 1, 11);
         bench.receipt(2, 2, 11);
     }
-    assert!(wished(&bench).is_some_and(|to| to != node(0)), "it hands over");
+    assert!(transfer_target(&bench).is_some_and(|to| to != node(0)), "it hands over");
     assert_eq!(bench.engine.may_create(Term(5)), Creating::Paused);
 }
 
 /// Delivers a replica's heartbeat, which reports whether it is still building its state.
-pub fn says_building(bench: &mut Bench, stream: u64, building: bool) {
+pub fn report_building(bench: &mut Bench, stream: u64, building: bool) {
     let alive = ReplicaHeartbeat { building, ..ReplicaHeartbeat::default() };
-    bench.tell(Event::FromReplica { stream: StreamId(stream), frame: ToPrimary::Alive(alive) });
+    bench.handle(Event::FromReplica { stream: StreamId(stream), frame: ToPrimary::Alive(alive) });
 }
 
 #[test]
@@ -49,26 +49,26 @@ fn a_transfer_prefers_a_replica_whose_state_is_built() {
     let next = |n1, n2| {
         let mut bench = primary(None);
         assert!(bench.append(11));
-        bench.tell(Event::DiskFull(true));
+        bench.handle(Event::DiskFull(true));
         for _ in 0..40 {
             for (n, stream, building) in [(1, 1, n1), (2, 2, n2)] {
                 bench.receipt(n, stream, 11);
-                says_building(&mut bench, stream, building);
+                report_building(&mut bench, stream, building);
             }
-            bench.pass(100);
+            bench.advance(100);
         }
-        wished(&bench)
+        transfer_target(&bench)
     };
     assert_eq!(next(false, false), Some(node(2)));
     assert_eq!(next(false, true), Some(node(1)));
     assert_eq!(next(true, true), Some(node(2)), "there is no other");
     // An operator may still choose a replica that is building its state.
     let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
-    bench.pass(100);
+    bench.advance(100);
     bench.follow(1, 1, &[(1, 10)], 10);
     bench.follow(2, 2, &[(1, 10)], 10);
-    says_building(&mut bench, 2, true);
-    bench.tell(Event::MovePrimary(Some(node(2))));
+    report_building(&mut bench, 2, true);
+    bench.handle(Event::MovePrimary(Some(node(2))));
     assert!(!bench.seen.iter().any(|c| matches!(c, Command::Report(Report::Declined(_)))));
 }
 
@@ -76,29 +76,29 @@ fn a_transfer_prefers_a_replica_whose_state_is_built() {
 fn a_replica_gets_its_vote_once_its_state_is_built_unless_the_primary_is_alone() {
     let votes = |bench: &Bench, n| bench.manifest.is_voter(&process(n).voter());
     // Longer than a new Primary waits for its predecessor's read lease.
-    let go_on = |bench: &mut Bench, replicas: &[(u8, bool)]| {
+    let proceed = |bench: &mut Bench, replicas: &[(u8, bool)]| {
         for _ in 0..40 {
             for (n, building) in replicas {
                 bench.receipt(*n, u64::from(*n), 10);
-                says_building(bench, u64::from(*n), *building);
+                report_building(bench, u64::from(*n), *building);
             }
-            bench.pass(100);
+            bench.advance(100);
         }
     };
     let begin = |manifest, replicas: &[(u8, bool)]| {
         let mut bench = Bench::new(manifest, &[(1, 10)], 10, None);
         for (n, building) in replicas {
             bench.follow(*n, u64::from(*n), &[(1, 10)], 10);
-            says_building(&mut bench, u64::from(*n), *building);
+            report_building(&mut bench, u64::from(*n), *building);
         }
-        go_on(&mut bench, replicas);
+        proceed(&mut bench, replicas);
         bench
     };
     let mut bench = begin(manifest(5, 0, &[0, 1], -1), &[(1, false), (2, true)]);
     assert!(votes(&bench, 1) && !votes(&bench, 2));
-    go_on(&mut bench, &[(1, false), (2, false)]);
+    proceed(&mut bench, &[(1, false), (2, false)]);
     assert!(votes(&bench, 2));
-    go_on(&mut bench, &[(1, true), (2, true)]);
+    proceed(&mut bench, &[(1, true), (2, true)]);
     assert!(votes(&bench, 1) && votes(&bench, 2), "nobody loses a vote for that");
     let bench = begin(manifest(5, 0, &[0], -1), &[(1, true)]);
     assert!(votes(&bench, 1), "nobody else could follow");
@@ -114,8 +114,8 @@ fn a_replica_reports_at_once_whether_its_state_is_still_being_built() {
     let (mut bench, stream) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
     for building in [true, false, true] {
         let before = bench.seen.len();
-        bench.tell(Event::Building(building));
-        bench.tell(Event::Building(building));
+        bench.handle(Event::Building(building));
+        bench.handle(Event::Building(building));
         let told = bench.seen[before..].iter().filter_map(|c| match c {
             Command::ToPrimary { frame: ToPrimary::Alive(alive), .. } => Some(alive.building),
             _ => None,
@@ -123,8 +123,8 @@ fn a_replica_reports_at_once_whether_its_state_is_still_being_built() {
         assert_eq!(told.collect::<Vec<_>>(), [building]);
     }
     // The next Primary learns it from the handshake.
-    bench.tell(Event::StreamClosed(stream));
-    bench.pass(100);
+    bench.handle(Event::StreamClosed(stream));
+    bench.advance(100);
     let hello = bench.seen.iter().rev().find_map(|c| match c {
         Command::Follow { hello, .. } => Some(hello),
         _ => None,
@@ -135,11 +135,11 @@ fn a_replica_reports_at_once_whether_its_state_is_still_being_built() {
 #[test]
 fn a_briefly_full_disk_causes_no_transfer() {
     let mut bench = primary(None);
-    bench.tell(Event::DiskFull(true));
-    bench.pass(800);
-    bench.tell(Event::DiskFull(false));
-    bench.pass(3_000);
-    assert_eq!(wished(&bench), None);
+    bench.handle(Event::DiskFull(true));
+    bench.advance(800);
+    bench.handle(Event::DiskFull(false));
+    bench.advance(3_000);
+    assert_eq!(transfer_target(&bench), None);
     assert_eq!(bench.engine.may_create(Term(5)), Creating::Yes);
 }
 
@@ -147,27 +147,27 @@ fn a_briefly_full_disk_causes_no_transfer() {
 fn no_transfer_starts_without_an_elector_or_object_storage() {
     // No Elector is known.
     let mut bench = primary(None);
-    bench.tell(Event::MovePrimary(Some(node(1))));
+    bench.handle(Event::MovePrimary(Some(node(1))));
     assert_eq!(bench.engine.may_create(Term(5)), Creating::Yes);
     assert!(bench.seen.iter().any(|c| matches!(c, Command::Report(Report::Declined(_)))));
     // With an Elector, the transfer starts and writes stop.
     let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
-    bench.pass(100);
+    bench.advance(100);
     bench.follow(1, 1, &[(1, 10)], 10);
     bench.swap = Some(StoreResult::Unknown);
-    bench.tell(Event::MovePrimary(Some(node(1))));
+    bench.handle(Event::MovePrimary(Some(node(1))));
     assert_eq!(bench.engine.may_create(Term(5)), Creating::No, "it promised the next term to itself, the Elector");
     // Without object storage, writes continue.
     let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
-    bench.pass(100);
+    bench.advance(100);
     bench.follow(1, 1, &[(1, 10)], 10);
     bench.engine.chunk_failed(bench.now, Term(5));
-    bench.tell(Event::MovePrimary(Some(node(1))));
+    bench.handle(Event::MovePrimary(Some(node(1))));
     assert_eq!(bench.engine.may_create(Term(5)), Creating::Yes);
 }
 
 /// Whether the Primary requested a leadership transfer because it cannot reach the bucket.
-pub fn wishes_for_another(bench: &Bench) -> bool {
+pub fn requests_transfer(bench: &Bench) -> bool {
     bench.seen.iter().any(|c| {
         matches!(c, Command::Send { message: Message::HandOver { reason, .. }, .. }
             if *reason == TransferReason::StoreUnreachable)
@@ -177,16 +177,16 @@ pub fn wishes_for_another(bench: &Bench) -> bool {
 #[test]
 fn a_slow_read_beside_failing_uploads_deposes_no_primary_whose_quorum_commits() {
     let mut bench = Bench::new(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, None);
-    bench.pass(5_050);
+    bench.advance(5_050);
     bench.follow(1, 1, &[(1, 10)], 10);
     (bench.hold_uploads, bench.hold_reads) = (true, true);
     assert!(bench.append(11));
     for _ in 0..25 {
         bench.engine.chunk_failed(bench.now, Term(5));
-        bench.pass(100);
+        bench.advance(100);
         bench.receipt(1, 1, 11);
     }
-    assert!(!wishes_for_another(&bench));
+    assert!(!requests_transfer(&bench));
 }
 
 #[test]
@@ -195,7 +195,7 @@ fn failing_uploads_cause_a_transfer_only_if_commits_depend_on_them() {
     let asks = |mutant, quorum, lands_after| {
         let mut bench = Bench::new(manifest(5, 0, &[0, 1, 2], quorum), &[(1, 10)], 10, mutant);
         // Its uploads fail out of step with the reads that succeed.
-        bench.pass(5_050);
+        bench.advance(5_050);
         bench.follow(1, 1, &[(1, 10)], 10);
         bench.hold_uploads = true;
         assert!(bench.append(11));
@@ -204,10 +204,10 @@ fn failing_uploads_cause_a_transfer_only_if_commits_depend_on_them() {
             if tries == lands_after {
                 bench.engine.chunk_uploaded(bench.now, Term(5), ChunkSeq(9), LogIndex(11));
             }
-            bench.pass(100);
+            bench.advance(100);
             bench.receipt(1, 1, 11);
         }
-        wishes_for_another(&bench)
+        requests_transfer(&bench)
     };
     // When only uploads commit, a Primary that cannot upload would block all writes.
     holds(Mutant::StoreLossKept, |mutant| asks(mutant, 0, u64::MAX));
@@ -218,14 +218,14 @@ fn failing_uploads_cause_a_transfer_only_if_commits_depend_on_them() {
 #[test]
 fn a_primary_whose_uploads_alone_fail_is_replaced_though_it_is_the_elector_too() {
     let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], 0), &[(1, 10)], 10, None, |bench| bench.elector = true);
-    bench.pass(5_050);
+    bench.advance(5_050);
     bench.follow(1, 1, &[(1, 10)], 10);
     bench.hold_uploads = true;
     assert!(bench.append(11));
     let replaced = (0..150).any(|_| {
         bench.engine.chunk_failed(bench.now, Term(5));
         bench.message(1, Message::Report(NodeReport { store_age: Some(0), ..report(1) }));
-        bench.pass(100);
+        bench.advance(100);
         bench.seen.iter().any(|c| matches!(c, Command::Report(Report::ElectionBegan { .. })))
     });
     assert!(replaced);
@@ -239,7 +239,7 @@ fn a_primary_without_the_bucket_is_not_replaced_while_it_is_read_only() {
         for _ in 0..30 {
             let leads = Some((Term(5), true));
             bench.message(1, Message::Report(NodeReport { leads, ..report(1) }));
-            bench.pass(100);
+            bench.advance(100);
         }
         let before = bench.seen.len();
         bench.message(1, Message::HandOver { term: Term(5), to: None, reason: TransferReason::StoreUnreachable });
@@ -258,7 +258,7 @@ fn no_transfer_starts_while_the_bucket_is_read_only() {
         for _ in 0..30 {
             let leads = Some((Term(5), true));
             bench.message(1, Message::Report(NodeReport { leads, ..report(1) }));
-            bench.pass(100);
+            bench.advance(100);
         }
         bench.message(1, Message::HandOver { term: Term(5), to: Some(node(2)), reason: TransferReason::Planned });
         let elects = |c: &Command| matches!(c, Command::Report(Report::ElectionBegan { .. }));
@@ -272,15 +272,15 @@ fn a_primary_with_a_stalled_disk_transfers_leadership() {
         bench.seen.iter().any(|c| matches!(c, Command::Send { message: Message::HandOver { to: Some(_), .. }, .. }))
     };
     let mut bench = primary(None);
-    bench.pass(300);
+    bench.advance(300);
     bench.hold_disk = true;
     assert!(bench.append(11));
     bench.receipt(1, 1, 11);
     bench.receipt(2, 2, 11);
-    assert_eq!(bench.shown(), 11, "the others are enough");
+    assert_eq!(bench.applied(), 11, "the others are enough");
     for _ in 0..30 {
         // The replicas keep responding.
-        bench.pass(100);
+        bench.advance(100);
         for (n, stream) in [(1, 1), (2, 2)] {
             bench.receipt(n, stream, 11);
         }
@@ -295,7 +295,7 @@ fn a_primary_with_a_stalled_disk_transfers_leadership() {
     assert!(!hands_over(&bench), "it may be slow");
     assert!(told(&bench).is_empty());
     for _ in 0..30 {
-        bench.pass(100);
+        bench.advance(100);
         for (n, stream) in [(1, 1), (2, 2)] {
             bench.receipt(n, stream, 11);
         }
@@ -310,37 +310,37 @@ fn a_stalled_background_disk_task_causes_a_transfer() {
         bench.seen.iter().any(|c| matches!(c, Command::Send { message: Message::HandOver { to: Some(_), .. }, .. }))
     };
     let mut bench = primary(None);
-    bench.pass(300);
-    let mut go_on = |task: Option<u64>| {
-        bench.tell(Event::DiskTask(task));
-        bench.pass(100);
+    bench.advance(300);
+    let mut proceed = |task: Option<u64>| {
+        bench.handle(Event::DiskTask(task));
+        bench.advance(100);
         for (n, stream) in [(1, 1), (2, 2)] {
             bench.receipt(n, stream, 10);
         }
         hands_over(&bench)
     };
     for task in 0..60 {
-        assert!(!go_on(Some(task)), "it deletes much, and each delete is soon done");
+        assert!(!proceed(Some(task)), "it deletes much, and each delete is soon done");
     }
     for _ in 0..30 {
-        assert!(!go_on(Some(60)), "it may be slow");
+        assert!(!proceed(Some(60)), "it may be slow");
     }
     // Writes queue behind the log thread, so the engine never sees them.
-    assert!((0..30).any(|_| go_on(Some(60))));
+    assert!((0..30).any(|_| proceed(Some(60))));
 }
 
 #[test]
 fn a_paused_process_does_not_report_a_stalled_disk() {
     let mut bench = primary(None);
-    bench.pass(300);
+    bench.advance(300);
     bench.hold_disk = true;
     assert!(bench.append(11));
-    bench.pass(300);
+    bench.advance(300);
     // SIGSTOP arrives during a sync. After SIGCONT, the first tick comes before the log thread reports.
     bench.now += 60_000;
-    bench.pass(300);
+    bench.advance(300);
     bench.sync();
-    bench.pass(300);
+    bench.advance(300);
     assert!(!bench.seen.iter().any(|c| matches!(c, Command::Report(Report::DiskHangs(_)))));
 }
 
@@ -354,7 +354,7 @@ fn a_primary_elect_with_a_full_or_stalled_disk_abandons_its_term() {
     let steps_down = |bench: &Bench| bench.seen.iter().any(|c| matches!(c, Command::StepDown { term: Term(5), .. }));
     let followed = |bench: &mut Bench, ms: u64| {
         for _ in 0..ms / 100 {
-            bench.pass(100);
+            bench.advance(100);
             bench.receipt(1, 1, 10);
         }
     };
@@ -366,11 +366,11 @@ fn a_primary_elect_with_a_full_or_stalled_disk_abandons_its_term() {
     assert!(steps_down(&hangs));
     let mut full = elected();
     full.follow(1, 1, &[(1, 10)], 10);
-    full.tell(Event::DiskFull(true));
+    full.handle(Event::DiskFull(true));
     followed(&mut full, 1_500);
     assert!(steps_down(&full));
     let mut alone = elected();
-    alone.tell(Event::DiskFull(true));
-    alone.pass(10_000);
+    alone.handle(Event::DiskFull(true));
+    alone.advance(10_000);
     assert!(!steps_down(&alone), "nobody else is there: it leads once it can");
 }

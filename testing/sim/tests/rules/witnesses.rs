@@ -52,10 +52,10 @@ impl Bench {
 fn unregistered(mutant: Option<Mutant>) -> Bench {
     let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, mutant, |bench| {
         bench.engine.start_unregistered(1);
-        bench.out = true;
+        bench.bucket_down = true;
     });
     bench.message(1, Message::Elected { term: Term(5), primary: process(1) });
-    bench.tell(welcome(StreamId(1), 10, run(1, 10), 10));
+    bench.handle(welcome(StreamId(1), 10, run(1, 10), 10));
     bench
 }
 
@@ -89,7 +89,7 @@ fn a_commit_quorum_of_other_voters_must_store_the_stamp() {
         bench.start_unregistered(1, 1);
         bench.append(11);
         bench.receipt(1, 1, 11);
-        bench.shown() < 11 && bench.stored(2, stamp(1, 1), true) && bench.shown() == 11
+        bench.applied() < 11 && bench.stored(2, stamp(1, 1), true) && bench.applied() == 11
     });
 }
 
@@ -156,10 +156,10 @@ fn an_election_ignores_a_promise_without_the_newest_stamp() {
         };
         bench.witness(2, promise(2, vec![stamp(2, 1)]));
         let sent = bench.witness(3, promise(3, vec![stamp(2, 2)]));
-        bench.pass(100);
+        bench.advance(100);
         let waited = bench.swaps.is_empty() && sent == [WitnessMessage::Superseded(stamp(2, 2))];
         bench.witness(2, promise(2, vec![stamp(2, 2)]));
-        bench.pass(100);
+        bench.advance(100);
         waited && bench.manifest.term == Term(6)
     });
 }
@@ -195,13 +195,13 @@ fn a_change_waits_for_the_upload_of_what_an_unregistered_voter_acknowledged() {
 fn a_voter_that_stops_as_an_outage_begins_starts_no_change() {
     let mut bench = primary(None);
     bench.now += 200;
-    bench.out = true;
+    bench.bucket_down = true;
     bench.message(2, Message::Leave { process: process(2) });
-    bench.pass(300);
+    bench.advance(300);
     assert!(!bench.engine.status(bench.now).changing);
-    bench.out = false;
+    bench.bucket_down = false;
 
-    bench.pass(500);
+    bench.advance(500);
     assert_eq!(bench.manifest.voters.len(), 2);
 }
 
@@ -218,12 +218,12 @@ fn a_bucket_that_responds_only_briefly_revokes_no_witnesses() {
     let mut bench = primary(None);
     bench.start_unregistered(1, 1);
     bench.stored(2, stamp(1, 1), true);
-    bench.out = true;
-    bench.pass(2_500);
+    bench.bucket_down = true;
+    bench.advance(2_500);
     bench.message(2, Message::Leave { process: process(2) });
-    bench.out = false;
-    bench.pass(5_000);
+    bench.bucket_down = false;
+    bench.advance(5_000);
     assert!(bench.swaps.is_empty());
-    bench.pass(6_000);
+    bench.advance(6_000);
     assert_eq!(bench.manifest.voters.len(), 2);
 }
