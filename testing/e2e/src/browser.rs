@@ -16,18 +16,18 @@ use std::time::{Duration, Instant};
 /// Names of the Chromium binary. `CHROMIUM_BIN` overrides them.
 const PROGRAMS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome-stable", "google-chrome"];
 /// The timeout for each step, generous enough for a loaded machine.
-const WITHIN: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval for polling a page.
-const LOOK_PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The file descriptors on which Chromium reads commands and writes responses.
 const COMMANDS: i32 = 3;
-const ANSWERS: i32 = 4;
+const RESPONSES: i32 = 4;
 
 /// A browser with one page. Dropping it kills the process.
 pub struct Browser {
     child: Child,
     commands: PipeWriter,
-    answers: Receiver<Value>,
+    responses: Receiver<Value>,
     events: Vec<Value>,
     last_id: u64,
     session: Option<String>,
@@ -35,24 +35,27 @@ pub struct Browser {
 }
 
 /// The path of the Chromium binary, if one is installed.
-fn program() -> Option<PathBuf> {
+fn binary() -> Option<PathBuf> {
     if let Some(named) = std::env::var_os("CHROMIUM_BIN") {
         return Some(PathBuf::from(named));
     }
     let path = std::env::var_os("PATH")?;
-    let folders: Vec<PathBuf> = std::env::split_paths(&path).collect();
-    PROGRAMS.iter().flat_map(|name| folders.iter().map(move |folder| folder.join(name))).find(|path| path.is_file())
+    let directories: Vec<PathBuf> = std::env::split_paths(&path).collect();
+    PROGRAMS
+        .iter()
+        .flat_map(|name| directories.iter().map(move |directory| directory.join(name)))
+        .find(|path| path.is_file())
 }
 
 impl Browser {
     /// Starts a browser with an empty page. Returns `None` if Chromium is not installed.
     pub fn start() -> Option<Self> {
-        let program = program()?;
+        let path = binary()?;
         let profile = tempfile::tempdir().expect("a folder for the browser");
         let (its_commands, commands) = std::io::pipe().expect("a pipe");
-        let (answers, its_answers) = std::io::pipe().expect("a pipe");
-        let (read, write) = (its_commands.as_raw_fd(), its_answers.as_raw_fd());
-        let mut command = Command::new(&program);
+        let (responses, its_responses) = std::io::pipe().expect("a pipe");
+        let (read, write) = (its_commands.as_raw_fd(), its_responses.as_raw_fd());
+        let mut command = Command::new(&path);
         command
             .args(["--headless=new", "--hide-scrollbars", "--remote-debugging-pipe", "--no-first-run", "--disable-gpu"])
             // Tests run as root in containers, with little shared memory.
@@ -74,24 +77,24 @@ impl Browser {
                 let placed = read >= 0
                     && write >= 0
                     && libc::dup2(read, COMMANDS) >= 0
-                    && libc::dup2(write, ANSWERS) >= 0
+                    && libc::dup2(write, RESPONSES) >= 0
                     && libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) == 0;
                 if placed { Ok(()) } else { Err(std::io::Error::last_os_error()) }
             });
         }
-        let child = command.spawn().unwrap_or_else(|error| panic!("start {}: {error}", program.display()));
-        drop((its_commands, its_answers));
-        let (told, heard) = channel();
+        let child = command.spawn().unwrap_or_else(|error| panic!("start {}: {error}", path.display()));
+        drop((its_commands, its_responses));
+        let (sender, receiver) = channel();
         std::thread::spawn(move || {
-            for message in BufReader::new(answers).split(0).map_while(Result::ok) {
+            for message in BufReader::new(responses).split(0).map_while(Result::ok) {
                 let message = serde_json::from_slice(&message).expect("Chromium speaks JSON");
-                if told.send(message).is_err() {
+                if sender.send(message).is_err() {
                     return;
                 }
             }
         });
         let mut browser =
-            Self { child, commands, answers: heard, events: vec![], last_id: 0, session: None, _profile: profile };
+            Self { child, commands, responses: receiver, events: vec![], last_id: 0, session: None, _profile: profile };
         let page = browser.call("Target.createTarget", json!({ "url": "about:blank" }));
         let attached = browser.call("Target.attachToTarget", json!({ "targetId": page["targetId"], "flatten": true }));
         browser.session = Some(attached["sessionId"].as_str().expect("a session").to_owned());
@@ -111,7 +114,7 @@ impl Browser {
         }
         self.commands.write_all(format!("{command}\0").as_bytes()).expect("Chromium listens");
         loop {
-            let mut message = self.answers.recv_timeout(WITHIN).unwrap_or_else(|_| panic!("{method}: no answer"));
+            let mut message = self.responses.recv_timeout(TIMEOUT).unwrap_or_else(|_| panic!("{method}: no answer"));
             if message["id"] != id {
                 self.events.push(message);
                 continue;
@@ -143,13 +146,13 @@ impl Browser {
             if will_do(&value) {
                 return value;
             }
-            assert!(begun.elapsed() < WITHIN, "{expression} stays {value:#}");
-            tokio::time::sleep(LOOK_PAUSE).await;
+            assert!(begun.elapsed() < TIMEOUT, "{expression} stays {value:#}");
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Emulates a screen of this size in CSS pixels, with a light or dark colour scheme.
-    pub fn show_on(&mut self, width: u32, height: u32, scheme: &str) {
+    pub fn emulate_screen(&mut self, width: u32, height: u32, scheme: &str) {
         let screen = json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 600 });
         self.call("Emulation.setDeviceMetricsOverride", screen);
         let scheme = json!([{ "name": "prefers-color-scheme", "value": scheme }]);
@@ -167,14 +170,14 @@ impl Browser {
 
     /// Every URL requested since the browser started.
     pub fn requested(&mut self) -> Vec<String> {
-        self.listen();
+        self.drain_events();
         let sent = self.events.iter().filter(|event| event["method"] == "Network.requestWillBeSent");
         sent.map(|event| event["params"]["request"]["url"].as_str().expect("a URL").to_owned()).collect()
     }
 
     /// Every console error since the browser started, including Content Security Policy violations.
-    pub fn complaints(&mut self) -> Vec<String> {
-        self.listen();
+    pub fn console_errors(&mut self) -> Vec<String> {
+        self.drain_events();
         let of = |event: &&Value| match event["method"].as_str() {
             Some("Runtime.exceptionThrown") => true,
             Some("Runtime.consoleAPICalled") => {
@@ -187,7 +190,7 @@ impl Browser {
     }
 
     /// Collects the pending events.
-    fn listen(&mut self) {
+    fn drain_events(&mut self) {
         // The response to this command arrives after all earlier events.
         self.evaluate("0");
     }

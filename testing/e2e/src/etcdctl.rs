@@ -7,10 +7,10 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 /// Makes a command that hangs fail its test.
-const DONE_WITHIN: &str = "--command-timeout=20s";
+const TIMEOUT_FLAG: &str = "--command-timeout=20s";
 
 /// The binary in `ETCDCTL_BIN`, or else Debian's `etcd-client`, or else `.tools/bin/etcdctl`.
-fn program() -> PathBuf {
+fn binary() -> PathBuf {
     find_binary("ETCDCTL_BIN", &["/usr/bin/etcdctl", "../../.tools/bin/etcdctl"], "apt-get install etcd-client")
 }
 
@@ -50,8 +50,8 @@ impl Etcdctl {
     }
 
     fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(program());
-        command.args(&self.globals).arg(DONE_WITHIN).args(args).env_remove("ETCDCTL_BIN");
+        let mut command = Command::new(binary());
+        command.args(&self.globals).arg(TIMEOUT_FLAG).args(args).env_remove("ETCDCTL_BIN");
         command
     }
 
@@ -76,7 +76,7 @@ impl Etcdctl {
 
     /// Runs a long command, without the `--command-timeout` flag.
     pub fn try_run_long(&self, args: &[&str]) -> Done {
-        let output = Command::new(program())
+        let output = Command::new(binary())
             .args(&self.globals)
             .args(args)
             .env_remove("ETCDCTL_BIN")
@@ -111,7 +111,7 @@ impl Etcdctl {
     pub fn start(&self, args: &[&str]) -> Running {
         let file = || tempfile::NamedTempFile::new().expect("make a file for etcdctl's output");
         let (out, err) = (file(), file());
-        let child = Command::new(program())
+        let child = Command::new(binary())
             .args(&self.globals)
             .args(args)
             .env_remove("ETCDCTL_BIN")

@@ -67,11 +67,11 @@ impl Nodes {
 
     /// The directory of the file store.
     pub fn store(&self) -> PathBuf {
-        self.folder().join(STORE)
+        self.directory().join(STORE)
     }
 
     /// The cluster's directory, which a test may use for its own files.
-    pub fn folder(&self) -> &Path {
+    pub fn directory(&self) -> &Path {
         self.cluster.directory()
     }
 
@@ -84,7 +84,7 @@ impl Nodes {
     }
 
     /// Runs the netsy binary, and returns its output.
-    pub fn program(&self, args: &[&str]) -> Result<String, String> {
+    pub fn run_netsy(&self, args: &[&str]) -> Result<String, String> {
         self.cluster.nodes[0].command(args)
     }
 

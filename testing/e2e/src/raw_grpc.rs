@@ -60,6 +60,6 @@ pub async fn first_of_stream(
     let mut grpc = tonic::client::Grpc::new(client.channel());
     grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
     let path = PathAndQuery::from_static(path);
-    let answers = grpc.streaming(Request::new(tokio_stream::iter(messages)), path, BytesCodec).await?;
-    answers.into_inner().message().await
+    let responses = grpc.streaming(Request::new(tokio_stream::iter(messages)), path, BytesCodec).await?;
+    responses.into_inner().message().await
 }

@@ -67,7 +67,7 @@ impl RawH2 {
     }
 
     /// Discards input until the server closes the connection or `limit` passes. Returns whether it closed.
-    pub async fn hung_up_within(&mut self, limit: Duration) -> bool {
+    pub async fn closed_within(&mut self, limit: Duration) -> bool {
         let mut buffer = vec![0; 64 * 1024];
         let end = tokio::time::Instant::now() + limit;
         loop {

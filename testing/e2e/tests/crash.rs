@@ -21,7 +21,7 @@ fn plan() -> Plan {
         snapshot_records: 500,
         snapshot_retention: "1s",
         crashfs: None,
-        forget_after: None,
+        roll_back_after: None,
     }
 }
 
@@ -87,13 +87,13 @@ async fn lose_what_was_not_synced_at_every_failpoint() {
 }
 
 fn crashfs() -> PathBuf {
-    let program = std::env::var_os("NETSY_CRASHFS_BIN");
-    PathBuf::from(program.expect("NETSY_CRASHFS_BIN is not set: run scripts/test --full crash"))
+    let binary = std::env::var_os("NETSY_CRASHFS_BIN");
+    PathBuf::from(binary.expect("NETSY_CRASHFS_BIN is not set: run scripts/test --full crash"))
 }
 
 /// Tests the checker: a server whose data directory is rolled back must be detected.
 #[tokio::test]
 async fn a_rolled_back_data_directory_is_detected() {
-    let wrong = run(Plan { kills: 10, forget_after: Some(6), ..plan() }).await.expect_err("the loss went unnoticed");
+    let wrong = run(Plan { kills: 10, roll_back_after: Some(6), ..plan() }).await.expect_err("the loss went unnoticed");
     assert!(wrong.contains("LostWrite") || wrong.contains("before the first"), "{wrong}");
 }

@@ -24,7 +24,7 @@ fn delete_event(key: &str, revision: i64) -> Event {
     Event { r#type: EventType::Delete as i32, kv: Some(kv), prev_kv: None }
 }
 
-fn told(event: &mut Event) -> &mut KeyValue {
+fn kv_of(event: &mut Event) -> &mut KeyValue {
     event.kv.as_mut().expect("a key")
 }
 
@@ -101,7 +101,7 @@ fn a_lease_and_its_keys_go_together_and_only_by_a_revoke() {
 }
 
 /// A log, and the responses that a watch of all keys gets for it, one revision each.
-fn good_answers() -> (Vec<Vec<Event>>, Vec<Step>) {
+fn correct_responses() -> (Vec<Vec<Event>>, Vec<Step>) {
     let log = steps([
         put_event(kv("a", "a1", 2, 2, 1, 0)),
         put_event(kv("a", "a2", 2, 3, 2, 0)),
@@ -117,28 +117,28 @@ fn good_answers() -> (Vec<Vec<Event>>, Vec<Step>) {
 }
 
 #[track_caller]
-fn watch_finds(expected: &str, spoil: impl FnOnce(&mut Vec<Vec<Event>>)) {
-    let (mut answers, log) = good_answers();
-    spoil(&mut answers);
-    let wrong = WatchChecker::new("w".to_owned(), String::new(), 1).check(&answers, &log, 7, true);
+fn watch_finds(expected: &str, corrupt: impl FnOnce(&mut Vec<Vec<Event>>)) {
+    let (mut responses, log) = correct_responses();
+    corrupt(&mut responses);
+    let wrong = WatchChecker::new("w".to_owned(), String::new(), 1).check(&responses, &log, 7, true);
     assert!(wrong.iter().any(|what| what.contains(expected)), "{expected:?} was to be found, this was: {wrong:#?}");
 }
 
 #[test]
 fn a_correct_watch_passes_in_any_batching() {
-    let (answers, log) = good_answers();
+    let (responses, log) = correct_responses();
     let whole = || WatchChecker::new("w".to_owned(), String::new(), 1);
-    assert_eq!(whole().check(&answers, &log, 7, true), Vec::<String>::new());
-    assert_eq!(whole().check(&[answers.concat()], &log, 7, true), Vec::<String>::new(), "all in one answer");
+    assert_eq!(whole().check(&responses, &log, 7, true), Vec::<String>::new());
+    assert_eq!(whole().check(&[responses.concat()], &log, 7, true), Vec::<String>::new(), "all in one answer");
     let mut resumed = whole();
-    assert_eq!(resumed.check(&answers[..2], &log[..2], 3, false), Vec::<String>::new());
+    assert_eq!(resumed.check(&responses[..2], &log[..2], 3, false), Vec::<String>::new());
     assert_eq!(resumed.resume_at(), 4);
     assert!(!resumed.reached(&[], &log, 7));
-    assert!(resumed.reached(&answers[2..], &log, 7));
-    assert_eq!(resumed.check(&answers[2..], &log, 7, true), Vec::<String>::new());
+    assert!(resumed.reached(&responses[2..], &log, 7));
+    assert_eq!(resumed.check(&responses[2..], &log, 7, true), Vec::<String>::new());
 
     let mut prefix = WatchChecker::new("w".to_owned(), "a".to_owned(), 1);
-    let only: Vec<Vec<Event>> = answers
+    let only: Vec<Vec<Event>> = responses
         .iter()
         .map(|events| {
             let of_it = |event: &&Event| event.kv.as_ref().is_some_and(|kv| kv.key.starts_with(b"a"));
@@ -151,16 +151,18 @@ fn a_correct_watch_passes_in_any_batching() {
 
 #[test]
 fn watch_violations_are_detected() {
-    watch_finds("revision 4 was left out, 5 came", |answers| drop(answers.remove(2)));
-    watch_finds("revision 7 never came", |answers| drop(answers.pop()));
-    watch_finds("revision 3 came when all up to 3 had been told", |answers| answers.insert(2, answers[1].clone()));
-    watch_finds("revision 3 came when all up to 4 had been told", |answers| answers.swap(1, 2));
-    watch_finds("of revision 3 only a part came", |answers| drop(answers[1].pop()));
-    watch_finds("revision 3 came when all up to 3 had been told", |answers| {
-        let second = answers[1].split_off(1);
-        answers.insert(2, second);
+    watch_finds("revision 4 was left out, 5 came", |responses| drop(responses.remove(2)));
+    watch_finds("revision 7 never came", |responses| drop(responses.pop()));
+    watch_finds("revision 3 came when all up to 3 had been told", |responses| {
+        responses.insert(2, responses[1].clone())
     });
-    watch_finds("which is not in the log for it", |answers| answers.push(vec![delete_event("e", 8)]));
-    watch_finds("revision 2 is", |answers| told(&mut answers[0][0]).value = "other".into());
-    watch_finds("revision 5 is", |answers| answers[3][0].r#type = EventType::Put as i32);
+    watch_finds("revision 3 came when all up to 4 had been told", |responses| responses.swap(1, 2));
+    watch_finds("of revision 3 only a part came", |responses| drop(responses[1].pop()));
+    watch_finds("revision 3 came when all up to 3 had been told", |responses| {
+        let second = responses[1].split_off(1);
+        responses.insert(2, second);
+    });
+    watch_finds("which is not in the log for it", |responses| responses.push(vec![delete_event("e", 8)]));
+    watch_finds("revision 2 is", |responses| kv_of(&mut responses[0][0]).value = "other".into());
+    watch_finds("revision 5 is", |responses| responses[3][0].r#type = EventType::Put as i32);
 }

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// A watch with outstanding events counts as stuck after this much silence.
-const SILENT_AT_MOST: Duration = Duration::from_secs(10);
+const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// The number of keys per page of a range read.
 const PAGE_KEYS: i64 = 1000;
 
@@ -65,7 +65,7 @@ async fn read_log(client: &Client, from: i64, seen: &mut Observation) -> Result<
         events.extend(response.events.clone());
         messages.push(WatchMessage::of(response, now()));
         // The checker reports whatever is missing after a silence.
-        next = if reached { None } else { stream.next_within(SILENT_AT_MOST).await };
+        next = if reached { None } else { stream.next_within(SILENCE_MAX).await };
     }
     seen.log = steps(events);
     let sessions = vec![WatchSession { node: 0, request, messages }];
@@ -75,57 +75,57 @@ async fn read_log(client: &Client, from: i64, seen: &mut Observation) -> Result<
 
 /// A watch that a background task reads until its stream ends.
 pub struct Watching {
-    told: Arc<Mutex<Told>>,
+    received: Arc<Mutex<Received>>,
     task: tokio::task::JoinHandle<()>,
 }
 
 #[derive(Default)]
-struct Told {
-    answers: Vec<Vec<Event>>,
+struct Received {
+    responses: Vec<Vec<Event>>,
     wrong: Vec<String>,
 }
 
 impl Watching {
     /// Starts the watch.
     pub fn start(client: Client, name: String, request: pb::WatchCreateRequest) -> Self {
-        let told: Arc<Mutex<Told>> = Arc::default();
-        let task = tokio::spawn(watch(client, name, request, told.clone()));
-        Self { told, task }
+        let received: Arc<Mutex<Received>> = Arc::default();
+        let task = tokio::spawn(watch(client, name, request, received.clone()));
+        Self { received, task }
     }
 
     /// Takes the events of each response received so far, and descriptions of any unexpected responses.
     pub fn take(&self) -> (Vec<Vec<Event>>, Vec<String>) {
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-        (std::mem::take(&mut told.answers), std::mem::take(&mut told.wrong))
+        let mut received = self.received.lock().unwrap_or_else(PoisonError::into_inner);
+        (std::mem::take(&mut received.responses), std::mem::take(&mut received.wrong))
     }
 
     /// Inspects the responses received so far without taking them.
-    pub fn look<T>(&self, look: impl FnOnce(&[Vec<Event>]) -> T) -> T {
-        look(&self.told.lock().unwrap_or_else(PoisonError::into_inner).answers)
+    pub fn inspect<T>(&self, inspect: impl FnOnce(&[Vec<Event>]) -> T) -> T {
+        inspect(&self.received.lock().unwrap_or_else(PoisonError::into_inner).responses)
     }
 
     /// Waits for the stream to end after the server has exited.
     pub async fn end(mut self) -> (Vec<Vec<Event>>, Vec<String>) {
-        if tokio::time::timeout(SILENT_AT_MOST, &mut self.task).await.is_err() {
+        if tokio::time::timeout(SILENCE_MAX, &mut self.task).await.is_err() {
             self.task.abort();
         }
         self.take()
     }
 }
 
-async fn watch(client: Client, name: String, request: pb::WatchCreateRequest, told: Arc<Mutex<Told>>) {
+async fn watch(client: Client, name: String, request: pb::WatchCreateRequest, received: Arc<Mutex<Received>>) {
     let mut stream = client.watch().await;
     let create = pb::watch_request::RequestUnion::CreateRequest(request);
     if stream.try_send(create).await.is_none() {
         return;
     }
-    while let Ok(Some(answer)) = stream.try_next().await {
-        let mut told = told.lock().unwrap_or_else(PoisonError::into_inner);
-        if answer.canceled {
-            told.wrong.push(format!("{name}: canceled: {answer:?}"));
+    while let Ok(Some(response)) = stream.try_next().await {
+        let mut received = received.lock().unwrap_or_else(PoisonError::into_inner);
+        if response.canceled {
+            received.wrong.push(format!("{name}: canceled: {response:?}"));
         }
-        if !answer.events.is_empty() {
-            told.answers.push(answer.events);
+        if !response.events.is_empty() {
+            received.responses.push(response.events);
         }
     }
 }

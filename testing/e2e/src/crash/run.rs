@@ -45,7 +45,7 @@ pub struct Plan {
     /// A binary built with `crashfs`, which loses unsynced writes when it is killed.
     pub crashfs: Option<PathBuf>,
     /// After this many lives, rolls the data directory back to an earlier copy. The run must then fail.
-    pub forget_after: Option<u32>,
+    pub roll_back_after: Option<u32>,
 }
 
 /// The statistics of a run.
@@ -85,7 +85,7 @@ struct Watcher {
     prev_kv: bool,
     now: Option<Watching>,
     /// Responses not checked yet. They are compared with the log that is read after the next restart.
-    answers: Vec<Vec<Event>>,
+    responses: Vec<Vec<Event>>,
 }
 
 struct Run {
@@ -114,15 +114,15 @@ pub async fn run(plan: Plan) -> Result<Report, String> {
         snapshot_retention: Some(plan.snapshot_retention),
         ..Options::default()
     };
-    if let Some(program) = &plan.crashfs {
-        options.binary = Some(program.clone());
+    if let Some(binary) = &plan.crashfs {
+        options.binary = Some(binary.clone());
         options.env.push(("NETSY_CRASHFS".to_owned(), "1".to_owned()));
     }
     let watch = |name: &str, prefix: &str, prev_kv| Watcher {
         checker: WatchChecker::new(name.to_owned(), prefix.to_owned(), 1),
         prev_kv,
         now: None,
-        answers: Vec::new(),
+        responses: Vec::new(),
     };
     let mut run = Run {
         random: Random::new(seed),
@@ -147,8 +147,8 @@ pub async fn run(plan: Plan) -> Result<Report, String> {
         Ok(()) if run.report.problems.is_empty() => Ok(run.report),
         Ok(()) => Err(format!("NETSY_SEED={seed}: {:#?}", run.report)),
         Err(wrong) => {
-            let folder = run.server.keep_directory().display().to_string();
-            Err(format!("NETSY_SEED={seed}, life {}, folder {folder}, so far {:?}\n{wrong}", run.life, run.report))
+            let directory = run.server.keep_directory().display().to_string();
+            Err(format!("NETSY_SEED={seed}, life {}, folder {directory}, so far {:?}\n{wrong}", run.life, run.report))
         }
     }
 }
@@ -188,7 +188,7 @@ impl Run {
         }
         self.await_ready().await?;
         let client = self.server.client().await;
-        self.judge(&client).await?;
+        self.verify(&client).await?;
         let work = self.start_work(&client);
         match end {
             End::Stop => {
@@ -255,8 +255,8 @@ impl Run {
             Err(_) => return self.finish_failpoint(Vec::new(), within).await,
         };
         // It may exit during the check, which the next life then repeats.
-        let judged = self.judge(&client).await;
-        if let Err(wrong) = judged {
+        let outcome = self.verify(&client).await;
+        if let Err(wrong) = outcome {
             if self.server.wait_for_exit(Duration::from_millis(500)).await.is_none() {
                 return Err(wrong);
             }
@@ -297,7 +297,7 @@ impl Run {
         self.prepare_data();
         self.server.start_again().await;
         let client = self.server.client().await;
-        self.judge(&client).await?;
+        self.verify(&client).await?;
         // The short leases must expire and their keys must be deleted.
         let start = Instant::now();
         while !client.range(ops::prefix("x/")).await.map_err(|status| status.to_string())?.kvs.is_empty() {
@@ -307,7 +307,7 @@ impl Run {
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
         self.end_work(Vec::new()).await;
-        self.judge(&client).await?;
+        self.verify(&client).await?;
         self.drop_watches().await;
         self.report.revision = self.verified.revision();
         self.server.kill();
@@ -335,13 +335,13 @@ impl Run {
             self.server.options_mut().env.pop();
             recovered?;
         }
-        if let Some(after) = self.plan.forget_after {
+        if let Some(after) = self.plan.roll_back_after {
             let kept = data.with_extension("kept");
             if self.life == after / 2 {
-                copy_folder(&data, &kept)?;
+                copy_directory(&data, &kept)?;
             } else if self.life == after {
                 std::fs::remove_dir_all(&data).map_err(|error| error.to_string())?;
-                copy_folder(&kept, &data)?;
+                copy_directory(&kept, &data)?;
             }
         }
         self.wipe_next = self.random.chance(self.plan.wipe_percent) && self.server.has_local_database();
@@ -349,7 +349,7 @@ impl Run {
     }
 
     /// Checks the server's state against the recorded operations, then lets the watches catch up.
-    async fn judge(&mut self, client: &Client) -> Result<(), String> {
+    async fn verify(&mut self, client: &Client) -> Result<(), String> {
         let seen = observe(client, self.verified.revision() + 1, self.verified.expected_leases(&self.ops)).await?;
         for op in self.ops.iter().filter(|op| op.request.may_write()) {
             match op.outcome {
@@ -362,16 +362,16 @@ impl Run {
         let mut wrong: Vec<String> = report.violations().iter().map(ToString::to_string).collect();
         self.log.extend(seen.log);
         for watcher in &mut self.watchers {
-            let answers = std::mem::take(&mut watcher.answers);
-            self.report.events += answers.iter().map(Vec::len).sum::<usize>();
-            wrong.extend(watcher.checker.check(&answers, &self.log, seen.head, false));
+            let responses = std::mem::take(&mut watcher.responses);
+            self.report.events += responses.iter().map(Vec::len).sum::<usize>();
+            wrong.extend(watcher.checker.check(&responses, &self.log, seen.head, false));
         }
         wrong.extend(self.check_compacted(client).await);
         if wrong.is_empty() {
             wrong.extend(self.catch_up(client, seen.head).await);
         }
-        let told = self.watchers.iter().map(|watcher| watcher.checker.resume_at()).min().unwrap_or(0);
-        self.log.retain(|step| step.revision >= told);
+        let delivered = self.watchers.iter().map(|watcher| watcher.checker.resume_at()).min().unwrap_or(0);
+        self.log.retain(|step| step.revision >= delivered);
         if wrong.is_empty() { Ok(()) } else { Err(wrong.iter().take(20).cloned().collect::<Vec<_>>().join("\n")) }
     }
 
@@ -402,7 +402,10 @@ impl Run {
         }
         let start = Instant::now();
         let reached = |watcher: &Watcher| {
-            watcher.now.as_ref().is_none_or(|now| now.look(|answers| watcher.checker.reached(answers, log, head)))
+            watcher
+                .now
+                .as_ref()
+                .is_none_or(|now| now.inspect(|responses| watcher.checker.reached(responses, log, head)))
         };
         // If the server exits meanwhile, the remaining events are due after its restart.
         while !self.watchers.iter().all(reached) && start.elapsed() < CATCH_UP_WITHIN && self.server.is_running() {
@@ -413,19 +416,19 @@ impl Run {
         let mut wrong = Vec::new();
         for watcher in &mut self.watchers {
             let Some(now) = &watcher.now else { continue };
-            let (answers, said) = now.take();
-            wrong.extend(said);
+            let (responses, errors) = now.take();
+            wrong.extend(errors);
             // A lease may have expired since the observation. Its events belong to the next one.
             let (mut due, mut later) = (Vec::new(), Vec::new());
-            for answer in answers {
+            for events in responses {
                 let (old, new): (Vec<Event>, Vec<Event>) =
-                    answer.into_iter().partition(|event| revision_of(event) <= head);
+                    events.into_iter().partition(|event| revision_of(event) <= head);
                 due.extend((!old.is_empty()).then_some(old));
                 later.extend((!new.is_empty()).then_some(new));
             }
             self.report.events += due.iter().map(Vec::len).sum::<usize>();
             wrong.extend(watcher.checker.check(&due, log, head, whole));
-            watcher.answers = later;
+            watcher.responses = later;
         }
         wrong
     }
@@ -481,8 +484,8 @@ impl Run {
     async fn drop_watches(&mut self) {
         for watcher in &mut self.watchers {
             if let Some(now) = watcher.now.take() {
-                let (answers, _) = now.end().await;
-                watcher.answers.extend(answers);
+                let (responses, _) = now.end().await;
+                watcher.responses.extend(responses);
             }
         }
     }
@@ -502,7 +505,7 @@ async fn maintain(client: Client, shared: Arc<Shared>, revision: i64, mut random
     Vec::new()
 }
 
-fn copy_folder(from: &Path, to: &Path) -> Result<(), String> {
+fn copy_directory(from: &Path, to: &Path) -> Result<(), String> {
     let status =
         std::process::Command::new("cp").arg("-a").args([from, to]).status().map_err(|error| error.to_string())?;
     if status.success() { Ok(()) } else { Err(format!("cp {} {} ended with {status}", from.display(), to.display())) }

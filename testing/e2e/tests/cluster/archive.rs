@@ -1,6 +1,6 @@
 //! Objects that vanish from the bucket or rot in it, and commits lost to a rolled-back disk.
 
-use crate::metrics::{figures, until};
+use crate::metrics::{scrape, until};
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::{Kind, Server, eventually, netsy_only, ops};
 use std::fs;
@@ -141,7 +141,7 @@ async fn a_nospace_alarm_does_not_block_a_repair() {
     nodes.node(1).client().await.try_put(large).await.expect_err("over the quota");
     delete(chunks(&nodes).last().expect("a chunk"));
     assert_stop_repairs(nodes.node(1), 3).await;
-    assert_eq!(figures(nodes.node(1)).await[r#"netsy_alarm{alarm="NOSPACE"}"#], 1.0);
+    assert_eq!(scrape(nodes.node(1)).await[r#"netsy_alarm{alarm="NOSPACE"}"#], 1.0);
 }
 
 #[tokio::test]
@@ -257,7 +257,7 @@ async fn an_uncommitted_entry_is_dropped_without_an_error() {
     netsy_only!();
     let (mut nodes, [primary, a, b]) = three_voters().await;
     let client = nodes.node(primary).client().await;
-    let durable = figures(nodes.node(primary)).await["netsy_entries_total"];
+    let durable = scrape(nodes.node(primary)).await["netsy_entries_total"];
     // A directory in the place of the next chunk keeps the object log from committing the write.
     let obstacle = nodes.store().join(format!("log/{:020}.netsy", chunks(&nodes).len() + 1));
     fs::create_dir(&obstacle).expect("create");

@@ -24,9 +24,9 @@ async fn a_new_cluster_imports_the_keys_of_another() {
     let lease = client.grant(600, 0).await;
     client.try_put(PutRequest { lease, ..ops::put("leased", "x") }).await.expect("a put");
     let revision = client.revision().await;
-    let file = old.folder().join("export.netsy");
-    let said = old.command(1, &["export", &file.display().to_string()]).expect("exported");
-    assert!(said.contains("1202 keys and 1 leases") && said.contains(&format!("revision {revision}")), "{said}");
+    let file = old.directory().join("export.netsy");
+    let output = old.command(1, &["export", &file.display().to_string()]).expect("exported");
+    assert!(output.contains("1202 keys and 1 leases") && output.contains(&format!("revision {revision}")), "{output}");
     let mode = std::fs::metadata(&file).expect("the file").permissions().mode();
     assert_eq!(mode & 0o777, 0o600, "it holds all values");
     let again = old.command(1, &["export", &file.display().to_string()]);
@@ -70,8 +70,8 @@ async fn an_invalid_bootstrap_file_prevents_cluster_creation() {
     let file = nodes.store().join("bootstrap.netsy");
     std::fs::write(&file, "no such file").expect("put there");
     nodes.spawn();
-    let said = nodes.node(1).try_await_ready(Duration::from_secs(3)).await.expect_err("it must not begin");
-    assert!(said.to_string().contains("bootstrap.netsy"), "{said}");
+    let output = nodes.node(1).try_await_ready(Duration::from_secs(3)).await.expect_err("it must not begin");
+    assert!(output.to_string().contains("bootstrap.netsy"), "{output}");
     std::fs::remove_file(&file).expect("removed");
     nodes.node(1).await_ready().await;
 }

@@ -1,6 +1,6 @@
 //! Compares the bucket request rates in docs/capacity.md, which determine the cost, with the nodes' metrics.
 
-use super::metrics::figures;
+use super::metrics::scrape;
 use netsy_e2e::netsy_only;
 use netsy_e2e::nodes::Nodes;
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ const MONTH_SECONDS: f64 = 30.0 * 86_400.0;
 /// Covers several rounds of the requests that repeat every second or two.
 const WINDOW: Duration = Duration::from_secs(15);
 /// Slack for rarer requests, of which several or none may fall into the window.
-const MORE_AT_MOST: f64 = 5.0;
+const SLACK: f64 = 5.0;
 
 /// Numbers of write requests, and of read or list requests.
 #[derive(Clone, Copy, Debug)]
@@ -20,7 +20,7 @@ struct Requests {
 }
 
 /// The documented requests per second. A row has millions of PUT, GET and LIST requests per month, then dollars.
-fn said(table: &str, row: &str) -> Requests {
+fn documented(table: &str, row: &str) -> Requests {
     let (_, rows) = PAGE.split_once(table).expect("the page has the table");
     let row = rows.lines().find_map(|line| line.strip_prefix(row)).expect("the table has the row");
     let cells: Vec<f64> = row.split('|').filter_map(|cell| cell.trim().parse().ok()).collect();
@@ -33,7 +33,7 @@ fn said(table: &str, row: &str) -> Requests {
 async fn counted(nodes: &mut Nodes) -> Requests {
     let mut all = Requests { writes: 0.0, reads: 0.0 };
     for number in 1..=3 {
-        for (series, count) in figures(nodes.node(number)).await {
+        for (series, count) in scrape(nodes.node(number)).await {
             if series.starts_with("netsy_object_storage_writes_total{") {
                 all.writes += count;
             } else if series.starts_with("netsy_object_storage_reads_total{") {
@@ -45,13 +45,16 @@ async fn counted(nodes: &mut Nodes) -> Requests {
 }
 
 /// The documented rates must be upper bounds, and not much too high.
-fn compare(what: &str, said: Requests, before: Requests, after: Requests, seconds: f64) {
-    for (kind, said, seen) in [
-        ("writes", said.writes * seconds, after.writes - before.writes),
-        ("reads", said.reads * seconds, after.reads - before.reads),
+fn compare(what: &str, documented: Requests, before: Requests, after: Requests, seconds: f64) {
+    for (kind, documented, seen) in [
+        ("writes", documented.writes * seconds, after.writes - before.writes),
+        ("reads", documented.reads * seconds, after.reads - before.reads),
     ] {
-        let bounds = (said * 0.5).floor()..said * 1.25 + MORE_AT_MOST;
-        assert!(bounds.contains(&seen), "{what}: {seen} {kind} of objects in {seconds:.1} s, the page says {said:.1}");
+        let bounds = (documented * 0.5).floor()..documented * 1.25 + SLACK;
+        assert!(
+            bounds.contains(&seen),
+            "{what}: {seen} {kind} of objects in {seconds:.1} s, the page says {documented:.1}"
+        );
     }
 }
 
@@ -64,14 +67,14 @@ async fn bucket_request_rates_match_the_documentation() {
     // The cluster becomes steady 40 s after its last change.
     tokio::time::sleep(Duration::from_secs(45)).await;
 
-    let idle = said("| nodes, idle |", "| 3 |");
+    let idle = documented("| nodes, idle |", "| 3 |");
     let (began, before) = (Instant::now(), counted(&mut nodes).await);
     tokio::time::sleep(WINDOW).await;
     let after = counted(&mut nodes).await;
     compare("an idle cluster", idle, before, after, began.elapsed().as_secs_f64());
 
     // Ten writes a second.
-    let more = said("| writes a second, three nodes, majority |", "| 10 |");
+    let more = documented("| writes a second, three nodes, majority |", "| 10 |");
     let client = nodes.node(1).client().await;
     let (began, before) = (Instant::now(), counted(&mut nodes).await);
     while began.elapsed() < WINDOW {

@@ -24,10 +24,10 @@ struct Dev {
 }
 
 impl Dev {
-    fn start(folder: &Path, first: &str) -> Self {
+    fn start(directory: &Path, first: &str) -> Self {
         let mut child = Command::new(Kind::Netsy.binary())
             .args(["dev", "--nodes", "3", "--log-format", "json", "--listen-client", first, "--data-dir"])
-            .arg(folder)
+            .arg(directory)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::inherit())
@@ -51,7 +51,7 @@ impl Dev {
     }
 
     /// Waits for a line of output that contains `what`.
-    fn shows(&mut self, what: &str) -> String {
+    fn await_line(&mut self, what: &str) -> String {
         loop {
             let line = self.screen.recv_timeout(WITHIN);
             let line = line.unwrap_or_else(|_| panic!("it does not show {what:?}, but\n{}", self.seen.join("\n")));
@@ -71,7 +71,7 @@ impl Dev {
     /// Sends Ctrl-C, and waits for the line `last` and the exit.
     fn interrupt(&mut self, last: &str) -> ExitStatus {
         self.ctrl_c();
-        self.shows(last);
+        self.await_line(last);
         self.child.wait().expect("its end")
     }
 }
@@ -92,36 +92,36 @@ fn pid_in(line: &str) -> i32 {
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_in_one_command_to_try_failover_by_hand() {
     netsy_only!();
-    let folder = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a folder");
     let port = free_ports(6);
     let first = format!("127.0.0.1:{port}");
     let url = |number: u16| format!("http://127.0.0.1:{}", port + 2 * (number - 1));
-    let mut dev = Dev::start(folder.path(), &first);
-    let pids: Vec<i32> = (1..=3).map(|number| pid_in(&dev.shows(&format!("dev-{number}  127.0.0.1:")))).collect();
-    let primary = dev.shows("Primary ");
+    let mut dev = Dev::start(directory.path(), &first);
+    let pids: Vec<i32> = (1..=3).map(|number| pid_in(&dev.await_line(&format!("dev-{number}  127.0.0.1:")))).collect();
+    let primary = dev.await_line("Primary ");
     let primary: u16 = primary.rsplit("dev-").next().expect("a node").trim().parse().expect("a node's number");
-    dev.shows("kill -9");
-    dev.shows("Ctrl-C stops all");
+    dev.await_line("kill -9");
+    dev.await_line("Ctrl-C stops all");
     // The log flags apply to the nodes.
-    let log = std::fs::read_to_string(folder.path().join("dev-2.log")).expect("a log");
+    let log = std::fs::read_to_string(directory.path().join("dev-2.log")).expect("a log");
     assert!(log.starts_with('{'), "{log}");
     // Other users cannot read the database.
-    let database = std::fs::metadata(folder.path().join("node-2/db.sqlite3")).expect("a database");
+    let database = std::fs::metadata(directory.path().join("node-2/db.sqlite3")).expect("a database");
     assert_eq!(database.permissions().mode() & 0o077, 0);
     let other = primary % 3 + 1;
     Client::connect(&url(other)).await.put("k", "1").await;
     // Kills the Primary from outside, as a user would.
     // SAFETY: kill takes two integers; the pid is that of a running node.
     assert_eq!(unsafe { libc::kill(pids[usize::from(primary) - 1], libc::SIGKILL) }, 0);
-    dev.shows(&format!("dev-{primary} exited"));
+    dev.await_line(&format!("dev-{primary} exited"));
     Client::connect(&url(other)).await.put("k", "2").await;
     // It rejoins even without its database.
     dev.types(&format!("wipe {primary}"));
-    dev.shows("deleted the database of");
+    dev.await_line("deleted the database of");
     dev.types(&format!("start {primary}"));
-    dev.shows(&format!("dev-{primary} is starting"));
+    dev.await_line(&format!("dev-{primary} is starting"));
     dev.types("kill 9");
-    dev.shows("there is no node dev-9");
+    dev.await_line("there is no node dev-9");
     let mut answered = None;
     for _ in 0..600 {
         if let Ok(client) = Client::try_connect(&url(primary)).await
@@ -135,19 +135,19 @@ async fn three_nodes_in_one_command_to_try_failover_by_hand() {
     assert_eq!(answered.as_deref(), Some(&b"2"[..]), "{}", dev.seen.join("\n"));
     assert!(dev.interrupt("stopped: the object store has everything").success());
     // The same command resumes the cluster, even if a node has lost its database.
-    std::fs::remove_dir_all(folder.path().join("node-2")).expect("its database");
-    let mut dev = Dev::start(folder.path(), &first);
-    dev.shows("Ctrl-C stops all");
+    std::fs::remove_dir_all(directory.path().join("node-2")).expect("its database");
+    let mut dev = Dev::start(directory.path(), &first);
+    dev.await_line("Ctrl-C stops all");
     assert_eq!(Client::connect(&url(2)).await.get("k").await.expect("there").value, b"2"[..]);
     // No node is left to upload the remaining entries.
     for number in 1..=3 {
         dev.types(&format!("kill {number}"));
-        dev.shows(&format!("dev-{number} exited"));
+        dev.await_line(&format!("dev-{number} exited"));
     }
     assert!(dev.interrupt("no node was running").success());
     // As with `| head`: the nodes keep running when standard output is closed.
-    let mut dev = Dev::start(folder.path(), &first);
-    dev.shows("Ctrl-C stops all");
+    let mut dev = Dev::start(directory.path(), &first);
+    dev.await_line("Ctrl-C stops all");
     dev.screen = channel().1;
     for _ in 0..20 {
         dev.types("list");

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 async fn conflicts(server: &Server) -> f64 {
     let is_conflict =
         |series: &str| series.starts_with("netsy_object_storage_writes_total") && series.contains("conflict");
-    crate::metrics::figures(server).await.iter().filter(|(series, _)| is_conflict(series)).map(|(_, count)| count).sum()
+    crate::metrics::scrape(server).await.iter().filter(|(series, _)| is_conflict(series)).map(|(_, count)| count).sum()
 }
 
 #[test]
@@ -208,8 +208,8 @@ async fn netsy_server_accepts_plain_certificates_on_request_as_clients_only() {
             format!("--tls-plain-certs-ca={}", clients.cert().display()),
         ]
     });
-    nodes.program(&["certs", "ca", "--cluster-id", "e2e", "--dir", &file("")]).unwrap();
-    nodes.program(&["certs", "node", "n1", "--dir", &file("")]).unwrap();
+    nodes.run_netsy(&["certs", "ca", "--cluster-id", "e2e", "--dir", &file("")]).unwrap();
+    nodes.run_netsy(&["certs", "node", "n1", "--dir", &file("")]).unwrap();
     let node = nodes.node(1);
     node.options_mut().env.push(("NETSY_TLS_PLAIN_CERTS".into(), "true".into()));
     node.spawn();

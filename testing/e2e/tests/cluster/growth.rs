@@ -1,7 +1,7 @@
 //! What would grow until it stops a cluster: compacted rows during a bucket outage, history, and superseded records.
 
 use crate::archive::{files, log};
-use crate::metrics::{figures, until};
+use crate::metrics::{scrape, until};
 use netsy_api::authpb::Permission;
 use netsy_api::etcdserverpb as pb;
 use netsy_api::etcdserverpb::auth_client::AuthClient;
@@ -106,7 +106,7 @@ async fn only_live_data_fills_the_quota_during_a_bucket_outage() {
     retry(60, async || client.try_put(ops::put("key", "v")).await.map_err(|status| status.to_string())).await;
     retry(90, async || {
         client.put("key", "small").await;
-        let backlog = figures(&cluster.nodes[first]).await[BACKLOG];
+        let backlog = scrape(&cluster.nodes[first]).await[BACKLOG];
         if backlog == 0.0 { Ok(()) } else { Err(format!("a backlog of {backlog} bytes")) }
     })
     .await;
@@ -123,10 +123,10 @@ fn stored_mib(store: &Path) -> f64 {
 
 async fn restored(source: &Path) -> Nodes {
     let mut copy = Nodes::new(1, "");
-    let config = copy.folder().join("restore.json");
+    let config = copy.directory().join("restore.json");
     let storage = json!({ "provider": "file", "path": copy.store() });
     std::fs::write(&config, json!({ "cluster_id": "e2e", "storage": storage }).to_string()).unwrap();
-    copy.program(&["restore", "--from", source.to_str().unwrap(), "--config", config.to_str().unwrap()]).unwrap();
+    copy.run_netsy(&["restore", "--from", source.to_str().unwrap(), "--config", config.to_str().unwrap()]).unwrap();
     copy.start().await;
     copy
 }
@@ -181,12 +181,12 @@ async fn a_lower_history_limit_frees_space_without_a_write() {
     let mut server = Server::start_with(Options { template, extra_args, ..Options::default() }).await;
     let (client, store) = (server.client().await, server.data_dir().join("store"));
     churn(&client, 8).await;
-    let snapshots = figures(&server).await["netsy_snapshots_total"];
-    while figures(&server).await["netsy_snapshots_total"] < snapshots + 3.0 {
+    let snapshots = scrape(&server).await["netsy_snapshots_total"];
+    while scrape(&server).await["netsy_snapshots_total"] < snapshots + 3.0 {
         churn(&client, 1).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    assert_eq!(figures(&server).await[SHORTENED], 0.0);
+    assert_eq!(scrape(&server).await[SHORTENED], 0.0);
     server.stop().await;
     let before = stored_mib(&store);
     set_limit("1 MiB");
@@ -251,7 +251,7 @@ async fn grants_take_little_space_without_a_compaction_and_survive_etcdctl_snaps
     }
     for number in 1..=3 {
         let matched = r#"netsy_state_digest_checks_total{result="match"}"#;
-        let before = figures(nodes.node(number)).await[matched];
+        let before = scrape(nodes.node(number)).await[matched];
         let found = until(nodes.node(number), "few rows and equal digests", |found| {
             found[IN_USE] < 0.5 * MIB && found["netsy_rows_compacted_total"] > 6_000.0 && found[matched] > before
         })
@@ -264,7 +264,7 @@ async fn grants_take_little_space_without_a_compaction_and_survive_etcdctl_snaps
     nodes.node(3).wipe_local_database();
     nodes.node(3).start_again().await;
     assert_has_grants(nodes.node(3), 1_000).await;
-    let export = nodes.folder().join("snapshot.db");
+    let export = nodes.directory().join("snapshot.db");
     netsy_e2e::etcdctl::Etcdctl::new(nodes.node(3)).run(&["snapshot", "save", export.to_str().unwrap()]);
     for source in [nodes.store(), export] {
         assert_has_grants(restored(&source).await.node(1), 1_000).await;
@@ -280,7 +280,7 @@ async fn deleted_keys_are_not_counted() {
         client.put(key, "v").await;
     }
     client.delete_range(ops::delete_range("/a/2", "/c")).await.unwrap();
-    assert_eq!(figures(&server).await["etcd_debugging_mvcc_keys_total"], 1.0);
+    assert_eq!(scrape(&server).await["etcd_debugging_mvcc_keys_total"], 1.0);
     server.stop().await;
     server.start_again().await;
     let built = log(&server).lines().rfind(|line| line.contains("index_built")).expect("a load").to_owned();

@@ -17,7 +17,7 @@ async fn a_bucket_without_its_newest_chunk_is_served_only_once_that_is_back() {
     nodes.node(1).wipe_local_database();
     let chunks = std::fs::read_dir(nodes.store().join("log")).unwrap().map(|file| file.unwrap().path());
     let newest = chunks.filter(|path| path.extension().is_some_and(|ending| ending == "netsy")).max().unwrap();
-    let hidden = nodes.folder().join("hidden");
+    let hidden = nodes.directory().join("hidden");
     std::fs::rename(&newest, &hidden).unwrap();
 
     nodes.spawn();
@@ -34,7 +34,7 @@ async fn an_old_copy_of_the_bucket_does_not_get_a_current_database_quarantined()
     let mut nodes = Nodes::new(1, "");
     nodes.start().await;
     nodes.node(1).stop().await;
-    let (store, old) = (nodes.store(), nodes.folder().join("old"));
+    let (store, old) = (nodes.store(), nodes.directory().join("old"));
     assert!(Command::new("cp").arg("-R").args([&store, &old]).status().unwrap().success());
     // The copy registers the node's earlier database.
     nodes.node(1).wipe_local_database();
@@ -60,9 +60,9 @@ async fn a_copy_without_the_objects_that_record_its_end_is_refused() {
     nodes.node(1).wipe_local_database();
     let store = nodes.store();
     ["cluster.json", "elector.json"].iter().for_each(|key| std::fs::remove_file(store.join(key)).unwrap());
-    let (from, to) = (store.display().to_string(), nodes.folder().join("backup").display().to_string());
+    let (from, to) = (store.display().to_string(), nodes.directory().join("backup").display().to_string());
     for follow in [&[][..], &["--follow"]] {
-        let refused = nodes.program(&[&["backup", "--bucket", &from, "--to", &to], follow].concat()).unwrap_err();
+        let refused = nodes.run_netsy(&[&["backup", "--bucket", &from, "--to", &to], follow].concat()).unwrap_err();
         assert!(refused.contains("may be a partial copy"), "{refused}");
     }
     for has_log in [true, false] {

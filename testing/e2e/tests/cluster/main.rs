@@ -1,6 +1,5 @@
 //! Clusters of real processes, and what operators do with them.
 
-mod answers;
 mod archive;
 mod auth;
 mod backup;
@@ -12,6 +11,7 @@ mod dev;
 mod etcd_import;
 mod etcd_mode;
 mod etcd_snapshot;
+mod forwarding;
 mod growth;
 mod incomplete;
 mod logs;

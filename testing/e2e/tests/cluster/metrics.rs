@@ -7,12 +7,12 @@ use netsy_e2e::{http, netsy_only, retry};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-pub async fn figures(server: &Server) -> BTreeMap<String, f64> {
-    figures_at(server.address()).await
+pub async fn scrape(server: &Server) -> BTreeMap<String, f64> {
+    scrape_at(server.address()).await
 }
 
 /// Scrapes the metrics, and returns the value of each series.
-pub async fn figures_at(address: &str) -> BTreeMap<String, f64> {
+pub async fn scrape_at(address: &str) -> BTreeMap<String, f64> {
     let page = http::get(address, "/metrics").await.expect("the metrics");
     let (_, body) = page.split_once("\r\n\r\n").expect("a body");
     let samples = body.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.rsplit_once(' '));
@@ -21,7 +21,7 @@ pub async fn figures_at(address: &str) -> BTreeMap<String, f64> {
 
 /// Polls the metrics until they satisfy `so`.
 pub async fn until(server: &Server, what: &str, so: impl Fn(&BTreeMap<String, f64>) -> bool) -> BTreeMap<String, f64> {
-    retry(60, async || match figures(server).await {
+    retry(60, async || match scrape(server).await {
         found if so(&found) => Ok(found),
         found => Err(format!("{what}: never, but {found:#?}")),
     })
@@ -29,11 +29,11 @@ pub async fn until(server: &Server, what: &str, so: impl Fn(&BTreeMap<String, f6
 }
 
 /// Waits until a node exports the metrics of the newest snapshot, and returns their names.
-async fn snapshot_told_of(nodes: &mut Nodes) -> BTreeSet<String> {
+async fn await_snapshot_metrics(nodes: &mut Nodes) -> BTreeSet<String> {
     let names = ["netsy_snapshot_age_seconds", "netsy_snapshot_bytes"];
     for _ in 0..1_200 {
         for number in 1..=3 {
-            let found = figures(nodes.node(number)).await;
+            let found = scrape(nodes.node(number)).await;
             if let [Some(age), Some(bytes)] = names.map(|name| found.get(name)) {
                 assert!(*age < 120.0 && *bytes > 0.0, "{age} s old, {bytes} bytes");
                 return names.map(str::to_owned).into();
@@ -79,23 +79,23 @@ async fn each_node_exports_the_metrics_of_its_role() {
     assert!(found.get(written).is_some_and(|count| *count >= 20.0), "{found:#?}");
     assert!(!found.contains_key("netsy_replica_receipt_age_seconds"));
     for number in &others {
-        let found = figures(nodes.node(*number)).await;
+        let found = scrape(nodes.node(*number)).await;
         assert_eq!(found.get("netsy_state_primary{state=\"replica\"}"), Some(&1.0), "n{number}");
         assert!(found.get("netsy_replica_receipt_age_seconds").is_some_and(|age| *age < 30.0), "n{number}");
         let passed_on = "netsy_replica_proxy_request_duration_seconds_count{result=\"success\"}";
         let before = found.get(passed_on).copied().unwrap_or(-1.0);
         nodes.node(*number).client().await.put("through", "a replica").await;
-        let after = figures(nodes.node(*number)).await.get(passed_on).copied();
+        let after = scrape(nodes.node(*number)).await.get(passed_on).copied();
         assert_eq!(after, Some(before + 1.0), "n{number}");
         let of_primary = found.keys().find(|series| series.starts_with("netsy_primary_"));
         assert_eq!(of_primary, None, "n{number} is no Primary");
     }
     // Only the node that writes snapshots reports the newest one.
-    let mut seen = snapshot_told_of(&mut nodes).await;
+    let mut seen = await_snapshot_metrics(&mut nodes).await;
     // Exactly one node is Elector, and every documented metric has a sample on some node.
     let mut electors = 0;
     for number in 1..=3 {
-        let found = figures(nodes.node(number)).await;
+        let found = scrape(nodes.node(number)).await;
         electors += usize::from(found.get("netsy_state_elector{state=\"leader\"}") == Some(&1.0));
         let is_elector = found.get("netsy_elector_registered_nodes") == Some(&3.0);
         let is_of_elector = |series: &String| series.starts_with("netsy_elector_") && !series.contains("_election");
@@ -122,7 +122,7 @@ async fn each_node_exports_the_metrics_of_its_role() {
     let of = |found: &BTreeMap<String, f64>, name: &str, label: &str, number: usize| {
         found.get(&format!("etcd_network_peer_{name}{{{label}=\"{}\"}}", id(number))).copied().unwrap_or(-1.0)
     };
-    let before = figures(nodes.node(first)).await;
+    let before = scrape(nodes.node(first)).await;
     client.put("large", "v".repeat(500_000)).await;
     for number in others.iter().copied() {
         until(nodes.node(first), "bytes sent to a member that answers", |found| {
@@ -161,7 +161,7 @@ async fn each_node_exports_the_metrics_of_its_role() {
     .await;
     let mut won = 0.0;
     for number in 1..=3 {
-        let found = figures(nodes.node(number)).await;
+        let found = scrape(nodes.node(number)).await;
         won += found.get("netsy_elector_primary_elections_total{result=\"success\"}").copied().unwrap_or_default();
     }
     assert!(won >= 1.0, "an election was held");
@@ -184,5 +184,5 @@ async fn a_restore_from_a_snapshot_is_timed() {
     server.stop().await;
     server.wipe_local_database();
     server.start_again().await;
-    assert_eq!(counts(&figures(server).await), [1.0; 2]);
+    assert_eq!(counts(&scrape(server).await), [1.0; 2]);
 }

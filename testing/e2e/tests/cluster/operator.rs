@@ -30,8 +30,8 @@ async fn the_primary_moves_on_request_and_no_write_is_lost() {
         let to = before % 3 + 1;
         // Any node forwards the request.
         let other = to % 3 + 1;
-        let said = nodes.command(other, &["member", "move-primary", &format!("n{to}")]).expect("moved");
-        assert!(said.contains(&format!("n{to} is Primary")), "{said}");
+        let output = nodes.command(other, &["member", "move-primary", &format!("n{to}")]).expect("moved");
+        assert!(output.contains(&format!("n{to} is Primary")), "{output}");
         assert_eq!(nodes.primary().await, to);
     }
     // etcd's MoveLeader takes a member ID, and only the leader accepts it.
@@ -70,8 +70,8 @@ async fn move_leader_fails_unless_the_target_becomes_leader() {
     nodes.await_voters(1, 3).await;
     for _ in 0..10 {
         let leader = nodes.primary().await;
-        let shown = nodes.command(leader, &["member", "list"]).expect("members");
-        let elector = shown.lines().next().and_then(|line| line.rsplit_once("Elector n")?.1.parse::<usize>().ok());
+        let output = nodes.command(leader, &["member", "list"]).expect("members");
+        let elector = output.lines().next().and_then(|line| line.rsplit_once("Elector n")?.1.parse::<usize>().ok());
         // Pausing the Elector would prevent any election.
         let target = (1..=3).find(|number| *number != leader && Some(*number) != elector).expect("one of three");
         let client = nodes.node(leader).client().await;
@@ -101,8 +101,8 @@ async fn settings_are_changed_while_the_cluster_serves() {
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
     nodes.await_voters(2, 3).await;
-    let shown = nodes.command(2, &["cluster", "show"]).expect("shown");
-    assert!(shown.contains("quorum -1, copies_min 2: a write is acknowledged once 2 of 3 nodes"), "{shown}");
+    let output = nodes.command(2, &["cluster", "show"]).expect("shown");
+    assert!(output.contains("quorum -1, copies_min 2: a write is acknowledged once 2 of 3 nodes"), "{output}");
     // Through the replicas too.
     for number in 1..=3 {
         let quorum = if number == 2 { "-1" } else { "0" };

@@ -15,7 +15,7 @@ fn late_uploads(copies: u8) -> String {
 }
 
 /// Extracts the confirmation token from the plan that `netsy recover` prints.
-fn word(plan: &str) -> String {
+fn confirmation_token(plan: &str) -> String {
     let (_, rest) = plan.rsplit_once("--confirm ").unwrap_or_else(|| panic!("no word to confirm with in:\n{plan}"));
     rest.split_whitespace().next().expect("a word").to_owned()
 }
@@ -34,8 +34,8 @@ async fn plan(nodes: &Nodes, asked: usize, lost: &str) -> String {
     .await
 }
 
-fn kept(said: &str) -> u64 {
-    let (_, rest) = said.split_once("Kept: everything up to entry ").unwrap_or_else(|| panic!("{said}"));
+fn kept(output: &str) -> u64 {
+    let (_, rest) = output.split_once("Kept: everything up to entry ").unwrap_or_else(|| panic!("{output}"));
     rest.split(|c: char| !c.is_ascii_digit()).next().and_then(|digits| digits.parse().ok()).expect("an entry's number")
 }
 
@@ -75,7 +75,7 @@ async fn a_cluster_that_lost_all_disks_resumes_only_after_a_recovery() {
 
     let plan = plan(&nodes, 2, "n1,n2,n3").await;
     assert!(plan.contains("Nothing was done."), "{plan}");
-    let word = word(&plan);
+    let token = confirmation_token(&plan);
     // Nothing happens with too few nodes, a token of another cluster or term, or an unknown node.
     let half = nodes.command(2, &["recover", "--lost", "n1"]).expect_err("a script must not go on");
     assert!(half.contains("that is not enough: n2"), "{half}");
@@ -83,16 +83,16 @@ async fn a_cluster_that_lost_all_disks_resumes_only_after_a_recovery() {
         let refused = nodes.command(2, &["recover", "--lost", "n1,n2,n3", "--confirm", wrong]).expect_err("refused");
         assert!(refused.contains("does not match"), "{refused}");
     }
-    let stranger = nodes.command(2, &["recover", "--lost", "n9", "--confirm", &word]).expect_err("refused");
+    let stranger = nodes.command(2, &["recover", "--lost", "n9", "--confirm", &token]).expect_err("refused");
     assert!(stranger.contains("n9 is not a voter"), "{stranger}");
 
-    let said = nodes.command(3, &["recover", "--lost", "n1,n2,n3", "--confirm", &word]).expect("recovered");
-    assert!(said.contains("The cluster serves again"), "{said}");
-    let kept = kept(&said);
+    let output = nodes.command(3, &["recover", "--lost", "n1,n2,n3", "--confirm", &token]).expect("recovered");
+    assert!(output.contains("The cluster serves again"), "{output}");
+    let kept = kept(&output);
     let manifest = std::fs::read_to_string(nodes.store().join("cluster.json")).expect("cluster.json");
     assert!(manifest.contains("\"recovered\""), "{manifest}");
     // A repeated recovery is rejected.
-    let twice = nodes.command(3, &["recover", "--lost", "n1,n2,n3", "--confirm", &word]).expect_err("refused");
+    let twice = nodes.command(3, &["recover", "--lost", "n1,n2,n3", "--confirm", &token]).expect_err("refused");
     assert!(twice.contains("does not match"), "{twice}");
     let nothing = nodes.command(3, &["recover", "--lost", "n1"]).expect_err("nothing to recover");
     assert!(nothing.contains("there is nothing to recover"), "{nothing}");
@@ -103,7 +103,7 @@ async fn a_cluster_that_lost_all_disks_resumes_only_after_a_recovery() {
         assert_eq!(client.get("uploaded").await.expect("kept").value, b"again"[..], "n{number}");
         assert!(client.get("on-disks-only-4").await.is_none(), "n{number}");
     }
-    assert!(said.contains(&format!("entry {kept}, revision {before},")), "{said}");
+    assert!(output.contains(&format!("entry {kept}, revision {before},")), "{output}");
     nodes.await_voters(1, 3).await;
     let after = nodes.node(2).client().await.put("after", "x").await;
     assert!(after > before + 1_000_000_000);
@@ -115,7 +115,7 @@ async fn a_cluster_that_lost_all_disks_resumes_only_after_a_recovery() {
         nodes.node(number).stop().await;
         nodes.node(number).wipe_local_database();
     }
-    let verified = nodes.program(&["verify", &nodes.store().display().to_string()]).expect("intact");
+    let verified = nodes.run_netsy(&["verify", &nodes.store().display().to_string()]).expect("intact");
     assert!(verified.contains(&format!("to revision {after} ")), "{verified}");
     nodes.start().await;
     assert_eq!(nodes.node(1).client().await.put("after", "y").await, after + 1);
@@ -134,8 +134,9 @@ async fn a_single_node_that_lost_its_only_copy_resumes_after_a_recovery() {
     let text = halted(nodes.node(1)).await;
     assert!(text.contains("netsy recover --lost n1") && text.contains("a different database"), "{text}");
     let plan = plan(&nodes, 1, "n1").await;
-    let said = nodes.command(1, &["recover", "--lost", "n1", "--confirm", &word(&plan)]).expect("recovered");
-    assert_eq!(kept(&said), 0, "{said}");
+    let output =
+        nodes.command(1, &["recover", "--lost", "n1", "--confirm", &confirmation_token(&plan)]).expect("recovered");
+    assert_eq!(kept(&output), 0, "{output}");
     nodes.node(1).await_ready().await;
     let client = nodes.node(1).client().await;
     assert!(client.get("k").await.is_none());
@@ -164,14 +165,14 @@ async fn a_node_declared_lost_rejoins_with_the_new_history() {
     let text = halted(nodes.node(1)).await;
     assert!(text.contains("does not respond"), "{text}");
     let plan = plan(&nodes, 1, "n2,n3").await;
-    let word = word(&plan);
+    let token = confirmation_token(&plan);
     // A token for two lost nodes is not valid for one of them.
-    let fewer = nodes.command(1, &["recover", "--lost", "n2", "--confirm", &word]).expect_err("refused");
+    let fewer = nodes.command(1, &["recover", "--lost", "n2", "--confirm", &token]).expect_err("refused");
     assert!(fewer.contains("does not match the lost databases n2 ("), "{fewer}");
     // A voter that comes back cannot be declared lost.
     nodes.node(2).spawn();
     nodes.node(1).await_ready().await;
-    let refused = nodes.command(1, &["recover", "--lost", "n2,n3", "--confirm", &word]).expect_err("n2 is back");
+    let refused = nodes.command(1, &["recover", "--lost", "n2,n3", "--confirm", &token]).expect_err("n2 is back");
     assert!(refused.contains("does not match") || refused.contains("nothing to recover"), "{refused}");
     assert!(nodes.node(1).client().await.get("given-up-19").await.is_some());
     // This time n2 and n3 stay down.
@@ -183,7 +184,9 @@ async fn a_node_declared_lost_rejoins_with_the_new_history() {
     nodes.node(1).spawn();
     halted(nodes.node(1)).await;
     let plan = self::plan(&nodes, 1, "n1,n2,n3").await;
-    nodes.command(1, &["recover", "--lost", "n1,n2,n3", "--confirm", &self::word(&plan)]).expect("recovered");
+    nodes
+        .command(1, &["recover", "--lost", "n1,n2,n3", "--confirm", &self::confirmation_token(&plan)])
+        .expect("recovered");
     nodes.node(1).await_ready().await;
     let client = nodes.node(1).client().await;
     let lost = client.get("given-up-19").await.is_none();
@@ -221,8 +224,9 @@ async fn the_node_with_the_kept_log_is_required_until_it_is_declared_lost() {
     let plan = plan(&nodes, 1, "n4").await;
     assert!(plan.contains("The last recovery kept the log of this node"), "{plan}");
     assert!(plan.lines().any(|line| line.starts_with("  n4  ") && line.ends_with("lost; does not respond")), "{plan}");
-    let said = nodes.command(2, &["recover", "--lost", "n4", "--confirm", &word(&plan)]).expect("recovered");
-    assert!(said.contains("The cluster serves again"), "{said}");
+    let output =
+        nodes.command(2, &["recover", "--lost", "n4", "--confirm", &confirmation_token(&plan)]).expect("recovered");
+    assert!(output.contains("The cluster serves again"), "{output}");
     nodes.node(3).await_ready().await;
     assert_eq!(nodes.node(3).client().await.get("k").await.expect("kept").value, b"v"[..]);
 }

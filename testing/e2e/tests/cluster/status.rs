@@ -44,7 +44,7 @@ fn true_roles(store: &Path) -> Vec<(String, String)> {
 }
 
 /// Waits until a node's page shows the true roles and connection states.
-async fn shows_the_truth(browser: &mut Browser, store: &Path, seen_by: usize, gone: Option<usize>) {
+async fn await_true_roles(browser: &mut Browser, store: &Path, seen_by: usize, gone: Option<usize>) {
     let expected = || -> Value {
         let roles = true_roles(store).into_iter().enumerate().map(|(i, (name, role))| {
             let connected = match i + 1 {
@@ -73,20 +73,20 @@ async fn the_status_page_shows_the_true_roles_and_loads_nothing_external() {
     let store = nodes.store();
     let page = |nodes: &mut Nodes, number| format!("http://{}/", nodes.node(number).health_address());
     let mut allowed = vec![];
-    browser.show_on(1120, 900, "light");
+    browser.emulate_screen(1120, 900, "light");
     // Any node shows the whole cluster.
     for number in 1..=3 {
         let url = page(&mut nodes, number);
         browser.open(&url);
         allowed.push(url);
-        shows_the_truth(&mut browser, &store, number, None).await;
+        await_true_roles(&mut browser, &store, number, None).await;
     }
 
     // Kills the Primary under load.
     let old = nodes.primary().await;
     let watched = old % 3 + 1;
     browser.open(&page(&mut nodes, watched));
-    shows_the_truth(&mut browser, &store, watched, None).await;
+    await_true_roles(&mut browser, &store, watched, None).await;
     let client = nodes.node(watched).client().await;
     let load = tokio::spawn(async move {
         for number in 0_u64.. {
@@ -99,14 +99,14 @@ async fn the_status_page_shows_the_true_roles_and_loads_nothing_external() {
     nodes.node(old).kill();
     let new = nodes.primary().await;
     assert_ne!(new, old);
-    shows_the_truth(&mut browser, &store, watched, Some(old)).await;
+    await_true_roles(&mut browser, &store, watched, Some(old)).await;
     let verdict = "document.getElementById('verdict').textContent";
     let missing = format!("voter n{old} is not connected to this node");
     browser.wait_for(verdict, |text| text.as_str().is_some_and(|text| text.contains(&missing))).await;
     let elected = "document.querySelector('#elections tbody tr').textContent";
     browser.wait_for(elected, |row| row.as_str().is_some_and(|row| row.contains(&format!("n{new}")))).await;
     nodes.node(old).start_again().await;
-    shows_the_truth(&mut browser, &store, watched, None).await;
+    await_true_roles(&mut browser, &store, watched, None).await;
     browser.wait_for(verdict, |text| text.as_str().is_some_and(|text| text.contains("No problems"))).await;
 
     // The charts and the statistics beside them.
@@ -156,21 +156,21 @@ async fn the_status_page_shows_the_true_roles_and_loads_nothing_external() {
     // A phone screen in dark mode.
     let ground = "getComputedStyle(document.body).backgroundColor";
     let light = browser.evaluate(ground);
-    browser.show_on(360, 740, "dark");
+    browser.emulate_screen(360, 740, "dark");
     assert_ne!(browser.evaluate(ground), light);
     let width = browser.evaluate("document.documentElement.scrollWidth");
     assert_eq!(width, 360, "the page is wider than the phone");
     if let Some(path) = &picture {
         std::fs::write(path.with_extension("phone.png"), browser.screenshot()).expect("write the picture");
     }
-    browser.show_on(1120, 900, "light");
+    browser.emulate_screen(1120, 900, "light");
 
     if let Some(path) = &picture {
         // Until the load fills the charts.
         for _ in 0..CHARTS_FULL {
             tokio::time::sleep(Duration::from_secs(2)).await;
         }
-        shows_the_truth(&mut browser, &store, watched, None).await;
+        await_true_roles(&mut browser, &store, watched, None).await;
         let shot = browser.screenshot();
         std::fs::write(path, &shot).expect("write the picture");
     }
@@ -183,13 +183,13 @@ async fn the_status_page_shows_the_true_roles_and_loads_nothing_external() {
         .filter(|url| !url.starts_with("data:") && !allowed.iter().any(|page| url.starts_with(page)))
         .collect();
     assert!(elsewhere.is_empty(), "the page asked for {elsewhere:?}");
-    let complaints = browser.complaints();
-    assert!(complaints.is_empty(), "{complaints:#?}");
+    let console_errors = browser.console_errors();
+    assert!(console_errors.is_empty(), "{console_errors:#?}");
     // The Content Security Policy blocks requests to other origins.
     let barred = "fetch('http://127.0.0.1:1/').then(() => 'let through', error => error.name)";
     assert_eq!(browser.evaluate(barred), "TypeError");
     assert!(
-        browser.complaints().iter().any(|said| said.contains("Content Security Policy")),
+        browser.console_errors().iter().any(|output| output.contains("Content Security Policy")),
         "it was barred by chance"
     );
 
@@ -208,17 +208,18 @@ async fn the_status_command_shows_the_queried_nodes_view() {
     nodes.await_voters(1, 3).await;
     let primary = nodes.primary().await;
     for number in 1..=3 {
-        let shown = nodes.command(number, &["status"]).expect("a status");
-        assert!(shown.contains(&format!("reported by n{number}: Primary n{primary}, ")), "{shown}");
+        let output = nodes.command(number, &["status"]).expect("a status");
+        assert!(output.contains(&format!("reported by n{number}: Primary n{primary}, ")), "{output}");
         for (name, role) in true_roles(&nodes.store()) {
-            let row = shown.lines().find(|line| line.starts_with(&format!("{name} "))).expect("a row");
+            let row = output.lines().find(|line| line.starts_with(&format!("{name} "))).expect("a row");
             assert!(row.contains(&format!("  {role}  ")), "{role} is not in {row}");
         }
     }
     // The Primary knows every node's progress, and reports it to the others.
     let status = |nodes: &mut Nodes, number| -> Value {
         let health = nodes.node(number).health_address().to_owned();
-        let text = nodes.program(&["status", "--json", "--endpoints", &health]).expect("a status from the health port");
+        let text =
+            nodes.run_netsy(&["status", "--json", "--endpoints", &health]).expect("a status from the health port");
         serde_json::from_str(&text).expect("JSON")
     };
     let known = |status: &Value| -> Vec<String> {
@@ -252,13 +253,13 @@ async fn the_status_command_shows_the_queried_nodes_view() {
     };
     assert!(seen["cluster"]["quorum_late"].is_boolean() && seen["database"]["keys"] == 1, "{seen:#}");
     assert!(!seen.to_string().contains("app/"), "{seen:#}");
-    let shown = nodes.command(plain, &["status"]).expect("a status");
-    assert!(shown.ends_with("  1     1         app/\\u{1b}/\n"), "{shown}");
+    let output = nodes.command(plain, &["status"]).expect("a status");
+    assert!(output.ends_with("  1     1         app/\\u{1b}/\n"), "{output}");
     let health = nodes.node(plain).health_address().to_owned();
-    let shown = nodes.program(&["status", "--endpoints", &health]).expect("a status from the health port");
-    assert!(shown.contains("largest prefixes\n  unavailable") && !shown.contains("app/"), "{shown}");
+    let output = nodes.run_netsy(&["status", "--endpoints", &health]).expect("a status from the health port");
+    assert!(output.contains("largest prefixes\n  unavailable") && !output.contains("app/"), "{output}");
     let nobody = free_address();
-    let refused = nodes.program(&["status", "--endpoints", &nobody]).expect_err("nobody listens");
+    let refused = nodes.run_netsy(&["status", "--endpoints", &nobody]).expect_err("nobody listens");
     assert!(refused.contains(&format!("no node responds: {nobody}: ")), "{refused}");
     assert!(refused.contains("set --endpoints to a running node"), "{refused}");
 }

@@ -25,7 +25,7 @@ impl Ca {
         let mut all = args.to_vec();
         let dir = self.dir.display().to_string();
         all.extend(["--dir", &dir]);
-        nodes.program(&all).expect("certificates");
+        nodes.run_netsy(&all).expect("certificates");
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -46,7 +46,7 @@ impl Ca {
 }
 
 /// Replaces a file atomically, as certificate renewal tools do.
-fn put(from: &Path, to: &Path) {
+fn replace_file(from: &Path, to: &Path) {
     let beside = to.with_extension("new");
     std::fs::copy(from, &beside).expect("copy");
     std::fs::rename(&beside, to).expect("rename");
@@ -64,12 +64,12 @@ fn node_arguments(root: &Path, name: &str) -> Vec<String> {
         .to_vec()
 }
 
-fn give(ca: &Ca, root: &Path, nodes: usize) {
+fn install_certificates(ca: &Ca, root: &Path, nodes: usize) {
     for number in 1..=nodes {
         let (name, dir) = (format!("n{number}"), live(root, &format!("n{number}")));
         // The key comes first. Until both are replaced the pair does not match, and the old one stays in use.
-        put(&ca.file(&format!("node-{name}.key")), &dir.join("node.key"));
-        put(&ca.file(&format!("node-{name}.crt")), &dir.join("node.crt"));
+        replace_file(&ca.file(&format!("node-{name}.key")), &dir.join("node.key"));
+        replace_file(&ca.file(&format!("node-{name}.crt")), &dir.join("node.crt"));
     }
 }
 
@@ -78,14 +78,14 @@ fn trust(cas: &[&Ca], root: &Path, nodes: usize) -> PathBuf {
     let bundle = root.join("bundle.crt");
     std::fs::write(&bundle, all).expect("bundle");
     for number in 1..=nodes {
-        put(&bundle, &live(root, &format!("n{number}")).join("ca.crt"));
+        replace_file(&bundle, &live(root, &format!("n{number}")).join("ca.crt"));
     }
     bundle
 }
 
 /// The days until n1's certificates expire: the server's, the one for connecting to peers, and the CA's.
 async fn days_left(nodes: &mut Nodes) -> [f64; 3] {
-    let found = crate::metrics::figures_at(nodes.node(1).health_address()).await;
+    let found = crate::metrics::scrape_at(nodes.node(1).health_address()).await;
     ["server", "client", "ca"].map(|name| {
         let left = found.get(&format!("netsy_certificate_ttl_seconds{{certificate=\"{name}\"}}"));
         (left.expect("the node has certificates") / 86_400.0).ceil()
@@ -115,7 +115,7 @@ async fn three_nodes_with_mtls_and_certificates_that_change_under_load() {
     old.make(&nodes, &["certs", "client", "app"]);
     let old_ca = old.file("ca.crt");
     trust(&[&old], &root, 3);
-    give(&old, &root, 3);
+    install_certificates(&old, &root, 3);
     nodes.spawn();
     let own = old.options("client-app");
     let own: Vec<&str> = own.iter().map(String::as_str).collect();
@@ -182,7 +182,7 @@ async fn three_nodes_with_mtls_and_certificates_that_change_under_load() {
     let both = trust(&[&old, &new], &root, 3);
     reloaded(&mut nodes, 1).await;
     *client.lock().expect("the client") = Arc::new(old.etcdctl(&both, &endpoints, "app"));
-    give(&new, &root, 3);
+    install_certificates(&new, &root, 3);
     reloaded(&mut nodes, 2).await;
     assert_eq!(days_left(&mut nodes).await, [90.0, 90.0, 3650.0]);
     *client.lock().expect("the client") = Arc::new(new.etcdctl(&both, &endpoints, "app"));
@@ -190,7 +190,7 @@ async fn three_nodes_with_mtls_and_certificates_that_change_under_load() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     let alone = root.join("new/ca.crt");
     for number in 1..=3 {
-        put(&alone, &live(&root, &format!("n{number}")).join("ca.crt"));
+        replace_file(&alone, &live(&root, &format!("n{number}")).join("ca.crt"));
     }
     reloaded(&mut nodes, 3).await;
     *client.lock().expect("the client") = Arc::new(new.etcdctl(&alone, &endpoints, "app"));
@@ -234,7 +234,7 @@ async fn a_client_does_not_change_the_cluster() {
     ca.make(&nodes, &["certs", "client", "app"]);
     ca.make(&nodes, &["certs", "operator", "alice"]);
     let trusted = trust(&[&ca], root, 3);
-    give(&ca, root, 3);
+    install_certificates(&ca, root, 3);
     nodes.spawn();
     let run = |nodes: &Nodes, number: usize, holder: &str, command: &[&str]| {
         let options = ca.options(holder);

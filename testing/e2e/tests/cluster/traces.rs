@@ -1,6 +1,6 @@
 //! Request traces, as an OpenTelemetry collector receives them.
 
-use crate::metrics::{figures, until};
+use crate::metrics::{scrape, until};
 use netsy_api::etcdserverpb::PutResponse;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::ports::free_address;
@@ -23,12 +23,12 @@ const CALLER: u64 = 0xb7ad_6b71_6920_3331;
 
 /// A span, and the node that exported it.
 #[derive(Clone, Debug)]
-struct Told {
+struct ExportedSpan {
     node: String,
     span: Span,
 }
 
-impl Told {
+impl ExportedSpan {
     fn text(&self, what: &str) -> &str {
         text(&self.span.attributes, what)
     }
@@ -45,7 +45,7 @@ fn text<'a>(attributes: &'a [KeyValue], what: &str) -> &'a str {
 /// An OpenTelemetry collector.
 #[derive(Clone, Default)]
 struct Collector {
-    told: Arc<Mutex<Vec<Told>>>,
+    exported: Arc<Mutex<Vec<ExportedSpan>>>,
     /// Every export request, encoded.
     bytes: Arc<Mutex<Vec<u8>>>,
 }
@@ -63,7 +63,10 @@ impl TraceService for Collector {
             assert_eq!(text(&resource, "service.name"), "netsy");
             let node = text(&resource, "service.instance.id");
             let spans = of_node.scope_spans.into_iter().flat_map(|scope| scope.spans);
-            self.told.lock().expect("no panic").extend(spans.map(|span| Told { node: node.to_owned(), span }));
+            self.exported
+                .lock()
+                .expect("no panic")
+                .extend(spans.map(|span| ExportedSpan { node: node.to_owned(), span }));
         }
         Ok(Response::new(ExportTraceServiceResponse::default()))
     }
@@ -83,17 +86,17 @@ impl Collector {
     }
 
     /// The spans received for a trace.
-    fn trace(&self, id: u128) -> Vec<Told> {
-        let told = self.told.lock().expect("no panic");
-        told.iter().filter(|told| told.span.trace_id == id.to_be_bytes()).cloned().collect()
+    fn trace(&self, id: u128) -> Vec<ExportedSpan> {
+        let exported = self.exported.lock().expect("no panic");
+        exported.iter().filter(|exported| exported.span.trace_id == id.to_be_bytes()).cloned().collect()
     }
 
     /// Waits until a trace includes these spans. A node exports each span within a second of its end.
-    async fn whole(&self, id: u128, spans: &[&str]) -> Vec<Told> {
+    async fn await_spans(&self, id: u128, spans: &[&str]) -> Vec<ExportedSpan> {
         for _ in 0..600 {
-            let told = self.trace(id);
-            if spans.iter().all(|name| told.iter().any(|told| told.span.name == *name)) {
-                return told;
+            let exported = self.trace(id);
+            if spans.iter().all(|name| exported.iter().any(|exported| exported.span.name == *name)) {
+                return exported;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -136,10 +139,11 @@ async fn a_request_through_a_replica_is_one_trace_over_both_nodes() {
     put(&client, 1, false).await;
     let written = put(&client, 2, true).await.header.expect("a header").revision;
     let (method, get) = ("etcdserverpb.KV/Put", "etcdserverpb.KV/Range");
-    let told = collector.whole(2, &["local commit", "forward", method]).await;
+    let exported = collector.await_spans(2, &["local commit", "forward", method]).await;
     let one = |node: &str, name: &str| {
-        let found: Vec<&Told> = told.iter().filter(|told| told.node == node && told.span.name == name).collect();
-        let [one] = found[..] else { panic!("{node} tells of {name} {} times: {told:#?}", found.len()) };
+        let found: Vec<&ExportedSpan> =
+            exported.iter().filter(|exported| exported.node == node && exported.span.name == name).collect();
+        let [one] = found[..] else { panic!("{node} tells of {name} {} times: {exported:#?}", found.len()) };
         one
     };
     // The chain of spans from the client's call to the disk.
@@ -166,21 +170,23 @@ async fn a_request_through_a_replica_is_one_trace_over_both_nodes() {
     assert!(collector.trace(1).is_empty(), "its client did not want it traced");
 
     client.kv().range(traced(ops::get("a-secret-key"), 3, true)).await.expect("a read");
-    let told = collector.whole(3, &["confirm read", get]).await;
-    assert!(told.iter().all(|told| told.node == replica_name), "{told:#?}");
+    let exported = collector.await_spans(3, &["confirm read", get]).await;
+    assert!(exported.iter().all(|exported| exported.node == replica_name), "{exported:#?}");
 
     // With `quorum` 0, the upload is part of the request's trace.
     nodes.command(primary, &["cluster", "set", "--quorum", "0"]).expect("set");
     put(&client, 4, true).await;
-    let told = collector.whole(4, &["upload", "write", "forward"]).await;
-    let write = told.iter().find(|told| told.span.name == "write").expect("a write");
+    let exported = collector.await_spans(4, &["upload", "write", "forward"]).await;
+    let write = exported.iter().find(|exported| exported.span.name == "write").expect("a write");
     assert_eq!(text(&write.span.events[1].attributes, "netsy.write_path"), "object_log");
 
-    for told in collector.told.lock().expect("no panic").iter() {
-        let attributes = told.span.attributes.iter().chain(told.span.events.iter().flat_map(|event| &event.attributes));
-        let names = told.span.events.iter().map(|event| &event.name).chain(attributes.map(|attribute| &attribute.key));
-        let is_method = told.span.name.contains('/');
-        for name in names.chain((!is_method).then_some(&told.span.name)) {
+    for exported in collector.exported.lock().expect("no panic").iter() {
+        let attributes =
+            exported.span.attributes.iter().chain(exported.span.events.iter().flat_map(|event| &event.attributes));
+        let names =
+            exported.span.events.iter().map(|event| &event.name).chain(attributes.map(|attribute| &attribute.key));
+        let is_method = exported.span.name.contains('/');
+        for name in names.chain((!is_method).then_some(&exported.span.name)) {
             assert!(DOCS.contains(&format!("`{name}`")), "docs/traces.md does not have {name}");
         }
     }
@@ -197,11 +203,11 @@ async fn nothing_is_traced_unless_tracing_is_enabled() {
     assert!(!server.log_tail().contains("traces_begun"));
 
     // `OTEL_SDK_DISABLED` overrides a configured endpoint.
-    let folder = tempfile::tempdir().expect("a folder");
-    let dir = folder.path().display().to_string();
+    let directory = tempfile::tempdir().expect("a folder");
+    let dir = directory.path().display().to_string();
     server.command(&["certs", "ca", "--cluster-id", "c", "--dir", &dir]).expect("a CA");
     server.command(&["certs", "node", "collector", "--dir", &dir]).expect("a certificate");
-    let file = |name: &str| std::fs::read(folder.path().join(name)).expect("a file");
+    let file = |name: &str| std::fs::read(directory.path().join(name)).expect("a file");
     let identity = tonic::transport::Identity::from_pem(file("node-collector.crt"), file("node-collector.key"));
     let address = free_address();
     let collector = Collector::start(&address, Some(ServerTlsConfig::new().identity(identity))).await;
@@ -222,8 +228,11 @@ async fn nothing_is_traced_unless_tracing_is_enabled() {
     put(&client, 3, true).await;
     // Shutdown flushes the queued spans.
     server.stop().await;
-    let told = collector.told.lock().expect("no panic");
-    assert!(!told.is_empty() && told.iter().all(|told| told.span.trace_id == 3u128.to_be_bytes()), "{told:#?}");
+    let exported = collector.exported.lock().expect("no panic");
+    assert!(
+        !exported.is_empty() && exported.iter().all(|exported| exported.span.trace_id == 3u128.to_be_bytes()),
+        "{exported:#?}"
+    );
 }
 
 #[tokio::test]
@@ -239,12 +248,12 @@ async fn an_unreachable_collector_blocks_nothing_and_is_logged_once() {
         client.put("k", "v").await;
         before = until(&server, "spans that are given up", |found| found[failed] > before).await[failed];
     }
-    let said = |event: &str| server.log_tail().matches(event).count();
-    assert_eq!(said("traces_not_sent"), 1);
+    let count = |event: &str| server.log_tail().matches(event).count();
+    assert_eq!(count("traces_not_sent"), 1);
     let collector = Collector::start(&address, None).await;
     put(&client, 1, true).await;
-    collector.whole(1, &["write"]).await;
+    collector.await_spans(1, &["write"]).await;
     until(&server, "spans that are sent", |found| found["netsy_trace_spans_total{result=\"success\"}"] > 0.0).await;
-    assert_eq!((said("traces_not_sent"), said("traces_sent_again")), (1, 1));
-    assert_eq!(figures(&server).await["netsy_trace_spans_total{result=\"dropped\"}"], 0.0);
+    assert_eq!((count("traces_not_sent"), count("traces_sent_again")), (1, 1));
+    assert_eq!(scrape(&server).await["netsy_trace_spans_total{result=\"dropped\"}"], 0.0);
 }

@@ -12,12 +12,14 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Streaming};
 
 /// Polls the metrics until they contain this line.
-async fn counted(server: &Server, line: &str) {
+async fn await_metric(server: &Server, line: &str) {
     served(server, 30, "/metrics", &format!("\n{line}\n")).await;
 }
 
 /// Opens a keep-alive stream that requires a leader.
-async fn renewals(client: &Client) -> (Sender<pb::LeaseKeepAliveRequest>, Streaming<pb::LeaseKeepAliveResponse>) {
+async fn keep_alive_stream(
+    client: &Client,
+) -> (Sender<pb::LeaseKeepAliveRequest>, Streaming<pb::LeaseKeepAliveResponse>) {
     let (asks, asked) = tokio::sync::mpsc::channel(4);
     let mut request = tonic::Request::new(tokio_stream::wrappers::ReceiverStream::new(asked));
     request.metadata_mut().insert("hasleader", "true".parse().expect("a value"));
@@ -46,12 +48,12 @@ async fn streams_that_require_a_leader_survive_failover_but_not_quorum_loss() {
     let renewing = tokio::spawn({
         let (client, changed) = (client.clone(), changed.clone());
         async move {
-            let mut open = renewals(&client).await;
+            let mut open = keep_alive_stream(&client).await;
             while !changed.load(Ordering::Relaxed) {
-                for (asks, answers) in [&mut open, &mut renewals(&client).await] {
+                for (asks, responses) in [&mut open, &mut keep_alive_stream(&client).await] {
                     asks.send(pb::LeaseKeepAliveRequest { id: lease }).await.expect("asked");
-                    let answer = answers.message().await.expect("it goes on").expect("an answer");
-                    assert_eq!((answer.id, answer.ttl), (lease, 600));
+                    let response = responses.message().await.expect("it goes on").expect("an answer");
+                    assert_eq!((response.id, response.ttl), (lease, 600));
                 }
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
@@ -85,9 +87,9 @@ async fn streams_that_require_a_leader_survive_failover_but_not_quorum_loss() {
     }
     // A forwarded write is counted by the node that received it.
     let timed = r#"etcd_server_request_duration_seconds_count{success="true",type="Put"} 1"#;
-    counted(nodes.node(own), timed).await;
-    counted(nodes.node(own), "etcd_server_proposals_pending 0").await;
-    counted(nodes.node(own), "etcd_server_proposals_failed_total 0").await;
+    await_metric(nodes.node(own), timed).await;
+    await_metric(nodes.node(own), "etcd_server_proposals_pending 0").await;
+    await_metric(nodes.node(own), "etcd_server_proposals_failed_total 0").await;
     // The loss of quorum does end the streams.
     nodes.node(first).kill();
     let ended = stream.end().await;
@@ -99,7 +101,7 @@ async fn streams_that_require_a_leader_survive_failover_but_not_quorum_loss() {
     let mut late = tonic::Request::new(ops::put("k", "late"));
     late.set_timeout(Duration::from_millis(300));
     client.kv().put(late).await.expect_err("nobody to pass it on to");
-    counted(nodes.node(own), "etcd_server_proposals_failed_total 1").await;
+    await_metric(nodes.node(own), "etcd_server_proposals_failed_total 1").await;
     // A write with `hasleader` fails at once. One without waits 7 s for a leader.
     let mut wishes = tonic::Request::new(ops::put("k", "wishes"));
     wishes.metadata_mut().insert("hasleader", "true".parse().expect("a value"));

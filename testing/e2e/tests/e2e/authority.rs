@@ -135,6 +135,6 @@ async fn connection_errors_are_logged() {
     let server = Server::start().await;
     let mut raw = RawH2::connect(server.address()).await.unwrap();
     raw.send(frame::CONTINUATION, frame::END_HEADERS, 1, &[]).await.unwrap();
-    assert!(raw.hung_up_within(TIMEOUT).await);
+    assert!(raw.closed_within(TIMEOUT).await);
     logged(&server, TIMEOUT.as_secs(), &["request_refused", "connection closed with PROTOCOL_ERROR"]).await;
 }

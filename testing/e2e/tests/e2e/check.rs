@@ -8,7 +8,7 @@ use tonic::{Code, Status};
 #[track_caller]
 pub fn fails<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, text: &str) {
     match result {
-        Ok(answer) => panic!("was to fail with {code:?} {text:?}, answered {answer:?}"),
+        Ok(response) => panic!("was to fail with {code:?} {text:?}, answered {response:?}"),
         Err(status) => assert_eq!((status.code(), status.message()), (code, text)),
     }
 }
@@ -26,8 +26,8 @@ pub fn keys(kvs: &[KeyValue]) -> Vec<String> {
 
 /// The range response at index `at` of a transaction's responses.
 #[track_caller]
-pub fn range_at(answer: &pb::TxnResponse, at: usize) -> &pb::RangeResponse {
-    match answer.responses[at].response.as_ref() {
+pub fn range_at(response: &pb::TxnResponse, at: usize) -> &pb::RangeResponse {
+    match response.responses[at].response.as_ref() {
         Some(pb::response_op::Response::ResponseRange(range)) => range,
         other => panic!("answer {at} is no range: {other:?}"),
     }
@@ -35,8 +35,8 @@ pub fn range_at(answer: &pb::TxnResponse, at: usize) -> &pb::RangeResponse {
 
 /// The put response at index `at` of a transaction's responses.
 #[track_caller]
-pub fn put_at(answer: &pb::TxnResponse, at: usize) -> &pb::PutResponse {
-    match answer.responses[at].response.as_ref() {
+pub fn put_at(response: &pb::TxnResponse, at: usize) -> &pb::PutResponse {
+    match response.responses[at].response.as_ref() {
         Some(pb::response_op::Response::ResponsePut(put)) => put,
         other => panic!("answer {at} is no put: {other:?}"),
     }
@@ -44,8 +44,8 @@ pub fn put_at(answer: &pb::TxnResponse, at: usize) -> &pb::PutResponse {
 
 /// The delete response at index `at` of a transaction's responses.
 #[track_caller]
-pub fn delete_at(answer: &pb::TxnResponse, at: usize) -> &pb::DeleteRangeResponse {
-    match answer.responses[at].response.as_ref() {
+pub fn delete_at(response: &pb::TxnResponse, at: usize) -> &pb::DeleteRangeResponse {
+    match response.responses[at].response.as_ref() {
         Some(pb::response_op::Response::ResponseDeleteRange(delete)) => delete,
         other => panic!("answer {at} is no delete: {other:?}"),
     }
@@ -53,8 +53,8 @@ pub fn delete_at(answer: &pb::TxnResponse, at: usize) -> &pb::DeleteRangeRespons
 
 /// The nested transaction's response at index `at` of a transaction's responses.
 #[track_caller]
-pub fn txn_at(answer: &pb::TxnResponse, at: usize) -> &pb::TxnResponse {
-    match answer.responses[at].response.as_ref() {
+pub fn txn_at(response: &pb::TxnResponse, at: usize) -> &pb::TxnResponse {
+    match response.responses[at].response.as_ref() {
         Some(pb::response_op::Response::ResponseTxn(txn)) => txn,
         other => panic!("answer {at} is no transaction: {other:?}"),
     }

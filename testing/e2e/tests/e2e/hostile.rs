@@ -174,7 +174,7 @@ async fn floods_of_frames() {
     ] {
         let mut raw = RawH2::connect(&address).await.expect("connect");
         raw.send(kind, flags, stream, payload).await.expect("send");
-        raw.hung_up_within(Duration::from_millis(50)).await;
+        raw.closed_within(Duration::from_millis(50)).await;
     }
     serves_others(&mut server).await;
 }

@@ -10,40 +10,40 @@ use netsy_e2e::{Kind, Server, netsy_only};
 use std::collections::{BTreeMap, BTreeSet};
 use tonic::Code;
 
-async fn ask(server: &Server, method: &str, path: &str) -> (u16, String) {
+async fn http_request(server: &Server, method: &str, path: &str) -> (u16, String) {
     let client = HttpClient::builder(TokioExecutor::new()).build_http::<Empty<bytes::Bytes>>();
     let request = http::Request::builder()
         .method(method)
         .uri(format!("{}{path}", server.url()))
         .body(Empty::new())
         .expect("a request");
-    let answer = client.request(request).await.unwrap_or_else(|error| panic!("{method} {path}: {error}"));
-    let status = answer.status().as_u16();
-    let body = answer.into_body().collect().await.expect("a body").to_bytes();
+    let response = client.request(request).await.unwrap_or_else(|error| panic!("{method} {path}: {error}"));
+    let status = response.status().as_u16();
+    let body = response.into_body().collect().await.expect("a body").to_bytes();
     (status, String::from_utf8_lossy(&body).into_owned())
 }
 
 #[tokio::test]
 async fn health_of_a_healthy_server() {
     let server = Server::start().await;
-    let health = ask(&server, "GET", "/health").await;
+    let health = http_request(&server, "GET", "/health").await;
     let json: serde_json::Value = serde_json::from_str(&health.1).expect("JSON");
     assert_eq!((health.0, &json["health"], &json["reason"]), (200, &"true".into(), &"".into()));
     for path in ["/health?serializable=true", "/health?exclude=NOSPACE"] {
-        assert_eq!(ask(&server, "GET", path).await.0, 200, "{path}");
+        assert_eq!(http_request(&server, "GET", path).await.0, 200, "{path}");
     }
     for path in
         ["/livez", "/readyz", "/livez/serializable_read", "/readyz/linearizable_read", "/readyz/data_corruption"]
     {
-        assert_eq!(ask(&server, "GET", path).await, (200, "ok\n".to_owned()), "{path}");
+        assert_eq!(http_request(&server, "GET", path).await, (200, "ok\n".to_owned()), "{path}");
     }
-    let verbose = ask(&server, "GET", "/readyz?verbose").await;
+    let verbose = http_request(&server, "GET", "/readyz?verbose").await;
     assert_eq!(verbose.0, 200);
     assert!(verbose.1.contains("[+]linearizable_read ok"), "{verbose:?}");
-    assert_eq!(ask(&server, "GET", "/readyz?exclude=linearizable_read").await.0, 200);
-    assert_eq!(ask(&server, "GET", "/readyz/no_such_check").await.0, 404);
+    assert_eq!(http_request(&server, "GET", "/readyz?exclude=linearizable_read").await.0, 200);
+    assert_eq!(http_request(&server, "GET", "/readyz/no_such_check").await.0, 404);
     for path in ["/health", "/livez", "/readyz"] {
-        assert_eq!(ask(&server, "POST", path).await.0, 405, "{path}");
+        assert_eq!(http_request(&server, "POST", path).await.0, 405, "{path}");
     }
 }
 
@@ -56,16 +56,16 @@ async fn health_under_an_alarm() {
         client.maintenance().alarm(pb::AlarmRequest { action, member_id, alarm }).await.expect("alarm").into_inner()
     };
     alarm(1, pb::AlarmType::Nospace as i32).await;
-    let health = ask(&server, "GET", "/health").await;
+    let health = http_request(&server, "GET", "/health").await;
     assert_eq!(health.0, 503);
     assert!(health.1.contains("ALARM NOSPACE"), "{health:?}");
-    assert_eq!(ask(&server, "GET", "/health?exclude=NOSPACE").await.0, 200);
-    assert_eq!(ask(&server, "GET", "/readyz").await.0, 200, "a full server is ready to be read and compacted");
+    assert_eq!(http_request(&server, "GET", "/health?exclude=NOSPACE").await.0, 200);
+    assert_eq!(http_request(&server, "GET", "/readyz").await.0, 200, "a full server is ready to be read and compacted");
     alarm(2, pb::AlarmType::Nospace as i32).await;
 
     alarm(1, pb::AlarmType::Corrupt as i32).await;
-    assert!(ask(&server, "GET", "/health").await.1.contains("ALARM CORRUPT"));
-    let ready = ask(&server, "GET", "/readyz").await;
+    assert!(http_request(&server, "GET", "/health").await.1.contains("ALARM CORRUPT"));
+    let ready = http_request(&server, "GET", "/readyz").await;
     assert_eq!(ready.0, 503);
     assert!(ready.1.contains("[-]data_corruption failed"), "{ready:?}");
     let refused = client.try_put(netsy_e2e::ops::put("a", "1")).await;
@@ -74,7 +74,7 @@ async fn health_under_an_alarm() {
     client.try_get("a").await.expect("reads go on");
     alarm(2, pb::AlarmType::Corrupt as i32).await;
     client.put("a", "1").await;
-    assert_eq!(ask(&server, "GET", "/readyz").await.0, 200);
+    assert_eq!(http_request(&server, "GET", "/readyz").await.0, 200);
 }
 
 #[tokio::test]
@@ -82,7 +82,7 @@ async fn version_and_metrics() {
     let server = Server::start().await;
     let client = server.client().await;
     client.put("a", "1").await;
-    let (status, text) = ask(&server, "GET", "/version").await;
+    let (status, text) = http_request(&server, "GET", "/version").await;
     let json: serde_json::Value = serde_json::from_str(&text).expect("JSON");
     assert_eq!(status, 200);
     let version = client.status().await.expect("status").version;
@@ -91,7 +91,7 @@ async fn version_and_metrics() {
     assert_eq!(json["etcdcluster"], format!("{minor}.0"));
     assert_eq!(json["storage"], format!("{minor}.0"));
 
-    let (status, metrics) = ask(&server, "GET", "/metrics").await;
+    let (status, metrics) = http_request(&server, "GET", "/metrics").await;
     assert_eq!(status, 200);
     // The single-server metrics that Kubernetes and etcd's dashboard and alerts (contrib/mixin) use. The peer traffic
     // metrics are tested in tests/cluster/metrics.rs.
@@ -128,7 +128,7 @@ async fn version_and_metrics() {
     ] {
         assert!(metrics.lines().any(|line| line.starts_with(name)), "{name} is not in /metrics");
     }
-    assert_eq!(ask(&server, "GET", "/no/such/path").await.0, 404);
+    assert_eq!(http_request(&server, "GET", "/no/such/path").await.0, 404);
 }
 
 /// docs/metrics.md and a running node have the same metrics and types, and all names follow the conventions.
@@ -138,8 +138,8 @@ async fn every_metric_is_documented() {
     let server = Server::start().await;
     let client = server.client().await;
     client.put("a", "1").await;
-    let (_, metrics) = ask(&server, "GET", "/metrics").await;
-    let said: BTreeSet<(String, String)> = metrics
+    let (_, metrics) = http_request(&server, "GET", "/metrics").await;
+    let exposed: BTreeSet<(String, String)> = metrics
         .lines()
         .filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '))
         .map(|(name, kind)| (name.to_owned(), kind.to_owned()))
@@ -150,9 +150,9 @@ async fn every_metric_is_documented() {
         .filter_map(|(name, rest)| Some((name.to_owned(), rest.split_once(' ')?.0.to_owned())))
         .collect();
     let (missing, gone): (Vec<_>, Vec<_>) =
-        (said.difference(&documented).collect(), documented.difference(&said).collect());
+        (exposed.difference(&documented).collect(), documented.difference(&exposed).collect());
     assert!(missing.is_empty() && gone.is_empty(), "docs/metrics.md lacks {missing:?}, the node {gone:?}");
-    for (name, kind) in &said {
+    for (name, kind) in &exposed {
         let known =
             ["etcd_", "grpc_server_", "process_", "os_fd_", "netsy_"].iter().any(|prefix| name.starts_with(prefix));
         assert!(known && name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_'), "{name}");
@@ -200,8 +200,8 @@ async fn grpc_health() {
     let server = Server::start().await;
     let mut health = server.client().await.health();
     let check = |service: &str| HealthCheckRequest { service: service.to_owned() };
-    let answer = health.check(check("")).await.expect("check").into_inner();
-    assert_eq!(answer.status, ServingStatus::Serving as i32);
+    let response = health.check(check("")).await.expect("check").into_inner();
+    assert_eq!(response.status, ServingStatus::Serving as i32);
     let unknown = health.check(check("no.such.Service")).await.expect_err("an unknown service");
     assert_eq!(unknown.code(), Code::NotFound);
     let mut watch = health.watch(check("")).await.expect("watch").into_inner();
@@ -213,7 +213,7 @@ async fn grpc_health() {
 async fn many_short_requests() {
     let server = Server::start().await;
     for _ in 0..200 {
-        assert_eq!(ask(&server, "GET", "/health").await.0, 200);
+        assert_eq!(http_request(&server, "GET", "/health").await.0, 200);
     }
-    assert!(server.kind() == Kind::Etcd || ask(&server, "GET", "/readyz").await.0 == 200);
+    assert!(server.kind() == Kind::Etcd || http_request(&server, "GET", "/readyz").await.0 == 200);
 }

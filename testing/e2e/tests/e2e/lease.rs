@@ -13,8 +13,8 @@ fn with(lease: i64, key: &str) -> pb::PutRequest {
 }
 
 async fn keys_of(client: &Client, lease: i64) -> Vec<String> {
-    let answer = client.time_to_live(lease).await.expect("time to live");
-    let mut keys: Vec<String> = answer.keys.iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect();
+    let response = client.time_to_live(lease).await.expect("time to live");
+    let mut keys: Vec<String> = response.keys.iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect();
     keys.sort();
     keys
 }
@@ -63,9 +63,9 @@ async fn expiry_deletes_in_one_revision_and_not_early() {
     let id = client.grant(2, 0).await;
     client.txn(txn(vec![], vec![op(with(id, "b")), op(with(id, "a"))], vec![])).await.expect("txn");
     stream.events(2).await;
-    let answer = stream.next().await;
+    let response = stream.next().await;
     assert!(start.elapsed() >= Duration::from_secs(2), "expired after {:?}", start.elapsed());
-    assert_eq!(all_short(&answer.events), ["D a @3", "D b @3"]);
+    assert_eq!(all_short(&response.events), ["D a @3", "D b @3"]);
     assert_eq!(client.time_to_live(id).await.expect("ttl").ttl, -1);
     fails(client.try_put(with(id, "a")).await, Code::NotFound, "etcdserver: requested lease not found");
     fails(client.revoke(id).await, Code::NotFound, "etcdserver: requested lease not found");
@@ -80,9 +80,9 @@ async fn keep_alive_keeps_alive() {
     let revision_before = revision(&client.try_put(with(id, "a")).await.expect("put").header);
     let start = Instant::now();
     while start.elapsed() < Duration::from_secs(5) {
-        let answer = client.keep_alive(id).await.expect("keep alive");
-        assert_eq!((answer.id, answer.ttl), (id, 2));
-        assert_eq!(revision(&answer.header), revision_before, "renewing makes no revision");
+        let response = client.keep_alive(id).await.expect("keep alive");
+        assert_eq!((response.id, response.ttl), (id, 2));
+        assert_eq!(revision(&response.header), revision_before, "renewing makes no revision");
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     assert!(client.get("a").await.is_some());
@@ -95,11 +95,11 @@ async fn keep_alive_stream_responds_to_each_request_in_order() {
     let (first, second) = (client.grant(50, 0).await, client.grant(60, 0).await);
     let asked: Vec<_> = [first, 4711, second, first].iter().map(|id| pb::LeaseKeepAliveRequest { id: *id }).collect();
     let mut stream = client.lease().lease_keep_alive(tokio_stream::iter(asked)).await.expect("stream").into_inner();
-    let mut answers = Vec::new();
-    while let Some(answer) = stream.message().await.expect("answer") {
-        answers.push((answer.id, answer.ttl));
+    let mut responses = Vec::new();
+    while let Some(response) = stream.message().await.expect("answer") {
+        responses.push((response.id, response.ttl));
     }
-    assert_eq!(answers, [(first, 50), (4711, 0), (second, 60), (first, 50)]);
+    assert_eq!(responses, [(first, 50), (4711, 0), (second, 60), (first, 50)]);
 }
 
 #[tokio::test]

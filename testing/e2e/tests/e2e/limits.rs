@@ -274,8 +274,8 @@ async fn stalled_clients_are_evicted_only_when_another_needs_their_memory() {
 
 /// Starts a server under `ulimit ARGUMENTS`.
 async fn start_under_ulimit(arguments: &str) -> Server {
-    let folder = tempfile::tempdir().expect("a folder");
-    let script = folder.path().join("start");
+    let directory = tempfile::tempdir().expect("a folder");
+    let script = directory.path().join("start");
     std::fs::write(&script, format!("ulimit {arguments} && exec \"$NETSY\" \"$@\"")).expect("written");
     let args = format!(
         "{}\nserver\n--config={{config}}\n--node-id=n1\n--data-dir={{data}}/node\n--bind-client={{client}}\n\

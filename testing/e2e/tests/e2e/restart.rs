@@ -40,7 +40,7 @@ struct Everything {
     keys_of_lease: Vec<bytes::Bytes>,
 }
 
-async fn look(client: &Client, lease: i64) -> Everything {
+async fn observe(client: &Client, lease: i64) -> Everything {
     let everything = ops::range(ops::OPEN, ops::OPEN);
     let now = client.range(everything.clone()).await.expect("range");
     let then =
@@ -71,11 +71,11 @@ async fn all_state_survives_a_kill() {
     let mut server = Server::start().await;
     let client = server.client().await;
     let lease = fill(&client).await;
-    let before = look(&client, lease).await;
+    let before = observe(&client, lease).await;
     server.kill();
     server.start_again().await;
     let client = server.client().await;
-    assert_eq!(look(&client, lease).await, before);
+    assert_eq!(observe(&client, lease).await, before);
     assert_eq!(client.put("next", "v").await, before.revision + 1);
 }
 
@@ -84,12 +84,12 @@ async fn all_state_survives_a_graceful_stop() {
     let mut server = Server::start().await;
     let client = server.client().await;
     let lease = fill(&client).await;
-    let before = look(&client, lease).await;
+    let before = observe(&client, lease).await;
     drop(client);
     server.stop().await;
     server.start_again().await;
     let client = server.client().await;
-    assert_eq!(look(&client, lease).await, before);
+    assert_eq!(observe(&client, lease).await, before);
     assert_eq!(client.put("next", "v").await, before.revision + 1);
 }
 
@@ -101,13 +101,13 @@ async fn everything_comes_back_from_the_object_store() {
             Server::start_with(Options { copies_min: Some(2), snapshot_records, ..Options::default() }).await;
         let client = server.client().await;
         let lease = fill(&client).await;
-        let before = look(&client, lease).await;
+        let before = observe(&client, lease).await;
         for round in 0..3 {
             server.kill();
             server.wipe_local_database();
             server.start_again().await;
             let client = server.client().await;
-            let after = look(&client, lease).await;
+            let after = observe(&client, lease).await;
             assert_eq!(after, before, "restore {round}");
         }
         let client = server.client().await;
@@ -126,12 +126,12 @@ async fn a_graceful_stop_uploads_everything() {
     let mut server = Server::start_with(Options { copies_min: Some(1), ..Options::default() }).await;
     let client = server.client().await;
     let lease = fill(&client).await;
-    let before = look(&client, lease).await;
+    let before = observe(&client, lease).await;
     drop(client);
     server.stop().await;
     server.wipe_local_database();
     server.start_again().await;
-    assert_eq!(look(&server.client().await, lease).await, before);
+    assert_eq!(observe(&server.client().await, lease).await, before);
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Watch semantics beyond those in `mismatch_watch`.
+//! Watch semantics beyond those in `watch_semantics`.
 
 use crate::check::revision;
 use netsy_api::etcdserverpb as pb;
@@ -26,9 +26,9 @@ async fn ranges_of_keys() {
     }
     let mut seen: BTreeMap<i64, Vec<String>> = BTreeMap::new();
     while seen.values().map(Vec::len).sum::<usize>() < 1 + 2 + 3 + 5 + 2 + 1 {
-        let answer = stream.next().await;
-        for event in answer.events {
-            seen.entry(answer.watch_id)
+        let response = stream.next().await;
+        for event in response.events {
+            seen.entry(response.watch_id)
                 .or_default()
                 .push(String::from_utf8_lossy(&event.kv.expect("kv").key).into_owned());
         }
@@ -52,9 +52,9 @@ async fn start_revision_0_means_from_now() {
     assert_eq!(revision(&created.header), 2);
     stream.assert_no_response_for(Duration::from_millis(300)).await;
     client.put("a", "2").await;
-    let answer = stream.next().await;
-    assert_eq!(revision(&answer.header), 3, "a live event comes with its own revision");
-    assert_eq!(all_short(&answer.events), ["P a=2 @3"]);
+    let response = stream.next().await;
+    assert_eq!(revision(&response.header), 3, "a live event comes with its own revision");
+    assert_eq!(all_short(&response.events), ["P a=2 @3"]);
     // A watch that starts at the current revision receives that revision's events.
     stream.add(pb::WatchCreateRequest { start_revision: 3, ..watch_key("a") }).await;
     assert_eq!(all_short(&stream.events(1).await), ["P a=2 @3"]);
@@ -84,10 +84,10 @@ async fn history_is_replayed_without_gaps_before_live_events() {
     });
     let mut seen = Vec::new();
     while seen.len() < 2800 {
-        let answer = stream.next().await;
-        let last = answer.events.last().and_then(|event| event.kv.as_ref()).expect("events").mod_revision;
-        assert!(revision(&answer.header) >= last, "the header is never behind the events");
-        seen.extend(all_short(&answer.events));
+        let response = stream.next().await;
+        let last = response.events.last().and_then(|event| event.kv.as_ref()).expect("events").mod_revision;
+        assert!(revision(&response.header) >= last, "the header is never behind the events");
+        seen.extend(all_short(&response.events));
     }
     expected.extend(live.await.expect("writer"));
     assert_eq!(seen, expected);
@@ -111,9 +111,9 @@ async fn a_transaction_arrives_in_one_response() {
     for stream in [&mut live, &mut replay] {
         let mut last = 2;
         while last < 42 {
-            let answer = stream.next().await;
+            let response = stream.next().await;
             let mut per_revision: BTreeMap<i64, usize> = BTreeMap::new();
-            for event in &answer.events {
+            for event in &response.events {
                 *per_revision.entry(event.kv.as_ref().expect("kv").mod_revision).or_default() += 1;
             }
             for (revision, events) in per_revision {
@@ -199,14 +199,18 @@ async fn fragments_of_a_large_revision() {
     client.delete_range(delete_range("k/", "k0")).await.expect("delete");
     let (mut events, mut fragments, mut headers) = (Vec::new(), 0, Vec::new());
     while events.len() < 12 {
-        let answer = stream.next().await;
+        let response = stream.next().await;
         let bytes: usize =
-            answer.events.iter().map(|event| event.prev_kv.as_ref().map_or(0, |kv| kv.value.len())).sum();
+            response.events.iter().map(|event| event.prev_kv.as_ref().map_or(0, |kv| kv.value.len())).sum();
         assert!(bytes <= 3 << 20, "a fragment of {bytes} bytes");
-        fragments += usize::from(answer.fragment);
-        headers.push((revision(&answer.header), answer.fragment));
-        events.extend(answer.events);
-        assert_eq!(events.len() == 12, !answer.fragment || events.len() == 12, "all but the last say that more comes");
+        fragments += usize::from(response.fragment);
+        headers.push((revision(&response.header), response.fragment));
+        events.extend(response.events);
+        assert_eq!(
+            events.len() == 12,
+            !response.fragment || events.len() == 12,
+            "all but the last say that more comes"
+        );
     }
     assert!(fragments >= 3, "8 MiB came in {fragments} fragments");
     assert!(headers.iter().all(|(revision, _)| *revision == headers[0].0), "one answer, one header: {headers:?}");
@@ -274,9 +278,9 @@ async fn many_watches_on_one_stream() {
     }
     let mut seen = vec![0; 500];
     for _ in 0..500 {
-        let answer = stream.next().await;
-        assert_eq!(answer.events.len(), 1);
-        seen[answer.watch_id as usize] += 1;
+        let response = stream.next().await;
+        assert_eq!(response.events.len(), 1);
+        seen[response.watch_id as usize] += 1;
     }
     assert!(seen.iter().all(|count| *count == 1), "{seen:?}");
     assert_eq!(stream.progress().await, (251, vec![]));
@@ -315,13 +319,13 @@ async fn a_half_closed_stream_keeps_its_watch() {
     let request =
         pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(watch_key("a"))) };
     let mut service = pb::watch_client::WatchClient::new(client.channel());
-    let mut answers = service.watch(tokio_stream::iter([request])).await.expect("watch").into_inner();
-    assert!(answers.message().await.expect("answer").expect("created").created);
+    let mut responses = service.watch(tokio_stream::iter([request])).await.expect("watch").into_inner();
+    assert!(responses.message().await.expect("answer").expect("created").created);
     tokio::time::sleep(Duration::from_millis(200)).await;
     client.put("a", "1").await;
-    let answer =
-        tokio::time::timeout(Duration::from_secs(10), answers.message()).await.expect("an event").expect("answer");
-    assert_eq!(all_short(&answer.expect("an event").events), ["P a=1 @2"]);
+    let response =
+        tokio::time::timeout(Duration::from_secs(10), responses.message()).await.expect("an event").expect("answer");
+    assert_eq!(all_short(&response.expect("an event").events), ["P a=1 @2"]);
 }
 
 #[tokio::test]
@@ -339,13 +343,16 @@ async fn a_running_watch_ends_when_a_compaction_overtakes_it() {
     // The undelivered events are now compacted. The watch must either still get them all or be cancelled.
     let mut last = 1;
     loop {
-        let answer = stream.next().await;
-        if answer.canceled {
-            assert_eq!((answer.compact_revision, answer.cancel_reason.as_str(), answer.events.len()), (601, "", 0));
+        let response = stream.next().await;
+        if response.canceled {
+            assert_eq!(
+                (response.compact_revision, response.cancel_reason.as_str(), response.events.len()),
+                (601, "", 0)
+            );
             assert!(last < 601);
             break;
         }
-        for event in answer.events {
+        for event in response.events {
             let revision = event.kv.expect("kv").mod_revision;
             assert_eq!(revision, last + 1, "no gap without a cancel");
             last = revision;

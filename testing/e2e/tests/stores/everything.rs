@@ -69,7 +69,7 @@ pub struct Everything {
 }
 
 /// Reads the whole state. Asserts that each lease's remaining TTL is positive and at most the granted one.
-pub async fn look(client: &Client) -> Everything {
+pub async fn observe(client: &Client) -> Everything {
     let all = |revision| pb::RangeRequest { revision, ..ops::range(ops::OPEN, ops::OPEN) };
     let now = client.range(all(0)).await.expect("range");
     let header = now.header.expect("a header");

@@ -15,12 +15,12 @@ const WITHIN: Duration = Duration::from_secs(60);
 
 fn kind(key: &str) -> Option<&'static str> {
     let name = key.strip_prefix("all/")?;
-    let folders = [("log/", "chunk"), ("segments/", "segment"), ("nodes/", "registration")];
+    let directories = [("log/", "chunk"), ("segments/", "segment"), ("nodes/", "registration")];
     match name {
         "cluster.json" => Some("manifest"),
         _ if name.starts_with("snapshots/") && name.ends_with("manifest.json") => Some("snapshot manifest"),
         _ if name.starts_with("snapshots/") => Some("part"),
-        _ => folders.iter().find(|(folder, _)| name.starts_with(folder)).map(|(_, kind)| *kind),
+        _ => directories.iter().find(|(directory, _)| name.starts_with(directory)).map(|(_, kind)| *kind),
     }
 }
 
@@ -69,7 +69,7 @@ async fn every_kind_of_object_by_its_url() {
         let endpoint = store.endpoint();
         let env = [(variable, endpoint.as_str()), ("AWS_ALLOW_HTTP", "true"), ("AZURE_ALLOW_HTTP", "true")];
         for wanted in kinds(&store) {
-            let shown = |key: &String| {
+            let inspects = |key: &String| {
                 let url = format!("{scheme}://{BUCKET}/{key}");
                 let (text_ok, text) = inspect(&server, &env, &[&url]);
                 let (json_ok, json) = inspect(&server, &env, &["--json", &url]);
@@ -81,7 +81,7 @@ async fn every_kind_of_object_by_its_url() {
             };
             // A listed object may be garbage-collected at any moment, leaving none of its kind until more is written.
             let start = Instant::now();
-            while !store.keys().iter().rev().filter(|key| kind(key) == Some(wanted)).any(shown) {
+            while !store.keys().iter().rev().filter(|key| kind(key) == Some(wanted)).any(inspects) {
                 assert!(start.elapsed() < WITHIN, "no {wanted} could be shown");
                 write(&server.client().await, round).await;
                 round += 1;
@@ -102,8 +102,8 @@ async fn files_of_every_version_by_their_paths() {
     files.sort();
     assert!(files.iter().any(|path| path.to_string_lossy().contains("-v0")), "files of Netsy 1.0 are among them");
     for path in files {
-        let shown = path.display().to_string();
-        for args in [&[shown.as_str()][..], &["--json", &shown], &[&format!("file://{shown}")]] {
+        let file = path.display().to_string();
+        for args in [&[file.as_str()][..], &["--json", &file], &[&format!("file://{file}")]] {
             let (ok, text) = inspect(&server, &[], args);
             assert!(ok && text.len() > 20, "{args:?}: {text}");
         }
@@ -114,8 +114,8 @@ async fn files_of_every_version_by_their_paths() {
         let changed = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(changed.path(), bytes).expect("write");
         let (ok, text) = inspect(&server, &[], &[&changed.path().display().to_string()]);
-        let is_json = shown.ends_with(".json");
-        assert!(!ok || is_json, "{shown} with a flipped bit: {text}");
+        let is_json = file.ends_with(".json");
+        assert!(!ok || is_json, "{file} with a flipped bit: {text}");
     }
     let (ok, text) = inspect(&server, &[], &["ftp://x/y"]);
     assert!(!ok && text.contains("use s3, gs, az or file"), "{text}");

@@ -5,6 +5,7 @@
 
 mod backup;
 mod conditions;
+mod damaged;
 mod everything;
 mod inspect;
 mod outage;
@@ -13,4 +14,3 @@ mod secrets;
 mod setup;
 mod stuck;
 mod twins;
-mod wrong;

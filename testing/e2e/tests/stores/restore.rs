@@ -1,6 +1,6 @@
 //! Write, kill, wipe the local database, restore, compare.
 
-use crate::everything::{look, write};
+use crate::everything::{observe, write};
 use crate::setup::{Setting, metric, server};
 use netsy_e2e::{Kind, Server, netsy_only};
 use netsy_fakestore::real::RealServer;
@@ -14,7 +14,7 @@ const SETTINGS: [Setting; 2] = [
     Setting { prefix: "two", quorum: -1, snapshot_records: 1_000_000 },
 ];
 
-async fn comes_back(server: &mut Server, setting: Setting) {
+async fn assert_restores(server: &mut Server, setting: Setting) {
     server.start_again().await;
     for round in 0..2 {
         let client = server.client().await;
@@ -24,20 +24,20 @@ async fn comes_back(server: &mut Server, setting: Setting) {
             await_snapshot(server).await;
             write(&client, round + 10).await;
         }
-        let before = look(&client).await;
+        let before = observe(&client).await;
         server.kill();
         server.wipe_local_database();
         server.start_again().await;
         let client = server.client().await;
-        assert_eq!(look(&client).await, before, "restore {round}");
+        assert_eq!(observe(&client).await, before, "restore {round}");
         assert_eq!(client.put("next", "v").await, before.revision + 1);
     }
     // After a graceful stop, the bucket has everything too.
-    let before = look(&server.client().await).await;
+    let before = observe(&server.client().await).await;
     server.stop().await;
     server.wipe_local_database();
     server.start_again().await;
-    assert_eq!(look(&server.client().await).await, before);
+    assert_eq!(observe(&server.client().await).await, before);
     server.stop().await;
 }
 
@@ -50,9 +50,9 @@ async fn await_snapshot(server: &Server) {
     }
 }
 
-async fn comes_back_with_each_setting(dialect: Dialect, endpoint: &str) {
+async fn assert_restores_with_each_setting(dialect: Dialect, endpoint: &str) {
     for setting in SETTINGS {
-        comes_back(&mut server(dialect, endpoint, setting), setting).await;
+        assert_restores(&mut server(dialect, endpoint, setting), setting).await;
     }
 }
 
@@ -60,7 +60,7 @@ async fn comes_back_with_each_setting(dialect: Dialect, endpoint: &str) {
 async fn seaweedfs() {
     if Kind::under_test() == Kind::Netsy {
         let store = RealServer::seaweedfs();
-        comes_back_with_each_setting(Dialect::S3, &store.endpoint()).await;
+        assert_restores_with_each_setting(Dialect::S3, &store.endpoint()).await;
     }
 }
 
@@ -68,7 +68,7 @@ async fn seaweedfs() {
 async fn moto() {
     if Kind::under_test() == Kind::Netsy {
         let store = RealServer::moto();
-        comes_back_with_each_setting(Dialect::S3, &store.endpoint()).await;
+        assert_restores_with_each_setting(Dialect::S3, &store.endpoint()).await;
     }
 }
 
@@ -76,7 +76,7 @@ async fn moto() {
 async fn azurite() {
     if Kind::under_test() == Kind::Netsy {
         let store = RealServer::azurite();
-        comes_back_with_each_setting(Dialect::Azure, &store.endpoint()).await;
+        assert_restores_with_each_setting(Dialect::Azure, &store.endpoint()).await;
     }
 }
 
@@ -84,7 +84,7 @@ async fn azurite() {
 async fn fake_s3() {
     if Kind::under_test() == Kind::Netsy {
         let store = FakeStore::start(Dialect::S3).await.expect("the fake starts");
-        comes_back_with_each_setting(Dialect::S3, &store.endpoint()).await;
+        assert_restores_with_each_setting(Dialect::S3, &store.endpoint()).await;
         assert!(!store.keys().iter().any(|key| !key.starts_with("team/one/") && !key.starts_with("two/")));
         assert!(store.keys().iter().any(|key| key.starts_with("team/one/snapshots/")), "{:?}", store.keys());
     }
@@ -94,7 +94,7 @@ async fn fake_s3() {
 async fn fake_gcs() {
     if Kind::under_test() == Kind::Netsy {
         let store = FakeStore::start(Dialect::Gcs).await.expect("the fake starts");
-        comes_back_with_each_setting(Dialect::Gcs, &store.endpoint()).await;
+        assert_restores_with_each_setting(Dialect::Gcs, &store.endpoint()).await;
     }
 }
 
@@ -132,7 +132,7 @@ async fn a_store_with_every_fault() {
             Fault::new(Calls::new(Op::Put, "*log/*"), FaultKind::Delay(Duration::from_millis(300))).skip(20).times(5),
         );
         let setting = Setting { snapshot_records: 300, ..SETTINGS[0] };
-        comes_back(&mut server(dialect, &store.endpoint(), setting), setting).await;
+        assert_restores(&mut server(dialect, &store.endpoint(), setting), setting).await;
         let hits: u64 = handles.iter().map(|(_, handle)| handle.hits()).sum();
         assert!(hits > 10, "only {hits} faults were met");
     }

@@ -32,9 +32,9 @@ pub fn environment() -> Vec<(String, String)> {
 
 /// The value of one metric in `/metrics`.
 pub async fn metric(server: &Server, name: &str) -> f64 {
-    let answer = http::get(server.address(), "/metrics").await.expect("the metrics");
-    let line = answer.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    line.unwrap_or_else(|| panic!("{name} is not in {answer}")).trim().parse().expect("a number")
+    let response = http::get(server.address(), "/metrics").await.expect("the metrics");
+    let line = response.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    line.unwrap_or_else(|| panic!("{name} is not in {response}")).trim().parse().expect("a number")
 }
 
 /// A server that is not started yet.

@@ -80,7 +80,7 @@ async fn a_client_certificate_names_a_user() {
     for subject in ["ca --cluster-id=e2e", "node n1", "node n2", "client root", "client app", "client stranger"] {
         let into = format!("--dir={}", directory.path().display());
         let command: Vec<_> = ["certs"].into_iter().chain(subject.split(' ')).chain([into.as_str()]).collect();
-        nodes.program(&command).expect("a certificate");
+        nodes.run_netsy(&command).expect("a certificate");
     }
     nodes.spawn();
     let addresses = [1, 2].map(|number| nodes.node(number).address().to_owned());

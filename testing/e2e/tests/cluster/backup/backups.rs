@@ -10,7 +10,7 @@ fn bytes_in(directory: &Path) -> u64 {
 #[tokio::test]
 async fn a_second_backup_copies_what_changed_and_keeps_earlier_points() {
     let (source, client) = started(1, FREQUENT_SNAPSHOTS).await;
-    let (to, mut random) = (source.folder().join("backup"), Random::new(1));
+    let (to, mut random) = (source.directory().join("backup"), Random::new(1));
     let mut value = || (0..512).flat_map(|_| random.number().to_le_bytes()).collect::<Vec<_>>();
     for number in 0..300 {
         client.put(format!("key/{number}"), value()).await;
@@ -37,7 +37,7 @@ async fn a_second_backup_copies_what_changed_and_keeps_earlier_points() {
 #[tokio::test]
 async fn a_backup_continues_from_a_snapshot_once_the_log_is_gone() {
     let (source, client) = started(1, NO_RETENTION).await;
-    let to = source.folder().join("backup");
+    let to = source.directory().join("backup");
     let first = client.put("key", "first").await;
     backup(&source, &to).unwrap();
     let next_chunk = source.store().join(format!("log/{:020}.netsy", 3));
@@ -52,8 +52,8 @@ async fn a_backup_continues_from_a_snapshot_once_the_log_is_gone() {
     for file in files(&to) {
         let (key, bytes) = (text(file.strip_prefix(&to).unwrap()), std::fs::read(&file).unwrap());
         flip_a_bit(&file);
-        let said = run(&["verify", &text(&to)]).unwrap_err();
-        assert!(said.contains(&key), "{key}: {said}");
+        let output = run(&["verify", &text(&to)]).unwrap_err();
+        assert!(output.contains(&key), "{key}: {output}");
         std::fs::remove_file(&file).unwrap();
         assert!(run(&["verify", &text(&to)]).is_err(), "{key}");
         std::fs::write(&file, bytes).unwrap();
@@ -65,7 +65,7 @@ async fn a_damaged_snapshot_with_no_entry_after_it_is_named() {
     let (source, client) = started(1, "").await;
     client.put("key", "value").await;
     // The log of a restored cluster has no entries.
-    let (restored, to) = (source.folder().join("restored"), source.folder().join("backup"));
+    let (restored, to) = (source.directory().join("restored"), source.directory().join("backup"));
     run(&["restore", "--from", &text(source.store()), "--to", &format!("file://{}", text(&restored))]).unwrap();
     run(&["backup", "--bucket", &text(&restored), "--to", &text(&to)]).unwrap();
     let manifest = files(&to).into_iter().find(|file| file.ends_with("manifest.json")).unwrap();
@@ -77,7 +77,7 @@ async fn a_damaged_snapshot_with_no_entry_after_it_is_named() {
 #[tokio::test]
 async fn a_backup_that_lost_objects_is_reported_and_repaired() {
     let (source, client) = started(1, "").await;
-    let to = source.folder().join("backup");
+    let to = source.directory().join("backup");
     for value in ["1", "2", "3"] {
         client.put("key", value).await;
     }
@@ -104,7 +104,7 @@ async fn a_copy_that_has_diverged_neither_extends_the_backup_nor_serves_a_revert
     for value in ["first", "second"] {
         original.node(1).client().await.put("key", value).await;
     }
-    let to = copy.folder().join("backup");
+    let to = copy.directory().join("backup");
     backup(&copy, &to).unwrap();
     assert!(backup(&original, &to).unwrap_err().contains("another cluster or history"));
     let revert = ["revert", "--prefix=", "--to", "0s ago", "--yes", "--bucket", &text(copy.store())];
@@ -120,7 +120,7 @@ async fn a_damaged_log_is_never_copied_and_restores_up_to_the_damage() {
     source.kill_all();
     let key = format!("log/{:020}.netsy", 3);
     flip_a_bit(&source.store().join(&key));
-    let to = source.folder().join("backup");
+    let to = source.directory().join("backup");
     let target = Nodes::new(1, "");
     for refused in [backup(&source, &to), restore_into(&target, source.store(), &[])] {
         let refused = refused.unwrap_err();

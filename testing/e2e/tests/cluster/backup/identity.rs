@@ -19,7 +19,7 @@ async fn another_clusters_bucket_or_backup_is_refused() {
         client.put("key", value).await;
     }
     let identities = [identity(&staging).await, identity(&production).await];
-    let to = staging.folder().join("backup");
+    let to = staging.directory().join("backup");
     backup(&staging, &to).unwrap();
     for refused in [revert(&production, staging.store(), "2", &[]), revert(&production, &to, "2", &[])] {
         let refused = refused.unwrap_err();
@@ -56,7 +56,7 @@ async fn a_clusters_own_backup_serves_a_revert_and_its_ancestor_only_on_request(
         client.put("key", value).await;
     }
     identity(&source).await;
-    let to = source.folder().join("backup");
+    let to = source.directory().join("backup");
     backup(&source, &to).unwrap();
     let (fork, fork_client) = restored(&to, &[]).await;
     identity(&fork).await;

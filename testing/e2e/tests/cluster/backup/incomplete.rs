@@ -20,7 +20,7 @@ fn copy_without_last_chunks(from: &Path, to: &Path, chunks: usize) {
 #[tokio::test]
 async fn every_command_refuses_a_copy_without_the_end_of_its_log() {
     let source = stopped_cluster().await;
-    let whole_backup = source.folder().join("backup");
+    let whole_backup = source.directory().join("backup");
     backup(&source, &whole_backup).unwrap();
     let (copies, target) = (tempfile::tempdir().unwrap(), Nodes::new(1, ""));
     for (name, original) in [("bucket", source.store()), ("backup", whole_backup)] {
@@ -49,7 +49,7 @@ async fn every_command_refuses_a_copy_without_the_end_of_its_log() {
 #[tokio::test]
 async fn a_registration_shows_that_a_copy_with_an_old_manifest_is_incomplete() {
     let (mut source, client) = started(1, "").await;
-    let (store, copy) = (source.store(), source.folder().join("copy"));
+    let (store, copy) = (source.store(), source.directory().join("copy"));
     let old = ["cluster.json", "elector.json"].map(|key| (key, std::fs::read(store.join(key)).unwrap()));
     for value in ["1", "2", "3"] {
         client.put("key", value).await;
@@ -63,7 +63,7 @@ async fn a_registration_shows_that_a_copy_with_an_old_manifest_is_incomplete() {
 #[tokio::test]
 async fn an_incomplete_copy_is_restored_on_request_and_reuses_no_revision() {
     let source = stopped_cluster().await;
-    let [short, holed, unmarked] = ["short", "holed", "unmarked"].map(|name| source.folder().join(name));
+    let [short, holed, unmarked] = ["short", "holed", "unmarked"].map(|name| source.directory().join(name));
     copy_without_last_chunks(&source.store(), &short, 2);
     copy_directory(&source.store(), &holed);
     std::fs::remove_file(files(&holed.join("log")).iter().nth_back(1).unwrap()).unwrap();
@@ -74,8 +74,8 @@ async fn an_incomplete_copy_is_restored_on_request_and_reuses_no_revision() {
     for copy in [short, holed, unmarked] {
         let mut target = Nodes::new(1, "");
         restore_into(&target, &copy, &[]).unwrap_err();
-        let said = restore_into(&target, &copy, &["--allow-incomplete"]).unwrap();
-        assert!(said.contains("3 keys and 0 leases, as of revision 4,") && said.contains("warning: "), "{said}");
+        let output = restore_into(&target, &copy, &["--allow-incomplete"]).unwrap();
+        assert!(output.contains("3 keys and 0 leases, as of revision 4,") && output.contains("warning: "), "{output}");
         target.start().await;
         assert!(target.node(1).client().await.put("next", "").await > 6);
     }

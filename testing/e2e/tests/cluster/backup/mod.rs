@@ -67,7 +67,7 @@ fn read_json(path: impl AsRef<Path>) -> serde_json::Value {
 }
 
 fn cluster_file(nodes: &Nodes) -> String {
-    let path = nodes.folder().join("cluster.jsonc");
+    let path = nodes.directory().join("cluster.jsonc");
     let config = serde_json::json!({ "cluster_id": "e2e", "storage": { "provider": "file", "path": nodes.store() } });
     std::fs::write(&path, config.to_string()).unwrap();
     text(path)

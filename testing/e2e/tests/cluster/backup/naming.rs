@@ -26,11 +26,11 @@ async fn a_url_stands_for_a_cluster_file() {
 
 #[tokio::test]
 async fn netsy_dev_begins_with_its_banner_and_the_history_commands_find_its_store() {
-    let (folder, address, began) = (tempfile::tempdir().unwrap(), free_address(), Instant::now());
-    let history = || netsy(&["history", "key"]).current_dir(folder.path()).output().unwrap();
+    let (directory, address, began) = (tempfile::tempdir().unwrap(), free_address(), Instant::now());
+    let history = || netsy(&["history", "key"]).current_dir(directory.path()).output().unwrap();
     assert!(String::from_utf8(history().stderr).unwrap().contains("no bucket is named: pass"));
-    let mut dev = Process::new("dev", folder.path().join("output"));
-    dev.start(netsy(&["dev", "--listen-client", &address]).current_dir(folder.path())).unwrap();
+    let mut dev = Process::new("dev", directory.path().join("output"));
+    dev.start(netsy(&["dev", "--listen-client", &address]).current_dir(directory.path())).unwrap();
     netsy_e2e::eventually("it is ready", || dev.log_tail().contains("event=ready")).await;
     let output = std::fs::read_to_string(dev.log()).unwrap();
     // A slow start shows its log after five seconds.

@@ -6,7 +6,7 @@ use netsy_e2e::eventually;
 #[tokio::test]
 async fn a_retention_deletes_old_points_and_is_remembered() {
     let (source, client) = started(1, FREQUENT_SNAPSHOTS).await;
-    let to = source.folder().join("backup");
+    let to = source.directory().join("backup");
     let first = client.put("key", "first").await;
     assert!(backup(&source, &to).unwrap().contains("It keeps every point"));
     assert!(backup_with(&source, &to, &["--retention", "0"]).unwrap_err().contains("write forever"));
@@ -23,8 +23,8 @@ async fn a_retention_deletes_old_points_and_is_remembered() {
         let kept = client.put("key", "kept").await;
         tokio::time::sleep(Duration::from_millis(1100)).await;
         let before = files(&to);
-        let said = backup_with(&source, &to, flags).unwrap();
-        assert!(said.contains("It keeps points for 1s.") && said.contains("Deleted the points before"), "{said}");
+        let output = backup_with(&source, &to, flags).unwrap();
+        assert!(output.contains("It keeps points for 1s.") && output.contains("Deleted the points before"), "{output}");
         assert_eq!(manifests(&to).len(), 1);
         assert!(before.iter().any(|file| !file.exists()));
         assert!(run(&["verify", &text(&to)]).unwrap().contains("is intact"));
@@ -38,7 +38,7 @@ async fn a_retention_deletes_old_points_and_is_remembered() {
 #[tokio::test]
 async fn a_damaged_snapshot_keeps_the_points_before_it() {
     let (source, client) = started(1, FREQUENT_SNAPSHOTS).await;
-    let to = source.folder().join("backup");
+    let to = source.directory().join("backup");
     write_until(&client, || !manifests(&source.store()).is_empty()).await;
     backup_with(&source, &to, &["--retention", "1h"]).unwrap();
     let parts: Vec<_> =
@@ -53,7 +53,7 @@ async fn a_damaged_snapshot_keeps_the_points_before_it() {
 #[tokio::test]
 async fn a_follower_replaces_chunks_by_their_segment() {
     let (source, client) = started(1, "").await;
-    let to = source.folder().join("backup");
+    let to = source.directory().join("backup");
     for value in ["1", "2", "3"] {
         client.put("key", value).await;
     }
@@ -61,7 +61,7 @@ async fn a_follower_replaces_chunks_by_their_segment() {
     let chunk = to.join(format!("log/{:020}.netsy", 3));
     assert!(chunk.exists());
     write_until(&client, || !files(&source.store().join("segments")).is_empty()).await;
-    let mut follower = netsy_harness::Process::new("follower", source.folder().join("follower.log"));
+    let mut follower = netsy_harness::Process::new("follower", source.directory().join("follower.log"));
     follower.start(&mut netsy(&["backup", "--follow", "--bucket", &text(source.store()), "--to", &text(&to)])).unwrap();
     eventually("the chunk to be merged", || !chunk.exists()).await;
     assert!(run(&["history", "key", "--bucket", &text(&to)]).unwrap().contains("3 changes"));
@@ -70,7 +70,7 @@ async fn a_follower_replaces_chunks_by_their_segment() {
 #[tokio::test]
 async fn a_snapshot_from_a_clock_that_is_behind_expires_no_recent_point() {
     let (source, client) = started(1, FREQUENT_SNAPSHOTS).await;
-    let to = source.folder().join("backup");
+    let to = source.directory().join("backup");
     client.put("key", "first").await;
     backup(&source, &to).unwrap();
     write_until(&client, || !manifests(&source.store()).is_empty()).await;

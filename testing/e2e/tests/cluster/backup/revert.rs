@@ -42,10 +42,10 @@ async fn a_key_that_the_cluster_rejects_does_not_stop_the_others() {
         client.put(format!("small/{number}"), "").await;
     }
     let (nodes, other) = started(1, r#""limits": { "request_bytes_max": 4096 },"#).await;
-    let said = revert(&nodes, source.store(), "42", &["--allow-other-cluster"]).unwrap_err();
+    let output = revert(&nodes, source.store(), "42", &["--allow-other-cluster"]).unwrap_err();
     assert!(
-        said.contains("Reverted 40 keys.") && said.contains("\"a-large\": etcdserver: request is too large"),
-        "{said}"
+        output.contains("Reverted 40 keys.") && output.contains("\"a-large\": etcdserver: request is too large"),
+        "{output}"
     );
     assert_eq!(keys_at(&other, 0).await.len(), 40);
 }

@@ -54,7 +54,7 @@ async fn the_snapshot_of_a_running_member_keeps_revisions_history_and_leases() {
 async fn a_bad_snapshot_file_is_named_and_leaves_the_target_empty() {
     let (source, client) = started(1, "").await;
     client.put("key", vec![1; 50_000]).await;
-    let (file, target) = (source.folder().join("snapshot.db"), Nodes::new(1, ""));
+    let (file, target) = (source.directory().join("snapshot.db"), Nodes::new(1, ""));
     save_snapshot(&client, &file).await;
     let whole = std::fs::read(&file).unwrap();
     let mut flipped = whole.clone();

@@ -18,7 +18,7 @@ async fn a_bucket_that_is_behind_vouches_for_no_later_time() {
     source.node(1).client().await.put("late", "").await;
     tokio::time::sleep(Duration::from_millis(2100)).await;
 
-    let (target, bucket, to) = (Nodes::new(1, ""), text(source.store()), source.folder().join("backup"));
+    let (target, bucket, to) = (Nodes::new(1, ""), text(source.store()), source.directory().join("backup"));
     let refused = backup_with(&source, &to, &["--stale-after", "2s"]).unwrap_err();
     assert!(
         refused.contains("may lack writes") && refused.contains(&format!("reaches revision {early}.")),
@@ -36,8 +36,11 @@ async fn a_bucket_that_is_behind_vouches_for_no_later_time() {
             "{refused}"
         );
     }
-    let said = restore_into(&target, &bucket, &["--at", "1s ago", "--allow-stale"]).unwrap();
-    assert!(said.contains(&format!("as of revision {early},")) && said.contains("That revision is from 20"), "{said}");
+    let output = restore_into(&target, &bucket, &["--at", "1s ago", "--allow-stale"]).unwrap();
+    assert!(
+        output.contains(&format!("as of revision {early},")) && output.contains("That revision is from 20"),
+        "{output}"
+    );
 
     source.node(1).stop().await;
     assert!(restore_into(&Nodes::new(1, ""), &bucket, &["--at", "0s ago"]).unwrap().contains("2 keys"));
@@ -52,7 +55,7 @@ async fn an_idle_cluster_vouches_for_its_bucket() {
         tokio::time::sleep(Duration::from_millis(100)).await;
         let since_1970 = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap();
         let (time, bucket) = (format!("@{:.3}", since_1970.as_secs_f64()), text(source.store()));
-        let said = retry(30, async || run(&["diff", "1", &time, "--bucket", &bucket])).await;
-        assert!(said.contains(&format!("to revision {revision} (")), "{said}");
+        let output = retry(30, async || run(&["diff", "1", &time, "--bucket", &bucket])).await;
+        assert!(output.contains(&format!("to revision {revision} (")), "{output}");
     }
 }

@@ -95,8 +95,8 @@ async fn history_and_diff_outlive_compaction_and_a_time_selects_a_point() {
     );
 
     let fifth = json_lines(&run(&["history", "other", "--json", "--bucket", &bucket]).unwrap()).remove(0);
-    let said = restore_into(&Nodes::new(1, ""), &bucket, &["--at", fifth["time"].as_str().unwrap()]).unwrap();
-    assert!(said.contains("4 keys and 0 leases, as of revision 5,"), "{said}");
+    let output = restore_into(&Nodes::new(1, ""), &bucket, &["--at", fifth["time"].as_str().unwrap()]).unwrap();
+    assert!(output.contains("4 keys and 0 leases, as of revision 5,"), "{output}");
     for outside in ["11", "1h ago", "2100-01-01T00:00Z"] {
         let refused = restore_into(&Nodes::new(1, ""), &bucket, &["--at", outside]).unwrap_err();
         assert!(
@@ -109,7 +109,7 @@ async fn history_and_diff_outlive_compaction_and_a_time_selects_a_point() {
 #[tokio::test]
 async fn a_time_selects_its_revision_between_any_two_snapshots() {
     let (source, client) = started(1, FREQUENT_SNAPSHOTS).await;
-    let (bucket, to) = (text(source.store()), source.folder().join("backup"));
+    let (bucket, to) = (text(source.store()), source.directory().join("backup"));
     // A bucket thins out its snapshots, so the backup is given each of them.
     for _ in 0..5 {
         let newest = manifests(&source.store()).pop();
@@ -119,8 +119,8 @@ async fn a_time_selects_its_revision_between_any_two_snapshots() {
     }
     for change in json_lines(&run(&["history", "filler/3", "--json", "--bucket", &bucket]).unwrap()) {
         for source in [&bucket, &text(&to)] {
-            let said = run(&["diff", "1", change["time"].as_str().unwrap(), "--bucket", source]).unwrap();
-            assert!(said.contains(&format!("to revision {} (", change["revision"])), "{change}: {said}");
+            let output = run(&["diff", "1", change["time"].as_str().unwrap(), "--bucket", source]).unwrap();
+            assert!(output.contains(&format!("to revision {} (", change["revision"])), "{change}: {output}");
         }
     }
 }

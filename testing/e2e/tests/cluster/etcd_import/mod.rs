@@ -20,9 +20,9 @@ fn use_netsy(server: &mut Server) {
 }
 
 /// Starts the servers together, and waits until each serves.
-async fn start(servers: &mut [Server], program: fn(&mut Server)) {
+async fn start(servers: &mut [Server], configure: fn(&mut Server)) {
     for server in &mut *servers {
-        program(server);
+        configure(server);
         server.spawn();
     }
     for server in servers {

@@ -129,7 +129,7 @@ async fn a_replacement_that_is_killed_at_any_step_continues_and_loses_nothing() 
         &|| has("cluster.json", "unfinished_restore"),
         &|| has("import/lock.json", "\"is_complete\": true"),
         &|| has("import/lock.json", "\"archive\": null"),
-        &|| store.join("snapshots").read_dir().is_ok_and(|mut folders| folders.next().is_some()),
+        &|| store.join("snapshots").read_dir().is_ok_and(|mut directories| directories.next().is_some()),
     ];
     for is_reached in steps {
         server.spawn();

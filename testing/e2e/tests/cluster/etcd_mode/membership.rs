@@ -50,12 +50,12 @@ async fn a_learner_keeps_its_id_and_votes_only_after_its_promotion() {
     let mut cluster = client.cluster();
     cluster.member_promote(MemberPromoteRequest { id }).await.unwrap();
     eventually("it votes", || voters(&members.servers[0]) == 2).await;
-    assert_eq!(crate::metrics::figures(&members.servers[0]).await["etcd_server_learner_promote_successes"], 1.0);
+    assert_eq!(crate::metrics::scrape(&members.servers[0]).await["etcd_server_learner_promote_successes"], 1.0);
     let settings = second.command(&["cluster", "show", "--endpoints", members.servers[0].address()]).unwrap();
     assert!(settings.contains("copies_min 2:"), "{settings}");
     for command in [&["member", "list"][..], &["status"]] {
-        let shown = second.command(&[command, &["--endpoints", second.address()]].concat()).unwrap();
-        assert!(shown.lines().any(|line| line.trim_start().starts_with("second ")), "{shown}");
+        let output = second.command(&[command, &["--endpoints", second.address()]].concat()).unwrap();
+        assert!(output.lines().any(|line| line.trim_start().starts_with("second ")), "{output}");
     }
     assert!(!std::fs::read_to_string(members.servers[0].process.log()).unwrap().contains("config_differs"));
     let again = cluster.member_promote(MemberPromoteRequest { id }).await.unwrap_err();

@@ -1,7 +1,7 @@
 //! What etcd's alerts and dashboards read. `deploy/grafana/check --etcd` compares the values with real etcd's.
 
 use super::members::{Members, member};
-use crate::metrics::{figures, until};
+use crate::metrics::{scrape, until};
 use netsy_api::etcdserverpb::{MemberRemoveRequest, SnapshotRequest};
 use netsy_e2e::etcdctl::Etcdctl;
 use netsy_e2e::ops::{delete, delete_range, get, op, put, txn, version_is};
@@ -23,7 +23,7 @@ async fn await_totals(server: &Server, expected: &[(&str, f64)]) {
 async fn leader_first(members: &mut Members) {
     let leader = retry(60, async || {
         for (at, server) in members.servers.iter().enumerate() {
-            if figures(server).await.get("etcd_server_is_leader") == Some(&1.0) {
+            if scrape(server).await.get("etcd_server_is_leader") == Some(&1.0) {
                 return Ok(at);
             }
         }
@@ -38,7 +38,7 @@ async fn operations_are_counted_by_etcds_rules() {
     let mut server = member("solo", "http", &[]);
     server.start_again().await;
     let client = server.client().await;
-    let before = figures(&server).await;
+    let before = scrape(&server).await;
     for key in ["a", "a", "b", "c", "d"] {
         client.put(key, "value").await;
     }
@@ -51,7 +51,7 @@ async fn operations_are_counted_by_etcds_rules() {
     while snapshot.message().await.unwrap().is_some() {}
     http::get(server.address(), "/health").await.unwrap();
 
-    let after = figures(&server).await;
+    let after = scrape(&server).await;
     let rise = |name: &str| after[name] - before[name];
     for (name, expected) in [
         ("etcd_mvcc_put_total", 7.0),
@@ -103,7 +103,7 @@ async fn the_metrics_flag_selects_the_latency_histograms() {
     ] {
         let mut server = member("solo", "http", flags);
         server.start_again().await;
-        let found = figures(&server).await;
+        let found = scrape(&server).await;
         let has = |method| {
             let prefix = format!("grpc_server_handling_seconds_count{{grpc_method=\"{method}\"");
             found.keys().any(|series| series.starts_with(&prefix))
@@ -116,7 +116,7 @@ async fn the_metrics_flag_selects_the_latency_histograms() {
 async fn survivors_report_a_killed_or_stopped_member_until_it_is_removed() {
     let mut members = Members::new(3, "http", &[]);
     members.start().await;
-    let ids = figures(&members.servers[2]).await;
+    let ids = scrape(&members.servers[2]).await;
     let id =
         ids.keys().find_map(|series| series.strip_prefix("etcd_server_id{server_id=\"")?.strip_suffix("\"}")).unwrap();
     let unsent = format!("etcd_network_peer_sent_failures_total{{To=\"{id}\"}}");
@@ -127,7 +127,7 @@ async fn survivors_report_a_killed_or_stopped_member_until_it_is_removed() {
             lost.start_again().await;
         }
         await_totals(first, &[("etcd_network_active_peers", 2.0)]).await;
-        let before = total(&figures(first).await, disconnects);
+        let before = total(&scrape(first).await, disconnects);
         if is_killed {
             lost.kill()
         } else {
@@ -135,7 +135,7 @@ async fn survivors_report_a_killed_or_stopped_member_until_it_is_removed() {
         }
         until(first, "a disconnect", |found| total(found, disconnects) > before).await;
         await_totals(first, &[("etcd_network_active_peers", 1.0)]).await;
-        let failures = async || total(&figures(first).await, &unsent) + total(&figures(second).await, &unsent);
+        let failures = async || total(&scrape(first).await, &unsent) + total(&scrape(second).await, &unsent);
         // Again and again, because one burst of failures fires no alert.
         for _ in 0..5 {
             let before = failures().await;
@@ -165,10 +165,10 @@ async fn reads_that_wait_for_a_frozen_leader_are_counted() {
     for _ in 0..10 {
         leader_first(&mut members).await;
         let [leader, follower, _] = &members.servers[..] else { unreachable!() };
-        let (client, before) = (follower.client().await, figures(follower).await);
+        let (client, before) = (follower.client().await, scrape(follower).await);
         leader.signal(libc::SIGSTOP);
         retry(60, async || client.try_get("key").await.map_err(|e| e.to_string())).await;
-        let after = figures(follower).await;
+        let after = scrape(follower).await;
         leader.signal(libc::SIGCONT);
         if names.iter().all(|name| after[*name] > before[*name]) {
             return;

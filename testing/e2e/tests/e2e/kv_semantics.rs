@@ -33,17 +33,17 @@ async fn header_revisions() {
         op(delete("nothing either")),
         op(delete("a")),
     ];
-    let answer = client.txn(txn(vec![], ops, vec![])).await.expect("a writing transaction");
-    assert_eq!(revision(&answer.header), 4);
-    assert_eq!(revision(&range_at(&answer, 0).header), 3);
-    assert_eq!(revision(&delete_at(&answer, 1).header), 3);
-    assert_eq!(revision(&put_at(&answer, 2).header), 4);
-    assert_eq!(revision(&range_at(&answer, 3).header), 4);
-    assert_eq!(revision(&delete_at(&answer, 4).header), 4);
-    assert_eq!(revision(&delete_at(&answer, 5).header), 4);
-    let inner = range_at(&answer, 0).header.as_ref().expect("a header");
+    let response = client.txn(txn(vec![], ops, vec![])).await.expect("a writing transaction");
+    assert_eq!(revision(&response.header), 4);
+    assert_eq!(revision(&range_at(&response, 0).header), 3);
+    assert_eq!(revision(&delete_at(&response, 1).header), 3);
+    assert_eq!(revision(&put_at(&response, 2).header), 4);
+    assert_eq!(revision(&range_at(&response, 3).header), 4);
+    assert_eq!(revision(&delete_at(&response, 4).header), 4);
+    assert_eq!(revision(&delete_at(&response, 5).header), 4);
+    let inner = range_at(&response, 0).header.as_ref().expect("a header");
     assert_eq!((inner.cluster_id, inner.member_id, inner.raft_term), (0, 0, 0), "an inner header has a revision only");
-    let outer = answer.header.as_ref().expect("a header");
+    let outer = response.header.as_ref().expect("a header");
     assert!(
         outer.cluster_id != 0 && outer.member_id != 0 && outer.raft_term > 0,
         "an outer header is whole: {outer:?}"
@@ -107,13 +107,13 @@ async fn nested_compares_see_the_state_before_the_transaction() {
     let client = server.client().await;
     client.put("a", "old").await;
     let nested = txn(vec![value_is("a", "old")], vec![op(put("saw", "old"))], vec![op(put("saw", "new"))]);
-    let answer =
+    let response =
         client.txn(txn(vec![], vec![op(put("a", "new")), op(nested), op(get("a"))], vec![])).await.expect("nested");
-    let inner = txn_at(&answer, 1);
+    let inner = txn_at(&response, 1);
     assert!(inner.succeeded, "the nested compare ran before the put beside it");
     assert!(inner.header.is_some(), "a nested answer has a header, an empty one");
     assert_eq!(revision(&inner.header), 0);
-    assert_eq!(range_at(&answer, 2).kvs[0].value, "new", "a range does see earlier puts of its transaction");
+    assert_eq!(range_at(&response, 2).kvs[0].value, "new", "a range does see earlier puts of its transaction");
     assert_eq!(client.get("saw").await.expect("saw").value, "old");
 }
 

@@ -38,8 +38,8 @@ async fn a_bucket_that_cannot_be_restored_from() {
     store.put_object(&last, damaged);
     server.spawn();
     let name = last.rsplit('/').next().expect("a name");
-    let answer = served(&server, 60, READINESS, name).await;
-    assert!(answer.contains("[-]storage failed: object storage: "), "{answer}");
+    let response = served(&server, 60, READINESS, name).await;
+    assert!(response.contains("[-]storage failed: object storage: "), "{response}");
     // Each attempt reads the chunk twice.
     called(&store, &Calls::new(Op::Get, &last), 4).await;
     assert_eq!(lines(&server, name), 1, "{}", server.log_tail());
@@ -59,8 +59,8 @@ async fn an_invalid_lock_or_manifest_is_reported_once() {
         let key = store.keys().into_iter().find(|key| key.ends_with(name)).expect("it is there");
         let whole = store.object(&key).expect("it is there");
         store.put_object(&key, "{ no");
-        let answer = served(&server, 60, READINESS, name).await;
-        assert!(answer.contains("[-]storage failed: object storage: "), "{answer}");
+        let response = served(&server, 60, READINESS, name).await;
+        assert!(response.contains("[-]storage failed: object storage: "), "{response}");
         called(&store, &Calls::new(Op::Get, &key), 2).await;
         assert_eq!(lines(&server, name), 1, "{}", server.log_tail());
         store.put_object(&key, whole);
@@ -87,8 +87,8 @@ async fn a_node_with_data_does_not_recreate_a_missing_manifest() {
         if restarted {
             server.spawn();
         }
-        let answer = served(&server, 60, READINESS, "cluster.json is missing, but").await;
-        assert!(answer.contains("[-]storage failed: object storage: "), "{answer}");
+        let response = served(&server, 60, READINESS, "cluster.json is missing, but").await;
+        assert!(response.contains("[-]storage failed: object storage: "), "{response}");
         if !restarted {
             let recover = ["recover", "--lost", "gone", "--endpoints", server.address()];
             let refused = server.command(&recover).expect_err("nothing says who votes");
@@ -152,7 +152,7 @@ async fn a_storage_outage_and_its_end_are_each_logged_once() {
     // The write may have timed out.
     let _ = write.await.expect("no panic");
     for text in ["no response for ", "responding again"] {
-        let said = server.log_tail().lines().filter(|l| l.contains("object log") && l.contains(text)).count();
-        assert_eq!(said, 1, "{text}: {}", server.log_tail());
+        let count = server.log_tail().lines().filter(|l| l.contains("object log") && l.contains(text)).count();
+        assert_eq!(count, 1, "{text}: {}", server.log_tail());
     }
 }

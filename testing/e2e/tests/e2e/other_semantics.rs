@@ -39,8 +39,8 @@ async fn keep_alive_waits_for_the_revoke() {
         let id = client.grant(2, 0).await;
         client.try_put(pb::PutRequest { lease: id, ..put("a", "1") }).await.expect("put");
         tokio::time::sleep(Duration::from_millis(2050)).await;
-        let answer = client.keep_alive(id).await.expect("keep alive");
-        assert_eq!(answer.ttl, 0, "an expired lease is not renewed");
+        let response = client.keep_alive(id).await.expect("keep alive");
+        assert_eq!(response.ttl, 0, "an expired lease is not renewed");
         assert!(client.get("a").await.is_none(), "the keys of a lease said to be gone are gone");
         assert_eq!(client.time_to_live(id).await.expect("time to live").ttl, -1);
     }
@@ -56,8 +56,8 @@ async fn a_revoke_is_one_revision() {
     }
     let mut stream = client.watch().await;
     stream.add(ops::watch_all()).await;
-    let answer = client.revoke(id).await.expect("revoke");
-    assert_eq!(revision(&answer.header), 5);
+    let response = client.revoke(id).await.expect("revoke");
+    assert_eq!(revision(&response.header), 5);
     let seen = stream.next().await;
     assert_eq!(all_short(&seen.events), ["D a @5", "D b @5", "D c @5"], "all its keys in one answer, in order");
 
@@ -199,7 +199,7 @@ async fn nospace_allows_deletes_and_compaction() {
     let mut refused = None;
     for at in 0..100 {
         match client.try_put(put(format!("k/{at:03}"), vec![at as u8; 256 << 10])).await {
-            Ok(answer) => last = revision(&answer.header),
+            Ok(response) => last = revision(&response.header),
             Err(status) => {
                 refused = Some(status);
                 break;

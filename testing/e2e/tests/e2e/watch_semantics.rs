@@ -18,9 +18,9 @@ async fn created_precedes_events_and_ids_start_at_zero() {
     for _ in 0..2 {
         let mut stream = client.watch().await;
         let mut events = [0; 3];
-        let mut count = |answer: &pb::WatchResponse| {
-            for event in &answer.events {
-                let at = &mut events[answer.watch_id as usize];
+        let mut count = |response: &pb::WatchResponse| {
+            for event in &response.events {
+                let at = &mut events[response.watch_id as usize];
                 *at += 1;
                 assert_eq!(
                     event.kv.as_ref().expect("kv").mod_revision,
@@ -50,9 +50,9 @@ async fn created_precedes_events_and_ids_start_at_zero() {
         }
         let mut counted = count(&pb::WatchResponse::default());
         while counted < 150 {
-            let answer = stream.next().await;
-            assert!(!answer.events.is_empty(), "an empty answer: {answer:?}");
-            counted = count(&answer);
+            let response = stream.next().await;
+            assert!(!response.events.is_empty(), "an empty answer: {response:?}");
+            counted = count(&response);
         }
     }
 }
@@ -69,8 +69,9 @@ async fn failed_creates() {
         "a client may choose the id"
     );
 
-    let refused =
-        |answer: &pb::WatchResponse| (answer.created, answer.canceled, answer.watch_id, answer.compact_revision);
+    let refused = |response: &pb::WatchResponse| {
+        (response.created, response.canceled, response.watch_id, response.compact_revision)
+    };
     let duplicate = stream.create(pb::WatchCreateRequest { watch_id: 7, ..watch_key("b") }).await;
     assert_eq!(refused(&duplicate), (true, true, -1, 0));
     assert_eq!(duplicate.cancel_reason, "mvcc: duplicate watch ID provided on the WatchStream");
@@ -114,9 +115,9 @@ async fn cancel_by_compaction() {
     assert!(canceled.events.is_empty());
 
     let at_compacted = stream.add(pb::WatchCreateRequest { start_revision: 4, ..watch_key("a") }).await;
-    let answer = stream.next().await;
-    assert_eq!(answer.watch_id, at_compacted);
-    assert_eq!(all_short(&answer.events), ["P a=2 @4", "P a=3 @5", "P a=4 @6"]);
+    let response = stream.next().await;
+    assert_eq!(response.watch_id, at_compacted);
+    assert_eq!(all_short(&response.events), ["P a=2 @4", "P a=3 @5", "P a=4 @6"]);
 }
 
 #[tokio::test]
@@ -178,15 +179,15 @@ async fn progress_never_overtakes_events() {
     let (mut last, mut answered) = (1, 0);
     while last < 601 || answered == 0 {
         stream.request_progress().await;
-        while let Some(answer) = stream.next_within(Duration::from_millis(5)).await {
-            if answer.events.is_empty() {
-                assert_eq!((answer.watch_id, answer.created, answer.canceled), (-1, false, false));
-                let progress = revision(&answer.header);
+        while let Some(response) = stream.next_within(Duration::from_millis(5)).await {
+            if response.events.is_empty() {
+                assert_eq!((response.watch_id, response.created, response.canceled), (-1, false, false));
+                let progress = revision(&response.header);
                 assert!(progress <= last, "told revision {progress} was reached, events up to {last} had come");
                 assert_eq!(progress, last, "all that happens is of this watch");
                 answered += 1;
             }
-            for event in answer.events {
+            for event in response.events {
                 let revision = event.kv.expect("kv").mod_revision;
                 assert_eq!(revision, last + 1);
                 last = revision;
