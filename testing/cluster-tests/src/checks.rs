@@ -25,7 +25,7 @@ pub async fn voters(cluster: &Cluster, wanted: &[usize], within: f64) -> Result<
 }
 
 /// Waits until `text` appears in each node's log or in a response from its health port.
-pub async fn says(cluster: &Cluster, nodes: &[usize], place: &str, text: &str, within: f64) -> Result<()> {
+pub async fn await_text(cluster: &Cluster, nodes: &[usize], place: &str, text: &str, within: f64) -> Result<()> {
     let start = Instant::now();
     for node in nodes {
         loop {
@@ -44,7 +44,7 @@ pub async fn says(cluster: &Cluster, nodes: &[usize], place: &str, text: &str, w
 }
 
 /// Checks that `text` appears in no node's log or health port response.
-pub async fn says_not(cluster: &Cluster, nodes: &[usize], place: &str, text: &str) -> Result<()> {
+pub async fn assert_no_text(cluster: &Cluster, nodes: &[usize], place: &str, text: &str) -> Result<()> {
     for node in nodes {
         let found = read(&cluster.nodes[*node], place).await?;
         if let Some(line) = found.lines().find(|line| line.contains(text)) {

@@ -2,7 +2,7 @@
 
 use crate::record::Shared;
 use crate::scenario::Workload;
-use crate::steady::{self, Waits};
+use crate::steady::{self, LatencyStats};
 use crate::watcher::Watcher;
 use crate::workload::Worker;
 use anyhow::{Context, Result};
@@ -20,7 +20,7 @@ const SETTLE_WITHIN: Duration = Duration::from_secs(60);
 pub struct Clients {
     shared: Arc<Shared>,
     workers: JoinSet<()>,
-    steady: JoinSet<Waits>,
+    steady: JoinSet<LatencyStats>,
     watchers: JoinSet<Vec<WatchRecord>>,
     /// Each watcher's name and the revision that it has reached.
     reached: Vec<(String, Arc<AtomicI64>)>,
@@ -66,12 +66,12 @@ impl Clients {
     }
 
     /// Stops all clients but the watchers, and returns the statistics of the multi-endpoint clients.
-    pub async fn stop(&mut self) -> Result<Waits> {
+    pub async fn stop(&mut self) -> Result<LatencyStats> {
         self.shared.stop.store(true, Ordering::SeqCst);
         while let Some(ended) = self.workers.join_next().await {
             ended.context("a client")?;
         }
-        let mut waits = Waits::default();
+        let mut waits = LatencyStats::default();
         while let Some(ended) = self.steady.join_next().await {
             waits.add(&ended.context("a client that knows all nodes")?);
         }
@@ -82,7 +82,7 @@ impl Clients {
     ///
     /// A watcher that does not get there is reported here, because the history shows no gap for a watch that never
     /// started or that missed only progress notifications.
-    pub async fn watched(mut self, head: Option<i64>, report: &mut Report) -> Result<Vec<WatchRecord>> {
+    pub async fn finish_watchers(mut self, head: Option<i64>, report: &mut Report) -> Result<Vec<WatchRecord>> {
         let wanted = head.unwrap_or(-1);
         self.last.store(wanted, Ordering::SeqCst);
         let watched = tokio::time::timeout(self.settle_within, async {
@@ -125,7 +125,7 @@ mod tests {
         let mut clients = Clients::start(&shared, &workload, 0, &mut Random::new(1));
         clients.settle_within = Duration::from_millis(50);
         let mut report = Report::default();
-        let records = clients.watched(Some(2), &mut report).await.expect("they end");
+        let records = clients.finish_watchers(Some(2), &mut report).await.expect("they end");
         assert_eq!((records.len(), report.count(Kind::WatchGap)), (2, 2), "{report}");
     }
 }

@@ -16,9 +16,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The timeout of a leadership transfer.
-const MOVE_WITHIN: Duration = Duration::from_secs(15);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a fault waits for a node to have the role that it targets.
-const ROLE_WITHIN: Duration = Duration::from_secs(20);
+const ROLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The name of the file that fills a disk.
 const FILLER: &str = "filler";
 const FILL_BYTES: usize = 1 << 20;
@@ -102,17 +102,17 @@ impl Faults {
             Fault::Isolate { clients, .. } => {
                 for node in &struck {
                     let others = (0..cluster.nodes.len()).filter(|other| !struck.contains(other)).map(Host::Node);
-                    let mut places: Vec<Host> = others.chain([Host::Store]).collect();
-                    places.extend(clients.then_some(Host::Clients));
-                    for place in places {
+                    let mut hosts: Vec<Host> = others.chain([Host::Store]).collect();
+                    hosts.extend(clients.then_some(Host::Clients));
+                    for place in hosts {
                         cluster.net.cut(Host::Node(*node), place)?;
                         cluster.net.cut(place, Host::Node(*node))?;
                     }
                 }
             }
             Fault::Cut { from, to, both } => {
-                let from_nodes = self.places(cluster, from, &[]).await?;
-                let to_nodes = self.places(cluster, to, &from_nodes).await?;
+                let from_nodes = self.hosts(cluster, from, &[]).await?;
+                let to_nodes = self.hosts(cluster, to, &from_nodes).await?;
                 for (from, to) in from_nodes.iter().flat_map(|from| to_nodes.iter().map(move |to| (*from, *to))) {
                     cluster.net.cut(from, to)?;
                     if *both {
@@ -144,8 +144,8 @@ impl Faults {
             Fault::StoreOk => cluster.store.heal(),
             Fault::MovePrimary { apart, to } => return self.move_primary(cluster, *apart, to.as_deref()).await,
             Fault::Cure => self.cure(cluster)?,
-            Fault::Rest => shared.rest.store(true, Ordering::SeqCst),
-            Fault::Work => shared.rest.store(false, Ordering::SeqCst),
+            Fault::Rest => shared.paused.store(true, Ordering::SeqCst),
+            Fault::Work => shared.paused.store(false, Ordering::SeqCst),
             Fault::Recover { lost, .. } => {
                 let lost = self.nodes(cluster, lost, &[]).await?;
                 let at = *struck.first().context("nobody to ask")?;
@@ -153,8 +153,10 @@ impl Faults {
                 operator::recover(cluster, &self.programs.netsy, at, &lost).await?;
             }
             Fault::Voters { within, .. } => checks::voters(cluster, &struck, *within).await?,
-            Fault::Says { place, text, within, .. } => checks::says(cluster, &struck, place, text, *within).await?,
-            Fault::SaysNot { place, text, .. } => checks::says_not(cluster, &struck, place, text).await?,
+            Fault::Says { place, text, within, .. } => {
+                checks::await_text(cluster, &struck, place, text, *within).await?
+            }
+            Fault::SaysNot { place, text, .. } => checks::assert_no_text(cluster, &struck, place, text).await?,
             Fault::Renew { within, .. } => {
                 crate::connection::renew(cluster, &struck, Duration::from_secs_f64(*within)).await?
             }
@@ -199,7 +201,7 @@ impl Faults {
         Ok(())
     }
 
-    async fn places(&mut self, cluster: &mut Cluster, who: &str, named: &[Host]) -> Result<Vec<Host>> {
+    async fn hosts(&mut self, cluster: &mut Cluster, who: &str, named: &[Host]) -> Result<Vec<Host>> {
         match who {
             "store" => Ok(vec![Host::Store]),
             "clients" => Ok(vec![Host::Clients]),
@@ -211,18 +213,18 @@ impl Faults {
         }
     }
 
-    /// Resolves a [`Who`](crate::scenario::Who) selector to node indexes.
+    /// Resolves a [`NodeSelector`](crate::scenario::NodeSelector) to node indexes.
     pub async fn nodes(&mut self, cluster: &mut Cluster, who: &str, named: &[Host]) -> Result<Vec<usize>> {
         let mut all = Vec::new();
         for who in who.split('+') {
-            all.extend(self.some(cluster, who, named).await?);
+            all.extend(self.select(cluster, who, named).await?);
         }
         all.sort_unstable();
         all.dedup();
         Ok(all)
     }
 
-    async fn some(&mut self, cluster: &mut Cluster, who: &str, named: &[Host]) -> Result<Vec<usize>> {
+    async fn select(&mut self, cluster: &mut Cluster, who: &str, named: &[Host]) -> Result<Vec<usize>> {
         let all = 0..cluster.nodes.len();
         let mut any = |of: Vec<usize>| -> Result<Vec<usize>> {
             ensure!(!of.is_empty(), "there is no node that is {who:?}");
@@ -279,9 +281,9 @@ impl Faults {
         // meanwhile.
         let (start, mut asked) = (std::time::Instant::now(), from);
         loop {
-            match hand_over(cluster, asked, to).await {
+            match transfer_leadership(cluster, asked, to).await {
                 Ok(()) => break,
-                Err(_) if start.elapsed() < ROLE_WITHIN => tokio::time::sleep(Duration::from_millis(100)).await,
+                Err(_) if start.elapsed() < ROLE_TIMEOUT => tokio::time::sleep(Duration::from_millis(100)).await,
                 Err(error) => return Err(error),
             }
             asked = primary(cluster).await?;
@@ -298,13 +300,13 @@ pub async fn primary(cluster: &Cluster) -> Result<usize> {
         if let Some(primary) = cluster.primary().await {
             return Ok(primary);
         }
-        ensure!(start.elapsed() < ROLE_WITHIN, "no node says that it is Primary");
+        ensure!(start.elapsed() < ROLE_TIMEOUT, "no node says that it is Primary");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
 /// Transfers leadership with etcd's MoveLeader.
-pub async fn hand_over(cluster: &Cluster, from: usize, to: usize) -> Result<()> {
+pub async fn transfer_leadership(cluster: &Cluster, from: usize, to: usize) -> Result<()> {
     let asked = async {
         let client = crate::connection::connect(cluster.nodes[to].view.address).await?;
         let target_id = client.status().await?.header.context("a status without a header")?.member_id;
@@ -312,9 +314,9 @@ pub async fn hand_over(cluster: &Cluster, from: usize, to: usize) -> Result<()> 
         client.maintenance().move_leader(MoveLeaderRequest { target_id }).await?;
         anyhow::Ok(())
     };
-    match tokio::time::timeout(MOVE_WITHIN, asked).await {
+    match tokio::time::timeout(TRANSFER_TIMEOUT, asked).await {
         Ok(done) => done.context("MoveLeader"),
-        Err(_) => bail!("MoveLeader took more than {MOVE_WITHIN:?}"),
+        Err(_) => bail!("MoveLeader took more than {TRANSFER_TIMEOUT:?}"),
     }
 }
 

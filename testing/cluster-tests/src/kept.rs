@@ -17,7 +17,7 @@ const KEY: &str = "kept";
 pub async fn grant(client: &mut Recorder, node: usize) -> Result<()> {
     let put = pb::PutRequest { lease: LEASE, ..ops::put(KEY, "kept") };
     for request in [Request::LeaseGrant { id: LEASE, ttl: TTL }, Request::Put(put)] {
-        match client.ask(node, request).await {
+        match client.request(node, request).await {
             Some(Outcome::Done(_)) => {}
             other => bail!("a lease that is to last: {other:?}"),
         }
@@ -27,7 +27,7 @@ pub async fn grant(client: &mut Recorder, node: usize) -> Result<()> {
 
 /// Checks on `node` that the lease and its key still exist.
 pub async fn check(client: &mut Recorder, node: usize) -> Result<()> {
-    match client.ask(node, Request::LeaseTimeToLive { id: LEASE, keys: true }).await {
+    match client.request(node, Request::LeaseTimeToLive { id: LEASE, keys: true }).await {
         Some(Outcome::Done(done)) => match done.response {
             Response::LeaseTimeToLive { ttl, granted: TTL, keys } if ttl > 0 && keys == [KEY] => Ok(()),
             other => bail!("the lease of {TTL} s of the run's beginning is not there: {other:?}"),

@@ -12,7 +12,7 @@ const KINDS_MAX: usize = 12;
 const BUGS: [&str; 5] = ["panicked at", "halted: ", "event=halted", "committed_entries_lost", "fatal runtime error"];
 
 fn bug_in(text: &str) -> Option<&str> {
-    text.lines().find(|line| BUGS.iter().any(|said| line.contains(said)))
+    text.lines().find(|line| BUGS.iter().any(|message| line.contains(message)))
 }
 
 /// Fails on a panic or a halt, which no fault justifies.
@@ -38,7 +38,7 @@ pub fn revision_bump(cluster: &Cluster) -> Option<Bump> {
 }
 
 /// Summarizes the errors and warnings by kind, with counts.
-pub fn troubles(cluster: &Cluster) -> String {
+pub fn summarize(cluster: &Cluster) -> String {
     let mut kinds: BTreeMap<String, usize> = BTreeMap::new();
     for node in &cluster.nodes {
         for line in text(node.process.log()).lines() {

@@ -127,22 +127,22 @@ const SKIPPED: u8 = 77;
 
 /// The outcome of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ran {
-    Good,
+enum RunOutcome {
+    Passed,
     Skipped,
-    Bad,
+    Failed,
 }
 
 fn main() -> ExitCode {
     let done = match Cli::parse().command {
-        Command::List(common) => list(&common).map(|()| Ran::Good),
+        Command::List(common) => list(&common).map(|()| RunOutcome::Passed),
         Command::Run(args) => run_all(&args),
-        Command::Bench(run) => measure(&run).map(|()| Ran::Good),
+        Command::Bench(run) => measure(&run).map(|()| RunOutcome::Passed),
     };
     match done {
-        Ok(Ran::Good) => ExitCode::SUCCESS,
-        Ok(Ran::Skipped) => ExitCode::from(SKIPPED),
-        Ok(Ran::Bad) => ExitCode::FAILURE,
+        Ok(RunOutcome::Passed) => ExitCode::SUCCESS,
+        Ok(RunOutcome::Skipped) => ExitCode::from(SKIPPED),
+        Ok(RunOutcome::Failed) => ExitCode::FAILURE,
         Err(error) => {
             eprintln!("netsy-cluster-tests: {error:#}");
             ExitCode::FAILURE
@@ -154,9 +154,9 @@ fn runtime() -> Result<tokio::runtime::Runtime> {
     Ok(tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?)
 }
 
-fn names(folder: &Path) -> Result<Vec<String>> {
+fn names(directory: &Path) -> Result<Vec<String>> {
     let mut names = Vec::new();
-    for entry in std::fs::read_dir(folder).with_context(|| format!("read {}", folder.display()))? {
+    for entry in std::fs::read_dir(directory).with_context(|| format!("read {}", directory.display()))? {
         let path = entry?.path();
         if path.extension().is_some_and(|extension| extension == "json") {
             names.extend(path.file_stem().map(|name| name.to_string_lossy().into_owned()));
@@ -185,7 +185,7 @@ const BAD: &str = "    BAD:";
 const BAD_LINES: usize = 4;
 
 /// A single run executes in this process. Several each get a child process, with its own network and time limit.
-fn run_all(args: &RunArgs) -> Result<Ran> {
+fn run_all(args: &RunArgs) -> Result<RunOutcome> {
     let known = names(&args.common.scenarios)?;
     let mut wanted = Vec::new();
     for name in &args.names {
@@ -205,33 +205,33 @@ fn run_all(args: &RunArgs) -> Result<Ran> {
     ensure!(!wanted.is_empty() && args.times > 0, "nothing to run");
     if let ([name], 1) = (&wanted[..], args.times) {
         let ran = run_one(name, args, args.machine.isolation())?;
-        return Ok(if ran == Ran::Skipped && !args.apart { Ran::Good } else { ran });
+        return Ok(if ran == RunOutcome::Skipped && !args.apart { RunOutcome::Passed } else { ran });
     }
     let (mut bad, mut good, mut skipped) = (Vec::new(), 0, 0);
     for (name, number) in wanted.iter().flat_map(|name| (0..args.times).map(move |number| (name, number))) {
         let seed = args.seed.unwrap_or_else(netsy_harness::random::Random::seed_of_run) + u64::from(number);
-        let (ran, why) = run_apart(name, seed, args)?;
+        let (ran, why) = run_in_child(name, seed, args)?;
         match ran {
-            Ran::Good => good += 1,
-            Ran::Skipped => skipped += 1,
-            Ran::Bad => bad.push(format!("{name} --seed {seed}{why}")),
+            RunOutcome::Passed => good += 1,
+            RunOutcome::Skipped => skipped += 1,
+            RunOutcome::Failed => bad.push(format!("{name} --seed {seed}{why}")),
         }
     }
     // Uses the format of cargo's test runner, so that the test script counts each run.
     let word = if bad.is_empty() { "ok" } else { "FAILED" };
     println!("test result: {word}. {good} passed; {} failed; {skipped} skipped", bad.len());
     if bad.is_empty() {
-        return Ok(Ran::Good);
+        return Ok(RunOutcome::Passed);
     }
     // Repeats the failures at the end, where readers look first.
     for what in bad {
         println!("went wrong: {what}");
     }
-    Ok(Ran::Bad)
+    Ok(RunOutcome::Failed)
 }
 
 /// Executes one run in a child process, and returns its outcome and failure. Kills it 30 s after its own time limit.
-fn run_apart(name: &str, seed: u64, args: &RunArgs) -> Result<(Ran, String)> {
+fn run_in_child(name: &str, seed: u64, args: &RunArgs) -> Result<(RunOutcome, String)> {
     let mut command = std::process::Command::new(std::env::current_exe()?);
     command.args(["run", name, "--apart", "--seed", &seed.to_string(), "--limit", &args.limit.to_string()]);
     command.arg("--scenarios").arg(&args.common.scenarios);
@@ -252,32 +252,32 @@ fn run_apart(name: &str, seed: u64, args: &RunArgs) -> Result<(Ran, String)> {
     command.args(args.keep.then_some("--keep"));
     command.args(args.machine.no_namespaces.then_some("--no-namespaces"));
     let mut child = command.stdout(std::process::Stdio::piped()).spawn()?;
-    let said = child.stdout.take().context("the run has no output")?;
-    let said = std::thread::spawn(move || pass_on(BufReader::new(said)));
+    let output = child.stdout.take().context("the run has no output")?;
+    let output = std::thread::spawn(move || echo_output(BufReader::new(output)));
     let start = Instant::now();
     let ran = loop {
         if let Some(status) = child.try_wait()? {
             break match status.code() {
-                Some(0) => Ran::Good,
-                Some(code) if code == i32::from(SKIPPED) => Ran::Skipped,
-                _ => Ran::Bad,
+                Some(0) => RunOutcome::Passed,
+                Some(code) if code == i32::from(SKIPPED) => RunOutcome::Skipped,
+                _ => RunOutcome::Failed,
             };
         }
         if start.elapsed() > Duration::from_secs(args.limit + 30) {
             child.kill()?;
             child.wait()?;
-            break Ran::Bad;
+            break RunOutcome::Failed;
         }
         std::thread::sleep(Duration::from_millis(50));
     };
-    let why = said.join().map_err(|_| anyhow::anyhow!("reading the run's output panicked"))??;
+    let why = output.join().map_err(|_| anyhow::anyhow!("reading the run's output panicked"))??;
     Ok((ran, why))
 }
 
 /// Echoes a run's output, and returns the first lines of its failure.
-fn pass_on(said: impl BufRead) -> std::io::Result<String> {
+fn echo_output(output: impl BufRead) -> std::io::Result<String> {
     let (mut why, mut lines) = (String::new(), 0);
-    for line in said.lines() {
+    for line in output.lines() {
         let line = line?;
         println!("{line}");
         if line == BAD {
@@ -299,7 +299,7 @@ fn store_name(store: StoreKind) -> &'static str {
     }
 }
 
-fn run_one(name: &str, args: &RunArgs, isolation: net::Isolation) -> Result<Ran> {
+fn run_one(name: &str, args: &RunArgs, isolation: net::Isolation) -> Result<RunOutcome> {
     let mut scenario = Scenario::read(&args.common.scenarios.join(format!("{name}.json")))?;
     scenario.store = args.store.unwrap_or(scenario.store);
     let seed = args.seed.unwrap_or_else(netsy_harness::random::Random::seed_of_run);
@@ -325,18 +325,18 @@ fn run_one(name: &str, args: &RunArgs, isolation: net::Isolation) -> Result<Ran>
             .with_context(|| format!("not over after {limit:?}"))?
     });
     match verdict? {
-        Verdict::Good(figures) => {
-            println!("    good: {figures}");
-            Ok(Ran::Good)
+        Verdict::Passed(summary) => {
+            println!("    good: {summary}");
+            Ok(RunOutcome::Passed)
         }
         Verdict::Skipped(why) => {
             println!("    skipped: {why}");
-            Ok(Ran::Skipped)
+            Ok(RunOutcome::Skipped)
         }
-        Verdict::Bad(text, folder) => {
+        Verdict::Failed(text, directory) => {
             println!("{BAD}\n{text}");
-            println!("{name} went wrong; its files are in {}; again with: {replay}", folder.display());
-            Ok(Ran::Bad)
+            println!("{name} went wrong; its files are in {}; again with: {replay}", directory.display());
+            Ok(RunOutcome::Failed)
         }
     }
 }

@@ -35,7 +35,7 @@ pub struct Shared {
     /// Set to stop all clients between two operations.
     pub stop: AtomicBool,
     /// Set to pause all clients between two operations.
-    pub rest: AtomicBool,
+    pub paused: AtomicBool,
     /// The errors of requests with an unknown outcome, with counts.
     unknown: Mutex<BTreeMap<String, u64>>,
 }
@@ -52,7 +52,7 @@ impl Shared {
             acknowledged: AtomicU64::new(0),
             acknowledged_sent: AtomicU64::new(0),
             stop: AtomicBool::new(false),
-            rest: AtomicBool::new(false),
+            paused: AtomicBool::new(false),
             unknown: Mutex::default(),
         })
     }
@@ -84,10 +84,10 @@ impl Shared {
     }
 
     /// Takes the errors of requests with an unknown outcome, most frequent first.
-    pub fn told_unknown(&self) -> Vec<(String, u64)> {
-        let mut told: Vec<(String, u64)> = std::mem::take(&mut *self.unknown.lock()).into_iter().collect();
-        told.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
-        told
+    pub fn take_unknown_errors(&self) -> Vec<(String, u64)> {
+        let mut errors: Vec<(String, u64)> = std::mem::take(&mut *self.unknown.lock()).into_iter().collect();
+        errors.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+        errors
     }
 
     /// A number that is unique in the run.
@@ -122,8 +122,8 @@ impl Recorder {
     }
 
     /// Waits while clients are paused. Returns false if this client must stop.
-    pub async fn goes_on(&self) -> bool {
-        while self.shared.rest.load(Ordering::SeqCst) && !self.stopped() {
+    pub async fn await_resume(&self) -> bool {
+        while self.shared.paused.load(Ordering::SeqCst) && !self.stopped() {
             tokio::time::sleep(REST).await;
         }
         !self.stopped()
@@ -137,24 +137,24 @@ impl Recorder {
     }
 
     /// Sends a request to a node and records it. Returns `None` if it was not sent, for lack of a connection.
-    pub async fn ask(&mut self, node: usize, request: Request) -> Option<Outcome> {
+    pub async fn request(&mut self, node: usize, request: Request) -> Option<Outcome> {
         let client = self.connection(node).await?;
         let life = &self.shared.nodes[node].starts;
         let (life_before, invoked) = (life.load(Ordering::SeqCst), self.shared.now());
-        let answer = tokio::time::timeout(self.timeout, send(&client, &request)).await;
+        let response = tokio::time::timeout(self.timeout, send(&client, &request)).await;
         let (returned, life_after) = (self.shared.now(), life.load(Ordering::SeqCst));
-        let (outcome, told) = match answer {
+        let (outcome, error) = match response {
             Ok(Ok(done)) => (Outcome::Done(done), String::new()),
             Ok(Err(status)) if was_not_sent(&status) => {
                 self.connections[node] = None;
                 return None;
             }
-            Ok(Err(status)) => (outcome_of(&status), told(&status)),
+            Ok(Err(status)) => (outcome_of(&status), describe_error(&status)),
             Err(_) => (Outcome::Unknown, format!("no answer within {:?}", self.timeout)),
         };
         if outcome == Outcome::Unknown {
             self.connections[node] = None;
-            *self.shared.unknown.lock().entry(told).or_default() += 1;
+            *self.shared.unknown.lock().entry(error).or_default() += 1;
         }
         // A response that overlaps a restart may come from either process, so it gets a session of its own and is
         // exempt from the per-node ordering check.
@@ -199,7 +199,7 @@ pub fn was_not_sent(status: &Status) -> bool {
     false
 }
 
-fn told(status: &Status) -> String {
+fn describe_error(status: &Status) -> String {
     // A status that the node sent has no source error.
     match std::error::Error::source(status) {
         Some(_) => format!("connection lost: {}", status.message()),

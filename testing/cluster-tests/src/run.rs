@@ -8,7 +8,7 @@ use crate::logs;
 use crate::record::{Recorder, Shared, UNITS_PER_SECOND};
 use crate::scenario::{Fault, Scenario, ServerKind};
 use crate::setup::{self, Programs};
-use crate::watcher::is_of_everything;
+use crate::watcher::covers_all_keys;
 use crate::workload::read_all;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use netsy_api::etcdserverpb::{HashKvRequest, LeaseLeasesRequest};
@@ -55,11 +55,11 @@ pub struct Plan {
 /// The outcome of a run.
 pub enum Verdict {
     /// Passed, with a line of statistics.
-    Good(String),
+    Passed(String),
     /// Not applicable here, with the reason.
     Skipped(String),
     /// Failed, with the report and the directory of the kept files.
-    Bad(String, PathBuf),
+    Failed(String, PathBuf),
 }
 
 /// Runs a scenario and checks its history.
@@ -77,18 +77,18 @@ pub async fn run(scenario: &Scenario, plan: &Plan) -> Result<Verdict> {
     if plan.keep {
         eprintln!("    files are kept in {}", cluster.keep().display());
     }
-    let (wrong, figures) = match done {
-        Ok((report, figures)) if report.is_empty() => return Ok(Verdict::Good(figures)),
-        Ok((report, figures)) => (report.to_string(), figures),
+    let (wrong, summary) = match done {
+        Ok((report, summary)) if report.is_empty() => return Ok(Verdict::Passed(summary)),
+        Ok((report, summary)) => (report.to_string(), summary),
         Err(error) => (format!("{error:#}"), String::new()),
     };
-    let mut text = format!("{wrong}\n{figures}\n");
+    let mut text = format!("{wrong}\n{summary}\n");
     for node in &cluster.nodes {
         text += &format!("--- the end of {}:\n{}\n", node.process.log().display(), node.process.log_tail());
     }
-    let folder = cluster.keep();
-    std::fs::write(folder.join("report.txt"), &text)?;
-    Ok(Verdict::Bad(text, folder))
+    let directory = cluster.keep();
+    std::fs::write(directory.join("report.txt"), &text)?;
+    Ok(Verdict::Failed(text, directory))
 }
 
 fn skipped(scenario: &Scenario, plan: &Plan) -> Option<String> {
@@ -128,7 +128,7 @@ async fn attempt(scenario: &Scenario, plan: &Plan, cluster: &mut Cluster) -> Res
     let mut clients = Clients::start(&shared, &scenario.workload, scenario.nodes, &mut random);
 
     let began = Instant::now();
-    let broken = break_things(scenario, cluster, &mut faults, &mut random, &shared).await;
+    let broken = inject_faults(scenario, cluster, &mut faults, &mut random, &shared).await;
     let left = Duration::from_secs_f64(scenario.seconds).saturating_sub(began.elapsed());
     if broken.is_ok() {
         tokio::time::sleep(left).await;
@@ -146,17 +146,17 @@ async fn attempt(scenario: &Scenario, plan: &Plan, cluster: &mut Cluster) -> Res
     let mut report = Report::default();
     let (head, states, records) = if scenario.expect.halts {
         // A halted cluster cannot be read, so the log is whatever the watchers received.
-        (0, Vec::new(), clients.watched(None, &mut report).await?)
+        (0, Vec::new(), clients.finish_watchers(None, &mut report).await?)
     } else {
         let all: Vec<usize> = (0..cluster.nodes.len()).collect();
-        let (head, states) = last_look(&mut reader, &all).await?;
-        (head, states, clients.watched(Some(head), &mut report).await?)
+        let (head, states) = final_reads(&mut reader, &all).await?;
+        (head, states, clients.finish_watchers(Some(head), &mut report).await?)
     };
     if plan.kind == ServerKind::Netsy && scenario.expect.restore && !scenario.expect.halts {
         restored_from_the_bucket(cluster, &mut reader, head).await?;
     }
 
-    let mut history = assemble(&shared, records, states, head, scenario.compacts_by_itself(), &mut report);
+    let mut history = assemble(&shared, records, states, head, scenario.auto_compacts(), &mut report);
     history.rules.compactions_wait_for_watches = scenario.expect.watches_whole;
     if let Some(recovered_at) = faults.recovered_at {
         history
@@ -167,7 +167,7 @@ async fn attempt(scenario: &Scenario, plan: &Plan, cluster: &mut Cluster) -> Res
     let refused = history.ops.iter().filter(|op| matches!(op.outcome, Outcome::Refused(_))).count();
     let written = shared.acknowledged.load(Ordering::SeqCst);
     let sessions: usize = history.watches.iter().map(|watch| watch.sessions.len()).sum();
-    let figures = format!(
+    let summary = format!(
         "{} operations ({written} acknowledged writes, {unknown} unknown, {refused} refused), {} revisions, {sessions} \
          watch streams, {count} faults, served again after {recovery:.1?}, longest wait of a client with all endpoints \
          {:.2?} (at {:.2} s), {} of its requests failed, {}",
@@ -178,31 +178,31 @@ async fn attempt(scenario: &Scenario, plan: &Plan, cluster: &mut Cluster) -> Res
         waits.failed,
         pause_of_writes(&history.ops),
     );
-    let figures = format!("{figures}{}{}", unknown_texts(&shared), logs::troubles(cluster));
+    let summary = format!("{summary}{}{}", unknown_texts(&shared), logs::summarize(cluster));
     report.extend(history.check());
     if plan.keep || !report.is_empty() {
         dump(&history, &cluster.directory().join("history.txt"))?;
     }
     ensure!(
         !scenario.expect.no_failures || waits.failed == 0,
-        "{} requests of clients that know all endpoints failed: {figures}",
+        "{} requests of clients that know all endpoints failed: {summary}",
         waits.failed
     );
     ensure!(
         scenario.expect.waits_ms_max.is_none_or(|most| waits.longest <= Duration::from_millis(most)),
-        "a client that knows all endpoints waited for {:.2?}: {figures}",
+        "a client that knows all endpoints waited for {:.2?}: {summary}",
         waits.longest
     );
     ensure!(
         written >= scenario.expect.acknowledged as u64,
-        "only {written} writes were acknowledged, the run says nothing: {figures}"
+        "only {written} writes were acknowledged, the run says nothing: {summary}"
     );
-    Ok((report, figures))
+    Ok((report, summary))
 }
 
 /// The errors of requests with an unknown outcome, one per line.
 fn unknown_texts(shared: &Shared) -> String {
-    shared.told_unknown().iter().map(|(told, count)| format!("\n        {count} unknown: {told}")).collect()
+    shared.take_unknown_errors().iter().map(|(error, count)| format!("\n        {count} unknown: {error}")).collect()
 }
 
 /// The longest gap between two of these times, and when it began.
@@ -224,7 +224,7 @@ fn pause_of_writes(ops: &[netsy_history::Op]) -> String {
 }
 
 /// Injects the scripted faults, then the random ones.
-async fn break_things(
+async fn inject_faults(
     scenario: &Scenario,
     cluster: &mut Cluster,
     faults: &mut Faults,
@@ -272,7 +272,7 @@ async fn serve_again(cluster: &Cluster, shared: &Arc<Shared>, limit: Duration) -
     for node in 0..cluster.nodes.len() {
         loop {
             let put = Request::Put(ops::put(format!("cured/{}", name(node)), format!("cured {}", shared.next())));
-            if let Some(Outcome::Done(_)) = recorder.ask(node, put).await {
+            if let Some(Outcome::Done(_)) = recorder.request(node, put).await {
                 break;
             }
             ensure!(start.elapsed() < limit, "{limit:?} after everything was put right {} takes no writes", name(node));
@@ -288,7 +288,7 @@ pub fn last_client(shared: &Arc<Shared>) -> Recorder {
 }
 
 /// After all other clients have stopped, returns the final revision and these nodes' state digests at it.
-pub async fn last_look(reader: &mut Recorder, nodes: &[usize]) -> Result<(i64, Vec<NodeState>)> {
+pub async fn final_reads(reader: &mut Recorder, nodes: &[usize]) -> Result<(i64, Vec<NodeState>)> {
     let (first, last) = nodes.first().zip(nodes.last()).context("no node runs")?;
     leases_end(reader.shared.nodes[*first].address).await?;
     let head = final_write(reader, *first).await?;
@@ -315,7 +315,7 @@ async fn leases_end(address: SocketAddr) -> Result<()> {
 /// Writes the last revision of the run and returns it.
 async fn final_write(reader: &mut Recorder, node: usize) -> Result<i64> {
     let put = Request::Put(ops::put("end", "end"));
-    match reader.ask(node, put).await {
+    match reader.request(node, put).await {
         Some(Outcome::Done(done)) => Ok(done.revision),
         other => bail!("the last write: {other:?}"),
     }
@@ -325,7 +325,7 @@ async fn final_write(reader: &mut Recorder, node: usize) -> Result<i64> {
 async fn last_reads(reader: &mut Recorder, nodes: &[usize], head: i64) -> Result<Vec<NodeState>> {
     for node in nodes.iter().copied() {
         for serializable in [false, true] {
-            match reader.ask(node, read_all(serializable)).await {
+            match reader.request(node, read_all(serializable)).await {
                 Some(Outcome::Done(_)) => {}
                 other => bail!("the last read at {}: {other:?}", name(node)),
             }
@@ -356,7 +356,7 @@ async fn digests(reader: &Recorder, nodes: &[usize], head: i64) -> Result<Vec<No
         let hash = loop {
             let asked = client.maintenance().hash_kv(HashKvRequest { revision: head }).await;
             match asked {
-                Ok(answer) => break answer.into_inner(),
+                Ok(response) => break response.into_inner(),
                 Err(status) if start.elapsed() > SETTLE_WITHIN => {
                     return Err(anyhow!("the digest of {}: {status}", name(node)));
                 }
@@ -383,7 +383,7 @@ async fn restored_from_the_bucket(cluster: &mut Cluster, reader: &mut Recorder, 
     }
     cluster.start(0)?;
     cluster.ready(0).await.context("a node started from the bucket alone")?;
-    match reader.ask(0, read_all(false)).await {
+    match reader.request(0, read_all(false)).await {
         Some(Outcome::Done(done)) if done.revision >= head => kept::check(reader, 0).await,
         other => bail!("from the bucket alone, revision {head} and more was to be read: {other:?}"),
     }
@@ -405,7 +405,7 @@ pub fn assemble(
         if head > 0 && !matches!(ended.map(|message| &message.told), Some(WatchContent::Cancelled { .. })) {
             record.complete_through = Some(head);
         }
-        for session in record.sessions.iter().filter(|session| is_of_everything(&session.request)) {
+        for session in record.sessions.iter().filter(|session| covers_all_keys(&session.request)) {
             let events = session.messages.iter().filter_map(|message| match &message.told {
                 WatchContent::Events { events, .. } => Some(events.iter().cloned()),
                 _ => None,

@@ -19,7 +19,7 @@ pub struct Scenario {
     pub nodes_fixed: bool,
     /// The nodes that start at the beginning. The others are configured, and a fault starts them.
     #[serde(default = "all")]
-    pub starts: Who,
+    pub starts: NodeSelector,
     /// The binary that the nodes start with.
     #[serde(default)]
     pub build: Build,
@@ -72,7 +72,7 @@ fn one() -> u32 {
     1
 }
 
-fn all() -> Who {
+fn all() -> NodeSelector {
     "all".into()
 }
 
@@ -161,63 +161,63 @@ pub struct Random {
 /// - `last`: the nodes of the previous fault.
 /// - `rest`: the nodes that the fault does not otherwise name.
 /// - `store`, `clients`: only in a cut, and on their own.
-pub type Who = String;
+pub type NodeSelector = String;
 
 /// A fault, a repair or an assertion.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(tag = "do", rename_all = "snake_case")]
 pub enum Fault {
     /// SIGKILL.
-    Kill { node: Who },
+    Kill { node: NodeSelector },
     /// Sends SIGTERM and waits for the exit. With `undone`, the node may report an incomplete shutdown.
     Stop {
-        node: Who,
+        node: NodeSelector,
         #[serde(default)]
         undone: bool,
     },
     /// Starts the nodes that are not running.
-    Start { node: Who },
+    Start { node: NodeSelector },
     /// One node at a time: stop it if it runs, start it on this build, and wait until it serves.
     Roll {
-        node: Who,
+        node: NodeSelector,
         to: Build,
         /// `NETSY_FEATURE_LEVEL_MAX`, until the node's next roll.
         #[serde(default)]
         level_max: Option<u32>,
     },
     /// This release, started on a stopped node, logs this text and exits with an error.
-    RollbackRefused { node: Who, to: Build, text: String },
+    RollbackRefused { node: NodeSelector, to: Build, text: String },
     /// No fault: within so many seconds, the manifest has this feature level and a cluster identity.
     Upgraded { level: u32, within: f64 },
     /// SIGSTOP.
-    Pause { node: Who },
+    Pause { node: NodeSelector },
     /// SIGCONT.
-    Resume { node: Who },
+    Resume { node: NodeSelector },
     /// Sends SIGKILL and deletes the node's data.
-    Wipe { node: Who },
+    Wipe { node: NodeSelector },
     /// Drops packets from `from` to `to`; with `both`, in both directions.
     Cut {
-        from: Who,
-        to: Who,
+        from: NodeSelector,
+        to: NodeSelector,
         #[serde(default)]
         both: bool,
     },
     /// Partitions nodes from the other nodes and the store; with `clients`, from the clients too.
     Isolate {
-        node: Who,
+        node: NodeSelector,
         #[serde(default)]
         clients: bool,
     },
     /// Ends all partitions.
     Heal,
     /// Fills a node's disk (needs `disk_mib`).
-    DiskFull { node: Who },
+    DiskFull { node: NodeSelector },
     /// Frees the space on all filled disks.
-    DiskFree { node: Who },
+    DiskFree { node: NodeSelector },
     /// Adds this latency to a node's fsyncs.
-    DiskSlow { node: Who, ms: u64 },
+    DiskSlow { node: NodeSelector, ms: u64 },
     /// Sets a node's wall clock this far ahead.
-    Clock { node: Who, seconds: f64 },
+    Clock { node: NodeSelector, seconds: f64 },
     /// The object store refuses connections.
     StoreDown,
     /// The object store accepts requests but never responds.
@@ -235,17 +235,17 @@ pub enum Fault {
     /// Resumes the clients.
     Work,
     /// Runs and confirms `netsy recover` on `node`, declaring the databases of `lost` lost (R12).
-    Recover { node: Who, lost: Who },
+    Recover { node: NodeSelector, lost: NodeSelector },
     /// Transfers leadership with etcd's MoveLeader; with `apart`, only if the Primary is also the Elector.
     MovePrimary {
         #[serde(default)]
         apart: bool,
         /// The target, which may already be Primary. By default, any other node.
         #[serde(default)]
-        to: Option<Who>,
+        to: Option<NodeSelector>,
     },
     /// Asserts that the manifest's voters are exactly these nodes within this many seconds.
-    Voters { node: Who, within: f64 },
+    Voters { node: NodeSelector, within: f64 },
     /// Asserts that a write sent from now on is acknowledged within this many seconds.
     Serves { within: f64 },
     /// Asserts that no write sent from now on is acknowledged for this many seconds.
@@ -253,7 +253,7 @@ pub enum Fault {
     /// Asserts that a node's log (`"in": "log"`) or a response from its health port (`"in": "/health"`) contains this
     /// text within this many seconds.
     Says {
-        node: Who,
+        node: NodeSelector,
         #[serde(rename = "in")]
         place: String,
         text: String,
@@ -261,13 +261,13 @@ pub enum Fault {
     },
     /// Asserts that a node's log, or a response from its health port, does not contain this text.
     SaysNot {
-        node: Who,
+        node: NodeSelector,
         #[serde(rename = "in")]
         place: String,
         text: String,
     },
     /// Replaces these nodes' certificates (needs `tls`). New connections must present them within this many seconds.
-    Renew { node: Who, within: f64 },
+    Renew { node: NodeSelector, within: f64 },
     /// Ends all faults and starts every stopped node.
     Cure,
 }
@@ -348,9 +348,9 @@ impl Scenario {
         ensure!(self.rounds == 1 || self.round_seconds > 0.0, "round_seconds: more than 0, as there are rounds");
         let in_order = self.faults.windows(2).all(|two| two[0].at <= two[1].at);
         ensure!(in_order, "faults: in the order of their times");
-        let asks_for_disk = |fault: &Fault| matches!(fault, Fault::DiskFull { .. });
+        let needs_disk = |fault: &Fault| matches!(fault, Fault::DiskFull { .. });
         ensure!(
-            self.disk_mib.is_some() || !self.all_faults().any(asks_for_disk),
+            self.disk_mib.is_some() || !self.all_faults().any(needs_disk),
             "disk_mib: a disk that is to be full must have a size"
         );
         let renews = self.all_faults().any(|fault| matches!(fault, Fault::Renew { .. }));
@@ -359,7 +359,7 @@ impl Scenario {
     }
 
     /// Whether the server compacts automatically.
-    pub fn compacts_by_itself(&self) -> bool {
+    pub fn auto_compacts(&self) -> bool {
         self.config.get("compaction_interval").and_then(|every| every.as_str()).is_some_and(|every| every != "0s")
     }
 
@@ -399,9 +399,9 @@ mod tests {
 
     #[test]
     fn all_scenarios_are_valid_and_the_short_set_has_some() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
         let mut short = 0;
-        for entry in std::fs::read_dir(folder).unwrap() {
+        for entry in std::fs::read_dir(directory).unwrap() {
             let scenario = Scenario::read(&entry.unwrap().path()).unwrap();
             short += usize::from(scenario.ci);
         }

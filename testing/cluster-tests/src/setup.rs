@@ -38,13 +38,13 @@ pub async fn cluster(
     isolation: &Isolation,
     data_root: &Path,
 ) -> Result<Cluster> {
-    let program = if kind == ServerKind::Etcd { &programs.etcd } else { programs.of(scenario.build)? };
+    let binary = if kind == ServerKind::Etcd { &programs.etcd } else { programs.of(scenario.build)? };
     let mut spec = Spec {
         config: scenario.config.clone(),
         tls: scenario.tls,
         disk_mib: scenario.disk_mib,
         shim: scenario.all_faults().any(Fault::needs_shim),
-        ..Spec::new(kind, program, scenario.nodes)
+        ..Spec::new(kind, binary, scenario.nodes)
     };
     // By default only clients compact, so that the history contains every compaction.
     if spec.config["compaction_interval"].is_null() {

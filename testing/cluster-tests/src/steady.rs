@@ -12,13 +12,13 @@ const EVERY: Duration = Duration::from_millis(5);
 /// The pause after no node accepted a request.
 const BACK_OFF: Duration = Duration::from_millis(10);
 /// The timeout of a request, which is longer than the server's own.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The first client number of these clients.
 const FIRST_NUMBER: u32 = 500;
 
 /// The statistics of one or more of these clients.
 #[derive(Clone, Debug, Default)]
-pub struct Waits {
+pub struct LatencyStats {
     /// The highest latency, from the first attempt to the response.
     pub longest: Duration,
     /// When that request began, in the run's time.
@@ -27,9 +27,9 @@ pub struct Waits {
     pub failed: usize,
 }
 
-impl Waits {
+impl LatencyStats {
     /// Merges another client's statistics.
-    pub fn add(&mut self, other: &Waits) {
+    pub fn add(&mut self, other: &LatencyStats) {
         self.failed += other.failed;
         if other.longest > self.longest {
             (self.longest, self.longest_at) = (other.longest, other.longest_at);
@@ -38,11 +38,11 @@ impl Waits {
 }
 
 /// Sends requests until the clients are stopped.
-pub async fn run(shared: Arc<Shared>, number: usize) -> Waits {
-    let mut recorder = Recorder::new(Arc::clone(&shared), FIRST_NUMBER + number as u32, ANSWER_WITHIN);
+pub async fn run(shared: Arc<Shared>, number: usize) -> LatencyStats {
+    let mut recorder = Recorder::new(Arc::clone(&shared), FIRST_NUMBER + number as u32, REQUEST_TIMEOUT);
     let nodes = shared.nodes.len();
-    let (mut node, mut waits) = (number % nodes, Waits::default());
-    while recorder.goes_on().await {
+    let (mut node, mut waits) = (number % nodes, LatencyStats::default());
+    while recorder.await_resume().await {
         let key = format!("steady/{number}");
         let request = match shared.next() % 3 {
             0 => Request::Range(ops::get(key)),
@@ -51,7 +51,7 @@ pub async fn run(shared: Arc<Shared>, number: usize) -> Waits {
         let (began, at) = (Instant::now(), shared.now());
         let mut tries = 0;
         let outcome = loop {
-            match recorder.ask(node, request.clone()).await {
+            match recorder.request(node, request.clone()).await {
                 Some(outcome) => break outcome,
                 None if recorder.stopped() => return waits,
                 None => {

@@ -13,11 +13,11 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
 /// A progress request is sent after this much silence.
-const ASK_EVERY: Duration = Duration::from_millis(300);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
 /// A stream is abandoned after this much silence.
 const SILENT_MAX: Duration = Duration::from_secs(4);
 /// The pause before opening the next stream.
-const AGAIN_AFTER: Duration = Duration::from_millis(150);
+const RETRY_PAUSE: Duration = Duration::from_millis(150);
 /// The mean time that a roaming watcher stays on one node.
 const STAY_MS: u64 = 3_000;
 
@@ -72,7 +72,7 @@ impl Watcher {
             }
             let node = self.home.unwrap_or_else(|| self.random.below(self.shared.nodes.len() as u64) as usize);
             self.session(node, &last).await;
-            tokio::time::sleep(AGAIN_AFTER).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
         self.records
     }
@@ -123,16 +123,16 @@ impl Watcher {
             if done || roams || heard.elapsed() > SILENT_MAX {
                 return;
             }
-            match tokio::time::timeout(ASK_EVERY, stream.try_next()).await {
+            match tokio::time::timeout(PROGRESS_INTERVAL, stream.try_next()).await {
                 Err(_) => {
                     let progress = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
                     if tokio::time::timeout(SILENT_MAX, stream.try_send(progress)).await.ok().flatten().is_none() {
                         return;
                     }
                 }
-                Ok(Ok(Some(answer))) => {
+                Ok(Ok(Some(response))) => {
                     heard = Instant::now();
-                    let message = WatchMessage::of(answer, self.shared.now());
+                    let message = WatchMessage::of(response, self.shared.now());
                     if let WatchContent::Cancelled { compact_revision, .. } = message.told {
                         *compacted = (compact_revision > 0).then_some(compact_revision);
                         session.messages.push(message);
@@ -161,19 +161,19 @@ impl Watcher {
     }
 
     fn follow(&self, message: &WatchMessage) {
-        let told = match &message.told {
+        let revision = match &message.told {
             WatchContent::Events { events, .. } => {
                 events.iter().filter_map(|event| event.kv.as_ref()).map(|kv| kv.mod_revision).max().unwrap_or(0)
             }
             WatchContent::Progress => message.revision,
             _ => return,
         };
-        self.shared.revision.fetch_max(told, Ordering::SeqCst);
-        self.reached.fetch_max(told, Ordering::SeqCst);
+        self.shared.revision.fetch_max(revision, Ordering::SeqCst);
+        self.reached.fetch_max(revision, Ordering::SeqCst);
     }
 }
 
 /// Whether the watch covers all keys.
-pub fn is_of_everything(request: &pb::WatchCreateRequest) -> bool {
+pub fn covers_all_keys(request: &pb::WatchCreateRequest) -> bool {
     request.key == Bytes::from_static(ops::OPEN) && request.range_end == Bytes::from_static(ops::OPEN)
 }

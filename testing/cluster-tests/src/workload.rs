@@ -42,10 +42,10 @@ impl Worker {
 
     /// Sends requests until the clients are stopped.
     pub async fn run(mut self) {
-        while self.recorder.goes_on().await {
+        while self.recorder.await_resume().await {
             let node = self.random.below(self.recorder.shared.nodes.len() as u64) as usize;
             let request = self.request();
-            let outcome = self.recorder.ask(node, request.clone()).await;
+            let outcome = self.recorder.request(node, request.clone()).await;
             match &outcome {
                 None | Some(Outcome::Unknown) => tokio::time::sleep(BACK_OFF).await,
                 Some(outcome) => self.learn(&request, outcome),
@@ -57,8 +57,8 @@ impl Worker {
     fn learn(&mut self, request: &Request, outcome: &Outcome) {
         match (request, outcome) {
             (Request::Range(range), Outcome::Done(done)) if range.range_end.is_empty() && range.revision == 0 => {
-                if let Response::Range(answer) = &done.response {
-                    let found = answer.kvs.first().map_or(0, |kv| kv.mod_revision);
+                if let Response::Range(response) = &done.response {
+                    let found = response.kvs.first().map_or(0, |kv| kv.mod_revision);
                     self.seen.insert(String::from_utf8_lossy(&range.key).into_owned(), found);
                 }
             }
@@ -111,7 +111,7 @@ impl Worker {
                 let from = self.random.below(self.workload.keys);
                 Request::DeleteRange(ops::delete_range(format!("k/{from:02}"), format!("k/{:02}", from + 3)))
             }
-            35..45 => self.several(),
+            35..45 => self.multi_key_txn(),
             45..57 => self.compare_and_put(),
             57..69 => Request::Range(ops::get(self.key())),
             69..77 => Request::Range(pb::RangeRequest { serializable: true, ..ops::get(self.key()) }),
@@ -151,7 +151,7 @@ impl Worker {
     }
 
     /// A transaction that writes several keys, and reads what it wrote.
-    fn several(&mut self) -> Request {
+    fn multi_key_txn(&mut self) -> Request {
         let mut keys: Vec<String> = (0..2 + self.random.below(GROUP_MAX - 1)).map(|_| self.key()).collect();
         keys.sort();
         keys.dedup();

@@ -3,7 +3,7 @@
 use super::Bench;
 use super::pulse::{Pulse, longest, next_acknowledged};
 use super::table::{Goal, Measured, Row};
-use crate::faults::{Faults, hand_over, primary};
+use crate::faults::{Faults, primary, transfer_leadership};
 use crate::scenario::ServerKind;
 use anyhow::{Context, Result};
 use netsy_harness::Cluster;
@@ -123,12 +123,12 @@ async fn prepare(cluster: &mut Cluster, event: Event) -> Result<usize> {
     let elector = cluster.elector().context("the Elector is not known")?;
     match event {
         Event::KillPrimaryAndElector if primary_now != elector => {
-            hand_over(cluster, primary_now, elector).await?;
+            transfer_leadership(cluster, primary_now, elector).await?;
             tokio::time::sleep(REST).await;
             Ok(elector)
         }
         Event::KillElector if primary_now == elector => {
-            hand_over(cluster, primary_now, (primary_now + 1) % cluster.nodes.len()).await?;
+            transfer_leadership(cluster, primary_now, (primary_now + 1) % cluster.nodes.len()).await?;
             tokio::time::sleep(REST).await;
             cluster.elector().context("the Elector is not known")
         }
@@ -157,7 +157,7 @@ async fn round(cluster: &mut Cluster, event: Event, struck: usize, measured: &mu
         }
         Event::HandOver => {
             let to = (struck + 1) % cluster.nodes.len();
-            hand_over(cluster, struck, to).await?;
+            transfer_leadership(cluster, struck, to).await?;
         }
         Event::StopPrimary => cluster.nodes[struck].process.terminate()?,
     }

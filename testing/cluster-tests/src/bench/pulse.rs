@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 /// The most writes in flight per node.
-const UNANSWERED_MAX: usize = 400;
+const IN_FLIGHT_MAX: usize = 400;
 /// The timeout of a write.
-const ANSWER_WITHIN: Duration = Duration::from_secs(8);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// The number of distinct keys.
 const KEYS: u64 = 1_000;
 const VALUE_BYTES: usize = 256;
@@ -81,15 +81,15 @@ async fn writer(node: NodeView, every: Duration, stop: Arc<AtomicBool>, number: 
         if connection.is_none() {
             connection = connect(node.address).await.ok();
         }
-        let Some(client) = connection.clone().filter(|_| unanswered.len() < UNANSWERED_MAX) else { continue };
+        let Some(client) = connection.clone().filter(|_| unanswered.len() < IN_FLIGHT_MAX) else { continue };
         let key = number.fetch_add(1, Ordering::Relaxed) % KEYS;
         unanswered.spawn(async move {
             let sent = Instant::now();
             let put = ops::put(format!("beat/{key:04}"), vec![b'x'; VALUE_BYTES]);
-            let took = match tokio::time::timeout(ANSWER_WITHIN, client.try_put(put)).await {
+            let took = match tokio::time::timeout(REQUEST_TIMEOUT, client.try_put(put)).await {
                 Ok(Ok(_)) => Ok(sent.elapsed()),
                 Ok(Err(status)) => Err(format!("{:?}: {}", status.code(), status.message())),
-                Err(_) => Err(format!("no answer within {ANSWER_WITHIN:?}")),
+                Err(_) => Err(format!("no answer within {REQUEST_TIMEOUT:?}")),
             };
             Beat { sent, took }
         });
