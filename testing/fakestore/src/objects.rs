@@ -112,7 +112,7 @@ impl Objects {
             (Condition::ETag(_), None) if self.dialect == Dialect::Azure => false,
             (Condition::None, _) => true,
             (Condition::Absent, current) => current.is_none(),
-            (Condition::ETag(tag), Some(o)) => bare(tag) == bare(&o.e_tag),
+            (Condition::ETag(tag), Some(o)) => unquoted(tag) == unquoted(&o.e_tag),
             (Condition::ETag(_), None) => return Err(Refusal::Missing),
             (Condition::Generation(g), current) => current.map_or(0, |o| o.generation) == *g,
         };
@@ -191,7 +191,7 @@ impl Objects {
     }
 }
 
-fn bare(tag: &str) -> &str {
+fn unquoted(tag: &str) -> &str {
     tag.trim_matches('"')
 }
 

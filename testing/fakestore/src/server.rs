@@ -28,19 +28,19 @@ const RACE_WINDOW: Duration = Duration::from_millis(5);
 /// The minimum time for which a request that gets no response is kept open.
 const SILENCE: Duration = Duration::from_secs(60);
 
-type Answer = Response<BoxBody<Bytes, BrokenOff>>;
+type HttpResponse = Response<BoxBody<Bytes, CloseConnection>>;
 
 /// The error that makes hyper close the connection.
 #[derive(Debug)]
-pub(crate) struct BrokenOff;
+pub(crate) struct CloseConnection;
 
-impl std::fmt::Display for BrokenOff {
+impl std::fmt::Display for CloseConnection {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("broken off by a fault")
     }
 }
 
-impl std::error::Error for BrokenOff {}
+impl std::error::Error for CloseConnection {}
 
 pub(crate) struct State {
     pub dialect: Dialect,
@@ -103,11 +103,11 @@ async fn serve(socket: impl AsyncRead + AsyncWrite + Unpin, state: Arc<State>) {
         .await;
 }
 
-async fn handle(request: Request<Incoming>, state: Arc<State>) -> Result<Answer, BrokenOff> {
+async fn handle(request: Request<Incoming>, state: Arc<State>) -> Result<HttpResponse, CloseConnection> {
     let (head, body) = request.into_parts();
-    let Ok(body) = Limited::new(body, BODY_BYTES_MAX).collect().await else { return Err(BrokenOff) };
+    let Ok(body) = Limited::new(body, BODY_BYTES_MAX).collect().await else { return Err(CloseConnection) };
     let body = body.to_bytes();
-    let Some(call) = wire::understand(&head.method, &head.uri) else {
+    let Some(call) = wire::parse_call(&head.method, &head.uri) else {
         return Ok(status(StatusCode::NOT_IMPLEMENTED, "NotImplemented"));
     };
     state.seen.lock().push((call.op, call.key.clone()));
@@ -123,59 +123,59 @@ async fn handle(request: Request<Incoming>, state: Arc<State>) -> Result<Answer,
         state.customer_keys.lock().push((call.op, customer_key.to_string()));
     }
     let fault = state.faults.take(call.op, &call.key);
-    let todo = Todo { state, method: head.method, headers: head.headers, call, body };
+    let pending = PendingCall { state, method: head.method, headers: head.headers, call, body };
     match fault {
-        None => Ok(todo.answer().await),
+        None => Ok(pending.respond().await),
         Some(FaultKind::Delay(time)) => {
             tokio::time::sleep(time).await;
-            Ok(todo.answer().await)
+            Ok(pending.respond().await)
         }
         Some(FaultKind::StatusBefore(code)) => Ok(fault_status(code)),
         Some(FaultKind::StatusAfter(code)) => {
-            todo.answer().await;
+            pending.respond().await;
             Ok(fault_status(code))
         }
         Some(FaultKind::Rejected(code, name)) => Ok(status(fault_status(code).status(), name)),
         Some(FaultKind::Proxy(code, text)) => Ok(finish(Response::builder().status(code), text.into())),
         Some(FaultKind::ErrorInside) => Ok(status(StatusCode::OK, "InternalError")),
-        Some(FaultKind::CloseBefore) => Err(BrokenOff),
+        Some(FaultKind::CloseBefore) => Err(CloseConnection),
         Some(FaultKind::CloseAfter) => {
-            todo.answer().await;
-            Err(BrokenOff)
+            pending.respond().await;
+            Err(CloseConnection)
         }
         Some(FaultKind::StallBefore(time)) => {
             tokio::time::sleep(time).await;
-            Err(BrokenOff)
+            Err(CloseConnection)
         }
         Some(FaultKind::StallAfter(time)) => {
-            todo.answer().await;
+            pending.respond().await;
             tokio::time::sleep(time).await;
-            Err(BrokenOff)
+            Err(CloseConnection)
         }
         Some(FaultKind::ApplyLate(time)) => {
             // Spawned, because this task ends when the client disconnects.
             tokio::spawn(async move {
                 tokio::time::sleep(time).await;
-                todo.answer().await;
+                pending.respond().await;
             });
             tokio::time::sleep(time.max(SILENCE)).await;
-            Err(BrokenOff)
+            Err(CloseConnection)
         }
         Some(FaultKind::NoVersion) => {
-            let mut answer = todo.answer().await;
+            let mut response = pending.respond().await;
             for name in ["etag", "x-goog-generation"] {
-                answer.headers_mut().remove(name);
+                response.headers_mut().remove(name);
             }
-            Ok(answer)
+            Ok(response)
         }
         Some(kind @ (FaultKind::CutBody(_) | FaultKind::ShortBody(_) | FaultKind::FlipBody(_))) => {
-            Ok(spoil(todo.answer().await, &kind).await)
+            Ok(corrupt(pending.respond().await, &kind).await)
         }
     }
 }
 
 /// A parsed request that is ready to run.
-struct Todo {
+struct PendingCall {
     state: Arc<State>,
     method: Method,
     headers: HeaderMap,
@@ -183,13 +183,13 @@ struct Todo {
     body: Bytes,
 }
 
-impl Todo {
-    async fn answer(&self) -> Answer {
+impl PendingCall {
+    async fn respond(&self) -> HttpResponse {
         let is_azure = self.state.dialect == Dialect::Azure;
         if self.call.bucket != crate::BUCKET {
             return status(StatusCode::NOT_FOUND, if is_azure { "ContainerNotFound" } else { "NoSuchBucket" });
         }
-        let mut answer = match self.call.op {
+        let mut response = match self.call.op {
             Op::Get => self.get(),
             Op::Put => self.put().await,
             Op::Delete => self.delete(),
@@ -200,69 +200,69 @@ impl Todo {
             Op::Complete => self.complete(),
         };
         if *self.state.versioning.lock()
-            && let Some(generation) = answer.headers().get("x-goog-generation").cloned()
+            && let Some(generation) = response.headers().get("x-goog-generation").cloned()
         {
-            answer.headers_mut().insert("x-amz-version-id", generation);
+            response.headers_mut().insert("x-amz-version-id", generation);
         }
-        answer
+        response
     }
 
-    fn no_object(&self) -> Answer {
+    fn no_object(&self) -> HttpResponse {
         status(StatusCode::NOT_FOUND, if self.state.dialect == Dialect::Azure { "BlobNotFound" } else { "NoSuchKey" })
     }
 
-    fn get(&self) -> Answer {
+    fn get(&self) -> HttpResponse {
         let objects = self.state.objects.lock();
         let Some(object) = objects.get(&self.call.key) else { return self.no_object() };
         let size = object.bytes.len();
-        let mut answer =
+        let mut response =
             versioned(object).header("last-modified", "Thu, 01 Jan 2026 00:00:00 GMT").header("accept-ranges", "bytes");
         let body = match wire::range(&self.headers, size) {
             Err(()) => return status(StatusCode::RANGE_NOT_SATISFIABLE, "InvalidRange"),
             Ok(None) => object.bytes.clone(),
             Ok(Some((from, to))) => {
                 let content_range = format!("bytes {from}-{}/{size}", to - 1);
-                answer = answer.status(StatusCode::PARTIAL_CONTENT).header("content-range", content_range);
+                response = response.status(StatusCode::PARTIAL_CONTENT).header("content-range", content_range);
                 object.bytes.slice(from..to)
             }
         };
-        answer = answer.header("content-length", body.len());
-        finish(answer, if self.method == Method::HEAD { Bytes::new() } else { body })
+        response = response.header("content-length", body.len());
+        finish(response, if self.method == Method::HEAD { Bytes::new() } else { body })
     }
 
-    async fn put(&self) -> Answer {
-        let asked = wire::condition(&self.headers);
+    async fn put(&self) -> HttpResponse {
+        let requested = wire::condition(&self.headers);
         let how = *self.state.conditions.lock();
-        let swap = matches!(asked, Condition::ETag(_)) || matches!(asked, Condition::Generation(g) if g != 0);
+        let swap = matches!(requested, Condition::ETag(_)) || matches!(requested, Condition::Generation(g) if g != 0);
         let key = &self.call.key;
-        let quoted = matches!(&asked, Condition::ETag(tag) if tag.starts_with('"'));
-        let looked = match how {
+        let quoted = matches!(&requested, Condition::ETag(tag) if tag.starts_with('"'));
+        let checked = match how {
             Conditions::UnquotedOnly | Conditions::UnquotedIgnored if quoted => Err(Refusal::Failed),
             Conditions::SwapCreates if swap && self.state.objects.lock().get(key).is_none() => Ok(()),
             Conditions::Ignored => Ok(()),
             Conditions::SwapIgnored | Conditions::UnquotedIgnored if swap => Ok(()),
             Conditions::SwapRefused if swap => Err(Refusal::Failed),
             Conditions::Racy => {
-                let looked = self.state.objects.lock().check(key, &asked);
+                let checked = self.state.objects.lock().check(key, &requested);
                 tokio::time::sleep(RACE_WINDOW).await;
-                looked
+                checked
             }
             _ => {
                 // Check and write under one lock.
                 let mut objects = self.state.objects.lock();
-                if let Err(refusal) = objects.check(key, &asked) {
+                if let Err(refusal) = objects.check(key, &requested) {
                     return refused(&refusal);
                 }
                 return finish(versioned(&objects.put(key, self.body.clone())), Bytes::new());
             }
         };
-        match looked {
+        match checked {
             Err(refusal) => refused(&refusal),
             Ok(()) => finish(versioned(&self.state.objects.lock().put(key, self.body.clone())), Bytes::new()),
         }
     }
 
-    fn delete(&self) -> Answer {
+    fn delete(&self) -> HttpResponse {
         let existed = self.state.objects.lock().remove(&self.call.key);
         match self.state.dialect {
             Dialect::Azure | Dialect::Gcs if !existed => self.no_object(),
@@ -270,7 +270,7 @@ impl Todo {
         }
     }
 
-    fn list(&self) -> Answer {
+    fn list(&self) -> HttpResponse {
         let query = &self.call.query;
         let get = |name: &str| query.get(name).map(String::as_str);
         let objects = self.state.objects.lock();
@@ -280,21 +280,21 @@ impl Todo {
             (.., Some(from)) => Bound::Included(from),
             _ => Bound::Unbounded,
         };
-        let asked = get("max-keys").and_then(|n| n.parse().ok()).unwrap_or(usize::MAX);
-        let (page, more) = objects.list(&self.call.key, start, asked.min(*self.state.page_size.lock()));
+        let requested = get("max-keys").and_then(|n| n.parse().ok()).unwrap_or(usize::MAX);
+        let (page, more) = objects.list(&self.call.key, start, requested.min(*self.state.page_size.lock()));
         match self.state.dialect {
             Dialect::Azure => xml(StatusCode::OK, azure::listing(&page, more)),
             _ => xml(StatusCode::OK, wire::listing(&self.call.bucket, &page, more)),
         }
     }
 
-    fn put_block(&self) -> Answer {
+    fn put_block(&self) -> HttpResponse {
         let id = self.call.query.get("blockid").cloned().unwrap_or_default();
         self.state.objects.lock().blocks.insert(id, self.body.clone());
         finish(Response::builder().status(StatusCode::CREATED), Bytes::new())
     }
 
-    fn put_block_list(&self) -> Answer {
+    fn put_block_list(&self) -> HttpResponse {
         let mut objects = self.state.objects.lock();
         let blocks: Option<Vec<Bytes>> =
             azure::block_ids(&String::from_utf8_lossy(&self.body)).map(|id| objects.blocks.remove(id)).collect();
@@ -304,7 +304,7 @@ impl Todo {
         }
     }
 
-    fn part(&self) -> Answer {
+    fn part(&self) -> HttpResponse {
         let query = &self.call.query;
         let upload = query.get("uploadId").map(String::as_str).unwrap_or_default();
         let mut objects = self.state.objects.lock();
@@ -326,7 +326,7 @@ impl Todo {
         }
     }
 
-    fn complete(&self) -> Answer {
+    fn complete(&self) -> HttpResponse {
         let upload = self.call.query.get("uploadId").map(String::as_str).unwrap_or_default();
         match self.state.objects.lock().complete_upload(&self.call.key, upload) {
             None => status(StatusCode::NOT_FOUND, "NoSuchUpload"),
@@ -342,7 +342,7 @@ fn versioned(object: &Stored) -> http::response::Builder {
     Response::builder().header("etag", &object.e_tag).header("x-goog-generation", object.generation)
 }
 
-fn refused(refusal: &Refusal) -> Answer {
+fn refused(refusal: &Refusal) -> HttpResponse {
     match refusal {
         Refusal::Exists => status(StatusCode::CONFLICT, "BlobAlreadyExists"),
         Refusal::Throttled => status(StatusCode::TOO_MANY_REQUESTS, "SlowDown"),
@@ -351,7 +351,7 @@ fn refused(refusal: &Refusal) -> Answer {
     }
 }
 
-fn fault_status(code: u16) -> Answer {
+fn fault_status(code: u16) -> HttpResponse {
     let name = match code {
         503 => "SlowDown",
         409 => "ConditionalRequestConflict",
@@ -363,15 +363,15 @@ fn fault_status(code: u16) -> Answer {
     status(StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), name)
 }
 
-fn status(code: StatusCode, name: &str) -> Answer {
+fn status(code: StatusCode, name: &str) -> HttpResponse {
     xml(code, wire::error(name))
 }
 
-fn xml(code: StatusCode, text: String) -> Answer {
+fn xml(code: StatusCode, text: String) -> HttpResponse {
     finish(Response::builder().status(code).header("content-type", "application/xml"), text.into())
 }
 
-fn finish(head: http::response::Builder, body: Bytes) -> Answer {
+fn finish(head: http::response::Builder, body: Bytes) -> HttpResponse {
     let body = Full::new(body).map_err(|e: Infallible| match e {}).boxed();
     head.body(body).unwrap_or_else(|_| {
         let mut plain = Response::new(Full::new(Bytes::new()).map_err(|e: Infallible| match e {}).boxed());
@@ -381,8 +381,8 @@ fn finish(head: http::response::Builder, body: Bytes) -> Answer {
 }
 
 /// Damages the body of a successful read.
-async fn spoil(answer: Answer, kind: &FaultKind) -> Answer {
-    let (mut head, body) = answer.into_parts();
+async fn corrupt(response: HttpResponse, kind: &FaultKind) -> HttpResponse {
+    let (mut head, body) = response.into_parts();
     let Ok(body) = body.collect().await else { return fault_status(500) };
     let mut bytes = body.to_bytes().to_vec();
     if head.status.is_success() {
@@ -398,7 +398,7 @@ async fn spoil(answer: Answer, kind: &FaultKind) -> Answer {
             FaultKind::CutBody(length) => {
                 // `Content-Length` is unchanged, and the stream fails before reaching it.
                 bytes.truncate(length);
-                let pieces = [Ok(Frame::data(Bytes::from(bytes))), Err(BrokenOff)];
+                let pieces = [Ok(Frame::data(Bytes::from(bytes))), Err(CloseConnection)];
                 let body = StreamBody::new(futures::stream::iter(pieces)).boxed();
                 return Response::from_parts(head, body);
             }

@@ -25,11 +25,14 @@ fn request(server: SocketAddr, method: &str, path: &str) -> Option<(u16, String)
     let date = format!("{day}T{:02}{:02}{:02}Z", now.hour(), now.minute(), now.second());
     let scope = format!("{day}/us-east-1/s3/aws4_request");
     let signed = "host;x-amz-content-sha256;x-amz-date";
-    let asked = format!(
+    let canonical_request = format!(
         "{method}\n{path}\n\nhost:{server}\nx-amz-content-sha256:UNSIGNED-PAYLOAD\nx-amz-date:{date}\n\n{signed}\n\
          UNSIGNED-PAYLOAD"
     );
-    let text = format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{}", hex(digest::digest(&digest::SHA256, asked.as_bytes())));
+    let text = format!(
+        "AWS4-HMAC-SHA256\n{date}\n{scope}\n{}",
+        hex(digest::digest(&digest::SHA256, canonical_request.as_bytes()))
+    );
     let mut secret = format!("AWS4{SECRET}").into_bytes();
     for part in scope.split('/') {
         secret = sign(&secret, part).as_ref().to_vec();
@@ -43,10 +46,10 @@ fn request(server: SocketAddr, method: &str, path: &str) -> Option<(u16, String)
     let mut socket = TcpStream::connect(server).ok()?;
     socket.set_read_timeout(Some(Duration::from_secs(10))).ok()?;
     socket.write_all(head.as_bytes()).ok()?;
-    let mut answer = vec![];
-    socket.read_to_end(&mut answer).ok()?;
-    let answer = String::from_utf8_lossy(&answer).into_owned();
-    Some((answer.split(' ').nth(1)?.parse().ok()?, answer))
+    let mut response = vec![];
+    socket.read_to_end(&mut response).ok()?;
+    let response = String::from_utf8_lossy(&response).into_owned();
+    Some((response.split(' ').nth(1)?.parse().ok()?, response))
 }
 
 pub(crate) fn sign(secret: &[u8], text: &str) -> hmac::Tag {

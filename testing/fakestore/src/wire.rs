@@ -18,7 +18,7 @@ pub(crate) struct Call {
 }
 
 /// Returns `None` for an unsupported request.
-pub(crate) fn understand(method: &Method, uri: &Uri) -> Option<Call> {
+pub(crate) fn parse_call(method: &Method, uri: &Uri) -> Option<Call> {
     let query: HashMap<String, String> = uri
         .query()
         .unwrap_or_default()
