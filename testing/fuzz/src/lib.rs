@@ -26,7 +26,7 @@ const CORPUS_MAX: usize = 512;
 /// Maximum size of a generated input.
 const INPUT_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of mutations per input.
-const CHANGES_MAX: u64 = 6;
+const MUTATIONS_MAX: u64 = 6;
 
 /// A decoder's result for one input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,22 +52,22 @@ pub struct Report {
     pub accepted: u64,
 }
 
-/// Passes mutations of `corpus` to `decode`: `usual` of them, unless `NETSY_FUZZ_SECONDS` is set.
+/// Passes mutations of `corpus` to `decode`: `iterations` of them, unless `NETSY_FUZZ_SECONDS` is set.
 ///
 /// # Panics
 /// Panics if `decode` does, after printing the seed and the input, or if an environment variable is not a number.
-pub fn run(name: &str, corpus: &[Vec<u8>], usual: u64, mut decode: impl FnMut(&[u8]) -> Verdict) -> Report {
+pub fn run(name: &str, corpus: &[Vec<u8>], iterations: u64, mut decode: impl FnMut(&[u8]) -> Verdict) -> Report {
     assert!(!corpus.is_empty(), "{name}: there is nothing to change");
     let seed = number("NETSY_SEED").unwrap_or_else(random::seed);
     let limit = number("NETSY_FUZZ_SECONDS").map(Duration::from_secs);
     let mut random = Random::new(seed);
     let mut corpus = corpus.to_vec();
-    let true_ones = corpus.len();
+    let initial_len = corpus.len();
     let mut report = Report::default();
     let start = Instant::now();
-    while limit.map_or(report.inputs < usual, |limit| start.elapsed() < limit) {
+    while limit.map_or(report.inputs < iterations, |limit| start.elapsed() < limit) {
         let mut input = corpus[random.below(corpus.len() as u64) as usize].clone();
-        for _ in 0..=random.below(CHANGES_MAX) {
+        for _ in 0..=random.below(MUTATIONS_MAX) {
             let other = &corpus[random.below(corpus.len() as u64) as usize];
             mutate(&mut input, other, &mut random);
         }
@@ -83,7 +83,7 @@ pub fn run(name: &str, corpus: &[Vec<u8>], usual: u64, mut decode: impl FnMut(&[
                 corpus.push(input);
             } else {
                 // Never evict the initial corpus.
-                let at = true_ones + random.below((CORPUS_MAX - true_ones).max(1) as u64) as usize;
+                let at = initial_len + random.below((CORPUS_MAX - initial_len).max(1) as u64) as usize;
                 if let Some(old) = corpus.get_mut(at) {
                     *old = input;
                 }

@@ -62,17 +62,17 @@ pub fn mutate(input: &mut Vec<u8>, other: &[u8], random: &mut Random) {
             insert(input, at, &bytes);
         }
         4 => {
-            let end = (at + piece(random, input.len() - at)).min(input.len());
+            let end = (at + random_len(random, input.len() - at)).min(input.len());
             input.drain(at..end);
         }
         5 => {
-            let bytes = input[at..at + piece(random, input.len() - at)].to_vec();
+            let bytes = input[at..at + random_len(random, input.len() - at)].to_vec();
             let to = random.below(input.len() as u64 + 1) as usize;
             insert(input, to, &bytes);
         }
         6 => {
             let from = random.below(other.len() as u64 + 1) as usize;
-            insert(input, at, &other[from..from + piece(random, other.len() - from)]);
+            insert(input, at, &other[from..from + random_len(random, other.len() - from)]);
         }
         7 => {
             // Replace the tail with one from `other`.
@@ -100,7 +100,7 @@ pub fn mutate(input: &mut Vec<u8>, other: &[u8], random: &mut Random) {
 }
 
 /// A random length up to `most`, biased toward short ones.
-fn piece(random: &mut Random, most: usize) -> usize {
+fn random_len(random: &mut Random, most: usize) -> usize {
     let bound = if random.below(4) == 0 { most } else { most.min(16) };
     random.below(bound as u64 + 1) as usize
 }
