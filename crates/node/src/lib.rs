@@ -59,7 +59,7 @@ pub use api::operator::{ClusterView, LogEnd, NodeView, RecoveredView};
 pub use api::recover::RecoveryPlan;
 pub use api::status::overview::{BucketView, KnownBy, Overview, Progress, Restorable};
 pub use api::status::snapshots::SnapshotSeen;
-pub use api::status::{NodeStatus, figures};
+pub use api::status::{NodeStatus, stats};
 pub use api::{Node, export, membership};
 pub use cluster::cache::ClusterCache;
 pub use cluster::identity::Identity;
@@ -85,3 +85,6 @@ pub use telemetry::elections::ElectionSeen;
 pub use telemetry::metrics::Metrics;
 pub use telemetry::{metrics, trace};
 pub use write::proposal::Written;
+
+/// Deprecated: the former name of [`stats`].
+pub use api::status::stats as figures;

@@ -243,7 +243,7 @@ async fn serve<M: Mode>(
     };
     // No client got a response and no other node can take over, so it is as if the node had not started. A Primary may have
     // served a client just before the announcement, so it drains.
-    if requested && announce.is_some() && !node.has_company() && !node.is_primary() {
+    if requested && announce.is_some() && !node.has_connected_peers() && !node.is_primary() {
         node.finish_in_time().await;
         return stopped_early("stopped during startup");
     }

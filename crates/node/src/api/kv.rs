@@ -66,8 +66,14 @@ impl Node {
 
     /// Reads a range from this node's applied state. After [`read_index`](Self::read_index) it is also linearizable,
     /// however long it takes: no leadership confirmation has to stay valid until it ends.
-    pub async fn range_shown(&self, request: &RangeRequest) -> Result<RangeResult, NodeError> {
+    pub async fn range_applied(&self, request: &RangeRequest) -> Result<RangeResult, NodeError> {
         Ok(self.0.reader.range(request).await?.0)
+    }
+
+    /// The former name of [`range_applied`](Self::range_applied).
+    #[deprecated(note = "renamed to `range_applied`")]
+    pub async fn range_shown(&self, request: &RangeRequest) -> Result<RangeResult, NodeError> {
+        self.range_applied(request).await
     }
 
     /// Reads a range in pages of one revision. The first step is linearizable unless the request is serializable.
@@ -81,9 +87,15 @@ impl Node {
         Ok(self.read_txn_reserved(request, netsy_mvcc::all_serializable(request)).await?.0)
     }
 
-    /// Runs a read-only transaction on this node's applied state; see [`range_shown`](Self::range_shown).
-    pub async fn read_txn_shown(&self, request: &TxnRequest) -> Result<(TxnResult, Revision), NodeError> {
+    /// Runs a read-only transaction on this node's applied state; see [`range_applied`](Self::range_applied).
+    pub async fn read_txn_applied(&self, request: &TxnRequest) -> Result<(TxnResult, Revision), NodeError> {
         Ok(self.0.reader.txn(request).await?.0)
+    }
+
+    /// The former name of [`read_txn_applied`](Self::read_txn_applied).
+    #[deprecated(note = "renamed to `read_txn_applied`")]
+    pub async fn read_txn_shown(&self, request: &TxnRequest) -> Result<(TxnResult, Revision), NodeError> {
+        self.read_txn_applied(request).await
     }
 
     /// A read-only transaction, and the reservation to keep until it is sent. `serializable` overrides the request's
@@ -103,10 +115,16 @@ impl Node {
 
     /// Reserves `bytes`, then calls `copy`. The returned buffer keeps the reservation. Fails like
     /// [`ResponseBudget::resize`].
-    pub async fn held_copy(&self, bytes: usize, copy: impl FnOnce() -> Bytes) -> Result<Bytes, NodeError> {
+    pub async fn reserved_copy(&self, bytes: usize, copy: impl FnOnce() -> Bytes) -> Result<Bytes, NodeError> {
         let mut reservation = Reservation::default();
         self.0.reader.budget.resize(&mut reservation, bytes).await?;
         Ok(reservation.attach(copy()))
+    }
+
+    /// The former name of [`reserved_copy`](Self::reserved_copy).
+    #[deprecated(note = "renamed to `reserved_copy`")]
+    pub async fn held_copy(&self, bytes: usize, copy: impl FnOnce() -> Bytes) -> Result<Bytes, NodeError> {
+        self.reserved_copy(bytes, copy).await
     }
 
     /// Completes an estimate against the current state and returns it, in bytes.
@@ -119,7 +137,7 @@ impl Node {
         if self.revision() >= revision {
             return Ok(());
         }
-        let _span = trace::part("catch up");
+        let _span = trace::child_span("catch up");
         self.0.state.wait_revision(revision).await
     }
 }

@@ -253,7 +253,7 @@ impl Uploader {
         let upload = |write: Span| {
             let chunk = ("netsy.chunk", (chunk.seq.0 as i64).into());
             let (entries, bytes) = ((entries as i64).into(), (bytes as i64).into());
-            write.part("upload", [chunk, ("netsy.entries", entries), ("netsy.bytes", bytes)])
+            write.child_span("upload", [chunk, ("netsy.entries", entries), ("netsy.bytes", bytes)])
         };
         primary.publisher.traced(chunk.last_index).into_iter().map(upload).collect()
     }

@@ -24,7 +24,7 @@ pub(crate) struct ReadPermit(Option<ReadTicket>);
 impl Driver {
     /// Waits for a Primary and a read index, and until that index is applied.
     pub(crate) async fn begin_read(&self) -> Result<ReadPermit, NodeError> {
-        let _span = trace::part("confirm read");
+        let _span = trace::child_span("confirm read");
         let Context { host, state, metrics, .. } = &self.context;
         let mut leader = self.role.watch_leader();
         let mut wait = None;

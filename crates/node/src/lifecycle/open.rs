@@ -12,7 +12,7 @@ use crate::error::StartError;
 use crate::host::blocking;
 use crate::host::random::random_128;
 use crate::log::progress::known_point;
-use crate::telemetry::metrics::{SET_ASIDE, StoreMetrics};
+use crate::telemetry::metrics::{QUARANTINED, StoreMetrics};
 use netsy_api::ids::{ChunkSeq, Incarnation, Session};
 use netsy_localdb as localdb;
 use netsy_mvcc::Store;
@@ -284,7 +284,7 @@ pub(super) async fn check_not_stale(
 
 pub(super) fn report_backup() {
     tracing::warn!(event = "database_is_backup", "the local database is a restored backup");
-    SET_ASIDE.backups.fetch_add(1, Ordering::Relaxed);
+    QUARANTINED.backups.fetch_add(1, Ordering::Relaxed);
 }
 
 /// Quarantines a database that must not be used again. It must have no readers or writers. The next start creates a new

@@ -5,7 +5,7 @@ use crate::error::{Ended, StartError, Unavailable};
 use crate::host::{blocking, failpoint};
 use crate::lifecycle::open::quarantine_database;
 use crate::log::progress::save_progress;
-use crate::telemetry::metrics::SET_ASIDE;
+use crate::telemetry::metrics::QUARANTINED;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ impl Node {
     /// uploads everything to object storage. The node keeps following and serves requests during and after the drain.
     /// Returns once the cluster no longer needs it. The error describes what is unfinished.
     pub async fn drain(&self) -> Result<(), String> {
-        let (node, alone) = (&self.0, !self.has_company());
+        let (node, alone) = (&self.0, !self.has_connected_peers());
         let deadline = tokio::time::Instant::now() + node.config.drain_timeout;
         self.leave().await?;
         if !alone || node.driver.role().is_primary() {
@@ -77,12 +77,18 @@ impl Node {
 
     /// Quarantines the local database, so that the node can start with a new one. Call it after
     /// [`finish`](Self::finish).
-    pub async fn set_aside(&self) -> Result<(), StartError> {
+    pub async fn quarantine(&self) -> Result<(), StartError> {
         let readers = self.0.local.readers.clone();
         blocking(move || readers.close()).await?;
         quarantine_database(&self.0.config, self.0.registry.me.incarnation).await?;
-        SET_ASIDE.given_up.fetch_add(1, Ordering::Relaxed);
+        QUARANTINED.given_up.fetch_add(1, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// The former name of [`quarantine`](Self::quarantine).
+    #[deprecated(note = "renamed to `quarantine`")]
+    pub async fn set_aside(&self) -> Result<(), StartError> {
+        self.quarantine().await
     }
 
     /// Whether client requests should stop waiting for a Primary if none is known: this is the last node and it is
@@ -95,8 +101,14 @@ impl Node {
     }
 
     /// Whether any peer is connected.
-    pub fn has_company(&self) -> bool {
+    pub fn has_connected_peers(&self) -> bool {
         self.0.peers.any_connected()
+    }
+
+    /// The former name of [`has_connected_peers`](Self::has_connected_peers).
+    #[deprecated(note = "renamed to `has_connected_peers`")]
+    pub fn has_company(&self) -> bool {
+        self.has_connected_peers()
     }
 
     async fn leave(&self) -> Result<(), String> {
@@ -170,7 +182,7 @@ mod tests {
         // The first node and its tasks stay alive, as in a process that restarts its node.
         let first = alone(directory.path(), |_| ()).await;
         first.finish().await;
-        first.set_aside().await.expect("nobody uses it any more");
+        first.quarantine().await.expect("nobody uses it any more");
         assert!(first.0.local.readers.in_use_bytes().is_err(), "it is not read either");
         let second = alone(directory.path(), |_| ()).await;
         assert_ne!(first.0.registry.me.incarnation, second.0.registry.me.incarnation);
@@ -182,7 +194,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("folder");
         let first = alone(directory.path(), |_| ()).await;
         first.finish().await;
-        first.set_aside().await.expect("quarantined");
+        first.quarantine().await.expect("quarantined");
         let data = directory.path().join("node");
         let aside = data.join(format!("set-aside-{}", first.0.registry.me.incarnation));
         for file in std::fs::read_dir(&aside).expect("the folder") {
@@ -193,7 +205,7 @@ mod tests {
         let restored = alone(directory.path(), |_| ()).await;
         assert_eq!(first.0.registry.me.incarnation, restored.0.registry.me.incarnation);
         restored.finish().await;
-        restored.set_aside().await.expect("also quarantined");
+        restored.quarantine().await.expect("also quarantined");
         assert!(std::fs::read(aside.join("db.sqlite3")).expect("the first database") == kept, "it was replaced");
         assert!(data.join(format!("set-aside-{}-2", first.0.registry.me.incarnation)).join("db.sqlite3").exists());
     }

@@ -108,7 +108,7 @@ impl Node {
                 tracing::error!(event = "database_unusable", %why, "this node cannot use its local database");
                 stop_serving.await;
                 self.finish().await;
-                self.set_aside().await?;
+                self.quarantine().await?;
                 Exit::Restart
             }
             // Clients must go elsewhere at once. What was promised is in the bucket or on disk.
@@ -117,7 +117,7 @@ impl Node {
     }
 
     async fn stop_gracefully(&self, stop_serving: impl Future<Output = ()>) -> Exit {
-        let has_peers = self.has_company();
+        let has_peers = self.has_connected_peers();
         let how = match has_peers {
             true => "other nodes take over, then in-flight requests finish",
             false => "in-flight requests finish, then everything is uploaded to object storage",

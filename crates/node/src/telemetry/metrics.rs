@@ -119,7 +119,7 @@ pub struct NewestSnapshot {
 
 /// Durations of requests forwarded to the Primary, by outcome.
 #[derive(Debug, Default)]
-pub struct PassedOnMetrics {
+pub struct ForwardMetrics {
     /// The Primary responded, possibly with an error.
     pub answered: Histogram<Calls>,
     /// The request was not executed, and is retried while the client waits.
@@ -128,7 +128,10 @@ pub struct PassedOnMetrics {
     pub unknown: Histogram<Calls>,
 }
 
-impl PassedOnMetrics {
+/// Deprecated: the former name of [`ForwardMetrics`].
+pub use self::ForwardMetrics as PassedOnMetrics;
+
+impl ForwardMetrics {
     pub(crate) fn ended<T>(&self, began: Instant, outcome: &Result<T, CallError>) {
         let which = match outcome {
             Ok(_) => &self.answered,
@@ -142,15 +145,21 @@ impl PassedOnMetrics {
 /// Counts the local databases that this process quarantined and replaced. It is not part of [`Metrics`], because the
 /// node does not outlive its database.
 #[derive(Debug)]
-pub struct SetAside {
+pub struct QuarantineCounts {
     /// Databases that were restored backups (R11).
     pub backups: AtomicU64,
     /// Databases with entries that a recovery discarded (R12).
     pub given_up: AtomicU64,
 }
 
+/// Deprecated: the former name of [`QuarantineCounts`].
+pub use self::QuarantineCounts as SetAside;
+
 /// This process's counts of quarantined databases.
-pub static SET_ASIDE: SetAside = SetAside { backups: AtomicU64::new(0), given_up: AtomicU64::new(0) };
+pub static QUARANTINED: QuarantineCounts = QuarantineCounts { backups: AtomicU64::new(0), given_up: AtomicU64::new(0) };
+
+/// Deprecated: the former name of [`QUARANTINED`].
+pub use self::QUARANTINED as SET_ASIDE;
 
 /// Counters and gauges of a node.
 #[derive(Debug, Default)]
@@ -164,7 +173,7 @@ pub struct Metrics {
     /// Elections run as Elector.
     pub elections: ElectionMetrics,
     /// Requests forwarded to the Primary.
-    pub passed_on: PassedOnMetrics,
+    pub passed_on: ForwardMetrics,
     /// Time from this node's election until it serves requests.
     pub take_overs: Histogram<Calls>,
     /// Duration of a local commit, including its sync.
@@ -310,15 +319,21 @@ pub struct Proposal<'a> {
 
 impl Proposal<'_> {
     /// Records that the write got a definite response, which may be a rejection.
-    pub fn answered(mut self) {
+    pub fn responded(mut self) {
         self.failed = false;
+    }
+
+    /// The former name of [`responded`](Self::responded).
+    #[deprecated(note = "renamed to `responded`")]
+    pub fn answered(self) {
+        self.responded();
     }
 
     /// Records the result of a write on this node.
     pub(crate) fn ended(self, error: Option<&NodeError>) {
         match error {
             // After `NotPrimary` the write had no effect, and is forwarded to the Primary.
-            None | Some(NodeError::Mvcc(_) | NodeError::Unavailable(Unavailable::NotPrimary)) => self.answered(),
+            None | Some(NodeError::Mvcc(_) | NodeError::Unavailable(Unavailable::NotPrimary)) => self.responded(),
             Some(_) => {}
         }
     }

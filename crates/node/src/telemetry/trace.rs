@@ -70,8 +70,14 @@ pub fn current() -> Option<Span> {
 }
 
 /// Starts a child of the current span, if there is one.
+pub fn child_span(name: &'static str) -> Option<Span> {
+    current().map(|span| span.child_span(name, []))
+}
+
+/// The former name of [`child_span`].
+#[deprecated(note = "renamed to `child_span`")]
 pub fn part(name: &'static str) -> Option<Span> {
-    current().map(|span| span.part(name, []))
+    child_span(name)
 }
 
 type Attribute = (&'static str, Value);
@@ -82,8 +88,14 @@ fn key_values<const N: usize>(attributes: [Attribute; N]) -> Vec<KeyValue> {
 
 impl Span {
     /// Starts a child span.
-    pub fn part<const N: usize>(&self, name: &'static str, attributes: [Attribute; N]) -> Self {
+    pub fn child_span<const N: usize>(&self, name: &'static str, attributes: [Attribute; N]) -> Self {
         self.child(SpanBuilder::from_name(name).with_attributes(key_values(attributes)))
+    }
+
+    /// The former name of [`child_span`](Self::child_span).
+    #[deprecated(note = "renamed to `child_span`")]
+    pub fn part<const N: usize>(&self, name: &'static str, attributes: [Attribute; N]) -> Self {
+        self.child_span(name, attributes)
     }
 
     /// Starts a client span for a call to another node.

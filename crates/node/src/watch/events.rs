@@ -263,8 +263,14 @@ impl Selection {
     }
 
     /// The indexes, ascending.
-    pub fn places(&self) -> impl Iterator<Item = u32> + '_ {
+    pub fn indexes(&self) -> impl Iterator<Item = u32> + '_ {
         self.runs().flat_map(|(first, end)| first..end)
+    }
+
+    /// The former name of [`indexes`](Self::indexes).
+    #[deprecated(note = "renamed to `indexes`")]
+    pub fn places(&self) -> impl Iterator<Item = u32> + '_ {
+        self.indexes()
     }
 }
 
@@ -279,7 +285,7 @@ mod tests {
         assert_eq!((&selection, selection.count()), (&Selection::Run { first: 3, end: 5 }, 2));
         selection.push(7);
         selection.push(8);
-        assert_eq!(selection.places().collect::<Vec<_>>(), [3, 4, 7, 8]);
+        assert_eq!(selection.indexes().collect::<Vec<_>>(), [3, 4, 7, 8]);
         assert_eq!(selection.count(), 4);
     }
 }

@@ -182,7 +182,7 @@ impl Shared {
             let mut places: Vec<u32> = hits
                 .iter()
                 .filter(|(target, _)| targets[*target as usize].prev_kv)
-                .flat_map(|(_, selection)| selection.places())
+                .flat_map(|(_, selection)| selection.indexes())
                 .collect();
             places.sort_unstable();
             places.dedup();

@@ -195,7 +195,7 @@ impl LogWorker {
         self.run_local_ops(Some(seq)).await?;
         failpoint::hit("write.before-local-commit");
         let count = entries.len() as i64;
-        let commit = |span: &Span| span.part("local commit", [("netsy.entries", count.into())]);
+        let commit = |span: &Span| span.child_span("local commit", [("netsy.entries", count.into())]);
         let commits: Vec<Span> = traced.iter().map(commit).collect();
         match self.commit(&entries).await {
             Err(NotStored) if is_mutant("DurableAfterFailedCommit") => return Ok(()),

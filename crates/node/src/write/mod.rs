@@ -101,7 +101,7 @@ impl LogThread {
     ) -> Result<Response, NodeError> {
         let (to, mut response) = oneshot::channel();
         let claim = Claim::default();
-        let reply = Responder { to, claim: claim.clone(), permit, span: trace::part("write") };
+        let reply = Responder { to, claim: claim.clone(), permit, span: trace::child_span("write") };
         let mut cancelled = pin!(cancelled());
         match self.commands.try_send(Command::Write { request, reply }) {
             Ok(()) => {}

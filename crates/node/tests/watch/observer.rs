@@ -260,7 +260,7 @@ impl Observer {
             )
         };
         let expected: Vec<&Event> = self.matching(watched, &truth).iter().map(|&at| &truth[at as usize]).collect();
-        let got: Vec<&Event> = selection.places().map(|at| &events.events()[at as usize]).collect();
+        let got: Vec<&Event> = selection.indexes().map(|at| &events.events()[at as usize]).collect();
         assert_eq!(got.len(), expected.len(), "not the whole revision {revision}");
         for (got, expected) in got.into_iter().zip(expected) {
             assert_eq!((got.kind, &got.kv), (expected.kind, &expected.kv));

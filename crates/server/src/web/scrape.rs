@@ -8,10 +8,10 @@ use super::{TEXT, etcd_metrics, respond};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use netsy_api::log::AlarmKind;
-use netsy_node::figures::{ElectionEnd, Expiry, Figures, Health, Role};
 use netsy_node::metrics::{
-    CallCounts, CallOutcome, KindCounts, Metrics, ObjectKind, SET_ASIDE, StoreMetrics, WritePath,
+    CallCounts, CallOutcome, KindCounts, Metrics, ObjectKind, QUARANTINED, StoreMetrics, WritePath,
 };
+use netsy_node::stats::{ElectionEnd, Expiry, Health, NodeStats, Role};
 use netsy_node::trace::SPANS;
 use netsy_service::{Service, alarm_name, versions};
 use prometheus::proto::MetricType;
@@ -20,7 +20,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub(super) fn scrape(service: &Service) -> Response<Bytes> {
     let mut page = Page(service.metrics().registry().gather());
-    let (metrics, stats) = (service.node().metrics(), service.node().figures());
+    let (metrics, stats) = (service.node().metrics(), service.node().stats());
     node(service, &mut page);
     states(service, &stats, &mut page);
     storage(metrics, &mut page);
@@ -91,7 +91,7 @@ fn node(service: &Service, page: &mut Page) {
     page.sample(&[("cluster_version", versions::of(service.node()).cluster)], 1);
 }
 
-fn states(service: &Service, stats: &Figures, page: &mut Page) {
+fn states(service: &Service, stats: &NodeStats, page: &mut Page) {
     let identity = service.node().identity();
     let quorum = match stats.quorum {
         0 => "disabled".to_owned(),
@@ -187,7 +187,7 @@ fn integrity(service: &Service, page: &mut Page) {
     let status = service.node().integrity_status();
     let name = "netsy_local_db_rebuilds_total";
     page.head(MetricType::COUNTER, name, "Local databases that were quarantined and rebuilt.");
-    for (reason, count) in [("backup", &SET_ASIDE.backups), ("given_up", &SET_ASIDE.given_up)] {
+    for (reason, count) in [("backup", &QUARANTINED.backups), ("given_up", &QUARANTINED.given_up)] {
         page.sample(&[("reason", reason)], count.load(Ordering::Relaxed));
     }
     page.sample(&[("reason", "damaged")], status.rebuilds);
@@ -230,7 +230,7 @@ fn archive(service: &Service, page: &mut Page) {
 /// The label of each [`WritePath`], by discriminant. The names are those of the original netsy.
 const PATHS: [&str; WritePath::ALL.len()] = ["quorum", "sync"];
 
-fn writes(metrics: &Metrics, stats: &Figures, page: &mut Page) {
+fn writes(metrics: &Metrics, stats: &NodeStats, page: &mut Page) {
     let primary = stats.primary.as_ref();
     let help = "Entries per group commit.";
     page.histogram("netsy_write_batch_entries", help, &metrics.batches);
@@ -264,7 +264,7 @@ fn writes(metrics: &Metrics, stats: &Figures, page: &mut Page) {
     page.gauge_if(name, "Age of the oldest entry not in the bucket.", unarchived.map(|u| u.age.as_secs_f64()));
 }
 
-fn replication(metrics: &Metrics, stats: &Figures, page: &mut Page) {
+fn replication(metrics: &Metrics, stats: &NodeStats, page: &mut Page) {
     let primary = stats.primary.as_ref();
     let name = "netsy_primary_required_receipts";
     page.gauge_if(name, "Replica receipts that a write needs.", primary.map(|p| p.required_receipts));
@@ -303,7 +303,7 @@ fn replication(metrics: &Metrics, stats: &Figures, page: &mut Page) {
     }
 }
 
-fn peers(stats: &Figures, page: &mut Page) {
+fn peers(stats: &NodeStats, page: &mut Page) {
     let peers: Vec<_> = stats.peers.iter().map(|peer| (format!("{:x}", peer.member_id), peer)).collect();
     let name = "etcd_network_peer_sent_bytes_total";
     page.head(MetricType::COUNTER, name, "Bytes sent to other nodes.");
@@ -322,7 +322,7 @@ fn peers(stats: &Figures, page: &mut Page) {
     }
 }
 
-fn certificates(stats: &Figures, page: &mut Page) {
+fn certificates(stats: &NodeStats, page: &mut Page) {
     let name = "netsy_certificate_ttl_seconds";
     page.head(MetricType::GAUGE, name, "Time until a certificate expires.");
     let Some(Expiry { server, client, ca }) = stats.certificates else { return };
@@ -341,7 +341,7 @@ const ELECTION_ENDS: [(ElectionEnd, &str); 4] = [
     (ElectionEnd::Declined, "declined"),
 ];
 
-fn elections(metrics: &Metrics, stats: &Figures, page: &mut Page) {
+fn elections(metrics: &Metrics, stats: &NodeStats, page: &mut Page) {
     let (elections, elector) = (&metrics.elections, stats.elector);
     // A successor runs the election of a leadership transfer without being the Elector.
     let elects = elector.is_some() || ELECTION_ENDS.iter().any(|(end, _)| elections.ended(*end).count() > 0);

@@ -147,7 +147,7 @@ impl<'a> ForwardedWrite<'a> {
 
     /// Discards the timing, because this node executes the write after all.
     fn forget(self) {
-        self.proposal.answered();
+        self.proposal.responded();
         self.timing.forget();
     }
 
@@ -156,7 +156,7 @@ impl<'a> ForwardedWrite<'a> {
             matches!(status.code, Code::Unavailable | Code::DeadlineExceeded | Code::Unknown | Code::Internal)
         };
         if !outcome.as_ref().is_err_and(failed) {
-            self.proposal.answered();
+            self.proposal.responded();
             self.timing.ended(true);
         }
     }

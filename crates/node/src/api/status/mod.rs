@@ -1,9 +1,9 @@
 //! What a node reports about itself and its cluster.
 
-pub mod figures;
 pub(crate) mod overview;
 pub(crate) mod primary_view;
 pub(crate) mod snapshots;
+pub mod stats;
 
 use crate::api::Node;
 use netsy_api::ids::{LogIndex, Term};

@@ -26,7 +26,7 @@ pub enum Health {
 
 /// A node's statistics at one point in time.
 #[derive(Clone, Debug)]
-pub struct Figures {
+pub struct NodeStats {
     /// Whether the node can serve requests.
     pub health: Health,
     /// The node's role.
@@ -34,20 +34,23 @@ pub struct Figures {
     /// `replication.quorum`: -1 for a majority, 0 for object storage, N for N replica receipts.
     pub quorum: i32,
     /// Set while the node is Primary.
-    pub primary: Option<PrimaryFigures>,
+    pub primary: Option<PrimaryStats>,
     /// Set while the node is the Elector.
-    pub elector: Option<ElectorFigures>,
+    pub elector: Option<ElectorStats>,
     /// Time since the node last sent a receipt or heartbeat. Set while it follows a Primary.
     pub receipt_age: Option<Duration>,
     /// The peers that it is connected to, or should be.
-    pub peers: Vec<PeerFigures>,
+    pub peers: Vec<PeerStats>,
     /// When its certificates expire; `None` if it has none.
     pub certificates: Option<Expiry>,
 }
 
+/// Deprecated: the former name of [`NodeStats`].
+pub use self::NodeStats as Figures;
+
 /// Connection statistics for one peer.
 #[derive(Clone, Debug)]
-pub struct PeerFigures {
+pub struct PeerStats {
     /// The peer's member id.
     pub member_id: u64,
     /// Bytes sent and received.
@@ -56,10 +59,13 @@ pub struct PeerFigures {
     pub round_trips: Arc<Histogram<Calls>>,
 }
 
+/// Deprecated: the former name of [`PeerStats`].
+pub use self::PeerStats as PeerFigures;
+
 /// The state of the connections with a node that is or should be connected.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
-pub struct LinkFigures {
+pub struct LinkStats {
     /// Its member id.
     pub member_id: u64,
     /// Whether there is a connection.
@@ -74,22 +80,25 @@ pub struct LinkFigures {
 
 /// The Primary's statistics.
 #[derive(Clone, Debug)]
-pub struct PrimaryFigures {
+pub struct PrimaryStats {
     /// How writes are currently committed.
     pub path: WritePath,
     /// Receipts that a write needs in addition to the Primary's own copy.
     pub required_receipts: usize,
     /// The other nodes that have not stopped, sorted by name.
-    pub replicas: Vec<ReplicaFigures>,
+    pub replicas: Vec<ReplicaStats>,
     /// The entries that are not uploaded yet.
     pub unarchived: Unarchived,
     /// The last uploaded revision.
     pub archived: Revision,
 }
 
+/// Deprecated: the former name of [`PrimaryStats`].
+pub use self::PrimaryStats as PrimaryFigures;
+
 /// The Primary's statistics for one replica.
 #[derive(Clone, Debug)]
-pub struct ReplicaFigures {
+pub struct ReplicaStats {
     /// The replica's name.
     pub node_id: NodeId,
     /// `None` if it has acknowledged nothing to this Primary.
@@ -99,6 +108,9 @@ pub struct ReplicaFigures {
     /// Time since the last frame on its replication stream; `None` if it has no stream.
     pub silent_for: Option<Duration>,
 }
+
+/// Deprecated: the former name of [`ReplicaStats`].
+pub use self::ReplicaStats as ReplicaFigures;
 
 /// The entries that a replica has not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,22 +125,25 @@ pub struct Lag {
 
 /// The Elector's statistics.
 #[derive(Clone, Copy, Debug)]
-pub struct ElectorFigures {
+pub struct ElectorStats {
     /// Registered nodes that have not stopped.
     pub registered: usize,
     /// Those of them that have been heard from recently.
     pub healthy: usize,
 }
 
+/// Deprecated: the former name of [`ElectorStats`].
+pub use self::ElectorStats as ElectorFigures;
+
 impl Node {
     /// Returns the node's current statistics. Holds the engine's lock while it reads the engine's status.
-    pub fn figures(&self) -> Figures {
+    pub fn stats(&self) -> NodeStats {
         let node = &self.0;
         let status = node.driver.status();
         let leads = matches!(status.role, Role::Primary | Role::HandingOver);
         let primary = node.driver.role().acting().filter(|_| leads).map(|primary| {
             let others = status.nodes.iter().filter(|n| n.node.node_id != node.config.node_id && !n.node.stopped);
-            let replicas = others.map(|n| ReplicaFigures {
+            let replicas = others.map(|n| ReplicaStats {
                 node_id: n.node.node_id.clone(),
                 lag: n.held.map(|held| Lag {
                     entries: status.end.0.saturating_sub(held.0),
@@ -138,7 +153,7 @@ impl Node {
                 healthy: n.healthy,
                 silent_for: n.silent_for.map(Duration::from_millis),
             });
-            PrimaryFigures {
+            PrimaryStats {
                 path: primary.write_path(),
                 required_receipts: commit_quorum(&status).map_or(0, |copies| copies.saturating_sub(1)),
                 replicas: replicas.collect(),
@@ -147,19 +162,19 @@ impl Node {
             }
         });
         let registered = status.nodes.iter().filter(|n| !n.node.stopped);
-        let elector = status.is_elector.then(|| ElectorFigures {
+        let elector = status.is_elector.then(|| ElectorStats {
             registered: registered.clone().count(),
             healthy: registered.filter(|n| n.healthy).count(),
         });
         let follows = status.role == Role::Replica && status.primary_ready;
         let peers = node.peers.get().map(Peers::traffic).unwrap_or_default().into_iter();
-        let peers = peers.map(|(node_id, traffic)| PeerFigures {
+        let peers = peers.map(|(node_id, traffic)| PeerStats {
             member_id: node.registry.member_id(&node_id),
             traffic,
             round_trips: node.metrics.round_trips(&node_id),
         });
         let since = |at| Duration::from_millis(boot_millis().saturating_sub(at));
-        Figures {
+        NodeStats {
             health: self.health(),
             role: status.role,
             quorum: status.manifest.as_ref().map_or(node.config.quorum, |m| m.quorum),
@@ -171,13 +186,19 @@ impl Node {
         }
     }
 
+    /// The former name of [`stats`](Self::stats).
+    #[deprecated(note = "renamed to `stats`")]
+    pub fn figures(&self) -> NodeStats {
+        self.stats()
+    }
+
     /// Includes the stopped members of a cluster in etcd mode.
     #[doc(hidden)]
-    pub fn links(&self) -> Vec<LinkFigures> {
+    pub fn links(&self) -> Vec<LinkStats> {
         let (peers, registry) = (&self.0.peers, &self.0.registry);
         let link = |node_id: &NodeId| {
             let failures = peers.failures(node_id);
-            LinkFigures {
+            LinkStats {
                 member_id: registry.member_id(node_id),
                 active: peers.connected_for(node_id).is_some(),
                 disconnects: failures.disconnects,
