@@ -26,13 +26,19 @@ pub fn begin(rpc: Rpc, headers: &HeaderMap) -> Option<Span> {
 }
 
 /// Starts the span of a request that `node` forwarded, if that node is tracing it.
-pub fn begin_passed_on(rpc: Rpc, node: &NodeId, headers: &HashMap<String, String>) -> Option<Span> {
+pub fn begin_forwarded(rpc: Rpc, node: &NodeId, headers: &HashMap<String, String>) -> Option<Span> {
     if headers.is_empty() {
         return None;
     }
     let span = of_method(rpc, headers)?;
     span.set("netsy.passed_on_by", node.as_str().to_owned());
     Some(span)
+}
+
+/// The former name of [`begin_forwarded`].
+#[deprecated(note = "renamed to `begin_forwarded`")]
+pub fn begin_passed_on(rpc: Rpc, node: &NodeId, headers: &HashMap<String, String>) -> Option<Span> {
+    begin_forwarded(rpc, node, headers)
 }
 
 fn of_method(rpc: Rpc, headers: &dyn Extractor) -> Option<Span> {
@@ -44,7 +50,7 @@ fn of_method(rpc: Rpc, headers: &dyn Extractor) -> Option<Span> {
 }
 
 /// Records the call's status code.
-pub fn answered(span: Option<&Span>, code: Code) {
+pub fn record_status(span: Option<&Span>, code: Code) {
     let Some(span) = span else { return };
     let name = name(code);
     span.set("rpc.response.status_code", name.clone());
@@ -61,6 +67,12 @@ pub fn answered(span: Option<&Span>, code: Code) {
         span.set("error.type", name);
         span.failed();
     }
+}
+
+/// The former name of [`record_status`].
+#[deprecated(note = "renamed to `record_status`")]
+pub fn answered(span: Option<&Span>, code: Code) {
+    record_status(span, code);
 }
 
 /// The code's name in gRPC's specification, such as `DEADLINE_EXCEEDED`.

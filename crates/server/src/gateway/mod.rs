@@ -143,7 +143,7 @@ fn call(
         };
         let code = outcome.as_ref().err().map_or(Code::Ok, |status| status.code);
         open.ended(code);
-        span::answered(span.as_ref(), code);
+        span::record_status(span.as_ref(), code);
         if let Err(status) = outcome {
             log_denial(shared.peer, rpc, &status);
             // An error means that the client is gone.

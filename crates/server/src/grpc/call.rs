@@ -110,7 +110,7 @@ pub(crate) fn unary<S: CallSite>(
             }
         };
         open.ended(code);
-        span::answered(span.as_ref(), code);
+        span::record_status(span.as_ref(), code);
         responder.finish(outcome).await;
     }
 }
@@ -152,7 +152,7 @@ pub(crate) fn streaming<S: CallSite, Req: Message + Default>(
             .inspect(|status| log_denial(peer, rpc, status))
             .map_or(Code::Ok, |status| status.code);
         open.ended(code);
-        span::answered(span.as_ref(), code);
+        span::record_status(span.as_ref(), code);
         sink.finish(&outcome);
     }
 }

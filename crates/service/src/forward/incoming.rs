@@ -32,13 +32,13 @@ impl Forwarded for FromPeers {
                 let status = Status::unimplemented(format!("{} is not served by netsy", request.path));
                 return ForwardReply::Status(call_status(&status));
             };
-            let span = span::begin_passed_on(rpc, &from.node_id, &request.trace);
+            let span = span::begin_forwarded(rpc, &from.node_id, &request.trace);
             let outcome = within(span.clone(), serve(&service, rpc, request)).await;
             let outcome = match outcome {
                 Ok(body) => unframed(&service, body).await,
                 Err(status) => Err(status),
             };
-            span::answered(span.as_ref(), outcome.as_ref().err().map_or(Code::Ok, |status| status.code));
+            span::record_status(span.as_ref(), outcome.as_ref().err().map_or(Code::Ok, |status| status.code));
             match outcome {
                 Ok(message) => ForwardReply::Answer(message),
                 Err(status) if Cause::of(&status) == Cause::NotPrimary => ForwardReply::NotRun(NotRun {
