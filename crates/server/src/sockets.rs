@@ -99,7 +99,7 @@ impl Sockets {
 
     /// For a slow start. The metrics listeners report `why`, and the others close, so that clients fail over instead of
     /// hanging. Must be called in a Tokio runtime.
-    pub fn answer_probes(self, why: watch::Receiver<String>) -> Result<Starting, ServerError> {
+    pub fn serve_probes(self, why: watch::Receiver<String>) -> Result<Starting, ServerError> {
         let (drain, draining) = watch::channel(false);
         let probes = self.metrics.try_clone()?;
         let listening = health_port::listening(NoNodeYet(why), probes.handshake(), &Metrics::new()?, false);
@@ -113,6 +113,12 @@ impl Sockets {
             drain,
             task,
         })
+    }
+
+    /// The former name of [`serve_probes`](Self::serve_probes).
+    #[deprecated(note = "renamed to `serve_probes`")]
+    pub fn answer_probes(self, why: watch::Receiver<String>) -> Result<Starting, ServerError> {
+        self.serve_probes(why)
     }
 }
 
@@ -152,9 +158,9 @@ impl Ports {
         Ok(Self(Sockets::listen(&Endpoints { clients: vec![plain(client)], metrics, ..Endpoints::default() })?))
     }
 
-    /// See [`Sockets::answer_probes`].
+    /// See [`Sockets::serve_probes`].
     pub fn wait(self, why: watch::Receiver<String>) -> Result<Waiting, ServerError> {
-        self.0.answer_probes(why).map(Waiting)
+        self.0.serve_probes(why).map(Waiting)
     }
 }
 

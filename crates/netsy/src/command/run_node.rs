@@ -287,7 +287,7 @@ async fn start(launch: &Launch, mode: &impl Mode, sockets: Sockets) -> anyhow::R
     let ((opened, peers), sockets) = match tokio::time::timeout(PROBES_AFTER, &mut opening).await {
         Ok(opened) => (opened?, sockets),
         Err(_) => {
-            let starting = sockets.answer_probes(status)?;
+            let starting = sockets.serve_probes(status)?;
             (opening.await?, starting.resume().await?)
         }
     };
