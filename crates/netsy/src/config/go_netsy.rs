@@ -45,7 +45,7 @@ pub fn translate(root: &mut Value, warnings: &mut Vec<String>) {
         if let Some(value) = find(root, key)
             && let Some(nanoseconds) = value.as_u64().filter(|number| *number >= NANOSECONDS_MIN)
         {
-            *value = values::show_duration(Duration::from_nanos(nanoseconds)).into();
+            *value = values::format_duration(Duration::from_nanos(nanoseconds)).into();
             warnings.push(format!("{key} {nanoseconds} is read as nanoseconds: write {value}"));
         }
     }

@@ -177,7 +177,7 @@ fn read_cache_bytes_max(r: &mut Reader<'_>) -> usize {
     if bytes > BYTES_MAX {
         r.refuse(KEY, "must be at most 1 TiB");
     } else if let Some(limit) = limit.filter(|limit| bytes > limit / 2) {
-        let (bytes, limit) = (values::show_bytes(bytes), values::show_bytes(limit));
+        let (bytes, limit) = (values::format_bytes(bytes), values::format_bytes(limit));
         r.warnings
             .push(format!("{KEY} is {bytes}, more than half of this process's memory limit of {limit}: lower it"));
     }

@@ -130,7 +130,7 @@ impl<'a> Reader<'a> {
             None if *v == 0 => Ok(Duration::ZERO),
             None => Err(format!("{v} is not a duration: write a string with a unit, like \"5s\"")),
         };
-        self.value(key, default, parse, |d| format!("{:?}", values::show_duration(*d)))
+        self.value(key, default, parse, |d| format!("{:?}", values::format_duration(*d)))
     }
 
     pub fn bytes(&mut self, key: &str, default: u64) -> u64 {
@@ -139,7 +139,7 @@ impl<'a> Reader<'a> {
             (_, Some(text)) => values::bytes(text),
             _ => Err(format!("{v} is not a size: write a number of bytes, or a string like \"1.5 MiB\"")),
         };
-        self.value(key, default, parse, |n| format!("{:?}", values::show_bytes(*n)))
+        self.value(key, default, parse, |n| format!("{:?}", values::format_bytes(*n)))
     }
 
     /// An integer in `min..=max`.

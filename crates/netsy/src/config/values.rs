@@ -67,13 +67,13 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         rest = tail;
     }
     if nanoseconds > DURATION_MAX.as_nanos() {
-        return Err(format!("{text:?} is too long: at most {:?}, 100 years", show_duration(DURATION_MAX)));
+        return Err(format!("{text:?} is too long: at most {:?}, 100 years", format_duration(DURATION_MAX)));
     }
     Ok(Duration::from_millis(nanoseconds.div_ceil(1_000_000) as u64))
 }
 
 /// Formats a duration in the syntax that [`duration`] parses.
-pub fn show_duration(d: Duration) -> String {
+pub fn format_duration(d: Duration) -> String {
     let ms = d.as_millis();
     match ms {
         0 => "0s".into(),
@@ -82,6 +82,12 @@ pub fn show_duration(d: Duration) -> String {
         _ if ms.is_multiple_of(1000) => format!("{}s", ms / 1000),
         _ => format!("{ms}ms"),
     }
+}
+
+/// The former name of [`format_duration`].
+#[deprecated(note = "renamed to `format_duration`")]
+pub fn show_duration(d: Duration) -> String {
+    format_duration(d)
 }
 
 /// A size such as `1572864`, `1.5 MiB`, `8Gi` or `8GB`. Units with an `i` are binary, the others decimal.
@@ -106,7 +112,7 @@ pub fn bytes(text: &str) -> Result<u64, String> {
 }
 
 /// Formats a size in the syntax that [`bytes`] parses, with the largest exact unit.
-pub fn show_bytes(n: u64) -> String {
+pub fn format_bytes(n: u64) -> String {
     for (shift, unit) in [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")] {
         if n > 0 && n.is_multiple_of(1 << shift) {
             return format!("{} {unit}", n >> shift);
@@ -116,6 +122,12 @@ pub fn show_bytes(n: u64) -> String {
         }
     }
     n.to_string()
+}
+
+/// The former name of [`format_bytes`].
+#[deprecated(note = "renamed to `format_bytes`")]
+pub fn show_bytes(n: u64) -> String {
+    format_bytes(n)
 }
 
 #[cfg(test)]
@@ -153,8 +165,8 @@ mod tests {
         ] {
             assert!(duration(bad).is_err(), "{bad}");
         }
-        assert_eq!(show_duration(Duration::from_millis(90_000)), "90s");
-        assert_eq!(show_duration(Duration::from_millis(180_000)), "3m");
+        assert_eq!(format_duration(Duration::from_millis(90_000)), "90s");
+        assert_eq!(format_duration(Duration::from_millis(180_000)), "3m");
     }
 
     #[test]
@@ -173,10 +185,10 @@ mod tests {
         for bad in ["", "MiB", "1,5 MB", "-1", "1..5 MiB", "99999999999 TiB"] {
             assert!(bytes(bad).is_err(), "{bad}");
         }
-        assert_eq!(show_bytes(1_572_864), "1.5 MiB");
+        assert_eq!(format_bytes(1_572_864), "1.5 MiB");
         for n in [u64::MAX, 1 << 63, 3 << 39] {
-            assert_eq!(bytes(&show_bytes(n)), Ok(n), "{n}");
+            assert_eq!(bytes(&format_bytes(n)), Ok(n), "{n}");
         }
-        assert_eq!(show_bytes(8 << 30), "8 GiB");
+        assert_eq!(format_bytes(8 << 30), "8 GiB");
     }
 }

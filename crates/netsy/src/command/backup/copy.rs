@@ -84,7 +84,7 @@ pub(super) fn report(done: &BackedUp, target: &str) -> anyhow::Result<()> {
     lines += &freshness::sentence(done.complete_until);
     lines += &match done.retention {
         Retention::Forever => "It keeps every point: pass --retention to limit that.\n".to_owned(),
-        Retention::For(duration) => format!("It keeps points for {}.\n", values::show_duration(duration)),
+        Retention::For(duration) => format!("It keeps points for {}.\n", values::format_duration(duration)),
     };
     lines.extend(done.expired_before.map(|first| format!("Deleted the points before {first}.\n")));
     say(&lines)

@@ -1,6 +1,6 @@
 //! Reports how recent a bucket's latest state is.
 
-use crate::config::values::show_duration;
+use crate::config::values::format_duration;
 use crate::logs;
 use netsy_api::ids::UnixMillis;
 use netsy_backup::{Moment, Timeline, now, utc};
@@ -13,7 +13,7 @@ pub const STALE_AFTER: Duration = Duration::from_secs(15 * 60);
 fn dated(time: UnixMillis) -> String {
     let seconds = now().0.saturating_sub(time.0).max(0).unsigned_abs() / 1000;
     let unit = [3600, 60].into_iter().find(|unit| seconds >= 2 * unit).unwrap_or(1);
-    format!("{} ({} ago)", utc(time), show_duration(Duration::from_secs(seconds / unit * unit)))
+    format!("{} ({} ago)", utc(time), format_duration(Duration::from_secs(seconds / unit * unit)))
 }
 
 pub fn sentence(complete_until: Option<UnixMillis>) -> String {
