@@ -74,7 +74,7 @@ pub use lifecycle::identity::has_joined;
 pub use lifecycle::open::Opened;
 pub use lifecycle::options::OpenOptions;
 pub use lifecycle::peer_handler::{PeerEndpoint, PeerListen};
-pub use lifecycle::replacement::check_replaceable;
+pub use lifecycle::replacement::{check_replaceable, refusal_if_running};
 pub use lifecycle::supervise::{Exit, wait_for_storage};
 pub use propose::WAITING_BYTES_MAX;
 pub use read::KEYS_PER_STEP;

@@ -4,7 +4,8 @@ use super::cluster::{Cluster, local_store};
 use super::member::Member;
 use anyhow::{Context, bail, ensure};
 use netsy_localdb::LocalDb;
-use netsy_objects::keys;
+use netsy_node::StartError;
+use netsy_objects::{Bucket, keys};
 use netsy_peer::net::{Socket, Stream, Url};
 use netsy_peer::tls::EtcdTls;
 use std::io;
@@ -30,7 +31,15 @@ pub fn check_directories(member: &Member, cluster: &Cluster) -> anyhow::Result<(
 }
 
 /// Checks that a new cluster may be created, given that the bucket has none.
-pub fn check_new_cluster(member: &Member, cluster: &Cluster) -> anyhow::Result<()> {
+pub async fn check_new_cluster(member: &Member, cluster: &Cluster, bucket: &dyn Bucket) -> anyhow::Result<()> {
+    ensure!(
+        bucket.list(keys::IMPORT, None, 1).await.map_err(StartError::Store)?.is_empty(),
+        "members have begun to import etcd's data into {0}, and {1} has none: correct --data-dir, or restore a snapshot \
+         there with etcdutl. For an empty cluster, use another prefix or delete {0}/{2}",
+        bucket.describe(),
+        member.data_dir.display(),
+        keys::IMPORT
+    );
     ensure!(
         !member.existing,
         "--initial-cluster-state is existing, and the bucket has no cluster: set NETSY_STORAGE_URL to the bucket that \

@@ -78,6 +78,10 @@ impl Member {
         for member in members {
             let urls = member.peer_urls.iter().map(|url| url.parse().map_err(|e| anyhow!("etcd's member list: {e}")));
             let (mut name, mut urls) = (member.name.clone(), urls.collect::<anyhow::Result<Vec<Url>>>()?);
+            if name.is_empty() {
+                // Some versions of etcd do not store it. The member records its name when it starts.
+                name = format!("{:x}", member.id.0);
+            }
             if member.id == own {
                 // etcd never uses the URL of a lone member, so the list often has an old one.
                 if members.len() == 1 && self.sets_advertise_peer {
@@ -91,7 +95,7 @@ impl Member {
         ensure!(
             members.iter().any(|member| member.id == own),
             "{} belongs to the etcd member {:x}, which is a learner or was removed: start the voting members first, then \
-             empty this directory and add the member again",
+             move this directory away and add the member again",
             self.data_dir.display(),
             own.0
         );

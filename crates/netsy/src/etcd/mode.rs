@@ -39,7 +39,7 @@ impl EtcdMode {
         let cluster = &self.cluster;
         let own = &cluster.config.cluster_id;
         let Some(found) = membership::cluster_id(buckets).await? else {
-            guards::check_new_cluster(member, cluster)?;
+            guards::check_new_cluster(member, cluster, &*buckets.control).await?;
             return Ok(own.clone());
         };
         if cluster.has_explicit_id {

@@ -27,7 +27,6 @@ pub async fn check_replaceable(
         tracing::debug!(%error, "the manifest of the cluster to replace cannot be read");
     }
     let registrations = store.registrations().await?;
-    let name_of = |r: &Registration| r.membership().map_or_else(|| r.node_id.to_string(), |member| member.name);
     if !registrations.iter().any(|r| name_of(r) == name || share_a_url(&r.peer_urls, peer_urls)) {
         return Err(StartError::Config(format!(
             "{} holds a cluster whose members ({:?}) have neither the name {name:?} nor the peer URL {:?}, so the restored \
@@ -37,26 +36,42 @@ pub async fn check_replaceable(
             peer_urls.join(",")
         )));
     }
-    let alive = |evidence: String| {
-        Err(StartError::Config(format!(
-            "the cluster in {} is running ({evidence}), so the restored snapshot does not replace it. To restore, stop all \
-             its members first; to replace only this member, empty its data directory; for a separate cluster, set \
-             NETSY_STORAGE_URL to an empty prefix",
-            store.describe()
-        )))
-    };
-    let started = registrations.iter().filter(|r| r.incarnation != UNSTARTED).collect();
-    if let Some(response) = survey(tls, started).await.first() {
-        let member = response.registration;
-        return alive(format!("{:?} responds at {}", name_of(member), member.peer_urls.join(",")));
+    if let Some(refusal) = survey_members(&store, &registrations, tls).await {
+        return Err(refusal);
     }
     let running = registrations.iter().filter(|r| !r.stopped).count();
     let Some(lock) = store.read_lock().await?.filter(|_| running > 0) else { return Ok(()) };
     tokio::time::sleep_until(challenge_lock(&store, &lock, running, leader_timeout).await?).await;
     match store.read_lock().await? {
         Some((renewed, _)) if renewed.counter != lock.0.counter => {
-            alive(format!("{} renews the elector lock", renewed.node_id))
+            Err(refusal(&store, &format!("{} renews the elector lock", renewed.node_id)))
         }
         _ => Ok(()),
     }
+}
+
+/// The error that [`check_replaceable`] would return because a member responds at its peer URL. Writes nothing.
+#[doc(hidden)]
+pub async fn refusal_if_running(buckets: &Buckets, tls: Option<&PeerTls>) -> Result<Option<StartError>, StartError> {
+    let store = ManifestStore::new(buckets.control.clone());
+    Ok(survey_members(&store, &store.registrations().await?, tls).await)
+}
+
+async fn survey_members(store: &ManifestStore, members: &[Registration], tls: Option<&PeerTls>) -> Option<StartError> {
+    let started = members.iter().filter(|r| r.incarnation != UNSTARTED).collect();
+    let member = survey(tls, started).await.first()?.registration;
+    Some(refusal(store, &format!("{:?} responds at {}", name_of(member), member.peer_urls.join(","))))
+}
+
+fn name_of(registration: &Registration) -> String {
+    registration.membership().map_or_else(|| registration.node_id.to_string(), |member| member.name)
+}
+
+fn refusal(store: &ManifestStore, evidence: &str) -> StartError {
+    StartError::Config(format!(
+        "the cluster in {} is running ({evidence}), so the restored snapshot does not replace it. To restore, stop all its \
+         members first; to replace only this member, empty its data directory; for a separate cluster, set \
+         NETSY_STORAGE_URL to an empty prefix",
+        store.describe()
+    ))
 }

@@ -16,6 +16,7 @@ const V2_FIELD: u32 = 2;
 const HARMLESS_FIELDS: [u32; 14] = [3, 7, 10, 11, 1012, 1013, 1102, 1106, 1107, 1202, 1300, 1301, 1302, 9900];
 const LEASE_GRANT_FIELD: u32 = 8;
 const LEASE_REVOKE_FIELD: u32 = 9;
+const ADD_VOTER: i32 = 0;
 const REMOVE_NODE: i32 = 1;
 
 /// Something that the database either has or lacks.
@@ -47,6 +48,11 @@ pub(super) struct ConfChange {
 }
 
 impl ConfChange {
+    /// Whether it adds a voter or promotes a learner.
+    pub(super) fn gives_vote(&self) -> bool {
+        self.kind == ADD_VOTER
+    }
+
     pub(super) fn effect(&self) -> Effect {
         let member = Item::Member(self.member_id);
         if self.kind == REMOVE_NODE { Effect::Deletes(member) } else { Effect::Creates(member) }

@@ -85,16 +85,21 @@ impl EtcdDirectory {
     pub fn open(paths: &EtcdPaths, progress: &Progress) -> Result<Self> {
         let name = paths.member.display().to_string();
         let unusable = |error: io::Error| Error::unusable(&name, error);
-        let file = lock(&paths.database()).map_err(unusable)?;
+        let file = lock(paths).map_err(unusable)?;
         let database = EtcdFile::open(file, &paths.database().display().to_string(), true, progress)?;
         let (summary, voters) = describe(paths, &database.bolt, progress).map_err(unusable)?;
         Ok(Self { summary, voters, source: Source::Etcd(database) })
     }
 }
 
-fn lock(database: &Path) -> io::Result<File> {
-    let file = File::open(database).map_err(|error| {
-        io::Error::other(format!("cannot open snap/db ({error}): make it readable, or restore a snapshot with etcdutl"))
+fn lock(paths: &EtcdPaths) -> io::Result<File> {
+    let file = File::open(paths.database()).map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => io::Error::other(format!(
+            "it has no snap/db, but etcd has left other files there or in {}: to start without etcd's data, move both \
+             directories away; otherwise restore a snapshot with etcdutl",
+            paths.wal.display()
+        )),
+        _ => io::Error::other(format!("cannot open snap/db ({error}): make it readable")),
     })?;
     match file.try_lock_shared() {
         Ok(()) => Ok(file),

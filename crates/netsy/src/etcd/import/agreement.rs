@@ -24,11 +24,23 @@ pub enum Choice {
     Waiting(String),
 }
 
+/// How a data directory relates to an import.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Relation {
+    /// It was compared for the import, or has joined it since.
+    Part,
+    /// It is a restore of the imported snapshot, and its member has not joined yet. It may belong to a later restore.
+    SameSnapshot,
+    Unrelated,
+}
+
 pub struct Reports {
     bucket: Arc<dyn Bucket>,
     own: ImportReport,
     /// This member's report as it is in the bucket.
     stored: Option<ImportReport>,
+    /// The import that this member had joined before this start, and with which directory.
+    joined: Option<(Nonce, DirectorySummary)>,
     version: Option<Version>,
 }
 
@@ -38,25 +50,33 @@ impl Reports {
         let found = retried(&*bucket, || bucket.get(&key)).await?;
         let stored = found.as_ref().map(|found| ImportReport::from_json(&found.bytes)).transpose();
         let stored = stored.with_context(|| format!("{}/{key}: delete it", bucket.describe()))?;
-        Ok(Self { bucket, own, stored, version: found.map(|found| found.version) })
+        let joined = stored.as_ref().and_then(|stored| Some((stored.joined?, stored.directory.clone())));
+        Ok(Self { bucket, own, stored, joined, version: found.map(|found| found.version) })
     }
 
     pub fn directory(&self) -> &DirectorySummary {
         &self.own.directory
     }
 
-    /// Whether this member's directory is one of those that the import was made from.
-    pub fn is_part_of(&self, record: &ImportRecord) -> bool {
+    pub fn relation(&self, record: &ImportRecord) -> Relation {
         let own = self.directory();
-        // A member that has joined the import, and has a newer directory now, has restored the same snapshot again.
-        let joined = self.stored.as_ref().filter(|stored| stored.joined == Some(record.id));
-        let is_restored_again =
-            own.restored && joined.is_some_and(|joined| joined.directory.written_at != own.written_at);
-        let matches = |source: &DirectorySummary| {
-            (source.cluster_id, source.restored, &source.contents) == (own.cluster_id, own.restored, &own.contents)
-                && (own.restored || source.member_id == own.member_id)
+        let has_contents = |other: &DirectorySummary| {
+            (other.cluster_id, other.restored, &other.contents) == (own.cluster_id, own.restored, &own.contents)
         };
-        !is_restored_again && record.sources.iter().any(matches)
+        // Only the time tells two restores of one snapshot apart.
+        let is_own = |other: &DirectorySummary| {
+            has_contents(other)
+                && other.member_id == own.member_id
+                && (!own.restored || other.written_at == own.written_at)
+        };
+        let joined = self.joined.as_ref().filter(|(import, _)| *import == record.id).map(|(_, directory)| directory);
+        if record.sources.iter().chain(joined).any(is_own) {
+            Relation::Part
+        } else if own.restored && joined.is_none() && record.sources.first().is_some_and(has_contents) {
+            Relation::SameSnapshot
+        } else {
+            Relation::Unrelated
+        }
     }
 
     /// Exchanges reports once. Fails if no directory is known to have every acknowledged write.
@@ -103,12 +123,25 @@ impl Reports {
     }
 }
 
-/// Chooses the most advanced directory once every voter has reported.
+/// Chooses the most advanced directory once every voter has reported. Restored directories are all alike, so a majority of
+/// them is enough: etcd cannot have served without one of those.
 fn choose(own: &DirectorySummary, others: Vec<DirectorySummary>, voters: &[EtcdMember]) -> anyhow::Result<Choice> {
     let mut all: Vec<_> = others.into_iter().chain([own.clone()]).collect();
     all.retain(|directory| voters.iter().any(|voter| voter.id == directory.member_id));
     let missing = voters.iter().filter(|voter| all.iter().all(|directory| directory.member_id != voter.id));
     let missing: Vec<_> = missing.map(|voter| format!("{:?} ({})", voter.name, voter.peer_urls.join(","))).collect();
+    if all.iter().all(|directory| directory.restored) {
+        ensure!(
+            all.iter().all(|directory| directory.contents == own.contents),
+            "another member was restored from a different snapshot: restore the same one on every member"
+        );
+        if all.len() > missing.len() {
+            all.sort_by_key(|directory| directory.member_id != own.member_id);
+            return Ok(Choice::Own(all));
+        }
+        let missing = missing.join(" or ");
+        return Ok(Choice::Waiting(format!("waiting for a majority to start from the restored snapshot: {missing}")));
+    }
     if !missing.is_empty() {
         return Ok(Choice::Waiting(format!(
             "waiting for {} to start on etcd's data directory, with the same NETSY_STORAGE_URL. If a member is gone, \
@@ -170,6 +203,18 @@ mod tests {
         for members in [&[(9, 10), (9, 0), (5, 10)][..], &[(9, 10)]] {
             assert!(choice(members).unwrap_err().to_string().contains("may lack acknowledged writes"));
         }
+    }
+
+    #[test]
+    fn a_restored_directory_needs_a_majority_of_its_kind() {
+        let restored = |id| DirectorySummary { restored: true, ..directory(id, 3, 0) };
+        let with = |others: &[DirectorySummary]| choose(&restored(2), others.to_vec(), &voters(3));
+        assert!(matches!(with(&[]), Ok(Choice::Waiting(_))));
+        assert_eq!(with(&[restored(1)]).unwrap(), Choice::Own(vec![restored(2), restored(1)]));
+        assert!(with(&[DirectorySummary { contents: "other".into(), ..restored(1) }]).is_err());
+        // etcd has served from the others since the restore.
+        assert!(matches!(with(&[directory(1, 9, 0)]), Ok(Choice::Waiting(_))));
+        assert_eq!(with(&[directory(1, 9, 0), directory(3, 9, 0)]).unwrap(), Choice::Other);
     }
 
     #[tokio::test]

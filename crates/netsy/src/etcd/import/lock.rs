@@ -3,11 +3,12 @@
 
 use super::nonce;
 use anyhow::{Context, bail};
-use netsy_objects::import::{Archive, ImportLock};
+use netsy_objects::import::{Archive, DirectorySummary, ImportLock};
 use netsy_objects::manifest::{JsonObject, MemberId};
 use netsy_objects::read::retried;
 use netsy_objects::settle::{Settled, swap_settled};
 use netsy_objects::{Bucket, StoreError, Version, keys};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
@@ -18,6 +19,13 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(2);
 const HOLD_TIME: Duration = Duration::from_secs(20);
 /// Leaves time for the requests of a holder that has stopped to complete.
 const EXPIRY: Duration = Duration::from_secs(40);
+
+/// Not etcd's member ID alone: etcdutl gives every restore without `--name` the same one.
+pub fn holder_id(name: &str, directory: &DirectorySummary) -> MemberId {
+    let mut hasher = DefaultHasher::new();
+    (name, directory.member_id.0, directory.written_at.0).hash(&mut hasher);
+    MemberId(hasher.finish())
+}
 
 pub enum Turn {
     Mine(HeldLock),

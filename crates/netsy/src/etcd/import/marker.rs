@@ -11,7 +11,7 @@ use std::path::Path;
 const FILE_NAME: &str = "etcd-import.json";
 
 /// The remedies where a data directory has data of both servers.
-pub const CHOOSE: &str = "to continue with netsy's data, move the directory `member` out of the data directory; to import \
+pub const CHOOSE: &str = "to continue with netsy's data, move `member` out of the data directory, and any --wal-dir away; to import \
                           etcd's instead, move everything else out, and set NETSY_STORAGE_URL to an empty prefix";
 
 pub fn read(data_dir: &Path) -> anyhow::Result<Option<ImportReport>> {

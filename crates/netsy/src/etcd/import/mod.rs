@@ -12,13 +12,13 @@ use super::cluster::Cluster;
 use super::guards;
 use super::member::Member;
 use crate::command::run_node::StartStatus;
-use agreement::{Choice, MAY_LACK_WRITES, Reports};
+use agreement::{Choice, MAY_LACK_WRITES, Relation, Reports};
 use anyhow::{Context, bail, ensure};
 use lock::{Contender, HeldLock, Turn};
 use netsy_api::ids::Nonce;
 use netsy_backup::{ClusterSettings, EtcdDirectory, EtcdPaths, Point, Progress, RestoreOptions, Target};
 use netsy_node::StartError;
-use netsy_objects::import::{DirectorySummary, ImportRecord, ImportReport};
+use netsy_objects::import::{ImportRecord, ImportReport};
 use netsy_objects::placeholder::{ClusterObject, Contents};
 use netsy_objects::read::ReadError;
 use netsy_objects::snapshot::WriteError;
@@ -44,6 +44,11 @@ enum Prefix {
     Unfilled { version: Option<Version> },
     /// `record` is `None` if the cluster was not imported, or its manifest is damaged.
     Cluster { version: Version, record: Option<ImportRecord>, has_run: bool },
+}
+
+enum Verdict {
+    Join(ImportRecord),
+    Import(Prefix),
 }
 
 impl Import<'_> {
@@ -123,15 +128,12 @@ impl Import<'_> {
         progress: &Progress,
     ) -> anyhow::Result<ImportRecord> {
         let own = &directory.summary;
-        let mut contender = Contender::new(self.buckets.data.clone(), own.member_id);
+        let mut contender = Contender::new(self.buckets.data.clone(), lock::holder_id(&member.name, own));
         loop {
-            if let Some(record) = self.judge(&self.read_prefix().await?, reports, may_import)? {
+            if let Verdict::Join(record) = self.judge(reports, may_import).await? {
                 return Ok(record);
             }
-            let choice = match own.restored {
-                true => Choice::Own(vec![own.clone()]),
-                false => reports.choose(&directory.voters).await?,
-            };
+            let choice = reports.choose(&directory.voters).await?;
             match (contender.poll(matches!(choice, Choice::Own(_))).await?, choice) {
                 (Turn::Mine(lock), Choice::Own(sources)) => {
                     self.status.working();
@@ -171,14 +173,23 @@ impl Import<'_> {
         })
     }
 
-    /// Returns the import that this member joins, or `None` if there has to be one. Fails if there may be none.
-    fn judge(&self, prefix: &Prefix, reports: &Reports, may_import: bool) -> anyhow::Result<Option<ImportRecord>> {
+    /// Reads the prefix. Fails unless this member may join its cluster, or there may be an import.
+    async fn judge(&self, reports: &Reports, may_import: bool) -> anyhow::Result<Verdict> {
         let (own, store) = (reports.directory(), self.buckets.data.describe());
         let data_dir = self.member.data_dir.display();
-        if let Prefix::Cluster { record: Some(record), .. } = prefix
-            && reports.is_part_of(record)
-        {
-            return Ok(Some(record.clone()));
+        // Before the prefix is read, because a member that responds may have just replaced the cluster.
+        let running = match own.restored {
+            true => netsy_node::refusal_if_running(self.buckets, Some(&self.dialing_tls()?)).await?,
+            false => None,
+        };
+        let prefix = self.read_prefix().await?;
+        if let Prefix::Cluster { record: Some(record), has_run, .. } = &prefix {
+            match reports.relation(record) {
+                Relation::Part => return Ok(Verdict::Join(record.clone())),
+                // If the cluster has run and is stopped, the next members to start show whether this is a new restore.
+                Relation::SameSnapshot if !has_run || running.is_some() => return Ok(Verdict::Join(record.clone())),
+                Relation::SameSnapshot | Relation::Unrelated => {}
+            }
         }
         ensure!(
             may_import,
@@ -186,21 +197,17 @@ impl Import<'_> {
              NETSY_STORAGE_URL is wrong, correct it; {}",
             marker::CHOOSE
         );
-        let Prefix::Cluster { record, has_run, .. } = prefix else { return Ok(None) };
         ensure!(
-            own.restored,
+            own.restored || matches!(prefix, Prefix::Unfilled { .. }),
             "{data_dir} holds etcd's data, and {store} holds a cluster that was not imported from it. To import etcd's \
              data, set NETSY_STORAGE_URL to an empty prefix on every member; to join the cluster in the bucket, move \
              {data_dir}/member away"
         );
-        let is_sibling =
-            |source: &DirectorySummary| source.cluster_id == own.cluster_id && source.member_id != own.member_id;
-        ensure!(
-            *has_run || !record.iter().flat_map(|record| &record.sources).any(is_sibling),
-            "{data_dir} was restored from another snapshot than the member that has just filled {store}: restore the same \
-             snapshot on every member"
-        );
-        Ok(None)
+        running.map_or(Ok(Verdict::Import(prefix)), |refusal| Err(refusal.into()))
+    }
+
+    fn dialing_tls(&self) -> std::io::Result<PeerTls> {
+        PeerTls::by_url(vec![], self.peer_tls.cloned()).map(|(_, tls)| tls)
     }
 
     /// Runs under the lock.
@@ -215,10 +222,7 @@ impl Import<'_> {
     ) -> anyhow::Result<()> {
         let (bucket, config) = (&self.buckets.data, &self.cluster.config);
         // The lock's previous holder may have finished since the prefix was read.
-        let prefix = self.read_prefix().await?;
-        if self.judge(&prefix, reports, true)?.is_some() {
-            return Ok(());
-        }
+        let Verdict::Import(prefix) = self.judge(reports, true).await? else { return Ok(()) };
         if directory.summary.restored {
             self.move_earlier_cluster(prefix, member, lock, progress).await?;
         }
@@ -263,7 +267,7 @@ impl Import<'_> {
             Prefix::Cluster { version, .. } => Some(version),
         };
         progress.begin("checking that the earlier cluster has stopped");
-        let (_, tls) = PeerTls::by_url(vec![], self.peer_tls.cloned())?;
+        let tls = self.dialing_tls()?;
         let peer_urls: Vec<_> = member.advertise_peer.iter().map(ToString::to_string).collect();
         let leader_timeout = config.keys.leader_timeout;
         netsy_node::check_replaceable(self.buckets, &member.name, &peer_urls, Some(&tls), leader_timeout).await?;

@@ -67,6 +67,40 @@ async fn nothing_is_replaced_while_a_member_of_the_earlier_cluster_runs() {
 }
 
 #[tokio::test]
+async fn one_restored_member_replaces_no_cluster_and_serves_no_earlier_restore() {
+    let mut members = Members::new(3, "http", &[]);
+    start(&mut members.servers, use_netsy).await;
+    let snapshot = snapshot_with(&members.servers[0], "saved");
+    etcdctl(&members.servers[0], "put key current");
+    stop(&mut members.servers).await;
+    let store = bucket(&members);
+    let start_last = async |members: &mut Members| {
+        let reports = || if store.join("import").exists() { checksums(&store.join("import")) } else { vec![] };
+        let before = reports();
+        restore(&mut members.servers[2], snapshot.path());
+        members.servers[2].spawn();
+        eventually("it reports", || reports() != before).await;
+    };
+    start_last(&mut members).await;
+    start(&mut members.servers[..2], use_netsy).await;
+    assert_eq!(value(&members.servers[0]), "current");
+    eventually("it gives up", || !members.servers[2].is_running()).await;
+    stop(&mut members.servers[..2]).await;
+
+    // The last member misses one restore, and is the first to start after the next.
+    members.servers[..2].iter_mut().for_each(|server| restore(server, snapshot.path()));
+    start(&mut members.servers[..2], use_netsy).await;
+    etcdctl(&members.servers[0], "put key unwanted");
+    stop(&mut members.servers[..2]).await;
+    members.servers[..2].iter_mut().for_each(|server| restore(server, snapshot.path()));
+    start_last(&mut members).await;
+    start(&mut members.servers[..2], use_netsy).await;
+    await_serving(&mut members.servers[2]).await;
+    assert_eq!(value(&members.servers[2]), "saved");
+    assert_eq!(replaced_values(&members), ["current", "unwanted"]);
+}
+
+#[tokio::test]
 async fn a_restored_member_directory_beside_netsys_database_replaces_it_once() {
     let mut members = Members::new(1, "http", &[]);
     let servers = &mut members.servers[..];

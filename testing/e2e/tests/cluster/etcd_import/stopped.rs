@@ -65,6 +65,9 @@ async fn a_cluster_is_imported_from_its_most_advanced_member() {
     let reports = bucket(&members).join("import");
     members.servers[0].spawn();
     eventually("it reports", || reports.read_dir().is_ok_and(|mut files| files.next().is_some())).await;
+    let mut without_data = Members::new(1, "http", &[]);
+    without_data.servers[0].options_mut().env = vec![members.storage()];
+    assert_refused(&mut without_data.servers[0], "have begun to import etcd's data").await;
     start(&mut members.servers[1..], use_netsy).await;
     await_serving(&mut members.servers[0]).await;
     for server in &members.servers {
