@@ -84,7 +84,8 @@ async fn one_restored_member_replaces_no_cluster_and_serves_no_earlier_restore()
     start_last(&mut members).await;
     start(&mut members.servers[..2], use_netsy).await;
     assert_eq!(value(&members.servers[0]), "current");
-    eventually("it gives up", || !members.servers[2].is_running()).await;
+    let status = members.servers[2].wait_for_exit(std::time::Duration::from_secs(60)).await;
+    assert!(!status.expect("it gives up").success());
     stop(&mut members.servers[..2]).await;
 
     // The last member misses one restore, and is the first to start after the next.
