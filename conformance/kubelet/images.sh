@@ -63,7 +63,7 @@ netsy_config() {
 }
 
 build_images() {
-  local server="$tools/kubernetes-server-$kubernetes/bin" loader
+  local server="$tools/kubernetes-server-$kubernetes/bin" loader version
   add pause "$debian/bin/busybox"
   # kubeadm's health check runs the pause image with -v, and expects it to exit.
   pack pause '{"Entrypoint": ["busybox", "sh", "-c", "[ $# = 0 ] || exit 0; exec busybox sleep 1d", "pause"]}' "$registry/pause:3.10.1"
@@ -78,6 +78,7 @@ build_images() {
 
   "$root/deploy/container/root" "$work/bin/netsy" "$work/images/netsy" "$tools/etcd37"
   pack netsy "$(netsy_config 0)" "$registry"/netsy/etcd:3.7.{0,1}
-  pack netsy "$(netsy_config 65532)" "$registry"/netsy:{0.1.0,next}
+  version="$(sed -n 's/^appVersion: //p' "$root/deploy/helm/netsy/Chart.yaml" | tr -d '"')"
+  pack netsy "$(netsy_config 65532)" "$registry"/netsy:{"$version",next}
   rm -r "$work"/images/*/
 }
