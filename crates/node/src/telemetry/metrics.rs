@@ -5,7 +5,7 @@ use super::quota::Usage;
 use crate::error::{NodeError, Unavailable};
 use netsy_api::ids::NodeId;
 use netsy_mvcc::Outcome;
-pub use netsy_objects::calls::{CallCounts, CallOutcome, KindCounts, ObjectKind, StoreMetrics};
+pub use netsy_objects::calls::{CallCounts, CallEnd, CallOutcome, KindCounts, ObjectKind, StoreMetrics};
 use netsy_peer::CallError;
 use netsy_protocol::command::ElectionEnd;
 pub use netsy_runtime::histogram::{Bytes, Calls, Histogram, Unit};
