@@ -32,7 +32,7 @@ impl Driver {
             if host.has_panicked() {
                 return Err(Unavailable::Stopped.into());
             }
-            leader.mark_unchanged();
+            let had_leader = leader.borrow_and_update().is_some();
             let (start, now) = self.step(|engine, now| {
                 let start = match engine.read_begin(now) {
                     ReadStart::Now(ticket) => Ok(Start::Leased(ticket, engine.committed())),
@@ -57,7 +57,7 @@ impl Driver {
                 Start::Waiting(outcome) => {
                     let outcome = outcome.await.map_err(|_| Unavailable::Stopped)?;
                     // The engine has asked the next Primary again, so the client sees only a delay.
-                    if leader.has_changed().is_ok_and(|changed| changed) {
+                    if had_leader && leader.has_changed().is_ok_and(|changed| changed) {
                         metrics.etcd.failed_read_indexes.fetch_add(1, Ordering::Relaxed);
                     }
                     if let ReadOutcome::Ready(index) = outcome {

@@ -8,9 +8,6 @@ use netsy_service::errors::invalid_client_api_version;
 use netsy_service::rpc::Flow;
 use netsy_service::status::Status;
 
-/// The longest client version that can become a metric label.
-const VERSION_BYTES_MAX: usize = 16;
-
 impl CallSite for Site {
     fn metrics(&self) -> &Metrics {
         &self.metrics
@@ -30,12 +27,11 @@ impl CallSite for Site {
 
 /// The metric label for a client's API version. Anything that is not a version becomes "other", to bound cardinality.
 fn version_label(version: &str) -> &str {
-    let is_version = version.len() <= VERSION_BYTES_MAX
-        && version.starts_with(['3', 'v'])
-        && version.bytes().all(|b| b.is_ascii_digit() || b == b'.' || b == b'v');
     // Drop the patch number, which would create many series.
-    let minor = version.match_indices('.').nth(1).map_or(version, |(at, _)| &version[..at]);
-    if is_version && minor.len() <= 5 { minor } else { "other" }
+    let label = version.match_indices('.').nth(1).map_or(version, |(at, _)| &version[..at]);
+    let minor = label.strip_prefix('v').unwrap_or(label).strip_prefix("3.");
+    let is_number = |minor: &str| (1..=2).contains(&minor.len()) && minor.bytes().all(|b| b.is_ascii_digit());
+    if minor.is_some_and(is_number) { label } else { "other" }
 }
 
 #[cfg(test)]
@@ -46,8 +42,8 @@ mod tests {
     fn version_labels_have_bounded_cardinality() {
         assert_eq!(version_label("3.5.9"), "3.5");
         assert_eq!(version_label("3.6"), "3.6");
-        assert_eq!(version_label("3.123456.1"), "other");
-        assert_eq!(version_label("nonsense"), "other");
-        assert_eq!(version_label(""), "other");
+        for other in ["3.123456.1", "3.901", "30001", "v1v2v", "nonsense", ""] {
+            assert_eq!(version_label(other), "other");
+        }
     }
 }
