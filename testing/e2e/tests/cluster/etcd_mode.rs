@@ -134,7 +134,7 @@ async fn members_with_self_signed_certificates_form_a_cluster() {
     for trust in [&ca, "--insecure-skip-tls-verify"] {
         eventually("both are listed", || {
             let listed = server.command(&["member", "list", &endpoint, trust]).unwrap();
-            listed.contains("member-0") && listed.contains("member-1")
+            listed.contains("Member-0") && listed.contains("Member-1")
         })
         .await;
     }

@@ -21,7 +21,8 @@ pub fn run(name: &str, args: &[&str]) -> String {
 }
 
 pub fn etcdctl(server: &Server, command: &str) -> String {
-    let args: Vec<_> = ["--endpoints", server.address()].into_iter().chain(command.split(' ')).collect();
+    let usual = ["--endpoints", server.address(), "--dial-timeout=60s", "--command-timeout=60s"];
+    let args: Vec<_> = usual.into_iter().chain(command.split(' ')).collect();
     run("etcdctl", &args)
 }
 

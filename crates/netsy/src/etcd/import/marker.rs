@@ -74,7 +74,7 @@ pub fn retire_database(data_dir: &Path, import: &ImportRecord) -> anyhow::Result
     tracing::warn!(
         event = "database_set_aside",
         folder = %aside.display(),
-        "quarantined the local database, which is older than the restored etcd snapshot"
+        "quarantined the local database; restoring from the bucket"
     );
     Ok(LocalDb::quarantine(data_dir, &aside)?)
 }

@@ -145,7 +145,11 @@ impl Import<'_> {
                     self.status.working();
                     progress.begin("another member is importing");
                 }
-                (_, Choice::Waiting(why)) => self.status.waiting(why),
+                (_, Choice::Waiting(why)) => {
+                    self.status.waiting(why);
+                    // A missing member may be running etcd, and have been too slow for the first check.
+                    guards::check_peers(member, self.peer_tls).await?;
+                }
                 _ => self.status.waiting("another member has to import its data directory".to_owned()),
             }
             tokio::time::sleep(POLL_INTERVAL).await;
