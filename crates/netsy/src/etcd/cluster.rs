@@ -104,8 +104,12 @@ impl Cluster {
             }
             config.request_bytes_max = bytes.min(REQUEST_BYTES_MAX) as usize;
         }
-        if let Some(operations) = flags.number("max-txn-ops", 1..=u32::MAX.into())? {
-            config.txn_ops_max = operations as usize;
+        match flags.number("max-txn-ops", 0..=u32::MAX.into())? {
+            Some(0) => {
+                warnings.push(format!("--max-txn-ops 0 would refuse every transaction: using {}", config.txn_ops_max))
+            }
+            Some(operations) => config.txn_ops_max = operations as usize,
+            None => {}
         }
         if let Some(interval) = flags.duration("watch-progress-notify-interval").filter(|interval| !interval.is_zero())
         {

@@ -127,7 +127,9 @@ fn choose<Private, Public>(
     public: Option<Option<Public>>,
 ) -> Result<(Option<Private>, Public), String> {
     let public = public.map(|key| key.ok_or_else(|| format!("pub-key= holds no public key for {method} in PEM")));
-    let pair = pair.map(|pair| pair.ok_or_else(|| format!("priv-key= holds no unencrypted key for {method} in PEM")));
+    let pair = pair.map(|pair| {
+        pair.ok_or_else(|| format!("priv-key= holds no unencrypted key for {method} in PEM (RSA: 2048 to 4096 bits)"))
+    });
     let (public, (private, derived)) = (public.transpose()?, pair.transpose()?.unzip());
     Ok((private, public.or(derived).ok_or("pub-key= and priv-key= are missing: name at least one key, in PEM")?))
 }
