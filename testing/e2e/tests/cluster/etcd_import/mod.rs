@@ -10,8 +10,10 @@ use std::path::Path;
 use std::process::Command;
 
 fn use_etcd(server: &mut Server) {
-    let options = server.options_mut();
-    (options.template, options.binary) = (Some(("--log-level=warn", String::new())), Some(tool("etcd")));
+    // An election on a busy machine would fail a write.
+    let (options, flags) =
+        (server.options_mut(), "--log-level=warn\n--election-timeout=3000\n--heartbeat-interval=300");
+    (options.template, options.binary) = (Some((flags, String::new())), Some(tool("etcd")));
 }
 
 fn use_netsy(server: &mut Server) {
@@ -34,7 +36,7 @@ async fn await_serving(server: &mut Server) {
     eventually("it serves", || {
         assert!(server.is_running(), "it exited: {}", server.log_tail());
         let mut get = Command::new(tool("etcdctl"));
-        get.args(["--endpoints", server.address(), "--command-timeout=1s", "get", "key"]);
+        get.args(["--endpoints", server.address(), "--command-timeout=3s", "get", "key"]);
         get.output().unwrap().status.success()
     })
     .await;

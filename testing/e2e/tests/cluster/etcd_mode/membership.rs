@@ -139,9 +139,10 @@ async fn members_that_are_declared_lost_leave_the_list_until_they_return() {
     let mut members = Members::new(3, "http", &[]);
     members.start().await;
     eventually("all vote", || voters(&members.servers[0]) == 3).await;
+    let listed = members.servers[0].data_dir().join("cluster-cache.json");
+    eventually("the cluster is cached", || listed.exists()).await;
     members.servers.iter_mut().for_each(Server::kill);
     members.servers[0].spawn();
-    let listed = members.servers[0].data_dir().join("cluster-cache.json");
     let cache: serde_json::Value = serde_json::from_slice(&std::fs::read(listed).unwrap()).unwrap();
     let ids = cache["registrations"].as_array().unwrap().iter().map(|r| r["node_id"].as_str().unwrap());
     let lost = ids.filter(|id| !id.starts_with("member-0")).collect::<Vec<_>>().join(",");
