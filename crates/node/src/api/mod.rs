@@ -81,7 +81,7 @@ impl Node {
     /// Waits until this node serves linearizable reads: it is Primary, or follows one and is up to date.
     pub async fn serving(&self) -> Result<(), NodeError> {
         self.read_index().await?;
-        // Responses name the term and the leader, which the role takes from the engine a moment later.
+        // A read waits for this only briefly.
         tokio::select! {
             biased;
             () = self.0.driver.role().wait_leader(Option::is_some) => Ok(()),

@@ -16,6 +16,8 @@ use tokio::sync::oneshot;
 pub(crate) const READ_ATTEMPTS_MAX: usize = 16;
 /// The pause before a read that found no Primary tries again.
 const NO_PRIMARY_PAUSE: Duration = Duration::from_millis(20);
+/// How long the first reads of a process wait for the node to publish the Primary that confirmed them.
+const FIRST_LEADER_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Admits a linearizable read. One that a lease admitted must be validated afterwards.
 #[derive(Clone, Copy)]
@@ -25,6 +27,15 @@ impl Driver {
     /// Waits for a Primary and a read index, and until that index is applied.
     pub(crate) async fn begin_read(&self) -> Result<ReadPermit, NodeError> {
         let _span = trace::child_span("confirm read");
+        let permit = self.confirm_read().await?;
+        // The role follows the engine with a delay. A script that takes a read as readiness expects Status to name a leader.
+        if !self.role.has_had_leader() {
+            let _ = tokio::time::timeout(FIRST_LEADER_WAIT_MAX, self.role.wait_leader(Option::is_some)).await;
+        }
+        Ok(permit)
+    }
+
+    async fn confirm_read(&self) -> Result<ReadPermit, NodeError> {
         let Context { host, state, metrics, .. } = &self.context;
         let mut leader = self.role.watch_leader();
         let mut wait = None;

@@ -76,7 +76,7 @@ impl Role {
 
     /// Whether any Primary has been known since this process started.
     pub(crate) fn has_had_leader(&self) -> bool {
-        self.served_term.load(Ordering::Relaxed) != 0
+        self.served_term.load(Ordering::Acquire) != 0
     }
 
     /// Waits until the Primary satisfies `wanted`.
@@ -132,7 +132,7 @@ impl Role {
     /// Publishes the Primary. Returns whether it is the first to be seen in the current term.
     pub(super) fn set_leader(&self, leader: Option<NodeId>) -> bool {
         let term = self.term().0;
-        let new_term = leader.is_some() && self.served_term.swap(term, Ordering::Relaxed) != term;
+        let is_known = leader.is_some();
         if leader != *self.leader.borrow() {
             match &leader {
                 // `primary_begun` reports this.
@@ -142,6 +142,7 @@ impl Role {
             }
             self.leader.send_replace(leader);
         }
-        new_term
+        // After the Primary is published, so that `has_had_leader` implies it.
+        is_known && self.served_term.swap(term, Ordering::AcqRel) != term
     }
 }
