@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 pub struct Process {
     name: String,
     log: PathBuf,
+    /// The log's length at the latest start.
+    log_start: usize,
     child: Option<Child>,
     paused: bool,
 }
@@ -19,13 +21,14 @@ pub struct Process {
 impl Process {
     /// Does not start it. `name` appears in errors.
     pub fn new(name: &str, log: PathBuf) -> Self {
-        Self { name: name.to_owned(), log, child: None, paused: false }
+        Self { name: name.to_owned(), log, log_start: 0, child: None, paused: false }
     }
 
     /// Runs `command` with its output appended to the log. The kernel kills it when the calling thread exits.
     pub fn start(&mut self, command: &mut Command) -> Result<()> {
         ensure!(!self.is_running(), "{} is already running", self.name);
         let log = std::fs::OpenOptions::new().create(true).append(true).open(&self.log)?;
+        self.log_start = log.metadata()?.len() as usize;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         // SAFETY: prctl is async-signal-safe.
         unsafe {
@@ -139,6 +142,12 @@ impl Process {
     /// The file with the output of every start.
     pub fn log(&self) -> &Path {
         &self.log
+    }
+
+    /// The output of the latest start.
+    pub(crate) fn log_since_start(&self) -> String {
+        let text = std::fs::read(&self.log).unwrap_or_default();
+        String::from_utf8_lossy(text.get(self.log_start..).unwrap_or_default()).into_owned()
     }
 
     /// The last 8 KiB of the log.

@@ -25,6 +25,8 @@ pub const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const READ_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 const READ_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
+/// From the first response to the `ready` event. It passes in vain if a log filter hides the event.
+const READY_EVENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// An idle server has nothing to drain.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -224,9 +226,17 @@ impl Server {
         command
     }
 
-    /// Waits until the server serves a linearizable read.
+    /// Waits until the server serves a linearizable read, and its log has the lines of its start.
     pub async fn await_ready(&mut self) {
         self.try_await_ready(READY_TIMEOUT).await.unwrap_or_else(|error| panic!("{error}"));
+        let is_ready = |log: String| log.contains("event=ready\n") || log.contains(r#""event":"ready""#);
+        let start = Instant::now();
+        while self.kind == Kind::Netsy && !is_ready(self.process.log_since_start()) {
+            if start.elapsed() > READY_EVENT_TIMEOUT {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
     }
 
     /// Waits until the server serves a linearizable read. The error includes the end of its log.
