@@ -7,6 +7,7 @@ use netsy_objects::manifest::Registration;
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::quorum::Voter;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// Listing members reloads the registrations if the cached ones are older than this.
 const MEMBERS_AGE_MAX: Duration = Duration::from_secs(1);
@@ -51,9 +52,10 @@ impl Node {
 
     /// The members according to the bucket, or an error: never the cached list.
     pub async fn members_linearizable(&self) -> Result<Vec<MemberInfo>, ManifestStoreError> {
+        let began = Instant::now();
         let found = self.0.registry.store.registrations().await?;
         let members = self.members_of(&found);
-        self.0.driver.observe_registrations(found);
+        self.0.driver.observe_registrations(began, found);
         Ok(members)
     }
 
@@ -180,6 +182,16 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_slow_listing_does_not_replace_one_that_began_later() {
+        let directory = tempfile::tempdir().expect("folder");
+        let node = alone(directory.path(), |_| ()).await;
+        let began = Instant::now();
+        assert_eq!(node.members_linearizable().await.expect("listed").len(), 1);
+        node.0.driver.observe_registrations(began, vec![]);
+        assert_eq!(node.0.registry.registrations().len(), 1);
+    }
+
+    #[tokio::test]
     async fn a_member_that_registered_since_the_list_was_read_is_found() {
         let directory = tempfile::tempdir().expect("folder");
         let node = alone(directory.path(), |_| ()).await;
@@ -187,7 +199,7 @@ mod tests {
         let mut other = node.0.driver.registrations(Duration::ZERO).await.first().cloned().expect("its own");
         other.node_id = NodeId::new("other").expect("a name");
         // A voter is listed, however stale the cache is.
-        node.0.driver.observe_registrations(vec![other.clone()]);
+        node.0.driver.observe_registrations(Instant::now(), vec![other.clone()]);
         let names = |members: Vec<MemberInfo>| members.into_iter().map(|member| member.name).collect::<Vec<_>>();
         assert_eq!(names(node.members().await), [me.node_id.as_str()]);
         // A non-voter is looked up when it is requested by id.

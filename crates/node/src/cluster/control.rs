@@ -33,7 +33,7 @@ pub(crate) trait ControlEvents: Sync {
     fn has_entries(&self) -> bool;
     /// Whether this node is stopping, or draining before a stop.
     fn is_leaving(&self) -> bool;
-    fn registrations_read(&self, found: Vec<Registration>);
+    fn registrations_read(&self, began: Instant, found: Vec<Registration>);
     /// Another process has registered under this node's name, or its cluster runs on another copy of the bucket.
     fn displaced(&self, why: String);
 }
@@ -243,6 +243,7 @@ impl ControlCalls {
     }
 
     async fn list_nodes(&self, driver: &dyn ControlEvents) -> Result<StoreResult, StartError> {
+        let began = Instant::now();
         let found = self.registry.store.registrations().await?;
         if let Some(why) =
             displaced(&self.registry.me.node_id, self.registry.me.incarnation, self.registry.boot(), &found)
@@ -256,7 +257,7 @@ impl ControlCalls {
         if own.is_some_and(|own| own.stopped) && connected && !driver.is_leaving() {
             self.register_again(driver).await?;
         }
-        driver.registrations_read(found);
+        driver.registrations_read(began, found);
         Ok(StoreResult::Nodes(nodes))
     }
 

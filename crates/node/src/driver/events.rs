@@ -179,8 +179,8 @@ impl ControlEvents for Driver {
         self.context.host.is_stopping() || self.status().stopping
     }
 
-    fn registrations_read(&self, found: Vec<Registration>) {
-        self.observe_registrations(found);
+    fn registrations_read(&self, began: tokio::time::Instant, found: Vec<Registration>) {
+        self.observe_registrations(began, found);
     }
 
     fn displaced(&self, why: String) {

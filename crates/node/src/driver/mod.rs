@@ -95,6 +95,8 @@ pub(crate) struct Driver {
     cancellations: Mutex<BTreeMap<CallId, oneshot::Sender<()>>>,
     /// Counts the watch floors that have come into force.
     watch_floors: AtomicU64,
+    /// When the listing of the current registrations began.
+    newest_listing: Mutex<Option<tokio::time::Instant>>,
     notices: Notices,
     workers: Workers,
     context: Context,
@@ -151,6 +153,7 @@ impl Driver {
             commit_mark: Mutex::new(commit_mark),
             cancellations: Mutex::default(),
             watch_floors: AtomicU64::new(0),
+            newest_listing: Mutex::default(),
             notices: Notices::default(),
             workers,
             context,

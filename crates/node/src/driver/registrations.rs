@@ -11,7 +11,14 @@ use tokio::time::Instant;
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Driver {
-    pub(crate) fn observe_registrations(&self, found: Vec<Registration>) {
+    /// Adopts a listing that `began` then. Listings overlap, so one that began before the adopted one is ignored: it could
+    /// undo a change of membership.
+    pub(crate) fn observe_registrations(&self, began: Instant, found: Vec<Registration>) {
+        let mut newest = self.newest_listing.lock();
+        if newest.is_some_and(|newest| began < newest) {
+            return;
+        }
+        *newest = Some(began);
         for (node_id, member) in found.iter().filter_map(|r| Some((&r.node_id, r.membership()?))) {
             self.step(|engine, _| engine.hold_learner(node_id, member.learner || member.removed));
         }
@@ -37,8 +44,9 @@ impl Driver {
     /// The current registrations, or the cached ones if the read fails.
     pub(crate) async fn refresh_registrations(&self) -> Arc<Vec<Registration>> {
         let registry = &self.context.registry;
+        let began = Instant::now();
         match registry.store.registrations().await {
-            Ok(found) => self.observe_registrations(found),
+            Ok(found) => self.observe_registrations(began, found),
             Err(error) => {
                 tracing::warn!(
                     event = "registrations_unreadable",

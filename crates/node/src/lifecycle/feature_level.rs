@@ -104,9 +104,10 @@ async fn accepted_level(
         // Learns whether the Primary has raised it.
         return Ok(store.read().await.map(|_| level)?);
     }
+    let began = Instant::now();
     let fresh = store.registrations().await?;
     let accepted = common(&fresh);
-    driver.observe_registrations(fresh);
+    driver.observe_registrations(began, fresh);
     Ok(accepted)
 }
 

@@ -187,7 +187,7 @@ fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartErro
     if let Some(current) = &current {
         registry.observe_manifest(&from_stored(current));
     }
-    driver.observe_registrations(registrations);
+    driver.observe_registrations(Instant::now(), registrations);
     Ok(wire!(Components {
         config, host, metrics, health, local, object_log, registry, peers, state, log_thread, streams, driver,
         reader, proposer, leases, row_deleter, integrity, bucket_checker;
