@@ -4,6 +4,7 @@
 #
 # Usage: scripts/tools.sh TOOL...      cargo-deny, cargo-machete, etcdctl, helm, mypy, rclone, ruff, seaweedfs, shellcheck:
 #                                        from conda-forge (micromamba, mamba or conda)
+#                                      gcc-x86_64, gcc-aarch64: from conda-forge, a C compiler that links with glibc 2.28
 #                                      moto: from PyPI (Python 3.10 with venv); azurite: from npm; s3s: built by cargo
 #                                      etcd37: built by Go into etcd37/bin, beside the source of etcd's tests in etcd37/tests
 #                                      etcd36: the same for the version that kubeadm ships
@@ -36,6 +37,27 @@ conda_forge() {
     fi
   fi
   ln -sfn "../$1-$2/bin/$3" "$tools/bin/$3"
+}
+
+# gcc_for ARCH SUBDIR. Unlike the other tools, it has no fallback: the system's compiler links with the system's glibc.
+gcc_for() {
+  local prefix="$tools/gcc-$1-14.3.0" client
+  if [[ ! -x "$prefix/bin/$1-conda-linux-gnu-gcc" ]]; then
+    client="$(command -v micromamba || command -v mamba || command -v conda)" || fail "gcc-$1 needs 'micromamba' in PATH"
+    echo "scripts/tools.sh: installing gcc for $1"
+    rm -rf "$prefix"
+    "$client" create --yes --quiet --prefix "$prefix" --override-channels --channel conda-forge \
+      "gcc_impl_$2=14.3.0" "sysroot_$2=2.28"
+  fi
+  # This file makes every binary search the prefix for libraries (RPATH).
+  rm -f "$prefix"/lib/gcc/*/*/specs
+  # `run BINARY ARGUMENT...` starts a binary with glibc 2.28, in an emulator if it is for another architecture.
+  local libraries="$prefix/$1-conda-linux-gnu/sysroot/lib64" emulator=()
+  [[ "$1" == "$(uname -m)" ]] || emulator=("qemu-$1")
+  printf '#!/usr/bin/env bash\nexec %s "$@"\n' "$(printf '%q ' "${emulator[@]}" "$libraries/ld-2.28.so" --library-path \
+    "$libraries:$prefix/lib/gcc/$1-conda-linux-gnu/14.3.0")" >"$prefix/run"
+  chmod +x "$prefix/run"
+  ln -sfn "gcc-$1-14.3.0" "$tools/gcc-$1"
 }
 
 moto() {
@@ -107,6 +129,8 @@ for tool; do
   etcd36) etcd 3.6.5 h1:4GcDq8+3FJfEEml52jqevuBbhZgkybbfT/JZtBFMHmA= etcd36 ;;
   etcd37) etcd 3.7.3 h1:zQEpHCKe1ZGEL67G4B/dvNXH7hZcP0BQM90ltrwecR4= etcd37 ;;
   etcdctl) conda_forge etcd 3.4.16 etcdctl ;;
+  gcc-aarch64) gcc_for aarch64 linux-aarch64 ;;
+  gcc-x86_64) gcc_for x86_64 linux-64 ;;
   helm) conda_forge kubernetes-helm 4.2.0 helm ;;
   moto) moto ;;
   mypy) conda_forge mypy 2.3.0 mypy ;;
@@ -115,8 +139,8 @@ for tool; do
   s3s) s3s 0.14.1 ;;
   seaweedfs) conda_forge seaweedfs 4.18 weed ;;
   shellcheck) conda_forge shellcheck 0.11.0 shellcheck ;;
-  *) fail "unknown tool '$tool': choose from azurite, cargo-deny, cargo-machete, etcd36, etcd37, etcdctl, helm, moto, mypy, rclone,\
- ruff, s3s, seaweedfs, shellcheck" ;;
+  *) fail "unknown tool '$tool': choose from azurite, cargo-deny, cargo-machete, etcd36, etcd37, etcdctl, gcc-aarch64, gcc-x86_64,\
+ helm, moto, mypy, rclone, ruff, s3s, seaweedfs, shellcheck" ;;
   esac >&2
 done
 echo "$tools"

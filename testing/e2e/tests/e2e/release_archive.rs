@@ -8,7 +8,7 @@ const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/release
 
 fn release_archive(output: &Path) -> Command {
     let mut command = Command::new(SCRIPT);
-    command.arg(output).env_remove("NETSY_BIN").env_remove("NETSY_PROFILE");
+    command.arg(output).env_remove("NETSY_BIN").env_remove("NETSY_PROFILE").env_remove("NETSY_ARCH");
     command
 }
 
@@ -47,7 +47,8 @@ fn the_binary_is_taken_from_where_cargo_reports_it() {
     // An exported bash function stands in for cargo. The file that it reports does not exist, so the error names it.
     let cargo = r#"() { printf '%s\n' '{"executable":null}' '{"executable":"/no \"such\"/triple/netsy"}' '{}'; }"#;
     let packed = tempfile::tempdir().unwrap();
-    let output = release_archive(packed.path()).env("BASH_FUNC_cargo%%", cargo).output().unwrap();
+    let output =
+        release_archive(packed.path()).env("NETSY_ARCH", "native").env("BASH_FUNC_cargo%%", cargo).output().unwrap();
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && error.contains(r#"/no "such"/triple/netsy is not"#), "{error}");
 }
