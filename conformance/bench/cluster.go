@@ -63,7 +63,12 @@ func startCluster(p product, t topology) (*cluster, error) {
 		args = append(args, "--tls", "--certs-program", *netsy)
 	}
 	if p.server == "etcd" {
-		args = append(append(args, fmt.Sprint("--quota-bytes=", quotaBytes), "--"), strings.Fields(*etcdFlags)...)
+		args = append(args, fmt.Sprint("--quota-bytes=", quotaBytes), "--")
+		if t.tls {
+			// Otherwise etcd serves gRPC through Go's HTTP server, which costs more CPU than gRPC's own.
+			args = append(args, "--listen-client-http-urls=https://127.0.0.1:0")
+		}
+		args = append(args, strings.Fields(*etcdFlags)...)
 	} else {
 		settings := map[string]any{"limits.db_bytes_max": quotaBytes, "replication.copies_min": min(t.nodes, 2)}
 		maps.Copy(settings, t.settings)
