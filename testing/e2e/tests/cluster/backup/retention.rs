@@ -3,6 +3,17 @@
 use super::*;
 use netsy_e2e::eventually;
 
+/// Writes just enough for one of the [`FREQUENT_SNAPSHOTS`], because more could make a second one due while the first is
+/// written. Returns the revision of a write after the snapshot.
+async fn take_snapshot(source: &Nodes, client: &Client) -> i64 {
+    let newest = manifests(&source.store()).pop();
+    for number in 0..40 {
+        client.put(format!("filler/{}", number % 20), number.to_string()).await;
+    }
+    eventually("a snapshot", || manifests(&source.store()).pop() != newest).await;
+    client.put("key", "kept").await
+}
+
 #[tokio::test]
 async fn a_retention_deletes_old_points_and_is_remembered() {
     let (source, client) = started(1, FREQUENT_SNAPSHOTS).await;
@@ -10,17 +21,12 @@ async fn a_retention_deletes_old_points_and_is_remembered() {
     let first = client.put("key", "first").await;
     assert!(backup(&source, &to).unwrap().contains("It keeps every point"));
     assert!(backup_with(&source, &to, &["--retention", "0"]).unwrap_err().contains("write forever"));
-    let take_snapshot = async || {
-        let newest = manifests(&source.store()).pop();
-        write_until(&client, || manifests(&source.store()).pop() != newest).await;
-    };
-    take_snapshot().await;
+    take_snapshot(&source, &client).await;
     assert!(!backup_with(&source, &to, &["--retention", "1h"]).unwrap().contains("Deleted"));
     assert!(run(&["verify", &text(&to)]).unwrap().contains("Restorable: revision 1 ("));
 
     for flags in [&["--retention", "1s"][..], &[]] {
-        take_snapshot().await;
-        let kept = client.put("key", "kept").await;
+        let kept = take_snapshot(&source, &client).await;
         tokio::time::sleep(Duration::from_millis(1100)).await;
         let before = files(&to);
         let output = backup_with(&source, &to, flags).unwrap();
@@ -39,7 +45,7 @@ async fn a_retention_deletes_old_points_and_is_remembered() {
 async fn a_damaged_snapshot_keeps_the_points_before_it() {
     let (source, client) = started(1, FREQUENT_SNAPSHOTS).await;
     let to = source.directory().join("backup");
-    write_until(&client, || !manifests(&source.store()).is_empty()).await;
+    take_snapshot(&source, &client).await;
     backup_with(&source, &to, &["--retention", "1h"]).unwrap();
     let parts: Vec<_> =
         files(&to.join("snapshots")).into_iter().filter(|file| !file.ends_with("manifest.json")).collect();
