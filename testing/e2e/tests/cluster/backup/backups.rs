@@ -7,6 +7,13 @@ fn bytes_in(directory: &Path) -> u64 {
     files(directory).iter().map(|file| file.metadata().unwrap().len()).sum()
 }
 
+/// The chunks after the newest segment. The keys of both end with the number of their last chunk.
+fn unmerged_chunks(store: &Path) -> u64 {
+    let last_chunk = |file: PathBuf| file.file_stem()?.to_str()?.rsplit('-').next()?.parse::<u64>().ok();
+    let end = |prefix: &str| files(&store.join(prefix)).into_iter().filter_map(last_chunk).max().unwrap_or(0);
+    end("log").saturating_sub(end("segments"))
+}
+
 #[tokio::test]
 async fn a_second_backup_copies_what_changed_and_keeps_earlier_points() {
     let (source, client) = started(1, FREQUENT_SNAPSHOTS).await;
@@ -15,6 +22,13 @@ async fn a_second_backup_copies_what_changed_and_keeps_earlier_points() {
     for number in 0..300 {
         client.put(format!("key/{number}"), value()).await;
     }
+    // A segment across the end of the first backup would be copied whole. A merge needs 64 chunks.
+    netsy_e2e::retry(60, async || {
+        client.put("key/0", "rewritten").await;
+        let unmerged = unmerged_chunks(&source.store());
+        if unmerged <= 60 { Ok(()) } else { Err(format!("{unmerged} chunks are not merged")) }
+    })
+    .await;
     let (first, earlier) = (client.revision().await, keys_at(&client, 0).await);
     backup(&source, &to).unwrap();
     let before = bytes_in(&to);
