@@ -11,10 +11,13 @@ async fn a_bucket_that_is_behind_vouches_for_no_later_time() {
     let (mut source, client) = started(1, NO_UPLOADS).await;
     let early = client.put("early", "").await;
     source.node(1).stop().await;
+    let lock = source.store().join("elector.json");
+    let complete_until = || read_json(&lock)["log_complete_until"].as_i64();
+    // Only a time from after the restart shows that the node commits on its disk again.
+    let before_restart = complete_until();
     source.start().await;
     source.await_voters(1, 1).await;
-    let lock = source.store().join("elector.json");
-    eventually("the cluster to vouch for its bucket", || read_json(&lock)["log_complete_until"].is_i64()).await;
+    eventually("the cluster to vouch for its bucket", || complete_until() > before_restart).await;
     source.node(1).client().await.put("late", "").await;
     tokio::time::sleep(Duration::from_millis(2100)).await;
 
