@@ -47,6 +47,13 @@ async fn churn(client: &Client, mib: u64) -> Vec<u8> {
     value
 }
 
+fn has_cached_three_voters(node: &Server) -> bool {
+    let Ok(bytes) = std::fs::read(node.database_dir().join("cluster-cache.json")) else { return false };
+    let cache: serde_json::Value = serde_json::from_slice(&bytes).expect("JSON");
+    let has_three = |list: &serde_json::Value| list.as_array().is_some_and(|list| list.len() == 3);
+    has_three(&cache["manifest"]["voters"]) && has_three(&cache["registrations"])
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn only_live_data_fills_the_quota_during_a_bucket_outage() {
     netsy_only!();
@@ -58,7 +65,7 @@ async fn only_live_data_fills_the_quota_during_a_bucket_outage() {
     cluster.start_all().await.unwrap();
     eventually("three voters", || cluster.voters().is_some_and(|voters| voters.len() == 3)).await;
     // A node restarts without the bucket only if it has cached the voters.
-    tokio::time::sleep(Duration::from_secs(4)).await;
+    eventually("every node to cache the voters", || cluster.nodes.iter().all(has_cached_three_voters)).await;
     let first = retry(60, async || cluster.primary().await.ok_or_else(|| "no Primary".to_owned())).await;
     cluster.store.set(Mode::Refuse).unwrap();
     churn(&cluster.nodes[first].client().await, 12).await;
@@ -76,6 +83,7 @@ async fn only_live_data_fills_the_quota_during_a_bucket_outage() {
     }
     let client = cluster.nodes[first].client().await;
     churn(&client, 2).await;
+    until(&cluster.nodes[first], "free quota", |found| found[IN_USE] < MIB).await;
 
     let mut live = 0;
     while client.try_put(ops::put(format!("live/{live}"), noise(live))).await.is_ok() {
@@ -137,7 +145,7 @@ async fn assert_history_follows_the_quota(server: &mut Server, store: &Path) {
     eventually("the history to fit", || stored_mib(store) < 8.0).await;
     let found = until(server, "a shortened history", |found| found[SHORTENED] > 0.0).await;
     assert_eq!(found["netsy_history_limit_bytes"], 4.0 * MIB);
-    assert!(log(server).contains("history_shortened"));
+    eventually("the warning", || log(server).contains("history_shortened")).await;
     server.stop().await;
     let mut copy = restored(store).await;
     assert!(copy.node(1).client().await.get("key").await.expect("the key").value == last);
@@ -249,11 +257,21 @@ async fn grants_take_little_space_without_a_compaction_and_survive_etcdctl_snaps
     for _ in 0..5 {
         grant_all(&client, 400..1_000).await;
     }
+    let matched = r#"netsy_state_digest_checks_total{result="match"}"#;
+    let mut matches_before = vec![];
     for number in 1..=3 {
-        let matched = r#"netsy_state_digest_checks_total{result="match"}"#;
-        let before = scrape(nodes.node(number)).await[matched];
-        let found = until(nodes.node(number), "few rows and equal digests", |found| {
-            found[IN_USE] < 0.5 * MIB && found["netsy_rows_compacted_total"] > 6_000.0 && found[matched] > before
+        let found = until(nodes.node(number), "few rows", |found| {
+            found[IN_USE] < 0.5 * MIB && found["netsy_rows_compacted_total"] > 6_000.0
+        })
+        .await;
+        matches_before.push((number, found[matched]));
+    }
+    for (number, before) in matches_before {
+        let node: &Server = nodes.node(number);
+        // Checks are up to a minute apart, or a hundred times as long as the last scan took.
+        let found = retry(240, async || match scrape(node).await {
+            found if found[matched] > before => Ok(found),
+            found => Err(format!("no further equal digests: {found:#?}")),
         })
         .await;
         assert_eq!(found[r#"netsy_state_digest_checks_total{result="mismatch"}"#], 0.0);
