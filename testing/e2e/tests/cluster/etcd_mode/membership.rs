@@ -48,7 +48,12 @@ async fn a_learner_keeps_its_id_and_votes_only_after_its_promotion() {
     assert_eq!((status.header.unwrap().member_id, status.is_learner, voters(&members.servers[0])), (id, true, 1));
 
     let mut cluster = client.cluster();
-    cluster.member_promote(MemberPromoteRequest { id }).await.unwrap();
+    // The learner applies a write before its disk has it, and only its disk counts.
+    let promoted = retry(60, async || match cluster.member_promote(MemberPromoteRequest { id }).await {
+        Err(status) if status.message().ends_with("in sync with leader") => Err(status.to_string()),
+        other => Ok(other),
+    });
+    promoted.await.unwrap();
     eventually("it votes", || voters(&members.servers[0]) == 2).await;
     assert_eq!(crate::metrics::scrape(&members.servers[0]).await["etcd_server_learner_promote_successes"], 1.0);
     let settings = second.command(&["cluster", "show", "--endpoints", members.servers[0].address()]).unwrap();
