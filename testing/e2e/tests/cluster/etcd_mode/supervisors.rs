@@ -33,7 +33,8 @@ async fn a_member_reports_readiness_only_once_its_cluster_serves() {
     eventually("READY=1", || received(&inbox).contains(&"READY=1".to_owned())).await;
     members.servers[0].client().await.put("key", "value").await;
     // The entry point of Bitnami's image waits for this line.
-    await_log(&mut members.servers[1], "established TCP streaming connection").await;
+    let line = "established TCP streaming connection";
+    eventually(line, || crate::archive::log(&members.servers[1]).contains(line)).await;
     members.servers[0].stop().await;
     assert_eq!(received(&inbox), ["STOPPING=1"]);
 }
