@@ -104,12 +104,13 @@ pub struct Start {
     pub nodes: Vec<RegisteredNode>,
 }
 
-/// The part of [`Start`] that never changes.
+/// What never changes after the start.
 pub(crate) struct Config {
     pub(crate) me: ProcessId,
     pub(crate) cluster_id: String,
     pub(crate) address: String,
     pub(crate) settings: Settings,
+    pub(crate) mutant: Option<crate::mutant::Mutant>,
 }
 
 impl Config {

@@ -69,7 +69,6 @@ pub struct Engine {
     pub(crate) watches: WatchFloor,
     pub(crate) witness: Witness,
     pub(crate) watermarks: Watermarks,
-    pub(crate) mutant: Option<crate::mutant::Mutant>,
 }
 
 impl Engine {
@@ -84,7 +83,7 @@ impl Engine {
     #[cfg(feature = "mutants")]
     pub fn broken(now: Millis, start: Start, mutant: Option<crate::mutant::Mutant>) -> Self {
         let mut engine = Self::with(now, start);
-        engine.mutant = mutant;
+        engine.config.mutant = mutant;
         engine.begin();
         engine
     }
@@ -111,8 +110,7 @@ impl Engine {
             watches: WatchFloor::default(),
             witness: Witness::default(),
             watermarks: Watermarks::default(),
-            config: Config { me, cluster_id, address, settings },
-            mutant: None,
+            config: Config { me, cluster_id, address, settings, mutant: None },
         }
     }
 
@@ -289,7 +287,7 @@ impl Engine {
                 if self.promised_later_term() || self.lifecycle.has_left() {
                     return Creating::No;
                 }
-                let paused = mutant!(self, LeaseWaitForWritesOnly) && self.now < primary.lease_wait_until
+                let paused = mutant!(self.config, LeaseWaitForWritesOnly) && self.now < primary.lease_wait_until
                     || self.lifecycle.writes_paused();
                 if paused { Creating::Paused } else { Creating::Yes }
             }

@@ -50,7 +50,7 @@ impl Engine {
     /// Halts the engine if an invariant does not hold. A mutant is exempt, so that the simulator's checkers must catch
     /// it by its effects.
     pub(crate) fn check_invariants(&mut self) {
-        if self.lifecycle.ended || self.mutant.is_some() {
+        if self.lifecycle.ended || self.config.mutant.is_some() {
             return;
         }
         let tracker = self.primary.as_ref().and_then(|primary| primary.tracker.as_ref());

@@ -147,7 +147,7 @@ impl Engine {
             primary.uploads_paused_until = 0;
         }
         let mine = primary == self.config.me
-            || mutant!(self, ResumeTerm)
+            || mutant!(self.config, ResumeTerm)
                 && primary.node_id == self.config.me.node_id
                 && self.lifecycle.last_led == Term(0);
         // R2: a term below the promise must not start.

@@ -205,7 +205,7 @@ impl Engine {
         let Message::Promised { election, term, process, end, stopping, store_age, building } = message else { return };
         let stamp = stamps.iter().find(|stamp| stamp.voter == process.voter()).cloned();
         let promise = Promise { process, end, stopping, store_age, building, stamp };
-        let ignores_stamps = mutant!(self, StampsIgnored);
+        let ignores_stamps = mutant!(self.config, StampsIgnored);
         let Some(current) = self.failover.election.as_mut().filter(|e| e.id == election && e.term == term) else {
             return;
         };
@@ -312,17 +312,18 @@ impl Engine {
     /// Picks the Primary once there are enough promises and the grace period for more has passed.
     fn elect(&mut self) {
         let Some(election) = &mut self.failover.election else { return };
-        if let Some(new) = election.decide(self.now, &self.config.me.node_id, &self.failover.peers, self.mutant) {
+        if let Some(new) = election.decide(self.now, &self.config.me.node_id, &self.failover.peers, self.config.mutant)
+        {
             self.swap_election(new);
         }
     }
 
     fn swap_election(&mut self, mut new: Manifest) {
         new.nonce = self.random.nonce();
-        if mutant!(self, ElectionWritesQuorum) {
+        if mutant!(self.config, ElectionWritesQuorum) {
             new.quorum = self.config.settings.quorum;
         }
-        if mutant!(self, AbaEtag) {
+        if mutant!(self.config, AbaEtag) {
             new.nonce = crate::mutant_support::content_nonce(&new);
         }
         let Some(election) = &mut self.failover.election else { return };
@@ -425,7 +426,7 @@ impl Engine {
         if self.failover.quorum_lost.as_ref() != Some(&lost) {
             self.failover.quorum_lost = Some(lost.clone());
             let QuorumLost { needed, answered, missing } = lost;
-            if mutant!(self, RecoverByTimer) {
+            if mutant!(self.config, RecoverByTimer) {
                 self.on_recover(missing.clone());
             }
             self.outbox.report(Report::QuorumLost { needed, answered, missing });
@@ -436,7 +437,7 @@ impl Engine {
     /// concurrent ones are safe.
     pub(crate) fn on_recover(&mut self, lost: Vec<NodeId>) {
         match self.recovery_rejection(&lost) {
-            Some(why) if !mutant!(self, RecoverByTimer) => self.outbox.report(Report::Declined(why)),
+            Some(why) if !mutant!(self.config, RecoverByTimer) => self.outbox.report(Report::Declined(why)),
             _ => {
                 let voters = self.manifest.latest().into_iter().flat_map(|m| m.election_participants());
                 let lost = voters.filter(|v| lost.contains(&v.node_id)).cloned().collect();
@@ -539,7 +540,7 @@ impl Engine {
         }
         let now = self.now;
         let bound = self.promised_later_term();
-        let (left, kept) = (mutant!(self, HalfElectionLeft), mutant!(self, StoreLossKept));
+        let (left, kept) = (mutant!(self.config, HalfElectionLeft), mutant!(self.config, StoreLossKept));
         let interval = self.config.settings.heartbeat_interval;
         let lasts = |since: Option<Millis>, least| since.is_some_and(|at| now.saturating_sub(at) >= least);
         let Some(elector) = self.failover.lock.elector().cloned() else { return };
@@ -570,7 +571,7 @@ impl Engine {
     /// Handles a peer's report that `term` is promised or, if `exists`, already in the manifest.
     pub(crate) fn on_higher_term(&mut self, term: Term, exists: bool) {
         let now = self.now;
-        let pause = if mutant!(self, HigherTermUnheeded) { 0 } else { 1_000 };
+        let pause = if mutant!(self.config, HigherTermUnheeded) { 0 } else { 1_000 };
         if let Some(primary) = self.primary.as_mut().filter(|p| p.term < term) {
             if exists {
                 // Pause uploads until a manifest read settles it.

@@ -1,10 +1,13 @@
 //! Promises (R2): granting them, making them durable, and their effect on a Primary.
 
+use crate::config::Config;
 use crate::engine::Engine;
 use crate::event::LocalSeq;
 use crate::message::Message;
 use crate::mutant::mutant;
 use crate::reconcile::Run;
+use crate::replication::local_log::LocalLog;
+use crate::replication::primary::Primary;
 use crate::witness::WitnessMessage;
 use netsy_api::ids::{NodeId, Term};
 
@@ -22,6 +25,13 @@ pub(crate) struct PromiseResponse {
 /// The bound on pending responses. If requests outpace the disk, the oldest are dropped.
 const RESPONSES_MAX: usize = 64;
 
+impl Primary {
+    /// Whether this Primary has promised a later term. It then creates no entry, confirms no read and starts no chunk.
+    pub(crate) fn promised_later_term(&self, log: &LocalLog, config: &Config) -> bool {
+        log.promised() > self.term && !mutant!(config, PrimaryIgnoresOwnPromise)
+    }
+}
+
 impl Engine {
     /// Raises the promise to `term`. From then on, nothing of an earlier term is accepted.
     pub(crate) fn raise_promise(&mut self, term: Term) {
@@ -29,7 +39,7 @@ impl Engine {
             return;
         }
         let op = self.log.promise(term);
-        if mutant!(self, PromiseNotDurable) {
+        if mutant!(self.config, PromiseNotDurable) {
             self.outbox.local((op.0, crate::command::LocalOp::Promise(Term(0))));
         } else {
             self.outbox.local(op);
@@ -43,12 +53,8 @@ impl Engine {
         }
     }
 
-    /// Whether this Primary has promised a later term. It then creates no entry, confirms no read and starts no chunk.
     pub(crate) fn promised_later_term(&self) -> bool {
-        if mutant!(self, PrimaryIgnoresOwnPromise) {
-            return false;
-        }
-        self.primary.as_ref().is_some_and(|primary| self.log.promised() > primary.term)
+        self.primary.as_ref().is_some_and(|primary| primary.promised_later_term(&self.log, &self.config))
     }
 
     pub(crate) fn on_promise_request(&mut self, from: NodeId, election: u64, term: Term) {
@@ -58,11 +64,11 @@ impl Engine {
             return;
         }
         // The same term may be promised again. Otherwise a lost response would block the election forever.
-        if term < self.log.promised() || mutant!(self, PromiseOnce) && term == self.log.promised() {
+        if term < self.log.promised() || mutant!(self.config, PromiseOnce) && term == self.log.promised() {
             let promised = self.log.promised();
             return self.outbox.send(&from, Message::PromiseRefused { election, promised });
         }
-        let early = mutant!(self, PromiseBeforeSync).then(|| self.log.durable_end());
+        let early = mutant!(self.config, PromiseBeforeSync).then(|| self.log.durable_end());
         if from != self.config.me.node_id && term > self.log.promised() {
             self.failover.peers.yield_to_other_election(self.now);
         }

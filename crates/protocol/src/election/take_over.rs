@@ -30,13 +30,13 @@ impl Engine {
         self.follower.stop(&mut self.outbox);
         self.lifecycle.last_led = term;
         let mut primary = Primary::new(manifest, self.now, self.config.settings.read_lease);
-        if must_wait_for_lease(&primary.manifest, &self.config.me, self.lifecycle.lease_waited_by, self.mutant) {
-            let wait = lease_wait(&primary.manifest, self.config.settings.read_lease, self.mutant);
+        if must_wait_for_lease(&primary.manifest, &self.config.me, self.lifecycle.lease_waited_by, self.config.mutant) {
+            let wait = lease_wait(&primary.manifest, self.config.settings.read_lease, self.config.mutant);
             primary.lease_wait_until = self.now + wait;
         }
         self.primary = Some(Box::new(primary));
         self.load_object_log();
-        if mutant!(self, ServeBeforeSeal) {
+        if mutant!(self.config, ServeBeforeSeal) {
             self.welcome_waiting_replicas();
         }
     }
@@ -54,7 +54,7 @@ impl Engine {
 
     pub(crate) fn on_loaded(&mut self, term: Option<Term>, result: StoreResult) {
         let Some(term) = term else { return self.on_replica_loaded(&result) };
-        let past = mutant!(self, SealAfterHigherTerm) || mutant!(self, SnapshotWithoutTerm);
+        let past = mutant!(self.config, SealAfterHigherTerm) || mutant!(self.config, SnapshotWithoutTerm);
         let rank = |end: Run| (end.term, end.last_index);
         let own = rank(self.log.end());
         let Some(primary) = self.taking_over(term).filter(|p| p.phase == Phase::Loading) else { return };
@@ -81,7 +81,7 @@ impl Engine {
     /// Whether a chunk of term `chunk` deposes this Primary-elect (R4). Either it is from a later Primary, or the
     /// manifest was lost and recreated, and an earlier Primary led in this same term (R1).
     pub(crate) fn is_deposed_by(&self, chunk: Term) -> bool {
-        let resumes = mutant!(self, ResumeTerm);
+        let resumes = mutant!(self.config, ResumeTerm);
         self.primary.as_ref().is_some_and(|p| chunk > p.term || chunk == p.term && !p.seal_tried && !resumes)
     }
 
@@ -97,7 +97,7 @@ impl Engine {
     fn truncate_discarded(&mut self, term: Term) -> bool {
         let Some(primary) = self.primary.as_ref() else { return false };
         let Some(recovered) = primary.manifest.recovered else { return true };
-        truncation::after_recovery(self.log.runs(), primary.uploaded, recovered, self.mutant)
+        truncation::after_recovery(self.log.runs(), primary.uploaded, recovered, self.config.mutant)
             .is_none_or(|after| self.truncate(after, term))
     }
 
@@ -109,7 +109,7 @@ impl Engine {
     }
 
     fn create_seal(&mut self) {
-        if mutant!(self, NoSeal) {
+        if mutant!(self.config, NoSeal) {
             return self.sealed();
         }
         let Some(primary) = &mut self.primary else { return };
@@ -126,8 +126,8 @@ impl Engine {
     }
 
     pub(crate) fn on_seal(&mut self, term: Term, result: StoreResult) {
-        let past = mutant!(self, SealAfterHigherTerm);
-        let (untold, deposed) = (mutant!(self, SealRaceUntold), mutant!(self, CleanedUpDeposes));
+        let past = mutant!(self.config, SealAfterHigherTerm);
+        let (untold, deposed) = (mutant!(self.config, SealRaceUntold), mutant!(self.config, CleanedUpDeposes));
         let Some(primary) = self.taking_over(term).filter(|p| p.phase == Phase::Sealing) else { return };
         match result {
             StoreResult::Sealed(seal) => self.check_seal(seal.seq),
@@ -161,7 +161,7 @@ impl Engine {
         let Some(primary) = &mut self.primary else { return };
         let term = primary.term;
         primary.seq = seq;
-        if mutant!(self, NoCheckAfterSeal) {
+        if mutant!(self.config, NoCheckAfterSeal) {
             return self.sealed();
         }
         primary.phase = Phase::CheckingSeal;
@@ -200,14 +200,14 @@ impl Engine {
 
     /// Completes the takeover once the whole log is uploaded and earlier read leases have expired (R4, R9).
     pub(crate) fn advance_after_tail_upload(&mut self) {
-        let skip = mutant!(self, NoTailUpload) || mutant!(self, NoTailNoTermCheck);
+        let skip = mutant!(self.config, NoTailUpload) || mutant!(self.config, NoTailNoTermCheck);
         let now = self.now;
         let Some(primary) = &mut self.primary else { return };
         let Phase::Tail { through } = primary.phase else { return };
         if primary.uploaded < through && !skip {
             return;
         }
-        if now < primary.lease_wait_until && !mutant!(self, LeaseWaitForWritesOnly) {
+        if now < primary.lease_wait_until && !mutant!(self.config, LeaseWaitForWritesOnly) {
             primary.phase = Phase::LeaseWait;
             return;
         }

@@ -79,7 +79,8 @@ impl Engine {
         let mut nonce = self.random.nonce();
         let target = self.log.end().last_index;
         let (now, committed) = (self.now, self.committed());
-        let (early, keeps_witnesses) = (mutant!(self, ChangeBeforeReady), mutant!(self, WitnessesSurviveChange));
+        let (early, keeps_witnesses) =
+            (mutant!(self.config, ChangeBeforeReady), mutant!(self.config, WitnessesSurviveChange));
         let Some(primary) = &mut self.primary else { return false };
         // Only after the takeover (R4), one at a time, and never after promising a later term (R2).
         let ready = primary.phase == Phase::Ready || early && primary.uploads();
@@ -91,7 +92,7 @@ impl Engine {
         // R12: the takeover (R4) has uploaded the log that a recovery kept.
         new.kept = None;
         new.config_version = primary.manifest.config_version + 1;
-        if mutant!(self, AbaEtag) {
+        if mutant!(self.config, AbaEtag) {
             nonce = crate::mutant_support::content_nonce(&new);
         }
         new.nonce = nonce;
@@ -114,13 +115,13 @@ impl Engine {
             outcome_was_unknown: false,
         });
         // R9 (iii): no read lease until the change has finished. Under the new rule a successor might not wait for it.
-        if !mutant!(self, LeaseDuringChange)
+        if !mutant!(self.config, LeaseDuringChange)
             && let Some(primary) = &mut self.primary
         {
             primary.lease.invalidate();
         }
         let voter_config = self.voter_config(&new);
-        if !mutant!(self, NoJoint)
+        if !mutant!(self.config, NoJoint)
             && let Some(tracker) = self.primary.as_mut().and_then(|p| p.tracker.as_mut())
         {
             tracker.begin_joint(voter_config);
@@ -136,10 +137,10 @@ impl Engine {
     fn change_is_durable(&self) -> bool {
         let Some(primary) = &self.primary else { return false };
         let (Some(change), Some(tracker)) = (&primary.change, &primary.tracker) else {
-            return primary.change.is_some() && mutant!(self, ChangeBeforeReady);
+            return primary.change.is_some() && mutant!(self.config, ChangeBeforeReady);
         };
         let on_new_quorum = tracker.quorum_index_of(&self.voter_config(&change.new));
-        change.may_swap(&primary.manifest, tracker.in_object_log(), on_new_quorum, self.mutant)
+        change.may_swap(&primary.manifest, tracker.in_object_log(), on_new_quorum, self.config.mutant)
     }
 
     pub(crate) fn advance_change(&mut self) {
@@ -150,7 +151,7 @@ impl Engine {
     }
 
     fn swap_change(&mut self) {
-        let blind = mutant!(self, BlindManifestWrite);
+        let blind = mutant!(self.config, BlindManifestWrite);
         let Some(change) = self.primary.as_mut().and_then(|p| p.change.as_mut()) else { return };
         change.step = Step::Swapping;
         let nonce = change.new.nonce;
@@ -188,7 +189,7 @@ impl Engine {
 
     pub(crate) fn on_change_read(&mut self, nonce: Nonce, result: StoreResult) {
         let now = self.now;
-        let failed = mutant!(self, OldManifestMeansFailed);
+        let failed = mutant!(self.config, OldManifestMeansFailed);
         let Some(change) = self.change_of(nonce) else { return };
         let from = change.from;
         match result {

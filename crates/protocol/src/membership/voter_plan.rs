@@ -51,7 +51,7 @@ impl Engine {
     /// The maximum number of voters. A static quorum of N allows 2N + 1, so that neither a commit nor an election needs
     /// more than N + 1. With more, an election would need more voters than a commit.
     fn voters_limit(&self, quorum: i32) -> usize {
-        let unbounded = crate::mutant::mutant!(self, StaticQuorumUnbounded);
+        let unbounded = crate::mutant::mutant!(self.config, StaticQuorumUnbounded);
         let fixed = usize::try_from(quorum).ok().filter(|n| *n > 0 && !unbounded).map(|n| 2 * n + 1);
         self.config.settings.voters_max.max(1).min(fixed.unwrap_or(usize::MAX))
     }
@@ -64,7 +64,7 @@ impl Engine {
         if primary.phase == Phase::Ready {
             primary.discount_pause(now, silence);
         }
-        let early = crate::mutant::mutant!(self, ChangeBeforeReady) && primary.uploads();
+        let early = crate::mutant::mutant!(self.config, ChangeBeforeReady) && primary.uploads();
         if primary.phase != Phase::Ready && !early || primary.change.is_some() || bound || now < primary.next_plan {
             return;
         }
@@ -89,7 +89,7 @@ impl Engine {
         // before a new lease is taken (R9).
         let me = self.config.me.session;
         let lease_back = !self.lifecycle.is_stopping()
-            && !crate::mutant::mutant!(self, ReleasedLeaseUsed)
+            && !crate::mutant::mutant!(self.config, ReleasedLeaseUsed)
             && self
                 .primary
                 .as_ref()
@@ -126,7 +126,7 @@ impl Engine {
             }
         }
         let cluster_id = self.config.cluster_id.clone();
-        let kept = crate::mutant::mutant!(self, ReleasedLeaseUsed);
+        let kept = crate::mutant::mutant!(self.config, ReleasedLeaseUsed);
         self.begin_change(|m| {
             (m.quorum, m.copies_min, m.read_lease) = (quorum, copies, read_lease);
             m.released = m.released.filter(|session| *session != me || kept);

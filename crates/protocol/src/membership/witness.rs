@@ -190,7 +190,7 @@ impl Engine {
     /// store call must fail until [`registered`](Self::registered).
     pub fn start_unregistered(&mut self, boot: u64) {
         self.witness.boot = boot;
-        self.witness.unregistered = !mutant!(self, UnregisteredCounts);
+        self.witness.unregistered = !mutant!(self.config, UnregisteredCounts);
     }
 
     /// This process has now registered (R11).
@@ -309,13 +309,15 @@ impl Engine {
 
     fn on_store_stamp(&mut self, from: NodeId, stamp: Stamp, session: Session, mut known: Vec<Stamp>) {
         let is_own = stamp.voter.node_id == self.config.me.node_id;
-        if self.log.promised() > stamp.term && !mutant!(self, WitnessBelowPromise)
+        if self.log.promised() > stamp.term && !mutant!(self.config, WitnessBelowPromise)
             || is_own && session != self.config.me.session
         {
             return;
         }
         // A backup must not learn the stamp of the process that it has forgotten.
-        known.retain(|other| other.voter.node_id != self.config.me.node_id && !mutant!(self, StampsStayForgotten));
+        known.retain(|other| {
+            other.voter.node_id != self.config.me.node_id && !mutant!(self.config, StampsStayForgotten)
+        });
         let mut changed = self.witness.stamps.merge(stamp.clone());
         if changed && is_own && self.witness.unregistered {
             self.witness.own = Some((stamp.clone(), false));
@@ -347,7 +349,8 @@ impl Engine {
     }
 
     fn on_stamp_stored(&mut self, stamp: &Stamp, witness: &ProcessId, registered: bool) {
-        let (any_witness, counts_itself) = (mutant!(self, UnregisteredWitness), mutant!(self, WitnessesItself));
+        let (any_witness, counts_itself) =
+            (mutant!(self.config, UnregisteredWitness), mutant!(self.config, WitnessesItself));
         let Some(primary) = &mut self.primary else { return };
         let is_trusted = registered || any_witness || primary.stamped.of(witness).is_some_and(|own| own.counted);
         let node = &stamp.voter.node_id;

@@ -128,9 +128,9 @@ impl Engine {
         let now = self.now;
         let bound = self.promised_later_term();
         let me = self.config.me.voter();
-        let unchecked = mutant!(self, NoReadCheck);
-        let early = mutant!(self, ReadBeforeReady)
-            || mutant!(self, LeaseWaitForWritesOnly)
+        let unchecked = mutant!(self.config, NoReadCheck);
+        let early = mutant!(self.config, ReadBeforeReady)
+            || mutant!(self.config, LeaseWaitForWritesOnly)
                 && self.primary.as_ref().is_some_and(|p| matches!(p.phase, Phase::LeaseWait | Phase::Starting));
         let may_lease = !self.change_forbids_lease();
         if let Some(primary) = &mut self.primary {
@@ -167,7 +167,7 @@ impl Engine {
     /// Whether a change is in progress, during which the read lease must not be used (R9 iii).
     fn change_forbids_lease(&self) -> bool {
         let changing = self.primary.as_ref().is_some_and(|p| p.change.is_some());
-        changing && !mutant!(self, LeaseDuringChange)
+        changing && !mutant!(self.config, LeaseDuringChange)
     }
 
     // ---- on the Primary ----
@@ -175,13 +175,13 @@ impl Engine {
     /// Starts a leadership confirmation for the waiting reads, by a round or a manifest read, unless one is in flight.
     pub(crate) fn start_reads(&mut self) {
         let bound = self.promised_later_term();
-        let early = mutant!(self, ReadBeforeReady) || mutant!(self, LeaseWaitForWritesOnly);
+        let early = mutant!(self.config, ReadBeforeReady) || mutant!(self.config, LeaseWaitForWritesOnly);
         let Some(primary) = &mut self.primary else { return };
         let ready = primary.phase == Phase::Ready || early;
         if bound || !ready || self.reads.last <= primary.confirmed {
             return;
         }
-        let counts = primary.tracker.as_ref().is_some_and(|tracker| voters_can_confirm(tracker, self.mutant));
+        let counts = primary.tracker.as_ref().is_some_and(|tracker| voters_can_confirm(tracker, self.config.mutant));
         if counts && primary.round.is_none() {
             self.send_round();
         } else if !counts {
@@ -233,7 +233,7 @@ impl Engine {
     }
 
     pub(crate) fn on_confirmed(&mut self, from: NodeId, term: Term, round: u64, incarnation: Incarnation) {
-        let ignore = mutant!(self, IgnoreIncarnation);
+        let ignore = mutant!(self.config, IgnoreIncarnation);
         let Some(primary) = self.primary.as_mut().filter(|p| p.term == term) else { return };
         let named = primary.manifest.voters.iter().find(|v| v.node_id == from).cloned();
         let Some(current) = primary.round.as_mut().filter(|r| r.number == round) else { return };
@@ -248,11 +248,11 @@ impl Engine {
         if self.promised_later_term() {
             return;
         }
-        let later = mutant!(self, RoundServesLaterReads);
+        let later = mutant!(self.config, RoundServesLaterReads);
         let last = self.reads.last;
         let Some(primary) = &mut self.primary else { return };
         let (Some(round), Some(tracker)) = (&primary.round, &primary.tracker) else { return };
-        if round_confirms(tracker, &round.confirmed, self.mutant) {
+        if round_confirms(tracker, &round.confirmed, self.config.mutant) {
             let covers = if later { last } else { round.covers };
             primary.round = None;
             self.confirmed(covers);
@@ -275,7 +275,7 @@ impl Engine {
         let now = self.now;
         let bound = self.promised_later_term();
         let may_lease = !self.change_forbids_lease();
-        let late = mutant!(self, LeaseFromAnswer);
+        let late = mutant!(self.config, LeaseFromAnswer);
         let me = self.config.me.session;
         let Some(primary) = self.primary.as_mut().filter(|p| p.term == term) else { return };
         if let StoreResult::Manifest(Some(found)) = result
@@ -286,7 +286,7 @@ impl Engine {
             // R9 (iii): take the lease only if the election quorum is 0, because only then does a successor wait for
             // it. A session that the manifest records as having released its lease takes none until that record is
             // removed.
-            let released = found.released == Some(me) && !mutant!(self, ReleasedLeaseUsed);
+            let released = found.released == Some(me) && !mutant!(self.config, ReleasedLeaseUsed);
             let current = found.nonce == primary.manifest.nonce && !released;
             if found.rule().election == 0 && current && may_lease && primary.phase == Phase::Ready {
                 primary.lease.renewed(if late { now } else { sent }, found.read_lease.unwrap_or(0));
@@ -321,7 +321,7 @@ impl Engine {
 
     pub(crate) fn on_read_index_request(&mut self, from: NodeId, id: u64, session: Session) {
         let bound = self.promised_later_term();
-        let early = mutant!(self, ReadBeforeReady);
+        let early = mutant!(self.config, ReadBeforeReady);
         let now = self.now;
         let may_lease = !self.change_forbids_lease();
         let ready = self.primary.as_ref().is_some_and(|p| p.phase == Phase::Ready || early) && !bound;
@@ -352,7 +352,7 @@ impl Engine {
     /// Confirms the leadership of `term`, unless this node has promised a later one (R2, R9 i).
     pub(crate) fn on_confirm(&mut self, from: NodeId, term: Term, round: u64) {
         let promised = self.log.promised();
-        if promised > term && !mutant!(self, ConfirmBelowPromise) {
+        if promised > term && !mutant!(self.config, ConfirmBelowPromise) {
             let exists = self.follower.target.as_ref().is_some_and(|(known, _)| *known >= promised);
             return self.outbox.send(&from, Message::HigherTerm { term: promised, exists });
         }
@@ -415,7 +415,7 @@ impl Engine {
     pub(crate) fn release_reads(&mut self) {
         let (applied, verified) = (self.log.applied(), self.follower.verified_term);
         // A Primary's own log is the reference, and needs no verification.
-        let unverified = self.primary.as_ref().is_some_and(|p| p.serves()) || mutant!(self, ReadsUnverified);
+        let unverified = self.primary.as_ref().is_some_and(|p| p.serves()) || mutant!(self.config, ReadsUnverified);
         self.reads.release(|grant| grant.index <= applied && (grant.term <= verified || unverified), &mut self.outbox);
     }
 

@@ -2,7 +2,8 @@
 
 use crate::command::{Command, StoreCall};
 use crate::commit::receipt_index;
-use crate::config::Millis;
+use crate::config::{Config, Millis};
+use crate::election::health::Peers;
 use crate::engine::Engine;
 use crate::event::{CallId, LogPiece, StoreResult, StreamId};
 use crate::manifest::{Manifest, ProcessId, Recovered};
@@ -92,6 +93,14 @@ impl Follower {
         self.backoff = (self.backoff * 2).clamp(RETRY_FIRST, RETRY_MAX);
         self.retry_at = now + self.backoff + random.below(RETRY.min(self.backoff));
     }
+
+    /// Whether this node has a live stream from the Primary of `term`.
+    pub(crate) fn hears(&self, term: Term, now: Millis, peers: &Peers, config: &Config) -> bool {
+        self.stream.as_ref().is_some_and(|s| {
+            let broken = peers.is_down(&s.primary.node_id);
+            s.welcomed && s.term == term && !broken && now.saturating_sub(s.last_heard) <= config.heartbeat_timeout()
+        })
+    }
 }
 
 impl Engine {
@@ -101,15 +110,8 @@ impl Engine {
         self.follower.lost_commits.clone()
     }
 
-    /// Whether this node has a live stream from the Primary of `term`.
     pub(crate) fn hears(&self, term: Term) -> bool {
-        self.follower.stream.as_ref().is_some_and(|s| {
-            let broken = self.failover.peers.is_down(&s.primary.node_id);
-            s.welcomed
-                && s.term == term
-                && !broken
-                && self.now.saturating_sub(s.last_heard) <= self.config.heartbeat_timeout()
-        })
+        self.follower.hears(term, self.now, &self.failover.peers, &self.config)
     }
 
     fn close_stream(&mut self, pause: Millis) {
@@ -162,7 +164,7 @@ impl Engine {
             || self.follower.load_wanted
             || self.now < self.follower.retry_at;
         let Some((term, primary)) = self.follower.target.clone().filter(|_| !busy) else { return };
-        let below = term < self.log.promised() && !mutant!(self, AcceptBelowPromise);
+        let below = term < self.log.promised() && !mutant!(self.config, AcceptBelowPromise);
         if primary.node_id == self.config.me.node_id || below {
             return;
         }
@@ -194,7 +196,7 @@ impl Engine {
 
     pub(crate) fn on_frame(&mut self, stream: StreamId, frame: ToReplica) {
         let Some(current) = self.follower.stream.as_mut().filter(|s| s.id == stream) else {
-            if let (true, ToReplica::Append(append)) = (mutant!(self, OldMessageTruncates), frame) {
+            if let (true, ToReplica::Append(append)) = (mutant!(self.config, OldMessageTruncates), frame) {
                 self.truncate_for_old_message(&append);
             }
             return; // The frame is from a closed stream.
@@ -230,7 +232,7 @@ impl Engine {
     /// Whether anything of `term` may be accepted (R2). If so, raises the promise to it.
     fn accepts(&mut self, term: Term) -> bool {
         if term < self.log.promised() {
-            return mutant!(self, AcceptBelowPromise);
+            return mutant!(self.config, AcceptBelowPromise);
         }
         self.raise_promise(term);
         true
@@ -246,7 +248,7 @@ impl Engine {
         (self.follower.backoff, self.follower.loaded) = (0, false);
         self.follower.recovered = welcome.recovered;
         let Welcome { term, common, end, commit, .. } = welcome;
-        if mutant!(self, CommitUnverified) {
+        if mutant!(self.config, CommitUnverified) {
             let shown = commit.min(self.log.durable());
             self.apply(shown);
         }
@@ -254,7 +256,9 @@ impl Engine {
         if common > own_end || common > end.last_index {
             return self.close_stream(RETRY_MAX); // It does not match the log in the Hello.
         }
-        if let Some(after) = truncation::against_primary(self.log.runs(), term, common, end.last_index, self.mutant) {
+        if let Some(after) =
+            truncation::against_primary(self.log.runs(), term, common, end.last_index, self.config.mutant)
+        {
             // R7: an entry of the Primary's own term never conflicts.
             if self.log.runs().term_at(after.next()).is_some_and(|t| t >= term) {
                 return self.close_stream(RETRY_MAX);
@@ -296,12 +300,12 @@ impl Engine {
             let learned = self.manifest.latest();
             let recovered = self.follower.recovered.max(learned.and_then(|m| m.recovered));
             let welcomed = self.follower.stream.as_ref().is_some_and(|s| s.term >= told);
-            if !welcomed && learned.is_none_or(|m| m.term < told) && !mutant!(self, HaltUnlearned) {
+            if !welcomed && learned.is_none_or(|m| m.term < told) && !mutant!(self.config, HaltUnlearned) {
                 // R12: only the manifest shows whether a recovery discarded these entries.
                 self.manifest.refresh_for(self.now, told, &mut self.outbox);
                 return false;
             }
-            if recovered.is_some_and(|recovered| term < recovered.term) && !mutant!(self, HaltOnRecovered) {
+            if recovered.is_some_and(|recovered| term < recovered.term) && !mutant!(self.config, HaltOnRecovered) {
                 // R12: a recovery discarded these entries.
                 self.terminate();
                 self.outbox.push(Command::Rebuild(text));
@@ -386,8 +390,8 @@ impl Engine {
     pub(crate) fn send_receipt(&mut self) {
         self.apply_committed();
         let Some(stream) = self.follower.stream.as_ref().filter(|s| s.welcomed) else { return };
-        let held = receipt_index(self.follower.verified, self.log.durable(), self.mutant);
-        let kept = self.log.promised() <= stream.term || mutant!(self, AcceptBelowPromise);
+        let held = receipt_index(self.follower.verified, self.log.durable(), self.config.mutant);
+        let kept = self.log.promised() <= stream.term || mutant!(self.config, AcceptBelowPromise);
         if held > self.follower.receipted && kept && self.witness.counts_in(stream.term) {
             let receipt = Receipt { term: stream.term, incarnation: self.config.me.incarnation, held };
             self.follower.receipted = held;
@@ -416,18 +420,18 @@ impl Engine {
         }
         let chunk_term = match &piece {
             LogPiece::Chunks { chunks, .. } => chunks.iter().map(|c| c.term).max().unwrap_or_default(),
-            LogPiece::Snapshot { .. } if mutant!(self, SnapshotWithoutTerm) => Term(0),
+            LogPiece::Snapshot { .. } if mutant!(self.config, SnapshotWithoutTerm) => Term(0),
             LogPiece::Snapshot { covers, .. } => covers.term,
         };
         match taking_over {
             // R4: a chunk of a later term, or a snapshot that covers one, deposes this Primary-elect.
-            Some(_) if self.is_deposed_by(chunk_term) && !mutant!(self, SealAfterHigherTerm) => {
+            Some(_) if self.is_deposed_by(chunk_term) && !mutant!(self.config, SealAfterHigherTerm) => {
                 self.outbox.push(Command::Abandon(call));
                 return self.step_down_for_term(chunk_term);
             }
             Some(_) => {}
             // R2: accepting anything of a term first raises the promise to it.
-            None if !mutant!(self, AdoptWithoutPromise) => self.raise_promise(chunk_term),
+            None if !mutant!(self.config, AdoptWithoutPromise) => self.raise_promise(chunk_term),
             None => {}
         }
         let taken = match piece {
@@ -439,7 +443,7 @@ impl Engine {
             // predecessor would be looked up in the local log, which lacks the rejected entries.
             self.follower.refused = Some(call);
             self.outbox.push(Command::Abandon(call));
-        } else if mutant!(self, ReplicaAheadOfPrimary) && taking_over.is_none() {
+        } else if mutant!(self.config, ReplicaAheadOfPrimary) && taking_over.is_none() {
             let end = self.log.end().last_index;
             self.apply(end);
         }
@@ -450,7 +454,7 @@ impl Engine {
         let Some(merge) = self.log.merge(prev, runs) else { return false };
         let end = runs.last().map_or(prev.last_index, |run| run.last_index);
         if let Some(after) =
-            truncation::against_object_log(self.log.runs(), self.log.applied(), merge, end, self.mutant)
+            truncation::against_object_log(self.log.runs(), self.log.applied(), merge, end, self.config.mutant)
             && !self.truncate(after, told)
         {
             return false;
@@ -505,7 +509,7 @@ impl Engine {
         }
         self.observe_primary(term, primary);
         if mine
-            && mutant!(self, ActsUnread)
+            && mutant!(self.config, ActsUnread)
             && let Some(known) = self.manifest.latest().cloned()
         {
             self.observe_manifest(Manifest { term, primary: self.config.me.clone(), ..known });

@@ -226,13 +226,16 @@ impl Primary {
 impl Engine {
     /// The voter configuration of `manifest`.
     pub(crate) fn voter_config(&self, manifest: &Manifest) -> VoterConfig {
-        VoterConfig { rule: commit_rule(manifest, &self.config.me, self.mutant), voters: manifest.voters.clone() }
+        VoterConfig {
+            rule: commit_rule(manifest, &self.config.me, self.config.mutant),
+            voters: manifest.voters.clone(),
+        }
     }
 
     #[cfg(feature = "mutants")]
     pub(crate) fn weaken_commits(&mut self) {
         let voter_config = self.primary.as_ref().map(|p| self.voter_config(&p.manifest));
-        let (no_tail, no_check) = (mutant!(self, NoTailUpload), mutant!(self, NoTailNoTermCheck));
+        let (no_tail, no_check) = (mutant!(self.config, NoTailUpload), mutant!(self.config, NoTailNoTermCheck));
         if let (Some(primary), Some(voter_config)) = (self.primary.as_mut(), voter_config) {
             let uploaded = primary.uploaded;
             if let Some(tracker) = &mut primary.tracker {

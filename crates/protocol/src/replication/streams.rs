@@ -56,7 +56,7 @@ impl Engine {
     pub(crate) fn on_hello(&mut self, stream: StreamId, hello: Hello) {
         let refuse = |higher| Command::ToReplica { stream, frame: ToReplica::Refused { higher, forgetful: false } };
         let higher = self.follower.target.as_ref().map(|(term, _)| *term).filter(|term| *term > hello.term);
-        let early = mutant!(self, ServeBeforeSeal);
+        let early = mutant!(self.config, ServeBeforeSeal);
         let Some(primary) = &mut self.primary else {
             self.outbox.push(refuse(higher));
             return;
@@ -104,7 +104,7 @@ impl Engine {
         let voter = hello.process.voter();
         // R11: a database that holds less than it acknowledged has lost data, and must not keep its incarnation.
         let seen = primary.tracker.as_ref().and_then(|t| t.durable_index_of(&voter)).unwrap_or_default();
-        if common < seen && !mutant!(self, IgnoreIncarnation) {
+        if common < seen && !mutant!(self.config, IgnoreIncarnation) {
             // A Hello that was delayed can arrive after the same process has sent receipts on a newer stream.
             let forgetful = primary.receipts_from.get(&voter.node_id) != Some(&hello.process.session);
             self.outbox.push(Command::ToReplica { stream, frame: ToReplica::Refused { higher: None, forgetful } });
@@ -231,7 +231,7 @@ impl Engine {
     }
 
     pub(crate) fn count_receipts(&mut self, stream: StreamId) {
-        let (now, ignore) = (self.now, mutant!(self, IgnoreIncarnation));
+        let (now, ignore) = (self.now, mutant!(self.config, IgnoreIncarnation));
         let Some(primary) = &mut self.primary else { return };
         let Some(replica) = primary.streams.get(&stream) else { return };
         let (mut voter, held) = (replica.process.voter(), replica.durable);
