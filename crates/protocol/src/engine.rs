@@ -23,7 +23,7 @@ use crate::message::{Message, Receipt, ToPrimary};
 use crate::mutant::mutant;
 use crate::outbox::{Outbox, Purpose};
 use crate::random::Random;
-use crate::read::index::ReplicaReads;
+use crate::read::index::{ReplicaReads, confirm_response};
 use crate::read::{ReadStart, ReadTicket};
 use crate::replication::follower::Follower;
 use crate::replication::local_log::LocalLog;
@@ -204,10 +204,23 @@ impl Engine {
                 self.on_elected(term, primary);
             }
             Message::HandOver { term, to, reason } => self.on_transfer_request(from, term, to, reason),
-            Message::Confirm { term, round } => self.on_confirm(from, term, round),
-            Message::Confirmed { term, round, incarnation } => self.on_confirmed(from, term, round, incarnation),
+            Message::Confirm { term, round } => {
+                if let Some(response) =
+                    confirm_response(term, round, &self.log, &self.follower, &self.witness, &self.config)
+                {
+                    self.outbox.send(&from, response);
+                }
+            }
+            Message::Confirmed { term, round, incarnation } => {
+                if let Some(mut handler) = self.read_handler() {
+                    handler.on_confirmed(from, term, round, incarnation);
+                }
+            }
             Message::HigherTerm { term, exists } => self.on_higher_term(term, exists),
-            Message::ReadIndexAsk { id, session } => self.on_read_index_request(from, id, session),
+            Message::ReadIndexAsk { id, session } => match self.read_handler() {
+                Some(mut handler) => handler.on_read_index_request(from, id, session),
+                None => self.outbox.send(&from, Message::ReadIndexRefused { id }),
+            },
             Message::ReadIndex { id, term, index } => self.on_read_index(id, index, term),
             Message::ReadIndexRefused { id } => self.reads.on_refused(self.now, id),
             Message::Leave { process } => self.on_leave(from, process),
@@ -249,7 +262,9 @@ impl Engine {
             }
             Purpose::ReadConfirmation { term, covers, sent } => {
                 self.on_manifest_read(&result);
-                self.on_manifest_confirmation(term, covers, sent, &result);
+                if let Some(mut handler) = self.read_handler() {
+                    handler.on_manifest_confirmation(term, covers, sent, &result);
+                }
             }
             Purpose::ChangeSwap(nonce) => self.on_change_swap(nonce, result),
             Purpose::ChangeRead(nonce) => self.on_change_read(nonce, result),

@@ -247,7 +247,9 @@ impl Engine {
         };
         primary.phase = Phase::Ready;
         self.report_to_elector();
-        self.start_reads();
+        if let Some(mut handler) = self.read_handler() {
+            handler.start_reads();
+        }
     }
 
     pub(crate) fn tick_take_over(&mut self) {
@@ -290,6 +292,6 @@ impl Engine {
         self.follower.retry_at = self.now;
         self.report_to_elector();
         self.tick_follower();
-        self.request_read_index();
+        self.reads.request_index(self.now, &self.follower, &self.config, &mut self.outbox);
     }
 }

@@ -252,7 +252,9 @@ impl Engine {
             self.on_committed(committed);
         }
         self.update_upload_mode();
-        self.start_reads();
+        if let Some(mut handler) = self.read_handler() {
+            handler.start_reads();
+        }
     }
 
     /// Cancels a change whose swap was not sent. Only a mutant cancels one after that.

@@ -3,7 +3,7 @@
 //! Reads are numbered in arrival order. One ID stands for all earlier reads, so the engine keeps no state per read.
 
 use crate::command::{Command, StoreCall};
-use crate::config::Millis;
+use crate::config::{Config, Millis};
 use crate::engine::Engine;
 use crate::event::StoreResult;
 use crate::manifest_view::READ_STALLED;
@@ -13,7 +13,10 @@ use crate::outbox::{Outbox, Purpose};
 use crate::quorum::Voter;
 use crate::read::rules::{round_confirms, voters_can_confirm};
 use crate::read::{ReadConfirmation, ReadId, ReadStart, ReadTicket};
-use crate::replication::primary::Phase;
+use crate::replication::follower::Follower;
+use crate::replication::local_log::LocalLog;
+use crate::replication::primary::{Phase, Primary};
+use crate::witness::Witness;
 use netsy_api::ids::{Incarnation, LogIndex, NodeId, Session, Term};
 use std::collections::{BTreeSet, VecDeque};
 
@@ -111,8 +114,24 @@ impl ReplicaReads {
         }
     }
 
-    /// Releases the reads through the newest grant that is `ready`.
-    fn release(&mut self, ready: impl Fn(&Grant) -> bool, outbox: &mut Outbox) {
+    /// Releases the reads that are ready. Called when the applied index advances, a read index arrives or the log is
+    /// verified.
+    ///
+    /// The applied state may be past the read index and yet diverge from the Primary's log, if a recovery discarded
+    /// entries while this node was away (R12). So a read also waits until the log is verified in the term that
+    /// confirmed it.
+    pub(crate) fn release(
+        &mut self,
+        log: &LocalLog,
+        follower: &Follower,
+        primary: Option<&Primary>,
+        config: &Config,
+        outbox: &mut Outbox,
+    ) {
+        // A Primary's own log is the reference, and needs no verification.
+        let unverified = primary.is_some_and(Primary::serves) || mutant!(config, ReadsUnverified);
+        let ready =
+            |grant: &Grant| grant.index <= log.applied() && (grant.term <= follower.verified_term || unverified);
         // A later grant also covers all earlier reads. After a recovery (R12), its index may be the lower one.
         let Some(last) = self.granted.iter().rposition(ready) else { return };
         let Some(Grant { through, index, .. }) = self.granted.drain(..=last).next_back() else { return };
@@ -121,68 +140,113 @@ impl ReplicaReads {
             outbox.push(Command::ReadsReady { through, index });
         }
     }
+
+    /// On a replica, requests one read index for all waiting reads, unless a request is in flight.
+    ///
+    /// A request without a response is resent to the current Primary. It keeps its ID, so that a slow confirmation that
+    /// started after its first arrival still serves it.
+    pub(crate) fn request_index(&mut self, now: Millis, follower: &Follower, config: &Config, outbox: &mut Outbox) {
+        if now < self.retry_at {
+            return;
+        }
+        let Some((_, primary)) = follower.target.clone() else { return };
+        if primary.node_id == config.me.node_id {
+            return;
+        }
+        let pending = match self.pending {
+            Some(pending) if now.saturating_sub(pending.at) < REQUEST_RETRY => return,
+            Some(pending) => PendingRequest { at: now, ..pending },
+            None => {
+                let granted = self.granted.back().map_or(self.served, |grant| grant.through);
+                let covers = self.own;
+                if covers <= granted {
+                    return;
+                }
+                self.last_request += 1;
+                PendingRequest { id: self.last_request, covers, at: now }
+            }
+        };
+        self.pending = Some(pending);
+        outbox.send(&primary.node_id, Message::ReadIndexAsk { id: pending.id, session: config.me.session });
+    }
 }
 
-impl Engine {
-    pub(crate) fn on_read_begin(&mut self) -> ReadStart {
-        let now = self.now;
-        let bound = self.promised_later_term();
-        let me = self.config.me.voter();
+/// Confirms the leadership of `term`, unless this node has promised a later one (R2, R9 i).
+pub(crate) fn confirm_response(
+    term: Term,
+    round: u64,
+    log: &LocalLog,
+    follower: &Follower,
+    witness: &Witness,
+    config: &Config,
+) -> Option<Message> {
+    let promised = log.promised();
+    if promised > term && !mutant!(config, ConfirmBelowPromise) {
+        let exists = follower.target.as_ref().is_some_and(|(known, _)| *known >= promised);
+        return Some(Message::HigherTerm { term: promised, exists });
+    }
+    witness.counts_in(term).then_some(Message::Confirmed { term, round, incarnation: config.me.incarnation })
+}
+
+/// Confirms a Primary's leadership for its own reads and for those of its replicas.
+pub(crate) struct ReadHandler<'a> {
+    primary: &'a mut Primary,
+    reads: &'a mut ReplicaReads,
+    outbox: &'a mut Outbox,
+    log: &'a LocalLog,
+    follower: &'a Follower,
+    config: &'a Config,
+    now: Millis,
+}
+
+impl ReadHandler<'_> {
+    fn begin(&mut self) -> ReadStart {
         let unchecked = mutant!(self.config, NoReadCheck);
         let early = mutant!(self.config, ReadBeforeReady)
             || mutant!(self.config, LeaseWaitForWritesOnly)
-                && self.primary.as_ref().is_some_and(|p| matches!(p.phase, Phase::LeaseWait | Phase::Starting));
-        let may_lease = !self.change_forbids_lease();
-        if let Some(primary) = &mut self.primary {
-            let ready = primary.phase == Phase::Ready || early;
-            if !ready || bound && !unchecked {
-                return self.wait_or_none();
-            }
-            let rule = primary.manifest.rule();
-            let proof = ReadConfirmation::needed(rule, &primary.manifest.voters, &me);
-            if (proof == ReadConfirmation::Own && primary.change.is_none()) || unchecked {
-                return ReadStart::Now(ReadTicket::Own(primary.term));
-            }
-            if proof == ReadConfirmation::Manifest && may_lease && primary.lease.is_valid(now) {
-                primary.lease_renewed_for_use = true;
-                return ReadStart::Now(ReadTicket::Lease(primary.term));
-            }
-            let read = self.reads.next_read();
-            self.start_reads();
-            return ReadStart::Wait(read);
+                && matches!(self.primary.phase, Phase::LeaseWait | Phase::Starting);
+        let ready = self.primary.phase == Phase::Ready || early;
+        if !ready || self.promised_later_term() && !unchecked {
+            return ReadStart::Wait(self.reads.next_read());
         }
-        self.wait_or_none()
-    }
-
-    fn wait_or_none(&mut self) -> ReadStart {
-        let known = self.primary.is_some() || self.follower.target.is_some();
-        if !known {
-            return ReadStart::NoPrimary;
+        let proof = self.confirmation_needed();
+        if (proof == ReadConfirmation::Own && self.primary.change.is_none()) || unchecked {
+            return ReadStart::Now(ReadTicket::Own(self.primary.term));
+        }
+        if proof == ReadConfirmation::Manifest && self.may_lease() && self.primary.lease.is_valid(self.now) {
+            self.primary.lease_renewed_for_use = true;
+            return ReadStart::Now(ReadTicket::Lease(self.primary.term));
         }
         let read = self.reads.next_read();
-        self.request_read_index();
+        self.start_reads();
         ReadStart::Wait(read)
     }
 
-    /// Whether a change is in progress, during which the read lease must not be used (R9 iii).
-    fn change_forbids_lease(&self) -> bool {
-        let changing = self.primary.as_ref().is_some_and(|p| p.change.is_some());
-        changing && !mutant!(self.config, LeaseDuringChange)
+    fn promised_later_term(&self) -> bool {
+        self.primary.promised_later_term(self.log, self.config)
     }
 
-    // ---- on the Primary ----
+    fn confirmation_needed(&self) -> ReadConfirmation {
+        let manifest = &self.primary.manifest;
+        ReadConfirmation::needed(manifest.rule(), &manifest.voters, &self.config.me.voter())
+    }
+
+    /// The read lease must not be used during a change (R9 iii).
+    fn may_lease(&self) -> bool {
+        self.primary.change.is_none() || mutant!(self.config, LeaseDuringChange)
+    }
 
     /// Starts a leadership confirmation for the waiting reads, by a round or a manifest read, unless one is in flight.
     pub(crate) fn start_reads(&mut self) {
         let bound = self.promised_later_term();
         let early = mutant!(self.config, ReadBeforeReady) || mutant!(self.config, LeaseWaitForWritesOnly);
-        let Some(primary) = &mut self.primary else { return };
-        let ready = primary.phase == Phase::Ready || early;
-        if bound || !ready || self.reads.last <= primary.confirmed {
+        let ready = self.primary.phase == Phase::Ready || early;
+        if bound || !ready || self.reads.last <= self.primary.confirmed {
             return;
         }
-        let counts = primary.tracker.as_ref().is_some_and(|tracker| voters_can_confirm(tracker, self.config.mutant));
-        if counts && primary.round.is_none() {
+        let counts =
+            self.primary.tracker.as_ref().is_some_and(|tracker| voters_can_confirm(tracker, self.config.mutant));
+        if counts && self.primary.round.is_none() {
             self.send_round();
         } else if !counts {
             self.confirm_by_manifest();
@@ -192,14 +256,13 @@ impl Engine {
     fn send_round(&mut self) {
         let (now, covers) = (self.now, self.reads.last);
         let me = self.config.me.voter();
-        let Some(primary) = &mut self.primary else { return };
-        primary.last_round += 1;
-        let number = primary.last_round;
-        let term = primary.term;
+        self.primary.last_round += 1;
+        let number = self.primary.last_round;
+        let term = self.primary.term;
         let mut confirmed = BTreeSet::new();
         // The Primary confirms itself: it would send no round if it had promised a later term.
         confirmed.insert(me);
-        primary.round = Some(Round { number, covers, sent: now, confirmed });
+        self.primary.round = Some(Round { number, covers, sent: now, confirmed });
         for node in self.round_voters() {
             self.outbox.send(&node, Message::Confirm { term, round: number });
         }
@@ -210,9 +273,8 @@ impl Engine {
     /// the retry interval could never confirm one.
     fn repeat_round(&mut self) {
         let now = self.now;
-        let Some(primary) = &mut self.primary else { return };
-        let (term, confirmed) = (primary.term, primary.confirmed);
-        let Some(round) = primary.round.as_mut().filter(|round| round.covers > confirmed) else {
+        let (term, confirmed) = (self.primary.term, self.primary.confirmed);
+        let Some(round) = self.primary.round.as_mut().filter(|round| round.covers > confirmed) else {
             return self.send_round();
         };
         round.sent = now;
@@ -224,7 +286,7 @@ impl Engine {
 
     /// The other voters' nodes, including the new voters of a joint change.
     fn round_voters(&self) -> Vec<NodeId> {
-        let tracker = self.primary.as_ref().and_then(|p| p.tracker.as_ref());
+        let tracker = self.primary.tracker.as_ref();
         let voters = tracker
             .into_iter()
             .flat_map(|t| t.current().voters.iter().chain(t.joint().into_iter().flat_map(|j| &j.voters)));
@@ -234,9 +296,11 @@ impl Engine {
 
     pub(crate) fn on_confirmed(&mut self, from: NodeId, term: Term, round: u64, incarnation: Incarnation) {
         let ignore = mutant!(self.config, IgnoreIncarnation);
-        let Some(primary) = self.primary.as_mut().filter(|p| p.term == term) else { return };
-        let named = primary.manifest.voters.iter().find(|v| v.node_id == from).cloned();
-        let Some(current) = primary.round.as_mut().filter(|r| r.number == round) else { return };
+        if self.primary.term != term {
+            return;
+        }
+        let named = self.primary.manifest.voters.iter().find(|v| v.node_id == from).cloned();
+        let Some(current) = self.primary.round.as_mut().filter(|r| r.number == round) else { return };
         match named {
             Some(voter) if ignore => current.confirmed.insert(voter),
             _ => current.confirmed.insert(Voter { node_id: from, incarnation }),
@@ -250,11 +314,10 @@ impl Engine {
         }
         let later = mutant!(self.config, RoundServesLaterReads);
         let last = self.reads.last;
-        let Some(primary) = &mut self.primary else { return };
-        let (Some(round), Some(tracker)) = (&primary.round, &primary.tracker) else { return };
+        let (Some(round), Some(tracker)) = (&self.primary.round, &self.primary.tracker) else { return };
         if round_confirms(tracker, &round.confirmed, self.config.mutant) {
             let covers = if later { last } else { round.covers };
-            primary.round = None;
+            self.primary.round = None;
             self.confirmed(covers);
         }
     }
@@ -262,8 +325,7 @@ impl Engine {
     /// Confirms leadership by a manifest read that starts after the waiting reads arrived (R9 ii).
     fn confirm_by_manifest(&mut self) {
         let (now, covers) = (self.now, self.reads.last);
-        let Some(primary) = &self.primary else { return };
-        let term = primary.term;
+        let term = self.primary.term;
         // One read at a time, unless the newest has stalled.
         if !self.outbox.in_flight(|p| matches!(p, Purpose::ReadConfirmation { sent, .. } if now < *sent + READ_STALLED))
         {
@@ -274,10 +336,12 @@ impl Engine {
     pub(crate) fn on_manifest_confirmation(&mut self, term: Term, covers: ReadId, sent: Millis, result: &StoreResult) {
         let now = self.now;
         let bound = self.promised_later_term();
-        let may_lease = !self.change_forbids_lease();
+        let may_lease = self.may_lease();
         let late = mutant!(self.config, LeaseFromAnswer);
         let me = self.config.me.session;
-        let Some(primary) = self.primary.as_mut().filter(|p| p.term == term) else { return };
+        if self.primary.term != term {
+            return;
+        }
         if let StoreResult::Manifest(Some(found)) = result
             && found.term == term
             && found.primary.session == me
@@ -287,9 +351,9 @@ impl Engine {
             // it. A session that the manifest records as having released its lease takes none until that record is
             // removed.
             let released = found.released == Some(me) && !mutant!(self.config, ReleasedLeaseUsed);
-            let current = found.nonce == primary.manifest.nonce && !released;
-            if found.rule().election == 0 && current && may_lease && primary.phase == Phase::Ready {
-                primary.lease.renewed(if late { now } else { sent }, found.read_lease.unwrap_or(0));
+            let current = found.nonce == self.primary.manifest.nonce && !released;
+            if found.rule().election == 0 && current && may_lease && self.primary.phase == Phase::Ready {
+                self.primary.lease.renewed(if late { now } else { sent }, found.read_lease.unwrap_or(0));
             }
             self.confirmed(covers);
         }
@@ -298,13 +362,12 @@ impl Engine {
 
     /// Confirms the reads through `covers`, with the current commit index as their read index.
     fn confirmed(&mut self, covers: ReadId) {
-        let index = self.committed();
-        let Some(primary) = &mut self.primary else { return };
-        if covers > primary.confirmed {
-            primary.confirmed = covers;
-            let term = primary.term;
+        let index = self.primary.committed();
+        if covers > self.primary.confirmed {
+            self.primary.confirmed = covers;
+            let term = self.primary.term;
             let mut responses = vec![];
-            primary.remote_reads.retain(|node, ask| {
+            self.primary.remote_reads.retain(|node, ask| {
                 let done = ask.read <= covers;
                 if done {
                     responses.push((node.clone(), ask.id));
@@ -314,7 +377,8 @@ impl Engine {
             for (node, id) in responses {
                 self.outbox.send(&node, Message::ReadIndex { id, term, index });
             }
-            self.grant(covers, index, Term(0));
+            self.reads.add_grant(covers, index, Term(0));
+            self.reads.release(self.log, self.follower, Some(self.primary), self.config, self.outbox);
         }
         self.start_reads();
     }
@@ -323,121 +387,44 @@ impl Engine {
         let bound = self.promised_later_term();
         let early = mutant!(self.config, ReadBeforeReady);
         let now = self.now;
-        let may_lease = !self.change_forbids_lease();
-        let ready = self.primary.as_ref().is_some_and(|p| p.phase == Phase::Ready || early) && !bound;
+        let may_lease = self.may_lease();
+        let ready = (self.primary.phase == Phase::Ready || early) && !bound;
         if !ready {
             return self.outbox.send(&from, Message::ReadIndexRefused { id });
         }
-        let committed = self.committed();
-        let me = self.config.me.voter();
-        let Some(primary) = &mut self.primary else { return };
-        let proof = ReadConfirmation::needed(primary.manifest.rule(), &primary.manifest.voters, &me);
-        let own = proof == ReadConfirmation::Own && primary.change.is_none();
-        let leased = proof == ReadConfirmation::Manifest && may_lease && primary.lease.is_valid(now);
+        let committed = self.primary.committed();
+        let proof = self.confirmation_needed();
+        let own = proof == ReadConfirmation::Own && self.primary.change.is_none();
+        let leased = proof == ReadConfirmation::Manifest && may_lease && self.primary.lease.is_valid(now);
         if own || leased {
-            primary.lease_renewed_for_use |= leased;
-            let term = primary.term;
+            self.primary.lease_renewed_for_use |= leased;
+            let term = self.primary.term;
             return self.outbox.send(&from, Message::ReadIndex { id, term, index: committed });
         }
         // A retried request keeps its place.
-        if primary.remote_reads.get(&from).is_some_and(|ask| (ask.session, ask.id) == (session, id)) {
+        if self.primary.remote_reads.get(&from).is_some_and(|ask| (ask.session, ask.id) == (session, id)) {
             return;
         }
         self.reads.last = ReadId(self.reads.last.0 + 1);
         let read = self.reads.last;
-        primary.remote_reads.insert(from, RemoteRequest { id, session, read });
+        self.primary.remote_reads.insert(from, RemoteRequest { id, session, read });
         self.start_reads();
     }
 
-    /// Confirms the leadership of `term`, unless this node has promised a later one (R2, R9 i).
-    pub(crate) fn on_confirm(&mut self, from: NodeId, term: Term, round: u64) {
-        let promised = self.log.promised();
-        if promised > term && !mutant!(self.config, ConfirmBelowPromise) {
-            let exists = self.follower.target.as_ref().is_some_and(|(known, _)| *known >= promised);
-            return self.outbox.send(&from, Message::HigherTerm { term: promised, exists });
-        }
-        if self.witness.counts_in(term) {
-            self.outbox.send(&from, Message::Confirmed { term, round, incarnation: self.config.me.incarnation });
-        }
-    }
-
-    // ---- on a replica ----
-
-    /// Requests one read index for all waiting reads, unless a request is in flight.
-    ///
-    /// A request without a response is resent to the current Primary. It keeps its ID, so that a slow confirmation that
-    /// started after its first arrival still serves it.
-    pub(crate) fn request_read_index(&mut self) {
+    fn tick(&mut self) {
         let now = self.now;
-        if self.primary.is_some() || now < self.reads.retry_at {
-            return;
-        }
-        let Some((_, primary)) = self.follower.target.clone() else { return };
-        if primary.node_id == self.config.me.node_id {
-            return;
-        }
-        let pending = match self.reads.pending {
-            Some(pending) if now.saturating_sub(pending.at) < REQUEST_RETRY => return,
-            Some(pending) => PendingRequest { at: now, ..pending },
-            None => {
-                let granted = self.reads.granted.back().map_or(self.reads.served, |grant| grant.through);
-                let covers = self.reads.own;
-                if covers <= granted {
-                    return;
-                }
-                self.reads.last_request += 1;
-                PendingRequest { id: self.reads.last_request, covers, at: now }
-            }
-        };
-        self.reads.pending = Some(pending);
-        self.outbox.send(&primary.node_id, Message::ReadIndexAsk { id: pending.id, session: self.config.me.session });
-    }
-
-    pub(crate) fn on_read_index(&mut self, id: u64, index: LogIndex, term: Term) {
-        if let Some(pending) = self.reads.pending.take_if(|pending| pending.id == id) {
-            self.grant(pending.covers, index, term);
-            self.request_read_index();
-        }
-    }
-
-    /// Releases the reads up to `through` once `index` is applied.
-    fn grant(&mut self, through: ReadId, index: LogIndex, term: Term) {
-        self.reads.add_grant(through, index, term);
-        self.release_reads();
-    }
-
-    /// Releases the reads that are ready. Called when the applied index advances, a read index arrives or the log is
-    /// verified.
-    ///
-    /// The applied state may be past the read index and yet diverge from the Primary's log, if a recovery discarded
-    /// entries while this node was away (R12). So a read also waits until the log is verified in the term that
-    /// confirmed it.
-    pub(crate) fn release_reads(&mut self) {
-        let (applied, verified) = (self.log.applied(), self.follower.verified_term);
-        // A Primary's own log is the reference, and needs no verification.
-        let unverified = self.primary.as_ref().is_some_and(|p| p.serves()) || mutant!(self.config, ReadsUnverified);
-        self.reads.release(|grant| grant.index <= applied && (grant.term <= verified || unverified), &mut self.outbox);
-    }
-
-    pub(crate) fn tick_reads(&mut self) {
-        let now = self.now;
-        if self.primary.is_none() {
-            return self.request_read_index();
-        }
         self.reads.pending = None;
-        let me = self.config.me.voter();
-        let may_lease = !self.change_forbids_lease();
-        let Some(primary) = &mut self.primary else { return };
-        let proof = ReadConfirmation::needed(primary.manifest.rule(), &primary.manifest.voters, &me);
+        let may_lease = self.may_lease();
+        let proof = self.confirmation_needed();
         let renew = proof == ReadConfirmation::Manifest
-            && primary.phase == Phase::Ready
+            && self.primary.phase == Phase::Ready
             && may_lease
-            && primary.lease_renewed_for_use
-            && primary.lease.wants_renewal(now);
-        let waiting = self.reads.last > primary.confirmed;
-        let late = primary.round.as_ref().is_some_and(|r| now.saturating_sub(r.sent) >= ROUND_RETRY);
+            && self.primary.lease_renewed_for_use
+            && self.primary.lease.wants_renewal(now);
+        let waiting = self.reads.last > self.primary.confirmed;
+        let late = self.primary.round.as_ref().is_some_and(|r| now.saturating_sub(r.sent) >= ROUND_RETRY);
         if renew {
-            primary.lease_renewed_for_use = false;
+            self.primary.lease_renewed_for_use = false;
         }
         if late && waiting && !self.promised_later_term() {
             // The voters are slow or gone, so also try to confirm through the manifest (R9 ii).
@@ -448,6 +435,41 @@ impl Engine {
         }
         if renew {
             self.confirm_by_manifest();
+        }
+    }
+}
+
+impl Engine {
+    pub(crate) fn read_handler(&mut self) -> Option<ReadHandler<'_>> {
+        let Self { primary, reads, outbox, log, follower, config, now, .. } = self;
+        Some(ReadHandler { primary: primary.as_mut()?, reads, outbox, log, follower, config, now: *now })
+    }
+
+    pub(crate) fn on_read_begin(&mut self) -> ReadStart {
+        if let Some(mut handler) = self.read_handler() {
+            return handler.begin();
+        }
+        if self.follower.target.is_none() {
+            return ReadStart::NoPrimary;
+        }
+        let read = self.reads.next_read();
+        self.reads.request_index(self.now, &self.follower, &self.config, &mut self.outbox);
+        ReadStart::Wait(read)
+    }
+
+    pub(crate) fn on_read_index(&mut self, id: u64, index: LogIndex, term: Term) {
+        let Some(pending) = self.reads.pending.take_if(|pending| pending.id == id) else { return };
+        self.reads.add_grant(pending.covers, index, term);
+        self.reads.release(&self.log, &self.follower, self.primary.as_deref(), &self.config, &mut self.outbox);
+        if self.primary.is_none() {
+            self.reads.request_index(self.now, &self.follower, &self.config, &mut self.outbox);
+        }
+    }
+
+    pub(crate) fn tick_reads(&mut self) {
+        match self.read_handler() {
+            Some(mut handler) => handler.tick(),
+            None => self.reads.request_index(self.now, &self.follower, &self.config, &mut self.outbox),
         }
     }
 }

@@ -280,8 +280,8 @@ impl Engine {
         self.request_stamp();
         self.send_receipt();
         self.apply_committed();
-        self.release_reads();
-        self.request_read_index();
+        self.reads.release(&self.log, &self.follower, self.primary.as_deref(), &self.config, &mut self.outbox);
+        self.reads.request_index(self.now, &self.follower, &self.config, &mut self.outbox);
     }
 
     /// Truncates the log after `after`, where it conflicts with the log of term `told` (R7).
@@ -382,7 +382,7 @@ impl Engine {
     pub(crate) fn apply(&mut self, index: LogIndex) {
         if self.log.apply(index) {
             self.outbox.push(Command::Show(index));
-            self.release_reads();
+            self.reads.release(&self.log, &self.follower, self.primary.as_deref(), &self.config, &mut self.outbox);
         }
     }
 
