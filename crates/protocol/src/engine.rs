@@ -154,11 +154,14 @@ impl Engine {
             Event::RemoveNode(node) => self.on_remove_node(node),
             Event::DiskFull(full) => self.disk.set_full(self.now, full),
             Event::DiskTask(task) => self.disk.set_task(task),
-            Event::Building(building) => self.on_building(building),
+            Event::Building(building) => self.follower_handler().on_building(building),
             Event::WatchLowest(lowest) => self.watches.set_lowest(lowest),
             Event::WatchFloorSet { floor, lowest } => self.on_watch_floor_set(floor, lowest),
             Event::CompactWanted(revision) => self.on_compact_wanted(revision),
-            Event::SnapshotsFailed => self.on_snapshots_failed(),
+            Event::SnapshotsFailed => {
+                self.follower.decline_snapshots(self.now);
+                self.follower_handler().send_alive();
+            }
         }
         self.end_step();
     }
@@ -186,7 +189,7 @@ impl Engine {
         match message {
             Message::Beat(beat) => self.on_beat(from, beat),
             Message::Report(report) => self.on_report(from, report),
-            Message::PromiseAsk { election, term } => self.on_promise_request(from, election, term),
+            Message::PromiseAsk { election, term } => self.promise_handler().on_request(from, election, term),
             promised @ Message::Promised { .. } => self.on_promise_message(from, promised, vec![]),
             Message::PromiseRefused { election, promised } => self.on_promise_refused(from, election, promised),
             Message::HearsAsk { query, term } => self.on_hears_request(from, query, term),
@@ -235,7 +238,7 @@ impl Engine {
         self.tick_lock();
         self.tick_election();
         self.tick_health();
-        self.tick_follower();
+        self.follower_handler().tick();
         self.tick_take_over();
         self.tick_primary();
         self.tick_change();

@@ -120,7 +120,7 @@ mod tests {
     }
 
     fn forget_a_promise(engine: &mut Engine) {
-        engine.raise_promise(Term(3));
+        engine.promise_handler().raise(Term(3));
         assert_eq!(step(engine), None);
         engine.log = LocalLog::new(start("a").stored);
     }

@@ -171,7 +171,7 @@ impl Engine {
             // The back-off built up against the old Primary must not delay following the new one.
             (self.follower.retry_at, self.follower.backoff) = (self.now, 0);
             self.follower.leave_old_primary(term, &mut self.outbox);
-            self.tick_follower();
+            self.follower_handler().tick();
         }
     }
 }

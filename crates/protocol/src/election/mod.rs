@@ -120,7 +120,7 @@ impl Engine {
             return;
         }
         let term = Term(1);
-        self.raise_promise(term);
+        self.promise_handler().raise(term);
         let member = crate::manifest::default_member_id(&self.config.cluster_id, &self.config.me.node_id);
         let manifest = Manifest {
             cluster_id: self.config.cluster_id.clone(),
@@ -245,7 +245,7 @@ impl Engine {
             let until = self.now + RETRY + self.random.below(RETRY);
             self.failover.end_election(ElectionEnd::Overtaken, "a node has promised a later term", &mut self.outbox);
             self.failover.peers.quiet(until);
-            self.raise_promise(promised);
+            self.promise_handler().raise(promised);
             self.manifest.refresh(self.now, &mut self.outbox);
         } else {
             current.term = promised;

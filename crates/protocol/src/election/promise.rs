@@ -1,14 +1,19 @@
 //! Promises (R2): granting them, making them durable, and their effect on a Primary.
 
-use crate::config::Config;
+use crate::config::{Config, Millis};
+use crate::election::health::Peers;
 use crate::engine::Engine;
 use crate::event::LocalSeq;
+use crate::lifecycle::Lifecycle;
 use crate::message::Message;
 use crate::mutant::mutant;
+use crate::outbox::Outbox;
 use crate::reconcile::Run;
+use crate::replication::follower::Follower;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::Primary;
-use crate::witness::WitnessMessage;
+use crate::store_health::StoreHealth;
+use crate::witness::{Witness, WitnessMessage};
 use netsy_api::ids::{NodeId, Term};
 
 /// A response that is sent once the promise, and everything accepted before it, is durable.
@@ -32,9 +37,24 @@ impl Primary {
     }
 }
 
-impl Engine {
+/// Raises the promise, cuts off the Primary that it supersedes, and responds once it is durable.
+pub(crate) struct PromiseHandler<'a> {
+    log: &'a mut LocalLog,
+    responses: &'a mut Vec<PromiseResponse>,
+    follower: &'a mut Follower,
+    primary: Option<&'a mut Primary>,
+    peers: &'a mut Peers,
+    outbox: &'a mut Outbox,
+    lifecycle: &'a Lifecycle,
+    witness: &'a Witness,
+    store: &'a StoreHealth,
+    config: &'a Config,
+    now: Millis,
+}
+
+impl PromiseHandler<'_> {
     /// Raises the promise to `term`. From then on, nothing of an earlier term is accepted.
-    pub(crate) fn raise_promise(&mut self, term: Term) {
+    pub(crate) fn raise(&mut self, term: Term) {
         if term <= self.log.promised() {
             return;
         }
@@ -44,7 +64,7 @@ impl Engine {
         } else {
             self.outbox.local(op);
         }
-        self.follower.leave_old_primary(term, &mut self.outbox);
+        self.follower.leave_old_primary(term, self.outbox);
         if let Some(primary) = &mut self.primary
             && primary.term < term
         {
@@ -53,11 +73,16 @@ impl Engine {
         }
     }
 
-    pub(crate) fn promised_later_term(&self) -> bool {
-        self.primary.as_ref().is_some_and(|primary| primary.promised_later_term(&self.log, &self.config))
+    /// Whether anything of `term` may be accepted (R2). If so, raises the promise to it.
+    pub(crate) fn accepts(&mut self, term: Term) -> bool {
+        if term < self.log.promised() {
+            return mutant!(self.config, AcceptBelowPromise);
+        }
+        self.raise(term);
+        true
     }
 
-    pub(crate) fn on_promise_request(&mut self, from: NodeId, election: u64, term: Term) {
+    pub(crate) fn on_request(&mut self, from: NodeId, election: u64, term: Term) {
         // A process that has left is not a voter and cannot lead, so it takes part in no election.
         // R11: an unregistered database may be a backup.
         if self.lifecycle.has_left() || self.witness.unregistered {
@@ -70,27 +95,21 @@ impl Engine {
         }
         let early = mutant!(self.config, PromiseBeforeSync).then(|| self.log.durable_end());
         if from != self.config.me.node_id && term > self.log.promised() {
-            self.failover.peers.yield_to_other_election(self.now);
+            self.peers.yield_to_other_election(self.now);
         }
-        self.raise_promise(term);
-        self.failover.promise_responses.retain(|a| a.to != from || a.election != election);
-        if self.failover.promise_responses.len() >= RESPONSES_MAX {
-            self.failover.promise_responses.remove(0);
+        self.raise(term);
+        self.responses.retain(|a| a.to != from || a.election != election);
+        if self.responses.len() >= RESPONSES_MAX {
+            self.responses.remove(0);
         }
-        self.failover.promise_responses.push(PromiseResponse {
-            after: self.log.last_seq(),
-            to: from,
-            election,
-            term,
-            early,
-        });
-        self.send_durable_promises();
+        self.responses.push(PromiseResponse { after: self.log.last_seq(), to: from, election, term, early });
+        self.send_durable();
     }
 
-    pub(crate) fn send_durable_promises(&mut self) {
+    fn send_durable(&mut self) {
         let done = self.log.done_seq();
         let mut ready = vec![];
-        self.failover.promise_responses.retain(|answer| {
+        self.responses.retain(|answer| {
             let durable = answer.after <= done || answer.early.is_some();
             if durable {
                 ready.push(answer.clone());
@@ -113,12 +132,25 @@ impl Engine {
             }
         }
     }
+}
+
+impl Engine {
+    pub(crate) fn promise_handler(&mut self) -> PromiseHandler<'_> {
+        let Self { log, failover, follower, primary, outbox, lifecycle, witness, store, config, now, .. } = self;
+        let (responses, peers, primary, now) =
+            (&mut failover.promise_responses, &mut failover.peers, primary.as_deref_mut(), *now);
+        PromiseHandler { log, responses, follower, primary, peers, outbox, lifecycle, witness, store, config, now }
+    }
+
+    pub(crate) fn promised_later_term(&self) -> bool {
+        self.primary.as_ref().is_some_and(|primary| primary.promised_later_term(&self.log, &self.config))
+    }
 
     pub(crate) fn on_local_done(&mut self, seq: LocalSeq) {
         self.log.done(seq);
-        self.send_durable_promises();
+        self.promise_handler().send_durable();
         self.report_stored_stamps();
         self.count_own_copy();
-        self.send_receipt();
+        self.log_handler().send_receipt();
     }
 }

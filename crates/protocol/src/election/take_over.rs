@@ -26,7 +26,7 @@ impl Engine {
             return;
         }
         let term = manifest.term;
-        self.raise_promise(term);
+        self.promise_handler().raise(term);
         self.follower.stop(&mut self.outbox);
         self.lifecycle.last_led = term;
         let mut primary = Primary::new(manifest, self.now, self.config.settings.read_lease);
@@ -53,7 +53,7 @@ impl Engine {
     }
 
     pub(crate) fn on_loaded(&mut self, term: Option<Term>, result: StoreResult) {
-        let Some(term) = term else { return self.on_replica_loaded(&result) };
+        let Some(term) = term else { return self.follower_handler().on_loaded(&result) };
         let past = mutant!(self.config, SealAfterHigherTerm) || mutant!(self.config, SnapshotWithoutTerm);
         let rank = |end: Run| (end.term, end.last_index);
         let own = rank(self.log.end());
@@ -97,8 +97,9 @@ impl Engine {
     fn truncate_discarded(&mut self, term: Term) -> bool {
         let Some(primary) = self.primary.as_ref() else { return false };
         let Some(recovered) = primary.manifest.recovered else { return true };
-        truncation::after_recovery(self.log.runs(), primary.uploaded, recovered, self.config.mutant)
-            .is_none_or(|after| self.truncate(after, term))
+        truncation::after_recovery(self.log.runs(), primary.uploaded, recovered, self.config.mutant).is_none_or(
+            |after| self.log_handler().truncate(after, term).map_err(|why| self.end_if_diverged(why)).is_ok(),
+        )
     }
 
     fn retry_later(&mut self, pause: Millis, seal: bool) {
@@ -228,7 +229,7 @@ impl Engine {
         let op = self.log.led(self.config.me.session, term);
         self.outbox.local(op);
         let committed = self.committed();
-        self.apply(committed);
+        self.log_handler().apply(committed);
         self.outbox.push(Command::Lead { term });
         self.count_own_copy();
         self.welcome_waiting_replicas();
@@ -291,7 +292,7 @@ impl Engine {
         self.follower.primary_commit = self.log.applied();
         self.follower.retry_at = self.now;
         self.report_to_elector();
-        self.tick_follower();
+        self.follower_handler().tick();
         self.reads.request_index(self.now, &self.follower, &self.config, &mut self.outbox);
     }
 }

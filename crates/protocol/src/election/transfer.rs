@@ -294,7 +294,7 @@ impl Engine {
             bucket_check,
         });
         self.report_to_elector();
-        self.send_alive();
+        self.follower_handler().send_alive();
         self.manifest.refresh(self.now, &mut self.outbox);
         self.tick_stop();
     }

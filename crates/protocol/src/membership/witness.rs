@@ -199,7 +199,7 @@ impl Engine {
         if let (Some((stamp, _)), Some((_, primary))) = (self.witness.own.take(), self.follower.target.clone()) {
             self.send_stored(&primary.node_id, stamp);
         }
-        self.send_receipt();
+        self.log_handler().send_receipt();
         self.end_step();
     }
 
@@ -238,7 +238,7 @@ impl Engine {
             WitnessMessage::Counted(stamp) => {
                 if let Some((_, counted)) = self.witness.own.as_mut().filter(|(own, _)| *own == stamp) {
                     *counted = true;
-                    self.send_receipt();
+                    self.log_handler().send_receipt();
                 }
             }
             WitnessMessage::Superseded(stamp) => {

@@ -3,6 +3,7 @@
 pub mod commit;
 pub(crate) mod follower;
 pub(crate) mod local_log;
+pub(crate) mod log_handler;
 pub(crate) mod primary;
 pub mod reconcile;
 pub(crate) mod snapshots;

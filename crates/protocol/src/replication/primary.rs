@@ -273,7 +273,7 @@ impl Engine {
         {
             primary.oldest_uncommitted = (end > committed).then_some((now, end));
         }
-        self.apply(committed);
+        self.log_handler().apply(committed);
         self.advance_change();
     }
 

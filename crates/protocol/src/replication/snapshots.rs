@@ -6,6 +6,7 @@
 use crate::config::Millis;
 use crate::engine::Engine;
 use crate::event::StreamId;
+use crate::replication::follower::Follower;
 use crate::replication::primary::{Phase, Primary};
 use netsy_api::ids::NodeId;
 
@@ -30,13 +31,26 @@ impl Primary {
     }
 }
 
+impl Follower {
+    /// Whether this node recently failed to write a snapshot.
+    pub(crate) fn no_snapshots(&self, now: Millis) -> bool {
+        now < self.no_snapshots_until
+    }
+
+    /// A replica returns the task to the Primary. A Primary keeps it, because it has the task only if no replica is
+    /// fit.
+    pub(crate) fn decline_snapshots(&mut self, now: Millis) {
+        self.no_snapshots_until = now + FAILED_PAUSE;
+    }
+}
+
 impl Engine {
     /// Whether this node is currently to write snapshots, and to merge and garbage-collect the object log.
     pub fn writes_snapshots(&self) -> bool {
         match &self.primary {
             Some(primary) => primary.phase == Phase::Ready && primary.snapshot_writer.is_none(),
             None => {
-                let asked = self.follower.snapshots && !self.no_snapshots();
+                let asked = self.follower.snapshots && !self.follower.no_snapshots(self.now);
                 asked && self.follower.target.as_ref().is_some_and(|(term, _)| self.hears(*term))
             }
         }
@@ -46,18 +60,6 @@ impl Engine {
     #[deprecated(note = "renamed to `writes_snapshots`")]
     pub fn makes_snapshots(&self) -> bool {
         self.writes_snapshots()
-    }
-
-    /// Whether this node recently failed to write a snapshot.
-    pub(crate) fn no_snapshots(&self) -> bool {
-        self.now < self.follower.no_snapshots_until
-    }
-
-    /// A replica returns the task to the Primary. A Primary keeps it, because it has the task only if no replica is
-    /// fit.
-    pub(crate) fn on_snapshots_failed(&mut self) {
-        self.follower.no_snapshots_until = self.now + FAILED_PAUSE;
-        self.send_alive();
     }
 
     pub(crate) fn choose_snapshot_writer(&mut self) {

@@ -86,7 +86,7 @@ impl Engine {
         if let Some(round) = self.primary.as_mut().and_then(|p| p.floor.as_mut()).filter(|r| r.floor == floor) {
             round.own = Some(lowest);
         }
-        self.send_alive();
+        self.follower_handler().send_alive();
         self.advance_floor();
     }
 

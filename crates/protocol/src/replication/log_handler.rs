@@ -1,0 +1,233 @@
+//! Changes the local log to match a Primary's log or the object log (R7), then acknowledges (R5) and applies it (R8).
+
+use crate::command::Command;
+use crate::commit::receipt_index;
+use crate::config::{Config, Millis};
+use crate::engine::Engine;
+use crate::manifest_view::ManifestView;
+use crate::message::{Append, PrimaryHeartbeat, Receipt, ToPrimary, Welcome};
+use crate::mutant::mutant;
+use crate::outbox::Outbox;
+use crate::read::index::ReplicaReads;
+use crate::reconcile::{Run, Runs, with_object_log};
+use crate::replication::follower::Follower;
+use crate::replication::local_log::LocalLog;
+use crate::replication::primary::Primary;
+use crate::replication::truncation;
+use crate::replication::watch_floor::WatchFloor;
+use crate::witness::Witness;
+use netsy_api::ids::{LogIndex, Term};
+use std::ops::RangeInclusive;
+
+/// Why another log's entries were not accepted. The caller passes it to [`Engine::end_if_diverged`].
+pub(crate) enum Rejected {
+    /// They do not follow the local log.
+    Mismatch,
+    /// They conflict with applied entries, and only a newer manifest shows whether a recovery discarded those (R12).
+    AwaitsManifest,
+    /// They conflict with applied entries that a recovery discarded, so the node must rebuild (R12).
+    Discarded(String),
+    /// They conflict with these committed entries, so the node must halt (R7).
+    LostCommits(RangeInclusive<LogIndex>, String),
+}
+
+/// Advances the applied index to `index` (R8), and releases the reads that waited for it.
+pub(super) fn apply(
+    index: LogIndex,
+    log: &mut LocalLog,
+    reads: &mut ReplicaReads,
+    follower: &Follower,
+    primary: Option<&Primary>,
+    config: &Config,
+    outbox: &mut Outbox,
+) {
+    if log.apply(index) {
+        outbox.push(Command::Show(index));
+        reads.release(log, follower, primary, config, outbox);
+    }
+}
+
+/// The only handler that truncates the log or stores entries that this process did not create.
+pub(crate) struct LogHandler<'a> {
+    log: &'a mut LocalLog,
+    follower: &'a mut Follower,
+    reads: &'a mut ReplicaReads,
+    manifest: &'a mut ManifestView,
+    outbox: &'a mut Outbox,
+    primary: Option<&'a Primary>,
+    witness: &'a Witness,
+    watches: &'a WatchFloor,
+    config: &'a Config,
+    now: Millis,
+}
+
+impl LogHandler<'_> {
+    /// Reconciles the local log with the Primary's (R7).
+    pub(super) fn reconcile(&mut self, welcome: &Welcome) -> Result<(), Rejected> {
+        self.follower.recovered = welcome.recovered;
+        let Welcome { term, common, end, commit, .. } = *welcome;
+        if mutant!(self.config, CommitUnverified) {
+            let shown = commit.min(self.log.durable());
+            self.apply(shown);
+        }
+        let own_end = self.log.end().last_index;
+        if common > own_end || common > end.last_index {
+            return Err(Rejected::Mismatch); // It does not match the log in the Hello.
+        }
+        if let Some(after) =
+            truncation::against_primary(self.log.runs(), term, common, end.last_index, self.config.mutant)
+        {
+            // R7: an entry of the Primary's own term never conflicts.
+            if self.log.runs().term_at(after.next()).is_some_and(|t| t >= term) {
+                return Err(Rejected::Mismatch);
+            }
+            self.truncate(after, term)?;
+        }
+        if let Some(stream) = &mut self.follower.stream {
+            stream.welcomed = true;
+        }
+        self.follower.verified = common;
+        self.follower.verified_term = term;
+        self.follower.primary_commit = commit;
+        self.follower.snapshots = false;
+        self.follower.receipted = LogIndex(0);
+        Ok(())
+    }
+
+    /// Truncates the log after `after`, where it conflicts with the log of term `told` (R7).
+    ///
+    /// Fails, and deletes nothing, if an applied entry is affected. The node then halts or rebuilds, or first
+    /// reads the manifest of that term.
+    pub(crate) fn truncate(&mut self, after: LogIndex, told: Term) -> Result<(), Rejected> {
+        let applied = self.log.applied();
+        if after < applied {
+            let first = after.next();
+            let term = self.log.runs().term_at(first).unwrap_or_default();
+            let text = format!(
+                "entry {first} of term {term} was applied as committed (up to {applied}), but is not in the \
+                 cluster's current log"
+            );
+            let learned = self.manifest.latest();
+            let recovered = self.follower.recovered.max(learned.and_then(|m| m.recovered));
+            let welcomed = self.follower.stream.as_ref().is_some_and(|s| s.term >= told);
+            if !welcomed && learned.is_none_or(|m| m.term < told) && !mutant!(self.config, HaltUnlearned) {
+                // R12: only the manifest shows whether a recovery discarded these entries.
+                self.manifest.refresh_for(self.now, told, self.outbox);
+                return Err(Rejected::AwaitsManifest);
+            }
+            if recovered.is_some_and(|recovered| term < recovered.term) && !mutant!(self.config, HaltOnRecovered) {
+                return Err(Rejected::Discarded(text));
+            }
+            return Err(Rejected::LostCommits(first..=applied, text));
+        }
+        let op = self.log.truncate(after);
+        self.outbox.local(op);
+        self.follower.verified = self.follower.verified.min(after);
+        Ok(())
+    }
+
+    pub(super) fn append(&mut self, append: &Append) -> Result<(), Rejected> {
+        // Log matching: the append's predecessor must be in the log and verified, so that no gap can arise.
+        let Some(merge) =
+            self.log.merge(append.prev, &append.runs).filter(|_| append.prev.last_index <= self.follower.verified)
+        else {
+            return Err(Rejected::Mismatch);
+        };
+        if let Some(after) = merge.truncate_after {
+            let conflicting = self.log.runs().term_at(after.next());
+            if conflicting.is_none_or(|t| t >= append.term) {
+                return Err(Rejected::Mismatch);
+            }
+            self.truncate(after, append.term)?;
+        }
+        if let Some(from) = merge.store_from {
+            self.outbox.local(self.log.store(from, &append.runs).map_err(|_| Rejected::Mismatch)?);
+        }
+        self.follower.verified = self.follower.verified.max(append.last().last_index);
+        self.follower.primary_commit = self.follower.primary_commit.max(append.commit);
+        self.send_receipt();
+        Ok(())
+    }
+
+    pub(super) fn truncate_for_old_message(&mut self, append: &Append) {
+        let end = append.last().last_index;
+        if self.log.promised() == append.term && end < self.log.end().last_index && end >= self.log.applied() {
+            let _ = self.truncate(end, append.term);
+        }
+    }
+
+    /// Reconciles the local log with the object log (R7). Truncates only from where their terms differ.
+    pub(super) fn merge_chunks(&mut self, prev: Run, runs: &[Run], told: Term) -> Result<(), Rejected> {
+        let merge = self.log.merge(prev, runs).ok_or(Rejected::Mismatch)?;
+        let end = runs.last().map_or(prev.last_index, |run| run.last_index);
+        if let Some(after) =
+            truncation::against_object_log(self.log.runs(), self.log.applied(), merge, end, self.config.mutant)
+        {
+            self.truncate(after, told)?;
+        }
+        if let Some(from) = merge.store_from {
+            self.outbox.local(self.log.store(from, runs).map_err(|_| Rejected::Mismatch)?);
+        }
+        Ok(())
+    }
+
+    pub(super) fn install_snapshot(&mut self, runs: Runs, told: Term) -> Result<(), Rejected> {
+        let met = with_object_log(self.log.runs(), &runs);
+        if met.fetch_from.is_none() {
+            return Ok(()); // The local log already covers the snapshot.
+        }
+        if met.common < self.log.applied() && met.delete_from.is_some() {
+            return self.truncate(met.common, told);
+        }
+        let op = self.log.install(runs, met.common);
+        self.follower.verified = self.follower.verified.min(met.common);
+        self.outbox.local(op);
+        Ok(())
+    }
+
+    pub(super) fn on_primary_beat(&mut self, beat: PrimaryHeartbeat) {
+        let following = self.follower.stream.as_ref().is_some_and(|s| s.welcomed && s.term == beat.term);
+        if !following || self.log.promised() > beat.term {
+            return;
+        }
+        self.follower.primary_commit = self.follower.primary_commit.max(beat.commit);
+        self.follower.snapshots = beat.snapshots;
+        self.follower.primary_store = beat.store_age.map(|age| (age, self.now));
+        self.apply_committed();
+        self.watches.on_announced(beat.watch_floor, self.outbox);
+    }
+
+    /// Applies the entries that the Primary reported as committed, as far as they are verified and durable here (R8).
+    fn apply_committed(&mut self) {
+        if self.primary.is_none() {
+            let index = self.follower.primary_commit.min(self.follower.verified).min(self.log.durable());
+            self.apply(index);
+        }
+    }
+
+    pub(crate) fn apply(&mut self, index: LogIndex) {
+        apply(index, self.log, self.reads, self.follower, self.primary, self.config, self.outbox);
+    }
+
+    /// Applies what has committed, then sends the durable, verified index to the Primary (R5) if it has advanced.
+    pub(crate) fn send_receipt(&mut self) {
+        self.apply_committed();
+        let Some(stream) = self.follower.stream.as_ref().filter(|s| s.welcomed) else { return };
+        let held = receipt_index(self.follower.verified, self.log.durable(), self.config.mutant);
+        let kept = self.log.promised() <= stream.term || mutant!(self.config, AcceptBelowPromise);
+        if held > self.follower.receipted && kept && self.witness.counts_in(stream.term) {
+            let receipt = Receipt { term: stream.term, incarnation: self.config.me.incarnation, held };
+            self.follower.receipted = held;
+            let (stream, frame) = (stream.id, ToPrimary::Receipt(receipt));
+            self.outbox.push(Command::ToPrimary { stream, frame });
+        }
+    }
+}
+
+impl Engine {
+    pub(crate) fn log_handler(&mut self) -> LogHandler<'_> {
+        let Self { log, follower, reads, manifest, outbox, primary, witness, watches, config, now, .. } = self;
+        let (primary, now) = (primary.as_deref(), *now);
+        LogHandler { log, follower, reads, manifest, outbox, primary, witness, watches, config, now }
+    }
+}
