@@ -142,7 +142,11 @@ impl Engine {
             Event::StoreDone { call, result } => self.on_store(call, result),
             Event::StreamHello { stream, hello } => self.on_hello(stream, *hello),
             Event::FromReplica { stream, frame: ToPrimary::Receipt(receipt) } => self.on_receipt(stream, receipt),
-            Event::FromReplica { stream, frame: ToPrimary::Alive(alive) } => self.on_alive(stream, alive),
+            Event::FromReplica { stream, frame: ToPrimary::Alive(alive) } => {
+                if let Some(primary) = &mut self.primary {
+                    primary.on_alive(stream, alive, self.now, &self.config, &mut self.outbox);
+                }
+            }
             Event::FromPrimary { stream, frame } => self.on_frame(stream, frame),
             Event::StreamClosed(stream) => self.on_stream_closed(stream),
             Event::Leading(term) => self.on_leading(term),
@@ -246,7 +250,9 @@ impl Engine {
         self.tick_transfer();
         self.tick_stop();
         self.tick_reads();
-        self.tick_watch_floor();
+        if let Some(primary) = &mut self.primary {
+            primary.advance_floor(self.now, &self.config, &mut self.outbox);
+        }
         self.tick_witness();
     }
 
@@ -259,8 +265,10 @@ impl Engine {
             Purpose::RefreshManifest => {
                 self.on_manifest_read(&result);
                 self.manifest.refresh_if_behind(self.now, &mut self.outbox);
-                if self.primary.as_ref().is_some_and(|primary| !primary.leaving.is_empty()) {
-                    self.plan_voters();
+                if self.primary.as_ref().is_some_and(|primary| !primary.leaving.is_empty())
+                    && let Some(mut handler) = self.change_handler()
+                {
+                    handler.plan_voters();
                 }
             }
             Purpose::ReadConfirmation { term, covers, sent } => {
@@ -323,7 +331,9 @@ impl Engine {
             return Err(NotPrimary(term));
         }
         let seq = self.log.append_own(term, last).map_err(|_| NotPrimary(term))?;
-        self.on_appended(last);
+        if let Some(primary) = &mut self.primary {
+            primary.on_appended(self.now, last);
+        }
         Ok(seq)
     }
 

@@ -149,8 +149,10 @@ impl Engine {
     pub(crate) fn on_local_done(&mut self, seq: LocalSeq) {
         self.log.done(seq);
         self.promise_handler().send_durable();
-        self.report_stored_stamps();
-        self.count_own_copy();
+        self.witness.report_stored(&self.log, &self.config, &mut self.outbox);
+        if let Some(mut handler) = self.commit_handler() {
+            handler.count_own_copy();
+        }
         self.log_handler().send_receipt();
     }
 }

@@ -36,8 +36,10 @@ impl Engine {
         }
         self.primary = Some(Box::new(primary));
         self.load_object_log();
-        if mutant!(self.config, ServeBeforeSeal) {
-            self.welcome_waiting_replicas();
+        if mutant!(self.config, ServeBeforeSeal)
+            && let Some(mut handler) = self.handshake_handler()
+        {
+            handler.welcome_waiting_replicas();
         }
     }
 
@@ -216,29 +218,19 @@ impl Engine {
     }
 
     fn lead(&mut self) {
-        if self.promised_later_term() {
-            return self.wait_bound();
-        }
-        let end = self.log.end().last_index;
         let Some(primary) = &mut self.primary else { return };
-        primary.phase = Phase::Starting;
-        let term = primary.term;
-        primary.begin_commits(end);
-        #[cfg(feature = "mutants")]
-        self.weaken_commits();
-        let op = self.log.led(self.config.me.session, term);
-        self.outbox.local(op);
-        let committed = self.committed();
-        self.log_handler().apply(committed);
-        self.outbox.push(Command::Lead { term });
-        self.count_own_copy();
-        self.welcome_waiting_replicas();
-        self.update_upload_mode();
-    }
-
-    fn wait_bound(&mut self) {
-        if let Some(primary) = &mut self.primary {
+        if primary.promised_later_term(&self.log, &self.config) {
             primary.phase = Phase::LeaseWait;
+            return;
+        }
+        if let Some(mut handler) = self.commit_handler() {
+            handler.lead();
+        }
+        if let Some(mut handler) = self.handshake_handler() {
+            handler.welcome_waiting_replicas();
+        }
+        if let Some(primary) = &mut self.primary {
+            primary.update_upload_mode(&mut self.outbox);
         }
     }
 

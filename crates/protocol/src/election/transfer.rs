@@ -140,7 +140,7 @@ impl Engine {
             step: Step::Flushing(end),
             repeat_at: self.now,
         });
-        self.flush_all();
+        self.outbox.push(Command::Flush(end));
         self.advance_transfer();
     }
 
@@ -183,7 +183,7 @@ impl Engine {
                 }
                 (transfer.paused, transfer.paused_at) = (true, now);
                 transfer.step = Step::Draining(now);
-                self.flush_all();
+                self.outbox.push(Command::Flush(end));
                 self.advance_transfer();
             }
             Step::Draining(since) => {
@@ -199,7 +199,9 @@ impl Engine {
                     transfer.step = Step::Releasing;
                     primary.lease = ReadLease::new(0);
                     let session = self.config.me.session;
-                    self.begin_change(|m| m.released = Some(session));
+                    if let Some(mut handler) = self.change_handler() {
+                        handler.begin(|m| m.released = Some(session));
+                    }
                 } else {
                     transfer.step = Step::Requested;
                     self.advance_transfer();
@@ -401,7 +403,7 @@ impl Engine {
         {
             let requested = BucketCheck::Requested(primary.term);
             if std::mem::replace(&mut stop.bucket_check, requested) != requested {
-                self.flush_all();
+                self.outbox.push(Command::Flush(end));
             }
             return;
         }
@@ -418,14 +420,13 @@ impl Engine {
         stop.paused = true;
         if stop.flushed != Some(end) {
             stop.flushed = Some(end);
-            self.flush_all();
+            self.outbox.push(Command::Flush(end));
         } else if uploaded >= end && committed >= end {
             let session = self.config.me.session;
             primary.lease = ReadLease::new(0);
-            self.begin_change(|m| {
-                m.voters.clear();
-                m.released = Some(session);
-            });
+            if let Some(mut handler) = self.change_handler() {
+                handler.begin(|m| (m.voters, m.released) = (vec![], Some(session)));
+            }
         }
     }
 

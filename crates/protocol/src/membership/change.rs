@@ -4,13 +4,20 @@
 
 use crate::command::{Command, Report, StoreCall};
 use crate::commit::VoterConfig;
-use crate::config::Millis;
+use crate::config::{Config, Millis};
 use crate::engine::Engine;
 use crate::event::StoreResult;
+use crate::lifecycle::Lifecycle;
 use crate::manifest::Manifest;
+use crate::manifest_view::ManifestView;
+use crate::membership::registry::Registry;
 use crate::mutant::{Mutant, is_mutant, mutant};
-use crate::outbox::Purpose;
-use crate::replication::primary::Phase;
+use crate::outbox::{Outbox, Purpose};
+use crate::random::Random;
+use crate::replication::local_log::LocalLog;
+use crate::replication::primary::{Phase, Primary};
+use crate::store_health::StoreHealth;
+use crate::witness::Stamps;
 use netsy_api::ids::{LogIndex, Nonce};
 
 /// A change whose swap has not been sent is cancelled after this long, unless the node is shutting down.
@@ -70,41 +77,93 @@ impl Change {
         uploaded >= self.target
             || uploaded >= self.upload_target && on_new_quorum.is_some_and(|index| index >= self.target)
     }
+
+    fn swap(&mut self, manifest: &ManifestView, config: &Config, outbox: &mut Outbox) {
+        self.step = Step::Swapping;
+        let blind = mutant!(config, BlindManifestWrite);
+        let expected = if blind { manifest.latest().map(|m| m.nonce) } else { Some(self.from) };
+        let what = StoreCall::SwapManifest { expected, manifest: Box::new(self.new.clone()) };
+        outbox.store(Purpose::ChangeSwap(self.new.nonce), what);
+    }
+
+    fn read_outcome(&mut self, outbox: &mut Outbox) {
+        self.step = Step::Swapping;
+        outbox.store(Purpose::ChangeRead(self.new.nonce), StoreCall::ReadManifest);
+    }
 }
 
-impl Engine {
-    /// Starts a change, in which `apply` edits a copy of the current manifest. Returns false if none may start now.
-    pub(crate) fn begin_change(&mut self, apply: impl FnOnce(&mut Manifest)) -> bool {
-        let bound = self.promised_later_term();
+impl Primary {
+    /// Swaps the manifest once step (2) is complete: the log as of step (1) is durable under the new rule.
+    pub(crate) fn advance_change(
+        &mut self,
+        log: &LocalLog,
+        manifest: &ManifestView,
+        config: &Config,
+        outbox: &mut Outbox,
+    ) {
+        let bound = self.promised_later_term(log, config);
+        let Some(change) = self.change.as_mut().filter(|change| change.step == Step::Waiting && !bound) else { return };
+        let is_durable = self.tracker.as_ref().map_or(mutant!(config, ChangeBeforeReady), |tracker| {
+            let on_new_quorum = tracker.quorum_index_of(&VoterConfig::of(&change.new, config));
+            change.may_swap(&self.manifest, tracker.in_object_log(), on_new_quorum, config.mutant)
+        });
+        if is_durable {
+            change.swap(manifest, config, outbox);
+        }
+    }
+
+    fn change_of(&mut self, nonce: Nonce) -> Option<&mut Change> {
+        self.change.as_mut().filter(|change| change.new.nonce == nonce)
+    }
+}
+
+/// Decides on changes (in `voter_plan`) and starts them. It cannot commit or apply an entry.
+pub(crate) struct ChangeHandler<'a> {
+    pub(super) primary: &'a mut Primary,
+    pub(super) manifest: &'a mut ManifestView,
+    pub(super) random: &'a mut Random,
+    pub(super) outbox: &'a mut Outbox,
+    pub(super) log: &'a LocalLog,
+    pub(super) stamps: &'a Stamps,
+    pub(super) nodes: &'a Registry,
+    pub(super) lifecycle: &'a Lifecycle,
+    pub(super) store: &'a StoreHealth,
+    pub(super) config: &'a Config,
+    pub(super) now: Millis,
+}
+
+impl ChangeHandler<'_> {
+    /// Starts a change, in which `apply` edits a copy of the current manifest. Does nothing if none may start now.
+    pub(crate) fn begin(&mut self, apply: impl FnOnce(&mut Manifest)) {
+        let bound = self.primary.promised_later_term(self.log, self.config);
         let mut nonce = self.random.nonce();
         let target = self.log.end().last_index;
-        let (now, committed) = (self.now, self.committed());
+        let (now, committed) = (self.now, self.primary.committed());
         let (early, keeps_witnesses) =
             (mutant!(self.config, ChangeBeforeReady), mutant!(self.config, WitnessesSurviveChange));
-        let Some(primary) = &mut self.primary else { return false };
         // Only after the takeover (R4), one at a time, and never after promising a later term (R2).
-        let ready = primary.phase == Phase::Ready || early && primary.uploads();
-        if primary.change.is_some() || bound || !ready {
-            return false;
+        let ready = self.primary.phase == Phase::Ready || early && self.primary.uploads();
+        if self.primary.change.is_some() || bound || !ready {
+            return;
         }
-        let mut new = primary.manifest.clone();
+        let mut new = self.primary.manifest.clone();
         apply(&mut new);
         // R12: the takeover (R4) has uploaded the log that a recovery kept.
         new.kept = None;
-        new.config_version = primary.manifest.config_version + 1;
+        new.config_version = self.primary.manifest.config_version + 1;
         if mutant!(self.config, AbaEtag) {
             nonce = crate::mutant_support::content_nonce(&new);
         }
         new.nonce = nonce;
         let target = if early { committed } else { target };
-        let from = primary.manifest.nonce;
+        let from = self.primary.manifest.nonce;
         let mut upload_target = LogIndex(0);
         if !keeps_witnesses {
-            upload_target = primary.stamped.acknowledged;
-            primary.stamped.revoke();
+            upload_target = self.primary.stamped.acknowledged;
+            self.primary.stamped.revoke();
         }
         let step = Step::Waiting;
-        primary.change = Some(Change {
+        self.primary.change = Some(Change {
             new: new.clone(),
             from,
             target,
@@ -115,91 +174,52 @@ impl Engine {
             outcome_was_unknown: false,
         });
         // R9 (iii): no read lease until the change has finished. Under the new rule a successor might not wait for it.
-        if !mutant!(self.config, LeaseDuringChange)
-            && let Some(primary) = &mut self.primary
-        {
-            primary.lease.invalidate();
+        if !mutant!(self.config, LeaseDuringChange) {
+            self.primary.lease.invalidate();
         }
-        let voter_config = self.voter_config(&new);
+        let voter_config = VoterConfig::of(&new, self.config);
         if !mutant!(self.config, NoJoint)
-            && let Some(tracker) = self.primary.as_mut().and_then(|p| p.tracker.as_mut())
+            && let Some(tracker) = &mut self.primary.tracker
         {
             tracker.begin_joint(voter_config);
         }
         self.outbox.report(Report::ChangeBegan);
-        self.request_witnesses();
-        self.update_upload_mode();
-        self.advance_change();
-        true
+        self.primary.request_witnesses(self.stamps, self.config, self.outbox);
+        self.primary.update_upload_mode(self.outbox);
+        self.primary.advance_change(self.log, self.manifest, self.config, self.outbox);
     }
+}
 
-    /// Whether step (2) is complete: the log as of step (1) is durable under the new rule.
-    fn change_is_durable(&self) -> bool {
-        let Some(primary) = &self.primary else { return false };
-        let (Some(change), Some(tracker)) = (&primary.change, &primary.tracker) else {
-            return primary.change.is_some() && mutant!(self.config, ChangeBeforeReady);
-        };
-        let on_new_quorum = tracker.quorum_index_of(&self.voter_config(&change.new));
-        change.may_swap(&primary.manifest, tracker.in_object_log(), on_new_quorum, self.config.mutant)
-    }
-
-    pub(crate) fn advance_change(&mut self) {
-        let waiting = self.primary.as_ref().and_then(|p| p.change.as_ref()).is_some_and(|c| c.step == Step::Waiting);
-        if waiting && !self.promised_later_term() && self.change_is_durable() {
-            self.swap_change();
-        }
-    }
-
-    fn swap_change(&mut self) {
-        let blind = mutant!(self.config, BlindManifestWrite);
-        let Some(change) = self.primary.as_mut().and_then(|p| p.change.as_mut()) else { return };
-        change.step = Step::Swapping;
-        let nonce = change.new.nonce;
-        let expected = if blind { self.manifest.latest().map(|m| m.nonce) } else { Some(change.from) };
-        let what = StoreCall::SwapManifest { expected, manifest: Box::new(change.new.clone()) };
-        self.outbox.store(Purpose::ChangeSwap(nonce), what);
-    }
-
-    fn change_of(&mut self, nonce: Nonce) -> Option<&mut Change> {
-        self.primary.as_mut()?.change.as_mut().filter(|change| change.new.nonce == nonce)
+impl Engine {
+    pub(crate) fn change_handler(&mut self) -> Option<ChangeHandler<'_>> {
+        let Self { primary, manifest, random, outbox, log, witness, nodes, lifecycle, store, config, now, .. } = self;
+        let (primary, stamps, now) = (primary.as_mut()?, &witness.stamps, *now);
+        Some(ChangeHandler { primary, manifest, random, outbox, log, stamps, nodes, lifecycle, store, config, now })
     }
 
     pub(crate) fn on_change_swap(&mut self, nonce: Nonce, result: StoreResult) {
-        if self.change_of(nonce).is_none() {
-            return;
+        let Some(change) = self.primary.as_mut().and_then(|p| p.change_of(nonce)) else { return };
+        if result == StoreResult::Done {
+            return self.change_done(nonce);
         }
-        match result {
-            StoreResult::Done => self.change_done(nonce),
-            _ => {
-                // A read determines the outcome. Even `Lost` may be the response to a retry of a swap that succeeded.
-                if let Some(change) = self.change_of(nonce) {
-                    change.outcome_was_unknown |= result == StoreResult::Unknown;
-                }
-                self.read_change(nonce);
-            }
-        }
-    }
-
-    fn read_change(&mut self, nonce: Nonce) {
-        if let Some(change) = self.change_of(nonce) {
-            change.step = Step::Swapping;
-            self.outbox.store(Purpose::ChangeRead(nonce), StoreCall::ReadManifest);
-        }
+        // A read determines the outcome. Even `Lost` may be the response to a retry of a swap that succeeded.
+        change.outcome_was_unknown |= result == StoreResult::Unknown;
+        change.read_outcome(&mut self.outbox);
     }
 
     pub(crate) fn on_change_read(&mut self, nonce: Nonce, result: StoreResult) {
         let now = self.now;
         let failed = mutant!(self.config, OldManifestMeansFailed);
-        let Some(change) = self.change_of(nonce) else { return };
+        let Some(change) = self.primary.as_mut().and_then(|p| p.change_of(nonce)) else { return };
         let from = change.from;
         match result {
             StoreResult::Manifest(Some(found)) if found.nonce == nonce => self.change_done(nonce),
             // The swap may still take effect, so stay joint and retry the same swap.
             StoreResult::Manifest(Some(found)) if found.nonce == from => {
-                if failed {
-                    self.cancel_change();
-                } else {
-                    self.swap_change();
+                if !failed {
+                    change.swap(&self.manifest, &self.config, &mut self.outbox);
+                } else if let Some(mut handler) = self.commit_handler() {
+                    handler.cancel_change();
                 }
             }
             StoreResult::Manifest(Some(found)) => {
@@ -209,8 +229,7 @@ impl Engine {
                 self.observe_manifest(found.clone());
                 if let Some(primary) = self.primary.as_mut().filter(|p| p.term == term && same) {
                     primary.manifest = found.clone();
-                    let voter_config = self.voter_config(&found);
-                    self.end_joint(voter_config);
+                    self.end_joint(&found);
                 }
             }
             _ => change.step = Step::ReadAt(now + RETRY),
@@ -234,63 +253,46 @@ impl Engine {
             }
         }
         self.observe_manifest(change.new.clone());
-        let voter_config = self.voter_config(&change.new);
-        self.end_joint(voter_config);
-        self.confirm_leaves();
+        self.end_joint(&change.new);
+        if let Some(primary) = &mut self.primary {
+            primary.confirm_leaves(&mut self.outbox);
+        }
         self.advance_transfer();
         self.advance_shutdown();
     }
 
-    fn end_joint(&mut self, voter_config: VoterConfig) {
-        let Some(primary) = &mut self.primary else { return };
-        primary.change = None;
-        primary.lease.invalidate();
-        // Read confirmations collected under the old rule do not count.
-        primary.round = None;
-        let committed = primary.tracker.as_mut().and_then(|tracker| tracker.end_joint(voter_config));
-        if let Some(committed) = committed {
-            self.on_committed(committed);
+    fn end_joint(&mut self, manifest: &Manifest) {
+        if let Some(mut handler) = self.commit_handler() {
+            handler.end_joint(manifest);
         }
-        self.update_upload_mode();
         if let Some(mut handler) = self.read_handler() {
             handler.start_reads();
         }
     }
 
-    /// Cancels a change whose swap was not sent. Only a mutant cancels one after that.
-    fn cancel_change(&mut self) {
-        self.outbox.report(Report::ChangeLost);
-        let Some(primary) = &mut self.primary else { return };
-        primary.change = None;
-        let committed = primary.tracker.as_mut().and_then(|tracker| tracker.cancel_joint());
-        if let Some(committed) = committed {
-            self.on_committed(committed);
-        }
-        self.update_upload_mode();
-    }
-
     pub(crate) fn tick_change(&mut self) {
-        self.plan_voters();
+        if let Some(mut handler) = self.change_handler() {
+            handler.plan_voters();
+        }
         let now = self.now;
         let timeout = self.config.settings.quorum_timeout;
         let Some(primary) = &mut self.primary else { return };
         let Some(change) = &mut primary.change else { return };
-        let (target, nonce) = (change.target, change.new.nonce);
         match change.step {
             Step::Waiting => {
                 let waited = now.saturating_sub(change.since);
                 let only_object_log = change.new.rule().only_object_log();
                 if !change.flushed && (only_object_log || waited >= timeout) {
                     change.flushed = true;
-                    self.outbox.push(Command::Flush(target));
+                    self.outbox.push(Command::Flush(change.target));
                 }
-                if waited >= CHANGE_TIMEOUT && !self.lifecycle.is_stopping() {
-                    self.cancel_change();
-                } else {
-                    self.advance_change();
+                if waited < CHANGE_TIMEOUT || self.lifecycle.is_stopping() {
+                    primary.advance_change(&self.log, &self.manifest, &self.config, &mut self.outbox);
+                } else if let Some(mut handler) = self.commit_handler() {
+                    handler.cancel_change();
                 }
             }
-            Step::ReadAt(at) if now >= at => self.read_change(nonce),
+            Step::ReadAt(at) if now >= at => change.read_outcome(&mut self.outbox),
             _ => {}
         }
     }

@@ -1,11 +1,12 @@
 //! Plans changes of the voters (R10, R11): automatic ones, and those that an operator or a replica requests.
 
-use crate::command::{Command, Report, StoreCall};
+use crate::command::{Report, StoreCall};
 use crate::config::Millis;
 use crate::engine::Engine;
 use crate::manifest::{ProcessId, Recovered, default_member_id};
+use crate::membership::change::ChangeHandler;
 use crate::message::Message;
-use crate::outbox::Purpose;
+use crate::outbox::{Outbox, Purpose};
 use crate::quorum::{QuorumRule, Voter};
 use crate::replication::primary::{Phase, Primary};
 use crate::replication::streams::Replica;
@@ -45,9 +46,33 @@ impl Primary {
             }
         }
     }
+
+    /// Sends `Left` to the replicas that requested their removal and are no longer voters.
+    pub(crate) fn confirm_leaves(&mut self, outbox: &mut Outbox) {
+        let leavers: Vec<ProcessId> = self
+            .streams
+            .values()
+            .filter(|r| self.leaving.contains(&r.process.voter()))
+            .map(|r| r.process.clone())
+            .collect();
+        for process in leavers {
+            self.confirm_leave(&process, outbox);
+        }
+    }
+
+    fn confirm_leave(&mut self, process: &ProcessId, outbox: &mut Outbox) {
+        let voter = process.voter();
+        // During a joint change, the old rule still needs this voter. Elections also need a node whose log a recovery
+        // kept, until the manifest clears that record (R12).
+        if self.change.is_some() || self.manifest.election_participants().any(|needed| *needed == voter) {
+            return;
+        }
+        self.leaving.retain(|v| *v != voter);
+        outbox.send(&process.node_id.clone(), Message::Left { process: process.clone() });
+    }
 }
 
-impl Engine {
+impl ChangeHandler<'_> {
     /// The maximum number of voters. A static quorum of N allows 2N + 1, so that neither a commit nor an election needs
     /// more than N + 1. With more, an election would need more voters than a commit.
     fn voters_limit(&self, quorum: i32) -> usize {
@@ -58,31 +83,33 @@ impl Engine {
 
     pub(crate) fn plan_voters(&mut self) {
         let now = self.now;
-        let bound = self.promised_later_term();
+        let bound = self.primary.promised_later_term(self.log, self.config);
         let silence = self.config.heartbeat_timeout();
-        let Some(primary) = &mut self.primary else { return };
-        if primary.phase == Phase::Ready {
-            primary.discount_pause(now, silence);
+        if self.primary.phase == Phase::Ready {
+            self.primary.discount_pause(now, silence);
         }
-        let early = crate::mutant::mutant!(self.config, ChangeBeforeReady) && primary.uploads();
-        if primary.phase != Phase::Ready && !early || primary.change.is_some() || bound || now < primary.next_plan {
+        let early = crate::mutant::mutant!(self.config, ChangeBeforeReady) && self.primary.uploads();
+        if self.primary.phase != Phase::Ready && !early
+            || self.primary.change.is_some()
+            || bound
+            || now < self.primary.next_plan
+        {
             return;
         }
-        primary.next_plan = now + PLAN_INTERVAL;
+        self.primary.next_plan = now + PLAN_INTERVAL;
         if self.lifecycle.transfer.is_some() || self.lifecycle.stop.as_ref().is_some_and(|stop| stop.paused) {
             return; // A transfer or shutdown has priority.
         }
-        let Some(primary) = &self.primary else { return };
-        let wanted = primary.wanted;
-        let manifest = &primary.manifest;
+        let wanted = self.primary.wanted;
+        let manifest = &self.primary.manifest;
         let quorum = wanted.quorum.unwrap_or(manifest.quorum);
         let copies = wanted.copies_min.unwrap_or(manifest.copies_min);
         let numbers = (quorum, copies) != (manifest.quorum, manifest.copies_min);
         // Earlier Primaries' leases have expired, so this node's setting can replace the manifest's.
         let read_lease = Some(self.config.settings.read_lease);
         let other_lease = manifest.read_lease != read_lease;
-        if !numbers && let Some(primary) = &mut self.primary {
-            primary.wanted = Default::default();
+        if !numbers {
+            self.primary.wanted = Default::default();
         }
         let plan = self.plan();
         // A failed transfer, or an earlier term of this process, released the read lease. That record must be removed
@@ -90,44 +117,40 @@ impl Engine {
         let me = self.config.me.session;
         let lease_back = !self.lifecycle.is_stopping()
             && !crate::mutant::mutant!(self.config, ReleasedLeaseUsed)
-            && self
-                .primary
-                .as_ref()
-                .is_some_and(|p| p.manifest.released == Some(me) && p.manifest.rule().election == 0);
+            && self.primary.manifest.released == Some(me)
+            && self.primary.manifest.rule().election == 0;
         let recovered = self.recovered_from();
         // R12: the kept log is uploaded by now, and any change clears `kept`.
-        let safe = self.primary.as_ref().is_some_and(|p| p.manifest.kept.is_some());
+        let safe = self.primary.manifest.kept.is_some();
         let rewrite = wanted.rewrite;
         if !numbers && !other_lease && plan.is_none() && !lease_back && recovered.is_none() && !safe && !rewrite {
-            return self.confirm_leaves();
+            return self.primary.confirm_leaves(self.outbox);
         }
         // A swap that is sent into an outage leaves the change joint until the bucket is back, and then both sets of
         // voters are needed. A voter that restarts should not cause that, so the bucket must respond first.
         // A change also revokes witnesses, which may be irreplaceable if the bucket fails again.
-        let has_witnessed = self.primary.as_ref().is_some_and(|primary| primary.stamped.any_counted());
+        let has_witnessed = self.primary.stamped.any_counted();
         if self.store.calls_failing_since().is_some()
             || has_witnessed && self.store.recovered_within(now, REGISTRATION_WAIT)
         {
             return;
         }
-        if let Some(primary) = self.primary.as_mut().filter(|primary| !primary.leaving.is_empty())
-            && self.store.age(now).is_none_or(|age| age > PLAN_INTERVAL)
-        {
-            primary.next_plan = now;
-            return self.manifest.refresh(now, &mut self.outbox);
+        if !self.primary.leaving.is_empty() && self.store.age(now).is_none_or(|age| age > PLAN_INTERVAL) {
+            self.primary.next_plan = now;
+            return self.manifest.refresh(now, self.outbox);
         }
         let spare: Vec<u64> = plan.iter().flat_map(|p| &p.members).map(|_| self.random.next() >> 1).collect();
-        if let (Some(plan), Some(primary)) = (&plan, &mut self.primary) {
-            let before = &primary.manifest.voters;
+        if let Some(plan) = &plan {
+            let before = &self.primary.manifest.voters;
             for voter in &plan.voters {
                 if before.iter().any(|old| old.node_id == voter.node_id && old != voter) {
-                    primary.replaced.insert(voter.node_id.clone(), now);
+                    self.primary.replaced.insert(voter.node_id.clone(), now);
                 }
             }
         }
         let cluster_id = self.config.cluster_id.clone();
         let kept = crate::mutant::mutant!(self.config, ReleasedLeaseUsed);
-        self.begin_change(|m| {
+        self.begin(|m| {
             (m.quorum, m.copies_min, m.read_lease) = (quorum, copies, read_lease);
             m.released = m.released.filter(|session| *session != me || kept);
             m.recovered = recovered.or(m.recovered);
@@ -150,14 +173,13 @@ impl Engine {
     /// The Elector knew only the nodes' logs. The takeover (R4) may have found entries in the object log that extend
     /// them or replace their tail.
     fn recovered_from(&self) -> Option<Recovered> {
-        let primary = self.primary.as_ref()?;
-        let noted = primary.manifest.recovered.filter(|r| r.term == primary.term)?;
-        let index = self.log.runs().before(primary.term);
+        let noted = self.primary.manifest.recovered.filter(|r| r.term == self.primary.term)?;
+        let index = self.log.runs().before(self.primary.term);
         (index != noted.index).then_some(Recovered { index, ..noted })
     }
 
     fn plan(&self) -> Option<Plan> {
-        let primary = self.primary.as_ref()?;
+        let primary = &*self.primary;
         let manifest = &primary.manifest;
         let (now, silence) = (self.now, self.config.heartbeat_timeout());
         let quorum = primary.wanted.quorum.unwrap_or(manifest.quorum);
@@ -241,11 +263,45 @@ impl Engine {
         (old != new || !members.is_empty()).then_some(Plan { voters, members })
     }
 
-    // ---- requested changes ----
+    fn remove_node(&mut self, node: NodeId) {
+        let now = self.now;
+        let running =
+            node == self.config.me.node_id || self.primary.streams.values().any(|r| r.process.node_id == node);
+        if running {
+            return self
+                .outbox
+                .report(Report::Declined(format!("node {node} is running: stop it, it leaves by itself")));
+        }
+        if !self.primary.removing.contains(&node) {
+            self.primary.removing.push(node.clone());
+        }
+        self.primary.next_plan = now;
+        if let Some(known) = self.nodes.get(&node) {
+            let incarnation = known.incarnation;
+            self.outbox.store(Purpose::MarkOther, StoreCall::MarkStopped { node_id: node, incarnation });
+        }
+        self.plan_voters();
+    }
 
+    fn leave(&mut self, process: &ProcessId) {
+        let now = self.now;
+        let voter = process.voter();
+        for replica in self.primary.streams.values_mut().filter(|r| r.process == *process) {
+            replica.stopping = true;
+        }
+        if !self.primary.leaving.contains(&voter) {
+            self.primary.leaving.push(voter);
+        }
+        self.primary.next_plan = now;
+        self.plan_voters();
+        self.primary.confirm_leave(process, self.outbox);
+    }
+}
+
+impl Engine {
     pub(crate) fn on_set_cluster(&mut self, quorum: Option<i32>, copies_min: Option<usize>) {
         let bad = quorum.is_some_and(|q| q < -1) || copies_min == Some(0);
-        let Some(primary) = self.primary.as_mut().filter(|p| p.phase == Phase::Ready && !bad) else {
+        let Some(mut handler) = self.change_handler().filter(|h| h.primary.phase == Phase::Ready && !bad) else {
             let why = if bad {
                 "quorum must be -1, 0 or a number of replicas, and copies_min at least 1"
             } else {
@@ -253,10 +309,10 @@ impl Engine {
             };
             return self.outbox.report(Report::Declined(why.into()));
         };
-        primary.wanted.quorum = quorum.or(primary.wanted.quorum);
-        primary.wanted.copies_min = copies_min.or(primary.wanted.copies_min);
-        primary.next_plan = self.now;
-        self.plan_voters();
+        let wanted = &mut handler.primary.wanted;
+        (wanted.quorum, wanted.copies_min) = (quorum.or(wanted.quorum), copies_min.or(wanted.copies_min));
+        handler.primary.next_plan = handler.now;
+        handler.plan_voters();
     }
 
     /// Makes a Primary write the manifest again under R10, with the same voters and quorum, so that the driver can
@@ -284,75 +340,20 @@ impl Engine {
     }
 
     pub(crate) fn on_remove_node(&mut self, node: NodeId) {
-        let now = self.now;
-        let Some(primary) = self.primary.as_mut().filter(|p| p.phase == Phase::Ready) else {
-            return self.outbox.report(Report::Declined("this node is not Primary".into()));
-        };
-        let running = node == self.config.me.node_id || primary.streams.values().any(|r| r.process.node_id == node);
-        if running {
-            return self
-                .outbox
-                .report(Report::Declined(format!("node {node} is running: stop it, it leaves by itself")));
+        match self.change_handler().filter(|h| h.primary.phase == Phase::Ready) {
+            Some(mut handler) => handler.remove_node(node),
+            None => self.outbox.report(Report::Declined("this node is not Primary".into())),
         }
-        if !primary.removing.contains(&node) {
-            primary.removing.push(node.clone());
-        }
-        primary.next_plan = now;
-        if let Some(known) = self.nodes.get(&node) {
-            let incarnation = known.incarnation;
-            self.outbox.store(Purpose::MarkOther, StoreCall::MarkStopped { node_id: node, incarnation });
-        }
-        self.plan_voters();
     }
 
     /// Handles a replica's request to leave the voters before it shuts down.
     pub(crate) fn on_leave(&mut self, from: NodeId, process: ProcessId) {
-        let now = self.now;
-        let Some(primary) = self.primary.as_mut().filter(|p| p.phase == Phase::Ready) else { return };
         if process.node_id != from {
             return; // A node may remove only itself.
         }
-        let voter = process.voter();
-        for replica in primary.streams.values_mut().filter(|r| r.process == process) {
-            replica.stopping = true;
+        if let Some(mut handler) = self.change_handler().filter(|h| h.primary.phase == Phase::Ready) {
+            handler.leave(&process);
+            self.advance_shutdown();
         }
-        if !primary.leaving.contains(&voter) {
-            primary.leaving.push(voter);
-        }
-        primary.next_plan = now;
-        self.plan_voters();
-        self.confirm_leave(&process);
-        self.advance_shutdown();
-    }
-
-    /// Sends `Left` to the replicas that requested their removal and are no longer voters.
-    pub(crate) fn confirm_leaves(&mut self) {
-        let Some(primary) = &self.primary else { return };
-        let leavers: Vec<ProcessId> = primary
-            .streams
-            .values()
-            .filter(|r| primary.leaving.contains(&r.process.voter()))
-            .map(|r| r.process.clone())
-            .collect();
-        for process in leavers {
-            self.confirm_leave(&process);
-        }
-    }
-
-    fn confirm_leave(&mut self, process: &ProcessId) {
-        let Some(primary) = &mut self.primary else { return };
-        let voter = process.voter();
-        // During a joint change, the old rule still needs this voter. Elections also need a node whose log a recovery
-        // kept, until the manifest clears that record (R12).
-        if primary.change.is_some() || primary.manifest.election_participants().any(|needed| *needed == voter) {
-            return;
-        }
-        primary.leaving.retain(|v| *v != voter);
-        self.outbox.send(&process.node_id.clone(), Message::Left { process: process.clone() });
-    }
-
-    pub(crate) fn flush_all(&mut self) {
-        let end = self.log.end().last_index;
-        self.outbox.push(Command::Flush(end));
     }
 }

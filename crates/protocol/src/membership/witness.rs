@@ -10,13 +10,16 @@
 
 use crate::command::Command;
 use crate::commit::VoterConfig;
-use crate::config::Millis;
+use crate::config::{Config, Millis};
 use crate::engine::Engine;
-use crate::event::LocalSeq;
+use crate::event::{LocalSeq, StreamId};
 use crate::manifest::ProcessId;
 use crate::message::Message;
 use crate::mutant::mutant;
+use crate::outbox::Outbox;
 use crate::quorum::Voter;
+use crate::replication::follower::Follower;
+use crate::replication::local_log::LocalLog;
 use crate::replication::primary::Primary;
 use netsy_api::ids::{LogIndex, NodeId, Session, Term};
 use std::collections::{BTreeMap, BTreeSet};
@@ -120,6 +123,57 @@ impl Witness {
     pub(crate) fn counts_in(&self, term: Term) -> bool {
         !self.unregistered || self.own.as_ref().is_some_and(|(stamp, counted)| *counted && stamp.term == term)
     }
+
+    /// The Primary's welcome has shown that this database still holds everything that it acknowledged in this term.
+    pub(crate) fn request_stamp(&self, follower: &Follower, config: &Config, outbox: &mut Outbox) {
+        if let Some(stream) = follower.stream.as_ref().filter(|s| s.welcomed && !self.counts_in(s.term)) {
+            let (process, boot) = (config.me.clone(), self.boot);
+            outbox.send_witness(&stream.primary.node_id, WitnessMessage::Request { process, boot });
+        }
+    }
+
+    /// Stores `stamp`, and responds to `from` once it is durable.
+    fn store(
+        &mut self,
+        from: NodeId,
+        stamp: Stamp,
+        mut known: Vec<Stamp>,
+        log: &mut LocalLog,
+        config: &Config,
+        outbox: &mut Outbox,
+    ) {
+        let is_own = stamp.voter.node_id == config.me.node_id;
+        // A backup must not learn the stamp of the process that it has forgotten.
+        known.retain(|other| other.voter.node_id != config.me.node_id && !mutant!(config, StampsStayForgotten));
+        let mut changed = self.stamps.merge(stamp.clone());
+        if changed && is_own && self.unregistered {
+            self.own = Some((stamp.clone(), false));
+        }
+        for other in known {
+            changed |= self.stamps.merge(other);
+        }
+        if changed {
+            self.unsaved = true;
+            let op = log.promise(log.promised());
+            outbox.local(op);
+        }
+        // A repeated request keeps its place, or it would never be due on a disk that is always busy.
+        if self.waiting.get(&stamp.voter.node_id).is_none_or(|(.., waiting)| *waiting != stamp) {
+            self.waiting.insert(stamp.voter.node_id.clone(), (log.last_seq(), from, stamp));
+        }
+        self.report_stored(log, config, outbox);
+    }
+
+    pub(crate) fn report_stored(&mut self, log: &LocalLog, config: &Config, outbox: &mut Outbox) {
+        let done = log.done_seq();
+        let durable: Vec<_> = self.waiting.extract_if(.., |_, (seq, ..)| *seq <= done).collect();
+        durable.into_iter().for_each(|(_, (_, primary, stamp))| self.send_stored(&primary, stamp, config, outbox));
+    }
+
+    fn send_stored(&self, primary: &NodeId, stamp: Stamp, config: &Config, outbox: &mut Outbox) {
+        let (witness, registered) = (config.me.clone(), !self.unregistered);
+        outbox.send_witness(primary, WitnessMessage::Stored { stamp, witness, registered });
+    }
 }
 
 /// The unregistered processes that a Primary has stamped.
@@ -176,6 +230,89 @@ impl Primary {
         let rules = self.tracker.iter().flat_map(|tracker| [Some(tracker.current()), tracker.joint()]).flatten();
         rules.filter(|rule| rule.voters.contains(voter))
     }
+
+    fn on_stamp_request(&mut self, process: &ProcessId, stamps: &Stamps, config: &Config, outbox: &mut Outbox) {
+        let voter = process.voter();
+        let follows = self.streams.values().any(|replica| replica.process == *process);
+        match self.stamped.of(process) {
+            Some(stamped) if stamped.counted => {
+                outbox.send_witness(&process.node_id, WitnessMessage::Counted(stamped.stamp.clone()));
+            }
+            None if follows && self.rules_of(&voter).next().is_some() => {
+                self.stamped.last_number += 1;
+                let stamp = Stamp { voter, term: self.term, number: self.stamped.last_number };
+                let (session, witnesses) = (process.session, BTreeSet::new());
+                let stamped = StampedProcess { stamp, session, stored: false, witnesses, counted: false };
+                self.stamped.processes.insert(process.node_id.clone(), stamped);
+                self.request_witnesses(stamps, config, outbox);
+            }
+            _ => {}
+        }
+    }
+
+    /// Requests the missing witnesses. The stamped process gets a request too, as its response shows whether it has
+    /// registered.
+    pub(crate) fn request_witnesses(&self, stamps: &Stamps, config: &Config, outbox: &mut Outbox) {
+        let me = config.me.voter();
+        let follows = |stamped: &StampedProcess| self.streams.values().any(|r| r.process.session == stamped.session);
+        for stamped in self.stamped.processes.values().filter(|stamped| !stamped.counted && follows(stamped)) {
+            let voters = self.rules_of(&stamped.stamp.voter).flat_map(|rule| &rule.voters).chain([&me]);
+            let missing = voters.filter(|voter| stamped.stored && !stamped.witnesses.contains(voter));
+            let nodes: BTreeSet<_> = missing.chain([&stamped.stamp.voter]).map(|voter| &voter.node_id).collect();
+            for node in nodes {
+                let (stamp, session, known) = (stamped.stamp.clone(), stamped.session, stamps.to_vec());
+                outbox.send_witness(node, WitnessMessage::Store { stamp, session, known });
+            }
+        }
+    }
+
+    /// Returns the stream of the stamped process if its receipts count from now on. What it acknowledged while its
+    /// witnesses were revoked must then be counted.
+    fn on_stamp_stored(
+        &mut self,
+        stamp: &Stamp,
+        witness: &ProcessId,
+        registered: bool,
+        stamps: &Stamps,
+        config: &Config,
+        outbox: &mut Outbox,
+    ) -> Option<StreamId> {
+        let (any_witness, counts_itself) = (mutant!(config, UnregisteredWitness), mutant!(config, WitnessesItself));
+        let is_trusted = registered || any_witness || self.stamped.of(witness).is_some_and(|own| own.counted);
+        let node = &stamp.voter.node_id;
+        let stamped = self.stamped.processes.get_mut(node).filter(|s| s.stamp == *stamp)?;
+        if witness.session == stamped.session && registered {
+            self.stamped.processes.remove(node);
+            return self.stream_of(node);
+        }
+        if witness.session == stamped.session && !std::mem::replace(&mut stamped.stored, true) {
+            stamped.witnesses.extend(counts_itself.then(|| witness.voter()));
+            self.request_witnesses(stamps, config, outbox);
+            return None;
+        }
+        if witness.node_id == *node || !is_trusted || stamped.counted {
+            return None;
+        }
+        stamped.witnesses.insert(witness.voter());
+        let witnesses = stamped.witnesses.clone();
+        let rules: Vec<_> = self.rules_of(&stamp.voter).collect();
+        if !rules.is_empty() && rules.iter().all(|rule| rule.commits(|voter| witnesses.contains(voter))) {
+            self.stamped.processes.entry(node.clone()).and_modify(|stamped| stamped.counted = true);
+            outbox.send_witness(node, WitnessMessage::Counted(stamp.clone()));
+            return self.stream_of(node);
+        }
+        None
+    }
+
+    fn stream_of(&self, node: &NodeId) -> Option<StreamId> {
+        self.streams.iter().find(|(_, replica)| replica.process.node_id == *node).map(|(stream, _)| *stream)
+    }
+}
+
+/// R11: a node witnesses nothing below its promise, and takes as its own only a stamp that names its session.
+fn may_store(stamp: &Stamp, session: Session, promised: Term, config: &Config) -> bool {
+    let is_own = stamp.voter.node_id == config.me.node_id;
+    (promised <= stamp.term || mutant!(config, WitnessBelowPromise)) && (!is_own || session == config.me.session)
 }
 
 impl Engine {
@@ -197,7 +334,7 @@ impl Engine {
     pub fn registered(&mut self) {
         self.witness.unregistered = false;
         if let (Some((stamp, _)), Some((_, primary))) = (self.witness.own.take(), self.follower.target.clone()) {
-            self.send_stored(&primary.node_id, stamp);
+            self.witness.send_stored(&primary.node_id, stamp, &self.config, &mut self.outbox);
         }
         self.log_handler().send_receipt();
         self.end_step();
@@ -230,10 +367,22 @@ impl Engine {
 
     pub(crate) fn on_witness_message(&mut self, from: NodeId, message: WitnessMessage) {
         match message {
-            WitnessMessage::Request { process, .. } if process.node_id == from => self.on_stamp_request(&process),
-            WitnessMessage::Store { stamp, session, known } => self.on_store_stamp(from, stamp, session, known),
+            WitnessMessage::Request { process, .. } if process.node_id == from => {
+                if let Some(primary) = &mut self.primary {
+                    primary.on_stamp_request(&process, &self.witness.stamps, &self.config, &mut self.outbox);
+                }
+            }
+            WitnessMessage::Store { stamp, session, known } => {
+                if may_store(&stamp, session, self.log.promised(), &self.config) {
+                    self.witness.store(from, stamp, known, &mut self.log, &self.config, &mut self.outbox);
+                }
+            }
             WitnessMessage::Stored { stamp, witness, registered } if witness.node_id == from => {
-                self.on_stamp_stored(&stamp, &witness, registered);
+                let Self { primary: Some(primary), config, outbox, .. } = self else { return };
+                let stamps = &self.witness.stamps;
+                if let Some(stream) = primary.on_stamp_stored(&stamp, &witness, registered, stamps, config, outbox) {
+                    self.count_receipts(stream);
+                }
             }
             WitnessMessage::Counted(stamp) => {
                 if let Some((_, counted)) = self.witness.own.as_mut().filter(|(own, _)| *own == stamp) {
@@ -259,128 +408,9 @@ impl Engine {
             return;
         }
         self.witness.next_retry = self.now + RETRY_INTERVAL;
-        self.request_stamp();
-        self.request_witnesses();
-    }
-
-    /// The Primary's welcome has shown that this database still holds everything that it acknowledged in this term.
-    pub(crate) fn request_stamp(&mut self) {
-        if let Some(stream) = self.follower.stream.as_ref().filter(|s| s.welcomed && !self.witness.counts_in(s.term)) {
-            let (process, boot) = (self.config.me.clone(), self.witness.boot);
-            self.outbox.send_witness(&stream.primary.node_id, WitnessMessage::Request { process, boot });
-        }
-    }
-
-    fn on_stamp_request(&mut self, process: &ProcessId) {
-        let Some(primary) = &mut self.primary else { return };
-        let voter = process.voter();
-        let follows = primary.streams.values().any(|replica| replica.process == *process);
-        match primary.stamped.of(process) {
-            Some(stamped) if stamped.counted => {
-                self.outbox.send_witness(&process.node_id, WitnessMessage::Counted(stamped.stamp.clone()));
-            }
-            None if follows && primary.rules_of(&voter).next().is_some() => {
-                primary.stamped.last_number += 1;
-                let stamp = Stamp { voter, term: primary.term, number: primary.stamped.last_number };
-                let (session, witnesses) = (process.session, BTreeSet::new());
-                let stamped = StampedProcess { stamp, session, stored: false, witnesses, counted: false };
-                primary.stamped.processes.insert(process.node_id.clone(), stamped);
-                self.request_witnesses();
-            }
-            _ => {}
-        }
-    }
-
-    /// Requests the missing witnesses. The stamped process gets a request too, as its response shows whether it has
-    /// registered.
-    pub(crate) fn request_witnesses(&mut self) {
-        let (Some(primary), me) = (&self.primary, self.config.me.voter()) else { return };
-        let follows = |stamped: &StampedProcess| primary.streams.values().any(|r| r.process.session == stamped.session);
-        for stamped in primary.stamped.processes.values().filter(|stamped| !stamped.counted && follows(stamped)) {
-            let voters = primary.rules_of(&stamped.stamp.voter).flat_map(|rule| &rule.voters).chain([&me]);
-            let missing = voters.filter(|voter| stamped.stored && !stamped.witnesses.contains(voter));
-            let nodes: BTreeSet<_> = missing.chain([&stamped.stamp.voter]).map(|voter| &voter.node_id).collect();
-            for node in nodes {
-                let (stamp, session, known) = (stamped.stamp.clone(), stamped.session, self.witness.stamps.to_vec());
-                self.outbox.send_witness(node, WitnessMessage::Store { stamp, session, known });
-            }
-        }
-    }
-
-    fn on_store_stamp(&mut self, from: NodeId, stamp: Stamp, session: Session, mut known: Vec<Stamp>) {
-        let is_own = stamp.voter.node_id == self.config.me.node_id;
-        if self.log.promised() > stamp.term && !mutant!(self.config, WitnessBelowPromise)
-            || is_own && session != self.config.me.session
-        {
-            return;
-        }
-        // A backup must not learn the stamp of the process that it has forgotten.
-        known.retain(|other| {
-            other.voter.node_id != self.config.me.node_id && !mutant!(self.config, StampsStayForgotten)
-        });
-        let mut changed = self.witness.stamps.merge(stamp.clone());
-        if changed && is_own && self.witness.unregistered {
-            self.witness.own = Some((stamp.clone(), false));
-        }
-        for other in known {
-            changed |= self.witness.stamps.merge(other);
-        }
-        if changed {
-            self.witness.unsaved = true;
-            let op = self.log.promise(self.log.promised());
-            self.outbox.local(op);
-        }
-        // A repeated request keeps its place, or it would never be due on a disk that is always busy.
-        if self.witness.waiting.get(&stamp.voter.node_id).is_none_or(|(.., waiting)| *waiting != stamp) {
-            self.witness.waiting.insert(stamp.voter.node_id.clone(), (self.log.last_seq(), from, stamp));
-        }
-        self.report_stored_stamps();
-    }
-
-    pub(crate) fn report_stored_stamps(&mut self) {
-        let done = self.log.done_seq();
-        let durable: Vec<_> = self.witness.waiting.extract_if(.., |_, (seq, ..)| *seq <= done).collect();
-        durable.into_iter().for_each(|(_, (_, primary, stamp))| self.send_stored(&primary, stamp));
-    }
-
-    fn send_stored(&mut self, primary: &NodeId, stamp: Stamp) {
-        let (witness, registered) = (self.config.me.clone(), !self.witness.unregistered);
-        self.outbox.send_witness(primary, WitnessMessage::Stored { stamp, witness, registered });
-    }
-
-    fn on_stamp_stored(&mut self, stamp: &Stamp, witness: &ProcessId, registered: bool) {
-        let (any_witness, counts_itself) =
-            (mutant!(self.config, UnregisteredWitness), mutant!(self.config, WitnessesItself));
-        let Some(primary) = &mut self.primary else { return };
-        let is_trusted = registered || any_witness || primary.stamped.of(witness).is_some_and(|own| own.counted);
-        let node = &stamp.voter.node_id;
-        let Some(stamped) = primary.stamped.processes.get_mut(node).filter(|s| s.stamp == *stamp) else { return };
-        if witness.session == stamped.session && registered {
-            primary.stamped.processes.remove(node);
-            return self.count_receipts_of(node);
-        }
-        if witness.session == stamped.session && !std::mem::replace(&mut stamped.stored, true) {
-            stamped.witnesses.extend(counts_itself.then(|| witness.voter()));
-            return self.request_witnesses();
-        }
-        if witness.node_id == *node || !is_trusted || stamped.counted {
-            return;
-        }
-        stamped.witnesses.insert(witness.voter());
-        let witnesses = stamped.witnesses.clone();
-        let rules: Vec<_> = primary.rules_of(&stamp.voter).collect();
-        if !rules.is_empty() && rules.iter().all(|rule| rule.commits(|voter| witnesses.contains(voter))) {
-            primary.stamped.processes.entry(node.clone()).and_modify(|stamped| stamped.counted = true);
-            self.outbox.send_witness(node, WitnessMessage::Counted(stamp.clone()));
-            self.count_receipts_of(node);
-        }
-    }
-
-    /// Counts what `node` acknowledged while its witnesses were revoked.
-    fn count_receipts_of(&mut self, node: &NodeId) {
-        let mut streams = self.primary.iter().flat_map(|primary| &primary.streams);
-        if let Some((stream, _)) = streams.find(|(_, replica)| replica.process.node_id == *node) {
-            self.count_receipts(*stream);
+        self.witness.request_stamp(&self.follower, &self.config, &mut self.outbox);
+        if let Some(primary) = &self.primary {
+            primary.request_witnesses(&self.witness.stamps, &self.config, &mut self.outbox);
         }
     }
 }

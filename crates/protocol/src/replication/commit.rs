@@ -1,5 +1,6 @@
 //! The commit rule (R5): tracks durable copies and uploads to advance the commit index.
 
+use crate::config::Config;
 use crate::manifest::{Manifest, ProcessId};
 use crate::mutant::{Mutant, is_mutant};
 use crate::quorum::{QuorumRule, Voter};
@@ -13,7 +14,7 @@ fn commit_index(on_quorum: Option<LogIndex>, first_of_term: LogIndex, uploaded: 
 }
 
 /// R5 (a): the quorum is the manifest's `Qc` voters, whether or not `primary` is one of them.
-pub(crate) fn commit_rule(manifest: &Manifest, primary: &ProcessId, mutant: Option<Mutant>) -> QuorumRule {
+fn commit_rule(manifest: &Manifest, primary: &ProcessId, mutant: Option<Mutant>) -> QuorumRule {
     let rule = manifest.rule();
     if is_mutant!(mutant, CommitQuorumMinusOne)
         || is_mutant!(mutant, PrimaryAlwaysCounts) && !manifest.is_voter(&primary.voter())
@@ -44,6 +45,11 @@ pub struct VoterConfig {
 pub use self::VoterConfig as Electorate;
 
 impl VoterConfig {
+    /// The voter configuration of `manifest`, in which this process is the Primary.
+    pub(crate) fn of(manifest: &Manifest, config: &Config) -> Self {
+        Self { rule: commit_rule(manifest, &config.me, config.mutant), voters: manifest.voters.clone() }
+    }
+
     /// Whether the voters that satisfy `yes` form a commit quorum.
     pub fn commits(&self, yes: impl Fn(&Voter) -> bool) -> bool {
         self.rule.commit.is_some_and(|quorum| self.voters.iter().filter(|v| yes(v)).count() >= quorum)

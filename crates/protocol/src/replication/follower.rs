@@ -276,7 +276,7 @@ impl Engine {
         }
         self.failover.peers.up(&stream.primary.node_id);
         self.follower_handler().send_alive();
-        self.request_stamp();
+        self.witness.request_stamp(&self.follower, &self.config, &mut self.outbox);
         self.log_handler().send_receipt();
         self.reads.release(&self.log, &self.follower, self.primary.as_deref(), &self.config, &mut self.outbox);
         self.reads.request_index(self.now, &self.follower, &self.config, &mut self.outbox);

@@ -1,22 +1,27 @@
 //! The Primary's state, its commit index (R5), and committing through the bucket when the quorum is late (R8).
 
 use crate::command::{Command, Report};
-use crate::commit::{CommitTracker, VoterConfig, commit_rule};
-use crate::config::Millis;
+use crate::commit::{CommitTracker, VoterConfig};
+use crate::config::{Config, Millis};
 use crate::engine::Engine;
 use crate::event::StreamId;
 use crate::manifest::Manifest;
+use crate::manifest_view::ManifestView;
 use crate::membership::change::Change;
+use crate::membership::registry::Registry;
 use crate::message::Hello;
-#[cfg(feature = "mutants")]
 use crate::mutant::mutant;
 use crate::outbox::Outbox;
 use crate::quorum::Voter;
-use crate::read::index::{RemoteRequest, Round};
+use crate::read::index::{RemoteRequest, ReplicaReads, Round};
 use crate::read::{ReadId, ReadLease};
+use crate::replication::follower::Follower;
+use crate::replication::local_log::LocalLog;
+use crate::replication::log_handler::apply;
 use crate::replication::snapshots::SnapshotWriter;
 use crate::replication::streams::Replica;
 use crate::replication::watch_floor::FloorRound;
+use crate::store_health::StoreHealth;
 use crate::witness::Stamped;
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Revision, Session, Term};
 use std::collections::BTreeMap;
@@ -180,7 +185,7 @@ impl Primary {
         matches!(self.phase, Phase::Tail { .. } | Phase::LeaseWait | Phase::Starting | Phase::Ready)
     }
 
-    pub(crate) fn begin_commits(&mut self, end: LogIndex) {
+    fn begin_commits(&mut self, end: LogIndex) {
         self.tracker = Some(CommitTracker::new(self.term, self.manifest.rule(), self.manifest.voters.clone(), end));
         (self.caught_up_index, self.next_caught_up_index) = (end, end);
     }
@@ -221,36 +226,81 @@ impl Primary {
     pub(crate) fn committed(&self) -> LogIndex {
         self.tracker.as_ref().map_or(self.uploaded, CommitTracker::committed)
     }
+
+    pub(crate) fn on_appended(&mut self, now: Millis, last: LogIndex) {
+        self.oldest_uncommitted.get_or_insert((now, last));
+    }
+
+    fn tick(
+        &mut self,
+        now: Millis,
+        log: &LocalLog,
+        nodes: &Registry,
+        store: &StoreHealth,
+        config: &Config,
+        outbox: &mut Outbox,
+    ) {
+        let end = log.end().last_index;
+        if now >= self.next_beat {
+            self.next_beat = now + config.settings.heartbeat_interval;
+            self.send_heartbeats(now, store, config, outbox);
+            self.announce_during_outage(nodes, store, config, outbox);
+        }
+        let timeout = config.settings.quorum_timeout;
+        let failing = store.is_failing();
+        self.drop_silent_replicas(now, config.heartbeat_timeout() * 2, outbox);
+        if now >= self.next_end {
+            self.next_end = now + config.settings.heartbeat_interval / 5;
+            self.caught_up_index = std::mem::replace(&mut self.next_caught_up_index, end);
+        }
+        self.track_quorum(now, timeout, failing, outbox);
+        self.update_upload_mode(outbox);
+    }
+
+    /// Uploads are immediate while writes commit through the bucket, by configuration or because the quorum is late.
+    pub(crate) fn update_upload_mode(&mut self, outbox: &mut Outbox) {
+        let Some(tracker) = &self.tracker else { return };
+        let at_once = self.late || tracker.only_object_log();
+        if self.upload_at_once != Some(at_once) {
+            self.upload_at_once = Some(at_once);
+            outbox.push(Command::UploadAtOnce(at_once));
+        }
+    }
 }
 
-impl Engine {
-    /// The voter configuration of `manifest`.
-    pub(crate) fn voter_config(&self, manifest: &Manifest) -> VoterConfig {
-        VoterConfig {
-            rule: commit_rule(manifest, &self.config.me, self.config.mutant),
-            voters: manifest.voters.clone(),
-        }
+/// Advances a Primary's commit index (R5) and applies what has committed (R8).
+pub(crate) struct CommitHandler<'a> {
+    primary: &'a mut Primary,
+    log: &'a mut LocalLog,
+    reads: &'a mut ReplicaReads,
+    outbox: &'a mut Outbox,
+    follower: &'a Follower,
+    manifest: &'a ManifestView,
+    config: &'a Config,
+    now: Millis,
+}
+
+impl CommitHandler<'_> {
+    /// Starts to serve once the takeover (R4) has committed the whole log.
+    pub(crate) fn lead(&mut self) {
+        let term = self.primary.term;
+        self.primary.phase = Phase::Starting;
+        self.primary.begin_commits(self.log.end().last_index);
+        #[cfg(feature = "mutants")]
+        self.weaken_commits();
+        self.outbox.local(self.log.led(self.config.me.session, term));
+        self.apply(self.primary.committed());
+        self.outbox.push(Command::Lead { term });
+        self.count_own_copy();
     }
 
     #[cfg(feature = "mutants")]
-    pub(crate) fn weaken_commits(&mut self) {
-        let voter_config = self.primary.as_ref().map(|p| self.voter_config(&p.manifest));
+    fn weaken_commits(&mut self) {
         let (no_tail, no_check) = (mutant!(self.config, NoTailUpload), mutant!(self.config, NoTailNoTermCheck));
-        if let (Some(primary), Some(voter_config)) = (self.primary.as_mut(), voter_config) {
-            let uploaded = primary.uploaded;
-            if let Some(tracker) = &mut primary.tracker {
-                let _ = tracker.end_joint(voter_config);
-                if no_tail || no_check {
-                    tracker.weaken(uploaded, no_check);
-                }
-            }
-        }
-    }
-
-    pub(crate) fn on_appended(&mut self, last: LogIndex) {
-        let now = self.now;
-        if let Some(primary) = &mut self.primary {
-            primary.oldest_uncommitted.get_or_insert((now, last));
+        let Some(tracker) = &mut self.primary.tracker else { return };
+        let _ = tracker.end_joint(VoterConfig::of(&self.primary.manifest, self.config));
+        if no_tail || no_check {
+            tracker.weaken(self.primary.uploaded, no_check);
         }
     }
 
@@ -259,69 +309,103 @@ impl Engine {
     pub(crate) fn count_own_copy(&mut self) {
         let durable = self.log.durable();
         let me = self.config.me.voter();
-        let Some(primary) = self.primary.as_mut() else { return };
-        let Some(tracker) = &mut primary.tracker else { return };
+        let Some(tracker) = &mut self.primary.tracker else { return };
         if let Some(committed) = tracker.record_durable(&me, durable) {
             self.on_committed(committed);
         }
     }
 
-    pub(crate) fn on_committed(&mut self, committed: LogIndex) {
-        let (now, end) = (self.now, self.log.end().last_index);
-        if let Some(primary) = &mut self.primary
-            && primary.oldest_uncommitted.is_some_and(|(_, index)| index <= committed)
-        {
-            primary.oldest_uncommitted = (end > committed).then_some((now, end));
+    /// Counts the durable index of the replica on `stream`. Returns false if its receipts do not count (R11).
+    pub(crate) fn count_receipts(&mut self, stream: StreamId) -> bool {
+        let (now, ignore) = (self.now, mutant!(self.config, IgnoreIncarnation));
+        let Some(replica) = self.primary.streams.get(&stream) else { return false };
+        let (mut voter, held) = (replica.process.voter(), replica.durable);
+        if !self.primary.stamped.admit_receipt(&replica.process, held) {
+            return false;
         }
-        self.log_handler().apply(committed);
-        self.advance_change();
+        if ignore && let Some(named) = self.primary.manifest.voters.iter().find(|v| v.node_id == voter.node_id) {
+            voter = named.clone();
+        }
+        match self.primary.voter_heard.get_mut(&voter) {
+            Some(at) => *at = now,
+            None => {
+                self.primary.voter_heard.insert(voter.clone(), now);
+            }
+        }
+        let committed = self.primary.tracker.as_mut().and_then(|tracker| tracker.record_durable(&voter, held));
+        if let Some(committed) = committed {
+            self.on_committed(committed);
+        } else {
+            self.primary.advance_change(self.log, self.manifest, self.config, self.outbox);
+        }
+        true
+    }
+
+    fn record_upload(&mut self, seq: ChunkSeq, last: LogIndex) {
+        self.primary.seq = self.primary.seq.max(seq);
+        self.primary.uploaded = self.primary.uploaded.max(last);
+        self.primary.uploads_failing_since = None;
+        if let Some(committed) = self.primary.tracker.as_mut().and_then(|tracker| tracker.record_uploaded(last)) {
+            self.on_committed(committed);
+        }
+    }
+
+    /// R10 (4): from now on, only the voters of `manifest` count.
+    pub(crate) fn end_joint(&mut self, manifest: &Manifest) {
+        self.primary.change = None;
+        self.primary.lease.invalidate();
+        // Read confirmations collected under the old rule do not count.
+        self.primary.round = None;
+        let new = VoterConfig::of(manifest, self.config);
+        if let Some(committed) = self.primary.tracker.as_mut().and_then(|tracker| tracker.end_joint(new)) {
+            self.on_committed(committed);
+        }
+        self.primary.update_upload_mode(self.outbox);
+    }
+
+    /// Cancels a change whose swap was not sent. Only a mutant cancels one after that.
+    pub(crate) fn cancel_change(&mut self) {
+        self.outbox.report(Report::ChangeLost);
+        self.primary.change = None;
+        if let Some(committed) = self.primary.tracker.as_mut().and_then(CommitTracker::cancel_joint) {
+            self.on_committed(committed);
+        }
+        self.primary.update_upload_mode(self.outbox);
+    }
+
+    fn on_committed(&mut self, committed: LogIndex) {
+        let (now, end) = (self.now, self.log.end().last_index);
+        if self.primary.oldest_uncommitted.is_some_and(|(_, index)| index <= committed) {
+            self.primary.oldest_uncommitted = (end > committed).then_some((now, end));
+        }
+        self.apply(committed);
+        self.primary.advance_change(self.log, self.manifest, self.config, self.outbox);
+    }
+
+    fn apply(&mut self, index: LogIndex) {
+        apply(index, self.log, self.reads, self.follower, Some(self.primary), self.config, self.outbox);
+    }
+}
+
+impl Engine {
+    pub(crate) fn commit_handler(&mut self) -> Option<CommitHandler<'_>> {
+        let Self { primary, log, reads, outbox, follower, manifest, config, now, .. } = self;
+        Some(CommitHandler { primary: primary.as_mut()?, log, reads, outbox, follower, manifest, config, now: *now })
     }
 
     pub(crate) fn on_chunk_uploaded(&mut self, term: Term, seq: ChunkSeq, last: LogIndex) {
-        let Some(primary) = self.primary.as_mut().filter(|p| p.term == term) else { return };
-        primary.seq = primary.seq.max(seq);
-        primary.uploaded = primary.uploaded.max(last);
-        primary.uploads_failing_since = None;
-        if let Some(committed) = primary.tracker.as_mut().and_then(|tracker| tracker.record_uploaded(last)) {
-            self.on_committed(committed);
-        }
+        let Some(mut handler) = self.commit_handler().filter(|handler| handler.primary.term == term) else { return };
+        handler.record_upload(seq, last);
         self.advance_after_tail_upload();
-        self.advance_change();
+        if let Some(primary) = &mut self.primary {
+            primary.advance_change(&self.log, &self.manifest, &self.config, &mut self.outbox);
+        }
         self.advance_transfer();
     }
 
     pub(crate) fn tick_primary(&mut self) {
-        let (now, end) = (self.now, self.log.end().last_index);
-        let Some(primary) = &mut self.primary else { return };
-        if !primary.serves() {
-            return;
-        }
-        if now >= primary.next_beat {
-            primary.next_beat = now + self.config.settings.heartbeat_interval;
-            self.send_replica_heartbeats();
-            self.announce_during_outage();
-        }
-        let timeout = self.config.settings.quorum_timeout;
-        let failing = self.store.is_failing();
-        let Some(primary) = &mut self.primary else { return };
-        primary.drop_silent_replicas(now, self.config.heartbeat_timeout() * 2, &mut self.outbox);
-        if now >= primary.next_end {
-            primary.next_end = now + self.config.settings.heartbeat_interval / 5;
-            primary.caught_up_index = std::mem::replace(&mut primary.next_caught_up_index, end);
-        }
-        primary.track_quorum(now, timeout, failing, &mut self.outbox);
-        self.update_upload_mode();
+        let Some(primary) = self.primary.as_mut().filter(|primary| primary.serves()) else { return };
+        primary.tick(self.now, &self.log, &self.nodes, &self.store, &self.config, &mut self.outbox);
         self.request_transfer_if_needed();
-    }
-
-    /// Uploads are immediate while writes commit through the bucket, by configuration or because the quorum is late.
-    pub(crate) fn update_upload_mode(&mut self) {
-        let Some(primary) = &mut self.primary else { return };
-        let Some(tracker) = &primary.tracker else { return };
-        let at_once = primary.late || tracker.only_object_log();
-        if primary.upload_at_once != Some(at_once) {
-            primary.upload_at_once = Some(at_once);
-            self.outbox.push(Command::UploadAtOnce(at_once));
-        }
     }
 }

@@ -3,7 +3,7 @@
 //! An up-to-date replica is preferred, which leaves the Primary's resources for writes. Two concurrent writers are
 //! safe.
 
-use crate::config::Millis;
+use crate::config::{Config, Millis};
 use crate::engine::Engine;
 use crate::event::StreamId;
 use crate::replication::follower::Follower;
@@ -28,6 +28,29 @@ impl Primary {
     pub(crate) fn snapshots_on(&self, stream: StreamId) -> bool {
         let replica = self.streams.get(&stream);
         replica.is_some_and(|r| self.snapshot_writer.as_ref().is_some_and(|maker| maker.node == r.process.node_id))
+    }
+
+    pub(crate) fn choose_snapshot_writer(&mut self, now: Millis, config: &Config) {
+        let silence = config.heartbeat_timeout();
+        let here = |node: &NodeId| {
+            let replica = self.streams.values().find(|r| r.process.node_id == *node)?;
+            let fit = !replica.stopping && !replica.no_snapshots;
+            (fit && now.saturating_sub(replica.last_heard) <= silence).then_some(replica)
+        };
+        if let Some(mut maker) = self.snapshot_writer.take()
+            && let Some(replica) = here(&maker.node)
+        {
+            if replica.durable >= self.caught_up_index {
+                maker.at = now;
+            }
+            if now.saturating_sub(maker.at) <= BEHIND_MAX {
+                self.snapshot_writer = Some(maker);
+                return;
+            }
+        }
+        let names = self.streams.values().map(|r| &r.process.node_id);
+        let fit = names.filter(|node| here(node).is_some_and(|r| r.durable >= self.caught_up_index)).min().cloned();
+        self.snapshot_writer = fit.map(|node| SnapshotWriter { node, at: now });
     }
 }
 
@@ -60,29 +83,5 @@ impl Engine {
     #[deprecated(note = "renamed to `writes_snapshots`")]
     pub fn makes_snapshots(&self) -> bool {
         self.writes_snapshots()
-    }
-
-    pub(crate) fn choose_snapshot_writer(&mut self) {
-        let (now, silence) = (self.now, self.config.heartbeat_timeout());
-        let Some(primary) = &mut self.primary else { return };
-        let here = |node: &NodeId| {
-            let replica = primary.streams.values().find(|r| r.process.node_id == *node)?;
-            let fit = !replica.stopping && !replica.no_snapshots;
-            (fit && now.saturating_sub(replica.last_heard) <= silence).then_some(replica)
-        };
-        if let Some(mut maker) = primary.snapshot_writer.take()
-            && let Some(replica) = here(&maker.node)
-        {
-            if replica.durable >= primary.caught_up_index {
-                maker.at = now;
-            }
-            if now.saturating_sub(maker.at) <= BEHIND_MAX {
-                primary.snapshot_writer = Some(maker);
-                return;
-            }
-        }
-        let names = primary.streams.values().map(|r| &r.process.node_id);
-        let fit = names.filter(|node| here(node).is_some_and(|r| r.durable >= primary.caught_up_index)).min().cloned();
-        primary.snapshot_writer = fit.map(|node| SnapshotWriter { node, at: now });
     }
 }

@@ -1,17 +1,20 @@
 //! The Primary's side of the replication streams: handshakes (R7), receipts (R5, R11) and heartbeats.
 
 use crate::command::{Command, Report};
-use crate::config::Millis;
+use crate::config::{Config, Millis};
 use crate::engine::Engine;
 use crate::event::StreamId;
 use crate::manifest::ProcessId;
+use crate::membership::registry::Registry;
 use crate::message::{Hello, Message, PrimaryHeartbeat, Receipt, ReplicaHeartbeat, ToReplica, Welcome};
 use crate::mutant::mutant;
 use crate::outbox::Outbox;
 use crate::reconcile::with_object_log;
+use crate::replication::local_log::LocalLog;
 use crate::replication::primary::Primary;
-use crate::witness::WitnessMessage;
-use netsy_api::ids::{LogIndex, Revision};
+use crate::store_health::StoreHealth;
+use crate::witness::{Stamps, WitnessMessage};
+use netsy_api::ids::{LogIndex, Revision, Term};
 
 /// The bound on a Primary's streams, including those that wait for the takeover.
 const STREAMS_MAX: usize = 256;
@@ -50,37 +53,114 @@ impl Primary {
             tracker.forget(&replica.process.voter());
         }
     }
+
+    fn beat(&self, stream: StreamId, now: Millis, store: &StoreHealth) -> PrimaryHeartbeat {
+        PrimaryHeartbeat {
+            term: self.term,
+            commit: self.committed(),
+            store_age: store.age(now),
+            watch_floor: self.floor_announced,
+            snapshots: self.snapshots_on(stream),
+        }
+    }
+
+    pub(crate) fn send_heartbeats(&mut self, now: Millis, store: &StoreHealth, config: &Config, outbox: &mut Outbox) {
+        self.choose_snapshot_writer(now, config);
+        for &stream in self.streams.keys() {
+            outbox.push(Command::ToReplica { stream, frame: ToReplica::Beat(self.beat(stream, now, store)) });
+        }
+    }
+
+    /// Without the bucket, a node that restarts finds neither a manifest nor an Elector to name the Primary.
+    pub(crate) fn announce_during_outage(
+        &self,
+        nodes: &Registry,
+        store: &StoreHealth,
+        config: &Config,
+        outbox: &mut Outbox,
+    ) {
+        if !store.is_failing() {
+            return;
+        }
+        let me = &config.me;
+        for node in nodes.iter().map(|node| &node.node_id).filter(|node| **node != me.node_id) {
+            if self.streams.values().all(|replica| replica.process.node_id != *node) {
+                outbox.send(node, Message::Elected { term: self.term, primary: me.clone() });
+            }
+        }
+    }
+
+    pub(crate) fn on_alive(
+        &mut self,
+        stream: StreamId,
+        alive: ReplicaHeartbeat,
+        now: Millis,
+        config: &Config,
+        outbox: &mut Outbox,
+    ) {
+        let Some(replica) = self.streams.get_mut(&stream) else { return };
+        replica.last_heard = now;
+        replica.stopping |= alive.stopping;
+        (replica.watch_lowest, replica.watch_floor) = (alive.watch_lowest, alive.watch_floor);
+        (replica.no_snapshots, replica.building) = (alive.no_snapshots, alive.building);
+        self.voter_heard.insert(replica.process.voter(), now);
+        self.advance_floor(now, config, outbox);
+    }
+
+    /// Records a replica's durable index, verified against this term's Primary (R5).
+    /// Returns false if the receipt is invalid. `end` is the last index of the log.
+    fn record_receipt(&mut self, stream: StreamId, receipt: Receipt, end: LogIndex, now: Millis) -> bool {
+        if receipt.term != self.term || receipt.held > end {
+            return false;
+        }
+        let Some(replica) = self.streams.get_mut(&stream) else { return false };
+        // R11: every receipt's incarnation is checked.
+        if replica.process.incarnation != receipt.incarnation {
+            return false;
+        }
+        replica.last_heard = now;
+        if replica.durable == LogIndex(0) {
+            self.receipts_from.insert(replica.process.node_id.clone(), replica.process.session);
+        }
+        replica.durable = replica.durable.max(receipt.held);
+        true
+    }
 }
 
-impl Engine {
-    pub(crate) fn on_hello(&mut self, stream: StreamId, hello: Hello) {
-        let refuse = |higher| Command::ToReplica { stream, frame: ToReplica::Refused { higher, forgetful: false } };
-        let higher = self.follower.target.as_ref().map(|(term, _)| *term).filter(|term| *term > hello.term);
+/// Admits replicas to a Primary, from where their logs match its own (R7).
+pub(crate) struct HandshakeHandler<'a> {
+    primary: &'a mut Primary,
+    outbox: &'a mut Outbox,
+    log: &'a LocalLog,
+    store: &'a StoreHealth,
+    stamps: &'a Stamps,
+    config: &'a Config,
+    now: Millis,
+}
+
+impl HandshakeHandler<'_> {
+    /// Returns false if the replica must be refused.
+    fn on_hello(&mut self, stream: StreamId, hello: Hello) -> bool {
         let early = mutant!(self.config, ServeBeforeSeal);
-        let Some(primary) = &mut self.primary else {
-            self.outbox.push(refuse(higher));
-            return;
-        };
-        let mine = primary.term == hello.term && self.config.me.session == hello.session;
-        let full = primary.streams.len() + primary.waiting_hellos.len() >= STREAMS_MAX;
-        if !mine || hello.promised > primary.term || full {
-            if hello.promised > primary.term && mine {
-                primary.refused_since.get_or_insert(self.now);
+        let mine = self.primary.term == hello.term && self.config.me.session == hello.session;
+        let full = self.primary.streams.len() + self.primary.waiting_hellos.len() >= STREAMS_MAX;
+        if !mine || hello.promised > self.primary.term || full {
+            if hello.promised > self.primary.term && mine {
+                self.primary.refused_since.get_or_insert(self.now);
             }
-            self.outbox.push(refuse(higher));
-            return;
+            return false;
         }
         // R4: a Primary serves replicas only after the takeover, which may still change its log.
-        if !primary.serves() && !early {
-            primary.waiting_hellos.insert(stream, hello);
-            return;
+        if !self.primary.serves() && !early {
+            self.primary.waiting_hellos.insert(stream, hello);
+        } else {
+            self.welcome(stream, hello);
         }
-        self.welcome(stream, hello);
+        true
     }
 
     pub(crate) fn welcome_waiting_replicas(&mut self) {
-        let Some(primary) = &mut self.primary else { return };
-        for (stream, hello) in std::mem::take(&mut primary.waiting_hellos) {
+        for (stream, hello) in std::mem::take(&mut self.primary.waiting_hellos) {
             self.welcome(stream, hello);
         }
     }
@@ -88,8 +168,7 @@ impl Engine {
     /// Whether a replica whose log matches through `common` should load the rest from object storage. Reading much of
     /// its log for replicas would slow the Primary's writes.
     fn is_far_behind(&self, hello: &Hello, common: LogIndex) -> bool {
-        let there = self.primary.as_ref().map_or(LogIndex(0), |p| p.uploaded);
-        let bytes = there.0.saturating_sub(common.0).saturating_mul(self.log.entry_bytes);
+        let bytes = self.primary.uploaded.0.saturating_sub(common.0).saturating_mul(self.log.entry_bytes);
         hello.may_load && !self.store.is_failing() && bytes > self.config.settings.stream_bytes_max
     }
 
@@ -99,14 +178,13 @@ impl Engine {
         let common = with_object_log(&hello.runs, self.log.runs()).common;
         let gone = common.next() < self.log.entries_from;
         let far_behind = !gone && self.is_far_behind(&hello, common);
-        let committed = self.committed();
-        let Some(primary) = &mut self.primary else { return };
+        let committed = self.primary.committed();
         let voter = hello.process.voter();
         // R11: a database that holds less than it acknowledged has lost data, and must not keep its incarnation.
-        let seen = primary.tracker.as_ref().and_then(|t| t.durable_index_of(&voter)).unwrap_or_default();
+        let seen = self.primary.tracker.as_ref().and_then(|t| t.durable_index_of(&voter)).unwrap_or_default();
         if common < seen && !mutant!(self.config, IgnoreIncarnation) {
             // A Hello that was delayed can arrive after the same process has sent receipts on a newer stream.
-            let forgetful = primary.receipts_from.get(&voter.node_id) != Some(&hello.process.session);
+            let forgetful = self.primary.receipts_from.get(&voter.node_id) != Some(&hello.process.session);
             self.outbox.push(Command::ToReplica { stream, frame: ToReplica::Refused { higher: None, forgetful } });
             if forgetful {
                 self.outbox.report(Report::Forgetful(hello.process.node_id));
@@ -114,21 +192,22 @@ impl Engine {
             return;
         }
         // R11: a backup that lacks its stamp should find out now, not in an election, when its vote is needed.
-        if let Some(stamp) = self.witness.stamps.of(&voter) {
+        if let Some(stamp) = self.stamps.of(&voter) {
             self.outbox.send_witness(&voter.node_id, WitnessMessage::Superseded(stamp.clone()));
         }
         // One stream per node: close any older one.
-        let old: Vec<StreamId> = primary
+        let old: Vec<StreamId> = self
+            .primary
             .streams
             .iter()
             .filter(|(_, replica)| replica.process.node_id == hello.process.node_id)
             .map(|(id, _)| *id)
             .collect();
         for id in old {
-            primary.streams.remove(&id);
+            self.primary.streams.remove(&id);
             self.outbox.push(Command::CloseStream(id));
         }
-        primary.voter_heard.insert(voter.clone(), now);
+        self.primary.voter_heard.insert(voter.clone(), now);
         if gone || far_behind {
             self.outbox.push(Command::ToReplica { stream, frame: ToReplica::LoadObjectLog });
             if far_behind {
@@ -137,18 +216,18 @@ impl Engine {
             return;
         }
         if !hello.stopping {
-            primary.leaving.retain(|v| *v != voter);
-            primary.removing.retain(|n| *n != hello.process.node_id);
+            self.primary.leaving.retain(|v| *v != voter);
+            self.primary.removing.retain(|n| *n != hello.process.node_id);
         }
         let welcome = Welcome {
-            term: primary.term,
+            term: self.primary.term,
             session: self.config.me.session,
             common,
             end,
             commit: committed,
-            recovered: primary.manifest.recovered,
+            recovered: self.primary.manifest.recovered,
         };
-        primary.streams.insert(
+        self.primary.streams.insert(
             stream,
             Replica {
                 process: hello.process,
@@ -162,98 +241,57 @@ impl Engine {
             },
         );
         self.outbox.push(Command::ToReplica { stream, frame: ToReplica::Welcome(welcome) });
-        let beat = self.beat(stream);
+        let beat = self.primary.beat(stream, now, self.store);
         self.outbox.push(Command::ToReplica { stream, frame: ToReplica::Beat(beat) });
+    }
+}
+
+impl Engine {
+    pub(crate) fn handshake_handler(&mut self) -> Option<HandshakeHandler<'_>> {
+        let Self { primary, outbox, log, store, witness, config, now, .. } = self;
+        Some(HandshakeHandler {
+            primary: primary.as_mut()?,
+            outbox,
+            log,
+            store,
+            stamps: &witness.stamps,
+            config,
+            now: *now,
+        })
+    }
+
+    pub(crate) fn on_hello(&mut self, stream: StreamId, hello: Hello) {
+        let higher = self.follower.target.as_ref().map(|(term, _)| *term).filter(|term| *term > hello.term);
+        if !self.handshake_handler().is_some_and(|mut handler| handler.on_hello(stream, hello)) {
+            self.outbox.push(Command::ToReplica { stream, frame: ToReplica::Refused { higher, forgetful: false } });
+        }
     }
 
     /// The Primary's current heartbeat for `stream`. The driver sends it when the commit index advances and there are
     /// no entries to send.
     pub fn beat(&self, stream: StreamId) -> PrimaryHeartbeat {
-        PrimaryHeartbeat {
-            term: self.primary.as_ref().map(|p| p.term).unwrap_or_default(),
-            commit: self.committed(),
-            store_age: self.store.age(self.now),
-            watch_floor: self.primary.as_ref().and_then(|p| p.floor_announced),
-            snapshots: self.primary.as_ref().is_some_and(|p| p.snapshots_on(stream)),
+        match &self.primary {
+            Some(primary) => primary.beat(stream, self.now, &self.store),
+            None => PrimaryHeartbeat {
+                term: Term(0),
+                commit: self.committed(),
+                store_age: self.store.age(self.now),
+                watch_floor: None,
+                snapshots: false,
+            },
         }
     }
 
-    pub(crate) fn send_replica_heartbeats(&mut self) {
-        self.choose_snapshot_writer();
-        let streams: Vec<StreamId> = self.primary.iter().flat_map(|p| p.streams.keys().copied()).collect();
-        for stream in streams {
-            let beat = self.beat(stream);
-            self.outbox.push(Command::ToReplica { stream, frame: ToReplica::Beat(beat) });
-        }
-    }
-
-    /// Without the bucket, a node that restarts finds neither a manifest nor an Elector to name the Primary.
-    pub(crate) fn announce_during_outage(&mut self) {
-        let Some(primary) = self.primary.as_ref().filter(|_| self.store.is_failing()) else { return };
-        let me = &self.config.me;
-        for node in self.nodes.iter().map(|node| &node.node_id).filter(|node| **node != me.node_id) {
-            if primary.streams.values().all(|replica| replica.process.node_id != *node) {
-                self.outbox.send(node, Message::Elected { term: primary.term, primary: me.clone() });
-            }
-        }
-    }
-
-    pub(crate) fn on_alive(&mut self, stream: StreamId, alive: ReplicaHeartbeat) {
-        let now = self.now;
-        let Some(primary) = &mut self.primary else { return };
-        let Some(replica) = primary.streams.get_mut(&stream) else { return };
-        replica.last_heard = now;
-        replica.stopping |= alive.stopping;
-        (replica.watch_lowest, replica.watch_floor) = (alive.watch_lowest, alive.watch_floor);
-        (replica.no_snapshots, replica.building) = (alive.no_snapshots, alive.building);
-        primary.voter_heard.insert(replica.process.voter(), now);
-        self.advance_floor();
-    }
-
-    /// Records a replica's durable index, verified against this term's Primary (R5).
     pub(crate) fn on_receipt(&mut self, stream: StreamId, receipt: Receipt) {
-        let (now, end) = (self.now, self.log.end().last_index);
-        let Some(primary) = &mut self.primary else { return };
-        if receipt.term != primary.term || receipt.held > end {
-            return;
+        let (end, now) = (self.log.end().last_index, self.now);
+        if self.primary.as_mut().is_some_and(|primary| primary.record_receipt(stream, receipt, end, now)) {
+            self.count_receipts(stream);
         }
-        let Some(replica) = primary.streams.get_mut(&stream) else { return };
-        // R11: every receipt's incarnation is checked.
-        if replica.process.incarnation != receipt.incarnation {
-            return;
-        }
-        replica.last_heard = now;
-        if replica.durable == LogIndex(0) {
-            primary.receipts_from.insert(replica.process.node_id.clone(), replica.process.session);
-        }
-        replica.durable = replica.durable.max(receipt.held);
-        self.count_receipts(stream);
     }
 
     pub(crate) fn count_receipts(&mut self, stream: StreamId) {
-        let (now, ignore) = (self.now, mutant!(self.config, IgnoreIncarnation));
-        let Some(primary) = &mut self.primary else { return };
-        let Some(replica) = primary.streams.get(&stream) else { return };
-        let (mut voter, held) = (replica.process.voter(), replica.durable);
-        if !primary.stamped.admit_receipt(&replica.process, held) {
-            return;
-        }
-        if ignore && let Some(named) = primary.manifest.voters.iter().find(|v| v.node_id == voter.node_id) {
-            voter = named.clone();
-        }
-        match primary.voter_heard.get_mut(&voter) {
-            Some(at) => *at = now,
-            None => {
-                primary.voter_heard.insert(voter.clone(), now);
-            }
-        }
-        let committed = primary.tracker.as_mut().and_then(|tracker| tracker.record_durable(&voter, held));
-        if let Some(committed) = committed {
-            self.on_committed(committed);
-        } else if self.primary.as_ref().is_some_and(|p| p.change.is_some()) {
-            self.advance_change();
-        }
-        if self.lifecycle.transfer.is_some() {
+        let counted = self.commit_handler().is_some_and(|mut handler| handler.count_receipts(stream));
+        if counted && self.lifecycle.transfer.is_some() {
             self.advance_transfer();
         }
     }

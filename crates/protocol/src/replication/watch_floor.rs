@@ -4,11 +4,11 @@
 //! below it, and the Primary compacts. An unreachable node delays this by at most the heartbeat timeout.
 
 use crate::command::Command;
-use crate::config::Millis;
+use crate::config::{Config, Millis};
 use crate::engine::Engine;
 use crate::outbox::Outbox;
 use crate::quorum::Voter;
-use crate::replication::primary::Phase;
+use crate::replication::primary::{Phase, Primary};
 use netsy_api::ids::Revision;
 
 /// This node's own watches, as the driver reports them.
@@ -64,21 +64,59 @@ fn lower(wanted: Revision, lowest: Option<Revision>) -> Revision {
     lowest.map_or(wanted, |lowest| wanted.min(lowest))
 }
 
-impl Engine {
-    pub(crate) fn on_compact_wanted(&mut self, wanted: Revision) {
-        let (now, silence) = (self.now, self.config.heartbeat_timeout());
-        let own = self.watches.lowest();
-        let Some(primary) = self.primary.as_mut().filter(|p| p.phase == Phase::Ready && p.floor.is_none()) else {
-            return;
-        };
-        let heard = primary.streams.values().filter(|r| now.saturating_sub(r.last_heard) <= silence);
+impl Primary {
+    /// Starts a round, unless one is running, and returns whether it did. `own` is what this node's watches need.
+    fn announce_floor(
+        &mut self,
+        wanted: Revision,
+        own: Option<Revision>,
+        now: Millis,
+        config: &Config,
+        outbox: &mut Outbox,
+    ) -> bool {
+        let silence = config.heartbeat_timeout();
+        if self.phase != Phase::Ready || self.floor.is_some() {
+            return false;
+        }
+        let heard = self.streams.values().filter(|r| now.saturating_sub(r.last_heard) <= silence);
         let floor = heard.map(|r| r.watch_lowest).chain([own]).fold(wanted, lower);
         // An announced floor never decreases.
-        let floor = floor.max(primary.floor_announced.unwrap_or(floor));
-        primary.floor = Some(FloorRound { floor, begun: now, own: None });
-        primary.floor_announced = Some(floor);
-        self.outbox.push(Command::RefuseWatchesBelow(floor));
-        self.send_replica_heartbeats();
+        let floor = floor.max(self.floor_announced.unwrap_or(floor));
+        self.floor = Some(FloorRound { floor, begun: now, own: None });
+        self.floor_announced = Some(floor);
+        outbox.push(Command::RefuseWatchesBelow(floor));
+        true
+    }
+
+    /// Compacts once every live node has reported that the floor is in force.
+    pub(crate) fn advance_floor(&mut self, now: Millis, config: &Config, outbox: &mut Outbox) {
+        let silence = config.heartbeat_timeout();
+        let Some(FloorRound { floor, begun, own: Some(own) }) = self.floor else { return };
+        // A node whose stream has just broken may still have its watches, so give it time to reconnect.
+        let me = config.me.voter();
+        let mut heard = self.voter_heard.iter().filter(|(_, at)| now.saturating_sub(**at) <= silence);
+        let is_away = |voter: &Voter| *voter != me && !self.streams.values().any(|r| r.process.voter() == *voter);
+        if now.saturating_sub(begun) <= silence && heard.any(|(voter, _)| is_away(voter)) {
+            return;
+        }
+        let mut agreed = lower(floor, own);
+        for replica in self.streams.values().filter(|r| now.saturating_sub(r.last_heard) <= silence) {
+            if replica.watch_floor < Some(floor) {
+                return;
+            }
+            agreed = lower(agreed, replica.watch_lowest);
+        }
+        self.floor = None;
+        outbox.push(Command::Compact(agreed));
+    }
+}
+
+impl Engine {
+    pub(crate) fn on_compact_wanted(&mut self, wanted: Revision) {
+        let Some(primary) = &mut self.primary else { return };
+        if primary.announce_floor(wanted, self.watches.lowest(), self.now, &self.config, &mut self.outbox) {
+            primary.send_heartbeats(self.now, &self.store, &self.config, &mut self.outbox);
+        }
     }
 
     pub(crate) fn on_watch_floor_set(&mut self, floor: Revision, lowest: Option<Revision>) {
@@ -87,33 +125,8 @@ impl Engine {
             round.own = Some(lowest);
         }
         self.follower_handler().send_alive();
-        self.advance_floor();
-    }
-
-    /// Compacts once every live node has reported that the floor is in force.
-    pub(crate) fn advance_floor(&mut self) {
-        let (now, silence) = (self.now, self.config.heartbeat_timeout());
-        let Some(primary) = &mut self.primary else { return };
-        let Some(FloorRound { floor, begun, own: Some(own) }) = primary.floor else { return };
-        // A node whose stream has just broken may still have its watches, so give it time to reconnect.
-        let me = self.config.me.voter();
-        let mut heard = primary.voter_heard.iter().filter(|(_, at)| now.saturating_sub(**at) <= silence);
-        let is_away = |voter: &Voter| *voter != me && !primary.streams.values().any(|r| r.process.voter() == *voter);
-        if now.saturating_sub(begun) <= silence && heard.any(|(voter, _)| is_away(voter)) {
-            return;
+        if let Some(primary) = &mut self.primary {
+            primary.advance_floor(self.now, &self.config, &mut self.outbox);
         }
-        let mut agreed = lower(floor, own);
-        for replica in primary.streams.values().filter(|r| now.saturating_sub(r.last_heard) <= silence) {
-            if replica.watch_floor < Some(floor) {
-                return;
-            }
-            agreed = lower(agreed, replica.watch_lowest);
-        }
-        primary.floor = None;
-        self.outbox.push(Command::Compact(agreed));
-    }
-
-    pub(crate) fn tick_watch_floor(&mut self) {
-        self.advance_floor();
     }
 }
