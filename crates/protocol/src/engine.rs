@@ -194,15 +194,18 @@ impl Engine {
             Message::Beat(beat) => self.on_beat(from, beat),
             Message::Report(report) => self.on_report(from, report),
             Message::PromiseAsk { election, term } => self.promise_handler().on_request(from, election, term),
-            promised @ Message::Promised { .. } => self.on_promise_message(from, promised, vec![]),
+            promised @ Message::Promised { .. } => self.election_handler().on_promise_message(from, promised, vec![]),
             Message::PromiseRefused { election, promised } => self.on_promise_refused(from, election, promised),
             Message::HearsAsk { query, term } => self.on_hears_request(from, query, term),
             Message::Hears { query, incarnation, hears, primary_store_age } => {
                 self.on_hears(from, query, incarnation, hears, primary_store_age);
             }
-            Message::ElectorGoneAsk { query, session } => self.on_elector_gone_request(from, query, session),
+            Message::ElectorGoneAsk { query, session } => {
+                let gone = self.failover.elector_is_gone(self.now, session, &self.config);
+                self.outbox.send(&from, Message::ElectorGone { query, gone });
+            }
             Message::ElectorGone { query, gone } => self.on_elector_gone(from, query, gone),
-            Message::ElectorResigns { session } => self.on_elector_resigns(session),
+            Message::ElectorResigns { session } => self.lock_handler().on_elector_resigns(session),
             Message::Elected { term, primary } => {
                 // Only news of an election shows that the node is running. An old manifest does not.
                 if self.follower.target.as_ref().is_none_or(|(known, _)| *known < term) {
@@ -239,8 +242,8 @@ impl Engine {
         self.manifest.tick(self.now, &mut self.outbox);
         self.tick_steadiness();
         self.nodes.tick(self.now, self.failover.lock.held, self.steadiness.is_steady(self.now), &mut self.outbox);
-        self.tick_lock();
-        self.tick_election();
+        self.lock_handler().tick();
+        self.election_handler().tick();
         self.tick_health();
         self.follower_handler().tick();
         self.tick_take_over();

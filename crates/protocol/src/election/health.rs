@@ -1,11 +1,20 @@
 //! Failure detection: the Elector's view of the nodes, and its decision to depose a Primary (section 4).
 
 use crate::command::{Report, StoreCall};
-use crate::config::{Millis, RegisteredNode};
+use crate::config::{Config, Millis};
+use crate::election::failover::Failover;
+use crate::election::lock::Lock;
 use crate::engine::Engine;
+use crate::lifecycle::Lifecycle;
+use crate::manifest_view::ManifestView;
+use crate::membership::registry::Registry;
 use crate::message::{Message, NodeReport};
-use crate::outbox::Purpose;
+use crate::outbox::{Outbox, Purpose};
 use crate::quorum::Voter;
+use crate::replication::follower::Follower;
+use crate::replication::local_log::LocalLog;
+use crate::replication::primary::Primary;
+use crate::status::QuorumLost;
 use netsy_api::ids::{Incarnation, NodeId, Term};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -115,100 +124,63 @@ impl Peers {
     }
 }
 
-impl Engine {
-    pub(crate) fn my_report(&self) -> NodeReport {
-        NodeReport {
-            process: self.config.me.clone(),
-            address: self.config.address.clone(),
-            promised: self.log.promised(),
-            end: self.log.durable_end(),
-            leads: self.primary.as_ref().map(|p| (p.term, p.serves())),
-            hears: self.follower.target.as_ref().map(|(term, _)| *term).filter(|term| self.hears(*term)),
-            store_age: self.store.age(self.now),
-            stopping: self.lifecycle.is_stopping(),
-        }
-    }
+enum Suspected {
+    Newly,
+    Still,
+}
 
-    /// Sends this node's current state to the Elector.
-    pub(crate) fn report_to_elector(&mut self) {
-        if let Some(elector) = self.failover.lock.elector().filter(|e| **e != self.config.me.node_id).cloned() {
-            let report = self.my_report();
-            self.outbox.send(&elector, Message::Report(report));
-        }
-    }
+/// The outcome of a suspicion that was confirmed.
+enum Verdict {
+    Depose { why: &'static str, prefer: Option<NodeId>, avoid: Option<NodeId> },
+    QuorumLost { needed: usize, answered: Vec<NodeId> },
+}
 
-    pub(crate) fn on_peer_down(&mut self, node: NodeId) {
-        self.failover.peers.down.insert(node);
-        self.steadiness.disturb(self.now);
-        self.tick_lock();
-        self.tick_health();
-    }
+/// The Elector's failure detector. It returns a verdict, and cannot start an election itself.
+struct HealthHandler<'a> {
+    peers: &'a mut Peers,
+    quorum_lost: &'a mut Option<QuorumLost>,
+    nodes: &'a mut Registry,
+    outbox: &'a mut Outbox,
+    lock: &'a Lock,
+    is_electing: bool,
+    manifest: &'a ManifestView,
+    log: &'a LocalLog,
+    primary: Option<&'a Primary>,
+    follower: &'a Follower,
+    lifecycle: &'a Lifecycle,
+    config: &'a Config,
+    now: Millis,
+}
 
-    pub(crate) fn on_report(&mut self, from: NodeId, report: NodeReport) {
-        if report.process.node_id != from {
-            return; // A node may report only its own state.
+impl HealthHandler<'_> {
+    /// Returns `None` if the Primary is not suspected, or this node may not act on a suspicion now.
+    fn check(&mut self) -> Option<Suspected> {
+        self.peers.detect_pause(self.now, self.config.heartbeat_timeout());
+        if !self.lock.held || self.lifecycle.ended {
+            return None;
         }
-        self.failover.peers.up(&from);
-        let known = self.nodes.get(&from);
-        // A node that restarts may have the same incarnation and address, so check `stopped` too.
-        let same = known.is_some_and(|n| {
-            let runs = !n.stopped || report.stopping;
-            n.incarnation == report.process.incarnation && n.address == report.address && runs
-        });
-        if !same {
-            let node = RegisteredNode {
-                node_id: from.clone(),
-                incarnation: report.process.incarnation,
-                // A delayed report from a stopped node does not mark it as running.
-                stopped: report.stopping && known.is_some_and(|n| n.stopped),
-                address: report.address.clone(),
-            };
-            self.nodes.merge(vec![node], &mut self.outbox);
-            if self.failover.lock.held {
-                self.send_heartbeats();
-            }
+        self.deregister();
+        // An Elector that is about to resign starts no election, because it could not finish it.
+        if self.is_electing || self.lifecycle.is_finishing() || self.now < self.peers.quiet_until {
+            return None;
         }
-        if self.failover.quorum_lost.as_ref().is_some_and(|lost| lost.missing.contains(&from))
-            && self.failover.lock.held
-        {
-            // A missing voter is back, which may restore the quorum.
-            self.failover.peers.quiet(self.now);
+        let term = self.manifest.latest()?.term;
+        let (now, silence) = (self.now, self.config.heartbeat_timeout());
+        let ahead = self.peers.reports.iter().any(|(node, (report, at))| {
+            !self.peers.is_down(node) && now.saturating_sub(*at) <= silence && report.promised > term
+        }) || self.log.promised() > term;
+        self.peers.ahead_since = if ahead { self.peers.ahead_since.or(Some(now)) } else { None };
+        let Some((why, certain, avoid)) = self.reason_to_depose() else {
+            self.peers.suspicion = None;
+            self.peers.spared = 0;
+            *self.quorum_lost = None;
+            return None;
+        };
+        let stale = self.peers.suspicion.as_ref().is_none_or(|s| s.term != term || s.certain != certain);
+        if stale {
+            self.suspect(term, why, certain, avoid);
         }
-        self.failover.peers.reports.insert(from, (report, self.now));
-        if self.failover.lock.held {
-            self.tick_health();
-        }
-    }
-
-    /// The time since the Primary last reached object storage, according to its heartbeats.
-    fn primary_store_age(&self) -> Option<u64> {
-        self.follower.primary_store.map(|(age, at)| age.saturating_add(self.now.saturating_sub(at)))
-    }
-
-    pub(crate) fn on_hears_request(&mut self, from: NodeId, query: u64, term: Term) {
-        let leads = self.primary.as_ref().is_some_and(|p| p.term == term && p.serves()) && !self.promised_later_term();
-        let hears = self.hears(term) || leads;
-        if self.witness.unregistered && !(hears && self.witness.counts_in(term)) {
-            // A response would make the Elector expect a promise.
-            return;
-        }
-        let primary_store_age = if leads { self.store.age(self.now) } else { self.primary_store_age() };
-        let incarnation = self.config.me.incarnation;
-        self.outbox.send(&from, Message::Hears { query, incarnation, hears, primary_store_age });
-    }
-
-    pub(crate) fn on_hears(
-        &mut self,
-        from: NodeId,
-        query: u64,
-        incarnation: Incarnation,
-        hears: bool,
-        primary_store_age: Option<u64>,
-    ) {
-        if let Some(suspicion) = self.failover.peers.suspicion.as_mut().filter(|s| s.query == query) {
-            suspicion.responses.insert(from, (incarnation, hears, primary_store_age));
-            self.tick_health();
-        }
+        Some(if stale { Suspected::Newly } else { Suspected::Still })
     }
 
     /// Why the manifest's Primary should be replaced, if it should: (reason, is certain, prefer another node).
@@ -216,18 +188,18 @@ impl Engine {
         let manifest = self.manifest.latest()?;
         let primary = &manifest.primary;
         let (now, silence) = (self.now, self.config.heartbeat_timeout());
-        let since = self.failover.peers.elected_at.max(self.failover.lock.since).max(self.failover.peers.hears_since);
+        let since = self.peers.elected_at.max(self.lock.since).max(self.peers.hears_since);
         let waited = now.saturating_sub(since);
         // The last Primary to shut down accepts no more writes, but may take long to drain its requests.
         let has_left =
             manifest.voters.is_empty() && manifest.released == Some(primary.session) && self.any_node_stays();
-        if self.failover.peers.ahead_since.is_some_and(|at| now.saturating_sub(at) >= AHEAD_MAX) {
+        if self.peers.ahead_since.is_some_and(|at| now.saturating_sub(at) >= AHEAD_MAX) {
             return Some(("a node promised a higher term and cannot follow", true, false));
         }
         if *primary == self.config.me {
-            return match &self.primary {
+            return match self.primary {
                 Some(_) if has_left => Some((HAS_LEFT, true, true)),
-                Some(p) if p.term == manifest.term && !self.promised_later_term() => None,
+                Some(p) if p.term == manifest.term && !p.promised_later_term(self.log, self.config) => None,
                 Some(_) => Some(("this node is Primary and promised a higher term", true, false)),
                 None => Some(("this node was elected and cannot act in that term", true, false)),
             };
@@ -235,10 +207,10 @@ impl Engine {
         if primary.node_id == self.config.me.node_id {
             return Some(("the Primary was an earlier process of this node", true, false));
         }
-        if self.failover.peers.is_down(&primary.node_id) {
+        if self.peers.is_down(&primary.node_id) {
             return Some(("the connection to the Primary was lost", false, true));
         }
-        let heard = self.failover.peers.reports.get(&primary.node_id);
+        let heard = self.peers.reports.get(&primary.node_id);
         let stopped = self.nodes.is_stopped(&primary.node_id);
         if stopped && heard.is_none_or(|(_, at)| now.saturating_sub(*at) > silence) {
             return Some(("the Primary has stopped", false, true));
@@ -273,42 +245,8 @@ impl Engine {
 
     /// Whether this node, or a healthy peer, is not shutting down.
     fn any_node_stays(&self) -> bool {
-        let stays = |node: &NodeId| self.failover.peers.report_of(node).is_some_and(|(report, _)| !report.stopping);
-        !self.lifecycle.is_stopping()
-            || self.failover.peers.healthy(self.now, self.config.heartbeat_timeout()).iter().any(stays)
-    }
-
-    pub(crate) fn tick_health(&mut self) {
-        self.failover.peers.detect_pause(self.now, self.config.heartbeat_timeout());
-        if !self.failover.lock.held || self.lifecycle.ended {
-            return;
-        }
-        self.deregister();
-        // An Elector that is about to resign starts no election, because it could not finish it.
-        if self.failover.election.is_some()
-            || self.lifecycle.is_finishing()
-            || self.now < self.failover.peers.quiet_until
-        {
-            return;
-        }
-        let Some(manifest) = self.manifest.latest() else { return };
-        let term = manifest.term;
-        let (now, silence) = (self.now, self.config.heartbeat_timeout());
-        let ahead = self.failover.peers.reports.iter().any(|(node, (report, at))| {
-            !self.failover.peers.is_down(node) && now.saturating_sub(*at) <= silence && report.promised > term
-        }) || self.log.promised() > term;
-        self.failover.peers.ahead_since = if ahead { self.failover.peers.ahead_since.or(Some(now)) } else { None };
-        let Some((why, certain, avoid)) = self.reason_to_depose() else {
-            self.failover.peers.suspicion = None;
-            self.failover.peers.spared = 0;
-            self.failover.quorum_lost = None;
-            return;
-        };
-        let stale = self.failover.peers.suspicion.as_ref().is_none_or(|s| s.term != term || s.certain != certain);
-        if stale {
-            self.suspect(term, why, certain, avoid);
-        }
-        self.decide_suspicion();
+        let stays = |node: &NodeId| self.peers.report_of(node).is_some_and(|(report, _)| !report.stopping);
+        !self.lifecycle.is_stopping() || self.peers.healthy(self.now, self.config.heartbeat_timeout()).iter().any(stays)
     }
 
     fn suspect(&mut self, term: Term, why: &'static str, certain: bool, avoid: bool) {
@@ -317,32 +255,28 @@ impl Engine {
         let queried: BTreeSet<NodeId> = manifest
             .election_participants()
             .map(|v| v.node_id.clone())
-            .filter(|n| *n != self.config.me.node_id && !self.failover.peers.is_down(n) && (*n != primary || certain))
+            .filter(|n| *n != self.config.me.node_id && !self.peers.is_down(n) && (*n != primary || certain))
             .collect();
-        self.failover.peers.query += 1;
-        let query = self.failover.peers.query;
+        self.peers.query += 1;
+        let query = self.peers.query;
         for node in &queried {
             self.outbox.send(node, Message::HearsAsk { query, term });
         }
         let (since, retry_at) = (self.now, self.now + HEARS_WAIT);
-        self.failover.peers.suspicion =
+        self.peers.suspicion =
             Some(Suspicion { term, since, retry_at, why, query, queried, responses: BTreeMap::new(), certain, avoid });
-        self.renew_lock();
     }
 
     /// Decides on a suspicion once the voters have responded and the lock was renewed after it arose.
-    fn decide_suspicion(&mut self) {
-        let Some(manifest) = self.manifest.latest() else { return };
-        let Some(suspicion) = &self.failover.peers.suspicion else { return };
+    fn decide_suspicion(&mut self) -> Option<Verdict> {
+        let manifest = self.manifest.latest()?;
+        let suspicion = self.peers.suspicion.as_ref()?;
         let waited = self.now.saturating_sub(suspicion.since);
-        let open = suspicion
-            .queried
-            .iter()
-            .filter(|n| !suspicion.responses.contains_key(*n) && !self.failover.peers.is_down(n));
+        let open = suspicion.queried.iter().filter(|n| !suspicion.responses.contains_key(*n) && !self.peers.is_down(n));
         let open: Vec<NodeId> = open.cloned().collect();
         let all = open.is_empty();
-        if !all && waited < HEARS_WAIT || !self.failover.lock.written_since(suspicion.since) {
-            return;
+        if !all && waited < HEARS_WAIT || !self.lock.written_since(suspicion.since) {
+            return None;
         }
         let rule = manifest.rule();
         let me = self.config.me.voter();
@@ -351,10 +285,10 @@ impl Engine {
             manifest.voters.iter().any(|v| v.node_id == *node && v.incarnation == incarnation)
         };
         let voters = || suspicion.responses.iter().filter(|(node, (incarnation, ..))| named(node, *incarnation));
-        let hear =
-            voters().filter(|(_, (_, hears, _))| *hears).count() + usize::from(mine && self.hears(suspicion.term));
+        let hear = voters().filter(|(_, (_, hears, _))| *hears).count()
+            + usize::from(mine && self.follower.hears(suspicion.term, self.now, self.peers, self.config));
         let fresh = self.config.heartbeat_timeout().saturating_mul(2).max(STORE_TIMEOUT);
-        let own = self.primary_store_age();
+        let own = self.follower.primary_store_age(self.now);
         let reaches = voters().map(|(_, (_, _, age))| *age).chain([own]).flatten().any(|age| age <= fresh);
         let spared = !suspicion.certain && hear >= rule.commit.unwrap_or(1) && reaches;
         // Everything is in the bucket and every remaining node is shutting down, so no Primary is needed.
@@ -364,11 +298,11 @@ impl Engine {
         let answered: Vec<NodeId> = voters().map(|(n, _)| n.clone()).chain(mine.then(|| me.node_id.clone())).collect();
         if spared || over {
             // Only this node has lost the Primary, or none is needed.
-            self.failover.peers.suspicion = None;
-            let pause = RECHECK_DELAY_MIN << self.failover.peers.spared.min(8);
-            self.failover.peers.spared += 1;
-            self.failover.peers.quiet_until = self.now + pause.min(self.config.settings.heartbeat_interval);
-            return;
+            self.peers.suspicion = None;
+            let pause = RECHECK_DELAY_MIN << self.peers.spared.min(8);
+            self.peers.spared += 1;
+            self.peers.quiet_until = self.now + pause.min(self.config.settings.heartbeat_interval);
+            return None;
         }
         // R12: the node whose log a recovery kept must respond too.
         let keeps = |v: &Voter| {
@@ -378,24 +312,24 @@ impl Engine {
         let too_few = answer < rule.election || !manifest.kept.as_ref().is_none_or(keeps);
         if too_few && !all && waited < self.config.heartbeat_timeout() {
             // Busy voters respond late, so wait for the heartbeat timeout before reporting quorum loss.
-            return self.repeat_query(&open);
+            self.repeat_query(&open);
+            return None;
         }
         if too_few {
             // R12: an election would fail, and its promises would bind the remaining voters.
-            self.lose_quorum(rule.election, answered);
-            self.failover.peers.suspicion = None;
-            self.failover.peers.quiet_until = self.now + self.config.settings.heartbeat_interval;
-            return;
+            self.peers.suspicion = None;
+            self.peers.quiet_until = self.now + self.config.settings.heartbeat_interval;
+            return Some(Verdict::QuorumLost { needed: rule.election, answered });
         }
         // Unless the Primary's node is at fault, prefer it for the next term.
         let prefer = avoid.is_none().then(|| manifest.primary.node_id.clone());
-        self.failover.peers.suspicion = None;
-        self.start_election(why, prefer, avoid);
+        self.peers.suspicion = None;
+        Some(Verdict::Depose { why, prefer, avoid })
     }
 
     fn repeat_query(&mut self, open: &[NodeId]) {
         let now = self.now;
-        let Some(suspicion) = self.failover.peers.suspicion.as_mut() else { return };
+        let Some(suspicion) = self.peers.suspicion.as_mut() else { return };
         if now < suspicion.retry_at {
             return;
         }
@@ -409,19 +343,19 @@ impl Engine {
     /// Marks as stopped the registrations of non-voters that have been silent for `deregistration_timeout`.
     fn deregister(&mut self) {
         let timeout = self.config.settings.deregistration_timeout;
-        if timeout == 0 || self.now < self.failover.peers.next_deregister {
+        if timeout == 0 || self.now < self.peers.next_deregister {
             return;
         }
-        self.failover.peers.next_deregister = self.now + 1_000;
+        self.peers.next_deregister = self.now + 1_000;
         let Some(manifest) = self.manifest.latest() else { return };
-        let hears_since = self.failover.lock.since.max(self.failover.peers.hears_since);
+        let hears_since = self.lock.since.max(self.peers.hears_since);
         // The timeout starts again for a node that stops and restarts.
         let runs = |node: &NodeId| self.nodes.get(node).is_some_and(|known| !known.stopped);
-        self.failover.peers.first_seen.retain(|node, _| runs(node));
+        self.peers.first_seen.retain(|node, _| runs(node));
         let mut gone = vec![];
         for node in self.nodes.iter().filter(|n| !n.stopped && n.node_id != self.config.me.node_id) {
-            let seen = self.failover.peers.reports.get(&node.node_id).map(|(_, at)| *at);
-            let first = *self.failover.peers.first_seen.entry(node.node_id.clone()).or_insert(self.now);
+            let seen = self.peers.reports.get(&node.node_id).map(|(_, at)| *at);
+            let first = *self.peers.first_seen.entry(node.node_id.clone()).or_insert(self.now);
             let silent = self.now.saturating_sub(seen.unwrap_or(first).max(first).max(hears_since));
             let votes = manifest.voters.iter().any(|v| v.node_id == node.node_id);
             if silent >= timeout && !votes {
@@ -432,6 +366,116 @@ impl Engine {
             self.nodes.mark_stopped(&node_id);
             self.outbox.report(Report::Deregistered(node_id.clone()));
             self.outbox.store(Purpose::MarkOther, StoreCall::MarkStopped { node_id, incarnation });
+        }
+    }
+}
+
+impl Engine {
+    pub(crate) fn my_report(&self) -> NodeReport {
+        NodeReport {
+            process: self.config.me.clone(),
+            address: self.config.address.clone(),
+            promised: self.log.promised(),
+            end: self.log.durable_end(),
+            leads: self.primary.as_ref().map(|p| (p.term, p.serves())),
+            hears: self.follower.target.as_ref().map(|(term, _)| *term).filter(|term| self.hears(*term)),
+            store_age: self.store.age(self.now),
+            stopping: self.lifecycle.is_stopping(),
+        }
+    }
+
+    /// Sends this node's current state to the Elector.
+    pub(crate) fn report_to_elector(&mut self) {
+        if let Some(elector) = self.failover.lock.elector().filter(|e| **e != self.config.me.node_id).cloned() {
+            let report = self.my_report();
+            self.outbox.send(&elector, Message::Report(report));
+        }
+    }
+
+    pub(crate) fn on_peer_down(&mut self, node: NodeId) {
+        self.failover.peers.down.insert(node);
+        self.steadiness.disturb(self.now);
+        self.lock_handler().tick();
+        self.tick_health();
+    }
+
+    pub(crate) fn on_report(&mut self, from: NodeId, report: NodeReport) {
+        if report.process.node_id != from {
+            return; // A node may report only its own state.
+        }
+        self.failover.peers.up(&from);
+        if self.nodes.merge_report(&report, &mut self.outbox) && self.failover.lock.held {
+            self.lock_handler().send_heartbeats();
+        }
+        if self.failover.quorum_lost.as_ref().is_some_and(|lost| lost.missing.contains(&from))
+            && self.failover.lock.held
+        {
+            // A missing voter is back, which may restore the quorum.
+            self.failover.peers.quiet(self.now);
+        }
+        self.failover.peers.reports.insert(from, (report, self.now));
+        if self.failover.lock.held {
+            self.tick_health();
+        }
+    }
+
+    pub(crate) fn on_hears_request(&mut self, from: NodeId, query: u64, term: Term) {
+        let leads = self.primary.as_ref().is_some_and(|p| p.term == term && p.serves()) && !self.promised_later_term();
+        let hears = self.hears(term) || leads;
+        if self.witness.unregistered && !(hears && self.witness.counts_in(term)) {
+            // A response would make the Elector expect a promise.
+            return;
+        }
+        let primary_store_age =
+            if leads { self.store.age(self.now) } else { self.follower.primary_store_age(self.now) };
+        let incarnation = self.config.me.incarnation;
+        self.outbox.send(&from, Message::Hears { query, incarnation, hears, primary_store_age });
+    }
+
+    pub(crate) fn on_hears(
+        &mut self,
+        from: NodeId,
+        query: u64,
+        incarnation: Incarnation,
+        hears: bool,
+        primary_store_age: Option<u64>,
+    ) {
+        if let Some(suspicion) = self.failover.peers.suspicion.as_mut().filter(|s| s.query == query) {
+            suspicion.responses.insert(from, (incarnation, hears, primary_store_age));
+            self.tick_health();
+        }
+    }
+
+    fn health_handler(&mut self) -> HealthHandler<'_> {
+        let Self { failover, nodes, outbox, manifest, log, primary, follower, lifecycle, config, now, .. } = self;
+        let Failover { peers, quorum_lost, lock, election, .. } = failover;
+        HealthHandler {
+            peers,
+            quorum_lost,
+            nodes,
+            outbox,
+            lock,
+            is_electing: election.is_some(),
+            manifest,
+            log,
+            primary: primary.as_deref(),
+            follower,
+            lifecycle,
+            config,
+            now: *now,
+        }
+    }
+
+    pub(crate) fn tick_health(&mut self) {
+        match self.health_handler().check() {
+            None => return,
+            Some(Suspected::Newly) => self.lock_handler().renew(),
+            Some(Suspected::Still) => {}
+        }
+        match self.health_handler().decide_suspicion() {
+            Some(Verdict::Depose { why, prefer, avoid }) => self.election_handler().start(why, prefer, avoid),
+            Some(Verdict::QuorumLost { needed, answered }) => self.election_handler().lose_quorum(needed, answered),
+            None => {}
         }
     }
 }

@@ -13,16 +13,24 @@ mod take_over;
 pub(crate) mod transfer;
 
 use crate::command::{Command, ElectionEnd, Report, StoreCall};
-use crate::config::Millis;
+use crate::config::{Config, Millis};
+use crate::election::failover::Failover;
+use crate::election::lock::Lock;
 use crate::engine::Engine;
 use crate::event::StoreResult;
 use crate::manifest::{Manifest, ProcessId};
+use crate::manifest_view::ManifestView;
+use crate::membership::registry::Registry;
 use crate::message::{Message, TransferReason};
 use crate::mutant::mutant;
 use crate::outbox::{Outbox, Purpose};
 use crate::quorum::Voter;
+use crate::random::Random;
 use crate::reconcile::Run;
+use crate::replication::local_log::LocalLog;
+use crate::replication::primary::Primary;
 use crate::status::QuorumLost;
+use crate::store_health::StoreHealth;
 use crate::witness::{Stamp, Stamps, WitnessMessage};
 use netsy_api::ids::{NodeId, Term};
 use std::collections::{BTreeMap, BTreeSet};
@@ -103,6 +111,19 @@ impl Election {
             outbox.report(Report::ElectionFailed { term: self.term, why });
         }
     }
+
+    /// Sends the swap, or repeats the same one.
+    fn swap(&mut self, outbox: &mut Outbox) {
+        let Some(new) = self.new.clone() else { return };
+        self.step = Step::Swapping;
+        let what = StoreCall::SwapManifest { expected: Some(self.manifest.nonce), manifest: Box::new(new) };
+        outbox.store(Purpose::ElectionSwap(self.id), what);
+    }
+
+    fn read_outcome(&mut self, outbox: &mut Outbox) {
+        self.step = Step::Swapping;
+        outbox.store(Purpose::ElectionRead(self.id), StoreCall::ReadManifest);
+    }
 }
 
 /// The promise of `voter`. One from another incarnation of the same node does not count (R11).
@@ -110,7 +131,269 @@ fn promise_of<'a>(promises: &'a BTreeMap<NodeId, Promise>, voter: &Voter) -> Opt
     promises.get(&voter.node_id).filter(|promise| promise.process.voter() == *voter)
 }
 
+/// Runs an election (R6) or a recovery (R12) up to its swap of the manifest. It cannot change this node's promise
+/// or role.
+pub(crate) struct ElectionHandler<'a> {
+    failover: &'a mut Failover,
+    manifest: &'a mut ManifestView,
+    nodes: &'a mut Registry,
+    random: &'a mut Random,
+    outbox: &'a mut Outbox,
+    log: &'a LocalLog,
+    config: &'a Config,
+    now: Millis,
+}
+
+impl ElectionHandler<'_> {
+    pub(crate) fn start(&mut self, why: &'static str, prefer: Option<NodeId>, avoid: Option<NodeId>) {
+        self.begin(why, prefer, avoid, None);
+    }
+
+    fn begin(
+        &mut self,
+        why: &'static str,
+        prefer: Option<NodeId>,
+        avoid: Option<NodeId>,
+        recover: Option<BTreeSet<Voter>>,
+    ) {
+        let Some(manifest) = self.manifest.latest().cloned() else { return };
+        // R1: a term is never reused, even if the manifest was recreated beside an existing log.
+        let term = manifest.term.next().max(self.log.promised()).max(self.manifest.logged_term.next());
+        let id = self.random.next();
+        let rule = manifest.rule();
+        let mut requested: BTreeSet<NodeId> = manifest.election_participants().map(|v| v.node_id.clone()).collect();
+        if rule.election == 0 || recover.is_some() {
+            requested.extend(self.nodes.running().cloned());
+        }
+        self.failover.end_election(ElectionEnd::Overtaken, "superseded by a recovery", self.outbox);
+        self.outbox.report(Report::ElectionBegan { term, why });
+        self.failover.election = Some(Box::new(Election {
+            id,
+            term,
+            manifest,
+            prefer,
+            avoid,
+            started: self.now,
+            requested,
+            retry_at: self.now,
+            promises: BTreeMap::new(),
+            stamps: Stamps::default(),
+            refused: BTreeSet::new(),
+            enough_since: None,
+            step: Step::Requesting,
+            new: None,
+            outcome_was_unknown: false,
+            recover,
+        }));
+        self.tick();
+    }
+
+    pub(crate) fn on_promise_message(&mut self, from: NodeId, message: Message, stamps: Vec<Stamp>) {
+        let Message::Promised { election, term, process, end, stopping, store_age, building } = message else { return };
+        let stamp = stamps.iter().find(|stamp| stamp.voter == process.voter()).cloned();
+        let promise = Promise { process, end, stopping, store_age, building, stamp };
+        let ignores_stamps = mutant!(self.config, StampsIgnored);
+        let Some(current) = self.failover.election.as_mut().filter(|e| e.id == election && e.term == term) else {
+            return;
+        };
+        if promise.process.node_id != from || current.step != Step::Requesting {
+            return;
+        }
+        if current.recover.as_ref().is_some_and(|lost| lost.contains(&promise.process.voter())) {
+            // R12: a voter that responds must not be treated as lost.
+            return self.reject_recovery(format!(
+                "node {from} responds with the database that holds its vote: it is not lost"
+            ));
+        }
+        current.promises.insert(from.clone(), promise);
+        for stamp in stamps.into_iter().filter(|_| !ignores_stamps) {
+            current.stamps.merge(stamp);
+        }
+        // R11: such a promise is from an earlier process or from a backup. Its node gets another request.
+        current.promises.retain(|node, promise| {
+            let newer = current.stamps.of(&promise.process.voter()).filter(|s| s.supersedes(promise.stamp.as_ref()));
+            newer.map(|stamp| self.outbox.send_witness(node, WitnessMessage::Superseded(stamp.clone()))).is_none()
+        });
+        if !stopping {
+            self.nodes.mark_running(&from, self.outbox);
+        }
+        self.elect();
+    }
+
+    /// Returns whether the refusal ended the election.
+    fn on_refused(&mut self, from: NodeId, election: u64, promised: Term) -> bool {
+        let Some(current) = self.failover.election.as_mut().filter(|e| e.id == election) else { return false };
+        if current.step != Step::Requesting || promised <= current.term {
+            return false;
+        }
+        current.refused.insert(from);
+        // Another election has a later term. Back off, then retry from a fresh manifest with a term that is not
+        // refused.
+        if current.recover.is_none() {
+            let until = self.now + RETRY + self.random.below(RETRY);
+            self.failover.end_election(ElectionEnd::Overtaken, "a node has promised a later term", self.outbox);
+            self.failover.peers.quiet(until);
+            true
+        } else {
+            current.term = promised;
+            current.promises.clear();
+            current.retry_at = self.now;
+            false
+        }
+    }
+
+    pub(crate) fn tick(&mut self) {
+        let now = self.now;
+        let newer = self.manifest.latest().map(|m| m.nonce);
+        let Some(election) = &mut self.failover.election else { return };
+        match election.step {
+            Step::Requesting => {
+                let other = newer.is_some_and(|nonce| nonce != election.manifest.nonce);
+                let long = now.saturating_sub(election.started) >= ELECTION_TIMEOUT;
+                if let Some(lost) = &election.recover
+                    && now.saturating_sub(election.started) >= RECOVERY_TIMEOUT
+                {
+                    let needed = election.manifest.election_participants();
+                    let left = needed.filter(|v| !lost.contains(v) && promise_of(&election.promises, v).is_none());
+                    let silent: BTreeSet<_> = left.map(|v| v.node_id.to_string()).collect();
+                    return self.reject_recovery(format!(
+                        "of the voters not declared lost, {} did not respond within {} s: restart them, or declare \
+                         them lost too",
+                        silent.into_iter().collect::<Vec<_>>().join(", "),
+                        RECOVERY_TIMEOUT / 1_000
+                    ));
+                }
+                if election.recover.is_none() && (other || long) {
+                    let answered: Vec<NodeId> = election.promises.keys().cloned().collect();
+                    let needed = election.manifest.rule().election;
+                    let kept =
+                        election.manifest.kept.as_ref().is_none_or(|v| promise_of(&election.promises, v).is_some());
+                    let lost = !other && (answered.len() < needed || !kept);
+                    let (end, why) = match (other, lost) {
+                        (true, _) => (ElectionEnd::Overtaken, "the manifest has changed"),
+                        (false, true) => (ElectionEnd::NoQuorum, "too few voters responded"),
+                        (false, false) => (ElectionEnd::NoQuorum, "timed out"),
+                    };
+                    self.failover.end_election(end, why, self.outbox);
+                    if lost {
+                        self.lose_quorum(needed, answered);
+                    }
+                    self.manifest.refresh(self.now, self.outbox);
+                    return;
+                }
+                if now >= election.retry_at {
+                    election.retry_at = now + REQUEST_RETRY;
+                    let (id, term) = (election.id, election.term);
+                    let open: Vec<NodeId> =
+                        election.requested.iter().filter(|n| !election.promises.contains_key(*n)).cloned().collect();
+                    for node in open {
+                        self.outbox.send(&node, Message::PromiseAsk { election: id, term });
+                    }
+                }
+                self.elect();
+            }
+            Step::ReadAt(at) if now >= at => election.read_outcome(self.outbox),
+            _ => {}
+        }
+    }
+
+    /// Picks the Primary once there are enough promises and the grace period for more has passed.
+    fn elect(&mut self) {
+        let Some(election) = &mut self.failover.election else { return };
+        if let Some(new) = election.decide(self.now, &self.config.me.node_id, &self.failover.peers, self.config.mutant)
+        {
+            self.swap_election(new);
+        }
+    }
+
+    fn swap_election(&mut self, mut new: Manifest) {
+        new.nonce = self.random.nonce();
+        if mutant!(self.config, ElectionWritesQuorum) {
+            new.quorum = self.config.settings.quorum;
+        }
+        if mutant!(self.config, AbaEtag) {
+            new.nonce = crate::mutant_support::content_nonce(&new);
+        }
+        let Some(election) = &mut self.failover.election else { return };
+        election.new = Some(new);
+        election.swap(self.outbox);
+    }
+
+    pub(crate) fn lose_quorum(&mut self, needed: usize, answered: Vec<NodeId>) {
+        let Some(manifest) = self.manifest.latest() else { return };
+        let requested: BTreeSet<&NodeId> = manifest.election_participants().map(|v| &v.node_id).collect();
+        let missing: Vec<NodeId> = requested.into_iter().filter(|n| !answered.contains(n)).cloned().collect();
+        let lost = QuorumLost { needed, answered, missing };
+        if self.failover.quorum_lost.as_ref() != Some(&lost) {
+            self.failover.quorum_lost = Some(lost.clone());
+            let QuorumLost { needed, answered, missing } = lost;
+            if mutant!(self.config, RecoverByTimer) {
+                self.recover(&missing);
+            }
+            self.outbox.report(Report::QuorumLost { needed, answered, missing });
+        }
+    }
+
+    fn recover(&mut self, lost: &[NodeId]) {
+        let voters = self.manifest.latest().into_iter().flat_map(|m| m.election_participants());
+        let lost = voters.filter(|v| lost.contains(&v.node_id)).cloned().collect();
+        self.begin(RECOVERY_REASON, None, None, Some(lost));
+    }
+
+    fn reject_recovery(&mut self, why: String) {
+        self.failover.end_election(ElectionEnd::Declined, "the recovery was rejected", self.outbox);
+        self.outbox.report(Report::Declined(why));
+        // The promises already given may bind a Primary, which then needs a regular election.
+        self.manifest.refresh(self.now, self.outbox);
+    }
+}
+
+impl Primary {
+    /// Requests an election if this Primary is blocked by a later promise or cannot reach object storage (section 4).
+    pub(crate) fn request_transfer_if_needed(
+        &mut self,
+        now: Millis,
+        lock: &Lock,
+        log: &LocalLog,
+        store: &StoreHealth,
+        config: &Config,
+        outbox: &mut Outbox,
+    ) {
+        let bound = self.promised_later_term(log, config);
+        let (left, kept) = (mutant!(config, HalfElectionLeft), mutant!(config, StoreLossKept));
+        let interval = config.settings.heartbeat_interval;
+        let lasts = |since: Option<Millis>, least| since.is_some_and(|at| now.saturating_sub(at) >= least);
+        let Some(elector) = lock.elector().cloned() else { return };
+        if now < self.next_transfer_request {
+            return;
+        }
+        // If a quorum commits writes, failed uploads are no reason to transfer: a successor would have to upload the
+        // same entries before it serves, and might fail too.
+        let waits = self.tracker.as_ref().is_some_and(|tracker| tracker.only_object_log());
+        // Nor do failed uploads plus one slow request then mean that the bucket is unreachable.
+        let failing_since = if waits { store.failing_since() } else { store.calls_failing_since() };
+        let failing = lasts(failing_since, crate::election::health::STORE_TIMEOUT)
+            || waits && lasts(self.uploads_failing_since, UPLOAD_FAILURE_TIMEOUT);
+        let refused = self.refused_since.is_some_and(|at| now.saturating_sub(at) >= interval);
+        let reason = if (bound || refused) && !left {
+            TransferReason::Refused
+        } else if failing && !self.late && !kept {
+            TransferReason::StoreUnreachable
+        } else {
+            return;
+        };
+        self.next_transfer_request = now + interval;
+        let term = self.term;
+        outbox.send(&elector, Message::HandOver { term, to: None, reason });
+    }
+}
+
 impl Engine {
+    pub(crate) fn election_handler(&mut self) -> ElectionHandler<'_> {
+        let Self { failover, manifest, nodes, random, outbox, log, config, now, .. } = self;
+        ElectionHandler { failover, manifest, nodes, random, outbox, log, config, now: *now }
+    }
+
     // ---- the first manifest (R1) ----
 
     /// Handles a missing manifest: the Elector creates the cluster.
@@ -158,185 +441,11 @@ impl Engine {
 
     // ---- R6 ----
 
-    pub(crate) fn start_election(&mut self, why: &'static str, prefer: Option<NodeId>, avoid: Option<NodeId>) {
-        self.begin_election(why, prefer, avoid, None);
-    }
-
-    fn begin_election(
-        &mut self,
-        why: &'static str,
-        prefer: Option<NodeId>,
-        avoid: Option<NodeId>,
-        recover: Option<BTreeSet<Voter>>,
-    ) {
-        let Some(manifest) = self.manifest.latest().cloned() else { return };
-        // R1: a term is never reused, even if the manifest was recreated beside an existing log.
-        let term = manifest.term.next().max(self.log.promised()).max(self.manifest.logged_term.next());
-        let id = self.random.next();
-        let rule = manifest.rule();
-        let mut requested: BTreeSet<NodeId> = manifest.election_participants().map(|v| v.node_id.clone()).collect();
-        if rule.election == 0 || recover.is_some() {
-            requested.extend(self.nodes.running().cloned());
-        }
-        self.failover.end_election(ElectionEnd::Overtaken, "superseded by a recovery", &mut self.outbox);
-        self.outbox.report(Report::ElectionBegan { term, why });
-        self.failover.election = Some(Box::new(Election {
-            id,
-            term,
-            manifest,
-            prefer,
-            avoid,
-            started: self.now,
-            requested,
-            retry_at: self.now,
-            promises: BTreeMap::new(),
-            stamps: Stamps::default(),
-            refused: BTreeSet::new(),
-            enough_since: None,
-            step: Step::Requesting,
-            new: None,
-            outcome_was_unknown: false,
-            recover,
-        }));
-        self.tick_election();
-    }
-
-    pub(crate) fn on_promise_message(&mut self, from: NodeId, message: Message, stamps: Vec<Stamp>) {
-        let Message::Promised { election, term, process, end, stopping, store_age, building } = message else { return };
-        let stamp = stamps.iter().find(|stamp| stamp.voter == process.voter()).cloned();
-        let promise = Promise { process, end, stopping, store_age, building, stamp };
-        let ignores_stamps = mutant!(self.config, StampsIgnored);
-        let Some(current) = self.failover.election.as_mut().filter(|e| e.id == election && e.term == term) else {
-            return;
-        };
-        if promise.process.node_id != from || current.step != Step::Requesting {
-            return;
-        }
-        if current.recover.as_ref().is_some_and(|lost| lost.contains(&promise.process.voter())) {
-            // R12: a voter that responds must not be treated as lost.
-            return self.reject_recovery(format!(
-                "node {from} responds with the database that holds its vote: it is not lost"
-            ));
-        }
-        current.promises.insert(from.clone(), promise);
-        for stamp in stamps.into_iter().filter(|_| !ignores_stamps) {
-            current.stamps.merge(stamp);
-        }
-        // R11: such a promise is from an earlier process or from a backup. Its node gets another request.
-        current.promises.retain(|node, promise| {
-            let newer = current.stamps.of(&promise.process.voter()).filter(|s| s.supersedes(promise.stamp.as_ref()));
-            newer.map(|stamp| self.outbox.send_witness(node, WitnessMessage::Superseded(stamp.clone()))).is_none()
-        });
-        if !stopping {
-            self.nodes.mark_running(&from, &mut self.outbox);
-        }
-        self.elect();
-    }
-
     pub(crate) fn on_promise_refused(&mut self, from: NodeId, election: u64, promised: Term) {
-        let Some(current) = self.failover.election.as_mut().filter(|e| e.id == election) else { return };
-        if current.step != Step::Requesting || promised <= current.term {
-            return;
-        }
-        current.refused.insert(from);
-        // Another election has a later term. Back off, then retry from a fresh manifest with a term that is not
-        // refused.
-        if current.recover.is_none() {
-            let until = self.now + RETRY + self.random.below(RETRY);
-            self.failover.end_election(ElectionEnd::Overtaken, "a node has promised a later term", &mut self.outbox);
-            self.failover.peers.quiet(until);
+        if self.election_handler().on_refused(from, election, promised) {
             self.promise_handler().raise(promised);
             self.manifest.refresh(self.now, &mut self.outbox);
-        } else {
-            current.term = promised;
-            current.promises.clear();
-            current.retry_at = self.now;
         }
-    }
-
-    pub(crate) fn tick_election(&mut self) {
-        let now = self.now;
-        let newer = self.manifest.latest().map(|m| m.nonce);
-        let Some(election) = &mut self.failover.election else { return };
-        match election.step {
-            Step::Requesting => {
-                let other = newer.is_some_and(|nonce| nonce != election.manifest.nonce);
-                let long = now.saturating_sub(election.started) >= ELECTION_TIMEOUT;
-                if let Some(lost) = &election.recover
-                    && now.saturating_sub(election.started) >= RECOVERY_TIMEOUT
-                {
-                    let needed = election.manifest.election_participants();
-                    let left = needed.filter(|v| !lost.contains(v) && promise_of(&election.promises, v).is_none());
-                    let silent: BTreeSet<_> = left.map(|v| v.node_id.to_string()).collect();
-                    return self.reject_recovery(format!(
-                        "of the voters not declared lost, {} did not respond within {} s: restart them, or declare \
-                         them lost too",
-                        silent.into_iter().collect::<Vec<_>>().join(", "),
-                        RECOVERY_TIMEOUT / 1_000
-                    ));
-                }
-                if election.recover.is_none() && (other || long) {
-                    let answered: Vec<NodeId> = election.promises.keys().cloned().collect();
-                    let needed = election.manifest.rule().election;
-                    let kept =
-                        election.manifest.kept.as_ref().is_none_or(|v| promise_of(&election.promises, v).is_some());
-                    let lost = !other && (answered.len() < needed || !kept);
-                    let (end, why) = match (other, lost) {
-                        (true, _) => (ElectionEnd::Overtaken, "the manifest has changed"),
-                        (false, true) => (ElectionEnd::NoQuorum, "too few voters responded"),
-                        (false, false) => (ElectionEnd::NoQuorum, "timed out"),
-                    };
-                    self.failover.end_election(end, why, &mut self.outbox);
-                    if lost {
-                        self.lose_quorum(needed, answered);
-                    }
-                    self.manifest.refresh(self.now, &mut self.outbox);
-                    return;
-                }
-                if now >= election.retry_at {
-                    election.retry_at = now + REQUEST_RETRY;
-                    let (id, term) = (election.id, election.term);
-                    let open: Vec<NodeId> =
-                        election.requested.iter().filter(|n| !election.promises.contains_key(*n)).cloned().collect();
-                    for node in open {
-                        self.outbox.send(&node, Message::PromiseAsk { election: id, term });
-                    }
-                }
-                self.elect();
-            }
-            Step::ReadAt(at) if now >= at => self.read_election(),
-            _ => {}
-        }
-    }
-
-    /// Picks the Primary once there are enough promises and the grace period for more has passed.
-    fn elect(&mut self) {
-        let Some(election) = &mut self.failover.election else { return };
-        if let Some(new) = election.decide(self.now, &self.config.me.node_id, &self.failover.peers, self.config.mutant)
-        {
-            self.swap_election(new);
-        }
-    }
-
-    fn swap_election(&mut self, mut new: Manifest) {
-        new.nonce = self.random.nonce();
-        if mutant!(self.config, ElectionWritesQuorum) {
-            new.quorum = self.config.settings.quorum;
-        }
-        if mutant!(self.config, AbaEtag) {
-            new.nonce = crate::mutant_support::content_nonce(&new);
-        }
-        let Some(election) = &mut self.failover.election else { return };
-        election.new = Some(new);
-        self.repeat_election_swap();
-    }
-
-    fn repeat_election_swap(&mut self) {
-        let Some(election) = &mut self.failover.election else { return };
-        let Some(new) = election.new.clone() else { return };
-        election.step = Step::Swapping;
-        let (id, expected) = (election.id, Some(election.manifest.nonce));
-        self.outbox.store(Purpose::ElectionSwap(id), StoreCall::SwapManifest { expected, manifest: Box::new(new) });
     }
 
     pub(crate) fn on_election_swap(&mut self, id: u64, result: StoreResult) {
@@ -346,15 +455,7 @@ impl Engine {
         }
         // The swap was lost or its outcome is unknown. A read shows whose write took effect.
         election.outcome_was_unknown |= result == StoreResult::Unknown;
-        self.read_election();
-    }
-
-    fn read_election(&mut self) {
-        if let Some(election) = &mut self.failover.election {
-            election.step = Step::Swapping;
-            let id = election.id;
-            self.outbox.store(Purpose::ElectionRead(id), StoreCall::ReadManifest);
-        }
+        election.read_outcome(&mut self.outbox);
     }
 
     pub(crate) fn on_election_read(&mut self, id: u64, result: StoreResult) {
@@ -369,7 +470,9 @@ impl Engine {
             StoreResult::Manifest(Some(found)) if election.new.as_ref().is_some_and(|n| n.nonce == found.nonce) => {
                 self.elected();
             }
-            StoreResult::Manifest(Some(found)) if found.nonce == election.manifest.nonce => self.repeat_election_swap(),
+            StoreResult::Manifest(Some(found)) if found.nonce == election.manifest.nonce => {
+                election.swap(&mut self.outbox)
+            }
             StoreResult::Manifest(Some(found)) => {
                 // Another write won. Any retry starts from that manifest.
                 let (recover, term) = (election.recover.take(), election.manifest.term);
@@ -381,7 +484,7 @@ impl Engine {
                     Some(_) if went_on => {
                         self.outbox.report(Report::Declined(format!("the cluster has moved past term {term}")))
                     }
-                    Some(lost) => self.begin_election(RECOVERY_REASON, None, None, Some(lost)),
+                    Some(lost) => self.election_handler().begin(RECOVERY_REASON, None, None, Some(lost)),
                     None => {}
                 }
             }
@@ -418,31 +521,12 @@ impl Engine {
 
     // ---- quorum loss (R12) ----
 
-    pub(crate) fn lose_quorum(&mut self, needed: usize, answered: Vec<NodeId>) {
-        let Some(manifest) = self.manifest.latest() else { return };
-        let requested: BTreeSet<&NodeId> = manifest.election_participants().map(|v| &v.node_id).collect();
-        let missing: Vec<NodeId> = requested.into_iter().filter(|n| !answered.contains(n)).cloned().collect();
-        let lost = QuorumLost { needed, answered, missing };
-        if self.failover.quorum_lost.as_ref() != Some(&lost) {
-            self.failover.quorum_lost = Some(lost.clone());
-            let QuorumLost { needed, answered, missing } = lost;
-            if mutant!(self.config, RecoverByTimer) {
-                self.on_recover(missing.clone());
-            }
-            self.outbox.report(Report::QuorumLost { needed, answered, missing });
-        }
-    }
-
     /// Handles an operator's declaration that these voters are permanently lost. Any node may run the recovery, and two
     /// concurrent ones are safe.
     pub(crate) fn on_recover(&mut self, lost: Vec<NodeId>) {
         match self.recovery_rejection(&lost) {
             Some(why) if !mutant!(self.config, RecoverByTimer) => self.outbox.report(Report::Declined(why)),
-            _ => {
-                let voters = self.manifest.latest().into_iter().flat_map(|m| m.election_participants());
-                let lost = voters.filter(|v| lost.contains(&v.node_id)).cloned().collect();
-                self.begin_election(RECOVERY_REASON, None, None, Some(lost));
-            }
+            _ => self.election_handler().recover(&lost),
         }
     }
 
@@ -469,13 +553,6 @@ impl Engine {
         there.map(|v| format!("node {} responds with the database that holds its vote: it is not lost", v.node_id))
     }
 
-    fn reject_recovery(&mut self, why: String) {
-        self.failover.end_election(ElectionEnd::Declined, "the recovery was rejected", &mut self.outbox);
-        self.outbox.report(Report::Declined(why));
-        // The promises already given may bind a Primary, which then needs a regular election.
-        self.manifest.refresh(self.now, &mut self.outbox);
-    }
-
     // ---- leadership transfer requests ----
 
     pub(crate) fn on_transfer_request(&mut self, from: NodeId, term: Term, to: Option<NodeId>, reason: TransferReason) {
@@ -483,7 +560,7 @@ impl Engine {
         // its own swap (R1).
         let is_successor = reason == TransferReason::Planned
             && to.as_ref() == Some(&self.config.me.node_id)
-            && self.has_level_2()
+            && self.steadiness.has_level_2()
             && !self.witness.unregistered;
         if !self.failover.lock.held && !is_successor
             || self.failover.election.is_some()
@@ -507,14 +584,14 @@ impl Engine {
         let writes = self.store.wrote_recently(self.now);
         match reason {
             TransferReason::Planned if writes || is_successor && !is_write_expected && !self.store.is_failing() => {
-                self.start_election("the Primary is transferring leadership", to, Some(from));
+                self.election_handler().start("the Primary is transferring leadership", to, Some(from));
                 if is_successor {
                     self.outbox.push(Command::ListAhead);
                 }
             }
             // The Primary repeats its request, and resumes writes if the transfer times out.
             TransferReason::Planned => {}
-            TransferReason::Refused => self.start_election("an election was left incomplete", None, None),
+            TransferReason::Refused => self.election_handler().start("an election was left incomplete", None, None),
             TransferReason::StoreUnreachable => {
                 // Only if another voter reaches object storage, and this node can write to it.
                 let others = manifest.voters.iter().filter(|v| v.node_id != from);
@@ -527,45 +604,10 @@ impl Engine {
                 // After an outage for all nodes, the bucket may respond here just before it responds to the Primary.
                 // This node's own failed uploads do not count as an outage, because it may be that Primary.
                 if reaches && writes && self.store.is_stable(self.now) {
-                    self.start_election("the Primary cannot reach object storage", None, Some(from));
+                    self.election_handler().start("the Primary cannot reach object storage", None, Some(from));
                 }
             }
         }
-    }
-
-    /// Requests an election if this Primary is blocked by a later promise or cannot reach object storage (section 4).
-    pub(crate) fn request_transfer_if_needed(&mut self) {
-        if self.lifecycle.transfer.as_ref().is_some_and(|transfer| transfer.direct) {
-            return; // The Elector does not know of the successor's election, and would start another.
-        }
-        let now = self.now;
-        let bound = self.promised_later_term();
-        let (left, kept) = (mutant!(self.config, HalfElectionLeft), mutant!(self.config, StoreLossKept));
-        let interval = self.config.settings.heartbeat_interval;
-        let lasts = |since: Option<Millis>, least| since.is_some_and(|at| now.saturating_sub(at) >= least);
-        let Some(elector) = self.failover.lock.elector().cloned() else { return };
-        let Some(primary) = &mut self.primary else { return };
-        if now < primary.next_transfer_request {
-            return;
-        }
-        // If a quorum commits writes, failed uploads are no reason to transfer: a successor would have to upload the
-        // same entries before it serves, and might fail too.
-        let waits = primary.tracker.as_ref().is_some_and(|tracker| tracker.only_object_log());
-        // Nor do failed uploads plus one slow request then mean that the bucket is unreachable.
-        let failing_since = if waits { self.store.failing_since() } else { self.store.calls_failing_since() };
-        let failing = lasts(failing_since, crate::election::health::STORE_TIMEOUT)
-            || waits && lasts(primary.uploads_failing_since, UPLOAD_FAILURE_TIMEOUT);
-        let refused = primary.refused_since.is_some_and(|at| now.saturating_sub(at) >= interval);
-        let reason = if (bound || refused) && !left {
-            TransferReason::Refused
-        } else if failing && !primary.late && !kept {
-            TransferReason::StoreUnreachable
-        } else {
-            return;
-        };
-        primary.next_transfer_request = now + interval;
-        let term = primary.term;
-        self.outbox.send(&elector, Message::HandOver { term, to: None, reason });
     }
 
     /// Handles a peer's report that `term` is promised or, if `exists`, already in the manifest.
@@ -598,13 +640,13 @@ mod tests {
         let mut engine = Engine::new(1_000, start("n1"));
         let manifest = manifest(&promises.map(|(name, ..)| name), -1);
         engine.manifest.update(engine.now, manifest, &engine.config.settings, &mut engine.outbox);
-        engine.start_election("a test", None, None);
+        engine.election_handler().start("a test", None, None);
         let (id, term) = engine.failover.election.as_ref().map(|e| (e.id, e.term)).expect("it began");
         for (name, last, building) in promises {
             let (process, end) = (process(name), Run { term: Term(1), last_index: LogIndex(last) });
             let promised =
                 Message::Promised { election: id, term, process, end, stopping: false, store_age: Some(1), building };
-            engine.on_promise_message(NodeId::new(name).expect("valid"), promised, vec![]);
+            engine.election_handler().on_promise_message(NodeId::new(name).expect("valid"), promised, vec![]);
         }
         let new = engine.failover.election.and_then(|election| election.new).expect("all promised");
         new.primary.node_id.to_string()

@@ -29,6 +29,10 @@ impl Steadiness {
     pub(crate) fn is_steady(&self, now: Millis) -> bool {
         self.after.is_some_and(|after| now.saturating_sub(self.disturbed_at) >= after)
     }
+
+    pub(crate) fn has_level_2(&self) -> bool {
+        self.after.is_some()
+    }
 }
 
 impl Engine {
@@ -41,10 +45,6 @@ impl Engine {
     /// The driver could not read the registrations, so the engine does, with retries.
     pub fn list_nodes_soon(&mut self, now: Millis) {
         self.nodes.refresh_soon(now);
-    }
-
-    pub(crate) fn has_level_2(&self) -> bool {
-        self.steadiness.after.is_some()
     }
 
     pub(crate) fn tick_steadiness(&mut self) {

@@ -170,7 +170,7 @@ impl Engine {
         let (now, end) = (self.now, self.log.end().last_index);
         let committed = self.committed();
         let (failing, has_level_2, promised_later_term) =
-            (self.store.is_failing(), self.has_level_2(), self.promised_later_term());
+            (self.store.is_failing(), self.steadiness.has_level_2(), self.promised_later_term());
         let Some(transfer) = &mut self.lifecycle.transfer else { return };
         let Some(primary) = &mut self.primary else { return };
         let held = primary.streams.values().filter(|r| r.process.node_id == transfer.to).map(|r| r.durable).max();

@@ -4,6 +4,7 @@ use crate::command::{Command, StoreCall};
 use crate::config::{Millis, RegisteredNode};
 use crate::event::StoreResult;
 use crate::manifest::ProcessId;
+use crate::message::NodeReport;
 use crate::outbox::{Outbox, Purpose};
 use netsy_api::ids::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -145,6 +146,27 @@ impl Registry {
             // An Elector sends no heartbeats to a node that it does not know, and so gets no reports from it.
             _ => (self.next_refresh, self.urgent) = (self.next_refresh.min(now + REFRESH_RETRY), true),
         }
+    }
+
+    /// Updates a node's entry from its own report, and returns whether the two differed.
+    pub(crate) fn merge_report(&mut self, report: &NodeReport, outbox: &mut Outbox) -> bool {
+        let known = self.get(&report.process.node_id);
+        // A node that restarts may have the same incarnation and address, so check `stopped` too.
+        let same = known.is_some_and(|n| {
+            let runs = !n.stopped || report.stopping;
+            n.incarnation == report.process.incarnation && n.address == report.address && runs
+        });
+        if !same {
+            let node = RegisteredNode {
+                node_id: report.process.node_id.clone(),
+                incarnation: report.process.incarnation,
+                // A delayed report from a stopped node does not mark it as running.
+                stopped: report.stopping && known.is_some_and(|n| n.stopped),
+                address: report.address.clone(),
+            };
+            self.merge(vec![node], outbox);
+        }
+        !same
     }
 }
 

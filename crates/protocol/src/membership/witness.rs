@@ -397,7 +397,9 @@ impl Engine {
                     self.outbox.push(Command::Rebuild(why.to_owned()));
                 }
             }
-            WitnessMessage::Promised(promised, stamps) => self.on_promise_message(from, *promised, stamps),
+            WitnessMessage::Promised(promised, stamps) => {
+                self.election_handler().on_promise_message(from, *promised, stamps)
+            }
             // A node speaks only for itself.
             WitnessMessage::Request { .. } | WitnessMessage::Stored { .. } => {}
         }

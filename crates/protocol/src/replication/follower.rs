@@ -108,6 +108,11 @@ impl Follower {
         }
         self.retry_at = retry_at;
     }
+
+    /// The time since the Primary last reached object storage, according to its heartbeats.
+    pub(crate) fn primary_store_age(&self, now: Millis) -> Option<u64> {
+        self.primary_store.map(|(age, at)| age.saturating_add(now.saturating_sub(at)))
+    }
 }
 
 /// Keeps a replica connected: opens its stream, sends its heartbeats and starts loads of the object log.

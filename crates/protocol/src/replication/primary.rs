@@ -406,6 +406,10 @@ impl Engine {
     pub(crate) fn tick_primary(&mut self) {
         let Some(primary) = self.primary.as_mut().filter(|primary| primary.serves()) else { return };
         primary.tick(self.now, &self.log, &self.nodes, &self.store, &self.config, &mut self.outbox);
-        self.request_transfer_if_needed();
+        // The Elector does not know of a successor's own election, and would start another.
+        if !self.lifecycle.transfer.as_ref().is_some_and(|transfer| transfer.direct) {
+            let Self { now, failover, log, store, config, outbox, .. } = self;
+            primary.request_transfer_if_needed(*now, &failover.lock, log, store, config, outbox);
+        }
     }
 }

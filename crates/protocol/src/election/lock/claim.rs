@@ -1,6 +1,6 @@
 //! Decides when a node that does not hold the elector lock may challenge the holder or take over.
 
-use super::{CHALLENGE_RESPONSE, LOCK_STALE_AFTER, READ_MISSED};
+use super::{CHALLENGE_RESPONSE, LOCK_STALE_AFTER, LockHandler, READ_MISSED};
 use crate::config::{Config, Millis};
 use crate::election::failover::Failover;
 use crate::engine::Engine;
@@ -24,7 +24,7 @@ pub(super) enum Claim {
 
 impl Failover {
     /// Whether the Elector with `session` appears to be gone.
-    fn elector_is_gone(&self, now: Millis, session: Session, config: &Config) -> bool {
+    pub(crate) fn elector_is_gone(&self, now: Millis, session: Session, config: &Config) -> bool {
         if self.lock.held && session == config.me.session {
             return false;
         }
@@ -41,7 +41,7 @@ impl Failover {
     }
 }
 
-impl Engine {
+impl LockHandler<'_> {
     pub(super) fn claim_on_lock(&mut self) -> Claim {
         if self.lifecycle.is_finishing() {
             return Claim::None; // It would run no election.
@@ -55,7 +55,7 @@ impl Engine {
         if lock.node_id == self.config.me.node_id || stopped || self.failover.lock.resigned == Some(lock.session) {
             return Claim::Take;
         }
-        if !self.failover.elector_is_gone(self.now, lock.session, &self.config) {
+        if !self.failover.elector_is_gone(self.now, lock.session, self.config) {
             self.failover.lock.missed_since = None;
             self.failover.lock.gone.clear();
             return Claim::None;
@@ -120,12 +120,9 @@ impl Engine {
             None => Claim::None,
         }
     }
+}
 
-    pub(crate) fn on_elector_gone_request(&mut self, from: NodeId, query: u64, session: Session) {
-        let gone = self.failover.elector_is_gone(self.now, session, &self.config);
-        self.outbox.send(&from, Message::ElectorGone { query, gone });
-    }
-
+impl Engine {
     pub(crate) fn on_elector_gone(&mut self, from: NodeId, query: u64, gone: bool) {
         if query == self.failover.lock.query {
             if gone {
@@ -135,7 +132,7 @@ impl Engine {
                 // The Elector is alive but sends this node no heartbeats, so it may consider this node stopped.
                 self.report_to_elector();
             }
-            self.tick_lock();
+            self.lock_handler().tick();
         }
     }
 }

@@ -5,11 +5,17 @@ mod claim;
 use crate::command::{Report, StoreCall};
 use crate::config::{Config, Millis};
 use crate::election::failover::Failover;
+use crate::election::steady::Steadiness;
 use crate::engine::Engine;
 use crate::event::StoreResult;
+use crate::lifecycle::Lifecycle;
 use crate::manifest::{ElectorLock, ProcessId};
+use crate::manifest_view::ManifestView;
+use crate::membership::registry::Registry;
 use crate::message::{ElectorHeartbeat, Message};
-use crate::outbox::Purpose;
+use crate::outbox::{Outbox, Purpose};
+use crate::random::Random;
+use crate::replication::follower::Follower;
 use claim::Claim;
 use netsy_api::ids::{NodeId, Nonce, Session};
 use std::collections::BTreeSet;
@@ -121,8 +127,31 @@ impl Failover {
     }
 }
 
-impl Engine {
-    pub(crate) fn tick_lock(&mut self) {
+/// What a read of the lock showed.
+enum LockState {
+    Held,
+    NotHeld,
+    /// Another process has become the Elector.
+    NewHolder,
+    Unknown,
+}
+
+/// Takes, renews and gives up the lock, and exchanges the Elector's heartbeats. It has no access to the log.
+pub(crate) struct LockHandler<'a> {
+    failover: &'a mut Failover,
+    steadiness: &'a mut Steadiness,
+    nodes: &'a mut Registry,
+    manifest: &'a mut ManifestView,
+    random: &'a mut Random,
+    outbox: &'a mut Outbox,
+    lifecycle: &'a Lifecycle,
+    follower: &'a Follower,
+    config: &'a Config,
+    now: Millis,
+}
+
+impl LockHandler<'_> {
+    pub(crate) fn tick(&mut self) {
         let now = self.now;
         let swapping = self.outbox.in_flight(|p| matches!(p, Purpose::LockSwap(_)));
         let reading = self.outbox.in_flight(|p| matches!(p, Purpose::LockRead));
@@ -130,7 +159,7 @@ impl Engine {
         let delay = if is_steady { STEADY_DELAY } else { 0 };
         if self.failover.lock.held {
             if now.saturating_sub(self.failover.lock.renewed_done) > self.config.settings.leader_timeout {
-                return self.failover.lose_lock(&mut self.outbox);
+                return self.failover.lose_lock(self.outbox);
             }
             if self.lifecycle.is_finishing() && self.failover.election.is_none() {
                 return; // It has resigned. Nodes that missed the message notice the lack of heartbeats.
@@ -199,15 +228,16 @@ impl Engine {
     }
 
     /// Renews the lock now, which the Elector must do before it deposes a Primary (section 4).
-    pub(crate) fn renew_lock(&mut self) {
+    pub(crate) fn renew(&mut self) {
         self.steadiness.disturb(self.now);
         if !self.failover.lock.written_since(self.now) {
             self.failover.lock.next_renew = self.now;
-            self.tick_lock();
+            self.tick();
         }
     }
 
-    pub(crate) fn on_lock_swap(&mut self, lock: ElectorLock, result: StoreResult) {
+    /// Returns whether the swap took or renewed the lock.
+    fn on_swap(&mut self, lock: ElectorLock, result: StoreResult) -> bool {
         if result != StoreResult::Done {
             self.steadiness.disturb(self.now);
             // The swap was lost or its outcome is unknown, so read the lock.
@@ -218,7 +248,7 @@ impl Engine {
             if !self.outbox.in_flight(|p| matches!(p, Purpose::LockRead)) {
                 self.outbox.store(Purpose::LockRead, StoreCall::ReadLock);
             }
-            return;
+            return false;
         }
         self.failover.lock.read_is_stale = self.outbox.in_flight(|p| matches!(p, Purpose::LockRead));
         let is_challenge = lock.session != self.config.me.session;
@@ -228,6 +258,7 @@ impl Engine {
         } else {
             self.hold_lock(true);
         }
+        !is_challenge
     }
 
     /// Handles a lock that names this process. `renewed` means that the last swap wrote it.
@@ -249,20 +280,19 @@ impl Engine {
             self.failover.lock.gone.clear();
             self.failover.peers.forget_suspicion();
             self.outbox.report(Report::BecameElector);
-            self.manifest.refresh(self.now, &mut self.outbox);
+            self.manifest.refresh(self.now, self.outbox);
             if !self.outbox.in_flight(|p| matches!(p, Purpose::Nodes)) {
                 self.outbox.store(Purpose::Nodes, StoreCall::ListNodes);
             }
             self.send_heartbeats();
         }
-        self.tick_health();
     }
 
-    pub(crate) fn on_lock_read(&mut self, result: StoreResult) {
+    fn on_read(&mut self, result: StoreResult) -> LockState {
         if std::mem::take(&mut self.failover.lock.read_is_stale) {
             // Read again: a stale result would make this node give up the lock that it has just taken.
             self.outbox.store(Purpose::LockRead, StoreCall::ReadLock);
-            return;
+            return LockState::Unknown;
         }
         match result {
             StoreResult::Lock(Some(lock)) => {
@@ -293,29 +323,30 @@ impl Engine {
                 }
                 if mine && !renewed && !self.failover.lock.held {
                     // The lock was given up because it could not be renewed. Only a successful swap regains it.
-                    self.tick_lock();
+                    LockState::NotHeld
                 } else if mine {
                     if moved && !renewed {
                         // The last swap expected an outdated version. A retry from this one may succeed.
                         self.failover.lock.next_renew = self.now;
                     }
                     self.hold_lock(renewed);
+                    LockState::Held
                 } else {
-                    self.failover.lose_lock(&mut self.outbox);
-                    if other {
-                        self.report_to_elector();
-                    }
-                    self.tick_lock();
+                    self.failover.lose_lock(self.outbox);
+                    if other { LockState::NewHolder } else { LockState::NotHeld }
                 }
             }
             StoreResult::Lock(None) => {
                 self.failover.lock.read_at = self.now;
                 self.failover.lock.absent = true;
                 self.failover.lock.known = None;
-                self.failover.lose_lock(&mut self.outbox);
-                self.tick_lock();
+                self.failover.lose_lock(self.outbox);
+                LockState::NotHeld
             }
-            _ => self.failover.lock.next_read = self.failover.lock.next_read.min(self.now + READ_MISSED),
+            _ => {
+                self.failover.lock.next_read = self.failover.lock.next_read.min(self.now + READ_MISSED);
+                LockState::Unknown
+            }
         }
     }
 
@@ -336,15 +367,16 @@ impl Engine {
         }
     }
 
-    pub(crate) fn on_beat(&mut self, from: NodeId, beat: ElectorHeartbeat) {
-        if beat.elector.node_id != from {
-            return;
+    /// Returns false if the heartbeat is not from the newest Elector.
+    fn on_beat(&mut self, from: &NodeId, beat: ElectorHeartbeat) -> bool {
+        if beat.elector.node_id != *from {
+            return false;
         }
         let mine = self.failover.lock.known.as_ref().filter(|_| self.failover.lock.held).map(|lock| lock.counter);
         if mine.is_some_and(|mine| beat.counter > mine) {
             // Another node has taken the lock. A read confirms it.
             self.failover.lock.next_read = self.now;
-            self.failover.lose_lock(&mut self.outbox);
+            self.failover.lose_lock(self.outbox);
         }
         let older = self.failover.lock.heard.as_ref().is_some_and(|(process, counter, at)| {
             *counter > beat.counter
@@ -352,9 +384,9 @@ impl Engine {
                 && self.now.saturating_sub(*at) <= self.config.heartbeat_timeout()
         });
         if older || mine.is_some_and(|mine| beat.counter <= mine) {
-            return;
+            return false;
         }
-        self.failover.peers.up(&from);
+        self.failover.peers.up(from);
         let changed =
             self.failover.lock.heard.as_ref().is_none_or(|(process, ..)| process.session != beat.elector.session);
         self.failover.lock.heard = Some((beat.elector, beat.counter, self.now));
@@ -365,16 +397,48 @@ impl Engine {
             self.failover.lock.next_read = self.now;
         }
         self.failover.quorum_lost = beat.quorum_lost;
-        self.nodes.merge(beat.nodes, &mut self.outbox);
-        if let Some((term, primary)) = beat.primary {
-            self.on_elected(term, primary);
-        }
-        let report = self.my_report();
-        self.outbox.send(&from, Message::Report(report));
+        self.nodes.merge(beat.nodes, self.outbox);
+        true
     }
 
     pub(crate) fn on_elector_resigns(&mut self, session: Session) {
         self.failover.lock.resigned = Some(session);
-        self.tick_lock();
+        self.tick();
+    }
+}
+
+impl Engine {
+    pub(crate) fn lock_handler(&mut self) -> LockHandler<'_> {
+        let Self { failover, steadiness, nodes, manifest, random, outbox, lifecycle, follower, config, now, .. } = self;
+        LockHandler { failover, steadiness, nodes, manifest, random, outbox, lifecycle, follower, config, now: *now }
+    }
+
+    pub(crate) fn on_lock_swap(&mut self, lock: ElectorLock, result: StoreResult) {
+        if self.lock_handler().on_swap(lock, result) {
+            self.tick_health();
+        }
+    }
+
+    pub(crate) fn on_lock_read(&mut self, result: StoreResult) {
+        match self.lock_handler().on_read(result) {
+            LockState::Held => self.tick_health(),
+            LockState::NotHeld => self.lock_handler().tick(),
+            LockState::NewHolder => {
+                self.report_to_elector();
+                self.lock_handler().tick();
+            }
+            LockState::Unknown => {}
+        }
+    }
+
+    pub(crate) fn on_beat(&mut self, from: NodeId, mut beat: ElectorHeartbeat) {
+        let primary = beat.primary.take();
+        if !self.lock_handler().on_beat(&from, beat) {
+            return;
+        }
+        if let Some((term, primary)) = primary {
+            self.on_elected(term, primary);
+        }
+        self.outbox.send(&from, Message::Report(self.my_report()));
     }
 }
