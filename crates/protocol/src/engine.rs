@@ -151,7 +151,7 @@ impl Engine {
             Event::StreamClosed(stream) => self.on_stream_closed(stream),
             Event::Leading(term) => self.on_leading(term),
             Event::Stop => self.on_stop(),
-            Event::Finish => self.on_finish(),
+            Event::Finish => self.lifecycle.on_finish(self.now, &self.failover, &self.config, &mut self.outbox),
             Event::MovePrimary(to) => self.on_move_primary(to),
             Event::SetCluster { quorum, copies_min } => self.on_set_cluster(quorum, copies_min),
             Event::Recover { lost } => self.on_recover(lost),
@@ -234,7 +234,7 @@ impl Engine {
             Message::ReadIndex { id, term, index } => self.on_read_index(id, index, term),
             Message::ReadIndexRefused { id } => self.reads.on_refused(self.now, id),
             Message::Leave { process } => self.on_leave(from, process),
-            Message::Left { process } => self.on_left(process),
+            Message::Left { process } => self.lifecycle.on_left(process, &self.config, &mut self.outbox),
         }
     }
 

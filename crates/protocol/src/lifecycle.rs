@@ -61,7 +61,7 @@ impl Engine {
     /// Fails all pending writes and reads, and ends the engine. The caller then issues the command that gives the reason.
     pub(crate) fn terminate(&mut self) {
         if let Some(primary) = self.primary.take() {
-            self.abandon_take_over();
+            self.outbox.abandon_take_over();
             self.outbox.push(Command::StepDown { term: primary.term, shown: self.log.applied() });
         }
         self.outbox.push(Command::ReadsFailed { through: self.reads.last });

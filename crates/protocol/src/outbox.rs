@@ -128,7 +128,9 @@ impl Outbox {
         }
     }
 
-    pub(crate) fn abandon_all(&mut self, which: impl Fn(&Purpose) -> bool) {
+    /// Cancels the takeover's load or seal, so that it cannot interfere with this node's loading as a replica.
+    pub(crate) fn abandon_take_over(&mut self) {
+        let which = |purpose: &Purpose| matches!(purpose, Purpose::Load(Some(_)) | Purpose::Seal(_));
         let calls: Vec<CallId> = self.calls.iter().filter(|(_, p)| which(p)).map(|(call, _)| *call).collect();
         calls.into_iter().for_each(|call| self.abandon(call));
     }

@@ -1,14 +1,15 @@
 //! The takeover of the object log at the start of a term (R4), and stepping down.
 
 use crate::command::{Command, Report, StoreCall};
-use crate::config::Millis;
+use crate::config::{Config, Millis};
 use crate::engine::Engine;
 use crate::event::StoreResult;
 use crate::message::Message;
 use crate::mutant::mutant;
-use crate::outbox::Purpose;
+use crate::outbox::{Outbox, Purpose};
 use crate::read::rules::{lease_wait, must_wait_for_lease};
 use crate::reconcile::Run;
+use crate::replication::local_log::LocalLog;
 use crate::replication::primary::{Phase, Primary};
 use crate::replication::truncation;
 use netsy_api::ids::{ChunkSeq, LogIndex, Term};
@@ -17,6 +18,119 @@ use netsy_api::ids::{ChunkSeq, LogIndex, Term};
 const RETRY: Millis = 200;
 /// After losing the race for the seal this many times, notify the old Primary that it is deposed.
 const SEAL_LOSSES_BEFORE_NOTICE: u32 = 1;
+
+impl Primary {
+    /// Whether a chunk of term `chunk` deposes this Primary-elect (R4). Either it is from a later Primary, or the
+    /// manifest was lost and recreated, and an earlier Primary led in this same term (R1).
+    pub(crate) fn is_deposed_by(&self, chunk: Term, config: &Config) -> bool {
+        let resumes = mutant!(config, ResumeTerm);
+        chunk > self.term || chunk == self.term && !self.seal_tried && !resumes
+    }
+
+    fn load_object_log(&mut self, outbox: &mut Outbox) {
+        let term = self.term;
+        self.phase = Phase::Loading;
+        outbox.store(Purpose::Load(Some(term)), StoreCall::LoadLog);
+    }
+}
+
+/// The Primary-elect must step down, because of a chunk of this term if it found one.
+struct Deposed(Option<Term>);
+
+/// Creates a Primary-elect's seal and checks that it is valid (R4).
+struct SealHandler<'a> {
+    primary: &'a mut Primary,
+    outbox: &'a mut Outbox,
+    log: &'a LocalLog,
+    config: &'a Config,
+    now: Millis,
+}
+
+impl SealHandler<'_> {
+    fn create_seal(&mut self) {
+        if mutant!(self.config, NoSeal) {
+            return self.sealed();
+        }
+        // R2: a Primary that promised a later term creates no chunk. It waits to be replaced.
+        let (term, seq) = (self.primary.term, self.primary.seq.next());
+        if self.primary.promised_later_term(self.log, self.config) {
+            return self.retry_later(true);
+        }
+        self.primary.phase = Phase::Sealing;
+        self.primary.seal_tried = true;
+        self.outbox.store(Purpose::Seal(term), StoreCall::CreateSeal { seq, term });
+    }
+
+    fn on_seal(&mut self, result: StoreResult) -> Result<(), Deposed> {
+        let past = mutant!(self.config, SealAfterHigherTerm);
+        let (untold, deposed) = (mutant!(self.config, SealRaceUntold), mutant!(self.config, CleanedUpDeposes));
+        let term = self.primary.term;
+        match result {
+            StoreResult::Sealed(seal) => self.check_seal(seal.seq),
+            StoreResult::SealTaken(other) if other.term > term && !past => return Err(Deposed(Some(other.term))),
+            // Only this process writes in this term, so this is an earlier attempt at the same seal.
+            StoreResult::SealTaken(other) if other.term == term => self.check_seal(other.seq),
+            StoreResult::SealTaken(other) => {
+                self.primary.seq = other.seq;
+                self.primary.uploaded = self.primary.uploaded.max(other.last_index);
+                self.primary.seal_losses += 1;
+                let previous = self.primary.manifest.previous.clone();
+                let tell = self.primary.seal_losses >= SEAL_LOSSES_BEFORE_NOTICE && !untold;
+                self.outbox.report(Report::SealTaken(other.seq));
+                if let Some(previous) = previous.filter(|_| tell) {
+                    // The old Primary is still uploading. Unless it is notified, it could win the race forever.
+                    self.outbox.send(&previous.node_id, Message::HigherTerm { term, exists: true });
+                }
+                self.create_seal();
+            }
+            StoreResult::SealCleanedUp if deposed => return Err(Deposed(None)),
+            StoreResult::SealCleanedUp => self.primary.load_object_log(self.outbox),
+            // The object log differs from what was loaded, so reload it. The same seal would be rejected again.
+            StoreResult::Refused(_) => self.retry_later(false),
+            _ => self.retry_later(true),
+        }
+        Ok(())
+    }
+
+    fn check_seal(&mut self, seq: ChunkSeq) {
+        let term = self.primary.term;
+        self.primary.seq = seq;
+        if mutant!(self.config, NoCheckAfterSeal) {
+            return self.sealed();
+        }
+        self.primary.phase = Phase::CheckingSeal;
+        self.outbox.store(Purpose::CheckSeal(term, seq), StoreCall::CheckSeal { seq });
+    }
+
+    fn on_check_seal(&mut self, seq: ChunkSeq, result: StoreResult) {
+        match result {
+            StoreResult::AnythingAfter(false) => self.sealed(),
+            StoreResult::AnythingAfter(true) => {
+                // The seal is void: it was created in a hole left by garbage collection.
+                self.outbox.report(Report::SealInHole(seq));
+                self.primary.load_object_log(self.outbox);
+            }
+            _ => {
+                self.outbox.store(Purpose::CheckSeal(self.primary.term, seq), StoreCall::CheckSeal { seq });
+            }
+        }
+    }
+
+    /// Starts uploading the log's tail once the seal is valid.
+    fn sealed(&mut self) {
+        let end = self.log.end().last_index;
+        let (term, after, last_index) = (self.primary.term, self.primary.seq, self.primary.uploaded);
+        self.primary.phase = Phase::Tail { through: end };
+        self.outbox.push(Command::StartUploads { term, after, last_index });
+        if last_index < end {
+            self.outbox.push(Command::Flush(end));
+        }
+    }
+
+    fn retry_later(&mut self, seal: bool) {
+        self.primary.phase = Phase::Retry { at: self.now + RETRY, seal };
+    }
+}
 
 impl Engine {
     /// Starts the takeover (R4), once this process has read a manifest that names its own session.
@@ -34,8 +148,8 @@ impl Engine {
             let wait = lease_wait(&primary.manifest, self.config.settings.read_lease, self.config.mutant);
             primary.lease_wait_until = self.now + wait;
         }
+        primary.load_object_log(&mut self.outbox);
         self.primary = Some(Box::new(primary));
-        self.load_object_log();
         if mutant!(self.config, ServeBeforeSeal)
             && let Some(mut handler) = self.handshake_handler()
         {
@@ -43,48 +157,31 @@ impl Engine {
         }
     }
 
-    fn taking_over(&mut self, term: Term) -> Option<&mut Box<Primary>> {
-        self.primary.as_mut().filter(|p| p.term == term)
-    }
-
-    fn load_object_log(&mut self) {
-        let Some(primary) = &mut self.primary else { return };
-        let term = primary.term;
-        primary.phase = Phase::Loading;
-        self.outbox.store(Purpose::Load(Some(term)), StoreCall::LoadLog);
-    }
-
     pub(crate) fn on_loaded(&mut self, term: Option<Term>, result: StoreResult) {
         let Some(term) = term else { return self.follower_handler().on_loaded(&result) };
         let past = mutant!(self.config, SealAfterHigherTerm) || mutant!(self.config, SnapshotWithoutTerm);
         let rank = |end: Run| (end.term, end.last_index);
         let own = rank(self.log.end());
-        let Some(primary) = self.taking_over(term).filter(|p| p.phase == Phase::Loading) else { return };
+        let Some(primary) = self.primary.as_mut().filter(|p| p.term == term && p.phase == Phase::Loading) else {
+            return;
+        };
         let StoreResult::Loaded(end) = result else {
             // A node with a longer log may not need the damaged object, and can then repair the bucket.
             let overtaken = primary.waiting_hellos.values().any(|hello| rank(hello.runs.end()) > own);
             if overtaken && matches!(result, StoreResult::Refused(_)) {
                 return self.step_down();
             }
-            primary.phase = Phase::Retry { at: 0, seal: false };
-            return self.retry_later(RETRY, false);
+            primary.phase = Phase::Retry { at: self.now + RETRY, seal: false };
+            return;
         };
         // R4: a snapshot that the local log already covers is not read, so only the end may reveal a later term.
-        if let Some(end) = end.filter(|end| !past && self.is_deposed_by(end.term)) {
+        if let Some(end) = end.filter(|end| !past && primary.is_deposed_by(end.term, &self.config)) {
             return self.step_down_for_term(end.term);
         }
-        let Some(primary) = self.taking_over(term) else { return };
         (primary.seq, primary.uploaded) = end.map_or((ChunkSeq(0), LogIndex(0)), |end| (end.seq, end.last_index));
         if self.truncate_discarded(term) {
             self.create_seal();
         }
-    }
-
-    /// Whether a chunk of term `chunk` deposes this Primary-elect (R4). Either it is from a later Primary, or the
-    /// manifest was lost and recreated, and an earlier Primary led in this same term (R1).
-    pub(crate) fn is_deposed_by(&self, chunk: Term) -> bool {
-        let resumes = mutant!(self.config, ResumeTerm);
-        self.primary.as_ref().is_some_and(|p| chunk > p.term || chunk == p.term && !p.seal_tried && !resumes)
     }
 
     /// Steps down, and makes the next election use a term above `term`, which was found in the object log.
@@ -104,100 +201,31 @@ impl Engine {
         )
     }
 
-    fn retry_later(&mut self, pause: Millis, seal: bool) {
-        let at = self.now + pause;
-        if let Some(primary) = &mut self.primary {
-            primary.phase = Phase::Retry { at, seal };
-        }
+    fn seal_handler(&mut self) -> Option<SealHandler<'_>> {
+        let Self { primary, outbox, log, config, now, .. } = self;
+        Some(SealHandler { primary: primary.as_mut()?, outbox, log, config, now: *now })
     }
 
     fn create_seal(&mut self) {
-        if mutant!(self.config, NoSeal) {
-            return self.sealed();
-        }
-        let Some(primary) = &mut self.primary else { return };
-        // R2: a Primary that promised a later term creates no chunk. It waits to be replaced.
-        let (term, seq) = (primary.term, primary.seq.next());
-        if self.promised_later_term() {
-            return self.retry_later(RETRY, true);
-        }
-        if let Some(primary) = &mut self.primary {
-            primary.phase = Phase::Sealing;
-            primary.seal_tried = true;
-        }
-        self.outbox.store(Purpose::Seal(term), StoreCall::CreateSeal { seq, term });
+        let Some(mut handler) = self.seal_handler() else { return };
+        handler.create_seal();
+        self.advance_after_tail_upload();
     }
 
     pub(crate) fn on_seal(&mut self, term: Term, result: StoreResult) {
-        let past = mutant!(self.config, SealAfterHigherTerm);
-        let (untold, deposed) = (mutant!(self.config, SealRaceUntold), mutant!(self.config, CleanedUpDeposes));
-        let Some(primary) = self.taking_over(term).filter(|p| p.phase == Phase::Sealing) else { return };
-        match result {
-            StoreResult::Sealed(seal) => self.check_seal(seal.seq),
-            StoreResult::SealTaken(other) if other.term > term && !past => {
-                self.step_down_for_term(other.term);
-            }
-            // Only this process writes in this term, so this is an earlier attempt at the same seal.
-            StoreResult::SealTaken(other) if other.term == term => self.check_seal(other.seq),
-            StoreResult::SealTaken(other) => {
-                primary.seq = other.seq;
-                primary.uploaded = primary.uploaded.max(other.last_index);
-                primary.seal_losses += 1;
-                let previous = primary.manifest.previous.clone();
-                let tell = primary.seal_losses >= SEAL_LOSSES_BEFORE_NOTICE && !untold;
-                self.outbox.report(Report::SealTaken(other.seq));
-                if let Some(previous) = previous.filter(|_| tell) {
-                    // The old Primary is still uploading. Unless it is notified, it could win the race forever.
-                    self.outbox.send(&previous.node_id, Message::HigherTerm { term, exists: true });
-                }
-                self.create_seal();
-            }
-            StoreResult::SealCleanedUp if deposed => self.step_down(),
-            StoreResult::SealCleanedUp => self.load_object_log(),
-            // The object log differs from what was loaded, so reload it. The same seal would be rejected again.
-            StoreResult::Refused(_) => self.retry_later(RETRY, false),
-            _ => self.retry_later(RETRY, true),
+        let expected = |h: &SealHandler| h.primary.term == term && h.primary.phase == Phase::Sealing;
+        let Some(mut handler) = self.seal_handler().filter(expected) else { return };
+        match handler.on_seal(result) {
+            Ok(()) => self.advance_after_tail_upload(),
+            Err(Deposed(Some(term))) => self.step_down_for_term(term),
+            Err(Deposed(None)) => self.step_down(),
         }
-    }
-
-    fn check_seal(&mut self, seq: ChunkSeq) {
-        let Some(primary) = &mut self.primary else { return };
-        let term = primary.term;
-        primary.seq = seq;
-        if mutant!(self.config, NoCheckAfterSeal) {
-            return self.sealed();
-        }
-        primary.phase = Phase::CheckingSeal;
-        self.outbox.store(Purpose::CheckSeal(term, seq), StoreCall::CheckSeal { seq });
     }
 
     pub(crate) fn on_check_seal(&mut self, term: Term, seq: ChunkSeq, result: StoreResult) {
-        if self.taking_over(term).filter(|p| p.phase == Phase::CheckingSeal).is_none() {
-            return;
-        }
-        match result {
-            StoreResult::AnythingAfter(false) => self.sealed(),
-            StoreResult::AnythingAfter(true) => {
-                // The seal is void: it was created in a hole left by garbage collection.
-                self.outbox.report(Report::SealInHole(seq));
-                self.load_object_log();
-            }
-            _ => {
-                self.outbox.store(Purpose::CheckSeal(term, seq), StoreCall::CheckSeal { seq });
-            }
-        }
-    }
-
-    /// Starts uploading the log's tail once the seal is valid.
-    fn sealed(&mut self) {
-        let end = self.log.end().last_index;
-        let Some(primary) = &mut self.primary else { return };
-        let (term, after, last_index) = (primary.term, primary.seq, primary.uploaded);
-        primary.phase = Phase::Tail { through: end };
-        self.outbox.push(Command::StartUploads { term, after, last_index });
-        if last_index < end {
-            self.outbox.push(Command::Flush(end));
-        }
+        let expected = |h: &SealHandler| h.primary.term == term && h.primary.phase == Phase::CheckingSeal;
+        let Some(mut handler) = self.seal_handler().filter(expected) else { return };
+        handler.on_check_seal(seq, result);
         self.advance_after_tail_upload();
     }
 
@@ -247,29 +275,28 @@ impl Engine {
 
     pub(crate) fn tick_take_over(&mut self) {
         let now = self.now;
-        let Some(primary) = &self.primary else { return };
+        let Some(primary) = &mut self.primary else { return };
         match primary.phase {
             Phase::Retry { at, seal } if now >= at => {
                 if seal {
                     self.create_seal();
                 } else {
-                    self.load_object_log();
+                    primary.load_object_log(&mut self.outbox);
                 }
             }
-            Phase::LeaseWait if now >= primary.lease_wait_until && !self.promised_later_term() => self.lead(),
+            Phase::LeaseWait
+                if now >= primary.lease_wait_until && !primary.promised_later_term(&self.log, &self.config) =>
+            {
+                self.lead()
+            }
             _ => {}
         }
-    }
-
-    /// Cancels the takeover's load or seal, so that it cannot interfere with this node's loading as a replica.
-    pub(crate) fn abandon_take_over(&mut self) {
-        self.outbox.abandon_all(|purpose| matches!(purpose, Purpose::Load(Some(_)) | Purpose::Seal(_)));
     }
 
     /// Ends this process's term as Primary, and returns to following.
     pub(crate) fn step_down(&mut self) {
         let Some(primary) = self.primary.take() else { return };
-        self.abandon_take_over();
+        self.outbox.abandon_take_over();
         let (term, shown) = (primary.term, self.log.applied());
         for stream in primary.streams.keys().chain(primary.waiting_hellos.keys()) {
             self.outbox.push(Command::CloseStream(*stream));
@@ -278,7 +305,7 @@ impl Engine {
         for (asker, ask) in &primary.remote_reads {
             self.outbox.send(asker, Message::ReadIndexRefused { id: ask.id });
         }
-        self.clear_transfer(term);
+        self.lifecycle.clear_transfer();
         self.follower.verified = self.log.applied();
         self.follower.verified_term = Term(0);
         self.follower.primary_commit = self.log.applied();

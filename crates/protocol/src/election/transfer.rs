@@ -1,15 +1,21 @@
 //! Leadership transfer and graceful shutdown (section 4).
 
 use crate::command::{Command, NO_ELECTOR, NOT_CAUGHT_UP, Report, StoreCall};
-use crate::config::Millis;
+use crate::config::{Config, Millis};
+use crate::election::failover::Failover;
+use crate::election::lock::Lock;
+use crate::election::steady::Steadiness;
 use crate::engine::Engine;
 use crate::event::{Event, StoreResult};
+use crate::lifecycle::Lifecycle;
 use crate::manifest::ProcessId;
 use crate::message::{Message, TransferReason};
-use crate::outbox::Purpose;
+use crate::outbox::{Outbox, Purpose};
 use crate::read::ReadLease;
 use crate::reconcile::Run;
-use crate::replication::primary::Phase;
+use crate::replication::local_log::LocalLog;
+use crate::replication::primary::{Phase, Primary};
+use crate::store_health::StoreHealth;
 use netsy_api::ids::{LogIndex, NodeId, Term};
 
 /// A transfer is abandoned after this long, and the Primary continues.
@@ -79,30 +85,157 @@ enum BucketCheck {
     Passed(Term),
 }
 
-impl Engine {
+impl Primary {
     /// Picks the successor among the replicas that have caught up and are not stopping.
     ///
     /// It prefers one whose state is built, as writes would wait for that, then a voter, then the longest durable log.
-    fn successor(&self, requested: Option<&NodeId>) -> Option<NodeId> {
-        let primary = self.primary.as_ref()?;
-        let silence = self.config.heartbeat_timeout();
-        primary
-            .streams
+    fn successor(&self, requested: Option<&NodeId>, now: Millis, config: &Config) -> Option<NodeId> {
+        let silence = config.heartbeat_timeout();
+        self.streams
             .values()
-            .filter(|r| {
-                r.durable >= primary.caught_up_index && !r.stopping && self.now.saturating_sub(r.last_heard) <= silence
-            })
+            .filter(|r| r.durable >= self.caught_up_index && !r.stopping && now.saturating_sub(r.last_heard) <= silence)
             .filter(|r| requested.is_none_or(|requested| *requested == r.process.node_id))
             .filter(|r| {
                 // A learner can win only if the election needs no voter's promise.
-                primary.manifest.is_voter(&r.process.voter()) || primary.manifest.rule().election == 0
+                self.manifest.is_voter(&r.process.voter()) || self.manifest.rule().election == 0
             })
             .max_by_key(|r| {
-                (!r.building, primary.manifest.is_voter(&r.process.voter()), r.durable, r.process.node_id.clone())
+                (!r.building, self.manifest.is_voter(&r.process.voter()), r.durable, r.process.node_id.clone())
             })
             .map(|r| r.process.node_id.clone())
     }
+}
 
+/// Takes a leadership transfer through its steps.
+struct TransferHandler<'a> {
+    transfer: &'a mut Transfer,
+    primary: &'a mut Primary,
+    outbox: &'a mut Outbox,
+    log: &'a LocalLog,
+    store: &'a StoreHealth,
+    lock: &'a Lock,
+    steadiness: &'a Steadiness,
+    config: &'a Config,
+    now: Millis,
+}
+
+impl TransferHandler<'_> {
+    /// Returns true if the read lease was just given up, which a change must then record in the manifest.
+    fn advance(&mut self) -> bool {
+        let (now, end) = (self.now, self.log.end().last_index);
+        let committed = self.primary.committed();
+        let (failing, has_level_2, promised_later_term) = (
+            self.store.is_failing(),
+            self.steadiness.has_level_2(),
+            self.primary.promised_later_term(self.log, self.config),
+        );
+        let transfer = &mut *self.transfer;
+        let held = self.primary.streams.values().filter(|r| r.process.node_id == transfer.to).map(|r| r.durable).max();
+        match transfer.step {
+            Step::Flushing(through) => {
+                let over = now.saturating_sub(transfer.since) >= FLUSH_MAX;
+                // An election needs object storage, so do not pause writes while it is failing.
+                if self.primary.change.is_some() || failing || self.primary.uploaded < through && !over {
+                    return false;
+                }
+                (transfer.paused, transfer.paused_at) = (true, now);
+                transfer.step = Step::Draining(now);
+                self.outbox.push(Command::Flush(end));
+                self.advance()
+            }
+            Step::Draining(since) => {
+                let over = now.saturating_sub(since) >= FLUSH_MAX;
+                let settled = committed >= end && held.is_some_and(|held| held >= end);
+                let leased = self.primary.manifest.rule().election == 0 && self.config.settings.read_lease > 0;
+                // Releasing the lease changes the manifest, from which the successor would swap.
+                transfer.direct = has_level_2 && !leased;
+                if !settled || self.primary.uploaded < end && !over && !transfer.direct {
+                    return false;
+                }
+                if leased && self.primary.manifest.released != Some(self.config.me.session) {
+                    transfer.step = Step::Releasing;
+                    self.primary.lease = ReadLease::new(0);
+                    return true;
+                }
+                transfer.step = Step::Requested;
+                self.advance()
+            }
+            Step::Releasing => {
+                if self.primary.manifest.released != Some(self.config.me.session) {
+                    return false;
+                }
+                transfer.step = Step::Requested;
+                self.advance()
+            }
+            Step::Requested => {
+                if now < transfer.repeat_at {
+                    return false;
+                }
+                let is_repeat = std::mem::replace(&mut transfer.repeat_at, now + REPEAT) > transfer.since;
+                let successor = transfer.direct.then(|| transfer.to.clone());
+                // The Elector is the fallback for a successor that has not begun.
+                let asks_elector = !transfer.direct || is_repeat && !promised_later_term;
+                let elector = self.lock.elector().filter(|_| asks_elector).cloned();
+                for node in successor.into_iter().chain(elector) {
+                    let (term, to, reason) = (self.primary.term, Some(transfer.to.clone()), TransferReason::Planned);
+                    self.outbox.send(&node, Message::HandOver { term, to, reason });
+                }
+                false
+            }
+        }
+    }
+}
+
+impl Lifecycle {
+    /// Clears the state of a transfer after this process has stepped down.
+    pub(crate) fn clear_transfer(&mut self) {
+        self.transfer = None;
+        if let Some(stop) = &mut self.stop {
+            stop.paused = false;
+            stop.flushed = None;
+        }
+    }
+
+    pub(crate) fn on_left(&mut self, process: ProcessId, config: &Config, outbox: &mut Outbox) {
+        if process == config.me && self.is_stopping() {
+            self.leave_done(outbox);
+        }
+    }
+
+    fn leave_done(&mut self, outbox: &mut Outbox) {
+        if let Some(stop) = self.stop.as_mut().filter(|stop| !stop.left) {
+            stop.left = true;
+            outbox.push(Command::Left);
+        }
+    }
+
+    pub(crate) fn on_finish(&mut self, now: Millis, failover: &Failover, config: &Config, outbox: &mut Outbox) {
+        if let Some(stop) = self.stop.as_mut().filter(|stop| stop.left && !stop.finishing) {
+            (stop.finishing, stop.since, stop.repeat_at) = (true, now, now);
+            self.mark_stopped(now, failover, config, outbox);
+        }
+    }
+
+    fn mark_stopped(&mut self, now: Millis, failover: &Failover, config: &Config, outbox: &mut Outbox) {
+        // Finish a running election first. Otherwise its promises would block writes until the next Elector repeats it.
+        if failover.has_regular_election() {
+            return;
+        }
+        let Some(stop) = self.stop.as_mut().filter(|s| !s.marking && now >= s.repeat_at) else {
+            if let Some(stop) = self.stop.as_mut().filter(|s| !s.marking) {
+                stop.repeat_at = stop.repeat_at.min(now + REPEAT);
+            }
+            return;
+        };
+        stop.marking = true;
+        // Resign now: this node runs no more elections, and the write below may be slow.
+        failover.resign(now, config, outbox);
+        let (node_id, incarnation) = (config.me.node_id.clone(), config.me.incarnation);
+        outbox.store(Purpose::MarkSelf, StoreCall::MarkStopped { node_id, incarnation });
+    }
+}
+
+impl Engine {
     pub(crate) fn on_move_primary(&mut self, to: Option<NodeId>) {
         let ready = self.primary.as_ref().is_some_and(|p| p.phase == Phase::Ready);
         if to.as_ref() == Some(&self.config.me.node_id) && ready {
@@ -112,7 +245,7 @@ impl Engine {
             "this node is not Primary"
         } else if self.lifecycle.transfer.is_some() {
             "a leadership transfer is in progress"
-        } else if self.successor(to.as_ref()).is_none() {
+        } else if self.primary.as_ref().and_then(|p| p.successor(to.as_ref(), self.now, &self.config)).is_none() {
             NOT_CAUGHT_UP
         } else if !self.failover.has_elector(self.now, &self.config) {
             NO_ELECTOR
@@ -127,7 +260,7 @@ impl Engine {
     }
 
     pub(crate) fn start_transfer(&mut self, to: Option<&NodeId>, stopping: bool) {
-        let Some(to) = self.successor(to) else { return };
+        let Some(to) = self.primary.as_ref().and_then(|p| p.successor(to, self.now, &self.config)) else { return };
         let end = self.log.end().last_index;
         self.lifecycle.transfer = Some(Transfer {
             to,
@@ -167,66 +300,14 @@ impl Engine {
     }
 
     pub(crate) fn advance_transfer(&mut self) {
-        let (now, end) = (self.now, self.log.end().last_index);
-        let committed = self.committed();
-        let (failing, has_level_2, promised_later_term) =
-            (self.store.is_failing(), self.steadiness.has_level_2(), self.promised_later_term());
-        let Some(transfer) = &mut self.lifecycle.transfer else { return };
-        let Some(primary) = &mut self.primary else { return };
-        let held = primary.streams.values().filter(|r| r.process.node_id == transfer.to).map(|r| r.durable).max();
-        match transfer.step {
-            Step::Flushing(through) => {
-                let over = now.saturating_sub(transfer.since) >= FLUSH_MAX;
-                // An election needs object storage, so do not pause writes while it is failing.
-                if primary.change.is_some() || failing || primary.uploaded < through && !over {
-                    return;
-                }
-                (transfer.paused, transfer.paused_at) = (true, now);
-                transfer.step = Step::Draining(now);
-                self.outbox.push(Command::Flush(end));
-                self.advance_transfer();
-            }
-            Step::Draining(since) => {
-                let over = now.saturating_sub(since) >= FLUSH_MAX;
-                let settled = committed >= end && held.is_some_and(|held| held >= end);
-                let leased = primary.manifest.rule().election == 0 && self.config.settings.read_lease > 0;
-                // Releasing the lease changes the manifest, from which the successor would swap.
-                transfer.direct = has_level_2 && !leased;
-                if !settled || primary.uploaded < end && !over && !transfer.direct {
-                    return;
-                }
-                if leased && primary.manifest.released != Some(self.config.me.session) {
-                    transfer.step = Step::Releasing;
-                    primary.lease = ReadLease::new(0);
-                    let session = self.config.me.session;
-                    if let Some(mut handler) = self.change_handler() {
-                        handler.begin(|m| m.released = Some(session));
-                    }
-                } else {
-                    transfer.step = Step::Requested;
-                    self.advance_transfer();
-                }
-            }
-            Step::Releasing => {
-                if primary.manifest.released == Some(self.config.me.session) {
-                    transfer.step = Step::Requested;
-                    self.advance_transfer();
-                }
-            }
-            Step::Requested => {
-                if now < transfer.repeat_at {
-                    return;
-                }
-                let is_repeat = std::mem::replace(&mut transfer.repeat_at, now + REPEAT) > transfer.since;
-                let successor = transfer.direct.then(|| transfer.to.clone());
-                // The Elector is the fallback for a successor that has not begun.
-                let asks_elector = !transfer.direct || is_repeat && !promised_later_term;
-                let elector = self.failover.lock.elector().filter(|_| asks_elector).cloned();
-                for node in successor.into_iter().chain(elector) {
-                    let (term, to, reason) = (primary.term, Some(transfer.to.clone()), TransferReason::Planned);
-                    self.outbox.send(&node, Message::HandOver { term, to, reason });
-                }
-            }
+        let Self { lifecycle, primary, outbox, log, store, failover, steadiness, config, now, .. } = self;
+        let (Some(transfer), Some(primary)) = (&mut lifecycle.transfer, primary) else { return };
+        let (lock, now, session) = (&failover.lock, *now, config.me.session);
+        let mut handler = TransferHandler { transfer, primary, outbox, log, store, lock, steadiness, config, now };
+        if handler.advance()
+            && let Some(mut handler) = self.change_handler()
+        {
+            handler.begin(|m| m.released = Some(session));
         }
     }
 
@@ -238,15 +319,6 @@ impl Engine {
             source.node_id.clone(),
             Run { term: self.manifest.latest()?.term, last_index: self.log.end().last_index },
         ))
-    }
-
-    /// Clears the state of a transfer after this process has stepped down.
-    pub(crate) fn clear_transfer(&mut self, _term: Term) {
-        self.lifecycle.transfer = None;
-        if let Some(stop) = &mut self.lifecycle.stop {
-            stop.paused = false;
-            stop.flushed = None;
-        }
     }
 
     // ---- graceful shutdown ----
@@ -332,7 +404,7 @@ impl Engine {
             return self.stopped(undone);
         }
         if stop.left {
-            return self.mark_stopped();
+            return self.lifecycle.mark_stopped(now, &self.failover, &self.config, &mut self.outbox);
         }
         if self.primary.is_some() {
             return self.stop_as_primary(waited);
@@ -354,7 +426,7 @@ impl Engine {
             }
         };
         if self.manifest.confirmed_after(since) && !needed {
-            return self.leave_done();
+            return self.lifecycle.leave_done(&mut self.outbox);
         }
         self.manifest.refresh(self.now, &mut self.outbox);
         if let Some((_, primary)) = self.follower.target.clone() {
@@ -371,12 +443,14 @@ impl Engine {
         if !primary.serves() && !needed && waited >= CATCH_UP_MAX {
             // The object log is slow or impossible to load. Leaving is safe, as it holds every acknowledged write.
             self.step_down();
-            return self.leave_done();
+            return self.lifecycle.leave_done(&mut self.outbox);
         }
         if primary.phase != Phase::Ready || self.lifecycle.transfer.is_some() || self.promised_later_term() {
             return;
         }
-        if self.successor(None).is_some() && self.lifecycle.stop.as_ref().is_some_and(|s| !s.paused) {
+        if primary.successor(None, self.now, &self.config).is_some()
+            && self.lifecycle.stop.as_ref().is_some_and(|s| !s.paused)
+        {
             // A transfer needs an Elector and object storage. Writes continue until it can start.
             let may = self.lifecycle.stop.as_ref().is_some_and(|s| self.now >= s.next_try)
                 && self.failover.has_elector(self.now, &self.config);
@@ -413,7 +487,7 @@ impl Engine {
             for process in stopping {
                 self.outbox.send(&process.node_id.clone(), Message::Left { process });
             }
-            return self.leave_done();
+            return self.lifecycle.leave_done(&mut self.outbox);
         }
         let uploaded = primary.uploaded;
         let Some(stop) = &mut self.lifecycle.stop else { return };
@@ -434,46 +508,6 @@ impl Engine {
         if self.lifecycle.is_stopping() && !self.lifecycle.ended {
             self.tick_stop();
         }
-    }
-
-    pub(crate) fn on_left(&mut self, process: ProcessId) {
-        if process == self.config.me && self.lifecycle.is_stopping() {
-            self.leave_done();
-        }
-    }
-
-    fn leave_done(&mut self) {
-        if let Some(stop) = self.lifecycle.stop.as_mut().filter(|stop| !stop.left) {
-            stop.left = true;
-            self.outbox.push(Command::Left);
-        }
-    }
-
-    pub(crate) fn on_finish(&mut self) {
-        let now = self.now;
-        if let Some(stop) = self.lifecycle.stop.as_mut().filter(|stop| stop.left && !stop.finishing) {
-            (stop.finishing, stop.since, stop.repeat_at) = (true, now, now);
-            self.mark_stopped();
-        }
-    }
-
-    fn mark_stopped(&mut self) {
-        // Finish a running election first. Otherwise its promises would block writes until the next Elector repeats it.
-        if self.failover.has_regular_election() {
-            return;
-        }
-        let now = self.now;
-        let Some(stop) = self.lifecycle.stop.as_mut().filter(|s| !s.marking && now >= s.repeat_at) else {
-            if let Some(stop) = self.lifecycle.stop.as_mut().filter(|s| !s.marking) {
-                stop.repeat_at = stop.repeat_at.min(now + REPEAT);
-            }
-            return;
-        };
-        stop.marking = true;
-        // Resign now: this node runs no more elections, and the write below may be slow.
-        self.failover.resign(self.now, &self.config, &mut self.outbox);
-        let (node_id, incarnation) = (self.config.me.node_id.clone(), self.config.me.incarnation);
-        self.outbox.store(Purpose::MarkSelf, StoreCall::MarkStopped { node_id, incarnation });
     }
 
     pub(crate) fn on_marked_self(&mut self, result: StoreResult) {

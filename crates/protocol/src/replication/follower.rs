@@ -336,9 +336,10 @@ impl Engine {
             LogPiece::Snapshot { .. } if mutant!(self.config, SnapshotWithoutTerm) => Term(0),
             LogPiece::Snapshot { covers, .. } => covers.term,
         };
+        let deposed = self.primary.as_ref().is_some_and(|p| p.is_deposed_by(chunk_term, &self.config));
         match taking_over {
             // R4: a chunk of a later term, or a snapshot that covers one, deposes this Primary-elect.
-            Some(_) if self.is_deposed_by(chunk_term) && !mutant!(self.config, SealAfterHigherTerm) => {
+            Some(_) if deposed && !mutant!(self.config, SealAfterHigherTerm) => {
                 self.outbox.push(Command::Abandon(call));
                 return self.step_down_for_term(chunk_term);
             }
