@@ -215,9 +215,8 @@ impl Engine {
             }
             Message::HandOver { term, to, reason } => self.on_transfer_request(from, term, to, reason),
             Message::Confirm { term, round } => {
-                if let Some(response) =
-                    confirm_response(term, round, &self.log, &self.follower, &self.witness, &self.config)
-                {
+                let response = confirm_response(term, round, &self.log, &self.follower, &self.witness, &self.config);
+                if let Some(response) = response {
                     self.outbox.send(&from, response);
                 }
             }

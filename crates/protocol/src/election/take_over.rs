@@ -28,13 +28,12 @@ impl Primary {
     }
 
     fn load_object_log(&mut self, outbox: &mut Outbox) {
-        let term = self.term;
         self.phase = Phase::Loading;
-        outbox.store(Purpose::Load(Some(term)), StoreCall::LoadLog);
+        outbox.store(Purpose::Load(Some(self.term)), StoreCall::LoadLog);
     }
 }
 
-/// The Primary-elect must step down, because of a chunk of this term if it found one.
+/// The Primary-elect must step down. Holds the term of the chunk that deposed it, if there is one.
 struct Deposed(Option<Term>);
 
 /// Creates a Primary-elect's seal and checks that it is valid (R4).
@@ -196,9 +195,10 @@ impl Engine {
     fn truncate_discarded(&mut self, term: Term) -> bool {
         let Some(primary) = self.primary.as_ref() else { return false };
         let Some(recovered) = primary.manifest.recovered else { return true };
-        truncation::after_recovery(self.log.runs(), primary.uploaded, recovered, self.config.mutant).is_none_or(
-            |after| self.log_handler().truncate(after, term).map_err(|why| self.end_if_diverged(why)).is_ok(),
-        )
+        let after = truncation::after_recovery(self.log.runs(), primary.uploaded, recovered, self.config.mutant);
+        let Some(Err(rejected)) = after.map(|after| self.log_handler().truncate(after, term)) else { return true };
+        self.end_if_diverged(rejected);
+        false
     }
 
     fn seal_handler(&mut self) -> Option<SealHandler<'_>> {
@@ -277,18 +277,9 @@ impl Engine {
         let now = self.now;
         let Some(primary) = &mut self.primary else { return };
         match primary.phase {
-            Phase::Retry { at, seal } if now >= at => {
-                if seal {
-                    self.create_seal();
-                } else {
-                    primary.load_object_log(&mut self.outbox);
-                }
-            }
-            Phase::LeaseWait
-                if now >= primary.lease_wait_until && !primary.promised_later_term(&self.log, &self.config) =>
-            {
-                self.lead()
-            }
+            Phase::Retry { at, seal: true } if now >= at => self.create_seal(),
+            Phase::Retry { at, seal: false } if now >= at => primary.load_object_log(&mut self.outbox),
+            Phase::LeaseWait if now >= primary.lease_wait_until => self.lead(),
             _ => {}
         }
     }

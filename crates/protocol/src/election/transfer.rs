@@ -123,19 +123,15 @@ impl TransferHandler<'_> {
     /// Returns true if the read lease was just given up, which a change must then record in the manifest.
     fn advance(&mut self) -> bool {
         let (now, end) = (self.now, self.log.end().last_index);
-        let committed = self.primary.committed();
-        let (failing, has_level_2, promised_later_term) = (
-            self.store.is_failing(),
-            self.steadiness.has_level_2(),
-            self.primary.promised_later_term(self.log, self.config),
-        );
+        let promised_later_term = self.primary.promised_later_term(self.log, self.config);
         let transfer = &mut *self.transfer;
         let held = self.primary.streams.values().filter(|r| r.process.node_id == transfer.to).map(|r| r.durable).max();
         match transfer.step {
             Step::Flushing(through) => {
                 let over = now.saturating_sub(transfer.since) >= FLUSH_MAX;
                 // An election needs object storage, so do not pause writes while it is failing.
-                if self.primary.change.is_some() || failing || self.primary.uploaded < through && !over {
+                if self.primary.change.is_some() || self.store.is_failing() || self.primary.uploaded < through && !over
+                {
                     return false;
                 }
                 (transfer.paused, transfer.paused_at) = (true, now);
@@ -145,10 +141,10 @@ impl TransferHandler<'_> {
             }
             Step::Draining(since) => {
                 let over = now.saturating_sub(since) >= FLUSH_MAX;
-                let settled = committed >= end && held.is_some_and(|held| held >= end);
+                let settled = self.primary.committed() >= end && held.is_some_and(|held| held >= end);
                 let leased = self.primary.manifest.rule().election == 0 && self.config.settings.read_lease > 0;
                 // Releasing the lease changes the manifest, from which the successor would swap.
-                transfer.direct = has_level_2 && !leased;
+                transfer.direct = self.steadiness.has_level_2() && !leased;
                 if !settled || self.primary.uploaded < end && !over && !transfer.direct {
                     return false;
                 }

@@ -117,7 +117,7 @@ impl Primary {
     }
 }
 
-/// Decides on changes (in `voter_plan`) and starts them. It cannot commit or apply an entry.
+/// Decides on changes (in `voter_plan`) and starts them. It only reads the log.
 pub(crate) struct ChangeHandler<'a> {
     pub(super) primary: &'a mut Primary,
     pub(super) manifest: &'a mut ManifestView,

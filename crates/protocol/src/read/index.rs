@@ -238,10 +238,9 @@ impl ReadHandler<'_> {
 
     /// Starts a leadership confirmation for the waiting reads, by a round or a manifest read, unless one is in flight.
     pub(crate) fn start_reads(&mut self) {
-        let bound = self.promised_later_term();
         let early = mutant!(self.config, ReadBeforeReady) || mutant!(self.config, LeaseWaitForWritesOnly);
         let ready = self.primary.phase == Phase::Ready || early;
-        if bound || !ready || self.reads.last <= self.primary.confirmed {
+        if self.promised_later_term() || !ready || self.reads.last <= self.primary.confirmed {
             return;
         }
         let counts =
@@ -254,15 +253,11 @@ impl ReadHandler<'_> {
     }
 
     fn send_round(&mut self) {
-        let (now, covers) = (self.now, self.reads.last);
-        let me = self.config.me.voter();
         self.primary.last_round += 1;
-        let number = self.primary.last_round;
-        let term = self.primary.term;
-        let mut confirmed = BTreeSet::new();
+        let (term, number) = (self.primary.term, self.primary.last_round);
         // The Primary confirms itself: it would send no round if it had promised a later term.
-        confirmed.insert(me);
-        self.primary.round = Some(Round { number, covers, sent: now, confirmed });
+        let confirmed = BTreeSet::from([self.config.me.voter()]);
+        self.primary.round = Some(Round { number, covers: self.reads.last, sent: self.now, confirmed });
         for node in self.round_voters() {
             self.outbox.send(&node, Message::Confirm { term, round: number });
         }
@@ -272,12 +267,11 @@ impl ReadHandler<'_> {
     /// Resends the round, as messages may be lost. It keeps its number while reads wait for it, or voters slower than
     /// the retry interval could never confirm one.
     fn repeat_round(&mut self) {
-        let now = self.now;
         let (term, confirmed) = (self.primary.term, self.primary.confirmed);
         let Some(round) = self.primary.round.as_mut().filter(|round| round.covers > confirmed) else {
             return self.send_round();
         };
-        round.sent = now;
+        round.sent = self.now;
         let number = round.number;
         for node in self.round_voters() {
             self.outbox.send(&node, Message::Confirm { term, round: number });
@@ -313,10 +307,9 @@ impl ReadHandler<'_> {
             return;
         }
         let later = mutant!(self.config, RoundServesLaterReads);
-        let last = self.reads.last;
         let (Some(round), Some(tracker)) = (&self.primary.round, &self.primary.tracker) else { return };
         if round_confirms(tracker, &round.confirmed, self.config.mutant) {
-            let covers = if later { last } else { round.covers };
+            let covers = if later { self.reads.last } else { round.covers };
             self.primary.round = None;
             self.confirmed(covers);
         }
@@ -324,8 +317,7 @@ impl ReadHandler<'_> {
 
     /// Confirms leadership by a manifest read that starts after the waiting reads arrived (R9 ii).
     fn confirm_by_manifest(&mut self) {
-        let (now, covers) = (self.now, self.reads.last);
-        let term = self.primary.term;
+        let (now, covers, term) = (self.now, self.reads.last, self.primary.term);
         // One read at a time, unless the newest has stalled.
         if !self.outbox.in_flight(|p| matches!(p, Purpose::ReadConfirmation { sent, .. } if now < *sent + READ_STALLED))
         {
@@ -334,9 +326,6 @@ impl ReadHandler<'_> {
     }
 
     pub(crate) fn on_manifest_confirmation(&mut self, term: Term, covers: ReadId, sent: Millis, result: &StoreResult) {
-        let now = self.now;
-        let bound = self.promised_later_term();
-        let may_lease = self.may_lease();
         let late = mutant!(self.config, LeaseFromAnswer);
         let me = self.config.me.session;
         if self.primary.term != term {
@@ -345,15 +334,15 @@ impl ReadHandler<'_> {
         if let StoreResult::Manifest(Some(found)) = result
             && found.term == term
             && found.primary.session == me
-            && !bound
+            && !self.promised_later_term()
         {
             // R9 (iii): take the lease only if the election quorum is 0, because only then does a successor wait for
             // it. A session that the manifest records as having released its lease takes none until that record is
             // removed.
             let released = found.released == Some(me) && !mutant!(self.config, ReleasedLeaseUsed);
             let current = found.nonce == self.primary.manifest.nonce && !released;
-            if found.rule().election == 0 && current && may_lease && self.primary.phase == Phase::Ready {
-                self.primary.lease.renewed(if late { now } else { sent }, found.read_lease.unwrap_or(0));
+            if found.rule().election == 0 && current && self.may_lease() && self.primary.phase == Phase::Ready {
+                self.primary.lease.renewed(if late { self.now } else { sent }, found.read_lease.unwrap_or(0));
             }
             self.confirmed(covers);
         }
@@ -384,22 +373,17 @@ impl ReadHandler<'_> {
     }
 
     pub(crate) fn on_read_index_request(&mut self, from: NodeId, id: u64, session: Session) {
-        let bound = self.promised_later_term();
-        let early = mutant!(self.config, ReadBeforeReady);
-        let now = self.now;
-        let may_lease = self.may_lease();
-        let ready = (self.primary.phase == Phase::Ready || early) && !bound;
-        if !ready {
+        let ready = self.primary.phase == Phase::Ready || mutant!(self.config, ReadBeforeReady);
+        if !ready || self.promised_later_term() {
             return self.outbox.send(&from, Message::ReadIndexRefused { id });
         }
-        let committed = self.primary.committed();
         let proof = self.confirmation_needed();
         let own = proof == ReadConfirmation::Own && self.primary.change.is_none();
-        let leased = proof == ReadConfirmation::Manifest && may_lease && self.primary.lease.is_valid(now);
+        let leased = proof == ReadConfirmation::Manifest && self.may_lease() && self.primary.lease.is_valid(self.now);
         if own || leased {
             self.primary.lease_renewed_for_use |= leased;
-            let term = self.primary.term;
-            return self.outbox.send(&from, Message::ReadIndex { id, term, index: committed });
+            let (term, index) = (self.primary.term, self.primary.committed());
+            return self.outbox.send(&from, Message::ReadIndex { id, term, index });
         }
         // A retried request keeps its place.
         if self.primary.remote_reads.get(&from).is_some_and(|ask| (ask.session, ask.id) == (session, id)) {
@@ -412,17 +396,14 @@ impl ReadHandler<'_> {
     }
 
     fn tick(&mut self) {
-        let now = self.now;
         self.reads.pending = None;
-        let may_lease = self.may_lease();
-        let proof = self.confirmation_needed();
-        let renew = proof == ReadConfirmation::Manifest
+        let renew = self.confirmation_needed() == ReadConfirmation::Manifest
             && self.primary.phase == Phase::Ready
-            && may_lease
+            && self.may_lease()
             && self.primary.lease_renewed_for_use
-            && self.primary.lease.wants_renewal(now);
+            && self.primary.lease.wants_renewal(self.now);
         let waiting = self.reads.last > self.primary.confirmed;
-        let late = self.primary.round.as_ref().is_some_and(|r| now.saturating_sub(r.sent) >= ROUND_RETRY);
+        let late = self.primary.round.as_ref().is_some_and(|r| self.now.saturating_sub(r.sent) >= ROUND_RETRY);
         if renew {
             self.primary.lease_renewed_for_use = false;
         }

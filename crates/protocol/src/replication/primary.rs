@@ -240,20 +240,19 @@ impl Primary {
         config: &Config,
         outbox: &mut Outbox,
     ) {
-        let end = log.end().last_index;
         if now >= self.next_beat {
             self.next_beat = now + config.settings.heartbeat_interval;
             self.send_heartbeats(now, store, config, outbox);
-            self.announce_during_outage(nodes, store, config, outbox);
+            if store.is_failing() {
+                self.announce_during_outage(nodes, config, outbox);
+            }
         }
-        let timeout = config.settings.quorum_timeout;
-        let failing = store.is_failing();
         self.drop_silent_replicas(now, config.heartbeat_timeout() * 2, outbox);
         if now >= self.next_end {
             self.next_end = now + config.settings.heartbeat_interval / 5;
-            self.caught_up_index = std::mem::replace(&mut self.next_caught_up_index, end);
+            self.caught_up_index = std::mem::replace(&mut self.next_caught_up_index, log.end().last_index);
         }
-        self.track_quorum(now, timeout, failing, outbox);
+        self.track_quorum(now, config.settings.quorum_timeout, store.is_failing(), outbox);
         self.update_upload_mode(outbox);
     }
 
@@ -307,10 +306,8 @@ impl CommitHandler<'_> {
     /// Counts the Primary's own durable index. After it promises a later term it appends nothing, so this never exceeds
     /// what the promise reported (R2).
     pub(crate) fn count_own_copy(&mut self) {
-        let durable = self.log.durable();
-        let me = self.config.me.voter();
         let Some(tracker) = &mut self.primary.tracker else { return };
-        if let Some(committed) = tracker.record_durable(&me, durable) {
+        if let Some(committed) = tracker.record_durable(&self.config.me.voter(), self.log.durable()) {
             self.on_committed(committed);
         }
     }

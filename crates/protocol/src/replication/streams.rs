@@ -72,16 +72,7 @@ impl Primary {
     }
 
     /// Without the bucket, a node that restarts finds neither a manifest nor an Elector to name the Primary.
-    pub(crate) fn announce_during_outage(
-        &self,
-        nodes: &Registry,
-        store: &StoreHealth,
-        config: &Config,
-        outbox: &mut Outbox,
-    ) {
-        if !store.is_failing() {
-            return;
-        }
+    pub(crate) fn announce_during_outage(&self, nodes: &Registry, config: &Config, outbox: &mut Outbox) {
         let me = &config.me;
         for node in nodes.iter().map(|node| &node.node_id).filter(|node| **node != me.node_id) {
             if self.streams.values().all(|replica| replica.process.node_id != *node) {
@@ -178,7 +169,6 @@ impl HandshakeHandler<'_> {
         let common = with_object_log(&hello.runs, self.log.runs()).common;
         let gone = common.next() < self.log.entries_from;
         let far_behind = !gone && self.is_far_behind(&hello, common);
-        let committed = self.primary.committed();
         let voter = hello.process.voter();
         // R11: a database that holds less than it acknowledged has lost data, and must not keep its incarnation.
         let seen = self.primary.tracker.as_ref().and_then(|t| t.durable_index_of(&voter)).unwrap_or_default();
@@ -196,15 +186,7 @@ impl HandshakeHandler<'_> {
             self.outbox.send_witness(&voter.node_id, WitnessMessage::Superseded(stamp.clone()));
         }
         // One stream per node: close any older one.
-        let old: Vec<StreamId> = self
-            .primary
-            .streams
-            .iter()
-            .filter(|(_, replica)| replica.process.node_id == hello.process.node_id)
-            .map(|(id, _)| *id)
-            .collect();
-        for id in old {
-            self.primary.streams.remove(&id);
+        for (id, _) in self.primary.streams.extract_if(.., |_, r| r.process.node_id == hello.process.node_id) {
             self.outbox.push(Command::CloseStream(id));
         }
         self.primary.voter_heard.insert(voter.clone(), now);
@@ -224,7 +206,7 @@ impl HandshakeHandler<'_> {
             session: self.config.me.session,
             common,
             end,
-            commit: committed,
+            commit: self.primary.committed(),
             recovered: self.primary.manifest.recovered,
         };
         self.primary.streams.insert(
@@ -249,15 +231,8 @@ impl HandshakeHandler<'_> {
 impl Engine {
     pub(crate) fn handshake_handler(&mut self) -> Option<HandshakeHandler<'_>> {
         let Self { primary, outbox, log, store, witness, config, now, .. } = self;
-        Some(HandshakeHandler {
-            primary: primary.as_mut()?,
-            outbox,
-            log,
-            store,
-            stamps: &witness.stamps,
-            config,
-            now: *now,
-        })
+        let (primary, stamps, now) = (primary.as_mut()?, &witness.stamps, *now);
+        Some(HandshakeHandler { primary, outbox, log, store, stamps, config, now })
     }
 
     pub(crate) fn on_hello(&mut self, stream: StreamId, hello: Hello) {

@@ -299,16 +299,12 @@ impl LockHandler<'_> {
                 self.failover.lock.read_at = self.now;
                 self.failover.lock.absent = false;
                 let mine = lock.session == self.config.me.session;
-                let moved = self
-                    .failover
-                    .lock
-                    .known
-                    .as_ref()
-                    .is_none_or(|k| (k.session, k.counter) != (lock.session, lock.counter));
+                let known = self.failover.lock.known.as_ref();
+                let moved = known.is_none_or(|k| (k.session, k.counter) != (lock.session, lock.counter));
                 if moved {
                     self.failover.lock.changed_at = self.now;
                 }
-                let other = self.failover.lock.known.as_ref().is_none_or(|k| k.session != lock.session);
+                let other = known.is_none_or(|k| k.session != lock.session);
                 if other {
                     self.failover.lock.missed_since = None;
                     self.failover.lock.gone.clear();
