@@ -4,9 +4,10 @@
 //! [`Engine::next_command`]. `docs/decisions/0006-protocol-engine.md` specifies how it must execute them.
 //!
 //! [`Engine`] is a set of sub-states. Logic that stays within one of them is a method of that sub-state and borrows
-//! what else it needs. Handlers that span several are `impl Engine` blocks in the folder of their subject: `election`
-//! (R2, R4, R6, R12, section 4), `replication` (R5, R7, R8), `read` (R9) and `membership` (R10, R11). `manifest_view`
-//! has those of R1.
+//! what else it needs. Logic that spans several is a handler struct, such as `CommitHandler`, whose fields show what it
+//! can read and change. The `impl Engine` blocks build the handlers and orchestrate them, and only they change this
+//! process's role. Each is in the folder of its subject: `election` (R2, R4, R6, R12, section 4), `replication` (R5,
+//! R7, R8), `read` (R9) and `membership` (R10, R11). `manifest_view` has those of R1.
 
 use crate::command::Command;
 use crate::config::{Config, Millis, Start};

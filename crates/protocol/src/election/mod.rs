@@ -131,8 +131,7 @@ fn promise_of<'a>(promises: &'a BTreeMap<NodeId, Promise>, voter: &Voter) -> Opt
     promises.get(&voter.node_id).filter(|promise| promise.process.voter() == *voter)
 }
 
-/// Runs an election (R6) or a recovery (R12) up to its swap of the manifest. It cannot change this node's promise
-/// or role.
+/// Runs an election (R6) or a recovery (R12) up to its swap of the manifest. It only reads the log and promise.
 pub(crate) struct ElectionHandler<'a> {
     failover: &'a mut Failover,
     manifest: &'a mut ManifestView,
