@@ -4,9 +4,10 @@
 //! [`Engine::next_command`]. `docs/decisions/0006-protocol-engine.md` specifies how it must execute them.
 //!
 //! [`Engine`] is a set of sub-states. Logic that stays within one of them is a method of that sub-state and borrows
-//! what else it needs. Handlers that span several are `impl Engine` blocks in the folder of their subject: `election`
-//! (R2, R4, R6, R12, section 4), `replication` (R5, R7, R8), `read` (R9) and `membership` (R10, R11). `manifest_view`
-//! has those of R1.
+//! what else it needs. Logic that spans several is a handler struct, such as `CommitHandler`, whose fields show what it
+//! can read and change. The `impl Engine` blocks build the handlers and orchestrate them, and only they change this
+//! process's role. Each is in the folder of its subject: `election` (R2, R4, R6, R12, section 4), `replication` (R5,
+//! R7, R8), `read` (R9) and `membership` (R10, R11). `manifest_view` has those of R1.
 
 use crate::command::Command;
 use crate::config::{Config, Millis, Start};
@@ -23,7 +24,7 @@ use crate::message::{Message, Receipt, ToPrimary};
 use crate::mutant::mutant;
 use crate::outbox::{Outbox, Purpose};
 use crate::random::Random;
-use crate::read::index::ReplicaReads;
+use crate::read::index::{ReplicaReads, confirm_response};
 use crate::read::{ReadStart, ReadTicket};
 use crate::replication::follower::Follower;
 use crate::replication::local_log::LocalLog;
@@ -69,7 +70,6 @@ pub struct Engine {
     pub(crate) watches: WatchFloor,
     pub(crate) witness: Witness,
     pub(crate) watermarks: Watermarks,
-    pub(crate) mutant: Option<crate::mutant::Mutant>,
 }
 
 impl Engine {
@@ -84,7 +84,7 @@ impl Engine {
     #[cfg(feature = "mutants")]
     pub fn broken(now: Millis, start: Start, mutant: Option<crate::mutant::Mutant>) -> Self {
         let mut engine = Self::with(now, start);
-        engine.mutant = mutant;
+        engine.config.mutant = mutant;
         engine.begin();
         engine
     }
@@ -111,8 +111,7 @@ impl Engine {
             watches: WatchFloor::default(),
             witness: Witness::default(),
             watermarks: Watermarks::default(),
-            config: Config { me, cluster_id, address, settings },
-            mutant: None,
+            config: Config { me, cluster_id, address, settings, mutant: None },
         }
     }
 
@@ -144,23 +143,30 @@ impl Engine {
             Event::StoreDone { call, result } => self.on_store(call, result),
             Event::StreamHello { stream, hello } => self.on_hello(stream, *hello),
             Event::FromReplica { stream, frame: ToPrimary::Receipt(receipt) } => self.on_receipt(stream, receipt),
-            Event::FromReplica { stream, frame: ToPrimary::Alive(alive) } => self.on_alive(stream, alive),
+            Event::FromReplica { stream, frame: ToPrimary::Alive(alive) } => {
+                if let Some(primary) = &mut self.primary {
+                    primary.on_alive(stream, alive, self.now, &self.config, &mut self.outbox);
+                }
+            }
             Event::FromPrimary { stream, frame } => self.on_frame(stream, frame),
             Event::StreamClosed(stream) => self.on_stream_closed(stream),
             Event::Leading(term) => self.on_leading(term),
             Event::Stop => self.on_stop(),
-            Event::Finish => self.on_finish(),
+            Event::Finish => self.lifecycle.on_finish(self.now, &self.failover, &self.config, &mut self.outbox),
             Event::MovePrimary(to) => self.on_move_primary(to),
             Event::SetCluster { quorum, copies_min } => self.on_set_cluster(quorum, copies_min),
             Event::Recover { lost } => self.on_recover(lost),
             Event::RemoveNode(node) => self.on_remove_node(node),
             Event::DiskFull(full) => self.disk.set_full(self.now, full),
             Event::DiskTask(task) => self.disk.set_task(task),
-            Event::Building(building) => self.on_building(building),
+            Event::Building(building) => self.follower_handler().on_building(building),
             Event::WatchLowest(lowest) => self.watches.set_lowest(lowest),
             Event::WatchFloorSet { floor, lowest } => self.on_watch_floor_set(floor, lowest),
             Event::CompactWanted(revision) => self.on_compact_wanted(revision),
-            Event::SnapshotsFailed => self.on_snapshots_failed(),
+            Event::SnapshotsFailed => {
+                self.follower.decline_snapshots(self.now);
+                self.follower_handler().send_alive();
+            }
         }
         self.end_step();
     }
@@ -188,16 +194,19 @@ impl Engine {
         match message {
             Message::Beat(beat) => self.on_beat(from, beat),
             Message::Report(report) => self.on_report(from, report),
-            Message::PromiseAsk { election, term } => self.on_promise_request(from, election, term),
-            promised @ Message::Promised { .. } => self.on_promise_message(from, promised, vec![]),
+            Message::PromiseAsk { election, term } => self.promise_handler().on_request(from, election, term),
+            promised @ Message::Promised { .. } => self.election_handler().on_promise_message(from, promised, vec![]),
             Message::PromiseRefused { election, promised } => self.on_promise_refused(from, election, promised),
             Message::HearsAsk { query, term } => self.on_hears_request(from, query, term),
             Message::Hears { query, incarnation, hears, primary_store_age } => {
                 self.on_hears(from, query, incarnation, hears, primary_store_age);
             }
-            Message::ElectorGoneAsk { query, session } => self.on_elector_gone_request(from, query, session),
+            Message::ElectorGoneAsk { query, session } => {
+                let gone = self.failover.elector_is_gone(self.now, session, &self.config);
+                self.outbox.send(&from, Message::ElectorGone { query, gone });
+            }
             Message::ElectorGone { query, gone } => self.on_elector_gone(from, query, gone),
-            Message::ElectorResigns { session } => self.on_elector_resigns(session),
+            Message::ElectorResigns { session } => self.lock_handler().on_elector_resigns(session),
             Message::Elected { term, primary } => {
                 // Only news of an election shows that the node is running. An old manifest does not.
                 if self.follower.target.as_ref().is_none_or(|(known, _)| *known < term) {
@@ -206,14 +215,26 @@ impl Engine {
                 self.on_elected(term, primary);
             }
             Message::HandOver { term, to, reason } => self.on_transfer_request(from, term, to, reason),
-            Message::Confirm { term, round } => self.on_confirm(from, term, round),
-            Message::Confirmed { term, round, incarnation } => self.on_confirmed(from, term, round, incarnation),
+            Message::Confirm { term, round } => {
+                let response = confirm_response(term, round, &self.log, &self.follower, &self.witness, &self.config);
+                if let Some(response) = response {
+                    self.outbox.send(&from, response);
+                }
+            }
+            Message::Confirmed { term, round, incarnation } => {
+                if let Some(mut handler) = self.read_handler() {
+                    handler.on_confirmed(from, term, round, incarnation);
+                }
+            }
             Message::HigherTerm { term, exists } => self.on_higher_term(term, exists),
-            Message::ReadIndexAsk { id, session } => self.on_read_index_request(from, id, session),
+            Message::ReadIndexAsk { id, session } => match self.read_handler() {
+                Some(mut handler) => handler.on_read_index_request(from, id, session),
+                None => self.outbox.send(&from, Message::ReadIndexRefused { id }),
+            },
             Message::ReadIndex { id, term, index } => self.on_read_index(id, index, term),
             Message::ReadIndexRefused { id } => self.reads.on_refused(self.now, id),
             Message::Leave { process } => self.on_leave(from, process),
-            Message::Left { process } => self.on_left(process),
+            Message::Left { process } => self.lifecycle.on_left(process, &self.config, &mut self.outbox),
         }
     }
 
@@ -221,10 +242,10 @@ impl Engine {
         self.manifest.tick(self.now, &mut self.outbox);
         self.tick_steadiness();
         self.nodes.tick(self.now, self.failover.lock.held, self.steadiness.is_steady(self.now), &mut self.outbox);
-        self.tick_lock();
-        self.tick_election();
+        self.lock_handler().tick();
+        self.election_handler().tick();
         self.tick_health();
-        self.tick_follower();
+        self.follower_handler().tick();
         self.tick_take_over();
         self.tick_primary();
         self.tick_change();
@@ -232,7 +253,9 @@ impl Engine {
         self.tick_transfer();
         self.tick_stop();
         self.tick_reads();
-        self.tick_watch_floor();
+        if let Some(primary) = &mut self.primary {
+            primary.advance_floor(self.now, &self.config, &mut self.outbox);
+        }
         self.tick_witness();
     }
 
@@ -245,13 +268,17 @@ impl Engine {
             Purpose::RefreshManifest => {
                 self.on_manifest_read(&result);
                 self.manifest.refresh_if_behind(self.now, &mut self.outbox);
-                if self.primary.as_ref().is_some_and(|primary| !primary.leaving.is_empty()) {
-                    self.plan_voters();
+                if self.primary.as_ref().is_some_and(|primary| !primary.leaving.is_empty())
+                    && let Some(mut handler) = self.change_handler()
+                {
+                    handler.plan_voters();
                 }
             }
             Purpose::ReadConfirmation { term, covers, sent } => {
                 self.on_manifest_read(&result);
-                self.on_manifest_confirmation(term, covers, sent, &result);
+                if let Some(mut handler) = self.read_handler() {
+                    handler.on_manifest_confirmation(term, covers, sent, &result);
+                }
             }
             Purpose::ChangeSwap(nonce) => self.on_change_swap(nonce, result),
             Purpose::ChangeRead(nonce) => self.on_change_read(nonce, result),
@@ -289,7 +316,7 @@ impl Engine {
                 if self.promised_later_term() || self.lifecycle.has_left() {
                     return Creating::No;
                 }
-                let paused = mutant!(self, LeaseWaitForWritesOnly) && self.now < primary.lease_wait_until
+                let paused = mutant!(self.config, LeaseWaitForWritesOnly) && self.now < primary.lease_wait_until
                     || self.lifecycle.writes_paused();
                 if paused { Creating::Paused } else { Creating::Yes }
             }
@@ -307,7 +334,9 @@ impl Engine {
             return Err(NotPrimary(term));
         }
         let seq = self.log.append_own(term, last).map_err(|_| NotPrimary(term))?;
-        self.on_appended(last);
+        if let Some(primary) = &mut self.primary {
+            primary.on_appended(self.now, last);
+        }
         Ok(seq)
     }
 

@@ -147,7 +147,7 @@ impl Engine {
             primary.uploads_paused_until = 0;
         }
         let mine = primary == self.config.me
-            || mutant!(self, ResumeTerm)
+            || mutant!(self.config, ResumeTerm)
                 && primary.node_id == self.config.me.node_id
                 && self.lifecycle.last_led == Term(0);
         // R2: a term below the promise must not start.
@@ -171,7 +171,7 @@ impl Engine {
             // The back-off built up against the old Primary must not delay following the new one.
             (self.follower.retry_at, self.follower.backoff) = (self.now, 0);
             self.follower.leave_old_primary(term, &mut self.outbox);
-            self.tick_follower();
+            self.follower_handler().tick();
         }
     }
 }

@@ -1,14 +1,15 @@
 //! The takeover of the object log at the start of a term (R4), and stepping down.
 
 use crate::command::{Command, Report, StoreCall};
-use crate::config::Millis;
+use crate::config::{Config, Millis};
 use crate::engine::Engine;
 use crate::event::StoreResult;
 use crate::message::Message;
 use crate::mutant::mutant;
-use crate::outbox::Purpose;
+use crate::outbox::{Outbox, Purpose};
 use crate::read::rules::{lease_wait, must_wait_for_lease};
 use crate::reconcile::Run;
+use crate::replication::local_log::LocalLog;
 use crate::replication::primary::{Phase, Primary};
 use crate::replication::truncation;
 use netsy_api::ids::{ChunkSeq, LogIndex, Term};
@@ -18,6 +19,118 @@ const RETRY: Millis = 200;
 /// After losing the race for the seal this many times, notify the old Primary that it is deposed.
 const SEAL_LOSSES_BEFORE_NOTICE: u32 = 1;
 
+impl Primary {
+    /// Whether a chunk of term `chunk` deposes this Primary-elect (R4). Either it is from a later Primary, or the
+    /// manifest was lost and recreated, and an earlier Primary led in this same term (R1).
+    pub(crate) fn is_deposed_by(&self, chunk: Term, config: &Config) -> bool {
+        let resumes = mutant!(config, ResumeTerm);
+        chunk > self.term || chunk == self.term && !self.seal_tried && !resumes
+    }
+
+    fn load_object_log(&mut self, outbox: &mut Outbox) {
+        self.phase = Phase::Loading;
+        outbox.store(Purpose::Load(Some(self.term)), StoreCall::LoadLog);
+    }
+}
+
+/// The Primary-elect must step down. Holds the term of the chunk that deposed it, if there is one.
+struct Deposed(Option<Term>);
+
+/// Creates a Primary-elect's seal and checks that it is valid (R4).
+struct SealHandler<'a> {
+    primary: &'a mut Primary,
+    outbox: &'a mut Outbox,
+    log: &'a LocalLog,
+    config: &'a Config,
+    now: Millis,
+}
+
+impl SealHandler<'_> {
+    fn create_seal(&mut self) {
+        if mutant!(self.config, NoSeal) {
+            return self.sealed();
+        }
+        // R2: a Primary that promised a later term creates no chunk. It waits to be replaced.
+        let (term, seq) = (self.primary.term, self.primary.seq.next());
+        if self.primary.promised_later_term(self.log, self.config) {
+            return self.retry_later(true);
+        }
+        self.primary.phase = Phase::Sealing;
+        self.primary.seal_tried = true;
+        self.outbox.store(Purpose::Seal(term), StoreCall::CreateSeal { seq, term });
+    }
+
+    fn on_seal(&mut self, result: StoreResult) -> Result<(), Deposed> {
+        let past = mutant!(self.config, SealAfterHigherTerm);
+        let (untold, deposed) = (mutant!(self.config, SealRaceUntold), mutant!(self.config, CleanedUpDeposes));
+        let term = self.primary.term;
+        match result {
+            StoreResult::Sealed(seal) => self.check_seal(seal.seq),
+            StoreResult::SealTaken(other) if other.term > term && !past => return Err(Deposed(Some(other.term))),
+            // Only this process writes in this term, so this is an earlier attempt at the same seal.
+            StoreResult::SealTaken(other) if other.term == term => self.check_seal(other.seq),
+            StoreResult::SealTaken(other) => {
+                self.primary.seq = other.seq;
+                self.primary.uploaded = self.primary.uploaded.max(other.last_index);
+                self.primary.seal_losses += 1;
+                let previous = self.primary.manifest.previous.clone();
+                let tell = self.primary.seal_losses >= SEAL_LOSSES_BEFORE_NOTICE && !untold;
+                self.outbox.report(Report::SealTaken(other.seq));
+                if let Some(previous) = previous.filter(|_| tell) {
+                    // The old Primary is still uploading. Unless it is notified, it could win the race forever.
+                    self.outbox.send(&previous.node_id, Message::HigherTerm { term, exists: true });
+                }
+                self.create_seal();
+            }
+            StoreResult::SealCleanedUp if deposed => return Err(Deposed(None)),
+            StoreResult::SealCleanedUp => self.primary.load_object_log(self.outbox),
+            // The object log differs from what was loaded, so reload it. The same seal would be rejected again.
+            StoreResult::Refused(_) => self.retry_later(false),
+            _ => self.retry_later(true),
+        }
+        Ok(())
+    }
+
+    fn check_seal(&mut self, seq: ChunkSeq) {
+        let term = self.primary.term;
+        self.primary.seq = seq;
+        if mutant!(self.config, NoCheckAfterSeal) {
+            return self.sealed();
+        }
+        self.primary.phase = Phase::CheckingSeal;
+        self.outbox.store(Purpose::CheckSeal(term, seq), StoreCall::CheckSeal { seq });
+    }
+
+    fn on_check_seal(&mut self, seq: ChunkSeq, result: StoreResult) {
+        match result {
+            StoreResult::AnythingAfter(false) => self.sealed(),
+            StoreResult::AnythingAfter(true) => {
+                // The seal is void: it was created in a hole left by garbage collection.
+                self.outbox.report(Report::SealInHole(seq));
+                self.primary.load_object_log(self.outbox);
+            }
+            _ => {
+                self.outbox.store(Purpose::CheckSeal(self.primary.term, seq), StoreCall::CheckSeal { seq });
+            }
+        }
+    }
+
+    /// Starts uploading the log's tail once the seal is valid.
+    fn sealed(&mut self) {
+        let end = self.log.end().last_index;
+        let (term, after, last_index) = (self.primary.term, self.primary.seq, self.primary.uploaded);
+        self.primary.phase = Phase::Tail { through: end };
+        self.outbox.push(Command::StartUploads { term, after, last_index });
+        if last_index < end {
+            self.outbox.push(Command::Flush(end));
+        }
+    }
+
+    fn retry_later(&mut self, seal: bool) {
+        self.primary.phase = Phase::Retry { at: self.now + RETRY, seal };
+    }
+}
+
 impl Engine {
     /// Starts the takeover (R4), once this process has read a manifest that names its own session.
     pub(crate) fn take_over(&mut self) {
@@ -26,63 +139,48 @@ impl Engine {
             return;
         }
         let term = manifest.term;
-        self.raise_promise(term);
+        self.promise_handler().raise(term);
         self.follower.stop(&mut self.outbox);
         self.lifecycle.last_led = term;
         let mut primary = Primary::new(manifest, self.now, self.config.settings.read_lease);
-        if must_wait_for_lease(&primary.manifest, &self.config.me, self.lifecycle.lease_waited_by, self.mutant) {
-            let wait = lease_wait(&primary.manifest, self.config.settings.read_lease, self.mutant);
+        if must_wait_for_lease(&primary.manifest, &self.config.me, self.lifecycle.lease_waited_by, self.config.mutant) {
+            let wait = lease_wait(&primary.manifest, self.config.settings.read_lease, self.config.mutant);
             primary.lease_wait_until = self.now + wait;
         }
+        primary.load_object_log(&mut self.outbox);
         self.primary = Some(Box::new(primary));
-        self.load_object_log();
-        if mutant!(self, ServeBeforeSeal) {
-            self.welcome_waiting_replicas();
+        if mutant!(self.config, ServeBeforeSeal)
+            && let Some(mut handler) = self.handshake_handler()
+        {
+            handler.welcome_waiting_replicas();
         }
-    }
-
-    fn taking_over(&mut self, term: Term) -> Option<&mut Box<Primary>> {
-        self.primary.as_mut().filter(|p| p.term == term)
-    }
-
-    fn load_object_log(&mut self) {
-        let Some(primary) = &mut self.primary else { return };
-        let term = primary.term;
-        primary.phase = Phase::Loading;
-        self.outbox.store(Purpose::Load(Some(term)), StoreCall::LoadLog);
     }
 
     pub(crate) fn on_loaded(&mut self, term: Option<Term>, result: StoreResult) {
-        let Some(term) = term else { return self.on_replica_loaded(&result) };
-        let past = mutant!(self, SealAfterHigherTerm) || mutant!(self, SnapshotWithoutTerm);
+        let Some(term) = term else { return self.follower_handler().on_loaded(&result) };
+        let past = mutant!(self.config, SealAfterHigherTerm) || mutant!(self.config, SnapshotWithoutTerm);
         let rank = |end: Run| (end.term, end.last_index);
         let own = rank(self.log.end());
-        let Some(primary) = self.taking_over(term).filter(|p| p.phase == Phase::Loading) else { return };
+        let Some(primary) = self.primary.as_mut().filter(|p| p.term == term && p.phase == Phase::Loading) else {
+            return;
+        };
         let StoreResult::Loaded(end) = result else {
             // A node with a longer log may not need the damaged object, and can then repair the bucket.
             let overtaken = primary.waiting_hellos.values().any(|hello| rank(hello.runs.end()) > own);
             if overtaken && matches!(result, StoreResult::Refused(_)) {
                 return self.step_down();
             }
-            primary.phase = Phase::Retry { at: 0, seal: false };
-            return self.retry_later(RETRY, false);
+            primary.phase = Phase::Retry { at: self.now + RETRY, seal: false };
+            return;
         };
         // R4: a snapshot that the local log already covers is not read, so only the end may reveal a later term.
-        if let Some(end) = end.filter(|end| !past && self.is_deposed_by(end.term)) {
+        if let Some(end) = end.filter(|end| !past && primary.is_deposed_by(end.term, &self.config)) {
             return self.step_down_for_term(end.term);
         }
-        let Some(primary) = self.taking_over(term) else { return };
         (primary.seq, primary.uploaded) = end.map_or((ChunkSeq(0), LogIndex(0)), |end| (end.seq, end.last_index));
         if self.truncate_discarded(term) {
             self.create_seal();
         }
-    }
-
-    /// Whether a chunk of term `chunk` deposes this Primary-elect (R4). Either it is from a later Primary, or the
-    /// manifest was lost and recreated, and an earlier Primary led in this same term (R1).
-    pub(crate) fn is_deposed_by(&self, chunk: Term) -> bool {
-        let resumes = mutant!(self, ResumeTerm);
-        self.primary.as_ref().is_some_and(|p| chunk > p.term || chunk == p.term && !p.seal_tried && !resumes)
     }
 
     /// Steps down, and makes the next election use a term above `term`, which was found in the object log.
@@ -97,117 +195,50 @@ impl Engine {
     fn truncate_discarded(&mut self, term: Term) -> bool {
         let Some(primary) = self.primary.as_ref() else { return false };
         let Some(recovered) = primary.manifest.recovered else { return true };
-        truncation::after_recovery(self.log.runs(), primary.uploaded, recovered, self.mutant)
-            .is_none_or(|after| self.truncate(after, term))
+        let after = truncation::after_recovery(self.log.runs(), primary.uploaded, recovered, self.config.mutant);
+        let Some(Err(rejected)) = after.map(|after| self.log_handler().truncate(after, term)) else { return true };
+        self.end_if_diverged(rejected);
+        false
     }
 
-    fn retry_later(&mut self, pause: Millis, seal: bool) {
-        let at = self.now + pause;
-        if let Some(primary) = &mut self.primary {
-            primary.phase = Phase::Retry { at, seal };
-        }
+    fn seal_handler(&mut self) -> Option<SealHandler<'_>> {
+        let Self { primary, outbox, log, config, now, .. } = self;
+        Some(SealHandler { primary: primary.as_mut()?, outbox, log, config, now: *now })
     }
 
     fn create_seal(&mut self) {
-        if mutant!(self, NoSeal) {
-            return self.sealed();
-        }
-        let Some(primary) = &mut self.primary else { return };
-        // R2: a Primary that promised a later term creates no chunk. It waits to be replaced.
-        let (term, seq) = (primary.term, primary.seq.next());
-        if self.promised_later_term() {
-            return self.retry_later(RETRY, true);
-        }
-        if let Some(primary) = &mut self.primary {
-            primary.phase = Phase::Sealing;
-            primary.seal_tried = true;
-        }
-        self.outbox.store(Purpose::Seal(term), StoreCall::CreateSeal { seq, term });
+        let Some(mut handler) = self.seal_handler() else { return };
+        handler.create_seal();
+        self.advance_after_tail_upload();
     }
 
     pub(crate) fn on_seal(&mut self, term: Term, result: StoreResult) {
-        let past = mutant!(self, SealAfterHigherTerm);
-        let (untold, deposed) = (mutant!(self, SealRaceUntold), mutant!(self, CleanedUpDeposes));
-        let Some(primary) = self.taking_over(term).filter(|p| p.phase == Phase::Sealing) else { return };
-        match result {
-            StoreResult::Sealed(seal) => self.check_seal(seal.seq),
-            StoreResult::SealTaken(other) if other.term > term && !past => {
-                self.step_down_for_term(other.term);
-            }
-            // Only this process writes in this term, so this is an earlier attempt at the same seal.
-            StoreResult::SealTaken(other) if other.term == term => self.check_seal(other.seq),
-            StoreResult::SealTaken(other) => {
-                primary.seq = other.seq;
-                primary.uploaded = primary.uploaded.max(other.last_index);
-                primary.seal_losses += 1;
-                let previous = primary.manifest.previous.clone();
-                let tell = primary.seal_losses >= SEAL_LOSSES_BEFORE_NOTICE && !untold;
-                self.outbox.report(Report::SealTaken(other.seq));
-                if let Some(previous) = previous.filter(|_| tell) {
-                    // The old Primary is still uploading. Unless it is notified, it could win the race forever.
-                    self.outbox.send(&previous.node_id, Message::HigherTerm { term, exists: true });
-                }
-                self.create_seal();
-            }
-            StoreResult::SealCleanedUp if deposed => self.step_down(),
-            StoreResult::SealCleanedUp => self.load_object_log(),
-            // The object log differs from what was loaded, so reload it. The same seal would be rejected again.
-            StoreResult::Refused(_) => self.retry_later(RETRY, false),
-            _ => self.retry_later(RETRY, true),
+        let expected = |h: &SealHandler| h.primary.term == term && h.primary.phase == Phase::Sealing;
+        let Some(mut handler) = self.seal_handler().filter(expected) else { return };
+        match handler.on_seal(result) {
+            Ok(()) => self.advance_after_tail_upload(),
+            Err(Deposed(Some(term))) => self.step_down_for_term(term),
+            Err(Deposed(None)) => self.step_down(),
         }
-    }
-
-    fn check_seal(&mut self, seq: ChunkSeq) {
-        let Some(primary) = &mut self.primary else { return };
-        let term = primary.term;
-        primary.seq = seq;
-        if mutant!(self, NoCheckAfterSeal) {
-            return self.sealed();
-        }
-        primary.phase = Phase::CheckingSeal;
-        self.outbox.store(Purpose::CheckSeal(term, seq), StoreCall::CheckSeal { seq });
     }
 
     pub(crate) fn on_check_seal(&mut self, term: Term, seq: ChunkSeq, result: StoreResult) {
-        if self.taking_over(term).filter(|p| p.phase == Phase::CheckingSeal).is_none() {
-            return;
-        }
-        match result {
-            StoreResult::AnythingAfter(false) => self.sealed(),
-            StoreResult::AnythingAfter(true) => {
-                // The seal is void: it was created in a hole left by garbage collection.
-                self.outbox.report(Report::SealInHole(seq));
-                self.load_object_log();
-            }
-            _ => {
-                self.outbox.store(Purpose::CheckSeal(term, seq), StoreCall::CheckSeal { seq });
-            }
-        }
-    }
-
-    /// Starts uploading the log's tail once the seal is valid.
-    fn sealed(&mut self) {
-        let end = self.log.end().last_index;
-        let Some(primary) = &mut self.primary else { return };
-        let (term, after, last_index) = (primary.term, primary.seq, primary.uploaded);
-        primary.phase = Phase::Tail { through: end };
-        self.outbox.push(Command::StartUploads { term, after, last_index });
-        if last_index < end {
-            self.outbox.push(Command::Flush(end));
-        }
+        let expected = |h: &SealHandler| h.primary.term == term && h.primary.phase == Phase::CheckingSeal;
+        let Some(mut handler) = self.seal_handler().filter(expected) else { return };
+        handler.on_check_seal(seq, result);
         self.advance_after_tail_upload();
     }
 
     /// Completes the takeover once the whole log is uploaded and earlier read leases have expired (R4, R9).
     pub(crate) fn advance_after_tail_upload(&mut self) {
-        let skip = mutant!(self, NoTailUpload) || mutant!(self, NoTailNoTermCheck);
+        let skip = mutant!(self.config, NoTailUpload) || mutant!(self.config, NoTailNoTermCheck);
         let now = self.now;
         let Some(primary) = &mut self.primary else { return };
         let Phase::Tail { through } = primary.phase else { return };
         if primary.uploaded < through && !skip {
             return;
         }
-        if now < primary.lease_wait_until && !mutant!(self, LeaseWaitForWritesOnly) {
+        if now < primary.lease_wait_until && !mutant!(self.config, LeaseWaitForWritesOnly) {
             primary.phase = Phase::LeaseWait;
             return;
         }
@@ -215,29 +246,19 @@ impl Engine {
     }
 
     fn lead(&mut self) {
-        if self.promised_later_term() {
-            return self.wait_bound();
-        }
-        let end = self.log.end().last_index;
         let Some(primary) = &mut self.primary else { return };
-        primary.phase = Phase::Starting;
-        let term = primary.term;
-        primary.begin_commits(end);
-        #[cfg(feature = "mutants")]
-        self.weaken_commits();
-        let op = self.log.led(self.config.me.session, term);
-        self.outbox.local(op);
-        let committed = self.committed();
-        self.apply(committed);
-        self.outbox.push(Command::Lead { term });
-        self.count_own_copy();
-        self.welcome_waiting_replicas();
-        self.update_upload_mode();
-    }
-
-    fn wait_bound(&mut self) {
-        if let Some(primary) = &mut self.primary {
+        if primary.promised_later_term(&self.log, &self.config) {
             primary.phase = Phase::LeaseWait;
+            return;
+        }
+        if let Some(mut handler) = self.commit_handler() {
+            handler.lead();
+        }
+        if let Some(mut handler) = self.handshake_handler() {
+            handler.welcome_waiting_replicas();
+        }
+        if let Some(primary) = &mut self.primary {
+            primary.update_upload_mode(&mut self.outbox);
         }
     }
 
@@ -247,34 +268,26 @@ impl Engine {
         };
         primary.phase = Phase::Ready;
         self.report_to_elector();
-        self.start_reads();
+        if let Some(mut handler) = self.read_handler() {
+            handler.start_reads();
+        }
     }
 
     pub(crate) fn tick_take_over(&mut self) {
         let now = self.now;
-        let Some(primary) = &self.primary else { return };
+        let Some(primary) = &mut self.primary else { return };
         match primary.phase {
-            Phase::Retry { at, seal } if now >= at => {
-                if seal {
-                    self.create_seal();
-                } else {
-                    self.load_object_log();
-                }
-            }
-            Phase::LeaseWait if now >= primary.lease_wait_until && !self.promised_later_term() => self.lead(),
+            Phase::Retry { at, seal: true } if now >= at => self.create_seal(),
+            Phase::Retry { at, seal: false } if now >= at => primary.load_object_log(&mut self.outbox),
+            Phase::LeaseWait if now >= primary.lease_wait_until => self.lead(),
             _ => {}
         }
-    }
-
-    /// Cancels the takeover's load or seal, so that it cannot interfere with this node's loading as a replica.
-    pub(crate) fn abandon_take_over(&mut self) {
-        self.outbox.abandon_all(|purpose| matches!(purpose, Purpose::Load(Some(_)) | Purpose::Seal(_)));
     }
 
     /// Ends this process's term as Primary, and returns to following.
     pub(crate) fn step_down(&mut self) {
         let Some(primary) = self.primary.take() else { return };
-        self.abandon_take_over();
+        self.outbox.abandon_take_over();
         let (term, shown) = (primary.term, self.log.applied());
         for stream in primary.streams.keys().chain(primary.waiting_hellos.keys()) {
             self.outbox.push(Command::CloseStream(*stream));
@@ -283,13 +296,13 @@ impl Engine {
         for (asker, ask) in &primary.remote_reads {
             self.outbox.send(asker, Message::ReadIndexRefused { id: ask.id });
         }
-        self.clear_transfer(term);
+        self.lifecycle.clear_transfer();
         self.follower.verified = self.log.applied();
         self.follower.verified_term = Term(0);
         self.follower.primary_commit = self.log.applied();
         self.follower.retry_at = self.now;
         self.report_to_elector();
-        self.tick_follower();
-        self.request_read_index();
+        self.follower_handler().tick();
+        self.reads.request_index(self.now, &self.follower, &self.config, &mut self.outbox);
     }
 }

@@ -3,9 +3,10 @@
 //! An up-to-date replica is preferred, which leaves the Primary's resources for writes. Two concurrent writers are
 //! safe.
 
-use crate::config::Millis;
+use crate::config::{Config, Millis};
 use crate::engine::Engine;
 use crate::event::StreamId;
+use crate::replication::follower::Follower;
 use crate::replication::primary::{Phase, Primary};
 use netsy_api::ids::NodeId;
 
@@ -28,6 +29,42 @@ impl Primary {
         let replica = self.streams.get(&stream);
         replica.is_some_and(|r| self.snapshot_writer.as_ref().is_some_and(|maker| maker.node == r.process.node_id))
     }
+
+    pub(crate) fn choose_snapshot_writer(&mut self, now: Millis, config: &Config) {
+        let silence = config.heartbeat_timeout();
+        let here = |node: &NodeId| {
+            let replica = self.streams.values().find(|r| r.process.node_id == *node)?;
+            let fit = !replica.stopping && !replica.no_snapshots;
+            (fit && now.saturating_sub(replica.last_heard) <= silence).then_some(replica)
+        };
+        if let Some(mut maker) = self.snapshot_writer.take()
+            && let Some(replica) = here(&maker.node)
+        {
+            if replica.durable >= self.caught_up_index {
+                maker.at = now;
+            }
+            if now.saturating_sub(maker.at) <= BEHIND_MAX {
+                self.snapshot_writer = Some(maker);
+                return;
+            }
+        }
+        let names = self.streams.values().map(|r| &r.process.node_id);
+        let fit = names.filter(|node| here(node).is_some_and(|r| r.durable >= self.caught_up_index)).min().cloned();
+        self.snapshot_writer = fit.map(|node| SnapshotWriter { node, at: now });
+    }
+}
+
+impl Follower {
+    /// Whether this node recently failed to write a snapshot.
+    pub(crate) fn no_snapshots(&self, now: Millis) -> bool {
+        now < self.no_snapshots_until
+    }
+
+    /// A replica returns the task to the Primary. A Primary keeps it, because it has the task only if no replica is
+    /// fit.
+    pub(crate) fn decline_snapshots(&mut self, now: Millis) {
+        self.no_snapshots_until = now + FAILED_PAUSE;
+    }
 }
 
 impl Engine {
@@ -36,7 +73,7 @@ impl Engine {
         match &self.primary {
             Some(primary) => primary.phase == Phase::Ready && primary.snapshot_writer.is_none(),
             None => {
-                let asked = self.follower.snapshots && !self.no_snapshots();
+                let asked = self.follower.snapshots && !self.follower.no_snapshots(self.now);
                 asked && self.follower.target.as_ref().is_some_and(|(term, _)| self.hears(*term))
             }
         }
@@ -46,41 +83,5 @@ impl Engine {
     #[deprecated(note = "renamed to `writes_snapshots`")]
     pub fn makes_snapshots(&self) -> bool {
         self.writes_snapshots()
-    }
-
-    /// Whether this node recently failed to write a snapshot.
-    pub(crate) fn no_snapshots(&self) -> bool {
-        self.now < self.follower.no_snapshots_until
-    }
-
-    /// A replica returns the task to the Primary. A Primary keeps it, because it has the task only if no replica is
-    /// fit.
-    pub(crate) fn on_snapshots_failed(&mut self) {
-        self.follower.no_snapshots_until = self.now + FAILED_PAUSE;
-        self.send_alive();
-    }
-
-    pub(crate) fn choose_snapshot_writer(&mut self) {
-        let (now, silence) = (self.now, self.config.heartbeat_timeout());
-        let Some(primary) = &mut self.primary else { return };
-        let here = |node: &NodeId| {
-            let replica = primary.streams.values().find(|r| r.process.node_id == *node)?;
-            let fit = !replica.stopping && !replica.no_snapshots;
-            (fit && now.saturating_sub(replica.last_heard) <= silence).then_some(replica)
-        };
-        if let Some(mut maker) = primary.snapshot_writer.take()
-            && let Some(replica) = here(&maker.node)
-        {
-            if replica.durable >= primary.caught_up_index {
-                maker.at = now;
-            }
-            if now.saturating_sub(maker.at) <= BEHIND_MAX {
-                primary.snapshot_writer = Some(maker);
-                return;
-            }
-        }
-        let names = primary.streams.values().map(|r| &r.process.node_id);
-        let fit = names.filter(|node| here(node).is_some_and(|r| r.durable >= primary.caught_up_index)).min().cloned();
-        primary.snapshot_writer = fit.map(|node| SnapshotWriter { node, at: now });
     }
 }
