@@ -1,13 +1,11 @@
 //! Distinguishes rejected credentials from an outage of the service that issues them.
 //!
-//! The store's rules do not apply here: these services report throttling with status 400, and a restart with 404. The
-//! libraries expose their errors only as text, so the verdict travels in the text too.
+//! The store's rules do not apply here: these services report throttling with status 400, and a restart with 404.
+
+use std::error::Error;
 
 use crate::bucket::ErrorKind;
 use crate::provider::chain;
-
-const REJECTED: &str = "the credential service rejected this identity: check the role, its trust policy and the secret";
-const UNAVAILABLE: &str = "cannot obtain credentials";
 
 /// Azure's identity endpoint responds with 404 and 410 while it is updated, as does a proxy without a backend.
 const TRANSIENT_STATUSES: [u16; 4] = [404, 408, 410, 429];
@@ -33,24 +31,57 @@ const TRANSIENT_CODES: [&str; 13] = [
     "RESOURCE_EXHAUSTED",
 ];
 
-/// Marks a credential provider's error for [`failure_kind`].
-pub(super) fn classified(error: &object_store::Error) -> object_store::Error {
-    let text = chain(error);
-    let verdict = if is_rejection(&text) { REJECTED } else { UNAVAILABLE };
-    object_store::Error::Generic { store: "credentials", source: format!("{verdict}: {text}").into() }
+/// A credential provider's error. It reaches the store's caller as a source of `object_store`'s error.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error("the credential service rejected this identity: check the role, its trust policy and the secret: {0}")]
+    Rejected(String),
+    #[error("cannot obtain credentials: {0}")]
+    Unavailable(String),
 }
 
-fn is_rejection(text: &str) -> bool {
-    let Some((_, response)) = text.split_once("status code: ") else { return false };
-    let status = response.get(..3).and_then(|status| status.parse::<u16>().ok());
-    status.is_some_and(|status| (400..500).contains(&status) && !TRANSIENT_STATUSES.contains(&status))
-        && !TRANSIENT_CODES.iter().any(|code| response.contains(code))
+impl Failure {
+    /// The only code that reads the text of a provider's error. The libraries expose the service's status and error code
+    /// in no other form.
+    fn of(error: &object_store::Error) -> Self {
+        let text = chain(error);
+        let is_rejection = text.split_once("status code: ").is_some_and(|(_, response)| {
+            let status = response.get(..3).and_then(|status| status.parse::<u16>().ok());
+            status.is_some_and(|status| (400..500).contains(&status) && !TRANSIENT_STATUSES.contains(&status))
+                && !TRANSIENT_CODES.iter().any(|code| response.contains(code))
+        });
+        if is_rejection { Self::Rejected(text) } else { Self::Unavailable(text) }
+    }
+}
+
+/// Marks a credential provider's error for [`failure_kind`].
+pub(super) fn classified(error: &object_store::Error) -> object_store::Error {
+    object_store::Error::Generic { store: "credentials", source: Box::new(Failure::of(error)) }
 }
 
 /// The kind of a call's error, if the call was not sent because it had no credentials.
-pub(crate) fn failure_kind(text: &str) -> Option<ErrorKind> {
-    if text.contains(REJECTED) {
-        return Some(ErrorKind::Refused);
+pub(crate) fn failure_kind(error: &(dyn Error + 'static)) -> Option<ErrorKind> {
+    let mut sources = std::iter::successors(Some(error), |&error| error.source());
+    Some(match sources.find_map(|source| source.downcast_ref::<Failure>())? {
+        Failure::Rejected(_) => ErrorKind::Refused,
+        Failure::Unavailable(_) => ErrorKind::Unavailable,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn generic(source: impl Into<Box<dyn Error + Send + Sync>>) -> object_store::Error {
+        object_store::Error::Generic { store: "test", source: source.into() }
     }
-    text.contains(UNAVAILABLE).then_some(ErrorKind::Unavailable)
+
+    #[test]
+    fn the_kind_survives_wrapping_in_other_errors() {
+        let kind = |text: &str| failure_kind(&generic(classified(&generic(text))));
+        assert_eq!(kind("status code: 403 Forbidden: AccessDenied"), Some(ErrorKind::Refused));
+        assert_eq!(kind("status code: 400 Bad Request: Throttling"), Some(ErrorKind::Unavailable));
+        assert_eq!(kind("connection refused"), Some(ErrorKind::Unavailable));
+        assert_eq!(failure_kind(&generic("status code: 403 Forbidden")), None);
+    }
 }

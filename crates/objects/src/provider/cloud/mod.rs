@@ -11,6 +11,7 @@ mod gcs;
 mod list;
 mod partition;
 mod s3;
+mod symptom;
 mod trust;
 mod upload;
 mod wire;
@@ -398,10 +399,15 @@ fn warn_of_class(class: &str) {
 
 /// Checks that an endpoint is a URL, and uses TLS unless `allow_http` is set.
 fn check_endpoint(endpoint: &str, allow_http: bool) -> Result<()> {
-    let refuse = |why: &str| Err(StoreError::refused("open", "", format_args!("storage.endpoint {endpoint:?}: {why}")));
+    check_endpoint_of("storage.endpoint", endpoint, allow_http)
+}
+
+/// [`check_endpoint`] for the setting or variable that errors name as `source`.
+fn check_endpoint_of(source: &str, endpoint: &str, allow_http: bool) -> Result<()> {
+    let refuse = |why: &str| Err(StoreError::refused("open", "", format_args!("{source} {endpoint:?}: {why}")));
     if endpoint.contains('@') {
         // Do not quote the endpoint: the password would reach the log.
-        let why = "storage.endpoint holds a name or a password: credentials come from the environment or a profile";
+        let why = format!("{source} holds a name or a password: credentials come from the environment or a profile");
         return Err(StoreError::refused("open", "", why));
     }
     match endpoint.split_once("://") {

@@ -10,8 +10,8 @@ use object_store::aws::{
 use super::super::Pair;
 use super::wire::{Wire, chain};
 use super::{
-    CloudBucket, Dialect, Limits, STANDARD, check_endpoint, endpoint_conflict, invalid, partition, prefix_of,
-    require_bucket, warn_of_class,
+    CloudBucket, Dialect, Limits, STANDARD, check_endpoint, check_endpoint_of, endpoint_conflict, invalid, partition,
+    prefix_of, require_bucket, warn_of_class,
 };
 use crate::bucket::{Result, StoreError};
 use crate::calls::StoreMetrics;
@@ -34,8 +34,7 @@ pub(crate) async fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) ->
     // Small and rewritten all the time: not for a class that bills by the month.
     let control = |setup: &Setup<'_>| setup.bucket(Limits::control(config), &provider, None, metrics);
     if let Some(variable) = setup.conflicting_endpoint() {
-        let allowed = check_endpoint(&variable, setup.allow_http)
-            .map_err(|e| invalid(e.reason.replacen("storage.endpoint", endpoint_conflict::VARIABLE, 1)));
+        let allowed = check_endpoint_of(endpoint_conflict::VARIABLE, &variable, setup.allow_http);
         let other = Setup { endpoint: Some(variable), ..setup.clone() };
         let of_variable = allowed.and_then(|()| control(&other));
         if endpoint_conflict::cluster_is_at_variable(&control(&setup)?, of_variable).await? {

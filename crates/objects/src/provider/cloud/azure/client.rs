@@ -10,7 +10,7 @@ use object_store::client::{
 use object_store::path::Path;
 
 use super::super::checksum;
-use super::super::errors::{classify_text, no_object};
+use super::super::errors::{Failure, no_object};
 use super::super::wire::{Wire, chain};
 use super::account::Account;
 use crate::bucket::{ErrorKind, Result, StoreError};
@@ -31,16 +31,25 @@ impl AzureClient {
         let url = format!("{}/{}/{}", self.account.url, self.container, path.as_ref().replace('+', "%2B"));
         let request = http::Request::delete(url).header("content-length", 0).body(HttpRequestBody::empty());
         let request = request.map_err(|e| StoreError::refused("delete", key, e))?;
-        let fail = |text: String| classify_text("delete", key, &text, ErrorKind::Unclear);
-        let response = self.call(request).await.map_err(|e| fail(chain(&e)))?;
+        let fail = |failure: Failure| failure.classify("delete", key, ErrorKind::Unclear);
+        let response = self.call(request).await.map_err(|e| fail(Failure::of(&e)))?;
         let status = response.status();
-        let body = response.into_body().bytes().await.map_err(|e| fail(chain(&e)))?;
+        let body = response.into_body().bytes().await.map_err(|e| fail(Failure::of(&e)))?;
         let body = String::from_utf8_lossy(&body);
         if status.is_success() || (status == StatusCode::NOT_FOUND && no_object(&body)) {
             return Ok(());
         }
-        Err(fail(format!("status code: {status}: {body}")))
+        Err(fail(Failure::of_response(status, &body)))
     }
+}
+
+/// A request that could not be signed.
+#[derive(Debug, thiserror::Error)]
+#[error("no usable Azure credentials: {why}")]
+struct Unsigned {
+    why: String,
+    /// The credential provider's error, whose type shows whether a retry may succeed.
+    source: Option<object_store::Error>,
 }
 
 impl HttpConnector for AzureClient {
@@ -59,17 +68,15 @@ impl HttpService for AzureClient {
                 request.headers_mut().insert("x-ms-encryption-scope", scope.clone());
             }
         }
-        let unsigned = |why: String| {
-            HttpError::new(HttpErrorKind::Unknown, std::io::Error::other(format!("no usable Azure credentials: {why}")))
-        };
-        let credential = self.credentials.get_credential().await.map_err(|e| unsigned(chain(&e)))?;
+        let unsigned = |why, source| HttpError::new(HttpErrorKind::Unknown, Unsigned { why, source });
+        let credential = self.credentials.get_credential().await.map_err(|e| unsigned(chain(&e), Some(e)))?;
         // The authorizer would panic.
         if matches!(&*credential, AzureCredential::BearerToken(token) if HeaderValue::from_str(token).is_err()) {
-            return Err(unsigned("the token contains control characters".into()));
+            return Err(unsigned("the token contains control characters".into(), None));
         }
         AzureAuthorizer::new(&credential, &self.account.name)
             .try_authorize(&mut request)
-            .map_err(|e| unsigned(chain(&e)))?;
+            .map_err(|e| unsigned(chain(&e), None))?;
         self.wire.call(request).await
     }
 }
