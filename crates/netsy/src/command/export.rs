@@ -1,7 +1,7 @@
 //! `netsy export`: writes the keys of a running etcd or netsy to a bootstrap file for a new cluster.
 
 use super::node_client::{NodeArgs, say};
-use super::node_connection::Connected;
+use super::node_connection::{Cause, Connected};
 use super::range_pages::RangePages;
 use crate::logs::on_stderr;
 use anyhow::{Context, ensure};
@@ -26,8 +26,6 @@ const ENTRY_BYTES: usize = 1 << 20;
 const ENTRY_KEYS: usize = 1000;
 /// The most attempts to read all keys. Reading restarts if the source compacts the revision that is being read.
 const ATTEMPTS_MAX: usize = 5;
-/// The error message of etcd and netsy for a compacted revision.
-const COMPACTED: &str = "required revision has been compacted";
 /// How often progress is reported.
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 
@@ -103,25 +101,20 @@ async fn all_keys(
 ) -> anyhow::Result<(Vec<KeyValue>, i64)> {
     for attempt in 1..ATTEMPTS_MAX {
         match read_keys(range).await {
-            Err(error) if is_compacted(&error) => on_stderr(&format!(
+            Err(error) if Cause::of(&error) == Cause::Compacted => on_stderr(&format!(
                 "the old cluster compacted what was being read: restarting, retry {attempt} of {}",
                 ATTEMPTS_MAX - 1
             )),
             done => return done,
         }
     }
-    read_keys(range).await.map_err(|error| match is_compacted(&error) {
-        true => error.context(format!(
+    read_keys(range).await.map_err(|error| match Cause::of(&error) {
+        Cause::Compacted => error.context(format!(
             "the old cluster compacted what was being read, {ATTEMPTS_MAX} times: pause whatever compacts it, such as \
              Kubernetes' API servers or etcd's --auto-compaction-retention, and export again"
         )),
-        false => error,
+        _ => error,
     })
-}
-
-/// etcd gives a compacted and a future revision the same code, so only the text identifies this error.
-fn is_compacted(error: &anyhow::Error) -> bool {
-    error.chain().any(|cause| cause.to_string().ends_with(COMPACTED))
 }
 
 async fn read_keys(
@@ -212,10 +205,12 @@ fn entries(kvs: Vec<KeyValue>, leases: &BTreeMap<i64, i64>, revision: i64, time:
 #[cfg(test)]
 mod tests {
     use super::*;
-    use anyhow::bail;
+    use crate::command::node_connection::CallError;
     use netsy_api::etcdserverpb::ResponseHeader;
     use netsy_mvcc::{Store, StoreConfig};
     use std::cell::Cell;
+
+    const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 
     fn kv(key: usize, bytes: usize, lease: i64) -> KeyValue {
         KeyValue { key: format!("{key:06}").into(), value: vec![b'v'; bytes].into(), lease, ..KeyValue::default() }
@@ -230,7 +225,7 @@ mod tests {
             let first = request.revision == 0;
             if !first && compactions.get() < times {
                 compactions.set(compactions.get() + 1);
-                bail!("etcdserver: mvcc: {COMPACTED}");
+                anyhow::bail!(CallError::new(tonic::Status::out_of_range(COMPACTED)));
             }
             let header = Some(ResponseHeader { revision: 100 + requests.get(), ..ResponseHeader::default() });
             let kvs = vec![kv(if first { 1 } else { 2 }, 10, 0)];

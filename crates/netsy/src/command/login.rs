@@ -1,13 +1,10 @@
 //! The user name and password of operator commands, for clusters with etcd's Auth enabled.
 
-use super::node_connection::Connected;
+use super::node_connection::{Cause, Connected};
 use anyhow::{Context, bail};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use netsy_api::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
-
-const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
-const AUTH_FAILED: &str = "etcdserver: authentication failed, invalid user ID or password";
 
 #[derive(Args)]
 struct LoginFlags {
@@ -66,9 +63,9 @@ impl Login {
                 node.token = Some(response.token.try_into().context("the node returned a malformed token")?);
                 Ok(())
             }
-            Err(error) => match error.root_cause().to_string().as_str() {
-                AUTH_NOT_ENABLED => Ok(()),
-                AUTH_FAILED if password.is_none() => {
+            Err(error) => match Cause::of(&error) {
+                Cause::AuthNotEnabled => Ok(()),
+                Cause::AuthFailed if password.is_none() => {
                     bail!("{user} has no password, and authentication is enabled: set --password or ETCDCTL_PASSWORD")
                 }
                 _ => Err(error.context(user)),

@@ -37,34 +37,66 @@ pub struct Connected {
     response_bytes_max: usize,
 }
 
-/// A failed call, shown as the node's own message.
-#[derive(Debug)]
-pub struct CallError(Status);
+/// The causes of a failed call that commands act on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// The revision is already compacted.
+    Compacted,
+    /// The request exceeded the node's size limit, in the service or already in the transport.
+    RequestTooLarge,
+    /// The response exceeded the client's size limit.
+    ResponseTooLarge,
+    AuthNotEnabled,
+    /// The user name or the password is wrong.
+    AuthFailed,
+    Other,
+}
 
-impl CallError {
-    /// Whether the response exceeded the client's size limit. A compacted or future revision has the same code, but comes from the
-    /// server, and etcd's errors all have its prefix.
-    pub fn is_too_large(&self) -> bool {
-        self.0.code() == Code::OutOfRange && !self.0.message().starts_with("etcdserver: ")
+impl Cause {
+    /// The cause of an error that wraps a [`CallError`]. `Other` for any other error.
+    pub fn of(error: &anyhow::Error) -> Self {
+        error.downcast_ref::<CallError>().map_or(Self::Other, |error| error.cause)
     }
 
-    /// Whether the request exceeded the node's size limit, in the service or already in the transport.
-    pub fn is_request_too_large(&self) -> bool {
-        let message = self.0.message();
-        message == "etcdserver: request is too large" || message.contains("received message larger than max")
+    /// The only code that reads a status's text. etcd and netsy send only a code and a text, and each of these causes
+    /// shares its code with others.
+    fn of_status(status: &Status) -> Self {
+        match status.message() {
+            "etcdserver: authentication is not enabled" => Self::AuthNotEnabled,
+            "etcdserver: authentication failed, invalid user ID or password" => Self::AuthFailed,
+            "etcdserver: request is too large" => Self::RequestTooLarge,
+            text if text.contains("received message larger than max") => Self::RequestTooLarge,
+            text if text.ends_with("required revision has been compacted") => Self::Compacted,
+            // A future revision has the same code, but comes from the server, and etcd's errors all have its prefix.
+            text if status.code() == Code::OutOfRange && !text.starts_with("etcdserver: ") => Self::ResponseTooLarge,
+            _ => Self::Other,
+        }
+    }
+}
+
+/// A failed call, shown as the node's own message.
+#[derive(Debug)]
+pub struct CallError {
+    status: Status,
+    cause: Cause,
+}
+
+impl CallError {
+    pub fn new(status: Status) -> Self {
+        Self { cause: Cause::of_status(&status), status }
     }
 
     /// Whether the node rejected this request for its content, so that others may succeed.
     pub fn is_about_request(&self) -> bool {
         let codes = [Code::InvalidArgument, Code::NotFound, Code::PermissionDenied, Code::OutOfRange];
-        codes.contains(&self.0.code()) || self.is_request_too_large()
+        codes.contains(&self.status.code()) || self.cause == Cause::RequestTooLarge
     }
 }
 
 impl std::fmt::Display for CallError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.0.message() {
-            "" => write!(f, "refused with code {}", self.0.code() as i32),
+        match self.status.message() {
+            "" => write!(f, "refused with code {}", self.status.code() as i32),
             message => f.write_str(message.strip_prefix("netsy: ").unwrap_or(message)),
         }
     }
@@ -72,7 +104,7 @@ impl std::fmt::Display for CallError {
 
 impl std::error::Error for CallError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        self.0.source()
+        self.status.source()
     }
 }
 
@@ -132,8 +164,8 @@ impl Connected {
         request: &impl RequestMessage,
     ) -> anyhow::Result<M> {
         let mut responses = self.start_call(path, request).await?;
-        let response = responses.message().await.map_err(CallError)?.context("the response is empty")?;
-        responses.trailers().await.map_err(CallError)?;
+        let response = responses.message().await.map_err(CallError::new)?.context("the response is empty")?;
+        responses.trailers().await.map_err(CallError::new)?;
         Ok(response)
     }
 
@@ -145,7 +177,7 @@ impl Connected {
         mut visit: impl FnMut(M) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let mut responses = in_time(self.start_call(path, request)).await?;
-        while let Some(response) = in_time(async { Ok(responses.message().await.map_err(CallError)?) }).await? {
+        while let Some(response) = in_time(async { Ok(responses.message().await.map_err(CallError::new)?) }).await? {
             visit(response)?;
         }
         Ok(())
@@ -176,7 +208,7 @@ impl Connected {
         Ok(grpc
             .server_streaming(tonic::Request::new(request.clone()), path.parse()?, codec)
             .await
-            .map_err(CallError)?
+            .map_err(CallError::new)?
             .into_inner())
     }
 
@@ -191,4 +223,24 @@ async fn in_time<T>(call: impl Future<Output = anyhow::Result<T>>) -> anyhow::Re
     tokio::time::timeout(RESPONSE_TIMEOUT, call)
         .await
         .map_err(|_| anyhow!("no response within {RESPONSE_TIMEOUT:?}"))?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_that_share_a_code_have_different_causes() {
+        for (code, text, cause) in [
+            (Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted", Cause::Compacted),
+            (Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision", Cause::Other),
+            (Code::OutOfRange, "Error, decoded message length too large", Cause::ResponseTooLarge),
+            (Code::ResourceExhausted, "grpc: received message larger than max (9 vs. 8)", Cause::RequestTooLarge),
+            (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded", Cause::Other),
+            (Code::FailedPrecondition, "etcdserver: authentication is not enabled", Cause::AuthNotEnabled),
+        ] {
+            let error = anyhow::Error::new(CallError::new(Status::new(code, text))).context("node at a");
+            assert_eq!(Cause::of(&error), cause, "{text}");
+        }
+    }
 }

@@ -1,6 +1,6 @@
 //! Reads a key range from a running cluster, in pages that fit a response.
 
-use super::node_connection::CallError;
+use super::node_connection::Cause;
 use netsy_api::etcdserverpb::{RangeRequest, RangeResponse};
 
 /// Pages shrink while their keys and values are too large.
@@ -32,9 +32,7 @@ impl RangePages {
         let Some(mut request) = self.next.take() else { return Ok(None) };
         let page = loop {
             match send(request.clone()).await {
-                Err(error) if request.limit > 1 && error.downcast_ref().is_some_and(CallError::is_too_large) => {
-                    request.limit /= 2
-                }
+                Err(error) if request.limit > 1 && Cause::of(&error) == Cause::ResponseTooLarge => request.limit /= 2,
                 page => break page?,
             }
         };

@@ -75,20 +75,25 @@ pub trait Mode {
 }
 
 /// What probes report during startup. Only work extends systemd's start timeout.
-pub struct StartStatus(watch::Sender<String>);
+pub struct StartStatus {
+    probes: watch::Sender<String>,
+    obstacle: watch::Sender<Option<String>>,
+}
 
 impl StartStatus {
     pub fn working(&self) {
-        self.0.send_replace(OPENING.to_owned());
+        self.obstacle.send_replace(None);
+        self.probes.send_replace(OPENING.to_owned());
     }
 
     pub fn waiting(&self, why: String) {
-        self.0.send_replace(why);
+        self.obstacle.send_replace(Some(why.clone()));
+        self.probes.send_replace(why);
     }
 
     /// What startup is waiting for.
     pub fn obstacle(&self) -> Option<String> {
-        Some(self.0.borrow().clone()).filter(|why| why != OPENING)
+        self.obstacle.borrow().clone()
     }
 }
 
@@ -266,8 +271,8 @@ async fn serve<M: Mode>(
 
 async fn start(launch: &Launch, mode: &impl Mode, sockets: Sockets) -> anyhow::Result<(Node, Sockets)> {
     let (buckets, sqlite_vfs) = open_storage(&launch.cluster.storage, &launch.data_dir).await?;
-    let (why, status) = watch::channel(OPENING.to_owned());
-    let why = StartStatus(why);
+    let (probes, status) = watch::channel(OPENING.to_owned());
+    let why = StartStatus { probes, obstacle: watch::Sender::new(None) };
     let opening = async {
         let Prepared { config, peers } = wait_for_storage(&why, async || mode.prepare(&buckets, &why).await).await?;
         let config = NodeConfig { sqlite_vfs, ..config };

@@ -2,7 +2,7 @@
 
 use super::output::text;
 use super::revert_plan::Step;
-use crate::command::node_connection::{CallError, Connected};
+use crate::command::node_connection::{CallError, Cause, Connected};
 use anyhow::Context;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -78,7 +78,7 @@ fn guarded(key: Bytes, mod_revision: i64, put: Option<PutRequest>) -> TxnRequest
 }
 
 fn is_too_large(error: &anyhow::Error) -> bool {
-    error.downcast_ref().is_some_and(CallError::is_request_too_large)
+    Cause::of(error) == Cause::RequestTooLarge
 }
 
 /// A value near the request limit leaves no space for a guard. The key is read before the write instead, and again as of
