@@ -175,13 +175,17 @@ impl Request {
 /// recursion limit fails with [`Code::InvalidArgument`].
 pub fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
     M::decode(bytes).map_err(|e| {
-        let text = e.to_string();
-        // prost's error lists every enclosing field, and only its text identifies this case.
-        if text.ends_with("recursion limit reached") {
+        // prost's message for this case lists every enclosing field.
+        if is_recursion_limit(&e) {
             return Status::new(Code::InvalidArgument, "netsy: the request is nested too deeply");
         }
-        Status::internal(format!("grpc: error unmarshalling request: {text}"))
+        Status::internal(format!("grpc: error unmarshalling request: {e}"))
     })
+}
+
+/// prost keeps the kind of a `DecodeError` private, so only its text identifies this case.
+fn is_recursion_limit(error: &prost::DecodeError) -> bool {
+    error.to_string().ends_with("recursion limit reached")
 }
 
 #[cfg(test)]

@@ -120,8 +120,8 @@ struct Outputs {
 struct Notices {
     /// The cluster no longer needs this node, which only finishes its requests.
     left: watch::Sender<bool>,
-    /// Set at the end of a graceful stop, to what it left undone.
-    stopped: watch::Sender<Option<String>>,
+    /// Set at the end of a graceful stop, with what it left undone as the error.
+    stopped: watch::Sender<Option<Result<(), String>>>,
     /// The newest compaction that every node has agreed to.
     agreed_compaction: watch::Sender<Revision>,
     /// Why the last operator request was rejected.

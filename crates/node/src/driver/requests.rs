@@ -198,8 +198,8 @@ impl Driver {
 
     async fn wait_stopped(&self) -> Result<(), String> {
         let mut stopped = self.notices.stopped.subscribe();
-        let undone = stopped.wait_for(Option::is_some).await.ok().and_then(|undone| undone.clone());
-        undone.filter(|undone| !undone.is_empty()).map_or(Ok(()), Err)
+        let result = stopped.wait_for(Option::is_some).await.ok().and_then(|result| result.clone());
+        result.unwrap_or(Ok(()))
     }
 
     pub(crate) fn has_left(&self) -> bool {
