@@ -49,13 +49,13 @@ enum Command {
     Restore(command::backup::restore::RestoreArgs),
     /// Copy a cluster's bucket to another bucket or directory, incrementally.
     Backup(command::backup::copy::BackupArgs),
-    /// Prove that a bucket or backup restores, and print its range of points.
+    /// Verify that a bucket or backup can be restored, and print its range of restore points.
     Verify(command::backup::verify::VerifyArgs),
     /// List the changes of one key that the bucket retains.
     History(command::backup::history::HistoryArgs),
     /// List the keys that differ between two points.
     Diff(command::backup::diff::DiffArgs),
-    /// Put keys back as they were at an earlier point, as new writes to the running cluster.
+    /// Revert keys to their state at an earlier point, as new writes to the running cluster.
     Revert(command::backup::revert::RevertArgs),
     /// Validate the cluster file.
     #[command(subcommand)]
@@ -81,11 +81,11 @@ enum Command {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<OsString>,
     },
-    /// Lists the places at which NETSY_FAILPOINT can end the process.
+    /// List the failpoints at which NETSY_FAILPOINT can kill the process.
     #[command(hide = true)]
     Failpoints,
     #[cfg(feature = "crashfs")]
-    /// Takes back whatever a killed node had written to a folder and not synced.
+    /// Undo a killed node's unsynced writes in a directory.
     #[command(hide = true)]
     CrashfsRecover { dir: std::path::PathBuf },
 }

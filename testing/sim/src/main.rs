@@ -31,11 +31,11 @@ fn arguments() -> Result<Arguments, String> {
     let mut out = Arguments { seeds: 1..101, mutant: None, trace: false, mutants: false, seconds: None };
     let mut args = std::env::args().skip(1);
     while let Some(arg) = args.next() {
-        let mut value = || args.next().ok_or(format!("{arg} wants a value"));
+        let mut value = || args.next().ok_or(format!("{arg} requires a value"));
         match arg.as_str() {
             "--seeds" => {
                 let text = value()?;
-                let (first, last) = text.split_once("..").ok_or("--seeds wants FIRST..LAST")?;
+                let (first, last) = text.split_once("..").ok_or("--seeds requires FIRST..LAST")?;
                 let number = |t: &str| t.trim_start_matches('=').parse::<u64>().map_err(|e| format!("{t}: {e}"));
                 out.seeds = number(first)?..number(last)? + 1;
             }
@@ -46,7 +46,7 @@ fn arguments() -> Result<Arguments, String> {
             "--mutant" => {
                 let name = value()?;
                 let known = Mutant::ALL.iter().find(|(_, n, _)| *n == name);
-                out.mutant = Some(known.map(|(m, n, _)| (*m, n.to_string())).ok_or(format!("no mutant {name}"))?);
+                out.mutant = Some(known.map(|(m, n, _)| (*m, n.to_string())).ok_or(format!("unknown mutant {name}"))?);
             }
             "--seconds" => out.seconds = Some(value()?.parse::<u64>().map_err(|e| e.to_string())?),
             "--fresh" => {

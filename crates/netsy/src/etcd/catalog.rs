@@ -52,8 +52,8 @@ const MEMBER: &[Described] = &[
     ("auto-compaction-retention", Text, "Hours, a duration, or a number of revisions; 0 is off [0]"),
     ("watch-progress-notify-interval", Duration, "Time between watch progress notifications [10m]"),
     ("grpc-keepalive-min-time", Duration, "Shortest interval at which a client may ping [5s]"),
-    ("grpc-keepalive-interval", Duration, "Silence after which a client is pinged; 0 is never [2h]"),
-    ("grpc-keepalive-timeout", Duration, "Further silence after which it is disconnected; 0 is never [20s]"),
+    ("grpc-keepalive-interval", Duration, "Idle time after which a client is pinged; 0 is never [2h]"),
+    ("grpc-keepalive-timeout", Duration, "Ping timeout after which it is disconnected; 0 is never [20s]"),
     ("max-concurrent-streams", Number, "Most streams that a client may have open on one connection"),
     ("version", Bool, "Print the version and exit"),
 ];

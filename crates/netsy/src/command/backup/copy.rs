@@ -17,7 +17,7 @@ pub struct BackupArgs {
     /// An empty prefix or an earlier backup of this cluster, by URL, directory or cluster file.
     #[arg(long, value_name = "URL")]
     to: String,
-    /// Delete points older than this, like 30d, or keep them forever. The backup remembers it.
+    /// Delete restore points older than this, like 30d, or keep them forever. Stored in the backup for later runs.
     #[arg(long, value_name = "DURATION", value_parser = parse_retention)]
     retention: Option<Retention>,
     /// Keep running, and copy new writes within seconds.
@@ -26,7 +26,7 @@ pub struct BackupArgs {
     /// Serve the follower's Prometheus metrics at /metrics on this address.
     #[arg(long, value_name = "IP:PORT", requires = "follow")]
     listen_metrics: Option<SocketAddr>,
-    /// Fail after copying if the cluster has not vouched for its bucket for this long. Defaults to 15m.
+    /// Fail after copying if the bucket was last known to be complete longer ago than this. Defaults to 15m.
     #[arg(long, value_name = "DURATION", value_parser = values::duration, conflicts_with_all = ["follow", "allow_stale"])]
     stale_after: Option<Duration>,
     /// Succeed even if the bucket is stale.

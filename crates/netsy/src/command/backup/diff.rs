@@ -24,7 +24,7 @@ pub struct DiffArgs {
     /// Print JSON Lines, with whole keys and values in base64.
     #[arg(long)]
     json: bool,
-    /// For a time that the bucket cannot vouch for, use its last state.
+    /// Use the bucket's last state if it is not known to be complete up to the requested time.
     #[arg(long)]
     allow_stale: bool,
     #[command(flatten)]

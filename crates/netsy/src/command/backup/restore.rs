@@ -42,10 +42,10 @@ pub struct RestoreArgs {
     /// Accept an etcd database file without a valid SHA-256, such as a copy of member/snap/db.
     #[arg(long)]
     skip_hash_check: bool,
-    /// Take what is there from a bucket or backup that lacks objects. Acknowledged writes are lost.
+    /// Restore what is readable from a bucket or backup with missing objects. Acknowledged writes are lost.
     #[arg(long)]
     allow_incomplete: bool,
-    /// For a time that the bucket cannot vouch for, use its last state.
+    /// Use the bucket's last state if it is not known to be complete up to the requested time.
     #[arg(long)]
     allow_stale: bool,
     #[command(flatten, next_help_heading = "For a running etcd")]
