@@ -279,7 +279,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: writes are committing through object storage instead of the quorum"
+          summary: "{{ $labels.job }}: writes are committing through the bucket instead of the quorum"
           description: >-
             Too few replicas acknowledge writes in time, so each write waits for its upload. This is slower, and fails
             if the bucket is unavailable.
@@ -438,7 +438,7 @@ groups:
           summary: "{{ $labels.job }}: the disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} free"
           description: >-
             A node with a full disk stores no writes and is not ready; a Primary transfers leadership. If most disks are
-            full, a Primary with free space commits through object storage, which is slower. Without one, the cluster
+            full, a Primary with free space commits through the bucket, which is slower. Without one, the cluster
             accepts no writes.
           action: >-
             Check what else is filling the disk. `etcdctl defrag` releases the database's unused space. Otherwise give
