@@ -1,4 +1,4 @@
-"""Finds comments in Rust sources that cite something outside the repository, for `scripts/docs-commands --links`.
+"""Finds comments in Rust and proto sources that cite something outside the repository, for `scripts/docs-commands --links`.
 
 `python3 -m doctest scripts/citations.py` runs the examples.
 """
