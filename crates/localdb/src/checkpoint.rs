@@ -17,7 +17,7 @@ use crate::connection::{
     FRAME_HEADER_BYTES, LOW_THRESHOLDS, PAGE_BYTES, PREALLOCATED_FRAMES, Role, WAL_HEADER_BYTES, checkpoint_passive,
     checkpoint_restart, grow_wal_index, open, sync_database,
 };
-use crate::folder::DataDir;
+use crate::data_dir::DataDir;
 use crate::{Error, files};
 use parking_lot::{Condvar, Mutex};
 use rusqlite::{Connection, ffi};
@@ -270,7 +270,7 @@ mod tests {
 
     #[test]
     fn a_failed_checkpoint_sync_stops_writes() {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let (mut writer, _readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
         fail_syncs(writer.checkpointer.state().connection.lock().as_ref().expect("a connection"));
         writer.set_note("large", &vec![1; (CHECKPOINT_FRAMES as usize + 1) * PAGE_BYTES as usize]).expect("a note");
@@ -289,7 +289,7 @@ mod tests {
 
     #[test]
     fn a_grown_wal_shrinks_on_reset() {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let (mut writer, _readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
         let wal = std::fs::File::options().write(true).open(dir.path().join("db.sqlite3-wal")).expect("the log");
         wal.set_len(10 * WAL_BYTES_LIMIT).expect("longer");
@@ -308,7 +308,7 @@ mod tests {
 
     #[test]
     fn overlapping_readers_do_not_prevent_a_wal_reset() {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let (mut writer, readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
         let (over, began) = (AtomicBool::new(false), Instant::now());
         let (reads, reading) = std::sync::mpsc::channel();
@@ -347,7 +347,7 @@ mod tests {
 
     #[test]
     fn a_full_disk_triggers_a_checkpoint() {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let (mut writer, _readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
         // Write too few frames to trigger a checkpoint, then forbid further pages.
         writer.set_note("large", &vec![1; CHECKPOINT_FRAMES as usize / 2 * PAGE_BYTES as usize]).expect("a note");

@@ -100,7 +100,7 @@ mod tests {
 
     /// The visible index that a log of three entries of term 1 recovers from a mark.
     fn recovered(index: u64, term: u64, incarnation: u128, damaged_bytes: &[usize]) -> u64 {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let (mut db, _readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("c")).expect("open");
         let entries = [1, 2, 3].map(|n| {
             let mutations = vec![Mutation::Compact { revision: Revision(1) }];

@@ -15,17 +15,17 @@
 mod check;
 mod checkpoint;
 mod checksum;
+mod coalesced_writes;
 mod commit_mark;
 mod connection;
 #[cfg(feature = "crashfs")]
 pub mod crash_vfs;
+mod data_dir;
 mod data_sync;
 mod digest;
 mod error;
 mod files;
-mod folder;
 mod footprint;
-mod gathered_writes;
 mod identity;
 mod inventory;
 mod migrate;

@@ -1,9 +1,9 @@
 //! Opens a data directory: takes the lock, checks the schema and loads the identity.
 
 use crate::checkpoint::{Checkpointer, preallocate_wal};
+use crate::coalesced_writes::coalesce_wal_writes;
 use crate::connection::{self, Role, report_wal_frames};
-use crate::folder::{DAMAGE_SUFFIX, DataDir};
-use crate::gathered_writes::coalesce_wal_writes;
+use crate::data_dir::{DAMAGE_SUFFIX, DataDir};
 use crate::identity::{Identity, insert_identity};
 use crate::inventory::Inventory;
 use crate::readers::Readers;
@@ -103,7 +103,7 @@ impl LocalDb {
     /// The file that a process locks while it uses `dir`.
     #[doc(hidden)]
     pub fn lock_file(dir: &Path) -> std::path::PathBuf {
-        dir.join(crate::folder::LOCK_FILE)
+        dir.join(crate::data_dir::LOCK_FILE)
     }
 
     /// Whether `dir` holds a database.

@@ -3,8 +3,8 @@
 //! A restore builds a second database next to the first, syncs it, and renames it into place. A crash leaves the old
 //! database before the rename, and the complete new one after it.
 
+use crate::coalesced_writes::{coalesce_wal_writes, coalesce_writes, flush};
 use crate::connection::{self, Role};
-use crate::gathered_writes::{coalesce_wal_writes, coalesce_writes, flush};
 use crate::identity::insert_identity;
 use crate::inventory::Inventory;
 use crate::progress::{LogEnd, Progress, TermRun, Uploaded};
@@ -195,7 +195,7 @@ impl Writer {
         let old = std::mem::replace(&mut self.conn, nothing);
         old.close().map_err(|(_, e)| failed(e))?;
         for suffix in ["-wal", "-shm"] {
-            let companion = crate::folder::DataDir::companion(&path, suffix);
+            let companion = crate::data_dir::DataDir::companion(&path, suffix);
             files::remove_if_exists(&companion).map_err(|e| Error::io(&companion, "removing", e))?;
         }
         self.shared.dir.sync()?;
@@ -315,8 +315,8 @@ mod tests {
     #![allow(unsafe_code, reason = "injects faults into SQLite")]
 
     use super::*;
+    use crate::coalesced_writes::tests::change_real_methods;
     use crate::connection::tests::change_methods;
-    use crate::gathered_writes::tests::change_real_methods;
     use crate::{Batch, LocalDb, OpenOptions};
     use netsy_api::ids::{Revision, Term, UnixMillis};
     use netsy_api::log::Mutation;
@@ -344,7 +344,7 @@ mod tests {
 
     #[test]
     fn a_restore_detects_a_full_disk_when_it_is_flushed() {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let (writer, _readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
         let mut restore = writer.begin_restore().expect("begin");
         change_real_methods(&restore.conn, fill_disk);
@@ -355,7 +355,7 @@ mod tests {
 
     #[test]
     fn a_flushed_restore_needs_no_more_disk_space() {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let (writer, _readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
         let mut restore = writer.begin_restore().expect("begin");
         // More terms than fit into one page.
@@ -372,7 +372,7 @@ mod tests {
 
     #[test]
     fn abandoning_an_old_restore_keeps_the_file_of_a_newer_one() {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let open = || LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
         let (writer, readers, _) = open();
         let late = writer.begin_restore().expect("begin");
@@ -402,7 +402,7 @@ mod tests {
         unsafe extern "C" fn fail(_: *mut ffi::sqlite3_file, _: std::ffi::c_int) -> std::ffi::c_int {
             ffi::SQLITE_IOERR_FSYNC
         }
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let (mut writer, restored) = old_and_new(dir.path(), &OpenOptions::new("test"));
         change_methods(&writer.conn, |methods| methods.xSync = Some(fail));
         let refused = writer.install(&restored);
@@ -414,7 +414,7 @@ mod tests {
 
     #[test]
     fn installing_a_restore_can_be_retried_after_a_full_disk() {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let (mut writer, restored) = old_and_new(dir.path(), &OpenOptions::new("test"));
         // The install first checkpoints the old database's WAL, which now fails.
         change_methods(&writer.conn, fill_disk);
@@ -439,7 +439,7 @@ mod tests {
     }
 
     fn waits_for_another(begin: &str) {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let (mut writer, restored) = old_and_new(dir.path(), &OpenOptions::new("test"));
         let other = Connection::open(dir.path().join("db.sqlite3")).expect("open");
         other.execute_batch(begin).expect("begin");
@@ -482,7 +482,7 @@ mod tests {
             ffi::sqlite3_vfs_register(Box::leak(Box::new(layer)), 0)
         };
         assert_eq!(registered, ffi::SQLITE_OK);
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let options = OpenOptions { vfs: Some("netsy-full".to_string()), ..OpenOptions::new("test") };
         let (mut writer, restored) = old_and_new(dir.path(), &options);
         FULL.store(true, Ordering::Relaxed);

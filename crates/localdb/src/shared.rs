@@ -1,7 +1,7 @@
 //! What the writer and the readers of one database share.
 
 use crate::Error;
-use crate::folder::{DAMAGE_SUFFIX, DataDir};
+use crate::data_dir::{DAMAGE_SUFFIX, DataDir};
 use crate::inventory::Inventory;
 use crate::scan_state::ScanState;
 use parking_lot::{Mutex, RwLock};

@@ -10,7 +10,7 @@
 
 use crate::Error;
 use crate::checksum::of_words;
-use crate::folder::{DataDir, WATERMARK_SUFFIX};
+use crate::data_dir::{DataDir, WATERMARK_SUFFIX};
 use crate::state::State;
 use std::fs::File;
 use std::os::unix::fs::FileExt;

@@ -1,8 +1,8 @@
 //! The database's single writer.
 
 use crate::checkpoint::Checkpointer;
+use crate::coalesced_writes::discard_wal_buffer;
 use crate::connection::system_errno;
-use crate::gathered_writes::discard_wal_buffer;
 use crate::progress::{LogEnd, Progress, TermRun, Uploaded, term_at};
 use crate::row_codec::{Columns, INSERT, SELECT_KEYS, insert_entry};
 use crate::shared::Shared;
@@ -448,7 +448,7 @@ mod tests {
 
     #[test]
     fn a_full_disk_is_reported_and_recoverable() {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let (mut writer, readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
         let pages: i64 = writer.conn.query_row("PRAGMA page_count", [], |row| row.get(0)).expect("pages");
         writer.conn.pragma_update(None, "max_page_count", pages + 10).expect("limit");
@@ -465,7 +465,7 @@ mod tests {
     #[test]
     #[cfg(not(feature = "crashfs"))]
     fn the_wal_index_is_preallocated_for_the_whole_wal() {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let (writer, readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
         let length = |name: &str| std::fs::metadata(dir.path().join(name)).expect("a file").len();
         // The first 32 KiB of the WAL index cover 4062 frames, and each further region covers 4096.
@@ -479,7 +479,7 @@ mod tests {
         unsafe extern "C" fn refuse(_: *mut std::ffi::c_void) -> std::ffi::c_int {
             1
         }
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let (mut writer, _readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
         // SAFETY: the handle is open, and the hook uses no pointer.
         unsafe { rusqlite::ffi::sqlite3_commit_hook(writer.conn.handle(), Some(refuse), std::ptr::null_mut()) };
@@ -492,7 +492,7 @@ mod tests {
 
     #[test]
     fn a_disk_failure_stops_writes() {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let (mut writer, _readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
         let failed = rusqlite::Error::SqliteFailure(
             rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_IOERR_FSYNC),

@@ -290,9 +290,9 @@ fn loss(round: u64) -> Loss {
 }
 
 fn dir() -> (tempfile::TempDir, PathBuf) {
-    let scratch = tempfile::tempdir().expect("folder");
+    let scratch = tempfile::tempdir().expect("a directory");
     let dir = scratch.path().join("data");
-    std::fs::create_dir(&dir).expect("folder");
+    std::fs::create_dir(&dir).expect("a directory");
     (scratch, dir)
 }
 

@@ -67,7 +67,7 @@ fn uploaded() -> Uploaded {
 }
 
 fn write(fixture: &Path) {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (mut writer, readers, _) = open(dir.path());
     writer.count_start().expect("count");
     writer.set_promised_term(Term(9)).expect("promise");
@@ -82,7 +82,7 @@ fn write(fixture: &Path) {
     let conn = rusqlite::Connection::open(&database).expect("open");
     conn.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_| Ok(())).expect("checkpoint");
     drop(conn);
-    std::fs::create_dir_all(fixture.parent().expect("a folder")).expect("folder");
+    std::fs::create_dir_all(fixture.parent().expect("a directory")).expect("a directory");
     std::fs::copy(&database, fixture).expect("copy");
 }
 
@@ -100,7 +100,7 @@ fn a_database_of_schema_2_opens() {
 }
 
 fn check_fixture(schema: u32) {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("a directory");
     std::fs::copy(fixture(schema), dir.path().join(DATABASE)).expect("the fixture");
     let (mut writer, readers, identity) = open(dir.path());
     assert_eq!(writer.is_migration_unconfirmed(), schema == 1);

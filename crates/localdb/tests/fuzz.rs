@@ -56,7 +56,7 @@ fn entries() -> Vec<(Position, Arc<Entry>)> {
 
 /// A directory with a closed database that holds these entries.
 fn filled() -> tempfile::TempDir {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (mut writer, _readers) = open(dir.path()).expect("open");
     writer.commit(&Batch { entries: &entries(), ..Batch::default() }).expect("commit");
     writer.set_note("note", b"{}").expect("note");
@@ -93,7 +93,7 @@ fn fuzz_database_files() {
     drop(conn);
     let bytes = std::fs::read(source.path().join(DATABASE)).expect("read");
     run("database files", &[bytes], 150, |input| {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         std::fs::write(dir.path().join(DATABASE), input).expect("write");
         let Ok((mut writer, readers)) = open(dir.path()) else { return Verdict::Refused };
         let _ = writer.note("note");

@@ -94,7 +94,7 @@ fn rows(entries: &[(Position, Arc<Entry>)]) -> Vec<Row> {
 
 #[test]
 fn every_mutation_survives_a_restart() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (mut writer, readers, _) = open(dir.path());
     assert_eq!(writer.end(), LogEnd::EMPTY);
     let entries = every_kind();
@@ -135,7 +135,7 @@ fn every_mutation_survives_a_restart() {
 
 #[test]
 fn identity_survives_and_counts_starts() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (mut writer, readers, first) = open(dir.path());
     assert!(first.created);
     assert_eq!((first.boot_counter, first.promised_term), (0, Term(0)));
@@ -160,7 +160,7 @@ fn identity_survives_and_counts_starts() {
 
 #[test]
 fn a_locked_foreign_or_newer_database_is_refused() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let opened = open(dir.path());
     let again = LocalDb::open(dir.path(), &OpenOptions::new("test"));
     let text = again.err().expect("must be refused").to_string();
@@ -176,7 +176,7 @@ fn a_locked_foreign_or_newer_database_is_refused() {
     let newer = LocalDb::open(dir.path(), &OpenOptions::new("test"));
     assert!(matches!(newer, Err(Error::NewerSchema { found: 99, .. })), "{:?}", newer.err());
 
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let database = dir.path().join("db.sqlite3");
     rusqlite::Connection::open(&database).expect("open").execute_batch("CREATE TABLE records (x)").expect("table");
     let before = std::fs::read(&database).expect("read");
@@ -196,7 +196,7 @@ fn another_process_may_read_beside_it() {
         assert_eq!(rows, 10);
         return;
     }
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (mut writer, _readers, _) = open(dir.path());
     commit(&mut writer, &every_kind());
     let index_bytes = || std::fs::metadata(dir.path().join("db.sqlite3-shm")).expect("a file").len();
@@ -210,7 +210,7 @@ fn another_process_may_read_beside_it() {
 
 #[test]
 fn an_invalid_batch_changes_nothing() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (mut writer, readers, _) = open(dir.path());
     commit(&mut writer, &every_kind());
     let end = writer.end();
@@ -239,7 +239,7 @@ fn an_invalid_batch_changes_nothing() {
 
 #[test]
 fn compaction_deletes_rows_and_reports_incomplete_entries() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (mut writer, readers, _) = open(dir.path());
     let entries = every_kind();
     commit(&mut writer, &entries);
@@ -264,7 +264,7 @@ fn compaction_deletes_rows_and_reports_incomplete_entries() {
 
 #[test]
 fn truncation_leaves_a_consistent_shorter_log() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (mut writer, readers, _) = open(dir.path());
     let entries = every_kind();
     commit(&mut writer, &entries);
@@ -289,7 +289,7 @@ fn truncation_leaves_a_consistent_shorter_log() {
 
 #[test]
 fn truncation_to_nothing_is_an_empty_log() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (mut writer, readers, _) = open(dir.path());
     commit(&mut writer, &every_kind());
     writer.truncate_after(LogIndex(0)).expect("truncate");
@@ -300,7 +300,7 @@ fn truncation_to_nothing_is_an_empty_log() {
 
 #[test]
 fn a_scan_returns_every_row_in_order() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (mut writer, readers, _) = open(dir.path());
     let none = readers.scan::<Error>(ScanOptions::default(), |_| Ok(())).expect("scan");
     assert_eq!(none.rows, 0);
@@ -339,7 +339,7 @@ fn a_scan_returns_every_row_in_order() {
 
 #[test]
 fn a_restore_replaces_everything_atomically() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (mut writer, readers, identity) = open(dir.path());
     commit(&mut writer, &puts(1, 100));
     writer.set_promised_term(Term(9)).expect("promise");
@@ -385,7 +385,7 @@ fn a_restore_replaces_everything_atomically() {
 
 #[test]
 fn vacuum_frees_space_in_steps() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (mut writer, readers, _) = open(dir.path());
     commit(&mut writer, &puts(1, 20_000));
     let full = readers.size_bytes().expect("size");
@@ -412,7 +412,7 @@ fn vacuum_frees_space_in_steps() {
 
 #[test]
 fn the_wal_is_reset_instead_of_growing() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (mut writer, readers, _) = open(dir.path());
     let wal = dir.path().join("db.sqlite3-wal");
     let mut turns = 0;
@@ -432,7 +432,7 @@ fn the_wal_is_reset_instead_of_growing() {
 #[test]
 fn the_footprint_is_close_to_the_pages_in_use() {
     for length in [10, 300, 1_500, 2_500, 4_200, 9_000, 70_000] {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let (mut writer, readers, _) = open(dir.path());
         let (empty, value) = (readers.in_use_bytes().expect("size"), "v".repeat(length));
         let put = |n: u64| (Position(n), entry(n, 1, n as i64 + 1, vec![put(&n.to_string(), &value, n as i64 + 1)]));
@@ -444,7 +444,7 @@ fn the_footprint_is_close_to_the_pages_in_use() {
 
 #[test]
 fn the_footprint_follows_every_change() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (mut writer, readers, _) = open(dir.path());
     let check = |readers: &Readers| {
         let all = readers.footprint_of((1..=100).map(Position).collect()).expect("footprint");

@@ -1,4 +1,4 @@
-//! `gathered_writes.rs` and `data_sync.rs` replace SQLite's file methods, and rely on behavior outside its API.
+//! `coalesced_writes.rs` and `data_sync.rs` replace SQLite's file methods, and rely on behavior outside its API.
 
 /// The version with which the assumptions of both were last checked.
 const TESTED: &str = "3.53.2";

@@ -7,17 +7,17 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 pub mod framing;
-mod gathered;
 mod identity;
+mod log_rate_limit;
 mod net;
 mod newcomers;
 mod security;
-mod seldom;
 #[allow(clippy::disallowed_methods, reason = "not simulated")]
 pub mod tls;
+mod write_buffer;
 
-pub use gathered::{Gathered, Gathering, WriteBuffer, WriteBufferSizes};
 pub use identity::{CLIENT_NAME_BYTES_MAX, Identity, InvalidIdentity, Role, SCHEME};
+pub use log_rate_limit::{LogRateLimit, Seldom};
 pub use net::{Address, Connection, Listener, Listeners, Socket, Stream, Target, Url};
 pub use newcomers::{Newcomer, Newcomers, PendingHandshake, PendingHandshakes};
-pub use seldom::{LogRateLimit, Seldom};
+pub use write_buffer::{Gathered, Gathering, WriteBuffer, WriteBufferSizes};

@@ -175,7 +175,7 @@ mod tests {
     use std::time::Duration;
     #[tokio::test]
     async fn writes_that_wait_for_their_commit_are_bounded_in_bytes() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |config| config.copies_min = 1).await;
         let put = |bytes| {
             WriteRequest::Put(PutRequest { key: "k".into(), value: vec![0; bytes].into(), ..PutRequest::default() })

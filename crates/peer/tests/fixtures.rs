@@ -17,7 +17,7 @@ fn check_of<M: Message + Default + PartialEq + Debug>(version: u32, name: &str, 
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/v{version}"));
     let path = folder.join(format!("{name}.bin"));
     if !path.exists() && std::env::var_os("NETSY_WRITE_FIXTURES").is_some() {
-        std::fs::create_dir_all(path.parent().expect("a folder")).expect("a folder");
+        std::fs::create_dir_all(path.parent().expect("a directory")).expect("a directory");
         std::fs::write(&path, message.encode_to_vec()).expect("written");
     }
     let bytes = std::fs::read(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));

@@ -21,7 +21,7 @@ fn load(files: TlsFiles) -> Result<(), String> {
 
 #[test]
 fn certificates_that_peers_would_reject_fail_to_load() {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     let ca = Ca::new();
     let sound = || Leaf::of("netsy://test/peer/a");
     assert_eq!(load(ca.write(dir.path(), &sound())), Ok(()));
@@ -64,7 +64,7 @@ fn certificates_that_peers_would_reject_fail_to_load() {
 
 #[test]
 fn covers_matches_the_host_names_in_the_certificate() {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     let files = Ca::new().write(dir.path(), &Leaf::of("netsy://test/peer/a"));
     let store = TlsStore::load(files, CLUSTER, &node_id("a")).expect("valid");
     for (host, covered) in
@@ -77,7 +77,7 @@ fn covers_matches_the_host_names_in_the_certificate() {
 /// etcd's clients verify servers the same way.
 #[tokio::test]
 async fn a_server_without_an_identity_is_verified_by_host_name() {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     let ca = Ca::new();
     let plain = || Leaf { uris: vec![], ..Leaf::of("") };
     let (cert, key) = ca.issue(&plain());
@@ -114,7 +114,7 @@ async fn a_server_without_an_identity_is_verified_by_host_name() {
 fn the_earliest_expiry_in_a_file_is_reported_and_updated_on_reload() {
     const YEAR_2090: i64 = 3_786_912_000;
     const YEAR_2100: i64 = 4_102_444_800;
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     let (ca, other) = (Ca::new(), Ca::new());
     let leaf = |until| Leaf { until, ..Leaf::of("netsy://test/peer/a") };
     let files = ca.write(dir.path(), &leaf(2100));
@@ -132,7 +132,7 @@ fn the_earliest_expiry_in_a_file_is_reported_and_updated_on_reload() {
 fn a_loaded_certificate_causes_a_warning_before_it_expires() {
     const YEAR_2100: i64 = 4_102_444_800;
     const DAY: i64 = 86_400;
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     let files = Ca::new().write(dir.path(), &Leaf { until: 2100, ..Leaf::of("netsy://test/peer/a") });
     let store = TlsStore::load(files, CLUSTER, &node_id("a")).expect("valid");
     assert!(store.warnings(YEAR_2100 - 8 * DAY).is_empty());
@@ -149,7 +149,7 @@ fn replace(ca: &Ca, into: &Path, leaf: &Leaf) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificates_change_without_a_restart_and_without_losing_a_connection() {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     let (old, new) = (Ca::new(), Ca::new());
     let store_a = old.node(dir.path(), CLUSTER, "a");
     let store_b = old.node(dir.path(), CLUSTER, "b");
@@ -195,7 +195,7 @@ async fn certificates_change_without_a_restart_and_without_losing_a_connection()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changed_files_are_reloaded_automatically() {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     let (old, new) = (Ca::new(), Ca::new());
     let store_a = old.node(dir.path(), CLUSTER, "a");
     let b = Setup { tls: Some(new.node(dir.path(), CLUSTER, "b")), ..Setup::new("b") }.start().await;
@@ -242,7 +242,7 @@ async fn p521_and_sha512_certificates_complete_a_mutual_handshake() {
 
 #[test]
 fn p521_and_sha512_certificates_are_rejected_with_a_wrong_signature_or_key() {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     for (curve, hash) in ECDSA_VARIANTS {
         let files = ecdsa_fixture(curve, hash, "pkcs8");
         let mut pem = std::fs::read_to_string(&files.server_cert).expect("a fixture").into_bytes();
@@ -261,7 +261,7 @@ fn p521_and_sha512_certificates_are_rejected_with_a_wrong_signature_or_key() {
 
 #[test]
 fn pem_files_may_have_byte_order_marks_crlf_and_utf16() {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     let encodings: [fn(&str) -> Vec<u8>; 3] = [
         |text| text.into(),
         |text| text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
@@ -282,7 +282,7 @@ fn pem_files_may_have_byte_order_marks_crlf_and_utf16() {
 
 #[test]
 fn a_certificate_that_is_about_to_become_valid_is_waited_for() {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     let ca = Ca::new();
     let issue = |seconds| {
         ca.write(dir.path(), &Leaf { valid_in: Some(Duration::from_secs(seconds)), ..Leaf::of("netsy://test/peer/a") })

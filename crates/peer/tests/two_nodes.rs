@@ -26,7 +26,7 @@ use tokio::time::Instant;
 /// Runs a test without TLS and with it.
 async fn both<F: Future<Output = ()>>(test: impl Fn(Tls) -> F) {
     test(Tls(None)).await;
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     test(Tls(Some(Arc::new((Ca::new(), dir))))).await;
 }
 

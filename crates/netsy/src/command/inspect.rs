@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn a_nodes_database_is_distinguished_from_a_damaged_file() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("db.sqlite3");
         let name = path.to_str().expect("a path of text");
         std::fs::write(&path, [SQLITE, b"pages"].concat()).expect("a file");

@@ -373,7 +373,7 @@ mod tests {
 
     #[test]
     fn the_next_endpoint_is_tried_after_a_handshake_timeout() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let ((_first, first), (_second, second)) = (hangs(), hangs());
         let asked = with_tls(&directory, [first, second]).call::<ClusterView>("Cluster", &ClusterRequest {});
         let error = format!("{:#}", asked.expect_err("no node responds"));
@@ -382,7 +382,7 @@ mod tests {
 
     #[test]
     fn the_next_endpoint_is_tried_after_a_failed_handshake() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let ((listener, first), (_second, second)) = (hangs(), hangs());
         let closes = std::thread::spawn(move || drop(listener.accept()));
         let asked = with_tls(&directory, [first, second]).call::<ClusterView>("Cluster", &ClusterRequest {});

@@ -111,7 +111,7 @@ mod tests {
     use crate::test_nodes::alone;
     #[tokio::test]
     async fn a_wait_for_local_durability_fails_when_the_node_halts() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |_| ()).await;
         // A hash waits like this for an entry that was committed in object storage before the local database had it.
         let mut stored = Box::pin(node.0.local.wait_durable(node.0.state.applied_index().next()));

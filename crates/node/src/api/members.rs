@@ -145,7 +145,7 @@ mod tests {
 
     #[tokio::test]
     async fn members_are_listed_from_memory_while_object_storage_hangs() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let mut buckets = buckets(directory.path()).await;
         let bucket = Arc::new(FaultBucket::new(buckets.control));
         buckets.control = bucket.clone();
@@ -168,7 +168,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_empty_voter_set_makes_no_node_a_learner() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |_| ()).await;
         // The manifest as the last node to stop leaves it, with a version above any pending change.
         let mut manifest = Manifest::clone(&node.0.registry.manifest().expect("it serves"));
@@ -183,7 +183,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_slow_listing_does_not_replace_one_that_began_later() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |_| ()).await;
         let began = Instant::now();
         assert_eq!(node.members_linearizable().await.expect("listed").len(), 1);
@@ -193,7 +193,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_member_that_registered_since_the_list_was_read_is_found() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |_| ()).await;
         let me = node.identity();
         let mut other = node.0.driver.registrations(Duration::ZERO).await.first().cloned().expect("its own");

@@ -397,7 +397,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_small_batch_is_applied_without_the_thread() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
         let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
         a.write(put("k".into(), 1)).await.expect("a write");
@@ -425,7 +425,7 @@ mod tests {
 
     #[tokio::test]
     async fn small_and_large_batches_are_applied_in_order() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
         let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
         for round in 0..20 {

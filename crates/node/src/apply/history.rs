@@ -246,7 +246,7 @@ mod tests {
 
     #[test]
     fn an_installed_snapshot_is_not_replayed_before_it_is_applied() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let (mut db, readers, _) = LocalDb::open(directory.path(), &OpenOptions::new("test")).expect("opens");
         let old: Vec<_> = (1..=5).map(entry).collect();
         let placed: Vec<_> = old.iter().map(|e| (Position(e.index.0), e.clone())).collect();

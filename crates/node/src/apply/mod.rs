@@ -152,7 +152,7 @@ mod tests {
     use netsy_mvcc::WriteRequest;
     #[tokio::test]
     async fn a_write_wakes_no_background_task() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |_| ()).await;
         let compaction = node.0.state.watch_compact_revision();
         let notified = || compaction.has_changed().expect("the node is there");

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 
 #[tokio::test]
 async fn the_object_log_is_read_no_further_once_the_node_ended() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
     node.finish().await;
     let mut waiting = node.0.health.log.call();
@@ -26,7 +26,7 @@ async fn the_object_log_is_read_no_further_once_the_node_ended() {
 
 #[tokio::test]
 async fn an_interrupted_load_resumes_where_it_stopped() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
     let end = LogPoint { seq: node.0.local.uploaded().seq.next(), ..node.0.local.uploaded() };
     let mut waiting = node.0.health.log.call();
@@ -42,7 +42,7 @@ async fn an_interrupted_load_resumes_where_it_stopped() {
 
 #[tokio::test]
 async fn only_the_primary_counts_as_elected_for_a_load() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
     let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
     assert!(LoadEvents::is_elected(&*a.0.driver));
@@ -54,7 +54,7 @@ async fn only_the_primary_counts_as_elected_for_a_load() {
 /// R4: the chunk may be another seal that fell into a hole left by garbage collection.
 #[tokio::test]
 async fn a_chunk_at_the_seals_number_does_not_advance_the_uploaded_point() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
     let (tail, term) = (node.0.local.uploaded(), node.term().next());
     let other = NewChunk::encode(ChunkWriter::new(&node.0.registry, term).meta_after(&tail), &[]).expect("a seal");
@@ -68,7 +68,7 @@ async fn a_chunk_at_the_seals_number_does_not_advance_the_uploaded_point() {
 
 #[tokio::test]
 async fn a_long_log_without_a_snapshot_is_built_beside_the_database() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
     {
         let mut waiting = node.0.health.log.call();
@@ -95,7 +95,7 @@ async fn a_long_log_without_a_snapshot_is_built_beside_the_database() {
     }
     let end = node.0.state.store.read().last_index();
     node.finish().await;
-    let again = tempfile::tempdir().expect("folder");
+    let again = tempfile::tempdir().expect("a directory");
     std::fs::rename(directory.path().join("store"), again.path().join("store")).expect("the bucket alone");
     let node = alone(again.path(), |_| ()).await;
     let partial = node.0.log_thread.with(|db| db.progress().partial_through).await.expect("the log thread");
@@ -108,7 +108,7 @@ async fn a_long_log_without_a_snapshot_is_built_beside_the_database() {
 
 #[tokio::test]
 async fn a_snapshot_that_did_not_fit_is_not_read_again_without_free_space() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
     let part = SnapshotPart {
         key: String::new(),

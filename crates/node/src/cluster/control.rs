@@ -344,7 +344,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_invalid_bootstrap_file_is_retried_with_backoff() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let buckets = crate::test_nodes::buckets(directory.path()).await;
         std::fs::create_dir_all(directory.path().join("store")).expect("the store's folder");
         let file = directory.path().join("store").join(keys::BOOTSTRAP);

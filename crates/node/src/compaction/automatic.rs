@@ -89,7 +89,7 @@ mod tests {
     use netsy_api::etcdserverpb::PutRequest;
     #[tokio::test]
     async fn history_within_the_retention_is_not_compacted() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let retention = Duration::from_secs(1);
         let often = |config: &mut crate::NodeConfig| {
             (config.copies_min, config.compaction_retention) = (1, retention);
@@ -115,7 +115,7 @@ mod tests {
 
     #[tokio::test]
     async fn old_history_is_compacted_despite_frequent_primary_changes() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let often = |config: &mut crate::NodeConfig| {
             (config.copies_min, config.compaction_retention) = (1, Duration::from_secs(3));
             config.compaction_interval = Duration::from_millis(100);

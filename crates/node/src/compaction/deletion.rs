@@ -212,7 +212,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_compaction_neither_waits_for_a_snapshot_nor_changes_it() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |_| ()).await;
         let put = || node.write(WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() }));
         put().await.expect("a write");

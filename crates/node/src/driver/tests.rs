@@ -62,7 +62,7 @@ async fn committed_but_not_applied(node: &Arc<Components>) -> (PausedCommands, J
 
 #[tokio::test]
 async fn committed_entries_are_applied_at_step_down_despite_a_queued_apply_command() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |config| config.copies_min = 1).await;
     let (inner, before) = (node.0.clone(), node.0.state.applied_index());
     let (guard, written) = committed_but_not_applied(&inner).await;
@@ -82,7 +82,7 @@ async fn committed_entries_are_applied_at_step_down_despite_a_queued_apply_comma
 
 #[tokio::test]
 async fn a_new_watch_floor_invalidates_earlier_watch_needs() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
     let needs = node.0.driver.watch_needs();
     assert!(node.0.driver.is_current(&needs));
@@ -94,7 +94,7 @@ async fn a_new_watch_floor_invalidates_earlier_watch_needs() {
 
 #[tokio::test]
 async fn a_halt_reports_a_pending_write_as_unknown_not_rejected() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |config| config.copies_min = 1).await;
     let inner = node.0.clone();
     let (guard, written) = committed_but_not_applied(&inner).await;
@@ -107,7 +107,7 @@ async fn a_halt_reports_a_pending_write_as_unknown_not_rejected() {
 
 #[tokio::test]
 async fn a_read_that_waits_for_a_read_index_fails_when_the_node_halts() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     // Leadership is confirmed by reading the manifest, which does not start while commands are paused.
     let node = alone(directory.path(), |_| ()).await;
     let guard = node.0.driver.pause_commands().await;
@@ -126,7 +126,7 @@ async fn a_read_that_waits_for_a_read_index_fails_when_the_node_halts() {
 /// R8: after a late quorum, writes commit through the bucket only until the voters have caught up.
 #[tokio::test]
 async fn writes_commit_by_quorum_again_once_it_has_caught_up() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
     let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
     let put = || WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
@@ -150,7 +150,7 @@ async fn writes_commit_by_quorum_again_once_it_has_caught_up() {
 
 #[tokio::test]
 async fn an_upload_failure_after_its_term_does_not_halt_the_node() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
     let of_term = |term| Primary::new(term, node.0.state.clone(), UploadBuffer::new(LogIndex(0), true, 1));
     let primary = of_term(Term(1));

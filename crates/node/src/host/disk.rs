@@ -31,7 +31,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_disk_has_a_size_and_a_missing_one_an_error() {
-        let directory = tempfile::tempdir().expect("a folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let disk = Disk::of(directory.path()).await.expect("its disk");
         assert!(disk.size > 1 << 20 && disk.available <= disk.size, "{disk:?}");
         assert!(Disk::of(&directory.path().join("missing")).await.is_err());

@@ -71,7 +71,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_contained_panic_ends_only_the_node() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let config = crate::config::tests::config(&directory.path().join("node"));
         let opened = Opened::open(config, buckets(directory.path()).await).await.expect("opens");
         let node = Node::start_opened(opened.contain_panics(), None).await.expect("starts");

@@ -37,7 +37,7 @@ fn revert_to_schema_1(directory: &Path, balance: &str) {
 
 #[tokio::test]
 async fn the_scrub_finds_a_value_that_nobody_reads() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
     put(&node, "account", "1000").await;
     node.0.local.wait_durable(node.0.state.applied_index()).await.expect("stored");
@@ -51,7 +51,7 @@ async fn the_scrub_finds_a_value_that_nobody_reads() {
 
 #[tokio::test]
 async fn a_lone_node_confirms_a_migration_against_the_bucket() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
     put(&node, "account", "1000").await;
     stop(node).await;
@@ -65,7 +65,7 @@ async fn a_lone_node_confirms_a_migration_against_the_bucket() {
 
 #[tokio::test]
 async fn a_lone_node_does_not_archive_a_value_that_the_bucket_contradicts() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
     put(&node, "account", "1000").await;
     stop(node).await;
@@ -81,7 +81,7 @@ async fn a_lone_node_does_not_archive_a_value_that_the_bucket_contradicts() {
 
 #[tokio::test]
 async fn only_the_outvoted_node_rebuilds() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let start = async |name| member(directory.path(), name, buckets(directory.path()).await, |_| ()).await;
     let (a, b, c) = (start("a").await, start("b").await, start("c").await);
     put(&a, "account", "1000").await;
@@ -101,7 +101,7 @@ async fn only_the_outvoted_node_rebuilds() {
 
 #[tokio::test]
 async fn digests_agree_while_compaction_deletes_rows() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let start =
         async |name| member(directory.path(), name, buckets(directory.path()).await, |c| c.snapshot_records = 1).await;
     let nodes = [start("a").await, start("b").await];
@@ -131,7 +131,7 @@ async fn digests_agree_while_compaction_deletes_rows() {
 
 #[tokio::test]
 async fn deleting_superseded_rows_changes_no_digest() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |config| config.copies_min = 1).await;
     put(&node, "key", "value").await;
     let point = || {

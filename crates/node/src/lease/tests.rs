@@ -11,7 +11,7 @@ const HANGS: Duration = Duration::from_secs(5);
 
 #[tokio::test]
 async fn the_first_renewal_of_a_term_leaves_an_entry() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
     let log_end = || {
         let store = node.0.state.store.read();
@@ -38,7 +38,7 @@ async fn the_first_renewal_of_a_term_leaves_an_entry() {
 
 #[tokio::test]
 async fn a_lease_has_its_full_ttl_at_the_time_of_the_response() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
     let (lease, late) = (LeaseId(7), Duration::from_millis(2 * LATE_RESPONSE_MS));
     let left_at = |then| node.0.state.store.read().lease(lease, then).map(|info| info.remaining_seconds);
@@ -64,7 +64,7 @@ async fn a_lease_has_its_full_ttl_at_the_time_of_the_response() {
 
 #[tokio::test]
 async fn a_renewal_that_waits_for_leadership_confirmation_goes_to_the_next_primary() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
     node.lease_grant(LeaseId(7), 60).await.expect("granted");
     let primary = node.0.driver.role().primary().expect("it leads");
@@ -81,7 +81,7 @@ async fn a_renewal_that_waits_for_leadership_confirmation_goes_to_the_next_prima
 
 #[tokio::test]
 async fn a_committed_lease_is_found_even_if_not_applied_yet() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |config| config.copies_min = 1).await;
     // The grant is committed, so replicas may have applied it, but this node has not yet.
     let (granting, before) = (node.clone(), node.0.state.applied_index());
@@ -97,7 +97,7 @@ async fn a_committed_lease_is_found_even_if_not_applied_yet() {
 }
 #[tokio::test]
 async fn only_expired_leases_are_counted_as_expired() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |config| config.copies_min = 1).await;
     let expired = || node.0.metrics.leases_expired.load(Ordering::Relaxed);
     // The client has already revoked the lease.
@@ -113,7 +113,7 @@ async fn only_expired_leases_are_counted_as_expired() {
 
 #[tokio::test]
 async fn expiries_interrupted_by_the_end_of_a_term_are_not_failures() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |config| config.copies_min = 1).await;
     let primary = node.0.driver.role().primary().expect("it leads");
     let guard = node.0.driver.pause_commands().await;
@@ -134,7 +134,7 @@ async fn expiries_interrupted_by_the_end_of_a_term_are_not_failures() {
 
 #[tokio::test]
 async fn one_check_revokes_every_expired_lease() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |config| config.copies_min = 1).await;
     let primary = node.0.driver.role().primary().expect("it leads");
     let grants = (1..=1_700).map(|id| node.lease_grant(LeaseId(id), 60));

@@ -155,7 +155,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_level_rises_when_the_last_member_accepts_it_and_never_falls() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let directory = directory.path();
         drop(open(directory, "b", 1).await.expect("b registers"));
         let node = start(directory, 2).await;
@@ -173,7 +173,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_host_name_as_node_id_needs_level_2() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         stop(start(directory.path(), 1).await).await;
         let refused = open(directory.path(), "b.example.org", 2).await.err().expect("refused");
         assert!(refused.to_string().contains("needs feature level 2"), "{refused}");

@@ -96,7 +96,7 @@ mod tests {
     use tokio::time::Instant;
     #[tokio::test]
     async fn the_applied_index_is_persisted_without_a_further_entry() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |config| config.copies_min = 1).await;
         let put = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
         node.write(WriteRequest::Put(put)).await.expect("a write");

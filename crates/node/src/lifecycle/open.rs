@@ -326,7 +326,7 @@ mod tests {
     use crate::test_nodes::buckets;
     #[tokio::test]
     async fn a_database_from_a_start_that_never_registered_is_replaced() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let buckets = buckets(directory.path()).await;
         let (manifest, log) = (ManifestStore::new(buckets.control), ObjectLog::new(buckets.data, "c"));
         let options = OpenOptions::default();

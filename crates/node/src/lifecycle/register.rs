@@ -192,8 +192,8 @@ mod tests {
     }
 
     fn copy_files(from: &std::path::Path, to: &std::path::Path) {
-        std::fs::create_dir_all(to).expect("folder");
-        for file in std::fs::read_dir(from).expect("folder") {
+        std::fs::create_dir_all(to).expect("a directory");
+        for file in std::fs::read_dir(from).expect("a directory") {
             let file = file.expect("file");
             std::fs::copy(file.path(), to.join(file.file_name())).expect("copy");
         }
@@ -201,7 +201,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_database_with_entries_that_the_bucket_does_not_know_is_refused() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let bucket = async |name: &str| {
             let storage = netsy_objects::StorageConfig::file(directory.path().join(name));
             ManifestStore::new(netsy_objects::open(&storage).await.expect("a bucket").control)
@@ -254,7 +254,7 @@ mod tests {
     /// The Elector marks the registration because the node has been down for a long time.
     #[tokio::test]
     async fn a_start_recognizes_its_own_registration_after_it_was_marked_as_stopped() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let storage = netsy_objects::StorageConfig::file(directory.path().join("store"));
         let bucket = netsy_objects::open(&storage).await.expect("a bucket").control;
         let elector = ManifestStore::new(bucket.clone());
@@ -286,7 +286,7 @@ mod tests {
     /// Found by simulator seed 1114: a restored backup whose first start fails must still be detected at the next.
     #[tokio::test]
     async fn a_restored_backup_is_still_detected_after_failed_starts() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let storage = netsy_objects::StorageConfig::file(directory.path().join("store"));
         let buckets = netsy_objects::open(&storage).await.expect("a bucket");
         let store = ManifestStore::new(buckets.control);

@@ -306,7 +306,7 @@ mod tests {
     use tokio::net::TcpListener;
     #[tokio::test]
     async fn nodes_registered_before_the_peer_listener_started_are_dialed() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |_| ()).await;
         let mut config = crate::config::tests::config(&directory.path().join("other"));
         config.node_id = NodeId::new("other").expect("a name");

@@ -143,7 +143,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_hung_disk_does_not_block_the_exit() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |_| ()).await;
         let disk = HungDisk::of(&node).await;
         let ended = tokio::time::timeout(STOP_GRACE * 2, node.finish_in_time()).await;
@@ -153,7 +153,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_stop_is_incomplete_if_the_node_fails_meanwhile() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |config| config.copies_min = 1).await;
         let guard = node.0.driver.pause_commands().await;
         let mut drained = Box::pin(node.drain());
@@ -168,7 +168,7 @@ mod tests {
 
     #[tokio::test]
     async fn requests_do_not_wait_for_a_primary_on_a_node_that_ended() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |_| ()).await;
         assert!(!node.is_over());
         node.0.driver.end(Unavailable::LeaderChanged, Ended::Rebuild("a test".into()));
@@ -178,7 +178,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_ended_node_quarantines_its_database_and_starts_with_a_new_one() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         // The first node and its tasks stay alive, as in a process that restarts its node.
         let first = alone(directory.path(), |_| ()).await;
         first.finish().await;
@@ -191,7 +191,7 @@ mod tests {
 
     #[tokio::test]
     async fn quarantining_a_backup_does_not_overwrite_its_quarantined_original() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let first = alone(directory.path(), |_| ()).await;
         first.finish().await;
         first.quarantine().await.expect("quarantined");
@@ -221,7 +221,7 @@ mod tests {
             }
         }
 
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let node = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
         let (handle, state) = (Arc::downgrade(&node.0), Arc::downgrade(&node.0.state));
         drop(node);

@@ -36,7 +36,7 @@ fn one(key: &'static str, revision: Revision) -> RangeRequest {
 
 /// A node without a value cache. It has the keys `a` and `z`, and `between` keys between them.
 async fn started(between: usize) -> (Node, tempfile::TempDir) {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let node = crate::test_nodes::alone(directory.path(), |config| config.value_cache_bytes_max = 0).await;
     node.write(WriteRequest::Put(put("a", "old"))).await.expect("a write");
     let keys: Vec<String> = (0..between).map(|n| format!("m{n:04}")).collect();

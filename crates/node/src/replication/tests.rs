@@ -21,7 +21,7 @@ use tokio::task::spawn_blocking;
 
 #[tokio::test]
 async fn a_new_node_loads_a_large_backlog_from_the_bucket() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
     let value = bytes::Bytes::from(vec![b'v'; 1 << 20]);
     let put =
@@ -46,7 +46,7 @@ async fn a_new_node_loads_a_large_backlog_from_the_bucket() {
 
 #[tokio::test]
 async fn a_heartbeat_is_late_after_two_intervals() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
     let (streams, stream) = (&node.0.streams, netsy_protocol::event::StreamId(1));
     let (now, interval) = (crate::host::clock::boot_millis(), streams.heartbeat_interval.as_millis() as u64);
@@ -62,7 +62,7 @@ async fn a_heartbeat_is_late_after_two_intervals() {
 
 #[tokio::test]
 async fn a_large_entry_counts_in_a_replicas_backlog() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |config| config.copies_min = 1).await;
     let put = |bytes| {
         WriteRequest::Put(PutRequest { key: "k".into(), value: vec![b'v'; bytes].into(), ..PutRequest::default() })
@@ -79,7 +79,7 @@ async fn a_large_entry_counts_in_a_replicas_backlog() {
 
 #[tokio::test]
 async fn a_replica_with_a_slow_disk_does_not_time_out_its_primary() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
     let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
     let disk = HungDisk::of(&b).await;
@@ -148,7 +148,7 @@ fn hello(process: ProcessId, term: Term, session: Session) -> Hello {
 
 #[tokio::test]
 async fn a_long_entry_reaches_a_replica() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
     let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
     let value = vec![b'v'; LARGE_BYTES + 1].into();
@@ -169,7 +169,7 @@ fn heartbeats_continue_while_entries_are_read_back_for_a_replica() {
         .build()
         .expect("a runtime");
     runtime.block_on(async {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let node = member(directory.path(), "a", buckets(directory.path()).await, |config| config.copies_min = 1).await;
         let put = WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
         node.write(put).await.expect("a write");
@@ -222,7 +222,7 @@ fn heartbeats_continue_while_entries_are_read_back_for_a_replica() {
 
 #[tokio::test]
 async fn a_stream_ends_with_its_connection() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let storage = netsy_objects::StorageConfig::file(directory.path().join("store"));
     let buckets = netsy_objects::open(&storage).await.expect("a bucket");
     let config = crate::config::tests::config(&directory.path().join("node"));

@@ -206,7 +206,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_replica_that_cannot_write_snapshots_leaves_them_to_another_node() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let shared = buckets(directory.path()).await;
         let refuses = FaultBucket::new(shared.data.clone());
         let refused = refuses.inject(BucketOp::Create, "snapshots/", 0, u64::MAX, BucketFault::Refused);

@@ -235,7 +235,7 @@ mod tests {
     #[test]
     fn entries_take_no_more_space_than_estimated() {
         for length in [100, 2_500, 20_000] {
-            let directory = tempfile::tempdir().expect("folder");
+            let directory = tempfile::tempdir().expect("a directory");
             let options = netsy_localdb::OpenOptions::new("test");
             let (mut writer, readers, _) = netsy_localdb::LocalDb::open(directory.path(), &options).expect("open");
             let before = readers.in_use_bytes().expect("a size");

@@ -403,7 +403,7 @@ mod tests {
 
     #[tokio::test]
     async fn nothing_is_stored_after_a_failed_operation() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |_| ()).await;
         // Queue an entry that leaves a gap in the log, then a promise.
         let (index, seq) = (LogIndex(1 << 40), LocalSeq(1 << 40));
@@ -421,7 +421,7 @@ mod tests {
     /// The engine did not request the maintenance task, and does not see the writes queued behind it.
     #[tokio::test]
     async fn a_primary_whose_disk_hangs_in_maintenance_is_replaced() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
         let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
         let voters = || a.0.driver.status().manifest.map_or(0, |known| known.voters.len());
@@ -444,7 +444,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_write_waits_for_another_process_that_locks_the_database() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |_| ()).await;
         let other = rusqlite::Connection::open(node.0.config.data_dir.join("db.sqlite3")).expect("open");
         other.execute_batch("BEGIN IMMEDIATE").expect("begin");
@@ -463,7 +463,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_write_queued_behind_a_hung_disk_is_abandoned_when_the_term_ends() {
-        let directory = tempfile::tempdir().expect("folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |_| ()).await;
         let disk = HungDisk::of(&node).await;
         let put = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };

@@ -68,7 +68,7 @@ impl Ca {
     /// Writes a node's files into `dir`, with one certificate for both server and client use.
     pub fn write(&self, dir: &Path, leaf: &Leaf) -> TlsFiles {
         let (cert, key) = self.issue(leaf);
-        std::fs::create_dir_all(dir).expect("a folder");
+        std::fs::create_dir_all(dir).expect("a directory");
         let write = |name: &str, text: &str| {
             let path = dir.join(name);
             std::fs::write(&path, text).expect("written");

@@ -294,7 +294,7 @@ impl HealthHandler<'_> {
         // Everything is in the bucket and every remaining node is shutting down, so no Primary is needed.
         let over = manifest.voters.is_empty() && !self.any_node_stays();
         let (why, avoid) = (suspicion.why, suspicion.avoid.then(|| manifest.primary.node_id.clone()));
-        let answer = voters().count() + usize::from(mine);
+        let responding = voters().count() + usize::from(mine);
         let answered: Vec<NodeId> = voters().map(|(n, _)| n.clone()).chain(mine.then(|| me.node_id.clone())).collect();
         if spared || over {
             // Only this node has lost the Primary, or none is needed.
@@ -309,7 +309,7 @@ impl HealthHandler<'_> {
             *v == me
                 || suspicion.responses.get(&v.node_id).is_some_and(|(incarnation, ..)| *incarnation == v.incarnation)
         };
-        let too_few = answer < rule.election || !manifest.kept.as_ref().is_none_or(keeps);
+        let too_few = responding < rule.election || !manifest.kept.as_ref().is_none_or(keeps);
         if too_few && !all && waited < self.config.heartbeat_timeout() {
             // Busy voters respond late, so wait for the heartbeat timeout before reporting quorum loss.
             self.repeat_query(&open);

@@ -109,26 +109,26 @@ impl PromiseHandler<'_> {
     fn send_durable(&mut self) {
         let done = self.log.done_seq();
         let mut ready = vec![];
-        self.responses.retain(|answer| {
-            let durable = answer.after <= done || answer.early.is_some();
+        self.responses.retain(|response| {
+            let durable = response.after <= done || response.early.is_some();
             if durable {
-                ready.push(answer.clone());
+                ready.push(response.clone());
             }
             !durable
         });
-        for answer in ready {
+        for response in ready {
             let message = Message::Promised {
-                election: answer.election,
-                term: answer.term,
+                election: response.election,
+                term: response.term,
                 process: self.config.me.clone(),
-                end: answer.early.unwrap_or_else(|| self.log.durable_end()),
+                end: response.early.unwrap_or_else(|| self.log.durable_end()),
                 stopping: self.lifecycle.is_stopping(),
                 store_age: self.store.age(self.now),
                 building: self.follower.building,
             };
             match self.witness.stamps.to_vec() {
-                stamps if stamps.is_empty() => self.outbox.send(&answer.to, message),
-                stamps => self.outbox.send_witness(&answer.to, WitnessMessage::Promised(Box::new(message), stamps)),
+                stamps if stamps.is_empty() => self.outbox.send(&response.to, message),
+                stamps => self.outbox.send_witness(&response.to, WitnessMessage::Promised(Box::new(message), stamps)),
             }
         }
     }

@@ -62,7 +62,7 @@ impl SealHandler<'_> {
 
     fn on_seal(&mut self, result: StoreResult) -> Result<(), Deposed> {
         let past = mutant!(self.config, SealAfterHigherTerm);
-        let (untold, deposed) = (mutant!(self.config, SealRaceUntold), mutant!(self.config, CleanedUpDeposes));
+        let (silent, deposed) = (mutant!(self.config, SealRaceUntold), mutant!(self.config, CleanedUpDeposes));
         let term = self.primary.term;
         match result {
             StoreResult::Sealed(seal) => self.check_seal(seal.seq),
@@ -74,9 +74,9 @@ impl SealHandler<'_> {
                 self.primary.uploaded = self.primary.uploaded.max(other.last_index);
                 self.primary.seal_losses += 1;
                 let previous = self.primary.manifest.previous.clone();
-                let tell = self.primary.seal_losses >= SEAL_LOSSES_BEFORE_NOTICE && !untold;
+                let notify = self.primary.seal_losses >= SEAL_LOSSES_BEFORE_NOTICE && !silent;
                 self.outbox.report(Report::SealTaken(other.seq));
-                if let Some(previous) = previous.filter(|_| tell) {
+                if let Some(previous) = previous.filter(|_| notify) {
                     // The old Primary is still uploading. Unless it is notified, it could win the race forever.
                     self.outbox.send(&previous.node_id, Message::HigherTerm { term, exists: true });
                 }
@@ -293,8 +293,8 @@ impl Engine {
             self.outbox.push(Command::CloseStream(*stream));
         }
         self.outbox.push(Command::StepDown { term, shown });
-        for (asker, ask) in &primary.remote_reads {
-            self.outbox.send(asker, Message::ReadIndexRefused { id: ask.id });
+        for (reader, request) in &primary.remote_reads {
+            self.outbox.send(reader, Message::ReadIndexRefused { id: request.id });
         }
         self.lifecycle.clear_transfer();
         self.follower.verified = self.log.applied();

@@ -125,7 +125,8 @@ impl TransferHandler<'_> {
         let (now, end) = (self.now, self.log.end().last_index);
         let promised_later_term = self.primary.promised_later_term(self.log, self.config);
         let transfer = &mut *self.transfer;
-        let held = self.primary.streams.values().filter(|r| r.process.node_id == transfer.to).map(|r| r.durable).max();
+        let durable =
+            self.primary.streams.values().filter(|r| r.process.node_id == transfer.to).map(|r| r.durable).max();
         match transfer.step {
             Step::Flushing(through) => {
                 let over = now.saturating_sub(transfer.since) >= FLUSH_MAX;
@@ -141,7 +142,7 @@ impl TransferHandler<'_> {
             }
             Step::Draining(since) => {
                 let over = now.saturating_sub(since) >= FLUSH_MAX;
-                let settled = self.primary.committed() >= end && held.is_some_and(|held| held >= end);
+                let settled = self.primary.committed() >= end && durable.is_some_and(|durable| durable >= end);
                 let leased = self.primary.manifest.rule().election == 0 && self.config.settings.read_lease > 0;
                 // Releasing the lease changes the manifest, from which the successor would swap.
                 transfer.direct = self.steadiness.has_level_2() && !leased;

@@ -216,8 +216,8 @@ impl ChangeHandler<'_> {
         }
         // If the limit has fallen, the voters furthest behind become learners. This node never does.
         while voters.len() > limit {
-            let held = |v: &Voter| primary.tracker.as_ref().and_then(|t| t.durable_index_of(v)).unwrap_or_default();
-            let last = voters.iter().filter(|v| **v != me).min_by_key(|v| held(v)).cloned()?;
+            let durable = |v: &Voter| primary.tracker.as_ref().and_then(|t| t.durable_index_of(v)).unwrap_or_default();
+            let last = voters.iter().filter(|v| **v != me).min_by_key(|v| durable(v)).cloned()?;
             voters.retain(|v| *v != last);
         }
         if !voters.contains(&me) {

@@ -201,12 +201,12 @@ impl Stamped {
         self.processes.get(&process.node_id).filter(|stamped| stamped.session == process.session)
     }
 
-    /// Whether a receipt of `process` through `held` counts towards a commit.
-    pub(crate) fn admit_receipt(&mut self, process: &ProcessId, held: LogIndex) -> bool {
+    /// Whether a receipt of `process` through `durable` counts towards a commit.
+    pub(crate) fn admit_receipt(&mut self, process: &ProcessId, durable: LogIndex) -> bool {
         let Some(stamped) = self.of(process) else { return true };
         let counted = stamped.counted;
         if counted {
-            self.acknowledged = self.acknowledged.max(held);
+            self.acknowledged = self.acknowledged.max(durable);
         }
         counted
     }

@@ -209,11 +209,11 @@ impl ReadHandler<'_> {
         if !ready || self.promised_later_term() && !unchecked {
             return ReadStart::Wait(self.reads.next_read());
         }
-        let proof = self.confirmation_needed();
-        if (proof == ReadConfirmation::Own && self.primary.change.is_none()) || unchecked {
+        let confirmation = self.confirmation_needed();
+        if (confirmation == ReadConfirmation::Own && self.primary.change.is_none()) || unchecked {
             return ReadStart::Now(ReadTicket::Own(self.primary.term));
         }
-        if proof == ReadConfirmation::Manifest && self.may_lease() && self.primary.lease.is_valid(self.now) {
+        if confirmation == ReadConfirmation::Manifest && self.may_lease() && self.primary.lease.is_valid(self.now) {
             self.primary.lease_renewed_for_use = true;
             return ReadStart::Now(ReadTicket::Lease(self.primary.term));
         }
@@ -356,10 +356,10 @@ impl ReadHandler<'_> {
             self.primary.confirmed = covers;
             let term = self.primary.term;
             let mut responses = vec![];
-            self.primary.remote_reads.retain(|node, ask| {
-                let done = ask.read <= covers;
+            self.primary.remote_reads.retain(|node, request| {
+                let done = request.read <= covers;
                 if done {
-                    responses.push((node.clone(), ask.id));
+                    responses.push((node.clone(), request.id));
                 }
                 !done
             });
@@ -377,16 +377,17 @@ impl ReadHandler<'_> {
         if !ready || self.promised_later_term() {
             return self.outbox.send(&from, Message::ReadIndexRefused { id });
         }
-        let proof = self.confirmation_needed();
-        let own = proof == ReadConfirmation::Own && self.primary.change.is_none();
-        let leased = proof == ReadConfirmation::Manifest && self.may_lease() && self.primary.lease.is_valid(self.now);
+        let confirmation = self.confirmation_needed();
+        let own = confirmation == ReadConfirmation::Own && self.primary.change.is_none();
+        let leased =
+            confirmation == ReadConfirmation::Manifest && self.may_lease() && self.primary.lease.is_valid(self.now);
         if own || leased {
             self.primary.lease_renewed_for_use |= leased;
             let (term, index) = (self.primary.term, self.primary.committed());
             return self.outbox.send(&from, Message::ReadIndex { id, term, index });
         }
         // A retried request keeps its place.
-        if self.primary.remote_reads.get(&from).is_some_and(|ask| (ask.session, ask.id) == (session, id)) {
+        if self.primary.remote_reads.get(&from).is_some_and(|request| (request.session, request.id) == (session, id)) {
             return;
         }
         self.reads.last = ReadId(self.reads.last.0 + 1);

@@ -93,8 +93,8 @@ impl CommitTracker {
     #[must_use]
     pub fn record_durable(&mut self, voter: &Voter, through: LogIndex) -> Option<LogIndex> {
         match self.durable.get_mut(voter) {
-            Some(held) if *held >= through => return None,
-            Some(held) => *held = through,
+            Some(durable) if *durable >= through => return None,
+            Some(durable) => *durable = through,
             None => {
                 self.durable.insert(voter.clone(), through);
             }
@@ -180,10 +180,10 @@ impl CommitTracker {
             let (a, b, c) = (at(0), at(1), at(2));
             return Some(a.max(b).min(a.min(b).max(c)));
         }
-        let mut held: Vec<LogIndex> =
+        let mut indexes: Vec<LogIndex> =
             voter_config.voters.iter().map(|v| self.durable.get(v).copied().unwrap_or_default()).collect();
-        held.sort_unstable_by(|a, b| b.cmp(a));
-        held.get(quorum.checked_sub(1)?).copied()
+        indexes.sort_unstable_by(|a, b| b.cmp(a));
+        indexes.get(quorum.checked_sub(1)?).copied()
     }
 
     /// The former name of [`quorum_index_of`](Self::quorum_index_of).
@@ -340,8 +340,8 @@ mod tests {
         let three = VoterConfig { rule: QuorumRule::new(3, -1, 2), voters: names.to_vec() };
         for (x, y, z) in [(1, 2, 3), (3, 2, 1), (2, 3, 1), (1, 1, 2), (2, 1, 1), (5, 5, 5), (0, 9, 4), (9, 0, 4)] {
             let mut t = CommitTracker::new(Term(1), three.rule, three.voters.clone(), LogIndex(0));
-            for (name, held) in names.iter().zip([x, y, z]) {
-                let _ = t.record_durable(name, LogIndex(held));
+            for (name, index) in names.iter().zip([x, y, z]) {
+                let _ = t.record_durable(name, LogIndex(index));
             }
             let mut sorted = [x, y, z];
             sorted.sort_unstable();

@@ -67,8 +67,8 @@ impl LogHandler<'_> {
         self.follower.recovered = welcome.recovered;
         let Welcome { term, common, end, commit, .. } = *welcome;
         if mutant!(self.config, CommitUnverified) {
-            let shown = commit.min(self.log.durable());
-            self.apply(shown);
+            let applicable = commit.min(self.log.durable());
+            self.apply(applicable);
         }
         let own_end = self.log.end().last_index;
         if common > own_end || common > end.last_index {
@@ -94,11 +94,11 @@ impl LogHandler<'_> {
         Ok(())
     }
 
-    /// Truncates the log after `after`, where it conflicts with the log of term `told` (R7).
+    /// Truncates the log after `after`, where it conflicts with the log of term `source_term` (R7).
     ///
     /// Fails, and deletes nothing, if an applied entry is affected. The node then halts or rebuilds, or first
     /// reads the manifest of that term.
-    pub(crate) fn truncate(&mut self, after: LogIndex, told: Term) -> Result<(), Rejected> {
+    pub(crate) fn truncate(&mut self, after: LogIndex, source_term: Term) -> Result<(), Rejected> {
         let applied = self.log.applied();
         if after < applied {
             let first = after.next();
@@ -109,10 +109,10 @@ impl LogHandler<'_> {
             );
             let learned = self.manifest.latest();
             let recovered = self.follower.recovered.max(learned.and_then(|m| m.recovered));
-            let welcomed = self.follower.stream.as_ref().is_some_and(|s| s.term >= told);
-            if !welcomed && learned.is_none_or(|m| m.term < told) && !mutant!(self.config, HaltUnlearned) {
+            let welcomed = self.follower.stream.as_ref().is_some_and(|s| s.term >= source_term);
+            if !welcomed && learned.is_none_or(|m| m.term < source_term) && !mutant!(self.config, HaltUnlearned) {
                 // R12: only the manifest shows whether a recovery discarded these entries.
-                self.manifest.refresh_for(self.now, told, self.outbox);
+                self.manifest.refresh_for(self.now, source_term, self.outbox);
                 return Err(Rejected::AwaitsManifest);
             }
             if recovered.is_some_and(|recovered| term < recovered.term) && !mutant!(self.config, HaltOnRecovered) {
@@ -157,13 +157,13 @@ impl LogHandler<'_> {
     }
 
     /// Reconciles the local log with the object log (R7). Truncates only from where their terms differ.
-    pub(super) fn merge_chunks(&mut self, prev: Run, runs: &[Run], told: Term) -> Result<(), Rejected> {
+    pub(super) fn merge_chunks(&mut self, prev: Run, runs: &[Run], source_term: Term) -> Result<(), Rejected> {
         let merge = self.log.merge(prev, runs).ok_or(Rejected::Mismatch)?;
         let end = runs.last().map_or(prev.last_index, |run| run.last_index);
         if let Some(after) =
             truncation::against_object_log(self.log.runs(), self.log.applied(), merge, end, self.config.mutant)
         {
-            self.truncate(after, told)?;
+            self.truncate(after, source_term)?;
         }
         if let Some(from) = merge.store_from {
             self.outbox.local(self.log.store(from, runs).map_err(|_| Rejected::Mismatch)?);
@@ -171,13 +171,13 @@ impl LogHandler<'_> {
         Ok(())
     }
 
-    pub(super) fn install_snapshot(&mut self, runs: Runs, told: Term) -> Result<(), Rejected> {
+    pub(super) fn install_snapshot(&mut self, runs: Runs, source_term: Term) -> Result<(), Rejected> {
         let met = with_object_log(self.log.runs(), &runs);
         if met.fetch_from.is_none() {
             return Ok(()); // The local log already covers the snapshot.
         }
         if met.common < self.log.applied() && met.delete_from.is_some() {
-            return self.truncate(met.common, told);
+            return self.truncate(met.common, source_term);
         }
         let op = self.log.install(runs, met.common);
         self.follower.verified = self.follower.verified.min(met.common);

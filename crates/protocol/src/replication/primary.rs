@@ -316,8 +316,8 @@ impl CommitHandler<'_> {
     pub(crate) fn count_receipts(&mut self, stream: StreamId) -> bool {
         let (now, ignore) = (self.now, mutant!(self.config, IgnoreIncarnation));
         let Some(replica) = self.primary.streams.get(&stream) else { return false };
-        let (mut voter, held) = (replica.process.voter(), replica.durable);
-        if !self.primary.stamped.admit_receipt(&replica.process, held) {
+        let (mut voter, durable) = (replica.process.voter(), replica.durable);
+        if !self.primary.stamped.admit_receipt(&replica.process, durable) {
             return false;
         }
         if ignore && let Some(named) = self.primary.manifest.voters.iter().find(|v| v.node_id == voter.node_id) {
@@ -329,7 +329,7 @@ impl CommitHandler<'_> {
                 self.primary.voter_heard.insert(voter.clone(), now);
             }
         }
-        let committed = self.primary.tracker.as_mut().and_then(|tracker| tracker.record_durable(&voter, held));
+        let committed = self.primary.tracker.as_mut().and_then(|tracker| tracker.record_durable(&voter, durable));
         if let Some(committed) = committed {
             self.on_committed(committed);
         } else {

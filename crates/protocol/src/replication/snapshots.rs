@@ -73,8 +73,8 @@ impl Engine {
         match &self.primary {
             Some(primary) => primary.phase == Phase::Ready && primary.snapshot_writer.is_none(),
             None => {
-                let asked = self.follower.snapshots && !self.follower.no_snapshots(self.now);
-                asked && self.follower.target.as_ref().is_some_and(|(term, _)| self.hears(*term))
+                let requested = self.follower.snapshots && !self.follower.no_snapshots(self.now);
+                requested && self.follower.target.as_ref().is_some_and(|(term, _)| self.hears(*term))
             }
         }
     }

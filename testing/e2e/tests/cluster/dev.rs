@@ -92,7 +92,7 @@ fn pid_in(line: &str) -> i32 {
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_in_one_command_to_try_failover_by_hand() {
     netsy_only!();
-    let directory = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let port = free_ports(6);
     let first = format!("127.0.0.1:{port}");
     let url = |number: u16| format!("http://127.0.0.1:{}", port + 2 * (number - 1));

@@ -103,13 +103,13 @@ async fn reloaded(nodes: &mut Nodes, times: usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_with_mtls_and_certificates_that_change_under_load() {
     netsy_only!();
-    let root = tempfile::tempdir().expect("a folder");
+    let root = tempfile::tempdir().expect("a directory");
     let root = root.path().to_path_buf();
     let dir = root.clone();
     let mut nodes = Nodes::with(3, "", move |name| node_arguments(&dir, name));
     let old = Ca::new(&nodes, root.join("old"), "e2e");
     for name in ["n1", "n2", "n3"] {
-        std::fs::create_dir_all(live(&root, name)).expect("a folder");
+        std::fs::create_dir_all(live(&root, name)).expect("a directory");
         old.make(&nodes, &["certs", "node", name]);
     }
     old.make(&nodes, &["certs", "client", "app"]);
@@ -222,13 +222,13 @@ async fn three_nodes_with_mtls_and_certificates_that_change_under_load() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_does_not_change_the_cluster() {
     netsy_only!();
-    let root = tempfile::tempdir().expect("a folder");
+    let root = tempfile::tempdir().expect("a directory");
     let dir = root.path().to_path_buf();
     let mut nodes = Nodes::with(3, "", move |name| node_arguments(&dir, name));
     let root = root.path();
     let ca = Ca::new(&nodes, root.join("ca"), "e2e");
     for name in ["n1", "n2", "n3"] {
-        std::fs::create_dir_all(live(root, name)).expect("a folder");
+        std::fs::create_dir_all(live(root, name)).expect("a directory");
         ca.make(&nodes, &["certs", "node", name]);
     }
     ca.make(&nodes, &["certs", "client", "app"]);

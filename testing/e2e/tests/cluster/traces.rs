@@ -203,7 +203,7 @@ async fn nothing_is_traced_unless_tracing_is_enabled() {
     assert!(!server.log_tail().contains("traces_begun"));
 
     // `OTEL_SDK_DISABLED` overrides a configured endpoint.
-    let directory = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let dir = directory.path().display().to_string();
     server.command(&["certs", "ca", "--cluster-id", "c", "--dir", &dir]).expect("a CA");
     server.command(&["certs", "node", "collector", "--dir", &dir]).expect("a certificate");

@@ -274,7 +274,7 @@ async fn stalled_clients_are_evicted_only_when_another_needs_their_memory() {
 
 /// Starts a server under `ulimit ARGUMENTS`.
 async fn start_under_ulimit(arguments: &str) -> Server {
-    let directory = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let script = directory.path().join("start");
     std::fs::write(&script, format!("ulimit {arguments} && exec \"$NETSY\" \"$@\"")).expect("written");
     let args = format!(

@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn a_database_is_never_left_without_its_wal() {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let (data, quarantine_dir) = (dir.path().join("data"), dir.path().join("aside"));
         let open = || {
             let (_writer, _readers, identity) = LocalDb::open(&data, &OpenOptions::new("test")).expect("open");
@@ -156,7 +156,7 @@ mod tests {
         // Simulates a crash just before this file is moved.
         let stop_before = |name: &str| {
             let obstacle = quarantine_dir.join(name);
-            std::fs::create_dir_all(&obstacle).expect("a folder");
+            std::fs::create_dir_all(&obstacle).expect("a directory");
             assert!(LocalDb::quarantine(&data, &quarantine_dir).is_err());
             std::fs::remove_dir(&obstacle).expect("removed");
         };
@@ -169,13 +169,13 @@ mod tests {
 
     #[test]
     fn only_leftover_restore_files_are_removed() {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let left = ["restore.sqlite3", "restore-1.sqlite3", "restore-12.sqlite3-journal"];
         let others = ["restore.log", "restore-notes.sqlite3", "restore-1.sqlite3.bak", "db.sqlite3"];
         for name in left.iter().chain(&others) {
             std::fs::write(dir.path().join(name), "x").expect("a file");
         }
-        std::fs::create_dir(dir.path().join("restore-here")).expect("a folder");
+        std::fs::create_dir(dir.path().join("restore-here")).expect("a directory");
         DataDir::lock(dir.path()).expect("locked").remove_unfinished_restores().expect("removed");
         assert!(left.iter().all(|name| !dir.path().join(name).exists()));
         assert!(others.iter().chain(&["restore-here"]).all(|name| dir.path().join(name).exists()));

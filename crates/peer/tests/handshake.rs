@@ -441,7 +441,7 @@ struct Certified {
 
 impl Certified {
     fn new() -> Self {
-        Self { ca: Ca::new(), dir: TempDir::new().expect("a folder") }
+        Self { ca: Ca::new(), dir: TempDir::new().expect("a directory") }
     }
 
     fn setup(&self, id: &'static str) -> Setup {

@@ -282,7 +282,7 @@ pub(crate) mod tests {
 
     #[test]
     fn adjacent_pages_are_coalesced_without_loss() {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("db");
         let conn = Connection::open(&path).expect("open");
         conn.execute_batch("PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF")
@@ -337,7 +337,7 @@ pub(crate) mod tests {
             // SAFETY: the arguments are forwarded unchanged.
             unsafe { write_below(file, from, count, at) }
         }
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let (mut writer, readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
         change_real_methods_of(&writer.conn, ffi::SQLITE_FCNTL_JOURNAL_POINTER, |methods| {
             BELOW.get_or_init(|| *methods);
@@ -367,7 +367,7 @@ pub(crate) mod tests {
             // SAFETY: the arguments are forwarded unchanged.
             unsafe { write_below(file, from, count, at) }
         }
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let (mut writer, _readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
         change_real_methods_of(&writer.conn, ffi::SQLITE_FCNTL_JOURNAL_POINTER, |methods| {
             BELOW.get_or_init(|| *methods);
