@@ -115,6 +115,10 @@ pub struct Record<'a> {
 impl Record<'_> {
     /// The version that marks a put as a record.
     pub const VERSION: i64 = 0;
+
+    /// Deletes a record that never exists, so that its entry changes nothing. Needs feature level 3.
+    #[doc(hidden)]
+    pub const NO_OP: Record<'static> = Record { name: b"no-op", value: b"" };
 }
 
 impl From<Record<'_>> for Mutation {

@@ -18,6 +18,8 @@ pub mod complete_until;
 pub mod config;
 #[allow(clippy::disallowed_methods, reason = "not simulated")]
 mod credentials;
+#[doc(hidden)]
+pub mod elections;
 pub mod fault;
 pub mod feature_level;
 pub mod format;

@@ -244,6 +244,7 @@ impl JsonObject for ClusterManifest {
         check_name("cluster_id", &self.cluster_id)
             .map_err(|e| ManifestError::Invalid(format!("{}: {e}", Self::WHAT)))?;
         self.check_feature_level()?;
+        self.check_elections()?;
         if self.term.0 == 0 || self.config_version == 0 {
             return bad(format!("term {} and config_version {} begin at 1", self.term, self.config_version));
         }

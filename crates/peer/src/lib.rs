@@ -13,6 +13,8 @@
 mod calls;
 mod config;
 mod connection;
+#[doc(hidden)]
+pub mod delegation_wire;
 mod describe;
 mod dial;
 pub mod engine_wire;

@@ -91,7 +91,7 @@ impl Engine {
         let Some(primary) = self.primary.as_ref().filter(|_| full || stalled) else { return };
         if primary.phase != Phase::Ready {
             // Loading the object log stores large batches, so a slow operation then is not a stall.
-            let stuck = full || primary.phase == Phase::Starting;
+            let stuck = full || primary.replicates();
             let followed = !primary.streams.is_empty() || !primary.waiting_hellos.is_empty();
             if stuck && followed {
                 // The Elector notices that no takeover is in progress, and elects another node.

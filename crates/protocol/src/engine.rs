@@ -7,10 +7,11 @@
 //! what else it needs. Logic that spans several is a handler struct, such as `CommitHandler`, whose fields show what it
 //! can read and change. The `impl Engine` blocks build the handlers and orchestrate them, and only they change this
 //! process's role. Each is in the folder of its subject: `election` (R2, R4, R6, R12, section 4), `replication` (R5,
-//! R7, R8), `read` (R9) and `membership` (R10, R11). `manifest_view` has those of R1.
+//! R7, R8), `read` (R9), `membership` (R10, R11) and `delegation` (R15 to R18). `manifest_view` has those of R1.
 
 use crate::command::Command;
 use crate::config::{Config, Millis, Start};
+use crate::delegation::Delegations;
 use crate::disk::Disk;
 use crate::election::failover::Failover;
 use crate::election::steady::Steadiness;
@@ -69,6 +70,7 @@ pub struct Engine {
     pub(crate) reads: ReplicaReads,
     pub(crate) watches: WatchFloor,
     pub(crate) witness: Witness,
+    pub(crate) delegations: Delegations,
     pub(crate) watermarks: Watermarks,
 }
 
@@ -100,7 +102,7 @@ impl Engine {
             lifecycle: Lifecycle::new(&stored),
             log: LocalLog::new(stored),
             disk: Disk::default(),
-            store: StoreHealth::default(),
+            store: StoreHealth::new(now),
             steadiness: Steadiness::new(now),
             manifest: ManifestView::new(now),
             nodes: Registry::new(now, &me, &address, nodes),
@@ -110,6 +112,7 @@ impl Engine {
             reads,
             watches: WatchFloor::default(),
             witness: Witness::default(),
+            delegations: Delegations::default(),
             watermarks: Watermarks::default(),
             config: Config { me, cluster_id, address, settings, mutant: None },
         }
@@ -178,6 +181,8 @@ impl Engine {
                 self.on_message(self.config.me.node_id.clone(), message);
             } else if let Some(message) = self.outbox.next_witness_loopback() {
                 self.on_witness_message(self.config.me.node_id.clone(), message);
+            } else if let Some(message) = self.outbox.next_delegation_loopback() {
+                self.on_delegation_message(self.config.me.node_id.clone(), message);
             } else {
                 break;
             }
@@ -212,6 +217,10 @@ impl Engine {
                 if self.follower.target.as_ref().is_none_or(|(known, _)| *known < term) {
                     self.nodes.mark_running(&primary.node_id, &mut self.outbox);
                 }
+                self.failover.poll.hear(term, self.now, self.log.promised());
+                if term < self.log.promised() && self.delegation().is_some() {
+                    self.outbox.send(&from, Message::HigherTerm { term: self.log.promised(), exists: false });
+                }
                 self.on_elected(term, primary);
             }
             Message::HandOver { term, to, reason } => self.on_transfer_request(from, term, to, reason),
@@ -244,11 +253,13 @@ impl Engine {
         self.nodes.tick(self.now, self.failover.lock.held, self.steadiness.is_steady(self.now), &mut self.outbox);
         self.lock_handler().tick();
         self.election_handler().tick();
+        self.tick_poll();
         self.tick_health();
         self.follower_handler().tick();
         self.tick_take_over();
         self.tick_primary();
         self.tick_change();
+        self.tick_authority();
         self.tick_disk();
         self.tick_transfer();
         self.tick_stop();
@@ -257,6 +268,7 @@ impl Engine {
             primary.advance_floor(self.now, &self.config, &mut self.outbox);
         }
         self.tick_witness();
+        self.revoke_if_wanted();
     }
 
     // ---- object storage responses ----
@@ -273,6 +285,9 @@ impl Engine {
                 {
                     handler.plan_voters();
                 }
+                self.announce_term();
+                self.revoke_if_wanted();
+                self.check_poll();
             }
             Purpose::ReadConfirmation { term, covers, sent } => {
                 self.on_manifest_read(&result);
@@ -283,6 +298,7 @@ impl Engine {
             Purpose::ChangeSwap(nonce) => self.on_change_swap(nonce, result),
             Purpose::ChangeRead(nonce) => self.on_change_read(nonce, result),
             Purpose::FirstManifest(manifest) => self.on_first_manifest(*manifest, result),
+            Purpose::Announce(manifest) => self.on_announced(*manifest, &result),
             Purpose::ElectionSwap(election) => self.on_election_swap(election, result),
             Purpose::ElectionRead(election) => self.on_election_read(election, result),
             Purpose::LockRead => self.on_lock_read(result),

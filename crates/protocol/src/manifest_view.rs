@@ -2,12 +2,13 @@
 
 use crate::command::{Report, StoreCall};
 use crate::config::{Millis, Settings};
+use crate::delegation::Elections;
 use crate::engine::Engine;
 use crate::event::StoreResult;
 use crate::manifest::{Manifest, ProcessId};
 use crate::mutant::mutant;
 use crate::outbox::{Outbox, Purpose};
-use netsy_api::ids::Term;
+use netsy_api::ids::{Nonce, Term};
 
 /// A manifest read without a response after this long may have stalled, so another may start alongside it.
 pub(crate) const READ_STALLED: Millis = 500;
@@ -17,6 +18,11 @@ const REFRESH_RETRY: Millis = 300;
 #[derive(Default)]
 pub(crate) struct ManifestView {
     latest: Option<Manifest>,
+    /// The setting of `latest`. The released [`Manifest`] has no field for it.
+    elections: Elections,
+    /// The setting of the manifest that was last read, and of the last one that a change or a creation wrote.
+    pub(crate) read_elections: Option<(Nonce, Elections)>,
+    pub(crate) written_elections: Option<(Nonce, Elections)>,
     /// When `latest`, or the absence of a manifest, was last confirmed.
     confirmed_at: Millis,
     config_differs: bool,
@@ -40,6 +46,10 @@ impl ManifestView {
     /// The newest manifest that this process read or wrote.
     pub(crate) fn latest(&self) -> Option<&Manifest> {
         self.latest.as_ref()
+    }
+
+    pub(crate) fn elections(&self) -> Elections {
+        self.elections
     }
 
     pub(crate) fn is_behind(&self, term: Term) -> bool {
@@ -67,6 +77,9 @@ impl ManifestView {
             }
             self.config_differs = differs;
         }
+        // An election keeps the setting of the manifest that it replaces.
+        let mut known = self.read_elections.iter().chain(&self.written_elections);
+        self.elections = known.find(|(nonce, _)| *nonce == manifest.nonce).map_or(self.elections, |(_, e)| *e);
         self.latest = Some(manifest);
         true
     }
@@ -161,8 +174,7 @@ impl Engine {
     pub(crate) fn observe_primary(&mut self, term: Term, primary: ProcessId) {
         let newer = self.follower.target.as_ref().is_none_or(|(known, _)| *known < term);
         if newer {
-            // A term exists only if a swap of the manifest wrote it (R1). So this process is deposed even if it cannot
-            // reach object storage to read that itself.
+            // Only a term that exists is reported (R1), so this process is deposed even if it cannot read the manifest.
             if self.primary.as_ref().is_some_and(|p| p.term < term) && primary != self.config.me {
                 self.step_down();
             }

@@ -2,6 +2,7 @@
 
 use crate::command::{Command, LocalOp, Report, StoreCall};
 use crate::config::Millis;
+use crate::delegation::DelegationMessage;
 use crate::event::{CallId, LocalSeq, StreamId};
 use crate::manifest::{ElectorLock, Manifest};
 use crate::message::Message;
@@ -22,6 +23,7 @@ pub(crate) enum Purpose {
     ChangeSwap(Nonce),
     ChangeRead(Nonce),
     FirstManifest(Box<Manifest>),
+    Announce(Box<Manifest>),
     ElectionSwap(u64),
     ElectionRead(u64),
     LockRead,
@@ -41,6 +43,7 @@ pub(crate) struct Outbox {
     /// Messages to this node itself. The engine handles them before it returns to the driver.
     loopback: VecDeque<Message>,
     witness_messages: VecDeque<(NodeId, WitnessMessage)>,
+    delegation_messages: VecDeque<(NodeId, DelegationMessage)>,
     calls: BTreeMap<CallId, Purpose>,
     last_call: CallId,
     last_stream: StreamId,
@@ -53,6 +56,7 @@ impl Outbox {
             commands: VecDeque::new(),
             loopback: VecDeque::new(),
             witness_messages: VecDeque::new(),
+            delegation_messages: VecDeque::new(),
             calls: BTreeMap::new(),
             last_call: CallId(0),
             last_stream: StreamId(0),
@@ -90,6 +94,19 @@ impl Outbox {
 
     pub(crate) fn next_witness_message(&mut self) -> Option<(NodeId, WitnessMessage)> {
         self.witness_messages.pop_front()
+    }
+
+    pub(crate) fn send_delegation(&mut self, to: &NodeId, message: DelegationMessage) {
+        self.delegation_messages.push_back((to.clone(), message));
+    }
+
+    pub(crate) fn next_delegation_loopback(&mut self) -> Option<DelegationMessage> {
+        let own = self.delegation_messages.iter().position(|(to, _)| *to == self.me)?;
+        self.delegation_messages.remove(own).map(|(_, message)| message)
+    }
+
+    pub(crate) fn next_delegation_message(&mut self) -> Option<(NodeId, DelegationMessage)> {
+        self.delegation_messages.pop_front()
     }
 
     pub(crate) fn report(&mut self, report: Report) {

@@ -4,8 +4,14 @@ use crate::config::Millis;
 use crate::election::health::STORE_TIMEOUT;
 use crate::event::StoreResult;
 
+/// Requests that have failed for this long are an outage.
+const FAILING_MAX: Millis = 1_000;
+/// So is this much time without a response, as every node reads the manifest every two seconds.
+const SILENCE_MAX: Millis = 3_000;
+
 #[derive(Default)]
 pub(crate) struct StoreHealth {
+    started: Millis,
     last_success: Option<Millis>,
     /// Recent on a healthy Elector, unless the cluster is steady.
     last_write: Option<Millis>,
@@ -16,6 +22,24 @@ pub(crate) struct StoreHealth {
 }
 
 impl StoreHealth {
+    pub(crate) fn new(now: Millis) -> Self {
+        Self { started: now, ..Self::default() }
+    }
+
+    /// Whether requests fail or hang, so that a graceful stop should not wait for them.
+    pub(crate) fn is_out(&self, now: Millis) -> bool {
+        self.failing_since.is_some_and(|since| now >= since + FAILING_MAX) || self.silent_for(now) > SILENCE_MAX
+    }
+
+    /// Whether nothing has succeeded for so long that another node should upload instead.
+    pub(crate) fn is_unreachable(&self, now: Millis) -> bool {
+        self.silent_for(now) > 2 * STORE_TIMEOUT
+    }
+
+    fn silent_for(&self, now: Millis) -> Millis {
+        now.saturating_sub(self.last_success.unwrap_or(self.started))
+    }
+
     /// Records the result of one of the engine's own calls.
     pub(crate) fn record(&mut self, now: Millis, result: &StoreResult) {
         match result {

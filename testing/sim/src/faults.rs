@@ -188,6 +188,7 @@ impl World {
             | Fault::MoveTo { .. }
             | Fault::SetQuorum { .. }
             | Fault::SetCopies { .. }
+            | Fault::SetElections { .. }
             | Fault::Remove { .. } => {
                 return primary.is_some_and(|primary| operate(&primary, |node| request(node, fault)));
             }
@@ -229,10 +230,14 @@ impl World {
         let registered = self.registered(node);
         let changed = match (disk, registered) {
             (DiskFate::Kept, _) | (DiskFate::Old, None) => return,
+            // Where the voters elect, only a later registration exposes a backup, as for that of a running node.
+            (DiskFate::BackedUp, _) if self.scenario.may_delegate() => {
+                return drop(registered.map(|registered| self.machine(node).back_up(Backup::Running(registered))));
+            }
             // It fails if the node has no database yet.
             (DiskFate::BackedUp, _) => return drop(self.machine(node).back_up(Backup::Stopped)),
             (DiskFate::Wiped, _) => self.machine(node).wipe(registered.map(|(database, _)| database)),
-            (DiskFate::Old, Some(registered)) => self.machine(node).restore(registered),
+            (DiskFate::Old, Some(registered)) => self.machine(node).restore(registered, self.scenario.may_delegate()),
         };
         changed.expect("a writable directory");
         self.journal.count(if disk == DiskFate::Old { "backup restored" } else { "disk lost" });
@@ -259,6 +264,7 @@ async fn request(primary: Node, fault: Fault) -> Result<(), String> {
         Fault::MoveTo { node } => primary.move_primary(Some(node_id(node))).await.map(drop),
         Fault::SetQuorum { quorum } => primary.set_cluster(Some(quorum), None).await,
         Fault::SetCopies { copies } => primary.set_cluster(None, Some(copies)).await,
+        Fault::SetElections { elections } => primary.set_elections(elections).await,
         Fault::Remove { node } => primary.remove_node(node_id(node)).await,
         _ => primary.move_primary(None).await.map(drop),
     }

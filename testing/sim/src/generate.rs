@@ -3,14 +3,18 @@
 use crate::rng::Rng;
 use crate::scenario::{DiskFate, EXTENSION_MAX, FAULTS_MIN, Fault, OPS_MIN, Scenario, Upkeep, Weather};
 use netsy_protocol::config::Settings;
+use netsy_protocol::delegation::Elections;
 use netsy_runtime::simulation::Work;
 
 impl Scenario {
     /// The scenario of a seed. Half of them concentrate on one subject, because a race needs several faults to coincide.
+    /// The voters elect in every second block of 16 seeds.
     pub fn of_seed(seed: u64) -> Self {
         let mut rng = Rng::new(!seed);
         let mut scenario = Self::mixed(seed);
+        let voters_elect = seed % 32 >= 16;
         match seed % 16 {
+            2 | 4 | 8 if voters_elect => scenario.focus_on_electing_without_the_bucket(&mut rng),
             0 | 8 => scenario.focus_on_catching_up(&mut rng),
             4 | 12 => scenario.focus_on_stalled_replicas(&mut rng),
             1 | 9 => scenario.focus_on_failover(&mut rng),
@@ -19,7 +23,57 @@ impl Scenario {
             15 => scenario.focus_on_mistakes(&mut rng),
             _ => {}
         }
+        if voters_elect {
+            scenario.let_voters_elect(&mut rng);
+        }
         scenario
+    }
+
+    /// In a third of these runs, an operator switches back and forth.
+    fn let_voters_elect(&mut self, rng: &mut Rng) {
+        (self.elections, self.keep_vote_on_stop) = (Elections::Voters, rng.chance(100));
+        if rng.chance(333) {
+            let (mut at, both) = (0, [Elections::Voters, Elections::Voters, Elections::Bucket]);
+            self.elections = *rng.pick(&both).unwrap_or(&Elections::Voters);
+            while at < self.calm_at + EXTENSION_MAX {
+                at += rng.range(500, 8_000);
+                self.faults
+                    .push((at, Fault::SetElections { elections: *rng.pick(&both).unwrap_or(&Elections::Voters) }));
+            }
+        }
+    }
+
+    /// Primaries fail and the voters change, while the bucket is down for all nodes or for some.
+    fn focus_on_electing_without_the_bucket(&mut self, rng: &mut Rng) {
+        let nodes = self.nodes;
+        self.settings.quorum = *rng.pick(&[-1, -1, -1, 1, 2]).unwrap_or(&-1);
+        self.settings.copies_min = self.settings.copies_min.min(nodes);
+        self.replace_faults(rng, (500, 3_000), |rng| {
+            let (node, length) = (rng.below(nodes as u64) as usize, rng.range(500, 4_000));
+            let (down, disk) = (rng.range(20, 3_000), DiskFate::Kept);
+            let outage = match rng.below(10) {
+                0 => Fault::StoreDown { length: rng.range(5_000, 15_000) },
+                1 | 2 => Fault::CutStore { node: rng.below(nodes as u64) as usize, length: rng.range(2_000, 15_000) },
+                3 => Fault::CutStoreOfPrimary { length },
+                _ => Fault::StarvePrimary { length: if rng.chance(300) { length } else { 0 } },
+            };
+            let mut faults = match rng.below(12) {
+                0 | 1 => vec![Fault::CrashPrimary { down, disk }],
+                2 | 3 => vec![Fault::IsolatePrimary { length }],
+                4 => vec![Fault::PausePrimary { length }],
+                5 => vec![Fault::Move],
+                6 => vec![Fault::Stop { node, down }],
+                7 => (0..nodes).map(|node| Fault::PowerLoss { node, down: rng.range(20, 1_000) }).collect(),
+                8 => {
+                    vec![Fault::Cut { from: node, to: (node + 1) % nodes, length }, Fault::CrashPrimary { down, disk }]
+                }
+                9 => vec![Fault::Isolate { node, length }, Fault::Stop { node: (node + 1) % nodes, down }],
+                10 => vec![Fault::StopAll { down }],
+                _ => vec![Fault::Crash { node, down, disk }],
+            };
+            faults.push(outage);
+            faults
+        });
     }
 
     /// One node falls behind again and again, and installs snapshots while its threads are busy.
@@ -217,6 +271,8 @@ impl Scenario {
             listed: false,
             new_machines: seed.is_multiple_of(3),
             settings,
+            elections: Elections::Bucket,
+            keep_vote_on_stop: false,
             upkeep,
             auth: rng.chance(200),
             weather,

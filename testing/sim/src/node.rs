@@ -140,6 +140,7 @@ async fn serve(process: &Arc<Process>) -> Result<Exit, StartError> {
     let mut options = OpenOptions::default();
     // The wait for a claim would only shorten the part of a run that has faults.
     (options.peer_tls, options.claim_wait) = (Some(None), Some(Duration::ZERO));
+    (options.elections, options.keep_vote_on_stop) = (world.scenario.elections, world.scenario.keep_vote_on_stop);
     let start = world.journal.counted("start") + 1;
     let node = self::start(process, options).await?;
 

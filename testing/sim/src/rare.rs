@@ -51,6 +51,10 @@ pub const RARE: &[&str] = &[
     "recovered",
     "recovery lost entries",
     "revision_bumped",
+    // Elections by the voters (R15 to R18).
+    "delegation_begun",
+    "delegation_ended",
+    "the voters have lost the Primary",
     // Mistakes with buckets (R13).
     "stopped on another store",
     "foreign node refused",

@@ -2,6 +2,7 @@
 
 use netsy_history::Request;
 use netsy_protocol::config::Settings;
+use netsy_protocol::delegation::Elections;
 use netsy_runtime::simulation::Work;
 
 /// The minimum number of operations in a generated run.
@@ -79,6 +80,8 @@ pub enum Fault {
     SetQuorum { quorum: i32 },
     /// An operator changes `copies_min`.
     SetCopies { copies: usize },
+    /// An operator changes `elections`.
+    SetElections { elections: Elections },
     /// Backs up the disk of a running node.
     Backup { node: usize },
     /// The newest snapshot part disappears from the bucket. In scripts.
@@ -180,6 +183,9 @@ pub struct Scenario {
     pub new_machines: bool,
     /// All but `stream_bytes_max`, which follows `upkeep.small_limits`.
     pub settings: Settings,
+    /// Who elects when the cluster is created.
+    pub elections: Elections,
+    pub keep_vote_on_stop: bool,
     pub upkeep: Upkeep,
     /// Authentication is enabled during the run.
     pub auth: bool,
@@ -211,6 +217,12 @@ pub struct Scenario {
 }
 
 impl Scenario {
+    /// Whether the voters elect at any time.
+    pub(crate) fn may_delegate(&self) -> bool {
+        self.elections == Elections::Voters
+            || self.faults.iter().any(|(_, fault)| matches!(fault, Fault::SetElections { .. }))
+    }
+
     /// A scenario with only the given faults, in fair weather.
     pub fn scripted(seed: u64, nodes: usize, quorum: i32, calm_at: u64, faults: &[(u64, Fault)]) -> Self {
         let settings = Settings { quorum, leader_timeout: 5_000, drain_timeout: 8_000, ..Settings::default() };
@@ -221,6 +233,8 @@ impl Scenario {
             listed: false,
             new_machines: false,
             settings,
+            elections: Elections::Bucket,
+            keep_vote_on_stop: false,
             upkeep: Upkeep {
                 chunk_age: 1_000,
                 snapshot_records: 10_000,

@@ -103,7 +103,7 @@ impl AuthState {
             }
         } else if let Some((role, number)) = grant_name::parse_permission(text) {
             self.apply_permission(role, number, value, self.rows.contains_key(name))?;
-        } else {
+        } else if (Record { name, value }) != Record::NO_OP {
             return Err("a system record of an unknown kind".to_owned());
         }
         Ok(if value.is_empty() { self.rows.remove(name) } else { self.rows.insert(Bytes::copy_from_slice(name), row) })

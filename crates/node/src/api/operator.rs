@@ -3,8 +3,10 @@
 use crate::api::{Components, Node};
 use crate::driver::requests::OperatorRequest;
 use netsy_api::ids::{Incarnation, LogIndex, NodeId, Position, Revision, Term, UnixMillis};
+use netsy_objects::elections;
 use netsy_objects::manifest::Registration;
 use netsy_protocol::command::{NO_ELECTOR, NOT_CAUGHT_UP};
+use netsy_protocol::delegation::Elections;
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::status::Status;
 use std::sync::Arc;
@@ -235,6 +237,33 @@ impl Node {
                 self.0.registry.manifest().is_some_and(fits).then_some(())
             })
             .await
+    }
+
+    /// Who elects the Primary, according to the manifest.
+    #[doc(hidden)]
+    pub fn elections(&self) -> Elections {
+        self.0.registry.elections()
+    }
+
+    /// Whether the voters could elect a Primary without object storage now.
+    #[doc(hidden)]
+    pub fn elects_without_bucket(&self) -> bool {
+        self.0.driver.is_delegated()
+    }
+
+    /// Changes who elects the Primary (R10), and waits for the change.
+    #[doc(hidden)]
+    pub async fn set_elections(&self, wanted: Elections) -> Result<(), String> {
+        let level = self.feature_level();
+        if wanted == Elections::Voters && level < elections::LEVEL {
+            return Err(format!(
+                "elections \"voters\" needs feature level {}, and the cluster is at level {level}: upgrade every node and \
+                 unset --feature-level-max",
+                elections::LEVEL
+            ));
+        }
+        let is_set = || (self.elections() == wanted).then_some(());
+        self.0.driver.operate(OperatorRequest::SetElections(wanted), is_set).await
     }
 
     /// Removes a node that is not running from the voters and the member list, and waits until both are done.

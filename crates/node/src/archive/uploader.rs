@@ -41,6 +41,8 @@ const REFUSED_LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) trait UploadEvents: Sync {
     /// R2: false once a higher term is promised.
     fn may_start_chunk(&self, term: Term) -> bool;
+    /// R15: the last entry that a chunk may hold.
+    fn upload_limit(&self) -> LogIndex;
     /// An attempt failed and will be retried.
     fn chunk_failed(&self, term: Term);
     fn chunk_uploaded(&self, term: Term, end: &LogPoint);
@@ -76,7 +78,7 @@ impl Uploader {
     pub(crate) async fn run(&self, primary: &Primary, driver: &dyn UploadEvents) -> UploadEnd {
         let mut batching = ChunkBatching::default();
         loop {
-            let entries = match self.next_entries(primary, &batching).await {
+            let entries = match self.next_entries(primary, driver.upload_limit(), &batching).await {
                 Ok(Some(entries)) => entries,
                 Ok(None) => continue,
                 Err(end) => return end,
@@ -92,15 +94,16 @@ impl Uploader {
     async fn next_entries(
         &self,
         primary: &Primary,
+        limit: LogIndex,
         batching: &ChunkBatching,
     ) -> Result<Option<Vec<(Position, Arc<Entry>)>>, UploadEnd> {
         if primary.uploads.is_stopped() {
             return Err(UploadEnd::Stopped);
         }
         let delay = |now, waiting, arrived| batching.wait(now, waiting, self.log_thread.queued(), arrived);
-        match primary.uploads.next_chunk(self.local.uploaded().last_index, self.age_max, delay) {
+        match primary.uploads.next_chunk(self.local.uploaded().last_index, limit, self.age_max, delay) {
             Due::Entries(entries) => return Ok(Some(entries)),
-            Due::Stored(from) => return self.read_back(primary, from).await,
+            Due::Stored(from) => return self.read_back(primary, from, limit).await,
             Due::Nothing => primary.uploads.changed().await,
             Due::After(pause) => {
                 // New entries and the timeout both lead to another check.
@@ -114,12 +117,14 @@ impl Uploader {
         &self,
         primary: &Primary,
         from: LogIndex,
+        limit: LogIndex,
     ) -> Result<Option<Vec<(Position, Arc<Entry>)>>, UploadEnd> {
         let readers = self.local.readers.clone();
-        let read = netsy_runtime::spawn_blocking(move || readers.entries_from(from, CHUNK_BYTES_MAX))
+        let mut read = netsy_runtime::spawn_blocking(move || readers.entries_from(from, CHUNK_BYTES_MAX))
             .await
             .map_err(|e| UploadEnd::Failed(format!("reading entries from {from}: {e}")))?
             .map_err(|e| UploadEnd::Failed(format!("reading entries from {from}: {e}")))?;
+        read.retain(|(_, entry)| entry.index <= limit);
         if read.is_empty() {
             // The log thread has appended the entries and is about to commit them.
             tokio::time::sleep(Duration::from_millis(5)).await;

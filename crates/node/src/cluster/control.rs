@@ -2,7 +2,7 @@
 
 use crate::cluster::Registry;
 use crate::cluster::convert::to_stored;
-use crate::cluster::convert::{from_stored, registered};
+use crate::cluster::convert::{elections_of, from_stored, registered};
 use crate::cluster::founding;
 use crate::cluster::manifest_store::{ManifestStore, Swapped};
 use crate::cluster::peers::PeerLinks;
@@ -17,6 +17,7 @@ use netsy_objects::object_log::ObjectLog;
 use netsy_objects::reach::LogReach;
 use netsy_objects::{Version, bootstrap, keys, manifest as stored};
 use netsy_protocol::command::StoreCall;
+use netsy_protocol::delegation::Elections;
 use netsy_protocol::event::StoreResult;
 use netsy_protocol::manifest::{ElectorLock, Manifest};
 use parking_lot::Mutex;
@@ -33,6 +34,8 @@ pub(crate) trait ControlEvents: Sync {
     fn has_entries(&self) -> bool;
     /// Whether this node is stopping, or draining before a stop.
     fn is_leaving(&self) -> bool;
+    /// Who elects according to the manifest with `nonce`. `None` keeps the setting of the one that it replaces.
+    fn elections_to_write(&self, nonce: Nonce) -> Option<Elections>;
     fn registrations_read(&self, began: Instant, found: Vec<Registration>);
     /// Another process has registered under this node's name, or its cluster runs on another copy of the bucket.
     fn displaced(&self, why: String);
@@ -76,18 +79,28 @@ pub(crate) struct ControlCalls {
 }
 
 impl ControlCalls {
-    /// Executes a coordination request.
-    pub(crate) async fn call(&self, what: StoreCall, driver: &dyn ControlEvents) -> StoreResult {
+    /// Executes a coordination request. Also returns who elects according to the manifest that was read, if one was.
+    pub(crate) async fn call(
+        &self,
+        what: StoreCall,
+        driver: &dyn ControlEvents,
+    ) -> (StoreResult, Option<(Nonce, Elections)>) {
         if let StoreCall::SwapManifest { manifest, .. } = &what
             && !self.may_elect(manifest, driver).await
         {
             // The engine reads the manifest and tries again.
-            return StoreResult::Lost;
+            return (StoreResult::Lost, None);
         }
-        let mut waiting = self.health.control.call();
+        let (mut waiting, mut elections) = (self.health.control.call(), None);
         let result = match what {
-            StoreCall::ReadManifest => self.read_manifest(driver).await,
-            StoreCall::SwapManifest { expected, manifest } => self.swap_manifest(expected, *manifest).await,
+            StoreCall::ReadManifest => self.read_manifest(driver).await.map(|found| {
+                elections = found.as_ref().map(|(manifest, elections)| (manifest.nonce, *elections));
+                StoreResult::Manifest(found.map(|(manifest, _)| manifest))
+            }),
+            StoreCall::SwapManifest { expected, manifest } => {
+                let elections = driver.elections_to_write(manifest.nonce);
+                self.swap_manifest(expected, *manifest, elections).await
+            }
             StoreCall::ReadLock => self.read_lock().await,
             StoreCall::SwapLock { expected, lock } => self.swap_lock(expected, *lock).await,
             StoreCall::ListNodes => self.list_nodes(driver).await,
@@ -95,11 +108,14 @@ impl ControlCalls {
                 mark_stopped(&self.registry.store, &node_id, incarnation).await.map(|()| StoreResult::Done)
             }
             StoreCall::LoadLog | StoreCall::CreateSeal { .. } | StoreCall::CheckSeal { .. } => {
-                return StoreResult::Refused("not a coordination call: it belongs to the object log".to_string());
+                return (
+                    StoreResult::Refused("not a coordination call: it belongs to the object log".to_string()),
+                    None,
+                );
             }
         };
         settle(&mut waiting, result.as_ref().err());
-        result.unwrap_or_else(crate::cluster::convert::failed_call)
+        (result.unwrap_or_else(crate::cluster::convert::failed_call), elections)
     }
 
     /// R13: holds back an election that no voter takes part in.
@@ -117,7 +133,7 @@ impl ControlCalls {
         })
     }
 
-    async fn read_manifest(&self, driver: &dyn ControlEvents) -> Result<StoreResult, StartError> {
+    async fn read_manifest(&self, driver: &dyn ControlEvents) -> Result<Option<(Manifest, Elections)>, StartError> {
         // Check before the read, because a cluster may be created during it.
         let cluster_exists = self.registry.manifest().is_some() || driver.has_entries();
         let found = self.registry.store.read_versioned().await?;
@@ -130,15 +146,20 @@ impl ControlCalls {
                 keys::CLUSTER
             )));
         }
-        Ok(StoreResult::Manifest(found.map(|(manifest, version)| {
-            let known = from_stored(&manifest);
+        Ok(found.map(|(manifest, version)| {
+            let (known, elections) = (from_stored(&manifest), elections_of(&manifest));
             self.registry.observe_manifest(&known);
             self.manifests.put(manifest.nonce, manifest, version);
-            known
-        })))
+            (known, elections)
+        }))
     }
 
-    async fn swap_manifest(&self, expected: Option<Nonce>, wanted: Manifest) -> Result<StoreResult, StartError> {
+    async fn swap_manifest(
+        &self,
+        expected: Option<Nonce>,
+        wanted: Manifest,
+        elections: Option<Elections>,
+    ) -> Result<StoreResult, StartError> {
         let beginning = match expected {
             Some(_) => None,
             None => match bootstrap::begin(&self.object_log).await {
@@ -162,7 +183,10 @@ impl ControlCalls {
                 },
             },
         };
-        let next = to_stored(&wanted, self.with_reach(before.as_ref().map(|(manifest, _)| &manifest.extra)));
+        let mut next = to_stored(&wanted, self.with_reach(before.as_ref().map(|(manifest, _)| &manifest.extra)));
+        if let Some(elections) = elections {
+            netsy_objects::elections::record(elections == Elections::Voters, &mut next.extra);
+        }
         Ok(match self.registry.store.swap(before.as_ref().map(|(_, version)| version), &next).await? {
             Swapped::Won(version) => {
                 self.registry.observe_manifest(&wanted);

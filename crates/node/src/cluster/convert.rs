@@ -3,6 +3,7 @@
 use crate::error::StartError;
 use netsy_objects::manifest as stored;
 use netsy_protocol::config::RegisteredNode;
+use netsy_protocol::delegation::Elections;
 use netsy_protocol::event::StoreResult;
 use netsy_protocol::manifest::{Manifest, ProcessId, Recovered};
 use netsy_protocol::quorum::Voter;
@@ -34,6 +35,10 @@ fn process(p: &stored::PrimaryId) -> ProcessId {
 
 fn primary(p: &ProcessId) -> stored::PrimaryId {
     stored::PrimaryId { node_id: p.node_id.clone(), incarnation: p.incarnation, session: p.session }
+}
+
+pub(crate) fn elections_of(manifest: &stored::ClusterManifest) -> Elections {
+    if manifest.voters_elect() { Elections::Voters } else { Elections::Bucket }
 }
 
 /// Converts a stored manifest to the engine's type.

@@ -7,6 +7,7 @@ use netsy_api::ids::{ClusterUid, Incarnation, NodeId, Session};
 use netsy_objects::manifest::Registration;
 use netsy_peer::tls::PeerTls;
 use serde::{Deserialize, Serialize};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -23,6 +24,9 @@ pub(crate) struct Description {
     pub(crate) formed: bool,
     /// The nodes that it is connected with, and their processes.
     pub(crate) connected: Vec<(NodeId, Session)>,
+    /// It started without its bucket, and has not registered since.
+    #[serde(default)]
+    pub(crate) unregistered: bool,
 }
 
 impl Description {
@@ -35,6 +39,7 @@ impl Description {
             store: registry.store.describe(),
             formed: has_formed(registry.store.newest().as_ref()),
             connected: peers.connected().iter().map(|remote| (remote.node_id.clone(), remote.session)).collect(),
+            unregistered: !registry.is_registered.load(Ordering::Relaxed),
         }
     }
 }

@@ -17,10 +17,11 @@ use netsy_api::ids::NodeId;
 use netsy_objects::complete_until::CompleteUntil;
 use netsy_objects::manifest::Registration;
 use netsy_objects::member::Membership;
+use netsy_protocol::delegation::Elections;
 use netsy_protocol::manifest::{Manifest, ProcessId, default_member_id};
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -34,6 +35,8 @@ pub(crate) struct Registry {
     pub(crate) me: ProcessId,
     /// How often this database has been started.
     pub(crate) boot: AtomicU64,
+    /// False while this process runs without having registered (R11).
+    pub(crate) is_registered: AtomicBool,
     pub(crate) identity: Identity,
     pub(crate) store: ManifestStore,
     /// What the next write of the elector lock records.
@@ -56,6 +59,7 @@ impl Registry {
         Self {
             me,
             boot: AtomicU64::new(boot),
+            is_registered: AtomicBool::new(true),
             identity: Identity::new(config),
             store,
             complete_until: Mutex::default(),
@@ -72,6 +76,11 @@ impl Registry {
     /// The newest manifest observed.
     pub(crate) fn manifest(&self) -> Option<Arc<Manifest>> {
         self.manifest.lock().clone()
+    }
+
+    /// Who elects, according to the newest manifest.
+    pub(crate) fn elections(&self) -> Elections {
+        self.store.newest().as_ref().map_or(Elections::Bucket, convert::elections_of)
     }
 
     pub(crate) fn observe_manifest(&self, manifest: &Manifest) {

@@ -2,7 +2,9 @@
 
 use crate::driver::{Driver, Workers};
 use crate::telemetry::faults::Subject;
+use netsy_api::ids::Nonce;
 use netsy_protocol::command::StoreCall;
+use netsy_protocol::delegation::Elections;
 use netsy_protocol::event::{CallId, Event, StoreResult};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -23,10 +25,10 @@ impl Driver {
             self.cancellations.lock().insert(call, cancel);
         }
         self.spawn("a call to object storage", |driver| async move {
-            let result = tokio::select! {
+            let (result, elections) = tokio::select! {
                 biased;
                 result = driver.call(call, request) => result,
-                Ok(()) = &mut cancelled, if cancellable => StoreResult::Unknown,
+                Ok(()) = &mut cancelled, if cancellable => (StoreResult::Unknown, None),
             };
             let progress = &driver.workers.loader.progress;
             driver.context.health.faults.ended(subject, &result, loads && progress.is_refused_here());
@@ -38,7 +40,12 @@ impl Driver {
                 tokio::time::sleep(CREATE_RETRY_PAUSE).await;
             }
             driver.cancellations.lock().remove(&call);
-            driver.handle(Event::StoreDone { call, result });
+            driver.step(|engine, now| {
+                if let Some((nonce, elections)) = elections {
+                    engine.manifest_has_elections(nonce, elections);
+                }
+                engine.handle(now, Event::StoreDone { call, result });
+            });
         });
     }
 
@@ -54,13 +61,15 @@ impl Driver {
         }
     }
 
-    async fn call(&self, call: CallId, request: StoreCall) -> StoreResult {
+    /// Also returns who elects according to the manifest that was read, if one was.
+    async fn call(&self, call: CallId, request: StoreCall) -> (StoreResult, Option<(Nonce, Elections)>) {
         let Workers { loader, control, .. } = &self.workers;
-        match request {
+        let result = match request {
             StoreCall::LoadLog => loader.load_log(self, call).await,
             StoreCall::CreateSeal { seq, term } => loader.create_seal(self, call, seq, term).await,
             StoreCall::CheckSeal { seq } => loader.check_seal(seq).await,
-            other => control.call(other, self).await,
-        }
+            other => return control.call(other, self).await,
+        };
+        (result, None)
     }
 }

@@ -90,11 +90,15 @@ impl Driver {
                 .halt(format!("the seal of term {term} follows entry {}, expected {last_index}", point.last_index));
         }
         local.observe_uploaded(point);
-        let (immediate, _) = *self.role.write_path.lock();
-        let uploads = UploadBuffer::new(local.uploaded().last_index, immediate, config.chunk_bytes);
-        uploads.extend_to(local.durable_index());
-        let primary = Primary::new(term, state.clone(), uploads);
-        self.role.set_acting(Some(primary.clone()));
+        // A Primary that the voters elected is acting already (R18).
+        let primary = self.role.acting().filter(|primary| primary.term == term).unwrap_or_else(|| {
+            let (immediate, _) = *self.role.write_path.lock();
+            let uploads = UploadBuffer::new(local.uploaded().last_index, immediate, config.chunk_bytes);
+            let primary = Primary::new(term, state.clone(), uploads);
+            self.role.set_acting(Some(primary.clone()));
+            primary
+        });
+        primary.uploads.extend_to(local.durable_index());
         self.spawn("uploads", |driver| async move {
             let end = driver.workers.uploader.run(&primary, &*driver).await;
             driver.uploads_ended(&primary, end);
@@ -116,7 +120,7 @@ impl Driver {
         }
     }
 
-    /// R4 is complete. The log thread starts to lead once the whole log is applied.
+    /// The whole log is committed. The log thread starts to lead once it is applied.
     fn lead(&self, term: Term) {
         let Some(primary) = self.role.acting().filter(|primary| primary.term == term) else {
             return self.halt(format!("cannot lead term {term} without a seal"));
@@ -170,6 +174,7 @@ impl Driver {
         self.role.observe_term(status.term);
         self.notices.elections.lock().observe(&status);
         self.notices.quorum.lock().observe(&status);
+        self.observe_delegation();
         if let Some(manifest) = &status.manifest {
             registry.observe_manifest(manifest);
         }

@@ -13,11 +13,12 @@ use crate::write::LogEvents;
 use crate::write::primary::Primary;
 use crate::write::queue::Payload;
 use bytes::Bytes;
-use netsy_api::ids::{LogIndex, Term};
+use netsy_api::ids::{LogIndex, Nonce, Term};
 use netsy_api::log::Entry;
 use netsy_objects::manifest::Registration;
 use netsy_objects::object_log::LogPoint;
 use netsy_peer::ForwardReply;
+use netsy_protocol::delegation::Elections;
 use netsy_protocol::engine::Creating;
 use netsy_protocol::engine::NotPrimary;
 use netsy_protocol::event::{CallId, Event, LocalSeq, LogPiece, StreamId};
@@ -136,6 +137,10 @@ impl UploadEvents for Driver {
         self.query(|engine, _| engine.may_start_chunk(term))
     }
 
+    fn upload_limit(&self) -> LogIndex {
+        self.query(|engine, _| engine.upload_limit())
+    }
+
     fn chunk_failed(&self, term: Term) {
         self.step(|engine, now| engine.chunk_failed(now, term));
     }
@@ -177,6 +182,10 @@ impl ControlEvents for Driver {
 
     fn is_leaving(&self) -> bool {
         self.context.host.is_stopping() || self.status().stopping
+    }
+
+    fn elections_to_write(&self, nonce: Nonce) -> Option<Elections> {
+        Driver::elections_to_write(self, nonce)
     }
 
     fn registrations_read(&self, began: tokio::time::Instant, found: Vec<Registration>) {

@@ -6,6 +6,7 @@
 
 mod bucket_calls;
 mod commands;
+mod delegation;
 mod events;
 pub(crate) mod lost_commits;
 mod quorum_loss;
@@ -39,11 +40,12 @@ use crate::telemetry::elections::Elections;
 use crate::telemetry::metrics::Metrics;
 use crate::write::LogThread;
 use crate::write::primary::Primary;
-use crate::write::queue::{Payload, QueueItem};
+use crate::write::queue::{Notes, Payload, QueueItem};
 use netsy_api::ids::{NodeId, Revision, Term};
 use netsy_localdb::CommitMark;
-use netsy_peer::witness_wire;
+use netsy_peer::{delegation_wire, witness_wire};
 use netsy_protocol::command::Command;
+use netsy_protocol::delegation::DelegationMessage;
 use netsy_protocol::engine::Engine;
 use netsy_protocol::event::{CallId, Event, LocalSeq};
 use netsy_protocol::witness::WitnessMessage;
@@ -53,7 +55,7 @@ use quorum_loss::QuorumLoss;
 use role::Role;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Weak};
 use ticks::Timer;
 use tokio::sync::{oneshot, watch};
@@ -105,6 +107,9 @@ pub(crate) struct Driver {
 enum Output {
     Engine(Command),
     Witness(NodeId, WitnessMessage),
+    Delegation(NodeId, DelegationMessage),
+    /// The voters have elected this node.
+    Elected(Arc<Primary>),
     /// The log thread accepts proposals for this term.
     Leading(Arc<Primary>),
     /// Takes the term and the Primary from the engine's status.
@@ -130,6 +135,8 @@ struct Notices {
     rejection: Mutex<Option<String>>,
     /// Held during an operator request, so that a rejection belongs to it.
     operator: tokio::sync::Mutex<()>,
+    /// The voters can elect without the bucket.
+    delegated: AtomicBool,
     quorum: Mutex<QuorumLoss>,
     elections: Mutex<Elections>,
 }
@@ -227,11 +234,19 @@ impl Driver {
                 while engine.next_command().is_some() {}
                 return (result, None);
             }
-            payload.stamps = engine.take_unsaved_stamps();
+            payload.notes =
+                Notes { stamps: engine.take_unsaved_stamps(), delegation: engine.take_unsaved_delegation() };
+            payload.no_op = engine.take_no_op().map(|no_op| (no_op, self.primary_with(no_op)));
             let mut outputs = None;
             while let Some(command) = engine.next_command() {
                 match command {
                     Command::Local { seq, op } => {
+                        if let Some((_, primary)) = payload.no_op.as_ref().filter(|(no_op, _)| no_op.seq == seq) {
+                            outputs
+                                .get_or_insert_with(|| self.outputs.lock())
+                                .queue
+                                .push_back(Output::Elected(primary.clone()));
+                        }
                         wake |= log_thread.queue.push(seq, op, &mut payload);
                         last_local = Some(seq);
                         continue;
@@ -246,6 +261,9 @@ impl Driver {
             }
             while let Some((to, message)) = engine.next_witness_message() {
                 outputs.get_or_insert_with(|| self.outputs.lock()).queue.push_back(Output::Witness(to, message));
+            }
+            while let Some((to, message)) = engine.next_delegation_message() {
+                outputs.get_or_insert_with(|| self.outputs.lock()).queue.push_back(Output::Delegation(to, message));
             }
             (result, outputs.is_some())
         };
@@ -288,6 +306,8 @@ impl Driver {
                 match output {
                     Output::Engine(command) => self.execute(command),
                     Output::Witness(to, message) => self.workers.peers.send(&to, witness_wire::encode(&message)),
+                    Output::Delegation(to, message) => self.workers.peers.send(&to, delegation_wire::encode(&message)),
+                    Output::Elected(primary) => drop(self.role.set_acting(Some(primary))),
                     Output::Leading(primary) => self.begin_serving(&primary),
                     Output::RefreshRole => self.refresh_role(),
                 }

@@ -4,12 +4,14 @@ use crate::driver::Driver;
 use crate::host::observation::Observation;
 use crate::telemetry::elections::ElectionSeen;
 use netsy_api::ids::{LogIndex, NodeId, Revision, Term};
+use netsy_protocol::delegation::Elections;
 use netsy_protocol::event::Event;
 use netsy_protocol::message::Message;
 use netsy_protocol::status::Status;
 use netsy_protocol::witness::WitnessMessage;
 use netsy_runtime::simulation::observe;
 use std::future::Future;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -20,6 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) enum OperatorRequest {
     MovePrimary(Option<NodeId>),
     SetCluster { quorum: Option<i32>, copies_min: Option<usize> },
+    SetElections(Elections),
     RemoveNode(NodeId),
     Recover { lost: Vec<NodeId> },
 }
@@ -88,6 +91,7 @@ impl Driver {
 
     /// A process that started without the bucket has now registered.
     pub(crate) fn registered(&self) {
+        self.context.registry.is_registered.store(true, Ordering::Relaxed);
         self.step(|engine, _| engine.registered());
     }
 
@@ -156,12 +160,13 @@ impl Driver {
     ) -> Result<T, String> {
         let _one_at_a_time = self.notices.operator.lock().await;
         *self.notices.rejection.lock() = None;
-        self.handle(match request {
-            OperatorRequest::MovePrimary(to) => Event::MovePrimary(to),
-            OperatorRequest::SetCluster { quorum, copies_min } => Event::SetCluster { quorum, copies_min },
-            OperatorRequest::RemoveNode(node_id) => Event::RemoveNode(node_id),
-            OperatorRequest::Recover { lost } => Event::Recover { lost },
-        });
+        match request {
+            OperatorRequest::MovePrimary(to) => self.handle(Event::MovePrimary(to)),
+            OperatorRequest::SetCluster { quorum, copies_min } => self.handle(Event::SetCluster { quorum, copies_min }),
+            OperatorRequest::SetElections(elections) => self.step(|engine, now| engine.set_elections(now, elections)),
+            OperatorRequest::RemoveNode(node_id) => self.handle(Event::RemoveNode(node_id)),
+            OperatorRequest::Recover { lost } => self.handle(Event::Recover { lost }),
+        }
         loop {
             if let Some(why) = self.notices.rejection.lock().take() {
                 return Err(why);

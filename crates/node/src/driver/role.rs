@@ -14,7 +14,7 @@ const LEADER_LOST_AFTER: Duration = Duration::from_secs(3);
 pub(crate) struct Role {
     /// The newest term known to have a Primary.
     term: AtomicU64,
-    /// This node's own term, from its seal until it steps down.
+    /// This node's own term, from its seal or no-op until it steps down.
     acting: RwLock<Option<Arc<Primary>>>,
     /// Whether `acting` accepts requests. Changes under its write lock, and can be read without it.
     serving: AtomicBool,

@@ -78,14 +78,18 @@ impl Driver {
     fn tick(&self) {
         let (needs, task) = (self.watch_needs(), self.workers.log_thread.running_task());
         let has_level_2 = self.context.registry.store.feature_level() > FeatureLevel::MIN;
-        self.step(|engine, now| {
+        let needs_entry = self.step(|engine, now| {
             if has_level_2 {
                 engine.enable_level_2(limit(STEADY_AFTER_MS, 1_500));
             }
             engine.handle(now, Event::DiskTask(task));
             self.report_watch_needs(&needs, engine, now);
             engine.handle(now, Event::Tick);
+            engine.needs_entry()
         });
+        if let Some(primary) = self.role.primary().filter(|_| needs_entry) {
+            primary.needs_entry.notify_one();
+        }
         self.emit(Output::RefreshRole);
     }
 

@@ -4,11 +4,13 @@
 //! registers before it connects, and the copy's processes register in the copy.
 
 use crate::cluster::Registry;
+use crate::cluster::description::survey;
 use crate::cluster::peers::PeerLinks;
 use netsy_api::ids::{NodeId, Session};
 use netsy_objects::manifest::Registration;
 use netsy_objects::object_log::ObjectLog;
 use netsy_peer::Remote;
+use netsy_protocol::delegation::Elections;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -37,6 +39,9 @@ impl Admission {
         if !known.is_some_and(names_it) {
             match tokio::time::timeout(READ_TIMEOUT, registry.store.registration(&remote.node_id)).await {
                 Ok(Ok(Some((registration, _)))) if names_it(&registration) => {}
+                Ok(Ok(Some((registration, _)))) if could_not_register(registry, peers, &registration, remote).await => {
+                    return without_registration(registry, peers, log, Some(&registration), remote);
+                }
                 Ok(Ok(Some(_))) => {
                     return Err(format!(
                         "this process of {} is not registered in {}, the bucket of {}: it uses another bucket or a \
@@ -52,6 +57,16 @@ impl Admission {
         self.0.lock().insert(remote.node_id.clone(), remote.session);
         Ok(())
     }
+}
+
+/// Whether the registered database runs without its bucket. Where the voters elect, the cluster may need its vote. A
+/// process on a copy of the bucket has registered there, and says so.
+async fn could_not_register(registry: &Registry, peers: &PeerLinks, known: &Registration, remote: &Remote) -> bool {
+    if registry.elections() != Elections::Voters || known.incarnation != remote.incarnation {
+        return false;
+    }
+    let responses = survey(peers.get().and_then(|peers| peers.tls()), vec![known]).await;
+    responses.into_iter().filter_map(|r| r.description).any(|own| own.session == remote.session && own.unregistered)
 }
 
 /// A known database must be able to rejoin while the bucket is unreachable or has lost its registration.

@@ -3,6 +3,7 @@
 mod admission;
 mod complete_until;
 mod feature_level;
+mod first_elections;
 mod former_vote;
 mod housekeeping;
 pub(crate) mod identity;

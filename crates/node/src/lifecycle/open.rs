@@ -39,6 +39,7 @@ pub struct Opened {
     pub(super) history_bytes_max: Option<u64>,
     pub(super) configures_replication: bool,
     pub(super) claim_wait: Duration,
+    pub(super) options: OpenOptions,
     pub(super) pending_registration: Option<PendingRegistration>,
 }
 
@@ -90,6 +91,7 @@ impl Opened {
         };
         Ok(Self {
             claim_wait: options.claim_wait(&config),
+            options: options.clone(),
             config,
             bucket,
             store_metrics,

@@ -5,6 +5,7 @@ use netsy_api::ids::ClusterUid;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_peer::net::Url;
 use netsy_peer::tls::PeerTls;
+use netsy_protocol::delegation::Elections;
 use std::time::Duration;
 
 /// Longer than the longest pause between a peer's attempts to connect.
@@ -28,6 +29,10 @@ pub struct OpenOptions {
     /// How long a node waits before it creates a cluster alone, so that a cluster that expects it can claim it. By default
     /// it waits only if other machines can reach it.
     pub claim_wait: Option<Duration>,
+    /// `replication.elections`. Used only to create the cluster.
+    pub elections: Elections,
+    /// `replication.keep_vote_on_stop`.
+    pub keep_vote_on_stop: bool,
 }
 
 impl Default for OpenOptions {
@@ -46,6 +51,8 @@ impl OpenOptions {
             resume_cluster: None,
             member_name: None,
             claim_wait: None,
+            elections: Elections::Bucket,
+            keep_vote_on_stop: false,
         }
     }
 

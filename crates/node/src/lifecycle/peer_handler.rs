@@ -19,7 +19,7 @@ use netsy_peer::net::Listeners;
 use netsy_peer::tls::PeerTls;
 use netsy_peer::{
     DialError, FollowerStream, ForwardReply, ForwardRequest, Handler, LocalNode, Lost, PeerConfig, PeerEvent, Peers,
-    Remote, engine_wire, witness_wire,
+    Remote, delegation_wire, engine_wire, witness_wire,
 };
 use netsy_protocol::manifest::ProcessId;
 use std::sync::{Arc, Weak};
@@ -99,6 +99,9 @@ impl Handler for PeerHandler {
             Ok(message) => return node.driver.peer_message(from.node_id.clone(), message),
             Err(error) => error,
         };
+        if let Ok(message) = delegation_wire::decode(message.clone()) {
+            return node.driver.delegation_message(from.node_id.clone(), message);
+        }
         match witness_wire::decode(message) {
             Ok(message) => node.driver.witness_message(from.node_id.clone(), message),
             Err(_) => tracing::error!(

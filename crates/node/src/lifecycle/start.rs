@@ -1,7 +1,7 @@
 //! Connects the components of a node, and starts their threads and tasks.
 
 use super::open::Local;
-use super::{feature_level, former_vote, housekeeping, peer_handler, resume};
+use super::{feature_level, first_elections, former_vote, housekeeping, peer_handler, resume};
 use crate::api::status::StatusCache;
 use crate::api::{Components, Node};
 use crate::apply::AppliedState;
@@ -31,27 +31,33 @@ use crate::log::LocalLog;
 use crate::log::entries::engine_runs;
 use crate::propose::Proposer;
 use crate::read::Reader;
-use crate::read::budget::{POOL_BYTES_MIN, ResponseBudget};
+use crate::read::budget::{POOL_BYTES_MIN, Reservation, ResponseBudget};
 use crate::replication::Streams;
 use crate::snapshot::Snapshotter;
 use crate::snapshot::check::BucketChecker;
 use crate::telemetry::BucketHealth;
 use crate::telemetry::metrics::Metrics;
 use crate::write::LogThread;
+use crate::write::primary::Primary;
+use crate::write::proposal::Change;
 use crate::write::window::WINDOW_BYTES_MAX;
-use crate::write::worker::{LED_NOTE, LogWorker, STAMPS_NOTE};
+use crate::write::worker::{DELEGATION_NOTE, LED_NOTE, LogWorker, STAMPS_NOTE};
 use netsy_api::ids::{LogIndex, Revision, Session, Term};
 use netsy_localdb as localdb;
 use netsy_mvcc::WriteRequest;
-use netsy_objects::Buckets;
+use netsy_mvcc::auth::Caller;
 use netsy_objects::manifest::Registration;
 use netsy_objects::object_log::ObjectLog;
+use netsy_objects::{Buckets, elections};
+use netsy_peer::delegation_wire::decode_record;
 use netsy_peer::witness_wire::decode_stamps;
 use netsy_protocol::config::{Settings, Start, Stored};
+use netsy_protocol::delegation::Elections;
 use netsy_protocol::engine::Engine;
 use netsy_protocol::manifest::ProcessId;
 use netsy_runtime::simulation::limit;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -74,6 +80,10 @@ impl Node {
         let resumes = opened.current.is_some() && opened.local.db.end() == localdb::LogEnd::EMPTY;
         let resumes = resumes && opened.local.point.seq.0 == 0;
         let is_alone = opened.registrations.iter().all(|r| r.stopped || r.node_id == opened.config.node_id);
+        let is_restored = opened.current.is_some() && !founding::has_formed(opened.current.as_ref());
+        let sets_elections = is_restored
+            && opened.options.elections == Elections::Voters
+            && opened.manifest.feature_level_max >= elections::LEVEL;
         let node = Self(Arc::new(assemble(opened, pending.is_none())?));
         if let Some(listen) = peers {
             peer_handler::listen(&node, listen)?;
@@ -90,6 +100,9 @@ impl Node {
         spawn_tasks(&node.0);
         if resumes {
             host.spawn_until_stop("resumption notice", resume::announce(node.clone(), is_alone));
+        }
+        if sets_elections {
+            host.spawn_until_stop("first elections", first_elections::let_voters_elect(node.clone()));
         }
         if let Some(pending) = pending {
             let registration = pending.complete(config.clone(), registry.clone(), log_thread.clone(), driver.clone());
@@ -126,6 +139,16 @@ fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartErro
     engine.restore_stamps(
         stamps.map_err(|e| StartError::Local(format!("the note {STAMPS_NOTE} in the local database: {e}")))?,
     );
+    let record = decode_record(&db.note(DELEGATION_NOTE)?.unwrap_or_default());
+    engine.restore_delegation(
+        record.map_err(|e| StartError::Local(format!("the note {DELEGATION_NOTE} in the local database: {e}")))?,
+    );
+    if manifest.initial_feature_level >= elections::LEVEL {
+        engine.set_initial_elections(opened.options.elections);
+    }
+    if opened.options.keep_vote_on_stop {
+        engine.keep_vote_on_stop();
+    }
     if !is_registered {
         engine.start_unregistered(identity.boot_counter);
     }
@@ -135,6 +158,7 @@ fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartErro
     let (metrics, peers) = (Arc::new(Metrics::with(store_metrics)), Arc::new(PeerLinks::default()));
     let object_log = ObjectLog::new(bucket, &config.cluster_id);
     let registry = Arc::new(Registry::new(&config, me, identity.boot_counter, manifest));
+    registry.is_registered.store(is_registered, Ordering::Relaxed);
     let state = Arc::new(AppliedState::new(store, readers.clone(), &config, host.clone())?);
     let local = Arc::new(LocalLog::new(&db, readers, point, host.clone(), metrics.clone()));
     let applier = Arc::new(Applier::new(state.clone(), local.clone(), store_config(&config)));
@@ -239,7 +263,23 @@ async fn run_terms(driver: Arc<Driver>, proposer: Arc<Proposer>, leases: Arc<Lea
                 tracing::debug!(%error, "the revision bump is left to the next write or the next Primary");
             }
         };
-        tokio::join!(bump, leases.run(&primary), checker.run(&primary));
+        tokio::join!(bump, write_no_ops(&primary, &driver, &proposer), leases.run(&primary), checker.run(&primary));
+    }
+}
+
+/// Writes the entry that a delegation needs (R15), if no client does.
+async fn write_no_ops(primary: &Primary, driver: &Driver, proposer: &Proposer) {
+    loop {
+        tokio::select! {
+            biased;
+            () = primary.ended() => return,
+            () = primary.needs_entry.notified() => {}
+        }
+        if driver.needs_entry()
+            && let Err(error) = proposer.propose(Caller::Node, Change::NoOp, &mut Reservation::default()).await
+        {
+            tracing::debug!(%error, "the no-op was not written; retrying");
+        }
     }
 }
 

@@ -112,6 +112,7 @@ async fn open_unregistered(
         history_bytes_max: None,
         configures_replication: true,
         claim_wait: Duration::ZERO,
+        options: options.clone(),
         pending_registration: Some(PendingRegistration { buckets, gate, identity, options: options.clone() }),
     }))
 }

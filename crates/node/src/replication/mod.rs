@@ -40,7 +40,7 @@ pub(crate) trait StreamEvents: Send + Sync {
     /// The current term and commit index for `stream`.
     fn heartbeat(&self, stream: StreamId) -> PrimaryHeartbeat;
     fn term_at(&self, index: LogIndex) -> Option<Term>;
-    /// This node's own term, from its seal on.
+    /// This node's own term, from its seal or no-op on.
     fn acting(&self) -> Option<Arc<Primary>>;
 }
 

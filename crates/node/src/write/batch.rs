@@ -139,6 +139,13 @@ impl LogWorker {
         Proposal { caller, change }: Proposal,
     ) -> Result<Written, NodeError> {
         let evaluated = match change {
+            Change::NoOp => {
+                let revision = store.head_revision();
+                let entry = super::no_op::entry(store.last_index().next(), primary.term, revision);
+                let applied = store.apply(entry.clone()).map_err(|error| NodeError::Storage(error.to_string()))?;
+                let (first_position, outcome) = (applied.first_position, Outcome::Txn(TxnResult::default()));
+                Ok(Evaluated { entry: Some(entry), first_position, outcome, events: vec![], revision })
+            }
             Change::Auth(change) => {
                 let has_grant_records = self.registry.store.feature_level() >= GRANT_RECORDS;
                 let format = if has_grant_records { RecordFormat::PerGrant } else { RecordFormat::Inline };

@@ -5,6 +5,7 @@
 //! is one queue, entries accepted before a promise are durable before it (R2).
 
 mod batch;
+mod no_op;
 pub(crate) mod primary;
 pub(crate) mod proposal;
 pub(crate) mod publisher;

@@ -12,14 +12,16 @@ use netsy_api::log::Entry;
 use netsy_runtime::simulation::observe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
-/// Created when the term's seal is in the bucket. It leads once R4 is complete.
+/// Created with the term's seal, or with its no-op if the voters elected it. It leads once its whole log is committed.
 pub(crate) struct Primary {
     pub(crate) term: Term,
     pub(crate) publisher: Publisher,
     pub(crate) uploads: UploadBuffer,
     pub(crate) window: Window,
+    /// Raised while the engine needs an entry of this term (R15).
+    pub(crate) needs_entry: Notify,
     leads: AtomicBool,
     /// The term's first entry must be a revision bump.
     needs_bump: AtomicBool,
@@ -33,6 +35,7 @@ impl Primary {
             publisher: Publisher::new(state),
             uploads,
             window: Window::default(),
+            needs_entry: Notify::new(),
             leads: AtomicBool::new(false),
             needs_bump: AtomicBool::new(false),
             retired: watch::Sender::new(false),

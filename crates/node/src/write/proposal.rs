@@ -35,14 +35,16 @@ impl Written {
 pub(crate) enum Change {
     Write(WriteRequest),
     Auth(Box<AuthChange>),
+    /// An entry that changes nothing.
+    NoOp,
 }
 
 impl Change {
-    /// Measures a write; auth changes count as nothing.
+    /// Measures a write; other changes count as nothing.
     pub(crate) fn bytes(&self, measure: fn(&WriteRequest) -> u64) -> u64 {
         match self {
             Self::Write(request) => measure(request),
-            Self::Auth(_) => 0,
+            Self::Auth(_) | Self::NoOp => 0,
         }
     }
 }

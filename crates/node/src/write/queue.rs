@@ -6,6 +6,7 @@ use netsy_api::ids::{LogIndex, Term};
 use netsy_api::log::Entry;
 use netsy_localdb as localdb;
 use netsy_protocol::command::LocalOp;
+use netsy_protocol::delegation::{DelegationRecord, NoOp};
 use netsy_protocol::event::LocalSeq;
 use netsy_protocol::witness::Stamp;
 use parking_lot::Mutex;
@@ -24,8 +25,16 @@ pub(crate) struct Payload {
     pub(crate) entries: Vec<Arc<Entry>>,
     /// The snapshot that the event describes, built beside the database.
     pub(crate) snapshot: Option<Box<Snapshot>>,
-    /// The engine's stamps, if they have changed. They are stored with a promise.
+    pub(crate) notes: Notes,
+    /// The entry that the log thread must create, and the term that it starts.
+    pub(crate) no_op: Option<(NoOp, Arc<Primary>)>,
+}
+
+/// Those of the engine's notes that have changed. They are stored with a promise.
+#[derive(Default)]
+pub(crate) struct Notes {
     pub(crate) stamps: Option<Vec<Stamp>>,
+    pub(crate) delegation: Option<DelegationRecord>,
 }
 
 /// A snapshot that is ready to replace the database.
@@ -48,10 +57,11 @@ pub(crate) enum QueueItem {
 }
 
 pub(crate) enum Op {
-    Promise(Term, Option<Vec<Stamp>>),
+    Promise(Term, Notes),
     Truncate(LogIndex),
     Led(netsy_api::ids::Session, Term),
     Store(Vec<Arc<Entry>>),
+    NoOp(NoOp, Arc<Primary>),
     Install(Box<Snapshot>),
     /// The payload lacked the data that the operation needs.
     Missing(String),
@@ -83,7 +93,10 @@ impl OpQueue {
     /// Call it under the engine's lock, to preserve the engine's order. Returns whether to wake the log thread.
     pub(crate) fn push(&self, seq: LocalSeq, op: LocalOp, payload: &mut Payload) -> bool {
         let op = match op {
-            LocalOp::Promise(term) => Op::Promise(term, payload.stamps.take()),
+            _ if let Some((no_op, primary)) = payload.no_op.take_if(|(no_op, _)| no_op.seq == seq) => {
+                Op::NoOp(no_op, primary)
+            }
+            LocalOp::Promise(term) => Op::Promise(term, std::mem::take(&mut payload.notes)),
             LocalOp::Truncate { after } => Op::Truncate(after),
             LocalOp::Led(session, term) => Op::Led(session, term),
             LocalOp::Store { from, through } => {

@@ -17,6 +17,8 @@ use tokio::time::Instant;
 const BUFFER_BYTES_MAX: usize = 64 << 20;
 /// Bytes of keys and values in one chunk, unless one entry alone is larger.
 pub(crate) const CHUNK_BYTES_MAX: usize = 16 << 20;
+/// Pause while a chunk is due, but its first entry may not be uploaded yet.
+const LIMIT_PAUSE: Duration = Duration::from_millis(5);
 
 /// Entries that wait for upload.
 pub(crate) struct UploadBuffer {
@@ -34,6 +36,8 @@ struct Buffer {
     /// Consecutive entries; older ones that were not uploaded are in the local database.
     entries: VecDeque<(Position, Arc<Entry>)>,
     bytes: usize,
+    /// When the oldest entry that is not uploaded was created, until the first chunk starts. It may be of an earlier term.
+    oldest: Option<UnixMillis>,
     /// When the oldest entry that is not uploaded arrived.
     since: Option<Instant>,
     /// When entries were last pushed.
@@ -84,6 +88,7 @@ pub(crate) enum Due {
 impl Buffer {
     /// Records the chunk in flight, which counts for `bytes` in the backlog.
     fn begin_upload(&mut self, entries: &[(Position, Arc<Entry>)], bytes: usize, stored: bool) {
+        self.oldest = None;
         let ends = entries.first().zip(entries.last());
         self.in_flight =
             ends.map(|((_, first), (_, last))| InFlight { oldest: first.time, last: last.index, bytes, stored });
@@ -104,7 +109,8 @@ impl Buffer {
         }
         let in_flight = self.in_flight.as_ref();
         let taken = in_flight.filter(|chunk| !chunk.stored).map_or(0, |chunk| chunk.bytes);
-        let oldest = in_flight.map(|chunk| chunk.oldest).or_else(|| self.entries.front().map(|(_, e)| e.time));
+        let oldest =
+            in_flight.map(|chunk| chunk.oldest).or(self.oldest).or_else(|| self.entries.front().map(|(_, e)| e.time));
         let millis = oldest.map_or(0, |made| now.0.saturating_sub(made.0).max(0));
         Unarchived {
             entries,
@@ -124,6 +130,11 @@ impl UploadBuffer {
             immediate: AtomicBool::new(immediate),
             full_bytes,
         }
+    }
+
+    /// Sets the age of the backlog for a term that serves before it can upload.
+    pub(crate) fn set_oldest(&self, created: UnixMillis) {
+        self.state.lock().oldest = Some(created);
     }
 
     /// Whether writes wait for their upload.
@@ -191,11 +202,12 @@ impl UploadBuffer {
         self.wake.notified().await;
     }
 
-    /// Takes the chunk after entry `uploaded` if one is due. While writes wait for their upload, `delay` may postpone it; it gets
-    /// the time, the number of waiting entries and the arrival of the last.
+    /// Takes the chunk after entry `uploaded` if one is due, with no entry after `limit`. While writes wait for their upload,
+    /// `delay` may postpone it; it gets the time, the number of waiting entries and the arrival of the last.
     pub(crate) fn next_chunk(
         &self,
         uploaded: LogIndex,
+        limit: LogIndex,
         age_max: Duration,
         delay: impl FnOnce(Instant, usize, Option<Instant>) -> Option<Duration>,
     ) -> Due {
@@ -221,13 +233,16 @@ impl UploadBuffer {
             }
         }
         let next = uploaded.next();
+        if next > limit {
+            return Due::After(LIMIT_PAUSE);
+        }
         if state.entries.front().is_some_and(|(_, e)| e.index == next) {
             let before = state.bytes;
-            let taken = take(&mut state);
+            let taken = take(&mut state, limit);
             let bytes = before - state.bytes;
             state.begin_upload(&taken, bytes, false);
-            if state.entries.is_empty() {
-                // Restart the age only for an empty buffer: entries that did not fit into this chunk keep theirs.
+            if state.entries.front().is_none_or(|(_, entry)| entry.index > limit) {
+                // Entries that did not fit into this chunk keep their age.
                 state.since = Some(now);
             }
             Due::Entries(taken)
@@ -288,8 +303,9 @@ fn chunk_prefix<'a>(entries: impl Iterator<Item = &'a Entry>) -> (usize, usize) 
     (count, bytes)
 }
 
-fn take(state: &mut Buffer) -> Vec<(Position, Arc<Entry>)> {
-    let (count, bytes) = chunk_prefix(state.entries.iter().map(|(_, entry)| &**entry));
+fn take(state: &mut Buffer, limit: LogIndex) -> Vec<(Position, Arc<Entry>)> {
+    let allowed = state.entries.iter().map(|(_, entry)| &**entry).take_while(|entry| entry.index <= limit);
+    let (count, bytes) = chunk_prefix(allowed);
     state.bytes -= bytes;
     state.entries.drain(..count).collect()
 }

@@ -8,6 +8,7 @@ use crate::apply::history::StoredValues;
 use crate::cluster::Registry;
 use crate::host::clock::boot_millis;
 use crate::host::observation::Observation;
+use netsy_peer::delegation_wire::encode_record;
 use netsy_peer::witness_wire::encode_stamps;
 use netsy_runtime::simulation::{self, Work, is_mutant, observe};
 use netsy_runtime::sleep_thread;
@@ -18,7 +19,7 @@ use crate::log::entries::entry_cost;
 use crate::log::progress::{contains, to_uploaded};
 use crate::telemetry::metrics::Metrics;
 use crate::write::primary::Primary;
-use crate::write::queue::{Op, QueueItem};
+use crate::write::queue::{Notes, Op, QueueItem};
 use crate::write::{LogEvents, LogThread};
 use netsy_api::ids::{LogIndex, Position, Revision, Term};
 use netsy_api::log::Entry;
@@ -35,6 +36,8 @@ const COMMIT_RETRY_PAUSE: Duration = Duration::from_millis(500);
 pub(crate) const LED_NOTE: &str = "led";
 /// Key of the note that holds the stamps of voters that started without the bucket (R11).
 pub(crate) const STAMPS_NOTE: &str = "stamps";
+/// Key of the note that holds the newest delegation or revocation (R15, R16).
+pub(crate) const DELEGATION_NOTE: &str = "delegation";
 
 /// An operation failed and the node is halting. The thread must exit, because reporting a later operation as durable
 /// would imply that all earlier ones are.
@@ -143,6 +146,7 @@ impl LogWorker {
             self.store(&mut entries, stored.take()).await?;
             bytes = 0;
             match item {
+                QueueItem::Op { op: Op::NoOp(no_op, primary), .. } => self.store_no_op(no_op, &primary).await?,
                 QueueItem::Op { seq, op } => match self.execute(op).await {
                     Ok(()) => {
                         simulation::delay(Work::Preemption).await;
@@ -163,9 +167,15 @@ impl LogWorker {
 
     async fn execute(&mut self, op: Op) -> Result<(), String> {
         match op {
-            Op::Promise(term, stamps) => {
+            Op::Promise(term, Notes { stamps, delegation }) => {
                 if let Some(note) = stamps.as_deref().map(encode_stamps) {
                     self.write_with_retry(|db| db.set_note(STAMPS_NOTE, &note)).await?;
+                }
+                if let Some(note) = delegation.as_ref().map(encode_record) {
+                    self.write_with_retry(|db| db.set_note(DELEGATION_NOTE, &note)).await?;
+                    if self.db.promised_term() == term {
+                        return Ok(());
+                    }
                 }
                 self.write_with_retry(|db| db.set_promised_term(term)).await?;
                 failpoint::hit("start.promised");
@@ -193,7 +203,7 @@ impl LogWorker {
                 self.metrics.etcd.snapshot_saves.observe_duration(snapshot.began.elapsed());
             }
             Op::Missing(what) => return Err(what),
-            Op::Store(_) => {}
+            Op::Store(_) | Op::NoOp(..) => {}
         }
         Ok(())
     }
@@ -240,7 +250,11 @@ impl LogWorker {
     }
 
     /// Commits entries from the Primary or the object log, with one sync.
-    async fn store(&mut self, entries: &mut Vec<Arc<Entry>>, seq: Option<LocalSeq>) -> Result<(), NotStored> {
+    pub(super) async fn store(
+        &mut self,
+        entries: &mut Vec<Arc<Entry>>,
+        seq: Option<LocalSeq>,
+    ) -> Result<(), NotStored> {
         let Some(seq) = seq else { return Ok(()) };
         let mut position = self.db.end().position.next();
         let mut positioned: Vec<(Position, Arc<Entry>)> = Vec::with_capacity(entries.len());

@@ -3,6 +3,7 @@
 use super::health::{Peers, STORE_TIMEOUT};
 use super::{Election, Promise, Step, promise_of};
 use crate::config::Millis;
+use crate::delegation::rules;
 use crate::manifest::{Manifest, Recovered};
 use crate::mutant::{Mutant, is_mutant};
 use crate::quorum::Voter;
@@ -14,6 +15,8 @@ use std::cmp::Reverse;
 const GRACE: Millis = 40;
 /// The grace period when the election quorum is 0, so that any node is a candidate.
 const GRACE_ALL: Millis = 200;
+/// How long a leadership transfer by the voters waits for the chosen successor, whose disk may be the slowest.
+const GRACE_SUCCESSOR: Millis = 500;
 /// How long a recovery waits for non-voters, and for a response from the voters that were declared lost.
 const GRACE_RECOVER: Millis = 1_500;
 
@@ -111,11 +114,25 @@ impl Election {
             return None;
         }
         let since = *self.enough_since.get_or_insert(now);
-        if self.expects_more(peers) && now.saturating_sub(since) < self.grace(mutant) {
+        let winner = self.candidates(mutant).into_iter().max_by_key(|p| self.rank(p, elector, mutant))?;
+        let is_final = self.delegated.is_some() && self.is_desirable(winner);
+        if !is_final && self.expects_more(peers) && now.saturating_sub(since) < self.grace(mutant) {
             return None;
         }
-        let winner = self.candidates(mutant).into_iter().max_by_key(|p| self.rank(p, elector, mutant))?;
         Some(self.next_manifest(winner, mutant))
+    }
+
+    /// Whether the voters have no reason to wait for a better candidate.
+    fn is_desirable(&self, promise: &Promise) -> bool {
+        let is_wanted = self.prefer.as_ref().is_none_or(|node| *node == promise.process.node_id);
+        is_wanted && !self.is_avoided(promise) && !promise.stopping && !promise.building
+    }
+
+    fn votes_needed(&self, mutant: Option<Mutant>) -> usize {
+        match self.delegated {
+            Some(_) => rules::votes_needed(self.manifest.rule(), mutant),
+            None => votes_needed(&self.manifest, mutant),
+        }
     }
 
     fn is_lost(&self, voter: &Voter) -> bool {
@@ -151,7 +168,7 @@ impl Election {
             // R12: a recovery needs a promise from every voter that was not declared lost.
             return votes > 0 && self.manifest.voters.iter().all(|v| self.is_lost(v) || self.has_promised(v));
         }
-        votes >= votes_needed(&self.manifest, mutant)
+        votes >= self.votes_needed(mutant)
     }
 
     /// Whether a node that may still respond has not done so.
@@ -162,6 +179,7 @@ impl Election {
     fn grace(&self, mutant: Option<Mutant>) -> Millis {
         match self.recover {
             Some(_) => GRACE_RECOVER,
+            None if self.delegated.is_some() && self.avoid.is_some() => GRACE_SUCCESSOR,
             None if any_node_may_win(&self.manifest, mutant) => GRACE_ALL,
             None => GRACE,
         }
@@ -172,10 +190,10 @@ impl Election {
         let mut candidates = self.votes(mutant);
         if self.recover.is_none() {
             // Any election quorum is safe, so leave out undesirable nodes as long as the rest still form one.
-            let needed = votes_needed(&self.manifest, mutant);
+            let needed = self.votes_needed(mutant);
             let _ = narrow(&mut candidates, needed, |p| !self.is_avoided(p))
                 && narrow(&mut candidates, needed, |p| !p.stopping)
-                && narrow(&mut candidates, needed, Promise::reaches_store);
+                && (self.delegated.is_some() || narrow(&mut candidates, needed, Promise::reaches_store));
         }
         if let Some(kept) = self.required_keeper(mutant).and_then(|voter| promise_of(&self.promises, voter)) {
             let recovery = last_recovery(&self.manifest, mutant);
@@ -279,6 +297,7 @@ mod tests {
             step: Step::Requesting,
             new: None,
             outcome_was_unknown: false,
+            delegated: None,
             recover: None,
         }
     }

@@ -4,6 +4,7 @@
 
 use crate::command::{ElectionEnd, Report};
 use crate::config::{Config, Millis};
+use crate::delegation::poll::Poll;
 use crate::election::Election;
 use crate::election::health::Peers;
 use crate::election::lock::Lock;
@@ -15,6 +16,7 @@ use crate::status::QuorumLost;
 pub(crate) struct Failover {
     pub(crate) lock: Lock,
     pub(crate) peers: Peers,
+    pub(crate) poll: Poll,
     /// The election or recovery (R12) that this node is running.
     pub(crate) election: Option<Box<Election>>,
     pub(crate) quorum_lost: Option<QuorumLost>,
@@ -25,7 +27,7 @@ pub(crate) struct Failover {
 impl Failover {
     pub(crate) fn new(now: Millis) -> Self {
         let (lock, peers) = (Lock::new(now), Peers::new(now));
-        Self { lock, peers, election: None, quorum_lost: None, promise_responses: vec![] }
+        Self { lock, peers, poll: Poll::default(), election: None, quorum_lost: None, promise_responses: vec![] }
     }
 
     /// Whether this node is running an election other than a recovery, which needs no lock.
@@ -54,7 +56,7 @@ impl Failover {
     pub(crate) fn lose_lock(&mut self, outbox: &mut Outbox) {
         if self.lock.held {
             self.lock.held = false;
-            if self.has_regular_election() {
+            if self.election.as_ref().is_some_and(|e| e.recover.is_none() && e.term_of_voters().is_none()) {
                 self.end_election(ElectionEnd::Overtaken, "this node is no longer the Elector", outbox);
             }
             self.quorum_lost = None;

@@ -143,6 +143,8 @@ struct HealthHandler<'a> {
     outbox: &'a mut Outbox,
     lock: &'a Lock,
     is_electing: bool,
+    /// The voters detect failures and elect by themselves.
+    voters_elect: bool,
     manifest: &'a ManifestView,
     log: &'a LocalLog,
     primary: Option<&'a Primary>,
@@ -160,6 +162,10 @@ impl HealthHandler<'_> {
             return None;
         }
         self.deregister();
+        if self.voters_elect {
+            (self.peers.suspicion, self.peers.ahead_since, *self.quorum_lost) = (None, None, None);
+            return None;
+        }
         // An Elector that is about to resign starts no election, because it could not finish it.
         if self.is_electing || self.lifecycle.is_finishing() || self.now < self.peers.quiet_until {
             return None;
@@ -396,6 +402,7 @@ impl Engine {
         self.failover.peers.down.insert(node);
         self.steadiness.disturb(self.now);
         self.lock_handler().tick();
+        self.check_poll();
         self.tick_health();
     }
 
@@ -422,7 +429,7 @@ impl Engine {
     pub(crate) fn on_hears_request(&mut self, from: NodeId, query: u64, term: Term) {
         let leads = self.primary.as_ref().is_some_and(|p| p.term == term && p.serves()) && !self.promised_later_term();
         let hears = self.hears(term) || leads;
-        if self.witness.unregistered && !(hears && self.witness.counts_in(term)) {
+        if self.witness.unregistered && self.delegation().is_none() && !(hears && self.witness.counts_in(term)) {
             // A response would make the Elector expect a promise.
             return;
         }
@@ -447,6 +454,7 @@ impl Engine {
     }
 
     fn health_handler(&mut self) -> HealthHandler<'_> {
+        let voters_elect = self.delegation().is_some() && self.failover.poll.too_few().is_none();
         let Self { failover, nodes, outbox, manifest, log, primary, follower, lifecycle, config, now, .. } = self;
         let Failover { peers, quorum_lost, lock, election, .. } = failover;
         HealthHandler {
@@ -456,6 +464,7 @@ impl Engine {
             outbox,
             lock,
             is_electing: election.is_some(),
+            voters_elect,
             manifest,
             log,
             primary: primary.as_deref(),

@@ -1,4 +1,4 @@
-//! Elections (R6), the creation of the first manifest (R1), and recovery from quorum loss (R12).
+//! Elections (R6, R17), the creation of the first manifest (R1), and recovery from quorum loss (R12).
 //!
 //! `choice` has the decisions. The other submodules cover the rest of a change of Primary: the elector lock, failure
 //! detection, promises (R2), the takeover (R4) and leadership transfers.
@@ -14,6 +14,8 @@ pub(crate) mod transfer;
 
 use crate::command::{Command, ElectionEnd, Report, StoreCall};
 use crate::config::{Config, Millis};
+use crate::delegation::rules::{elector_term, recovery_term, votes_needed};
+use crate::delegation::{DelegationMessage, DelegationRecord};
 use crate::election::failover::Failover;
 use crate::election::lock::Lock;
 use crate::engine::Engine;
@@ -43,6 +45,8 @@ const REQUEST_RETRY: Millis = 200;
 const ELECTION_TIMEOUT: Millis = 3_000;
 /// Delay before retrying the manifest read that determines a swap's outcome, and the least backoff after a refusal.
 const RETRY: Millis = 200;
+/// The longest random pause before the voters try again after a split vote.
+const SPLIT_VOTE_PAUSE: Millis = 100;
 
 /// A Primary that commits through the bucket requests a transfer once its uploads have failed for this long, even if
 /// its other requests succeed.
@@ -92,9 +96,45 @@ pub(crate) struct Election {
     /// The voters that an operator declared lost (R12). They include the incarnation, because a node that lost its disk
     /// comes back with the same node ID.
     pub(crate) recover: Option<BTreeSet<Voter>>,
+    /// Set in an election by the voters (R17). `manifest` then only stands in for the delegation.
+    delegated: Option<DelegationRecord>,
 }
 
 impl Election {
+    fn new(
+        id: u64,
+        term: Term,
+        manifest: Manifest,
+        prefer: Option<NodeId>,
+        avoid: Option<NodeId>,
+        now: Millis,
+    ) -> Self {
+        Self {
+            id,
+            term,
+            requested: manifest.election_participants().map(|v| v.node_id.clone()).collect(),
+            manifest,
+            prefer,
+            avoid,
+            started: now,
+            retry_at: now,
+            promises: BTreeMap::new(),
+            stamps: Stamps::default(),
+            refused: BTreeSet::new(),
+            enough_since: None,
+            step: Step::Requesting,
+            new: None,
+            outcome_was_unknown: false,
+            recover: None,
+            delegated: None,
+        }
+    }
+
+    /// The proposed term, if this is an election by the voters.
+    pub(crate) fn term_of_voters(&self) -> Option<Term> {
+        self.delegated.as_ref().map(|_| self.term)
+    }
+
     /// The outgoing Primary, if this election transfers its leadership to `node`.
     pub(crate) fn transfer_source(&self, node: &NodeId) -> Option<&ProcessId> {
         let primary = &self.manifest.primary;
@@ -157,33 +197,36 @@ impl ElectionHandler<'_> {
     ) {
         let Some(manifest) = self.manifest.latest().cloned() else { return };
         // R1: a term is never reused, even if the manifest was recreated beside an existing log.
-        let term = manifest.term.next().max(self.log.promised()).max(self.manifest.logged_term.next());
-        let id = self.random.next();
-        let rule = manifest.rule();
-        let mut requested: BTreeSet<NodeId> = manifest.election_participants().map(|v| v.node_id.clone()).collect();
-        if rule.election == 0 || recover.is_some() {
-            requested.extend(self.nodes.running().cloned());
+        let mut least = manifest.term.next().max(self.log.promised()).max(self.manifest.logged_term.next());
+        let (elections, mutant) = (self.manifest.elections(), self.config.mutant);
+        if recover.is_some() {
+            least = recovery_term(least, manifest.term, elections, mutant);
         }
+        let term = elector_term(least, elections, mutant);
+        let mut election = Election::new(self.random.next(), term, manifest, prefer, avoid, self.now);
+        if election.manifest.rule().election == 0 || recover.is_some() {
+            election.requested.extend(self.nodes.running().cloned());
+        }
+        self.open(why, Election { recover, ..election });
+    }
+
+    /// Starts an election for the term of `manifest`, under the delegation in `record` (R17).
+    pub(crate) fn start_by_voters(
+        &mut self,
+        why: &'static str,
+        prefer: Option<NodeId>,
+        avoid: Option<NodeId>,
+        manifest: Manifest,
+        record: DelegationRecord,
+    ) {
+        let election = Election::new(self.random.next(), manifest.term, manifest, prefer, avoid, self.now);
+        self.open(why, Election { delegated: Some(record), ..election });
+    }
+
+    fn open(&mut self, why: &'static str, election: Election) {
         self.failover.end_election(ElectionEnd::Overtaken, "superseded by a recovery", self.outbox);
-        self.outbox.report(Report::ElectionBegan { term, why });
-        self.failover.election = Some(Box::new(Election {
-            id,
-            term,
-            manifest,
-            prefer,
-            avoid,
-            started: self.now,
-            requested,
-            retry_at: self.now,
-            promises: BTreeMap::new(),
-            stamps: Stamps::default(),
-            refused: BTreeSet::new(),
-            enough_since: None,
-            step: Step::Requesting,
-            new: None,
-            outcome_was_unknown: false,
-            recover,
-        }));
+        self.outbox.report(Report::ElectionBegan { term: election.term, why });
+        self.failover.election = Some(Box::new(election));
         self.tick();
     }
 
@@ -219,6 +262,17 @@ impl ElectionHandler<'_> {
         self.elect();
     }
 
+    /// Ends an election by the voters once a later one exists, or too few voters are left to promise.
+    fn on_refused_by_voter(&mut self, from: NodeId, election: u64, promised: Term) {
+        let Some(current) = self.failover.election.as_mut().filter(|e| e.id == election) else { return };
+        current.refused.insert(from);
+        let left = current.requested.difference(&current.refused).filter(|node| !self.failover.peers.is_down(node));
+        if promised > current.term || left.count() < votes_needed(current.manifest.rule(), self.config.mutant) {
+            self.failover.end_election(ElectionEnd::Overtaken, "a voter has promised another election", self.outbox);
+            self.failover.poll.back_off(self.now + self.random.below(SPLIT_VOTE_PAUSE));
+        }
+    }
+
     /// Returns whether the refusal ended the election.
     fn on_refused(&mut self, from: NodeId, election: u64, promised: Term) -> bool {
         let Some(current) = self.failover.election.as_mut().filter(|e| e.id == election) else { return false };
@@ -234,7 +288,7 @@ impl ElectionHandler<'_> {
             self.failover.peers.quiet(until);
             true
         } else {
-            current.term = promised;
+            current.term = elector_term(promised, self.manifest.elections(), self.config.mutant);
             current.promises.clear();
             current.retry_at = self.now;
             false
@@ -247,7 +301,8 @@ impl ElectionHandler<'_> {
         let Some(election) = &mut self.failover.election else { return };
         match election.step {
             Step::Requesting => {
-                let other = newer.is_some_and(|nonce| nonce != election.manifest.nonce);
+                let by_voters = election.delegated.is_some();
+                let other = !by_voters && newer.is_some_and(|nonce| nonce != election.manifest.nonce);
                 let long = now.saturating_sub(election.started) >= ELECTION_TIMEOUT;
                 if let Some(lost) = &election.recover
                     && now.saturating_sub(election.started) >= RECOVERY_TIMEOUT
@@ -267,7 +322,7 @@ impl ElectionHandler<'_> {
                     let needed = election.manifest.rule().election;
                     let kept =
                         election.manifest.kept.as_ref().is_none_or(|v| promise_of(&election.promises, v).is_some());
-                    let lost = !other && (answered.len() < needed || !kept);
+                    let lost = !other && !by_voters && (answered.len() < needed || !kept);
                     let (end, why) = match (other, lost) {
                         (true, _) => (ElectionEnd::Overtaken, "the manifest has changed"),
                         (false, true) => (ElectionEnd::NoQuorum, "too few voters responded"),
@@ -286,7 +341,13 @@ impl ElectionHandler<'_> {
                     let open: Vec<NodeId> =
                         election.requested.iter().filter(|n| !election.promises.contains_key(*n)).cloned().collect();
                     for node in open {
-                        self.outbox.send(&node, Message::PromiseAsk { election: id, term });
+                        match election.delegated.clone() {
+                            Some(record) => self.outbox.send_delegation(
+                                &node,
+                                DelegationMessage::PromiseRequest { election: id, term, record },
+                            ),
+                            None => self.outbox.send(&node, Message::PromiseAsk { election: id, term }),
+                        }
                     }
                 }
                 self.elect();
@@ -299,10 +360,21 @@ impl ElectionHandler<'_> {
     /// Picks the Primary once there are enough promises and the grace period for more has passed.
     fn elect(&mut self) {
         let Some(election) = &mut self.failover.election else { return };
-        if let Some(new) = election.decide(self.now, &self.config.me.node_id, &self.failover.peers, self.config.mutant)
-        {
-            self.swap_election(new);
+        let decided = election.decide(self.now, &self.config.me.node_id, &self.failover.peers, self.config.mutant);
+        match (decided, election.delegated.clone()) {
+            (Some(new), Some(record)) => self.notify_winner(new.term, new.primary, record),
+            (Some(new), None) => self.swap_election(new),
+            (None, _) => {}
         }
+    }
+
+    /// R17: the promises alone create the term. The winner announces it, once it is ready for its replicas.
+    fn notify_winner(&mut self, term: Term, primary: ProcessId, record: DelegationRecord) {
+        self.failover.end_election(ElectionEnd::Won, "", self.outbox);
+        self.failover.poll.wait_for(primary.node_id.clone(), self.now, self.config);
+        self.outbox
+            .send_delegation(&primary.node_id, DelegationMessage::Won { term, session: primary.session, record });
+        self.outbox.report(Report::Elected { term, primary });
     }
 
     fn swap_election(&mut self, mut new: Manifest) {
@@ -420,6 +492,7 @@ impl Engine {
             recovered: None,
             kept: None,
         };
+        self.manifest.written_elections = Some((manifest.nonce, self.delegations.initial));
         let what = StoreCall::SwapManifest { expected: None, manifest: Box::new(manifest.clone()) };
         self.outbox.store(Purpose::FirstManifest(Box::new(manifest)), what);
     }
@@ -441,7 +514,10 @@ impl Engine {
     // ---- R6 ----
 
     pub(crate) fn on_promise_refused(&mut self, from: NodeId, election: u64, promised: Term) {
-        if self.election_handler().on_refused(from, election, promised) {
+        self.delegations.observe_term(promised);
+        if self.failover.election.as_ref().is_some_and(|current| current.delegated.is_some()) {
+            self.election_handler().on_refused_by_voter(from, election, promised);
+        } else if self.election_handler().on_refused(from, election, promised) {
             self.promise_handler().raise(promised);
             self.manifest.refresh(self.now, &mut self.outbox);
         }
@@ -535,8 +611,9 @@ impl Engine {
         let Some(manifest) = self.manifest.latest() else {
             return Some("the manifest has not been read yet".to_string());
         };
-        if self.primary.as_ref().is_some_and(|p| p.serves()) || self.hears(manifest.term) {
-            let primary = &manifest.primary.node_id;
+        // The voters may have elected a Primary that the manifest does not show.
+        if let Some(primary) = self.serving_primary() {
+            let primary = &primary.node_id;
             return Some(format!("the cluster is running with Primary {primary}: there is nothing to recover"));
         }
         let given_up: Vec<&Voter> = manifest.election_participants().filter(|v| lost.contains(&v.node_id)).collect();
@@ -612,6 +689,7 @@ impl Engine {
     /// Handles a peer's report that `term` is promised or, if `exists`, already in the manifest.
     pub(crate) fn on_higher_term(&mut self, term: Term, exists: bool) {
         let now = self.now;
+        self.delegations.observe_term(term);
         let pause = if mutant!(self.config, HigherTermUnheeded) { 0 } else { 1_000 };
         if let Some(primary) = self.primary.as_mut().filter(|p| p.term < term) {
             if exists {

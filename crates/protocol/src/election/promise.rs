@@ -1,6 +1,8 @@
 //! Promises (R2): granting them, making them durable, and their effect on a Primary.
 
 use crate::config::{Config, Millis};
+use crate::delegation::poll::Poll;
+use crate::election::failover::Failover;
 use crate::election::health::Peers;
 use crate::engine::Engine;
 use crate::event::LocalSeq;
@@ -44,9 +46,12 @@ pub(crate) struct PromiseHandler<'a> {
     follower: &'a mut Follower,
     primary: Option<&'a mut Primary>,
     peers: &'a mut Peers,
+    poll: &'a mut Poll,
     outbox: &'a mut Outbox,
     lifecycle: &'a Lifecycle,
     witness: &'a Witness,
+    /// Elections are delegated, so even an unregistered process relies on its disk (R11).
+    trusts_disk: bool,
     store: &'a StoreHealth,
     config: &'a Config,
     now: Millis,
@@ -85,13 +90,21 @@ impl PromiseHandler<'_> {
     pub(crate) fn on_request(&mut self, from: NodeId, election: u64, term: Term) {
         // A process that has left is not a voter and cannot lead, so it takes part in no election.
         // R11: an unregistered database may be a backup.
-        if self.lifecycle.has_left() || self.witness.unregistered {
+        if self.lifecycle.has_left() || self.witness.unregistered && !self.trusts_disk {
             return;
         }
         // The same term may be promised again. Otherwise a lost response would block the election forever.
         if term < self.log.promised() || mutant!(self.config, PromiseOnce) && term == self.log.promised() {
             let promised = self.log.promised();
             return self.outbox.send(&from, Message::PromiseRefused { election, promised });
+        }
+        self.grant(from, election, term);
+    }
+
+    /// Promises `term`, and responds once that is durable.
+    pub(crate) fn grant(&mut self, from: NodeId, election: u64, term: Term) {
+        if from != self.config.me.node_id {
+            self.poll.wait_for(from.clone(), self.now, self.config);
         }
         let early = mutant!(self.config, PromiseBeforeSync).then(|| self.log.durable_end());
         if from != self.config.me.node_id && term > self.log.promised() {
@@ -136,10 +149,25 @@ impl PromiseHandler<'_> {
 
 impl Engine {
     pub(crate) fn promise_handler(&mut self) -> PromiseHandler<'_> {
+        let trusts_disk = self.witness.unregistered && self.delegation().is_some();
         let Self { log, failover, follower, primary, outbox, lifecycle, witness, store, config, now, .. } = self;
-        let (responses, peers, primary, now) =
-            (&mut failover.promise_responses, &mut failover.peers, primary.as_deref_mut(), *now);
-        PromiseHandler { log, responses, follower, primary, peers, outbox, lifecycle, witness, store, config, now }
+        let Failover { promise_responses: responses, peers, poll, .. } = failover;
+        let (primary, now) = (primary.as_deref_mut(), *now);
+        PromiseHandler {
+            log,
+            responses,
+            follower,
+            primary,
+            peers,
+            poll,
+            outbox,
+            lifecycle,
+            witness,
+            trusts_disk,
+            store,
+            config,
+            now,
+        }
     }
 
     pub(crate) fn promised_later_term(&self) -> bool {
@@ -150,9 +178,11 @@ impl Engine {
         self.log.done(seq);
         self.promise_handler().send_durable();
         self.witness.report_stored(&self.log, &self.config, &mut self.outbox);
+        self.delegations.report_stored(self.now, &self.log, &self.store, &self.config, &mut self.outbox);
         if let Some(mut handler) = self.commit_handler() {
             handler.count_own_copy();
         }
+        self.advance_transfer_by_voters();
         self.log_handler().send_receipt();
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::command::{Command, Report, StoreCall};
 use crate::config::{Config, Millis};
+use crate::delegation::authority::Delegating;
 use crate::engine::Engine;
 use crate::event::StoreResult;
 use crate::message::Message;
@@ -10,7 +11,7 @@ use crate::outbox::{Outbox, Purpose};
 use crate::read::rules::{lease_wait, must_wait_for_lease};
 use crate::reconcile::Run;
 use crate::replication::local_log::LocalLog;
-use crate::replication::primary::{Phase, Primary};
+use crate::replication::primary::{Phase, Primary, Seal};
 use crate::replication::truncation;
 use netsy_api::ids::{ChunkSeq, LogIndex, Term};
 
@@ -27,8 +28,8 @@ impl Primary {
         chunk > self.term || chunk == self.term && !self.seal_tried && !resumes
     }
 
-    fn load_object_log(&mut self, outbox: &mut Outbox) {
-        self.phase = Phase::Loading;
+    pub(crate) fn load_object_log(&mut self, outbox: &mut Outbox) {
+        self.seal = Seal::Loading;
         outbox.store(Purpose::Load(Some(self.term)), StoreCall::LoadLog);
     }
 }
@@ -55,7 +56,7 @@ impl SealHandler<'_> {
         if self.primary.promised_later_term(self.log, self.config) {
             return self.retry_later(true);
         }
-        self.primary.phase = Phase::Sealing;
+        self.primary.seal = Seal::Creating;
         self.primary.seal_tried = true;
         self.outbox.store(Purpose::Seal(term), StoreCall::CreateSeal { seq, term });
     }
@@ -97,7 +98,7 @@ impl SealHandler<'_> {
         if mutant!(self.config, NoCheckAfterSeal) {
             return self.sealed();
         }
-        self.primary.phase = Phase::CheckingSeal;
+        self.primary.seal = Seal::Checking;
         self.outbox.store(Purpose::CheckSeal(term, seq), StoreCall::CheckSeal { seq });
     }
 
@@ -119,7 +120,12 @@ impl SealHandler<'_> {
     fn sealed(&mut self) {
         let end = self.log.end().last_index;
         let (term, after, last_index) = (self.primary.term, self.primary.seq, self.primary.uploaded);
-        self.primary.phase = Phase::Tail { through: end };
+        self.primary.seal = Seal::Valid;
+        match &mut self.primary.tracker {
+            // R18: the voters commit this Primary's log, so the object log commits nothing new.
+            Some(tracker) => _ = tracker.record_uploaded(last_index.min(tracker.committed())),
+            None => self.primary.phase = Phase::Tail { through: end },
+        }
         self.outbox.push(Command::StartUploads { term, after, last_index });
         if last_index < end {
             self.outbox.push(Command::Flush(end));
@@ -127,7 +133,7 @@ impl SealHandler<'_> {
     }
 
     fn retry_later(&mut self, seal: bool) {
-        self.primary.phase = Phase::Retry { at: self.now + RETRY, seal };
+        self.primary.seal = Seal::Retry { at: self.now + RETRY, seal };
     }
 }
 
@@ -143,6 +149,7 @@ impl Engine {
         self.follower.stop(&mut self.outbox);
         self.lifecycle.last_led = term;
         let mut primary = Primary::new(manifest, self.now, self.config.settings.read_lease);
+        primary.delegating = Delegating::new(self.manifest.elections());
         if must_wait_for_lease(&primary.manifest, &self.config.me, self.lifecycle.lease_waited_by, self.config.mutant) {
             let wait = lease_wait(&primary.manifest, self.config.settings.read_lease, self.config.mutant);
             primary.lease_wait_until = self.now + wait;
@@ -161,7 +168,7 @@ impl Engine {
         let past = mutant!(self.config, SealAfterHigherTerm) || mutant!(self.config, SnapshotWithoutTerm);
         let rank = |end: Run| (end.term, end.last_index);
         let own = rank(self.log.end());
-        let Some(primary) = self.primary.as_mut().filter(|p| p.term == term && p.phase == Phase::Loading) else {
+        let Some(primary) = self.primary.as_mut().filter(|p| p.term == term && p.seal == Seal::Loading) else {
             return;
         };
         let StoreResult::Loaded(end) = result else {
@@ -170,7 +177,7 @@ impl Engine {
             if overtaken && matches!(result, StoreResult::Refused(_)) {
                 return self.step_down();
             }
-            primary.phase = Phase::Retry { at: self.now + RETRY, seal: false };
+            primary.seal = Seal::Retry { at: self.now + RETRY, seal: false };
             return;
         };
         // R4: a snapshot that the local log already covers is not read, so only the end may reveal a later term.
@@ -178,7 +185,7 @@ impl Engine {
             return self.step_down_for_term(end.term);
         }
         (primary.seq, primary.uploaded) = end.map_or((ChunkSeq(0), LogIndex(0)), |end| (end.seq, end.last_index));
-        if self.truncate_discarded(term) {
+        if primary.replicates() || self.truncate_discarded(term) {
             self.create_seal();
         }
     }
@@ -213,7 +220,7 @@ impl Engine {
     }
 
     pub(crate) fn on_seal(&mut self, term: Term, result: StoreResult) {
-        let expected = |h: &SealHandler| h.primary.term == term && h.primary.phase == Phase::Sealing;
+        let expected = |h: &SealHandler| h.primary.term == term && h.primary.seal == Seal::Creating;
         let Some(mut handler) = self.seal_handler().filter(expected) else { return };
         match handler.on_seal(result) {
             Ok(()) => self.advance_after_tail_upload(),
@@ -223,7 +230,7 @@ impl Engine {
     }
 
     pub(crate) fn on_check_seal(&mut self, term: Term, seq: ChunkSeq, result: StoreResult) {
-        let expected = |h: &SealHandler| h.primary.term == term && h.primary.phase == Phase::CheckingSeal;
+        let expected = |h: &SealHandler| h.primary.term == term && h.primary.seal == Seal::Checking;
         let Some(mut handler) = self.seal_handler().filter(expected) else { return };
         handler.on_check_seal(seq, result);
         self.advance_after_tail_upload();
@@ -231,11 +238,12 @@ impl Engine {
 
     /// Completes the takeover once the whole log is uploaded and earlier read leases have expired (R4, R9).
     pub(crate) fn advance_after_tail_upload(&mut self) {
+        self.revoke_after_seal();
         let skip = mutant!(self.config, NoTailUpload) || mutant!(self.config, NoTailNoTermCheck);
         let now = self.now;
         let Some(primary) = &mut self.primary else { return };
         let Phase::Tail { through } = primary.phase else { return };
-        if primary.uploaded < through && !skip {
+        if primary.uploaded < through && !skip || primary.delegating.authority.voters_may_elect() {
             return;
         }
         if now < primary.lease_wait_until && !mutant!(self.config, LeaseWaitForWritesOnly) {
@@ -276,10 +284,11 @@ impl Engine {
     pub(crate) fn tick_take_over(&mut self) {
         let now = self.now;
         let Some(primary) = &mut self.primary else { return };
-        match primary.phase {
-            Phase::Retry { at, seal: true } if now >= at => self.create_seal(),
-            Phase::Retry { at, seal: false } if now >= at => primary.load_object_log(&mut self.outbox),
-            Phase::LeaseWait if now >= primary.lease_wait_until => self.lead(),
+        match primary.seal {
+            Seal::Announcing { .. } => self.announce_term(),
+            Seal::Retry { at, seal: true } if now >= at => self.create_seal(),
+            Seal::Retry { at, seal: false } if now >= at => primary.load_object_log(&mut self.outbox),
+            Seal::Valid if primary.phase == Phase::LeaseWait && now >= primary.lease_wait_until => self.lead(),
             _ => {}
         }
     }

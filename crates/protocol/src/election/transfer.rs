@@ -30,6 +30,12 @@ const NEXT_TRY: Millis = 1_000;
 const REPEAT: Millis = 200;
 /// How long a Primary that is shutting down waits for a successor to catch up, and for its own takeover to finish.
 const CATCH_UP_MAX: Millis = 5_000;
+/// A replica does not wait for its removal if the Primary has not reached object storage for this long.
+const PRIMARY_STORE_AGE_MAX: Millis = 4_000;
+
+const NOT_MARKED: &str = "the registration is not marked as stopped";
+const KEEPS_VOTE: &str =
+    "this node could not leave the cluster, and the bucket may lack its writes: keep the data directory";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
@@ -52,6 +58,8 @@ pub(crate) struct Transfer {
     stopping: bool,
     /// The successor runs the election itself, while the last chunk is uploaded.
     pub(crate) direct: bool,
+    /// This Primary runs the election among the voters, without the bucket (R17).
+    by_voters: bool,
     pub(crate) paused: bool,
     paused_at: Millis,
     since: Millis,
@@ -68,6 +76,8 @@ pub(crate) struct Stop {
     pub(crate) left: bool,
     /// All requests in flight have finished.
     pub(crate) finishing: bool,
+    /// It has not left the voters, and exits without marking its registration.
+    pub(crate) keeps_vote: bool,
     flushed: Option<LogIndex>,
     repeat_at: Millis,
     /// No transfer is attempted before this time.
@@ -209,7 +219,9 @@ impl Lifecycle {
     pub(crate) fn on_finish(&mut self, now: Millis, failover: &Failover, config: &Config, outbox: &mut Outbox) {
         if let Some(stop) = self.stop.as_mut().filter(|stop| stop.left && !stop.finishing) {
             (stop.finishing, stop.since, stop.repeat_at) = (true, now, now);
-            self.mark_stopped(now, failover, config, outbox);
+            if !stop.keeps_vote {
+                self.mark_stopped(now, failover, config, outbox);
+            }
         }
     }
 
@@ -244,7 +256,7 @@ impl Engine {
             "a leadership transfer is in progress"
         } else if self.primary.as_ref().and_then(|p| p.successor(to.as_ref(), self.now, &self.config)).is_none() {
             NOT_CAUGHT_UP
-        } else if !self.failover.has_elector(self.now, &self.config) {
+        } else if !self.can_transfer() {
             NO_ELECTOR
         } else {
             self.start_transfer(to.as_ref(), false);
@@ -256,18 +268,24 @@ impl Engine {
         self.outbox.report(Report::Declined(why.into()));
     }
 
+    /// Whether anyone could elect a successor.
+    fn can_transfer(&self) -> bool {
+        self.has_delegated() || self.failover.has_elector(self.now, &self.config)
+    }
+
     pub(crate) fn start_transfer(&mut self, to: Option<&NodeId>, stopping: bool) {
         let Some(to) = self.primary.as_ref().and_then(|p| p.successor(to, self.now, &self.config)) else { return };
-        let end = self.log.end().last_index;
+        let (end, by_voters) = (self.log.end().last_index, self.has_delegated());
         self.lifecycle.transfer = Some(Transfer {
             to,
             requested: false,
             stopping,
             direct: false,
-            paused: false,
+            by_voters,
+            paused: by_voters,
             paused_at: self.now,
             since: self.now,
-            step: Step::Flushing(end),
+            step: if by_voters { Step::Draining(self.now) } else { Step::Flushing(end) },
             repeat_at: self.now,
         });
         self.outbox.push(Command::Flush(end));
@@ -296,7 +314,22 @@ impl Engine {
         }
     }
 
+    /// Starts the election once the successor has the whole log, and every write has its response.
+    pub(crate) fn advance_transfer_by_voters(&mut self) {
+        let (Some(transfer), Some(primary)) = (&mut self.lifecycle.transfer, &self.primary) else { return };
+        let end = self.log.end().last_index;
+        let has_log = primary.streams.values().any(|r| r.process.node_id == transfer.to && r.durable >= end);
+        if transfer.by_voters && transfer.step != Step::Requested && primary.committed() >= end && has_log {
+            transfer.step = Step::Requested;
+            let (to, me) = (transfer.to.clone(), self.config.me.node_id.clone());
+            self.start_voter_election("the Primary is transferring leadership", Some(to), Some(me));
+        }
+    }
+
     pub(crate) fn advance_transfer(&mut self) {
+        if self.lifecycle.transfer.as_ref().is_some_and(|transfer| transfer.by_voters) {
+            return self.advance_transfer_by_voters();
+        }
         let Self { lifecycle, primary, outbox, log, store, failover, steadiness, config, now, .. } = self;
         let (Some(transfer), Some(primary)) = (&mut lifecycle.transfer, primary) else { return };
         let (lock, now, session) = (&failover.lock, *now, config.me.session);
@@ -358,6 +391,7 @@ impl Engine {
             paused: false,
             left: false,
             finishing: false,
+            keeps_vote: false,
             flushed: None,
             repeat_at: self.now,
             next_try: self.now,
@@ -385,7 +419,7 @@ impl Engine {
         }
         if waited >= self.config.settings.drain_timeout {
             let undone = if stop.left {
-                "the registration is not marked as stopped".to_string()
+                NOT_MARKED.to_owned()
             } else if self.bucket_check_requested().is_some()
                 && self.primary.as_ref().is_some_and(|p| p.uploaded >= self.log.end().last_index)
             {
@@ -400,8 +434,19 @@ impl Engine {
             };
             return self.stopped(undone);
         }
-        if stop.left {
+        let (left, keeps_vote) = (stop.left, stop.keeps_vote);
+        if keeps_vote {
+            return self.stopped(if self.delegations.keeps_vote { String::new() } else { KEEPS_VOTE.to_owned() });
+        }
+        if left && self.delegation().is_some() && self.store.is_out(now) {
+            return self.stopped(NOT_MARKED.to_owned());
+        }
+        if left {
             return self.lifecycle.mark_stopped(now, &self.failover, &self.config, &mut self.outbox);
+        }
+        if self.stops_without_leaving(waited) {
+            self.lifecycle.stop.iter_mut().for_each(|stop| stop.keeps_vote = true);
+            return self.lifecycle.leave_done(&mut self.outbox);
         }
         if self.primary.is_some() {
             return self.stop_as_primary(waited);
@@ -431,10 +476,39 @@ impl Engine {
         }
     }
 
+    /// While the voters can elect, a node that cannot leave them, or is set not to, exits like an etcd member.
+    fn stops_without_leaving(&mut self, waited: Millis) -> bool {
+        let Some(delegation) = self.delegation() else { return false };
+        let (now, is_set) = (self.now, self.delegations.keeps_vote);
+        let is_out = self.witness.unregistered || self.store.is_out(now);
+        if self.failover.election.is_some() {
+            return false;
+        }
+        let Some(primary) = self.primary.as_ref().filter(|_| !self.promised_later_term()) else {
+            let is_primary_out = self.serving_primary().is_some()
+                && self.follower.primary_store_age(now).is_none_or(|age| age > PRIMARY_STORE_AGE_MAX);
+            let has_no_quorum = self.failover.poll.too_few().is_some_and(|voters| voters < delegation.rule().election);
+            return is_set || is_out || has_no_quorum || waited >= REPEAT && is_primary_out || waited >= CATCH_UP_MAX;
+        };
+        if self.lifecycle.transfer.is_some()
+            || primary.successor(None, now, &self.config).is_some() && waited < CATCH_UP_MAX
+        {
+            return false;
+        }
+        let is_failing = primary.uploads_failing_since.is_some_and(|since| now >= since + FLUSH_MAX);
+        let committed = primary.committed();
+        if is_set && !is_out && !is_failing && primary.uploaded < committed && waited < CATCH_UP_MAX {
+            self.outbox.push(Command::Flush(committed));
+            return false;
+        }
+        is_set || is_out || is_failing
+    }
+
     fn stop_as_primary(&mut self, waited: Millis) {
         let end = self.log.end().last_index;
         let committed = self.committed();
         let silence = self.config.heartbeat_timeout();
+        let keeps_vote = self.delegations.keeps_vote && self.delegation().is_some();
         let Some(primary) = &self.primary else { return };
         let needed = primary.manifest.rule().election > 0 || primary.manifest.kept.is_some();
         if !primary.serves() && !needed && waited >= CATCH_UP_MAX {
@@ -449,14 +523,13 @@ impl Engine {
             && self.lifecycle.stop.as_ref().is_some_and(|s| !s.paused)
         {
             // A transfer needs an Elector and object storage. Writes continue until it can start.
-            let may = self.lifecycle.stop.as_ref().is_some_and(|s| self.now >= s.next_try)
-                && self.failover.has_elector(self.now, &self.config);
+            let may = self.lifecycle.stop.as_ref().is_some_and(|s| self.now >= s.next_try) && self.can_transfer();
             if may {
                 self.start_transfer(None, true);
             }
             return;
         }
-        let Some(primary) = &mut self.primary else { return };
+        let Some(primary) = self.primary.as_mut().filter(|_| !keeps_vote) else { return };
         let others = primary.streams.values().any(|r| !r.stopping && self.now.saturating_sub(r.last_heard) <= silence);
         // Once writes are paused for good, do not wait for a replica that connected since. It is elected after this
         // node has left.

@@ -5,6 +5,8 @@
 use crate::command::{Command, Report, StoreCall};
 use crate::commit::VoterConfig;
 use crate::config::{Config, Millis};
+use crate::delegation::authority::Authority;
+use crate::delegation::{Delegation, Elections};
 use crate::engine::Engine;
 use crate::event::StoreResult;
 use crate::lifecycle::Lifecycle;
@@ -30,6 +32,7 @@ const RETRY: Millis = 300;
 pub(crate) struct RequestedChanges {
     pub(crate) quorum: Option<i32>,
     pub(crate) copies_min: Option<usize>,
+    pub(crate) elections: Option<Elections>,
     /// The driver wants a write even if nothing changes.
     pub(crate) rewrite: bool,
 }
@@ -47,6 +50,7 @@ enum Step {
 #[derive(Clone, Debug)]
 pub(crate) struct Change {
     pub(crate) new: Manifest,
+    elections: Elections,
     /// The nonce of the manifest that the swap replaces.
     from: Nonce,
     /// The last index of the log at step (1).
@@ -135,6 +139,11 @@ pub(crate) struct ChangeHandler<'a> {
 impl ChangeHandler<'_> {
     /// Starts a change, in which `apply` edits a copy of the current manifest. Does nothing if none may start now.
     pub(crate) fn begin(&mut self, apply: impl FnOnce(&mut Manifest)) {
+        self.begin_with(self.primary.delegating.elections, apply);
+    }
+
+    /// Like [`begin`](Self::begin), and sets who elects.
+    pub(super) fn begin_with(&mut self, elections: Elections, apply: impl FnOnce(&mut Manifest)) {
         let bound = self.primary.promised_later_term(self.log, self.config);
         let mut nonce = self.random.nonce();
         let target = self.log.end().last_index;
@@ -142,12 +151,23 @@ impl ChangeHandler<'_> {
         let (early, keeps_witnesses) =
             (mutant!(self.config, ChangeBeforeReady), mutant!(self.config, WitnessesSurviveChange));
         // Only after the takeover (R4), one at a time, and never after promising a later term (R2).
-        let ready = self.primary.phase == Phase::Ready || early && self.primary.uploads();
+        let ready = (self.primary.phase == Phase::Ready || early) && self.primary.uploads();
         if self.primary.change.is_some() || bound || !ready {
             return;
         }
         let mut new = self.primary.manifest.clone();
         apply(&mut new);
+        let delegating = &mut self.primary.delegating;
+        if elections != delegating.elections || !Delegation::of(&new).matches(&Delegation::of(&self.primary.manifest)) {
+            // R16: the old voters must no longer be able to elect. The caller tries again after the revocation.
+            if delegating.authority.voters_may_elect() && !mutant!(self.config, ChangesWhileDelegated) {
+                delegating.wants_revocation = true;
+                return;
+            }
+            if matches!(delegating.authority, Authority::Preparing { .. }) {
+                delegating.authority = Authority::Revoked;
+            }
+        }
         // R12: the takeover (R4) has uploaded the log that a recovery kept.
         new.kept = None;
         new.config_version = self.primary.manifest.config_version + 1;
@@ -155,6 +175,7 @@ impl ChangeHandler<'_> {
             nonce = crate::mutant_support::content_nonce(&new);
         }
         new.nonce = nonce;
+        self.manifest.written_elections = Some((nonce, elections));
         let target = if early { committed } else { target };
         let from = self.primary.manifest.nonce;
         let mut upload_target = LogIndex(0);
@@ -165,6 +186,7 @@ impl ChangeHandler<'_> {
         let step = Step::Waiting;
         self.primary.change = Some(Change {
             new: new.clone(),
+            elections,
             from,
             target,
             upload_target,
@@ -247,6 +269,7 @@ impl Engine {
         self.outbox.report(Report::ChangeDone);
         if let Some(primary) = &mut self.primary {
             primary.manifest = change.new.clone();
+            primary.delegating.elections = change.elections;
             let now = self.now;
             for voter in &change.new.voters {
                 primary.voter_heard.entry(voter.clone()).or_insert(now);
@@ -308,6 +331,7 @@ mod tests {
         let old = manifest(&["a", "b"], -1);
         let change = Change {
             new: manifest(&["a", "b", "c"], -1),
+            elections: Elections::Bucket,
             from: old.nonce,
             target: LogIndex(10),
             upload_target: LogIndex(4),

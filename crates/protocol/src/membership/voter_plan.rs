@@ -2,6 +2,7 @@
 
 use crate::command::{Report, StoreCall};
 use crate::config::Millis;
+use crate::delegation::Elections;
 use crate::engine::Engine;
 use crate::manifest::{ProcessId, Recovered, default_member_id};
 use crate::membership::change::ChangeHandler;
@@ -81,6 +82,12 @@ impl ChangeHandler<'_> {
         self.config.settings.voters_max.max(1).min(fixed.unwrap_or(usize::MAX))
     }
 
+    /// Like [`plan_voters`](Self::plan_voters), without waiting for the interval.
+    pub(crate) fn plan_now(&mut self) {
+        self.primary.next_plan = self.now;
+        self.plan_voters();
+    }
+
     pub(crate) fn plan_voters(&mut self) {
         let now = self.now;
         let bound = self.primary.promised_later_term(self.log, self.config);
@@ -90,6 +97,7 @@ impl ChangeHandler<'_> {
         }
         let early = crate::mutant::mutant!(self.config, ChangeBeforeReady) && self.primary.uploads();
         if self.primary.phase != Phase::Ready && !early
+            || !self.primary.uploads()
             || self.primary.change.is_some()
             || bound
             || now < self.primary.next_plan
@@ -104,7 +112,9 @@ impl ChangeHandler<'_> {
         let manifest = &self.primary.manifest;
         let quorum = wanted.quorum.unwrap_or(manifest.quorum);
         let copies = wanted.copies_min.unwrap_or(manifest.copies_min);
-        let numbers = (quorum, copies) != (manifest.quorum, manifest.copies_min);
+        let elections = wanted.elections.unwrap_or(self.primary.delegating.elections);
+        let numbers =
+            (quorum, copies, elections) != (manifest.quorum, manifest.copies_min, self.primary.delegating.elections);
         // Earlier Primaries' leases have expired, so this node's setting can replace the manifest's.
         let read_lease = Some(self.config.settings.read_lease);
         let other_lease = manifest.read_lease != read_lease;
@@ -140,17 +150,9 @@ impl ChangeHandler<'_> {
             return self.manifest.refresh(now, self.outbox);
         }
         let spare: Vec<u64> = plan.iter().flat_map(|p| &p.members).map(|_| self.random.next() >> 1).collect();
-        if let Some(plan) = &plan {
-            let before = &self.primary.manifest.voters;
-            for voter in &plan.voters {
-                if before.iter().any(|old| old.node_id == voter.node_id && old != voter) {
-                    self.primary.replaced.insert(voter.node_id.clone(), now);
-                }
-            }
-        }
         let cluster_id = self.config.cluster_id.clone();
         let kept = crate::mutant::mutant!(self.config, ReleasedLeaseUsed);
-        self.begin(|m| {
+        self.begin_with(elections, |m| {
             (m.quorum, m.copies_min, m.read_lease) = (quorum, copies, read_lease);
             m.released = m.released.filter(|session| *session != me || kept);
             m.recovered = recovered.or(m.recovered);
@@ -166,6 +168,12 @@ impl ChangeHandler<'_> {
                 }
             }
         });
+        let Primary { change: Some(change), manifest, replaced, .. } = &mut *self.primary else { return };
+        for voter in &change.new.voters {
+            if manifest.voters.iter().any(|old| old.node_id == voter.node_id && old != voter) {
+                replaced.insert(voter.node_id.clone(), now);
+            }
+        }
     }
 
     /// The corrected recovery record, if a recovery started this term and the manifest's index is wrong (R12).
@@ -311,8 +319,15 @@ impl Engine {
         };
         let wanted = &mut handler.primary.wanted;
         (wanted.quorum, wanted.copies_min) = (quorum.or(wanted.quorum), copies_min.or(wanted.copies_min));
-        handler.primary.next_plan = handler.now;
-        handler.plan_voters();
+        handler.plan_now();
+    }
+
+    pub(crate) fn on_set_elections(&mut self, elections: Elections) {
+        let Some(mut handler) = self.change_handler().filter(|h| h.primary.phase == Phase::Ready) else {
+            return self.outbox.report(Report::Declined("this node is not Primary".into()));
+        };
+        handler.primary.wanted.elections = Some(elections);
+        handler.plan_now();
     }
 
     /// Makes a Primary write the manifest again under R10, with the same voters and quorum, so that the driver can
@@ -353,6 +368,7 @@ impl Engine {
         }
         if let Some(mut handler) = self.change_handler().filter(|h| h.primary.phase == Phase::Ready) {
             handler.leave(&process);
+            self.revoke_if_wanted();
             self.advance_shutdown();
         }
     }

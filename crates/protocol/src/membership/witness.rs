@@ -11,6 +11,7 @@
 use crate::command::Command;
 use crate::commit::VoterConfig;
 use crate::config::{Config, Millis};
+use crate::delegation::{DelegationMessage, Elections};
 use crate::engine::Engine;
 use crate::event::{LocalSeq, StreamId};
 use crate::manifest::ProcessId;
@@ -115,13 +116,17 @@ pub(crate) struct Witness {
     boot: u64,
     /// This process's own stamp, and whether the Primary counts it.
     own: Option<(Stamp, bool)>,
+    /// The newest term whose Primary counts this process without witnesses, because the voters elect.
+    pub(crate) trusted_in: Term,
     next_retry: Millis,
 }
 
 impl Witness {
     /// Whether this process may send receipts and read confirmations for `term`.
     pub(crate) fn counts_in(&self, term: Term) -> bool {
-        !self.unregistered || self.own.as_ref().is_some_and(|(stamp, counted)| *counted && stamp.term == term)
+        !self.unregistered
+            || self.trusted_in == term
+            || self.own.as_ref().is_some_and(|(stamp, counted)| *counted && stamp.term == term)
     }
 
     /// The Primary's welcome has shown that this database still holds everything that it acknowledged in this term.
@@ -234,6 +239,12 @@ impl Primary {
     fn on_stamp_request(&mut self, process: &ProcessId, stamps: &Stamps, config: &Config, outbox: &mut Outbox) {
         let voter = process.voter();
         let follows = self.streams.values().any(|replica| replica.process == *process);
+        if self.delegating.elections == Elections::Voters && follows {
+            // R11: the voters must be able to continue after all of them have restarted, when none can be a witness.
+            self.stamped.processes.remove(&process.node_id);
+            let trusted = DelegationMessage::Trusted { term: self.term, session: process.session };
+            return outbox.send_delegation(&process.node_id, trusted);
+        }
         match self.stamped.of(process) {
             Some(stamped) if stamped.counted => {
                 outbox.send_witness(&process.node_id, WitnessMessage::Counted(stamped.stamp.clone()));

@@ -315,9 +315,17 @@ impl ReadHandler<'_> {
         }
     }
 
+    /// R16: the manifest does not show a Primary that the voters have just elected.
+    fn manifest_can_confirm(&self) -> bool {
+        !self.primary.delegating.authority.voters_may_elect() || mutant!(self.config, ManifestConfirmsReads)
+    }
+
     /// Confirms leadership by a manifest read that starts after the waiting reads arrived (R9 ii).
     fn confirm_by_manifest(&mut self) {
         let (now, covers, term) = (self.now, self.reads.last, self.primary.term);
+        if !self.manifest_can_confirm() {
+            return;
+        }
         // One read at a time, unless the newest has stalled.
         if !self.outbox.in_flight(|p| matches!(p, Purpose::ReadConfirmation { sent, .. } if now < *sent + READ_STALLED))
         {
@@ -334,6 +342,7 @@ impl ReadHandler<'_> {
         if let StoreResult::Manifest(Some(found)) = result
             && found.term == term
             && found.primary.session == me
+            && self.manifest_can_confirm()
             && !self.promised_later_term()
         {
             // R9 (iii): take the lease only if the election quorum is 0, because only then does a successor wait for

@@ -85,6 +85,11 @@ impl CommitTracker {
         }
     }
 
+    /// Starts tracking a term that the voters elected (R17). Nothing is known to be uploaded.
+    pub(crate) fn inheriting(term: Term, current: VoterConfig, first_of_term: LogIndex, committed: LogIndex) -> Self {
+        Self { term, current, joint: None, first_of_term, durable: BTreeMap::new(), uploaded: LogIndex(0), committed }
+    }
+
     /// Records that `voter` has durably stored everything up to `through`, verified against this term's Primary.
     /// Returns the new commit index if it advanced.
     ///

@@ -324,7 +324,7 @@ impl Engine {
             _ => return,
         };
         let wanted = match taking_over {
-            Some(term) => self.primary.as_ref().is_some_and(|p| p.term == term && !p.serves()),
+            Some(term) => self.primary.as_ref().is_some_and(|p| p.term == term && !p.uploads()),
             None => self.follower.load == Some(call) && self.primary.is_none(),
         };
         if !wanted || self.follower.refused == Some(call) {
@@ -342,6 +342,13 @@ impl Engine {
             Some(_) if deposed && !mutant!(self.config, SealAfterHigherTerm) => {
                 self.outbox.push(Command::Abandon(call));
                 return self.step_down_for_term(chunk_term);
+            }
+            // R18: the log of a Primary that the voters chose is final, and must already hold the piece.
+            Some(_) if self.primary.as_ref().is_some_and(|primary| primary.replicates()) => {
+                if !self.log.holds(&piece) {
+                    self.abandon_delegation();
+                }
+                return;
             }
             Some(_) => {}
             // R2: accepting anything of a term first raises the promise to it.

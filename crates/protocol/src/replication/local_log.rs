@@ -2,8 +2,8 @@
 
 use crate::command::LocalOp;
 use crate::config::Stored;
-use crate::event::LocalSeq;
-use crate::reconcile::{NotALog, Run, Runs};
+use crate::event::{LocalSeq, LogPiece};
+use crate::reconcile::{NotALog, Run, Runs, with_object_log};
 use netsy_api::ids::{LogIndex, Session, Term};
 use std::collections::VecDeque;
 
@@ -180,6 +180,14 @@ impl LocalLog {
                 }
                 Pending::Truncate(_) | Pending::Led => {}
             }
+        }
+    }
+
+    /// Whether this log already has every entry of `piece`.
+    pub(crate) fn holds(&self, piece: &LogPiece) -> bool {
+        match piece {
+            LogPiece::Chunks { prev, runs, .. } => self.merge(*prev, runs).is_some_and(|m| m.store_from.is_none()),
+            LogPiece::Snapshot { runs, .. } => with_object_log(&self.runs, runs).fetch_from.is_none(),
         }
     }
 

@@ -3,6 +3,7 @@
 use crate::command::{Command, Report};
 use crate::commit::{CommitTracker, VoterConfig};
 use crate::config::{Config, Millis};
+use crate::delegation::authority::Delegating;
 use crate::engine::Engine;
 use crate::event::StreamId;
 use crate::manifest::Manifest;
@@ -30,32 +31,48 @@ use std::collections::BTreeMap;
 const QUORUM_BACKOFF_WINDOW: Millis = 600_000;
 const IN_TIME_WAIT_MAX: Millis = 60_000;
 
-/// The progress of the takeover (R4).
+/// How far a Primary is from serving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    Loading,
-    Sealing,
-    CheckingSeal,
-    Retry {
-        at: Millis,
-        seal: bool,
-    },
+    /// The Elector chose it, and it waits for its seal (R4).
+    Fencing,
     Tail {
         through: LogIndex,
     },
     LeaseWait,
+    /// The voters chose it, and it waits for its no-op, which ends the log, to commit (R17).
+    Committing,
     /// The whole log is committed, and the driver is applying it.
     Starting,
     Ready,
 }
 
-/// The state of a Primary. It exists from the moment that this process sees a manifest that names it.
+/// The progress of a Primary's seal (R4). One that the voters chose serves meanwhile (R18).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Seal {
+    /// The manifest does not have the term yet.
+    Announcing {
+        failed_at: Option<Millis>,
+    },
+    Loading,
+    Creating,
+    Checking,
+    Retry {
+        at: Millis,
+        seal: bool,
+    },
+    Valid,
+}
+
+/// The state of a Primary. It exists from the moment that this process learns of its election.
 #[derive(Clone, Debug)]
 pub(crate) struct Primary {
     pub(crate) term: Term,
-    /// The newest manifest of this term that is known to be stored.
+    /// The newest manifest of this term that is known to be stored. Until there is one, it stands in for the delegation.
     pub(crate) manifest: Manifest,
     pub(crate) phase: Phase,
+    pub(crate) seal: Seal,
+    pub(crate) delegating: Delegating,
     pub(crate) since: Millis,
     /// No request is served before this time, when earlier read leases have expired (R9).
     pub(crate) lease_wait_until: Millis,
@@ -129,7 +146,9 @@ impl Primary {
         Self {
             term: manifest.term,
             manifest,
-            phase: Phase::Loading,
+            phase: Phase::Fencing,
+            seal: Seal::Loading,
+            delegating: Delegating::default(),
             since: now,
             lease_wait_until: 0,
             seq: ChunkSeq(0),
@@ -180,9 +199,14 @@ impl Primary {
         matches!(self.phase, Phase::Starting | Phase::Ready)
     }
 
+    /// Whether its log is final, so that replicas may follow it.
+    pub(crate) fn replicates(&self) -> bool {
+        self.serves() || self.phase == Phase::Committing
+    }
+
     /// Whether the seal is valid, so that chunks may be uploaded.
     pub(crate) fn uploads(&self) -> bool {
-        matches!(self.phase, Phase::Tail { .. } | Phase::LeaseWait | Phase::Starting | Phase::Ready)
+        self.seal == Seal::Valid
     }
 
     fn begin_commits(&mut self, end: LogIndex) {
@@ -190,10 +214,24 @@ impl Primary {
         (self.caught_up_index, self.next_caught_up_index) = (end, end);
     }
 
+    /// R17: starts with a log that ends at `inherited`, of which only `applied` is known to be committed.
+    pub(crate) fn begin_with_no_op(&mut self, inherited: LogIndex, applied: LogIndex, config: &Config) {
+        (self.phase, self.seal) = (Phase::Committing, Seal::Announcing { failed_at: None });
+        let first_of_term = if mutant!(config, CountsEarlierTerms) { LogIndex(0) } else { inherited.next() };
+        let voters = VoterConfig::of(&self.manifest, config);
+        self.tracker = Some(CommitTracker::inheriting(self.term, voters, first_of_term, applied));
+        (self.caught_up_index, self.next_caught_up_index) = (inherited, inherited);
+    }
+
+    /// Whether a write has waited for its commit for `timeout`.
+    pub(crate) fn is_overdue(&self, now: Millis, timeout: Millis) -> bool {
+        self.oldest_uncommitted.is_some_and(|(since, _)| now.saturating_sub(since) >= timeout)
+    }
+
     /// R8: a write whose quorum is later than `timeout` commits through the bucket, and so do later ones until the
     /// quorum has caught up. `failing` is whether bucket requests fail.
     fn track_quorum(&mut self, now: Millis, timeout: Millis, failing: bool, outbox: &mut Outbox) {
-        let waits = self.oldest_uncommitted.is_some_and(|(since, _)| now.saturating_sub(since) >= timeout);
+        let waits = self.is_overdue(now, timeout) && !self.delegating.authority.voters_may_elect();
         let counts = self.tracker.as_ref().and_then(CommitTracker::quorum_index);
         if waits && !self.late && counts.is_some() {
             self.late = true;
@@ -243,8 +281,8 @@ impl Primary {
         if now >= self.next_beat {
             self.next_beat = now + config.settings.heartbeat_interval;
             self.send_heartbeats(now, store, config, outbox);
-            if store.is_failing() {
-                self.announce_during_outage(nodes, config, outbox);
+            if store.is_failing() || self.delegating.authority.voters_may_elect() {
+                self.announce_to_peers(nodes, config, outbox);
             }
         }
         self.drop_silent_replicas(now, config.heartbeat_timeout() * 2, outbox);
@@ -310,6 +348,17 @@ impl CommitHandler<'_> {
         if let Some(committed) = tracker.record_durable(&self.config.me.voter(), self.log.durable()) {
             self.on_committed(committed);
         }
+        self.lead_after_no_op();
+    }
+
+    /// R17: starts to serve once the no-op is committed. The driver applies the log from this node's own disk.
+    fn lead_after_no_op(&mut self) {
+        let end = self.log.end().last_index;
+        if self.primary.phase == Phase::Committing && self.primary.committed().min(self.log.durable()) >= end {
+            self.primary.phase = Phase::Starting;
+            self.apply(end);
+            self.outbox.push(Command::Lead { term: self.primary.term });
+        }
     }
 
     /// Counts the durable index of the replica on `stream`. Returns false if its receipts do not count (R11).
@@ -371,6 +420,9 @@ impl CommitHandler<'_> {
     }
 
     fn on_committed(&mut self, committed: LogIndex) {
+        if self.primary.phase == Phase::Committing {
+            return self.lead_after_no_op();
+        }
         let (now, end) = (self.now, self.log.end().last_index);
         if self.primary.oldest_uncommitted.is_some_and(|(_, index)| index <= committed) {
             self.primary.oldest_uncommitted = (end > committed).then_some((now, end));
@@ -401,8 +453,12 @@ impl Engine {
     }
 
     pub(crate) fn tick_primary(&mut self) {
-        let Some(primary) = self.primary.as_mut().filter(|primary| primary.serves()) else { return };
+        let Some(primary) = self.primary.as_mut().filter(|primary| primary.replicates()) else { return };
         primary.tick(self.now, &self.log, &self.nodes, &self.store, &self.config, &mut self.outbox);
+        if self.has_delegated() {
+            return self.elect_again_if_refused();
+        }
+        let Some(primary) = &mut self.primary else { return };
         // The Elector does not know of a successor's own election, and would start another.
         if !self.lifecycle.transfer.as_ref().is_some_and(|transfer| transfer.direct) {
             let Self { now, failover, log, store, config, outbox, .. } = self;

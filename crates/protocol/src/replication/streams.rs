@@ -71,8 +71,8 @@ impl Primary {
         }
     }
 
-    /// Without the bucket, a node that restarts finds neither a manifest nor an Elector to name the Primary.
-    pub(crate) fn announce_during_outage(&self, nodes: &Registry, config: &Config, outbox: &mut Outbox) {
+    /// Names this Primary to the nodes that do not follow it. They may have neither a current manifest nor an Elector.
+    pub(crate) fn announce_to_peers(&self, nodes: &Registry, config: &Config, outbox: &mut Outbox) {
         let me = &config.me;
         for node in nodes.iter().map(|node| &node.node_id).filter(|node| **node != me.node_id) {
             if self.streams.values().all(|replica| replica.process.node_id != *node) {
@@ -142,7 +142,7 @@ impl HandshakeHandler<'_> {
             return false;
         }
         // R4: a Primary serves replicas only after the takeover, which may still change its log.
-        if !self.primary.serves() && !early {
+        if !self.primary.replicates() && !early {
             self.primary.waiting_hellos.insert(stream, hello);
         } else {
             self.welcome(stream, hello);

@@ -100,13 +100,17 @@ impl Machine {
     }
 
     /// Restores the backup, unless it was made during the start that is `registered`: that is indistinguishable from a
-    /// crash (R11).
-    pub(crate) fn restore(&mut self, registered: (Incarnation, u64)) -> io::Result<()> {
+    /// crash (R11). Where the voters elect, a backup is trusted during an outage, so it `needs_bucket` to start.
+    pub(crate) fn restore(&mut self, registered: (Incarnation, u64), needs_bucket: bool) -> io::Result<()> {
         if self.backup.is_none_or(|backup| backup == Backup::Running(registered)) {
             return Ok(());
         }
         self.wipe(Some(registered.0))?;
-        copy_database(&self.directory.join("backup"), &self.data_dir())
+        copy_database(&self.directory.join("backup"), &self.data_dir())?;
+        if needs_bucket {
+            ignore_missing(std::fs::remove_file(self.data_dir().join("cluster-cache.json")))?;
+        }
+        Ok(())
     }
 }
 

@@ -1,0 +1,59 @@
+//! The driver's part in elections by the voters (R15 to R18).
+
+use crate::driver::{Context, Driver};
+use crate::write::primary::Primary;
+use crate::write::upload_buffer::UploadBuffer;
+use netsy_api::ids::{LogIndex, NodeId, Nonce};
+use netsy_protocol::delegation::{DelegationMessage, Elections, NoOp};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+impl Driver {
+    pub(crate) fn delegation_message(&self, from: NodeId, message: DelegationMessage) {
+        self.step(|engine, now| engine.delegation_message(now, from, message));
+    }
+
+    /// The state of a term that begins with `no_op`. It exists before the seal, and uploads only after it.
+    pub(super) fn primary_with(&self, no_op: NoOp) -> Arc<Primary> {
+        let Context { config, state, .. } = &self.context;
+        let inherited = LogIndex(no_op.index.0 - 1);
+        let primary = Primary::new(no_op.term, state.clone(), UploadBuffer::new(inherited, false, config.chunk_bytes));
+        primary.window.begin(inherited);
+        primary
+    }
+
+    /// Whether the engine waits for an entry of its own term, without which it cannot delegate.
+    pub(crate) fn needs_entry(&self) -> bool {
+        self.query(|engine, _| engine.needs_entry())
+    }
+
+    pub(super) fn elections_to_write(&self, nonce: Nonce) -> Option<Elections> {
+        self.query(|engine, _| engine.elections_to_write(nonce))
+    }
+
+    /// Whether the voters could elect a Primary without the bucket, as far as this node knows.
+    pub(crate) fn is_delegated(&self) -> bool {
+        self.notices.delegated.load(Ordering::Relaxed)
+    }
+
+    /// Whether this node is stopping without having left the voters.
+    pub(crate) fn stops_as_voter(&self) -> bool {
+        self.query(|engine, _| engine.stops_as_voter())
+    }
+
+    /// Logs and publishes a change in whether elections are delegated.
+    pub(super) fn observe_delegation(&self) {
+        let in_force = self.query(|engine, _| engine.delegation_in_force());
+        if self.notices.delegated.swap(in_force.is_some(), Ordering::Relaxed) == in_force.is_some() {
+            return;
+        }
+        match in_force {
+            Some((term, _)) => tracing::info!(
+                event = "delegation_begun",
+                term = term.0,
+                "the voters can elect a Primary without object storage"
+            ),
+            None => tracing::info!(event = "delegation_ended", "elections need object storage"),
+        }
+    }
+}

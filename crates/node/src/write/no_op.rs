@@ -1,0 +1,29 @@
+//! Entries that change nothing. One in a Primary's own term commits those before it (R17), and lets it delegate (R15).
+
+use crate::host::clock::unix_millis;
+use crate::write::primary::Primary;
+use crate::write::worker::{LogWorker, NotStored};
+use netsy_api::ids::{LogIndex, Revision, Term};
+use netsy_api::log::{Entry, Record};
+use netsy_protocol::delegation::NoOp;
+use std::sync::Arc;
+
+pub(super) fn entry(index: LogIndex, term: Term, revision: Revision) -> Arc<Entry> {
+    Arc::new(Entry { index, term, time: unix_millis(), revision, mutations: vec![Record::NO_OP.into()] })
+}
+
+impl LogWorker {
+    /// Stores the first entry of a term that the voters elected, as a replica would: the state is not at the log's end
+    /// yet, so nothing can be evaluated.
+    pub(super) async fn store_no_op(&mut self, no_op: NoOp, primary: &Primary) -> Result<(), NotStored> {
+        let end = self.db.end();
+        let entry = entry(no_op.index, no_op.term, end.revision);
+        let positioned = [(end.position.next(), entry.clone())];
+        // Replicate in parallel with the local sync.
+        primary.window.push(&positioned);
+        let backlog = self.local.readers.entries_from(self.local.uploaded().last_index.next(), 1).unwrap_or_default();
+        primary.uploads.set_oldest(backlog.first().map_or(entry.time, |(_, oldest)| oldest.time));
+        primary.uploads.push(&positioned);
+        self.store(&mut vec![entry], Some(no_op.seq)).await
+    }
+}

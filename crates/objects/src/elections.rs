@@ -1,0 +1,37 @@
+//! The manifest's `elections` field: who elects the Primary.
+
+use crate::feature_level::FeatureLevel;
+use crate::manifest::{ClusterManifest, Extra, ManifestError};
+
+const FIELD: &str = "elections";
+const VOTERS: &str = "voters";
+const BUCKET: &str = "bucket";
+
+/// The lowest level at which the voters may elect.
+pub const LEVEL: FeatureLevel = FeatureLevel(3);
+
+/// Sets the field among a manifest's additional ones. It is left out where the Elector elects through the bucket.
+pub fn record(voters_elect: bool, fields: &mut Extra) {
+    if voters_elect {
+        fields.insert(FIELD.to_owned(), VOTERS.into());
+    } else {
+        fields.remove(FIELD);
+    }
+}
+
+impl ClusterManifest {
+    /// Whether `elections` is `"voters"`.
+    #[doc(hidden)]
+    pub fn voters_elect(&self) -> bool {
+        self.extra.get(FIELD).is_some_and(|value| value == VOTERS)
+    }
+
+    pub(crate) fn check_elections(&self) -> Result<(), ManifestError> {
+        match self.extra.get(FIELD) {
+            Some(value) if value != VOTERS && value != BUCKET => {
+                Err(ManifestError::Invalid(format!("{FIELD} is {value}, expected \"{VOTERS}\" or \"{BUCKET}\"")))
+            }
+            _ => Ok(()),
+        }
+    }
+}

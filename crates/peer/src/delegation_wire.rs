@@ -1,0 +1,196 @@
+//! Encodes the messages and records of R15 to R17 (`Delegating` in `netsy/engine.proto`).
+
+use crate::engine_wire::{
+    InvalidMessage, bad, incarnation_from_wire, incarnation_to_wire, node_id, number_from_wire, process_from_wire,
+    process_to_wire, run_from_wire, run_to_wire, session_from_wire, session_to_wire, term_from_wire,
+};
+use bytes::Bytes;
+use netsy_api::engine as wire;
+use netsy_protocol::delegation::{Delegation, DelegationMessage, DelegationRecord, PrimaryState};
+use netsy_protocol::manifest::Recovered;
+use netsy_protocol::quorum::Voter;
+use netsy_protocol::reconcile::Run;
+use prost::Message as _;
+use wire::delegating::Kind;
+
+/// Encodes a message for the channel that also carries [`engine_wire`](crate::engine_wire)'s.
+pub fn encode(message: &DelegationMessage) -> Bytes {
+    let kind = match message {
+        DelegationMessage::Store(record) => Kind::Store(to_wire(record)),
+        DelegationMessage::Stored { term, number, incarnation, reaches_bucket } => {
+            Kind::Stored(wire::DelegationStored {
+                term: term.0,
+                number: *number,
+                incarnation: incarnation_to_wire(*incarnation),
+                reaches_bucket: *reaches_bucket,
+            })
+        }
+        DelegationMessage::Poll(record) => Kind::Poll(to_wire(record)),
+        DelegationMessage::Polled { record, incarnation, promised, primary } => {
+            let (primary_term, heard) = match primary {
+                PrimaryState::Heard(term, process) => (term.0, Some(process_to_wire(process))),
+                PrimaryState::Electing | PrimaryState::Lost => (0, None),
+            };
+            Kind::Polled(wire::Polled {
+                record: Some(to_wire(record)),
+                incarnation: incarnation_to_wire(*incarnation),
+                promised: promised.0,
+                primary: heard,
+                primary_term,
+                electing: *primary == PrimaryState::Electing,
+            })
+        }
+        DelegationMessage::PromiseRequest { election, term, record } => {
+            let record = Some(to_wire(record));
+            Kind::PromiseRequest(wire::VoterPromiseRequest { election: *election, term: term.0, record })
+        }
+        DelegationMessage::Won { term, session, record } => {
+            Kind::Won(wire::Won { term: term.0, session: session_to_wire(*session), record: Some(to_wire(record)) })
+        }
+        DelegationMessage::Trusted { term, session } => {
+            Kind::Trusted(wire::Trusted { term: term.0, session: session_to_wire(*session) })
+        }
+    };
+    wire::Delegating { kind: Some(kind) }.encode_to_vec().into()
+}
+
+/// Fails if `bytes` are not a valid delegation message.
+pub fn decode(bytes: Bytes) -> Result<DelegationMessage, InvalidMessage> {
+    let message = wire::Delegating::decode(bytes).map_err(|error| bad(error.to_string()))?;
+    let required = |record: Option<_>| from_wire(record.ok_or_else(|| bad("a delegation record is missing"))?);
+    Ok(match message.kind.ok_or_else(|| bad("of unknown kind"))? {
+        Kind::Store(record) => DelegationMessage::Store(from_wire(record)?),
+        Kind::Stored(m) => DelegationMessage::Stored {
+            term: term_from_wire(m.term)?,
+            number: m.number,
+            incarnation: incarnation_from_wire(&m.incarnation)?,
+            reaches_bucket: m.reaches_bucket,
+        },
+        Kind::Poll(record) => DelegationMessage::Poll(from_wire(record)?),
+        Kind::Polled(m) => DelegationMessage::Polled {
+            record: required(m.record)?,
+            incarnation: incarnation_from_wire(&m.incarnation)?,
+            promised: term_from_wire(m.promised)?,
+            primary: match m.primary {
+                Some(process) => {
+                    PrimaryState::Heard(term_from_wire(m.primary_term)?, process_from_wire(Some(process))?)
+                }
+                None if m.electing => PrimaryState::Electing,
+                None => PrimaryState::Lost,
+            },
+        },
+        Kind::PromiseRequest(m) => DelegationMessage::PromiseRequest {
+            election: m.election,
+            term: term_from_wire(m.term)?,
+            record: required(m.record)?,
+        },
+        Kind::Won(m) => DelegationMessage::Won {
+            term: term_from_wire(m.term)?,
+            session: session_from_wire(&m.session)?,
+            record: required(m.record)?,
+        },
+        Kind::Trusted(m) => {
+            DelegationMessage::Trusted { term: term_from_wire(m.term)?, session: session_from_wire(&m.session)? }
+        }
+    })
+}
+
+/// Encodes a record for the local database.
+pub fn encode_record(record: &DelegationRecord) -> Vec<u8> {
+    to_wire(record).encode_to_vec()
+}
+
+/// The inverse of [`encode_record`]. No bytes are the record of a node that has seen none.
+pub fn decode_record(bytes: &[u8]) -> Result<DelegationRecord, InvalidMessage> {
+    from_wire(wire::DelegationRecord::decode(bytes).map_err(|error| bad(error.to_string()))?)
+}
+
+fn to_wire(record: &DelegationRecord) -> wire::DelegationRecord {
+    let voter = |voter: &Voter| wire::DelegatedVoter {
+        node_id: voter.node_id.to_string(),
+        incarnation: incarnation_to_wire(voter.incarnation),
+    };
+    let delegation = record.delegation.as_ref().map(|delegation| wire::Delegation {
+        voters: delegation.voters.iter().map(voter).collect(),
+        quorum: delegation.quorum,
+        copies_min: delegation.copies_min as u64,
+        recovered: delegation.recovered.map(|r| run_to_wire(Run { term: r.term, last_index: r.index })),
+        config_version: delegation.config_version,
+    });
+    wire::DelegationRecord { term: record.term.0, number: record.number, delegation }
+}
+
+fn from_wire(record: wire::DelegationRecord) -> Result<DelegationRecord, InvalidMessage> {
+    Ok(DelegationRecord {
+        term: term_from_wire(record.term)?,
+        number: number_from_wire("a record's number", record.number)?,
+        delegation: record.delegation.map(delegation_from_wire).transpose()?,
+    })
+}
+
+fn delegation_from_wire(delegation: wire::Delegation) -> Result<Delegation, InvalidMessage> {
+    let voter = |voter: wire::DelegatedVoter| {
+        Ok(Voter { node_id: node_id(voter.node_id)?, incarnation: incarnation_from_wire(&voter.incarnation)? })
+    };
+    let recovered = delegation.recovered.map(|run| run_from_wire(Some(run))).transpose()?;
+    Ok(Delegation {
+        voters: delegation.voters.into_iter().map(voter).collect::<Result<_, InvalidMessage>>()?,
+        quorum: delegation.quorum,
+        copies_min: usize::try_from(delegation.copies_min).map_err(|error| bad(error.to_string()))?,
+        recovered: recovered.map(|run| Recovered { term: run.term, index: run.last_index }),
+        config_version: delegation.config_version,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use netsy_api::ids::{Incarnation, LogIndex, NodeId, Session, Term};
+    use netsy_protocol::manifest::ProcessId;
+
+    fn process() -> ProcessId {
+        ProcessId { node_id: NodeId::new("n1").expect("valid"), incarnation: Incarnation(7), session: Session(8) }
+    }
+
+    fn record() -> DelegationRecord {
+        let recovered = Some(Recovered { term: Term(3), index: LogIndex(4) });
+        let delegation =
+            Delegation { voters: vec![process().voter()], quorum: -1, copies_min: 1, recovered, config_version: 9 };
+        DelegationRecord { term: Term(5), number: 2, delegation: Some(delegation) }
+    }
+
+    #[test]
+    fn stored_records_keep_their_format() {
+        let delegation = b"\x08\x05\x10\x02\x1a\x24\x0a\x16\x0a\x02n1\x12\x10\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x07\
+            \x10\x01\x18\x01\x22\x04\x08\x03\x10\x04\x28\x09";
+        let revocation = DelegationRecord { delegation: None, ..record() };
+        let all: [(&[u8], _); 3] =
+            [(delegation, record()), (b"\x08\x05\x10\x02", revocation), (b"", DelegationRecord::default())];
+        for (stored, record) in all {
+            assert_eq!(encode_record(&record), stored);
+            assert_eq!(decode_record(stored), Ok(record));
+        }
+    }
+
+    #[test]
+    fn every_message_is_decoded_as_itself_and_as_nothing_else() {
+        let (term, session, incarnation) = (Term(7), Session(8), Incarnation(7));
+        let polled = |primary| DelegationMessage::Polled { record: record(), incarnation, promised: term, primary };
+        for message in [
+            DelegationMessage::Store(record()),
+            DelegationMessage::Stored { term, number: 2, incarnation, reaches_bucket: true },
+            DelegationMessage::Poll(DelegationRecord::default()),
+            polled(PrimaryState::Heard(Term(5), process())),
+            polled(PrimaryState::Electing),
+            polled(PrimaryState::Lost),
+            DelegationMessage::PromiseRequest { election: u64::MAX, term, record: record() },
+            DelegationMessage::Won { term, session, record: record() },
+            DelegationMessage::Trusted { term, session },
+        ] {
+            let bytes = encode(&message);
+            assert!(crate::engine_wire::decode(bytes.clone()).is_err(), "{message:?}");
+            assert!(crate::witness_wire::decode(bytes.clone()).is_err(), "{message:?}");
+            assert_eq!(decode(bytes), Ok(message));
+        }
+    }
+}

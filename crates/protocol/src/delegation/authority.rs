@@ -1,0 +1,314 @@
+//! A Primary delegates elections to the voters (R15), and revokes that when it needs the bucket alone (R16).
+
+use super::rules::revocations_needed;
+use super::{Delegation, DelegationMessage, Delegations, Elections};
+use crate::command::Command;
+use crate::config::{Config, Millis};
+use crate::engine::Engine;
+use crate::lifecycle::Lifecycle;
+use crate::manifest_view::ManifestView;
+use crate::mutant::mutant;
+use crate::outbox::Outbox;
+use crate::quorum::Voter;
+use crate::replication::local_log::LocalLog;
+use crate::replication::primary::{Phase, Primary, Seal};
+use crate::store_health::StoreHealth;
+use netsy_api::ids::LogIndex;
+use std::collections::BTreeSet;
+
+/// The retry interval of a revocation's requests.
+const REVOKE_RETRY: Millis = 200;
+/// A serving Primary gives up an incomplete revocation after this long, and delegates again.
+const REVOKE_TIMEOUT: Millis = 2_000;
+/// A revocation starts only this soon after a response from the bucket. Without the bucket it would stop elections.
+const BUCKET_AGE_MAX: Millis = 100;
+
+/// What a Primary may do through the bucket alone.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Authority {
+    /// No election by the voters can succeed. The Primary may commit, confirm reads and change the voters.
+    #[default]
+    Revoked,
+    /// It uploads only committed entries, and delegates once `Qc` voters hold its log through this index.
+    Preparing { through: LogIndex },
+    /// The voters may elect.
+    Delegated,
+    /// It waits for `Qr` voters to store its revocation.
+    Revoking { since: Millis },
+}
+
+impl Authority {
+    /// Whether the voters may have elected another Primary that the manifest does not show.
+    pub(crate) fn voters_may_elect(self) -> bool {
+        matches!(self, Self::Delegated | Self::Revoking { .. })
+    }
+}
+
+/// A Primary's state for R15 and R16.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Delegating {
+    /// The setting in the Primary's manifest.
+    pub(crate) elections: Elections,
+    pub(crate) authority: Authority,
+    /// A revocation is to start once the bucket has responded.
+    pub(crate) wants_revocation: bool,
+    /// Only an entry of this term is missing for a delegation.
+    pub(super) needs_entry: bool,
+    /// The nodes that have stored this Primary's newest record.
+    stored: BTreeSet<Voter>,
+    next_request: Millis,
+    /// Since when fewer than `Qc` voters have been connected.
+    no_quorum_since: Option<Millis>,
+}
+
+impl Delegating {
+    /// For a new Primary. It must assume that a predecessor's delegation is still in force.
+    pub(crate) fn new(elections: Elections) -> Self {
+        let authority = if elections == Elections::Voters { Authority::Delegated } else { Authority::Revoked };
+        Self { elections, authority, ..Self::default() }
+    }
+}
+
+impl Primary {
+    /// The voters whose stream is live, and this node if it is a voter.
+    fn connected_voters(&self, now: Millis, config: &Config) -> usize {
+        let live = self.streams.values().filter(|r| now.saturating_sub(r.last_heard) <= config.heartbeat_timeout());
+        let processes = live.map(|replica| &replica.process).chain([&config.me]);
+        processes.filter(|process| self.manifest.is_voter(&process.voter())).count()
+    }
+
+    pub(super) fn has_connected_quorum(&self, now: Millis, config: &Config) -> bool {
+        self.manifest.rule().commit.is_some_and(|quorum| self.connected_voters(now, config) >= quorum)
+    }
+}
+
+/// Moves a Primary between the states of [`Authority`]. Of the log, it writes only the record.
+struct AuthorityHandler<'a> {
+    primary: &'a mut Primary,
+    delegations: &'a mut Delegations,
+    log: &'a mut LocalLog,
+    manifest: &'a mut ManifestView,
+    outbox: &'a mut Outbox,
+    lifecycle: &'a Lifecycle,
+    store: &'a StoreHealth,
+    config: &'a Config,
+    now: Millis,
+}
+
+impl AuthorityHandler<'_> {
+    fn tick(&mut self) {
+        let (now, has_quorum) = (self.now, self.primary.has_connected_quorum(self.now, self.config));
+        let delegating = &mut self.primary.delegating;
+        delegating.no_quorum_since = if has_quorum { None } else { delegating.no_quorum_since.or(Some(now)) };
+        let may_delegate = has_quorum && self.may_delegate();
+        self.primary.delegating.needs_entry = may_delegate && !self.has_own_entry();
+        match self.primary.delegating.authority {
+            Authority::Revoked if may_delegate && self.has_own_entry() => {
+                self.primary.delegating.authority = Authority::Preparing { through: self.log.end().last_index };
+                self.finish_preparing();
+            }
+            Authority::Preparing { .. } if may_delegate => self.finish_preparing(),
+            Authority::Preparing { .. } => self.primary.delegating.authority = Authority::Revoked,
+            // The voters elected this Primary. Its own record supersedes any incomplete revocation of an earlier term.
+            Authority::Delegated if self.primary.serves() && self.delegations.record.term < self.primary.term => {
+                self.outbox.local(self.log.led(self.config.me.session, self.primary.term));
+                self.delegate();
+            }
+            Authority::Delegated if self.primary.serves() && self.needs_tie_break() => self.request_revocation(),
+            Authority::Revoking { since } if self.primary.serves() && now >= since + REVOKE_TIMEOUT => self.delegate(),
+            _ => {}
+        }
+        if now >= self.primary.delegating.next_request {
+            self.send_record();
+        }
+    }
+
+    /// R15: the conditions of a delegation, other than those on the log.
+    fn may_delegate(&self) -> bool {
+        self.primary.delegating.elections == Elections::Voters
+            && self.primary.phase == Phase::Ready
+            && self.primary.manifest.kept.is_none()
+            && (self.primary.change.is_none() || mutant!(self.config, DelegatesDuringChange))
+            && !self.primary.late
+            && self.lifecycle.transfer.is_none()
+            && !self.lifecycle.writes_paused()
+    }
+
+    /// R15: only an entry of this term makes the logs that hold it outrank all that lack what the bucket committed.
+    /// Nothing is committed in a log that has always been empty.
+    fn has_own_entry(&self) -> bool {
+        let end = self.log.end();
+        end.term == self.primary.term
+            || end.last_index == LogIndex(0) && self.primary.manifest.recovered.is_none()
+            || mutant!(self.config, DelegatesWithoutEntry)
+    }
+
+    fn finish_preparing(&mut self) {
+        let Authority::Preparing { through } = self.primary.delegating.authority else { return };
+        let on_quorum = self.primary.tracker.as_ref().and_then(|tracker| tracker.quorum_index());
+        if on_quorum.is_some_and(|index| index >= through) || mutant!(self.config, DelegatesBeforeQuorum) {
+            self.delegate();
+        }
+    }
+
+    fn delegate(&mut self) {
+        self.issue(Authority::Delegated, Some(Delegation::of(&self.primary.manifest)));
+    }
+
+    fn revoke(&mut self) {
+        self.issue(Authority::Revoking { since: self.now }, None);
+    }
+
+    fn issue(&mut self, authority: Authority, delegation: Option<Delegation>) {
+        let delegating = &mut self.primary.delegating;
+        (delegating.authority, delegating.wants_revocation) = (authority, false);
+        delegating.stored.clear();
+        self.delegations.issue(self.primary.term, delegation, self.log, self.config, self.outbox);
+        self.send_record();
+    }
+
+    /// Sends the record to the voters and replicas that have not stored it.
+    fn send_record(&mut self) {
+        let Primary { term, delegating, manifest, streams, .. } = &mut *self.primary;
+        let is_revoking = matches!(delegating.authority, Authority::Revoking { .. });
+        delegating.next_request =
+            self.now + if is_revoking { REVOKE_RETRY } else { self.config.settings.heartbeat_interval };
+        if self.delegations.record.term != *term {
+            return;
+        }
+        let replicas = streams.values().map(|replica| replica.process.voter());
+        let all: BTreeSet<Voter> = manifest.voters.iter().cloned().chain(replicas).collect();
+        // The responses also show which voter could upload instead of this one.
+        let asks_all = delegating.authority == Authority::Delegated && self.store.is_unreachable(self.now);
+        delegating.stored.retain(|voter| all.contains(voter) && !asks_all);
+        for voter in all.difference(&delegating.stored) {
+            self.outbox.send_delegation(&voter.node_id, DelegationMessage::Store(self.delegations.record.clone()));
+        }
+    }
+
+    /// Whether the commit quorum is missing or late, and fewer voters suffice to revoke. The bucket then breaks the tie.
+    fn needs_tie_break(&self) -> bool {
+        let (rule, timeout) = (self.primary.manifest.rule(), self.config.settings.quorum_timeout);
+        let is_missing = self.primary.delegating.no_quorum_since.is_some_and(|since| self.now >= since + timeout);
+        Some(revocations_needed(rule, None)) < rule.commit && (is_missing || self.primary.is_overdue(self.now, timeout))
+    }
+
+    /// Revokes if that is likely to complete and to be of use. The caller repeats the request while it needs one.
+    fn request_revocation(&mut self) {
+        self.primary.delegating.wants_revocation = false;
+        let needed = revocations_needed(self.primary.manifest.rule(), None);
+        if self.primary.delegating.authority != Authority::Delegated
+            || self.primary.seal != Seal::Valid
+            || self.primary.uploads_failing_since.is_some()
+            || self.store.is_failing()
+            || self.lifecycle.transfer.is_some()
+            || self.primary.connected_voters(self.now, self.config) < needed
+        {
+            return;
+        }
+        if self.store.age(self.now).is_some_and(|age| age <= BUCKET_AGE_MAX) {
+            return self.revoke();
+        }
+        self.primary.delegating.wants_revocation = true;
+        self.manifest.refresh(self.now, self.outbox);
+    }
+
+    /// R16: returns true if the revocation has just become complete.
+    fn finish_revocation(&mut self) -> bool {
+        let Primary { delegating, manifest, .. } = &mut *self.primary;
+        let stored = manifest.voters.iter().filter(|voter| delegating.stored.contains(voter)).count();
+        let is_complete = matches!(delegating.authority, Authority::Revoking { .. })
+            && stored >= revocations_needed(manifest.rule(), self.config.mutant);
+        if is_complete {
+            delegating.authority = Authority::Revoked;
+        }
+        is_complete
+    }
+
+    /// Raft's CheckQuorum: a Primary that can neither commit nor revoke gives up, so that its clients go elsewhere.
+    fn has_lost_quorum(&mut self) -> bool {
+        let Delegating { authority, no_quorum_since: Some(since), .. } = self.primary.delegating else { return false };
+        if !authority.voters_may_elect() || !self.primary.replicates() {
+            return false;
+        }
+        // These entries may be on no other disk that survives.
+        self.outbox.push(Command::Flush(self.primary.committed()));
+        self.now >= since + self.config.heartbeat_timeout() + self.config.settings.quorum_timeout
+    }
+}
+
+impl Engine {
+    /// `None` unless this process is a Primary that has promised no later term.
+    fn authority_handler(&mut self) -> Option<AuthorityHandler<'_>> {
+        let Self { primary, delegations, log, manifest, outbox, lifecycle, store, config, now, .. } = self;
+        let primary = primary.as_mut().filter(|primary| !primary.promised_later_term(log, config))?;
+        Some(AuthorityHandler { primary, delegations, log, manifest, outbox, lifecycle, store, config, now: *now })
+    }
+
+    pub(crate) fn tick_authority(&mut self) {
+        let Some(mut handler) = self.authority_handler() else { return };
+        if handler.primary.delegating.elections == Elections::Bucket && handler.delegations.record.number == 0 {
+            return;
+        }
+        handler.tick();
+        if handler.has_lost_quorum() {
+            self.step_down();
+        }
+    }
+
+    /// Starts the revocation that a change or a tie-break is waiting for, if the bucket has responded.
+    pub(crate) fn revoke_if_wanted(&mut self) {
+        if let Some(mut handler) = self.authority_handler().filter(|h| h.primary.delegating.wants_revocation) {
+            handler.request_revocation();
+        }
+    }
+
+    /// R16: a Primary that the Elector chose revokes between its seal and the upload of its tail.
+    pub(crate) fn revoke_after_seal(&mut self) {
+        let Some(mut handler) = self.authority_handler() else { return };
+        if !matches!(handler.primary.phase, Phase::Tail { .. })
+            || handler.primary.delegating.authority != Authority::Delegated
+        {
+            return;
+        }
+        if mutant!(handler.config, BucketElectionSkipsRevoke) {
+            handler.primary.delegating.authority = Authority::Revoked;
+            return;
+        }
+        handler.revoke();
+        handler.finish_revocation();
+    }
+
+    pub(super) fn on_record_stored(&mut self, voter: Voter, reaches_bucket: bool) {
+        let Some(mut handler) = self.authority_handler().filter(|h| h.delegations.record.term == h.primary.term) else {
+            return;
+        };
+        handler.primary.delegating.stored.insert(voter.clone());
+        let is_cut_off =
+            handler.primary.delegating.authority == Authority::Delegated && handler.store.is_unreachable(handler.now);
+        if handler.finish_revocation() {
+            self.on_revoked();
+        } else if is_cut_off && reaches_bucket && !self.lifecycle.is_stepping_down() {
+            self.start_transfer(Some(&voter.node_id), false);
+        }
+    }
+
+    /// Continues whatever needed the revocation, before the next tick can delegate again.
+    fn on_revoked(&mut self) {
+        self.advance_after_tail_upload();
+        self.tick_primary();
+        if let Some(mut handler) = self.change_handler() {
+            handler.plan_now();
+        }
+        self.advance_shutdown();
+    }
+
+    /// The object log has entries that this Primary lacks, so a voter's disk has lost writes. Only an election through
+    /// the bucket adopts them (R4).
+    pub(crate) fn abandon_delegation(&mut self) {
+        if let Some(mut handler) = self.authority_handler() {
+            handler.revoke();
+        }
+        self.step_down();
+    }
+}

@@ -1,0 +1,313 @@
+//! Elections by the voters, without the bucket (R15 to R18).
+//!
+//! A Primary *delegates* elections to the voters, and *revokes* that before it relies on the bucket alone. Each node
+//! stores the newest [`DelegationRecord`] that it has seen. `authority` has the Primary's side, `poll` the voters'
+//! failure detection, and `term` the start of a term that the voters elected.
+//!
+//! The driver exchanges [`DelegationMessage`]s like other messages. `docs/decisions/0006-protocol-engine.md` lists its
+//! other duties.
+
+pub(crate) mod authority;
+mod driver;
+pub(crate) mod poll;
+pub(crate) mod rules;
+mod term;
+
+use crate::config::{Config, Millis};
+use crate::engine::Engine;
+use crate::event::LocalSeq;
+use crate::manifest::{Manifest, ProcessId, Recovered};
+use crate::manifest_view::ManifestView;
+use crate::mutant::mutant;
+use crate::outbox::Outbox;
+use crate::quorum::{QuorumRule, Voter};
+use crate::replication::local_log::LocalLog;
+use crate::store_health::StoreHealth;
+use netsy_api::ids::{Incarnation, LogIndex, NodeId, Session, Term};
+use std::collections::BTreeMap;
+
+/// The manifest's setting of who elects the Primary.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Elections {
+    /// The Elector, by a swap of the manifest (R6).
+    #[default]
+    Bucket,
+    /// The voters, while a Primary has delegated elections to them (R17).
+    Voters,
+}
+
+/// The part of the manifest that the voters need to elect a Primary (R15).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Delegation {
+    /// The voters.
+    pub voters: Vec<Voter>,
+    /// The manifest's `quorum`.
+    pub quorum: i32,
+    /// The manifest's `copies_min`.
+    pub copies_min: usize,
+    /// The most recent recovery (R12).
+    pub recovered: Option<Recovered>,
+    /// The version of the manifest that these are from.
+    pub config_version: u64,
+}
+
+impl Delegation {
+    pub(crate) fn of(manifest: &Manifest) -> Self {
+        let Manifest { quorum, copies_min, recovered, config_version, .. } = *manifest;
+        Self { voters: manifest.voters.clone(), quorum, copies_min, recovered, config_version }
+    }
+
+    pub(crate) fn rule(&self) -> QuorumRule {
+        QuorumRule::new(self.voters.len(), self.quorum, self.copies_min)
+    }
+
+    /// Whether both have the same voters and quorums.
+    pub(crate) fn matches(&self, other: &Self) -> bool {
+        (self.quorum, self.copies_min, self.voters.len()) == (other.quorum, other.copies_min, other.voters.len())
+            && self.voters.iter().all(|voter| other.voters.contains(voter))
+    }
+
+    /// Stands in for the manifest of `term` until the bucket has one. It is never written.
+    pub(crate) fn manifest(&self, term: Term, config: &Config) -> Manifest {
+        Manifest {
+            cluster_id: config.cluster_id.clone(),
+            term,
+            primary: config.me.clone(),
+            previous: None,
+            released: None,
+            voters: self.voters.clone(),
+            quorum: self.quorum,
+            copies_min: self.copies_min,
+            read_lease: None,
+            config_version: self.config_version,
+            nonce: netsy_api::ids::Nonce(0),
+            members: BTreeMap::new(),
+            recovered: self.recovered,
+            kept: None,
+        }
+    }
+}
+
+/// A Primary's delegation or revocation. A later one has a greater `(term, number)`, and any node may forward it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DelegationRecord {
+    /// The term of the Primary that issued it.
+    pub term: Term,
+    /// Counts the records of that term.
+    pub number: u64,
+    /// `None` for a revocation (R16).
+    pub delegation: Option<Delegation>,
+}
+
+impl DelegationRecord {
+    fn place(&self) -> (Term, u64) {
+        (self.term, self.number)
+    }
+}
+
+/// What a node knows of the Primary.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PrimaryState {
+    /// It hears this Primary of this term, or is that Primary.
+    Heard(Term, ProcessId),
+    /// It is waiting for the outcome of an election.
+    Electing,
+    /// It has lost the Primary.
+    Lost,
+}
+
+/// The messages of this module. They may be lost, delayed, duplicated or reordered.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DelegationMessage {
+    /// Requests that the recipient store the record.
+    Store(DelegationRecord),
+    /// The record is durable, and the sender has promised nothing above its term.
+    Stored {
+        /// The record's term.
+        term: Term,
+        /// The record's number.
+        number: u64,
+        /// The sender's incarnation (R11).
+        incarnation: Incarnation,
+        /// Whether the sender reaches object storage.
+        reaches_bucket: bool,
+    },
+    /// A node that has lost the Primary queries whether a voter has too. This is Raft's pre-vote.
+    Poll(DelegationRecord),
+    /// The response to `Poll`.
+    Polled {
+        /// The sender's record.
+        record: DelegationRecord,
+        /// Its incarnation.
+        incarnation: Incarnation,
+        /// Its promised term.
+        promised: Term,
+        /// What it knows of the Primary.
+        primary: PrimaryState,
+    },
+    /// Requests a promise for an election by the voters (R17). The responses are those of R6.
+    PromiseRequest {
+        /// The election's ID.
+        election: u64,
+        /// The proposed term.
+        term: Term,
+        /// The delegation that allows the election.
+        record: DelegationRecord,
+    },
+    /// The voters have elected the recipient.
+    Won {
+        /// The new term.
+        term: Term,
+        /// The process that promised.
+        session: Session,
+        /// The delegation that allowed the election.
+        record: DelegationRecord,
+    },
+    /// The receipts and read confirmations of this unregistered process count in this term (R11).
+    Trusted {
+        /// The Primary's term.
+        term: Term,
+        /// The unregistered process.
+        session: Session,
+    },
+}
+
+/// The first entry of a term that the voters elected. It changes no state, and commits the entries before it (R5).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NoOp {
+    /// The `LocalOp::Store` that stores it.
+    pub seq: LocalSeq,
+    /// Its term.
+    pub term: Term,
+    /// Its index.
+    pub index: LogIndex,
+}
+
+/// This node's record, and what else it must remember for elections by the voters.
+#[derive(Default)]
+pub(crate) struct Delegations {
+    record: DelegationRecord,
+    unsaved: bool,
+    /// The local operation that stores `record`.
+    saved_by: LocalSeq,
+    /// The Primary that waits for `Stored`.
+    requester: Option<NodeId>,
+    /// The greatest term that a peer has reported as promised.
+    highest_term: Term,
+    /// The last election by the voters that got this process's promise: its node and ID.
+    pub(crate) granted: Option<(NodeId, u64)>,
+    no_op: Option<NoOp>,
+    /// The setting for the first manifest.
+    pub(crate) initial: Elections,
+    /// This node never leaves the voters when it stops.
+    pub(crate) keeps_vote: bool,
+}
+
+impl Delegations {
+    /// The delegation under which the voters may elect, as far as this node knows.
+    pub(crate) fn in_force(&self, log: &LocalLog, manifest: &ManifestView) -> Option<&Delegation> {
+        let delegation = self.record.delegation.as_ref()?;
+        let known = manifest.latest();
+        let newest_term = log.promised().max(self.highest_term).max(known.map_or(Term(0), |known| known.term));
+        let is_outdated = known.is_some_and(|known| {
+            known.config_version > delegation.config_version
+                && (manifest.elections() == Elections::Bucket || !delegation.matches(&Delegation::of(known)))
+        });
+        (rules::same_epoch(self.record.term, newest_term) && !is_outdated).then_some(delegation)
+    }
+
+    pub(crate) fn observe_term(&mut self, term: Term) {
+        self.highest_term = self.highest_term.max(term);
+    }
+
+    /// Stores `record` if it is the newest.
+    fn merge(&mut self, record: DelegationRecord, log: &mut LocalLog, config: &Config, outbox: &mut Outbox) {
+        let overrides = mutant!(config, RevocationForgotten) && record.delegation.is_some() && record != self.record;
+        if record.place() <= self.record.place() && !overrides {
+            return;
+        }
+        (self.record, self.unsaved) = (record, true);
+        let op = log.promise(log.promised());
+        self.saved_by = op.0;
+        outbox.local(op);
+    }
+
+    /// Stores the next record of the Primary of `term`, which is this process.
+    fn issue(
+        &mut self,
+        term: Term,
+        delegation: Option<Delegation>,
+        log: &mut LocalLog,
+        config: &Config,
+        outbox: &mut Outbox,
+    ) {
+        let number = if self.record.term == term { self.record.number + 1 } else { 1 };
+        self.merge(DelegationRecord { term, number, delegation }, log, config, outbox);
+    }
+
+    /// Responds to the Primary once the record is durable.
+    pub(crate) fn report_stored(
+        &mut self,
+        now: Millis,
+        log: &LocalLog,
+        store: &StoreHealth,
+        config: &Config,
+        outbox: &mut Outbox,
+    ) {
+        let Some(primary) = self.requester.take_if(|_| self.saved_by <= log.done_seq()) else { return };
+        let DelegationRecord { term, number, .. } = self.record;
+        if rules::may_acknowledge(term, log.promised(), config.mutant) {
+            let (incarnation, reaches_bucket) = (config.me.incarnation, store.is_stable(now) && !store.is_out(now));
+            outbox.send_delegation(&primary, DelegationMessage::Stored { term, number, incarnation, reaches_bucket });
+        }
+    }
+}
+
+impl Engine {
+    pub(crate) fn delegation(&self) -> Option<&Delegation> {
+        self.delegations.in_force(&self.log, &self.manifest)
+    }
+
+    fn merge_record(&mut self, record: DelegationRecord) {
+        self.delegations.merge(record, &mut self.log, &self.config, &mut self.outbox);
+    }
+
+    pub(crate) fn on_delegation_message(&mut self, from: NodeId, message: DelegationMessage) {
+        match message {
+            DelegationMessage::Store(record) => {
+                let place = record.place();
+                self.merge_record(record);
+                if place == self.delegations.record.place() {
+                    self.delegations.requester = Some(from);
+                    self.delegations.report_stored(self.now, &self.log, &self.store, &self.config, &mut self.outbox);
+                }
+            }
+            DelegationMessage::Stored { term, number, incarnation, reaches_bucket } => {
+                if (term, number) == self.delegations.record.place() {
+                    self.on_record_stored(Voter { node_id: from, incarnation }, reaches_bucket);
+                }
+            }
+            DelegationMessage::Poll(record) => {
+                self.merge_record(record);
+                self.poll_handler().on_poll(from);
+            }
+            DelegationMessage::Polled { record, incarnation, promised, primary } => {
+                self.merge_record(record);
+                self.delegations.observe_term(promised);
+                self.on_polled(Voter { node_id: from, incarnation }, primary);
+            }
+            DelegationMessage::PromiseRequest { election, term, record } => {
+                self.on_voter_promise_request(from, election, term, record);
+            }
+            DelegationMessage::Won { term, session, record } if session == self.config.me.session => {
+                self.on_won(term, record);
+            }
+            DelegationMessage::Trusted { term, session } if session == self.config.me.session => {
+                self.witness.trusted_in = self.witness.trusted_in.max(term);
+                self.log_handler().send_receipt();
+            }
+            // For an earlier process of this node.
+            DelegationMessage::Won { .. } | DelegationMessage::Trusted { .. } => {}
+        }
+    }
+}

@@ -1,0 +1,248 @@
+//! Failure detection while elections are delegated: each voter that loses the Primary polls the others, and starts an
+//! election once `Qv` of them have lost it too. Only liveness depends on it.
+
+use super::rules::votes_needed;
+use super::{Delegation, DelegationMessage, Delegations, PrimaryState};
+use crate::command::Command;
+use crate::config::{Config, Millis};
+use crate::election::health::Peers;
+use crate::engine::Engine;
+use crate::outbox::Outbox;
+use crate::quorum::Voter;
+use crate::replication::follower::Follower;
+use crate::replication::local_log::LocalLog;
+use crate::replication::primary::Primary;
+use netsy_api::ids::{NodeId, Term};
+use std::collections::BTreeMap;
+
+/// The interval between polls doubles from the first bound to the second. A voter that still heard the Primary usually
+/// notices its failure a moment later.
+const RETRY_MIN: Millis = 5;
+const RETRY_MAX: Millis = 200;
+/// How long a poll waits for silent voters before it counts as failed.
+const RESPONSE_WAIT: Millis = 200;
+/// The voters start elections in the order of their names, this far apart, so that they do not split the vote.
+const TURN: Millis = 50;
+
+/// This node's view of whether the cluster needs an election.
+#[derive(Debug, Default)]
+pub(crate) struct Poll {
+    /// The newest Primary that this node has heard from, by its term, and when.
+    heard: Option<(Term, Millis)>,
+    /// The node whose election this one is waiting for, and until when.
+    awaited: Option<(NodeId, Millis)>,
+    round: Option<Round>,
+    /// This node starts no election before this time, after one that failed.
+    not_before: Millis,
+    /// Set to the number of voters that responded if they are too few to elect and none has a Primary.
+    too_few: Option<usize>,
+    ticked_at: Millis,
+}
+
+/// The polls since this node lost the Primary.
+#[derive(Debug)]
+struct Round {
+    since: Millis,
+    retry_at: Millis,
+    backoff: Millis,
+    /// Whether each voter has lost the Primary, and when it responded.
+    responses: BTreeMap<Voter, (bool, Millis)>,
+    quorum_since: Option<Millis>,
+}
+
+impl Poll {
+    pub(crate) fn hear(&mut self, term: Term, at: Millis, promised: Term) {
+        self.heard = self.heard.max(Some((term, at)));
+        if term >= promised {
+            self.awaited = None;
+        }
+    }
+
+    /// Leaves `node` time to finish its election, or to take over.
+    pub(crate) fn wait_for(&mut self, node: NodeId, now: Millis, config: &Config) {
+        self.awaited = Some((node, now + config.heartbeat_timeout()));
+    }
+
+    pub(crate) fn back_off(&mut self, until: Millis) {
+        self.not_before = until;
+    }
+
+    /// The number of responding voters, if they cannot elect. The Elector then decides, as it may need fewer (R6).
+    pub(crate) fn too_few(&self) -> Option<usize> {
+        self.too_few
+    }
+
+    /// Time in which this process was paused does not count as silence of the Primary.
+    fn discount_pause(&mut self, now: Millis, config: &Config) {
+        let gap = now.saturating_sub(std::mem::replace(&mut self.ticked_at, now));
+        if let Some((_, at)) = self.heard.as_mut().filter(|_| gap > config.settings.heartbeat_interval) {
+            *at = (*at + gap).min(now);
+        }
+    }
+}
+
+/// Sends and answers polls. It reports when an election is due, and cannot start one itself.
+pub(crate) struct PollHandler<'a> {
+    poll: &'a mut Poll,
+    outbox: &'a mut Outbox,
+    delegations: &'a Delegations,
+    /// `None` unless elections are delegated and this node takes part in them.
+    delegation: Option<&'a Delegation>,
+    peers: &'a Peers,
+    is_electing: bool,
+    log: &'a LocalLog,
+    primary: Option<&'a Primary>,
+    follower: &'a Follower,
+    config: &'a Config,
+    now: Millis,
+}
+
+impl PollHandler<'_> {
+    fn primary_state(&mut self) -> PrimaryState {
+        let (now, timeout, promised) = (self.now, self.config.heartbeat_timeout(), self.log.promised());
+        if let Some(stream) = self.follower.stream.as_ref().filter(|stream| stream.welcomed) {
+            self.poll.hear(stream.term, stream.last_heard, promised);
+        }
+        let own = self.primary.filter(|primary| primary.term >= promised);
+        if let Some(primary) = own.filter(|primary| primary.replicates()) {
+            return PrimaryState::Heard(primary.term, self.config.me.clone());
+        }
+        let awaits = self.poll.awaited.as_ref().is_some_and(|(node, until)| now < *until && !self.peers.is_down(node));
+        if self.is_electing || awaits || own.is_some_and(|primary| now < primary.since + timeout) {
+            return PrimaryState::Electing;
+        }
+        match (&self.follower.target, self.poll.heard) {
+            (Some((term, process)), Some((heard, at)))
+                if heard == *term
+                    && *term >= promised
+                    && now <= at + timeout
+                    && process.node_id != self.config.me.node_id
+                    && !self.peers.is_down(&process.node_id) =>
+            {
+                PrimaryState::Heard(*term, process.clone())
+            }
+            _ => PrimaryState::Lost,
+        }
+    }
+
+    pub(super) fn on_poll(&mut self, from: NodeId) {
+        // A node that polls neither leads nor runs an election.
+        self.poll.awaited.take_if(|(node, _)| *node == from);
+        if self.follower.target.as_ref().is_some_and(|(_, primary)| primary.node_id == from) {
+            self.poll.heard = None;
+        }
+        let (record, primary) = (self.delegations.record.clone(), self.primary_state());
+        let (incarnation, promised) = (self.config.me.incarnation, self.log.promised());
+        self.outbox.send_delegation(&from, DelegationMessage::Polled { record, incarnation, promised, primary });
+    }
+
+    /// Returns whether this node should start an election now.
+    fn check(&mut self) -> bool {
+        let (now, state) = (self.now, self.primary_state());
+        let Some(delegation) = self.delegation.filter(|_| state == PrimaryState::Lost) else {
+            self.poll.round = None;
+            self.poll.too_few = self.poll.too_few.filter(|_| state == PrimaryState::Electing);
+            return false;
+        };
+        let (me, turn) = (self.config.me.voter(), self.turn(delegation));
+        let others = || delegation.voters.iter().filter(|voter| voter.node_id != me.node_id);
+        let round = self.poll.round.get_or_insert_with(|| Round {
+            since: now,
+            retry_at: now,
+            backoff: RETRY_MIN,
+            responses: BTreeMap::new(),
+            quorum_since: None,
+        });
+        if now >= round.retry_at {
+            round.retry_at = now + round.backoff;
+            round.backoff = (round.backoff * 2).min(RETRY_MAX);
+            self.outbox.push(Command::Wake(round.retry_at));
+            for voter in others() {
+                self.outbox.send_delegation(&voter.node_id, DelegationMessage::Poll(self.delegations.record.clone()));
+            }
+        }
+        round.responses.insert(me.clone(), (true, now));
+        round.responses.retain(|voter, (_, at)| {
+            delegation.voters.contains(voter)
+                && now <= *at + self.config.heartbeat_timeout()
+                && !self.peers.is_down(&voter.node_id)
+        });
+        let lost = round.responses.values().filter(|(is_lost, _)| *is_lost).count();
+        if lost < votes_needed(delegation.rule(), self.config.mutant) {
+            let is_open = others().any(|v| !round.responses.contains_key(v) && !self.peers.is_down(&v.node_id));
+            let is_settled = !is_open || now >= round.since + RESPONSE_WAIT;
+            self.poll.too_few = (is_settled && lost == round.responses.len()).then_some(lost);
+            round.quorum_since = None;
+            return false;
+        }
+        self.poll.too_few = None;
+        let due = (*round.quorum_since.get_or_insert(now) + turn).max(self.poll.not_before);
+        if now < due {
+            self.outbox.push(Command::Wake(due));
+        }
+        now >= due
+    }
+
+    /// How long this node leaves to the voters before it that may be running.
+    fn turn(&self, delegation: &Delegation) -> Millis {
+        let (me, lost) = (self.config.me.voter(), self.follower.target.as_ref().map(|(_, primary)| &primary.node_id));
+        let is_before = |voter: &Voter| voter.node_id < me.node_id || !delegation.voters.contains(&me);
+        let may_run = |voter: &Voter| !self.peers.is_down(&voter.node_id) && Some(&voter.node_id) != lost;
+        TURN * delegation.voters.iter().filter(|voter| is_before(voter) && may_run(voter)).count() as u64
+    }
+}
+
+impl Engine {
+    /// The delegation under which this node may poll, promise and elect now.
+    ///
+    /// It first reads the manifest if it can, because only the manifest shows a recovery that declared it lost (R12).
+    pub(super) fn usable_delegation(&self) -> Option<&Delegation> {
+        let has_tried = self.manifest.latest().is_some() || self.store.is_failing() || self.store.is_out(self.now);
+        self.delegation().filter(|_| (has_tried || self.witness.unregistered) && !self.lifecycle.has_left())
+    }
+
+    pub(super) fn poll_handler(&mut self) -> PollHandler<'_> {
+        let me = self.config.me.voter();
+        let takes_part = self.usable_delegation().is_some_and(|d| d.voters.contains(&me) || self.failover.lock.held);
+        let Self { failover, outbox, delegations, log, primary, follower, config, now, .. } = self;
+        PollHandler {
+            poll: &mut failover.poll,
+            outbox,
+            delegations,
+            delegation: delegations.record.delegation.as_ref().filter(|_| takes_part),
+            peers: &failover.peers,
+            is_electing: failover.election.is_some(),
+            log,
+            primary: primary.as_deref(),
+            follower,
+            config,
+            now: *now,
+        }
+    }
+
+    pub(crate) fn tick_poll(&mut self) {
+        self.failover.poll.discount_pause(self.now, &self.config);
+        self.check_poll();
+    }
+
+    pub(crate) fn check_poll(&mut self) {
+        self.end_outdated_election();
+        if self.poll_handler().check() {
+            self.start_voter_election("the voters have lost the Primary", None, None);
+        }
+    }
+
+    pub(super) fn on_polled(&mut self, voter: Voter, state: PrimaryState) {
+        if let Some(round) = &mut self.failover.poll.round {
+            round.responses.insert(voter.clone(), (state == PrimaryState::Lost, self.now));
+        }
+        if let PrimaryState::Heard(term, primary) = state {
+            // Only the Primary's own response counts as hearing it. Otherwise the voters could keep it alive by hearsay.
+            if primary.node_id == voter.node_id {
+                self.failover.poll.hear(term, self.now, self.log.promised());
+            }
+            self.observe_primary(term, primary);
+        }
+        self.check_poll();
+    }
+}

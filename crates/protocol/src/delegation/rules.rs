@@ -1,0 +1,100 @@
+//! The decisions of R15 to R17: quorum sizes, and which terms an election may use.
+
+use super::Elections;
+use crate::mutant::{Mutant, is_mutant};
+use crate::quorum::QuorumRule;
+use netsy_api::ids::Term;
+
+/// An epoch is this many bits of terms. A recovery starts the next one (R12).
+const EPOCH_BITS: u32 = 32;
+
+/// R17: `Qv`, the promises that an election by the voters needs. Two such sets always intersect.
+pub(crate) fn votes_needed(rule: QuorumRule, mutant: Option<Mutant>) -> usize {
+    if is_mutant!(mutant, VotersElectWithQe) {
+        return rule.election;
+    }
+    rule.election.max(rule.commit.unwrap_or(0))
+}
+
+/// R16: `Qr`, the voters that must store a revocation. They intersect every set of `Qv`.
+pub(crate) fn revocations_needed(rule: QuorumRule, mutant: Option<Mutant>) -> usize {
+    let needed = rule.election.min(rule.commit.unwrap_or(0));
+    if is_mutant!(mutant, RevokesOneLess) {
+        return needed.saturating_sub(1);
+    }
+    needed
+}
+
+/// R16: a node that promised a later term may already have elected its Primary, so its copy does not count.
+pub(crate) fn may_acknowledge(record: Term, promised: Term, mutant: Option<Mutant>) -> bool {
+    promised <= record || is_mutant!(mutant, RevokeIgnoresPromise)
+}
+
+/// R17: a node promises a term to one election by the voters only. It may repeat the promise to that election.
+pub(crate) fn may_promise(term: Term, promised: Term, is_repeat: bool, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, PromiseShared) {
+        return term >= promised;
+    }
+    term > promised || term == promised && is_repeat
+}
+
+/// R17: the voters elect in odd terms. This is the first one after `known`.
+pub(crate) fn voter_term(known: Term) -> Term {
+    Term(known.next().0 | 1)
+}
+
+/// R6, R17: where the voters may elect, the Elector uses even terms, as it promises a term more than once. This is the
+/// first usable term from `least` on.
+pub(crate) fn elector_term(least: Term, elections: Elections, mutant: Option<Mutant>) -> Term {
+    if elections == Elections::Bucket || is_mutant!(mutant, ElectorSharesTerms) {
+        return least;
+    }
+    Term(least.0 + least.0 % 2)
+}
+
+/// R12: lost voters may hold terms that the manifest never saw, so a recovery starts the epoch after the manifest's.
+pub(crate) fn recovery_term(least: Term, manifest: Term, elections: Elections, mutant: Option<Mutant>) -> Term {
+    if elections == Elections::Bucket || is_mutant!(mutant, RecoveryKeepsEpoch) {
+        return least;
+    }
+    least.max(Term(((manifest.0 >> EPOCH_BITS) + 1) << EPOCH_BITS))
+}
+
+/// R17: a delegation is valid only in its own epoch.
+pub(crate) fn same_epoch(one: Term, other: Term) -> bool {
+    one.0 >> EPOCH_BITS == other.0 >> EPOCH_BITS
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_election_intersects_every_other_quorum() {
+        for voters in 1..=9 {
+            for (quorum, copies_min) in [-1, 1, 2, 3].into_iter().flat_map(|q| (1..=3).map(move |c| (q, c))) {
+                let rule = QuorumRule::new(voters, quorum, copies_min);
+                let Some(commit) = rule.commit else { continue };
+                let votes = votes_needed(rule, None);
+                for other in [votes, commit, rule.election, revocations_needed(rule, None)] {
+                    assert!(votes <= voters && votes + other > voters, "{voters} voters, {rule:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn the_voters_and_the_elector_never_share_a_term() {
+        assert_eq!([4, 5].map(|known| voter_term(Term(known))), [Term(5), Term(7)]);
+        assert_eq!([4, 5].map(|least| elector_term(Term(least), Elections::Voters, None)), [Term(4), Term(6)]);
+        assert_eq!(elector_term(Term(5), Elections::Bucket, None), Term(5));
+    }
+
+    #[test]
+    fn a_recovery_starts_the_next_epoch_only_where_the_voters_elect() {
+        let recovered = recovery_term(Term(9), Term(8), Elections::Voters, None);
+        assert_eq!(recovered, Term(1 << 32));
+        assert!(!same_epoch(recovered, Term(9)) && same_epoch(recovered, voter_term(recovered)));
+        assert_eq!(recovery_term(Term(9), Term(8), Elections::Bucket, None), Term(9));
+    }
+}

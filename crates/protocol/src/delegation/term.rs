@@ -1,0 +1,159 @@
+//! A term that the voters elect: its promises and its start (R17), and its announcement in the manifest (R18).
+
+use super::authority::{Authority, Delegating};
+use super::rules::{may_promise, same_epoch, voter_term};
+use super::{Delegation, DelegationMessage, DelegationRecord, Elections, NoOp};
+use crate::command::{ElectionEnd, StoreCall};
+use crate::engine::Engine;
+use crate::event::StoreResult;
+use crate::manifest::Manifest;
+use crate::message::Message;
+use crate::mutant::mutant;
+use crate::outbox::Purpose;
+use crate::reconcile::Run;
+use crate::replication::primary::{Primary, Seal};
+use netsy_api::ids::{NodeId, Term};
+
+/// The least delay before another attempt to announce the term.
+const ANNOUNCE_RETRY: u64 = 200;
+
+impl Engine {
+    pub(crate) fn start_voter_election(&mut self, why: &'static str, prefer: Option<NodeId>, avoid: Option<NodeId>) {
+        let Some(delegation) = self.usable_delegation().filter(|_| self.failover.election.is_none()) else { return };
+        let followed = self.follower.target.as_ref().map_or(Term(0), |(term, _)| *term);
+        let known = self.log.promised().max(self.delegations.highest_term).max(self.delegations.record.term);
+        let term = voter_term(known.max(followed).max(self.manifest.logged_term));
+        let (manifest, record) = (delegation.manifest(term, &self.config), self.delegations.record.clone());
+        self.election_handler().start_by_voters(why, prefer, avoid, manifest, record);
+    }
+
+    /// Ends this node's election if its delegation was revoked, or another election has overtaken it.
+    pub(super) fn end_outdated_election(&mut self) {
+        let Some(term) = self.failover.election.as_ref().and_then(|election| election.term_of_voters()) else { return };
+        let has_primary = self.follower.target.as_ref().is_some_and(|(known, _)| *known >= term);
+        if self.delegation().is_none() {
+            self.failover.end_election(ElectionEnd::Overtaken, "the delegation was revoked", &mut self.outbox);
+        } else if has_primary || self.log.promised() > term {
+            self.failover.end_election(ElectionEnd::Overtaken, "another election came first", &mut self.outbox);
+        }
+    }
+
+    /// Whether this node's newest record still allows what `record` allows.
+    fn upholds(&self, record: &DelegationRecord) -> bool {
+        let both = self.usable_delegation().zip(record.delegation.as_ref());
+        both.is_some_and(|(own, theirs)| own.matches(theirs)) || mutant!(self.config, ElectionIgnoresRevoked)
+    }
+
+    /// R17: promises only while this node's newest record is a delegation to the same voters.
+    pub(super) fn on_voter_promise_request(
+        &mut self,
+        from: NodeId,
+        election: u64,
+        term: Term,
+        record: DelegationRecord,
+    ) {
+        self.merge_record(record.clone());
+        let (promised, requester) = (self.log.promised(), Some((from.clone(), election)));
+        if !may_promise(term, promised, self.delegations.granted == requester, self.config.mutant) {
+            return self.outbox.send(&from, Message::PromiseRefused { election, promised });
+        }
+        if !self.upholds(&record) || !same_epoch(term, record.term) {
+            return self.outbox.send_delegation(&from, DelegationMessage::Store(self.delegations.record.clone()));
+        }
+        self.delegations.granted = requester;
+        self.promise_handler().grant(from, election, term);
+    }
+
+    /// R17: starts the term with a no-op. The Primary serves once that is committed.
+    pub(super) fn on_won(&mut self, term: Term, record: DelegationRecord) {
+        self.merge_record(record.clone());
+        // With a later promise, the log may no longer be the one that won.
+        if self.log.promised() != term || self.lifecycle.last_led >= term || !self.upholds(&record) {
+            return;
+        }
+        let Some(delegation) = record.delegation else { return };
+        self.step_down();
+        self.follower.stop(&mut self.outbox);
+        let inherited = self.log.end().last_index;
+        let index = inherited.next();
+        let Ok(op) = self.log.store(index, &[Run { term, last_index: index }]) else { return };
+        self.delegations.no_op = Some(NoOp { seq: op.0, term, index });
+        self.outbox.local(op);
+        self.lifecycle.last_led = term;
+        self.follower.target = Some((term, self.config.me.clone()));
+        let mut primary =
+            Primary::new(delegation.manifest(term, &self.config), self.now, self.config.settings.read_lease);
+        primary.delegating = Delegating::new(Elections::Voters);
+        primary.begin_with_no_op(inherited, self.log.applied(), &self.config);
+        primary.announce_to_peers(&self.nodes, &self.config, &mut self.outbox);
+        self.primary = Some(Box::new(primary));
+        self.announce_term();
+    }
+
+    /// R18: swaps this Primary's term into the manifest, and then starts to seal.
+    pub(crate) fn announce_term(&mut self) {
+        let is_swapping = self.outbox.in_flight(|purpose| matches!(purpose, Purpose::Announce(_)));
+        let may_swap = !is_swapping && !self.promised_later_term();
+        let (Some(primary), Some(known)) = (&mut self.primary, self.manifest.latest()) else { return };
+        let Seal::Announcing { failed_at } = primary.seal else { return };
+        if known.term == primary.term && known.primary == self.config.me {
+            primary.manifest = known.clone();
+            return primary.load_object_log(&mut self.outbox);
+        }
+        if !may_swap || failed_at.is_some_and(|at| self.now < at + ANNOUNCE_RETRY || !self.manifest.confirmed_after(at))
+        {
+            return;
+        }
+        if known.config_version < primary.manifest.config_version {
+            // This node has not read the latest change yet, or the bucket is an old copy.
+            primary.seal = Seal::Announcing { failed_at: Some(self.now) };
+            return self.manifest.refresh(self.now, &mut self.outbox);
+        }
+        let has_same_voters = Delegation::of(known).matches(&Delegation::of(&primary.manifest));
+        if known.term >= primary.term || !has_same_voters || self.manifest.elections() == Elections::Bucket {
+            return self.abandon_delegation();
+        }
+        let new = Box::new(Manifest {
+            term: primary.term,
+            primary: self.config.me.clone(),
+            previous: Some(known.primary.clone()),
+            released: None,
+            config_version: known.config_version + 1,
+            nonce: self.random.nonce(),
+            ..known.clone()
+        });
+        let what = StoreCall::SwapManifest { expected: Some(known.nonce), manifest: new.clone() };
+        self.outbox.store(Purpose::Announce(new), what);
+    }
+
+    pub(crate) fn on_announced(&mut self, manifest: Manifest, result: &StoreResult) {
+        if *result == StoreResult::Done {
+            self.observe_manifest(manifest);
+            return self.announce_term();
+        }
+        // A read shows whose write took effect.
+        if let Some(Seal::Announcing { failed_at }) = self.primary.as_mut().map(|primary| &mut primary.seal) {
+            *failed_at = Some(self.now);
+            self.manifest.refresh(self.now, &mut self.outbox);
+        }
+    }
+
+    /// Whether this process is a Primary whose successor the voters can elect.
+    pub(crate) fn has_delegated(&self) -> bool {
+        let is_delegated =
+            |primary: &Primary| primary.replicates() && primary.delegating.authority == Authority::Delegated;
+        self.primary.as_deref().is_some_and(is_delegated) && self.delegation().is_some()
+    }
+
+    /// A node that promised a later term in an election that failed cannot follow. A new term brings it back.
+    pub(crate) fn elect_again_if_refused(&mut self) {
+        let (now, interval) = (self.now, self.config.settings.heartbeat_interval);
+        let Some(primary) = self.primary.as_ref().filter(|_| !self.promised_later_term()) else { return };
+        if primary.refused_since.is_some_and(|since| now >= since + interval)
+            && primary.has_connected_quorum(now, &self.config)
+            && !self.lifecycle.is_stepping_down()
+        {
+            self.start_voter_election("an election was left incomplete", Some(self.config.me.node_id.clone()), None);
+        }
+    }
+}
