@@ -87,7 +87,8 @@ pub enum StoreResult {
 /// An input to the engine.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
-    /// Time has passed. Send it at least every tenth of the heartbeat interval, and by each `Wake` deadline.
+    /// Time has passed. Send it at least twice per heartbeat interval and 20 times per heartbeat timeout, and by each `Wake`
+    /// deadline.
     Tick,
     /// A peer's message arrived.
     Message {

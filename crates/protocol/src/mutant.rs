@@ -156,6 +156,7 @@ mutants! {
     ChangesWhileDelegated "R16: the voters change without a revocation";
     ManifestConfirmsReads "R16: the manifest confirms reads while elections are delegated";
     ElectionIgnoresRevoked "R17: a voter promises although it has stored a revocation";
+    DelegationRevivesElection "R17: a voter promises a term that is not above that of its newest delegation";
     VotersElectWithQe "R17: the voters elect with the Elector's quorum";
     PromiseShared "R17: a voter promises one term to two elections by the voters";
     ElectorSharesTerms "R17: the Elector uses a term that the voters may use too";

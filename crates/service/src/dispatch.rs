@@ -151,6 +151,8 @@ impl Service {
             Request::OperatorCluster(request) => operator::cluster(self, cx, request).await,
             Request::OperatorMovePrimary(request) => operator::move_primary(self, cx, request).await,
             Request::OperatorSetCluster(request) => operator::set_cluster(self, cx, request).await,
+            Request::OperatorElections(_) => Ok(operator::elections(self)),
+            Request::OperatorSetElections(request) => operator::set_elections(self, cx, request).await,
             Request::OperatorRemoveNode(request) => operator::remove_node(self, cx, request).await,
             Request::OperatorRecover(request) => operator::recover(self, cx, request).await,
             Request::OperatorPrefixes(_) => operator::prefixes(self, cx).await,

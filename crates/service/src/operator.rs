@@ -8,6 +8,7 @@ use crate::status::{Code, Status};
 use crate::{Service, cluster as members};
 use netsy_api::ids::NodeId;
 use netsy_api::operator as wire;
+use netsy_node::Elections;
 
 /// The cluster as this node sees it.
 pub(crate) async fn cluster(service: &Service, cx: &RequestContext, _: wire::ClusterRequest) -> Result<Body, Status> {
@@ -42,11 +43,36 @@ pub(crate) async fn set_cluster(
     request: wire::SetClusterRequest,
 ) -> Result<Body, Status> {
     let copies_min = request.copies_min.map(|copies| usize::try_from(copies).unwrap_or(usize::MAX));
-    let late =
-        || Status::new(Code::DeadlineExceeded, "netsy: the change has not completed yet and may still take effect");
-    let set = until(cx.deadline, late, service.node.set_cluster(request.quorum, copies_min)).await?;
+    let set = until(cx.deadline, change_is_late, service.node.set_cluster(request.quorum, copies_min)).await?;
     set.map_err(declined)?;
     view(service, cx).await
+}
+
+fn change_is_late() -> Status {
+    Status::new(Code::DeadlineExceeded, "netsy: the change has not completed yet and may still take effect")
+}
+
+/// Who elects the Primary.
+pub(crate) fn elections(service: &Service) -> Body {
+    let (elections, without_bucket) =
+        (service.node.elections().name().to_owned(), service.node.elects_without_bucket());
+    Body::of(&wire::ElectionsView { elections, without_bucket })
+}
+
+/// Changes who elects the Primary (R10).
+pub(crate) async fn set_elections(
+    service: &Service,
+    cx: &RequestContext,
+    request: wire::SetElectionsRequest,
+) -> Result<Body, Status> {
+    let wanted = Elections::named(&request.elections).ok_or_else(|| {
+        Status::new(
+            Code::InvalidArgument,
+            format!("netsy: elections {:?}: use \"bucket\" or \"voters\"", request.elections),
+        )
+    })?;
+    until(cx.deadline, change_is_late, service.node.set_elections(wanted)).await?.map_err(declined)?;
+    Ok(elections(service))
 }
 
 /// Removes a node that is not running.

@@ -96,6 +96,8 @@ requests! {
     OperatorRecover(operator::RecoverRequest),
     OperatorPrefixes(operator::PrefixesRequest),
     HealthCheck(health::HealthCheckRequest),
+    OperatorElections(operator::ElectionsRequest),
+    OperatorSetElections(operator::SetElectionsRequest),
 }
 
 /// A request together with its encoding, so that forwarding and retries need no copy.
@@ -163,6 +165,7 @@ impl Request {
             | Self::MemberPromote(_)
             | Self::OperatorMovePrimary(_)
             | Self::OperatorSetCluster(_)
+            | Self::OperatorSetElections(_)
             | Self::OperatorRemoveNode(_) => true,
             other => other.rpc().changes_auth(),
         }

@@ -122,6 +122,8 @@ rpcs! {
     OperatorPrefixes = "netsy.operator.Operator" / "Prefixes", Unary;
     HealthCheck = "grpc.health.v1.Health" / "Check", Unary;
     HealthWatch = "grpc.health.v1.Health" / "Watch", ServerStream;
+    OperatorElections = "netsy.operator.Operator" / "Elections", Unary;
+    OperatorSetElections = "netsy.operator.Operator" / "SetElections", Unary;
 }
 
 impl Rpc {

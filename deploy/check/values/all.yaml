@@ -26,6 +26,8 @@ config:
     quorum: 3
     copies_min: 3
     voters_max: 7
+    elections: voters
+    keep_vote_on_stop: true
     quorum_timeout: 1s
     read_lease: 1s
     chunk_buffer:

@@ -48,6 +48,7 @@ impl Scenario {
         let nodes = self.nodes;
         self.settings.quorum = *rng.pick(&[-1, -1, -1, 1, 2]).unwrap_or(&-1);
         self.settings.copies_min = self.settings.copies_min.min(nodes);
+        self.upkeep.compaction_retention = self.upkeep.compaction_retention.min(1_000);
         self.replace_faults(rng, (500, 3_000), |rng| {
             let (node, length) = (rng.below(nodes as u64) as usize, rng.range(500, 4_000));
             let (down, disk) = (rng.range(20, 3_000), DiskFate::Kept);

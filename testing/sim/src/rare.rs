@@ -54,6 +54,7 @@ pub const RARE: &[&str] = &[
     // Elections by the voters (R15 to R18).
     "delegation_begun",
     "delegation_ended",
+    "peer_snapshot_done",
     "the voters have lost the Primary",
     // Mistakes with buckets (R13).
     "stopped on another store",

@@ -3,14 +3,17 @@
 use super::node_client::{NodeArgs, describe_cluster, say};
 use anyhow::ensure;
 use clap::{Args, Subcommand};
-use netsy_api::operator::{ClusterRequest, ClusterView, SetClusterRequest};
+use netsy_api::operator::{
+    ClusterRequest, ClusterView, ElectionsRequest, ElectionsView, SetClusterRequest, SetElectionsRequest,
+};
+use netsy_node::Elections;
 
 #[derive(Subcommand)]
 pub enum ClusterCommand {
-    /// Show the current quorum and copies_min.
+    /// Show the current quorum, copies_min and elections.
     Show(ShowArgs),
-    /// Change quorum and copies_min online. Update the cluster file to match: it sets them only when the cluster is
-    /// created.
+    /// Change quorum, copies_min and elections online. Update the cluster file to match: it sets them only when the
+    /// cluster is created.
     Set(SetArgs),
 }
 
@@ -28,17 +31,33 @@ pub struct SetArgs {
     /// replication.copies_min: minimum disks that must hold a write to acknowledge it before upload.
     #[arg(long, value_name = "N")]
     copies_min: Option<u32>,
+    /// replication.elections: who elects the Primary. The voters can do so without object storage.
+    #[arg(long, value_name = "WHO", value_parser = Elections::ALL.map(Elections::name))]
+    elections: Option<String>,
     #[command(flatten)]
     node: NodeArgs,
 }
 
 pub fn run(command: ClusterCommand) -> anyhow::Result<()> {
-    let view: ClusterView = match command {
-        ClusterCommand::Show(args) => args.node.call("Cluster", &ClusterRequest {})?,
-        ClusterCommand::Set(SetArgs { quorum, copies_min, node }) => {
-            ensure!(quorum.is_some() || copies_min.is_some(), "nothing to set: pass --quorum or --copies-min");
-            node.call("SetCluster", &SetClusterRequest { quorum, copies_min })?
+    let (view, elections): (ClusterView, Option<ElectionsView>) = match command {
+        ClusterCommand::Show(ShowArgs { node }) => (node.call("Cluster", &ClusterRequest {})?, read_elections(&node)),
+        ClusterCommand::Set(SetArgs { quorum, copies_min, elections, node }) => {
+            let sets_numbers = quorum.is_some() || copies_min.is_some();
+            ensure!(sets_numbers || elections.is_some(), "nothing to set: pass --quorum, --copies-min or --elections");
+            let set =
+                elections.map(|elections| node.call("SetElections", &SetElectionsRequest { elections })).transpose()?;
+            let view = match sets_numbers {
+                true => node.call("SetCluster", &SetClusterRequest { quorum, copies_min })?,
+                false => node.call("Cluster", &ClusterRequest {})?,
+            };
+            (view, set.or_else(|| read_elections(&node)))
         }
     };
-    say(&describe_cluster(&view))
+    let elections = elections.map(|view| format!("elections {}\n", view.elections.escape_debug()));
+    say(&(describe_cluster(&view) + &elections.unwrap_or_default()))
+}
+
+/// `None` from a release that lacks the request.
+fn read_elections(node: &NodeArgs) -> Option<ElectionsView> {
+    node.call("Elections", &ElectionsRequest {}).ok()
 }

@@ -76,7 +76,7 @@ fn serve(args: DevArgs) -> anyhow::Result<()> {
     let loaded =
         config::parse(&settings.to_string()).map_err(|problems| anyhow!(config::in_file(source, &problems)))?;
     logs::config_warnings(&loaded.warnings);
-    let history_limit = loaded.history_limit();
+    let (history_limit, elections) = (loaded.history_limit(), loaded.elections());
     let mut cluster = loaded.config;
     if args.nodes > 1 {
         ensure!(
@@ -109,6 +109,7 @@ fn serve(args: DevArgs) -> anyhow::Result<()> {
     };
     let launch = Launch {
         history_limit,
+        elections,
         cluster,
         data_dir: data_dir.join("node"),
         feature_level_max: FeatureLevel::MAX,

@@ -1,7 +1,7 @@
 //! Runs a node until it gets a signal or exits by itself.
 
 use super::systemd;
-use crate::config::{ClusterConfig, HistoryLimit};
+use crate::config::{ClusterConfig, ElectionSettings, HistoryLimit};
 use crate::traces::Traces;
 use anyhow::{Context, anyhow, bail};
 
@@ -27,6 +27,7 @@ pub const LOG_TARGET: &str = module_path!();
 /// What is known about a node before it starts.
 pub struct Launch {
     pub history_limit: HistoryLimit,
+    pub elections: ElectionSettings,
     pub cluster: ClusterConfig,
     pub data_dir: PathBuf,
     pub feature_level_max: FeatureLevel,
@@ -280,6 +281,7 @@ async fn start(launch: &Launch, mode: &impl Mode, sockets: Sockets) -> anyhow::R
         options.peer_tls = Some(peers.as_ref().and_then(|peers| peers.tls.clone()));
         (options.trusted_cas, options.member_name) = (mode.trusted_cas(), mode.member_name());
         options.resume_cluster = launch.resume_cluster;
+        launch.elections.apply(&mut options);
         let open = async || Ok(Opened::open_with(config.clone(), buckets.clone(), &options).await?);
         anyhow::Ok((wait_for_storage(&why, open).await?, peers))
     };

@@ -199,6 +199,7 @@ pub fn run(args: ServerArgs) -> anyhow::Result<()> {
     loaded.config.storage.extra_latency = run_node::store_latency_from_environment()?;
     let launch = Launch {
         history_limit: loaded.history_limit(),
+        elections: loaded.elections(),
         cluster: loaded.config,
         data_dir: args.data_dir,
         feature_level_max: FeatureLevel(args.feature_level_max),

@@ -68,6 +68,14 @@ fn format_status(before: &Value, now: &Value) -> String {
     if let Some(survives) = cluster["survives"].as_str() {
         out.push_str(&format!("{survives}\n"));
     }
+    if cluster["elections"] == "voters" {
+        let needs = if cluster["elects_without_bucket"] == true {
+            "without the bucket"
+        } else {
+            "but need the bucket at present"
+        };
+        out.push_str(&format!("the voters elect the Primary, {needs}\n"));
+    }
     let trouble = list(&now["trouble"]);
     if !trouble.is_empty() {
         out.push('\n');

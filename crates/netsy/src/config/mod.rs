@@ -2,6 +2,7 @@
 
 mod cgroup;
 pub mod document;
+mod elections;
 mod go_netsy;
 mod history_limit;
 pub mod location;
@@ -11,6 +12,7 @@ mod storage;
 pub mod storage_url;
 pub mod values;
 
+pub use elections::ElectionSettings;
 pub use history_limit::HistoryLimit;
 pub use reader::{Effective, Source};
 pub use storage::cloud_provider;
@@ -78,12 +80,19 @@ pub struct Loaded {
     /// Another location where this file's cluster may have its data; see [`location`].
     previous_storage: Option<StorageConfig>,
     history_limit: HistoryLimit,
+    elections: ElectionSettings,
 }
 
 impl Loaded {
     /// `limits.history_bytes_max`.
     pub fn history_limit(&self) -> HistoryLimit {
         self.history_limit
+    }
+
+    /// `replication.elections` and `replication.keep_vote_on_stop`.
+    #[doc(hidden)]
+    pub fn elections(&self) -> ElectionSettings {
+        self.elections
     }
 }
 
@@ -107,12 +116,13 @@ pub fn parse(text: &str) -> Result<Loaded, Vec<String>> {
     let mut reader = Reader::new(&root);
     let config = read(&mut reader);
     let history_limit = HistoryLimit::read(&mut reader, config.storage.provider);
+    let elections = ElectionSettings::read(&mut reader);
     warnings.append(&mut reader.warnings);
     warnings.extend(config.copies_warning());
     let effective = reader.finish()?;
     let previous_storage = location::previous(&unexpanded, &config.storage);
     warnings.extend(previous_storage.iter().map(|previous| location::warning(previous, &config.storage)));
-    Ok(Loaded { config, effective, warnings, previous_storage, history_limit })
+    Ok(Loaded { config, effective, warnings, previous_storage, history_limit, elections })
 }
 
 fn read(r: &mut Reader<'_>) -> ClusterConfig {

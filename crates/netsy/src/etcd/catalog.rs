@@ -59,6 +59,8 @@ const MEMBER: &[Described] = &[
 ];
 
 const CLUSTER: &[Described] = &[
+    ("heartbeat-interval", Number, "Milliseconds between the leader's heartbeats [500]"),
+    ("election-timeout", Number, "Milliseconds without a heartbeat after which the leader is replaced [1000]"),
     ("initial-advertise-peer-urls", Text, "Peer URLs in the member list [http://localhost:2380]"),
     ("initial-cluster", Text, "NAME=URL of every member [this member alone]"),
     ("initial-cluster-state", Text, "new, or existing to join after `etcdctl member add` [new]"),
@@ -130,7 +132,7 @@ const TUNING: &[(Kind, &str)] = &[
     (
         Number,
         "backend-batch-limit bootstrap-defrag-threshold-megabytes compaction-batch-limit \
-         distributed-tracing-sampling-rate election-timeout heartbeat-interval \
+         distributed-tracing-sampling-rate \
          max-snapshots max-wals proxy-dial-timeout proxy-failure-wait proxy-read-timeout proxy-refresh-interval \
          proxy-write-timeout snapshot-catchup-entries snapshot-count",
     ),

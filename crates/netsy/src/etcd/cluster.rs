@@ -5,6 +5,7 @@ use super::member::Member;
 use crate::config::{self, ClusterConfig, document, values};
 use anyhow::{Context, anyhow, bail, ensure};
 use netsy_api::ids::{NAME_CHARS_MAX, check_name};
+use netsy_node::Elections;
 use netsy_objects::keys;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -16,6 +17,9 @@ const QUOTA_BYTES_MAX: u64 = 1 << 60;
 const REQUEST_BYTES_MAX: i64 = 64 << 20;
 const WATCH_PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const COMPACTION_INTERVAL_MAX: Duration = Duration::from_secs(3600);
+const HEARTBEAT_MS_MIN: u64 = 10;
+/// etcd's limit, and more than twice any heartbeat interval that etcd accepts.
+const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
 
 /// The values of `NETSY_STORAGE_URL` and `NETSY_CONFIG`.
 #[derive(Default)]
@@ -27,6 +31,7 @@ pub struct Sources {
 #[derive(Debug)]
 pub struct Cluster {
     pub history_limit: config::HistoryLimit,
+    pub elections: config::ElectionSettings,
     pub config: ClusterConfig,
     /// The cluster file names the cluster, so the bucket's id is never adopted.
     pub has_explicit_id: bool,
@@ -76,10 +81,11 @@ impl Cluster {
         }
         fill(&mut settings, defaults(flags, member));
         let loaded = config::parse(&settings.to_string()).map_err(|problems| in_file(&problems))?;
-        let history_limit = loaded.history_limit();
+        let (history_limit, elections) = (loaded.history_limit(), loaded.elections().or(Elections::Voters));
         warnings.extend(loaded.warnings);
         let mut cluster = Self {
             history_limit,
+            elections,
             config: loaded.config,
             has_explicit_id,
             has_explicit_replication,
@@ -88,6 +94,7 @@ impl Cluster {
         };
         cluster.apply_limits(flags, warnings)?;
         cluster.apply_compaction(flags, warnings)?;
+        cluster.apply_timing(flags, warnings)?;
         Ok(cluster)
     }
 
@@ -115,6 +122,32 @@ impl Cluster {
         {
             config.watch_progress_interval = interval.max(WATCH_PROGRESS_INTERVAL_MIN);
         }
+        Ok(())
+    }
+
+    /// A Primary counts as lost after a number of missed heartbeats, so the timeout is rounded up to at least two.
+    fn apply_timing(&mut self, flags: &Flags, warnings: &mut Vec<String>) -> anyhow::Result<()> {
+        let mut millis = |name: &str, min: u64, max: u64| {
+            let given = flags.number(name, i64::MIN..=i64::MAX)?;
+            anyhow::Ok(given.map(|given| {
+                let used = u64::try_from(given).unwrap_or(0).clamp(min, max);
+                if i64::try_from(used) != Ok(given) {
+                    warnings.push(format!("--{name} {given} is not from {min} to {max} milliseconds: using {used}"));
+                }
+                used
+            }))
+        };
+        let heartbeat = millis("heartbeat-interval", HEARTBEAT_MS_MIN, ELECTION_TIMEOUT_MS_MAX / 2)?;
+        let timeout = millis("election-timeout", 2 * HEARTBEAT_MS_MIN, ELECTION_TIMEOUT_MS_MAX)?;
+        if heartbeat.is_none() && timeout.is_none() {
+            return Ok(());
+        }
+        let keys = &mut self.config.keys;
+        let configured = keys.heartbeat_interval.as_millis() as u64;
+        let timeout = timeout.unwrap_or(configured * u64::from(keys.degradation_count));
+        let heartbeat = heartbeat.unwrap_or(timeout / timeout.div_ceil(configured).max(2));
+        keys.heartbeat_interval = Duration::from_millis(heartbeat);
+        keys.degradation_count = u32::try_from(timeout.div_ceil(heartbeat).max(2)).unwrap_or(u32::MAX);
         Ok(())
     }
 

@@ -85,6 +85,7 @@ pub fn run(arguments: &[OsString], server: &clap::Command) -> anyhow::Result<()>
     let (client_tls, peer_tls) = (client_tls.map(TlsPlan::load).transpose()?, peer_tls.map(TlsPlan::load).transpose()?);
     let launch = Launch {
         history_limit: cluster.history_limit,
+        elections: cluster.elections,
         cluster: cluster.config.clone(),
         data_dir: member.data_dir.clone(),
         feature_level_max,

@@ -4,10 +4,14 @@ use crate::api::Node;
 use crate::error::ManifestStoreError;
 use netsy_api::ids::{ClusterUid, Incarnation, NodeId};
 use netsy_objects::manifest::Registration;
+use netsy_protocol::delegation::Elections;
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::quorum::Voter;
 use std::time::Duration;
 use tokio::time::Instant;
+
+/// A linearizable listing treats the bucket as unreachable after this long.
+const OUTAGE_AFTER: Duration = Duration::from_secs(1);
 
 /// Listing members reloads the registrations if the cached ones are older than this.
 const MEMBERS_AGE_MAX: Duration = Duration::from_secs(1);
@@ -50,10 +54,19 @@ impl Node {
         self.members_as_of(Duration::ZERO).await
     }
 
-    /// The members according to the bucket, or an error: never the cached list.
+    /// The members according to the bucket, or an error.
+    ///
+    /// Only where the voters elect does an outage return the cached list. Members cannot change without the bucket, and
+    /// a change makes every connected node read them again.
     pub async fn members_linearizable(&self) -> Result<Vec<MemberInfo>, ManifestStoreError> {
-        let began = Instant::now();
-        let found = self.0.registry.store.registrations().await?;
+        let (began, read) = (Instant::now(), self.0.registry.store.registrations());
+        let found = match self.elections() {
+            Elections::Bucket => read.await?,
+            Elections::Voters => match tokio::time::timeout(OUTAGE_AFTER, read).await {
+                Ok(Ok(found)) => found,
+                Ok(Err(_)) | Err(_) => return Ok(self.members_of(&self.0.registry.registrations())),
+            },
+        };
         let members = self.members_of(&found);
         self.0.driver.observe_registrations(began, found);
         Ok(members)

@@ -3,7 +3,9 @@
 //! Each part is offered to the engine, which decides what is stored and what is truncated.
 
 use super::last_chunk;
+use super::peer_snapshot::Transfers;
 use super::restore_sink::{Covers, EngineSink};
+use crate::apply::AppliedState;
 use crate::cluster::Registry;
 use crate::cluster::convert::failed_call;
 use crate::cluster::peers::PeerLinks;
@@ -19,6 +21,7 @@ use crate::write::queue::Payload;
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Term};
 use netsy_objects::object_log::{ListedChunk, LogListing, LogPoint, NewChunk, ObjectLog};
 use netsy_objects::restore::{CaughtUp, catch_up, listed_after, restore};
+use netsy_protocol::delegation::Elections;
 use netsy_protocol::event::{CallId, ChunkMeta, LocalSeq, LogPiece, StoreResult};
 use netsy_protocol::reconcile::Run;
 use netsy_runtime::low_priority::Urgent;
@@ -37,6 +40,8 @@ const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(5);
 const PREFETCH_AGE_MAX: Duration = Duration::from_secs(1);
 /// A prefetched LIST that takes this long after the takeover began may be stalled, so a new one is issued.
 const PREFETCH_WAIT_MAX: Duration = Duration::from_millis(500);
+/// How often a load checks whether the bucket has become unreachable.
+const OUTAGE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What the [`Loader`] needs from the driver.
 pub(crate) trait LoadEvents: Sync {
@@ -44,6 +49,8 @@ pub(crate) trait LoadEvents: Sync {
     fn is_elected(&self) -> bool;
     /// The term of an entry that the engine has accepted, durable or not.
     fn term_at(&self, index: LogIndex) -> Option<Term>;
+    /// The peer to read a snapshot from, while the bucket is unreachable.
+    fn snapshot_source(&self) -> Option<NodeId>;
     /// Offers a part of the log. Returns the last local operation that results from it.
     fn offer(&self, call: CallId, piece: LogPiece, payload: Payload) -> Option<LocalSeq>;
     fn halt(&self, why: String);
@@ -52,6 +59,7 @@ pub(crate) trait LoadEvents: Sync {
 pub(crate) struct Loader {
     pub(crate) host: Arc<Host>,
     pub(crate) object_log: ObjectLog,
+    pub(crate) state: Arc<AppliedState>,
     pub(crate) local: Arc<LocalLog>,
     pub(crate) log_thread: Arc<LogThread>,
     pub(crate) registry: Arc<Registry>,
@@ -60,6 +68,7 @@ pub(crate) struct Loader {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) data_dir: PathBuf,
     pub(crate) progress: LoadProgress,
+    pub(crate) transfers: Transfers,
 }
 
 /// The object log's last observed end, and the seal written there.
@@ -164,7 +173,32 @@ impl Loader {
     }
 
     /// Loads the part of the object log that the local database lacks.
+    ///
+    /// Where the voters elect, a replica that cannot reach the bucket reads a snapshot from its Primary instead.
     pub(crate) async fn load_log(&self, driver: &dyn LoadEvents, call: CallId) -> StoreResult {
+        if self.registry.elections() == Elections::Bucket {
+            return self.load_from_bucket(driver, call).await;
+        }
+        let outage = async {
+            loop {
+                match driver.snapshot_source() {
+                    Some(peer) => return peer,
+                    None => tokio::time::sleep(OUTAGE_POLL_INTERVAL).await,
+                }
+            }
+        };
+        let peer = tokio::select! {
+            biased;
+            peer = outage => peer,
+            result = self.load_from_bucket(driver, call) => return result,
+        };
+        if let Err(error) = self.load_from_peer(&peer, driver, call, &mut self.health.log.call()).await {
+            tracing::warn!(event = "peer_snapshot_failed", %peer, %error, "could not restore from a peer; retrying");
+        }
+        StoreResult::Unknown
+    }
+
+    async fn load_from_bucket(&self, driver: &dyn LoadEvents, call: CallId) -> StoreResult {
         let _awaited = driver.is_elected().then(Urgent::begin);
         let mut waiting = self.health.log.call();
         let began = Instant::now();

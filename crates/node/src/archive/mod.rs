@@ -4,6 +4,7 @@ mod batching;
 pub(crate) mod chunk;
 pub(crate) mod last_chunk;
 pub(crate) mod loader;
+pub(crate) mod peer_snapshot;
 mod restore_sink;
 mod seal;
 #[cfg(test)]

@@ -14,7 +14,7 @@ use netsy_api::ids::{LogIndex, Position, Term};
 use netsy_api::log::{Entry, Row};
 use netsy_localdb as localdb;
 use netsy_objects::format::ChunkInfo;
-use netsy_objects::manifest::SnapshotManifest;
+use netsy_objects::manifest::{SnapshotManifest, TermRun};
 use netsy_objects::object_log::LogPoint;
 use netsy_objects::restore::{RestoreError, RestoreSink, SinkError};
 use netsy_protocol::event::{CallId, ChunkMeta, LocalSeq, LogPiece};
@@ -42,31 +42,30 @@ pub(super) struct Building {
 }
 
 pub(super) enum Covers {
-    /// The rows of this snapshot are being added.
-    Rows(Box<SnapshotManifest>),
+    /// The rows of a snapshot at this point, with these term runs, are being added.
+    Rows(LogPoint, Vec<TermRun>),
     Log(LogPoint),
 }
 
 impl Building {
     /// Call it once all of the snapshot's rows are added.
     fn end_rows(&mut self) -> Result<LogPoint, localdb::Error> {
-        let manifest = match &self.covers {
+        let (covers, runs) = match &self.covers {
             Covers::Log(covers) => return Ok(*covers),
-            Covers::Rows(manifest) => manifest,
+            Covers::Rows(covers, runs) => (*covers, runs),
         };
         let mut first = LogIndex(1);
-        let mut starts: Vec<localdb::TermRun> = Vec::with_capacity(manifest.runs.len());
-        for run in &manifest.runs {
+        let mut starts: Vec<localdb::TermRun> = Vec::with_capacity(runs.len());
+        for run in runs {
             starts.push(localdb::TermRun { term: run.term, first_index: first });
             first = run.last_index.next();
         }
         let end = localdb::LogEnd {
-            index: manifest.last_index,
+            index: covers.last_index,
             term: starts.last().map_or(Term(0), |run| run.term),
-            position: Position(manifest.next_position.0 - 1),
-            revision: manifest.revision,
+            position: Position(covers.next_position.0 - 1),
+            revision: covers.revision,
         };
-        let covers = manifest.covers();
         self.built.end_snapshot(end, starts)?;
         self.covers = Covers::Log(covers);
         Ok(covers)
@@ -192,14 +191,19 @@ impl<'a, 'c> EngineSink<'a, 'c> {
                 rows = manifest.rows,
                 "restoring from a snapshot"
             );
-            let built = self.loader.log_thread.with(|db| db.begin_restore()).await??;
-            self.building =
-                Some(Building { built, began: Instant::now(), covers: Covers::Rows(Box::new(manifest.clone())) });
+            self.begin_rows(manifest.covers(), manifest.runs.clone()).await?;
         }
         Ok(())
     }
 
-    async fn rows(&mut self, rows: Vec<Row>) -> Result<(), StartError> {
+    /// Starts to build the snapshot that ends at `covers`.
+    pub(super) async fn begin_rows(&mut self, covers: LogPoint, runs: Vec<TermRun>) -> Result<(), StartError> {
+        let built = self.loader.log_thread.with(|db| db.begin_restore()).await??;
+        self.building = Some(Building { built, began: Instant::now(), covers: Covers::Rows(covers, runs) });
+        Ok(())
+    }
+
+    pub(super) async fn rows(&mut self, rows: Vec<Row>) -> Result<(), StartError> {
         let Some(mut building) = self.building.take() else { return Ok(()) };
         self.rows += rows.len() as u64;
         let pushed = in_background(move || {

@@ -117,7 +117,8 @@ impl PeerLinks {
         };
         let outcome = self.get()?.peer(to)?.forward(Box::new(request)).await;
         match outcome.inspect_err(|error| tracing::debug!(peer = %to, path, %error, "a peer request failed")).ok()? {
-            Outcome::Answer { begin, .. } => Some(begin),
+            Outcome::Answer { begin, rest } if rest.is_empty() => Some(begin),
+            Outcome::Answer { begin, rest } => Some([vec![begin], rest].concat().concat().into()),
             Outcome::Status(_) => None,
         }
     }

@@ -2,14 +2,16 @@
 
 use super::release::{Cause, Released};
 use crate::apply::AppliedState;
+use crate::apply::store::Generation;
 use crate::cluster::Registry;
 use crate::driver::Driver;
 use crate::error::NodeError;
 use crate::host::{Host, blocking, failpoint};
 use crate::log::LocalLog;
+use crate::log::progress::save_progress;
 use crate::telemetry::metrics::Metrics;
 use crate::write::LogThread;
-use netsy_api::ids::Revision;
+use netsy_api::ids::{LogIndex, Revision};
 use netsy_localdb as localdb;
 use netsy_runtime::simulation::is_mutant;
 use std::sync::Arc;
@@ -30,6 +32,8 @@ const DELETE_TIME: Duration = Duration::from_millis(500);
 const FREE_BYTES_MIN: u64 = 256 << 20;
 /// Pause between batches.
 const DELETE_PAUSE: Duration = Duration::from_millis(2);
+/// Pause while the end of the object log cannot be recorded yet.
+const RECORD_PAUSE: Duration = Duration::from_millis(50);
 
 pub(crate) struct RowDeleter {
     pub(crate) host: Arc<Host>,
@@ -95,6 +99,30 @@ impl RowDeleter {
         }
     }
 
+    /// Waits until the database records that the object log reaches `visible`. It then always has the whole state of the
+    /// recorded point, which a peer may need as a snapshot. Usually a commit has recorded it already.
+    async fn record_uploaded(&self, state: Generation, visible: LogIndex) -> Result<(), String> {
+        // A fixed point, which a replica that lags behind the object log reaches eventually.
+        let point = self.local.uploaded();
+        while point.last_index >= visible && !self.state.store.is_replaced(state) {
+            let record = move |db: &mut localdb::Writer| {
+                if db.progress().uploaded.index < visible {
+                    save_progress(db, &point, visible)?;
+                }
+                Ok::<_, localdb::Error>(db.progress().uploaded.index >= visible)
+            };
+            match self.log_thread.with(record).await.map_err(|gone| gone.to_string())? {
+                Ok(true) => break,
+                Err(error) if !error.is_transient() => {
+                    self.driver.halt(format!("local database: {error}"));
+                    return Err(error.to_string());
+                }
+                Ok(false) | Err(_) => tokio::time::sleep(RECORD_PAUSE).await,
+            }
+        }
+        Ok(())
+    }
+
     /// Deletes the rows, and lowers their footprint as it goes. Returns false if a snapshot has replaced the local database;
     /// the new state then releases them again.
     async fn delete_rows(&self, released: &mut Released, batch_rows: &mut usize) -> Result<bool, String> {
@@ -107,6 +135,7 @@ impl RowDeleter {
         if released.rows.is_empty() {
             return Ok(!self.state.store.is_replaced(state));
         }
+        self.record_uploaded(state, visible).await?;
         self.state.store.readers_passed().await;
         // Wait while a hash or a state load reads the rows.
         let _deletions_guard = self.local.deletions.lock().await;

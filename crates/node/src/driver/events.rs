@@ -13,7 +13,7 @@ use crate::write::LogEvents;
 use crate::write::primary::Primary;
 use crate::write::queue::Payload;
 use bytes::Bytes;
-use netsy_api::ids::{LogIndex, Nonce, Term};
+use netsy_api::ids::{LogIndex, NodeId, Nonce, Term};
 use netsy_api::log::Entry;
 use netsy_objects::manifest::Registration;
 use netsy_objects::object_log::LogPoint;
@@ -166,6 +166,10 @@ impl LoadEvents for Driver {
         Driver::term_at(self, index)
     }
 
+    fn snapshot_source(&self) -> Option<NodeId> {
+        self.query(|engine, _| engine.snapshot_source())
+    }
+
     fn offer(&self, call: CallId, piece: LogPiece, payload: Payload) -> Option<LocalSeq> {
         self.step_with(payload, |engine, now| engine.handle(now, Event::LogPiece { call, piece })).1
     }
@@ -200,6 +204,10 @@ impl ControlEvents for Driver {
 impl Driver {
     pub(crate) async fn serve_last_chunk(&self, request: Bytes) -> ForwardReply {
         self.workers.uploader.serve_last_chunk(self, request).await
+    }
+
+    pub(crate) async fn serve_snapshot(&self, from: &NodeId, request: Bytes) -> ForwardReply {
+        self.workers.loader.serve_snapshot(from, request).await
     }
 
     pub(super) fn uploads_ended(&self, primary: &Primary, end: UploadEnd) {

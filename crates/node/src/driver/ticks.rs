@@ -1,4 +1,4 @@
-//! Ticks the engine every tenth of the heartbeat interval, and by the deadlines that it requests.
+//! Ticks the engine at a fraction of the heartbeat timeout, and by the deadlines that it requests.
 
 use super::Output;
 use crate::driver::Driver;
@@ -49,7 +49,8 @@ pub(super) struct WatchNeeds {
 
 impl Driver {
     pub(super) async fn run_ticks(&self) {
-        let interval = (self.context.config.heartbeat_interval / 10).max(Duration::from_millis(1));
+        let (heartbeat, missed_max) = (self.context.config.heartbeat_interval, self.context.config.degradation_count);
+        let interval = (heartbeat * missed_max.clamp(2, 10) / 20).max(Duration::from_millis(1));
         let mut heartbeat_at = boot_millis();
         loop {
             if Duration::from_millis(boot_millis().saturating_sub(heartbeat_at))

@@ -31,6 +31,8 @@ pub struct OpenOptions {
     pub claim_wait: Option<Duration>,
     /// `replication.elections`. Used only to create the cluster.
     pub elections: Elections,
+    /// A user chose `elections`, so a cluster that differs deserves a warning.
+    pub configures_elections: bool,
     /// `replication.keep_vote_on_stop`.
     pub keep_vote_on_stop: bool,
 }
@@ -52,6 +54,7 @@ impl OpenOptions {
             member_name: None,
             claim_wait: None,
             elections: Elections::Bucket,
+            configures_elections: false,
             keep_vote_on_stop: false,
         }
     }

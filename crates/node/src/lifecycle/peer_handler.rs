@@ -4,7 +4,7 @@ use super::admission::Admission;
 use crate::api::membership;
 use crate::api::status::primary_view;
 use crate::api::{Components, Node};
-use crate::archive::last_chunk;
+use crate::archive::{last_chunk, peer_snapshot};
 use crate::cluster::description::Description;
 use crate::cluster::{clock_skew, founding};
 use crate::error::StartError;
@@ -122,6 +122,10 @@ impl Handler for PeerHandler {
         }
         if request.path == last_chunk::PATH {
             return async move { node.driver.serve_last_chunk(request.body).await }.boxed();
+        }
+        if request.path == peer_snapshot::PATH {
+            let from = from.clone();
+            return async move { node.driver.serve_snapshot(&from.node_id, request.body).await }.boxed();
         }
         if request.path == clock_skew::PATH {
             return std::future::ready(clock_skew::serve()).boxed();

@@ -52,7 +52,6 @@ use netsy_objects::{Buckets, elections};
 use netsy_peer::delegation_wire::decode_record;
 use netsy_peer::witness_wire::decode_stamps;
 use netsy_protocol::config::{Settings, Start, Stored};
-use netsy_protocol::delegation::Elections;
 use netsy_protocol::engine::Engine;
 use netsy_protocol::manifest::ProcessId;
 use netsy_runtime::simulation::limit;
@@ -80,10 +79,7 @@ impl Node {
         let resumes = opened.current.is_some() && opened.local.db.end() == localdb::LogEnd::EMPTY;
         let resumes = resumes && opened.local.point.seq.0 == 0;
         let is_alone = opened.registrations.iter().all(|r| r.stopped || r.node_id == opened.config.node_id);
-        let is_restored = opened.current.is_some() && !founding::has_formed(opened.current.as_ref());
-        let sets_elections = is_restored
-            && opened.options.elections == Elections::Voters
-            && opened.manifest.feature_level_max >= elections::LEVEL;
+        let sets_elections = first_elections::check(&opened);
         let node = Self(Arc::new(assemble(opened, pending.is_none())?));
         if let Some(listen) = peers {
             peer_handler::listen(&node, listen)?;
@@ -169,8 +165,8 @@ fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartErro
         heartbeat_interval: config.heartbeat_interval, open: Default::default() }));
     let uploader = wire!(Uploader { object_log, local, log_thread, registry, peers, health, metrics;
         age_max: config.chunk_age, uploading: Default::default() });
-    let loader = Arc::new(wire!(Loader { host, object_log, local, log_thread, registry, peers, health, metrics;
-        data_dir: config.data_dir.clone(), progress: Default::default() }));
+    let loader = Arc::new(wire!(Loader { host, object_log, state, local, log_thread, registry, peers, health, metrics;
+        data_dir: config.data_dir.clone(), progress: Default::default(), transfers: Default::default() }));
     let control = wire!(ControlCalls { registry, object_log, peers, health, local;
         create_after: create_after, manifests: Default::default(), locks: Default::default() });
     let workers = wire!(Workers { applier, log_thread, streams, loader, peers; uploader: uploader, control: control });

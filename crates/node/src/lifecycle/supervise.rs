@@ -138,11 +138,11 @@ impl Node {
             tracing::error!(event = "drain_incomplete", %undone, "shutdown incomplete");
             return Exit::Incomplete(undone);
         }
-        let what = match has_peers {
-            _ if self.0.driver.stops_as_voter() => "this node keeps its vote, so keep its data directory",
-            true => "the other nodes keep serving",
-            false => "object storage has everything",
-        };
+        if self.0.driver.stops_as_voter() {
+            tracing::info!(event = "drain_vote_kept", "stopped: this node keeps its vote, so keep its data directory");
+            return Exit::Stopped;
+        }
+        let what = if has_peers { "the other nodes keep serving" } else { "object storage has everything" };
         tracing::info!(event = "drain_done", "stopped: {what}");
         Exit::Stopped
     }

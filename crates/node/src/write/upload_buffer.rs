@@ -361,7 +361,7 @@ mod tests {
         upload(7);
         assert_eq!(unarchived(&uploads, uploaded.get()), (2, 2, 192));
         // More entries than fit in memory arrive while a chunk is in flight.
-        let taken = take(&mut uploads.state.lock());
+        let taken = take(&mut uploads.state.lock(), LogIndex(u64::MAX));
         uploads.state.lock().begin_upload(&taken, 2 * MIB, false);
         assert_eq!(unarchived(&uploads, uploaded.get()), (2, 2, 192));
         for index in 10..110 {

@@ -78,6 +78,13 @@ impl Engine {
         self.delegation().map(|_| self.delegations.record.place())
     }
 
+    /// The node from which a replica's `LoadLog` should read a snapshot, because the bucket is unreachable. Such a load
+    /// ends with `StoreResult::Unknown`, as it shows nothing about the bucket.
+    pub fn snapshot_source(&self) -> Option<NodeId> {
+        let (_, primary) = self.follower.target.as_ref().filter(|_| self.primary.is_none() && self.lacks_bucket())?;
+        Some(primary.node_id.clone())
+    }
+
     /// Whether this node is stopping without having left the voters.
     pub fn stops_as_voter(&self) -> bool {
         self.lifecycle.stop.as_ref().is_some_and(|stop| stop.keeps_vote)

@@ -36,6 +36,24 @@ pub enum Elections {
     Voters,
 }
 
+impl Elections {
+    /// Both settings.
+    pub const ALL: [Self; 2] = [Self::Bucket, Self::Voters];
+
+    /// The value in the cluster file and on the command line.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Bucket => "bucket",
+            Self::Voters => "voters",
+        }
+    }
+
+    /// The inverse of [`name`](Self::name).
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|elections| elections.name() == name)
+    }
+}
+
 /// The part of the manifest that the voters need to elect a Primary (R15).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delegation {
@@ -266,6 +284,11 @@ impl Delegations {
 impl Engine {
     pub(crate) fn delegation(&self) -> Option<&Delegation> {
         self.delegations.in_force(&self.log, &self.manifest)
+    }
+
+    /// Whether this node takes part in the cluster without reaching the bucket.
+    pub(crate) fn lacks_bucket(&self) -> bool {
+        self.delegation().is_some() && (self.witness.unregistered || self.store.is_out(self.now))
     }
 
     fn merge_record(&mut self, record: DelegationRecord) {

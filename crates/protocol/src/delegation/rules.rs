@@ -38,6 +38,11 @@ pub(crate) fn may_promise(term: Term, promised: Term, is_repeat: bool, mutant: O
     term > promised || term == promised && is_repeat
 }
 
+/// R17: a delegation allows only later terms. Otherwise it could revive an election that a revocation had stopped.
+pub(crate) fn follows_record(term: Term, record: Term, mutant: Option<Mutant>) -> bool {
+    term > record || is_mutant!(mutant, DelegationRevivesElection)
+}
+
 /// R17: the voters elect in odd terms. This is the first one after `known`.
 pub(crate) fn voter_term(known: Term) -> Term {
     Term(known.next().0 | 1)

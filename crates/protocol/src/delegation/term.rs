@@ -1,7 +1,7 @@
 //! A term that the voters elect: its promises and its start (R17), and its announcement in the manifest (R18).
 
 use super::authority::{Authority, Delegating};
-use super::rules::{may_promise, same_epoch, voter_term};
+use super::rules::{follows_record, may_promise, same_epoch, voter_term};
 use super::{Delegation, DelegationMessage, DelegationRecord, Elections, NoOp};
 use crate::command::{ElectionEnd, StoreCall};
 use crate::engine::Engine;
@@ -54,7 +54,11 @@ impl Engine {
     ) {
         self.merge_record(record.clone());
         let (promised, requester) = (self.log.promised(), Some((from.clone(), election)));
-        if !may_promise(term, promised, self.delegations.granted == requester, self.config.mutant) {
+        let (newest, mutant) = (self.delegations.record.term, self.config.mutant);
+        if !may_promise(term, promised, self.delegations.granted == requester, mutant)
+            || !follows_record(term, newest, mutant)
+        {
+            let promised = promised.max(newest);
             return self.outbox.send(&from, Message::PromiseRefused { election, promised });
         }
         if !self.upholds(&record) || !same_epoch(term, record.term) {

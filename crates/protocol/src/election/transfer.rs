@@ -438,7 +438,7 @@ impl Engine {
         if keeps_vote {
             return self.stopped(if self.delegations.keeps_vote { String::new() } else { KEEPS_VOTE.to_owned() });
         }
-        if left && self.delegation().is_some() && self.store.is_out(now) {
+        if left && self.lacks_bucket() {
             return self.stopped(NOT_MARKED.to_owned());
         }
         if left {
@@ -480,7 +480,7 @@ impl Engine {
     fn stops_without_leaving(&mut self, waited: Millis) -> bool {
         let Some(delegation) = self.delegation() else { return false };
         let (now, is_set) = (self.now, self.delegations.keeps_vote);
-        let is_out = self.witness.unregistered || self.store.is_out(now);
+        let is_out = self.lacks_bucket();
         if self.failover.election.is_some() {
             return false;
         }

@@ -76,7 +76,7 @@ const GRANTS_MAX: usize = 2;
 struct PendingRequest {
     id: u64,
     covers: ReadId,
-    at: Millis,
+    repeat_at: Millis,
 }
 
 impl ReplicaReads {
@@ -96,6 +96,12 @@ impl ReplicaReads {
         if self.pending.take_if(|pending| pending.id == id).is_some() {
             self.retry_at = now + REQUEST_RETRY / 4;
         }
+    }
+
+    /// Makes the next [`request_index`](Self::request_index) send its request, because an earlier Primary may have got it.
+    pub(crate) fn repeat_at_once(&mut self) {
+        self.retry_at = 0;
+        self.pending.iter_mut().for_each(|pending| pending.repeat_at = 0);
     }
 
     fn add_grant(&mut self, through: ReadId, index: LogIndex, term: Term) {
@@ -154,8 +160,8 @@ impl ReplicaReads {
             return;
         }
         let pending = match self.pending {
-            Some(pending) if now.saturating_sub(pending.at) < REQUEST_RETRY => return,
-            Some(pending) => PendingRequest { at: now, ..pending },
+            Some(pending) if now < pending.repeat_at => return,
+            Some(pending) => PendingRequest { repeat_at: now + REQUEST_RETRY, ..pending },
             None => {
                 let granted = self.granted.back().map_or(self.served, |grant| grant.through);
                 let covers = self.own;
@@ -163,7 +169,7 @@ impl ReplicaReads {
                     return;
                 }
                 self.last_request += 1;
-                PendingRequest { id: self.last_request, covers, at: now }
+                PendingRequest { id: self.last_request, covers, repeat_at: now + REQUEST_RETRY }
             }
         };
         self.pending = Some(pending);
@@ -383,14 +389,15 @@ impl ReadHandler<'_> {
 
     pub(crate) fn on_read_index_request(&mut self, from: NodeId, id: u64, session: Session) {
         let ready = self.primary.phase == Phase::Ready || mutant!(self.config, ReadBeforeReady);
-        if !ready || self.promised_later_term() {
+        // A Primary that replicates is about to serve, and then confirms the requests that wait.
+        if !(ready || self.primary.replicates()) || self.promised_later_term() {
             return self.outbox.send(&from, Message::ReadIndexRefused { id });
         }
         let confirmation = self.confirmation_needed();
         let own = confirmation == ReadConfirmation::Own && self.primary.change.is_none();
         let leased =
             confirmation == ReadConfirmation::Manifest && self.may_lease() && self.primary.lease.is_valid(self.now);
-        if own || leased {
+        if ready && (own || leased) {
             self.primary.lease_renewed_for_use |= leased;
             let (term, index) = (self.primary.term, self.primary.committed());
             return self.outbox.send(&from, Message::ReadIndex { id, term, index });

@@ -284,6 +284,7 @@ impl Engine {
         self.witness.request_stamp(&self.follower, &self.config, &mut self.outbox);
         self.log_handler().send_receipt();
         self.reads.release(&self.log, &self.follower, self.primary.as_deref(), &self.config, &mut self.outbox);
+        self.reads.repeat_at_once();
         self.reads.request_index(self.now, &self.follower, &self.config, &mut self.outbox);
     }
 
@@ -317,7 +318,10 @@ impl Engine {
 
     /// Handles a piece of the object log that a replica or a Primary-elect has read.
     pub(crate) fn on_log_piece(&mut self, call: CallId, piece: LogPiece) {
-        self.store.record_success(self.now);
+        // Without the bucket, the piece is from a peer.
+        if !self.lacks_bucket() {
+            self.store.record_success(self.now);
+        }
         let taking_over = match self.outbox.purpose(call) {
             Some(Purpose::Load(term)) => *term,
             Some(Purpose::Seal(term)) => Some(*term),

@@ -8,6 +8,7 @@ use super::{TEXT, etcd_metrics, respond};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use netsy_api::log::AlarmKind;
+use netsy_node::Elections;
 use netsy_node::metrics::{
     CallCounts, CallOutcome, KindCounts, Metrics, ObjectKind, QUARANTINED, StoreMetrics, WritePath,
 };
@@ -58,6 +59,14 @@ fn node(service: &Service, page: &mut Page) {
     page.count("etcd_server_leader_changes_seen_total", help, &service.node().metrics().leader_changes);
     let help = "Voters the cluster is waiting for after losing quorum.";
     page.gauge("netsy_quorum_missing_voters", help, status.missing_voters);
+    let by_voters = service.node().elections() == Elections::Voters;
+    page.gauge(
+        "netsy_elections_by_voters",
+        "Whether the cluster is set to elections by the voters.",
+        u8::from(by_voters),
+    );
+    let help = "Whether the voters could elect a Primary without the bucket now.";
+    page.gauge("netsy_elections_without_bucket", help, u8::from(service.node().elects_without_bucket()));
     page.gauge("netsy_term", "The term of the Primary.", status.term.0);
     page.gauge("etcd_server_proposals_committed_total", "Index of the newest committed entry.", status.index.0);
     page.gauge("etcd_server_proposals_applied_total", "Index of the newest applied entry.", status.applied_index.0);

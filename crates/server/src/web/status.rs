@@ -60,6 +60,8 @@ fn to_json(service: &Service, overview: &Overview) -> Value {
             "elector": cluster.elector.as_ref().map(|name| name.as_str()),
             "quorum": cluster.quorum,
             "copies_min": cluster.copies_min,
+            "elections": service.node().elections().name(),
+            "elects_without_bucket": service.node().elects_without_bucket(),
             "survives": text(&cluster.survives),
             "quorum_lost": cluster.quorum_lost,
             "quorum_late": overview.quorum_late,

@@ -86,7 +86,10 @@ impl Access {
             Request::LeaseTimeToLive(_) => Self::User,
             Request::LeaseLeases(_) => Self::ReadLeases(None),
             Request::Alarm(alarm) if alarm.action == AlarmAction::Get as i32 => Self::User,
-            Request::Status(_) | Request::MemberList(_) | Request::OperatorCluster(_) => Self::Diagnostic,
+            Request::Status(_)
+            | Request::MemberList(_)
+            | Request::OperatorCluster(_)
+            | Request::OperatorElections(_) => Self::Diagnostic,
             Request::OperatorRecover(_) => Self::Recovery,
             Request::OperatorPrefixes(_) => Self::read(&ALL_KEYS, &ALL_KEYS),
             Request::UserGet(get) => Self::OwnUser(get.name.clone()),

@@ -61,6 +61,7 @@ pub(crate) fn permit(rpc: Rpc, certificate: Option<&Certificate>, plain_operates
         rpc,
         Rpc::OperatorMovePrimary
             | Rpc::OperatorSetCluster
+            | Rpc::OperatorSetElections
             | Rpc::OperatorRemoveNode
             | Rpc::OperatorRecover
             | Rpc::MoveLeader
@@ -104,7 +105,7 @@ mod tests {
             (who("netsy://c/client/app"), [None, who("netsy://c/operator/alice"), who("netsy://c/peer/n1")]);
         for &rpc in Rpc::ALL {
             assert!(others.iter().all(|who| may(rpc, who)), "{rpc:?}");
-            let reads = matches!(rpc, Rpc::OperatorCluster | Rpc::OperatorPrefixes);
+            let reads = matches!(rpc, Rpc::OperatorCluster | Rpc::OperatorElections | Rpc::OperatorPrefixes);
             let operators = rpc.service() == "netsy.operator.Operator" && !reads;
             let same = matches!(rpc, Rpc::MoveLeader | Rpc::MemberRemove);
             assert_eq!(may(rpc, &client), !operators && !same, "{rpc:?}");

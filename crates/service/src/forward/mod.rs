@@ -120,7 +120,10 @@ pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope:
 
 /// Whether this is an operator RPC. No etcd client calls those, so their errors need not use etcd's texts.
 fn is_operator_rpc(rpc: Rpc) -> bool {
-    matches!(rpc, Rpc::OperatorMovePrimary | Rpc::OperatorSetCluster | Rpc::OperatorRemoveNode)
+    matches!(
+        rpc,
+        Rpc::OperatorMovePrimary | Rpc::OperatorSetCluster | Rpc::OperatorSetElections | Rpc::OperatorRemoveNode
+    )
 }
 
 /// The error when there is no Primary, with the cause if this node knows it, or else advice.

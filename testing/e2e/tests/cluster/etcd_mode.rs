@@ -6,6 +6,7 @@ pub mod members;
 mod membership;
 mod mistakes;
 mod monitoring;
+mod outages;
 mod pki;
 mod supervisors;
 
@@ -85,11 +86,12 @@ async fn three_members_with_separate_cas_stay_listed_and_stop_together() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_restarts_during_a_bucket_outage() {
+async fn with_elections_by_the_bucket_a_member_restarts_during_an_outage_and_waits() {
     let directory = tempfile::tempdir().unwrap();
     let store = Store::start(StoreKind::Fake, free_address().parse().unwrap(), directory.path()).await.unwrap();
     let config = directory.path().join("cluster.json");
-    std::fs::write(&config, serde_json::json!({ "storage": store.config() }).to_string()).unwrap();
+    let settings = serde_json::json!({ "storage": store.config(), "replication": { "elections": "bucket" } });
+    std::fs::write(&config, settings.to_string()).unwrap();
     let mut server = member("Solo", "http", &["--initial-cluster-token=own"]);
     let env =
         [("NETSY_CONFIG", config.to_str().unwrap()), ("AWS_ACCESS_KEY_ID", KEY_ID), ("AWS_SECRET_ACCESS_KEY", SECRET)];

@@ -3,6 +3,7 @@
 use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, NodeId, Nonce, Session, Term};
 use netsy_protocol::command::{Command, StoreCall};
 use netsy_protocol::config::{RegisteredNode, Settings, Start, Stored};
+use netsy_protocol::delegation::Elections;
 use netsy_protocol::engine::Engine;
 use netsy_protocol::event::{CallId, ChunkMeta, Event, LocalSeq, LogPiece, StoreResult, StreamId};
 use netsy_protocol::manifest::{ElectorLock, Manifest, ProcessId};
@@ -69,6 +70,7 @@ pub(crate) struct Bench {
     pub(crate) engine: Engine,
     pub(crate) now: u64,
     pub(crate) manifest: Manifest,
+    pub(crate) elections: Elections,
     /// Overrides the result of manifest swaps, which then have no effect.
     pub(crate) swap: Option<StoreResult>,
     pub(crate) swaps: Vec<Manifest>,
@@ -117,6 +119,7 @@ impl Bench {
             engine: Engine::broken(1_000, start(stored, visible), mutant),
             now: 1_000,
             manifest,
+            elections: Elections::Bucket,
             swap: None,
             swaps: vec![],
             hold_disk: false,
@@ -185,7 +188,10 @@ impl Bench {
         let result = match what {
             _ if self.bucket_down => StoreResult::Unknown,
             StoreCall::ReadManifest if self.hold_reads => return self.held_reads.push(call),
-            StoreCall::ReadManifest => StoreResult::Manifest(Some(self.manifest.clone())),
+            StoreCall::ReadManifest => {
+                self.engine.manifest_has_elections(self.manifest.nonce, self.elections);
+                StoreResult::Manifest(Some(self.manifest.clone()))
+            }
             StoreCall::SwapManifest { .. } | StoreCall::SwapLock { .. } if self.read_only => StoreResult::Unknown,
             StoreCall::SwapManifest { expected, manifest } => {
                 self.swaps.push((*manifest).clone());

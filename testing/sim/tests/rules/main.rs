@@ -3,6 +3,7 @@
 
 mod bench;
 mod changes;
+mod delegations;
 mod elections;
 mod floor;
 mod leases;

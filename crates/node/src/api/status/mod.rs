@@ -101,6 +101,9 @@ impl Node {
     fn storage_missed(&self) -> Option<String> {
         let (role, health) = (self.0.driver.role(), &self.0.health);
         let (primary, leaderless) = (role.primary(), !role.has_leader());
+        if primary.is_some() && self.0.driver.is_delegated() {
+            return None;
+        }
         let fault = health.faults.current(primary.is_some() || leaderless);
         let needed = primary.map_or(leaderless, |primary| primary.uploads.is_immediate());
         fault.or_else(|| if needed { health.outage() } else { None })

@@ -1,0 +1,138 @@
+//! A new cluster's voters elect, so it survives during a bucket outage what etcd survives.
+
+use super::members::{Members, await_log};
+use netsy_e2e::etcdctl::Etcdctl;
+use netsy_e2e::ports::free_address;
+use netsy_e2e::{Server, eventually};
+use netsy_fakestore::real::{KEY_ID, SECRET};
+use netsy_harness::proxy::Mode;
+use netsy_harness::{Store, StoreKind};
+use serde_json::{Value, json};
+
+/// Members on an S3 mock.
+struct Cluster {
+    members: Members,
+    store: Store,
+    _directory: tempfile::TempDir,
+}
+
+impl Cluster {
+    /// Returns once every member could elect without the bucket.
+    async fn start(count: usize) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Store::start(StoreKind::Fake, free_address().parse().unwrap(), directory.path()).await.unwrap();
+        let config = directory.path().join("cluster.json");
+        std::fs::write(&config, json!({ "storage": store.config() }).to_string()).unwrap();
+        let env = [
+            ("NETSY_CONFIG", config.to_str().unwrap()),
+            ("AWS_ACCESS_KEY_ID", KEY_ID),
+            ("AWS_SECRET_ACCESS_KEY", SECRET),
+        ];
+        let mut members = Members::new(count, "http", &[]);
+        for server in &mut members.servers {
+            server.options_mut().env.retain(|(name, _)| name != "NETSY_STORAGE_URL");
+            server.options_mut().env.extend(env.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        }
+        members.start().await;
+        for server in &members.servers {
+            eventually("all members vote and are cached", || cached_voters(server) == Some(count)).await;
+            eventually("elections are delegated", || status(server)["cluster"]["elects_without_bucket"] == true).await;
+        }
+        Self { members, store, _directory: directory }
+    }
+
+    fn primary(&self) -> usize {
+        let is_primary = |server: &Server| {
+            let status = status(server);
+            !status.is_null() && status["cluster"]["primary"] == status["seen_by"]
+        };
+        self.members.servers.iter().position(is_primary).expect("a Primary")
+    }
+
+    /// Writes `key` through member `at`, and reads it back linearizably.
+    async fn serves(&self, at: usize, key: &str) {
+        let etcdctl = Etcdctl::new(&self.members.servers[at]);
+        eventually(key, || etcdctl.try_run(&["--command-timeout=1s", "put", key, "written"]).ok).await;
+        assert_eq!(etcdctl.run(&["get", key, "--print-value-only"]).trim(), "written");
+    }
+}
+
+/// Null while the member does not respond.
+fn status(server: &Server) -> Value {
+    let output = server.command(&["status", "--json", &format!("--endpoints={}", server.address())]);
+    output.ok().and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default()
+}
+
+fn cached_voters(server: &Server) -> Option<usize> {
+    let cache: Value =
+        serde_json::from_slice(&std::fs::read(server.data_dir().join("cluster-cache.json")).ok()?).ok()?;
+    cache["manifest"]["voters"].as_array().map(Vec::len)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lone_member_stops_and_starts_during_an_outage() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.store.set(Mode::Refuse).unwrap();
+    cluster.serves(0, "before").await;
+    cluster.members.servers[0].stop().await;
+    cluster.members.servers[0].spawn();
+    cluster.serves(0, "after").await;
+    let server = &cluster.members.servers[0];
+    assert_eq!(Etcdctl::new(server).run(&["member", "list"]).lines().count(), 1);
+    assert!(Etcdctl::new(server).try_run(&["endpoint", "health"]).ok);
+    let metrics = crate::metrics::scrape(server).await;
+    assert!(metrics["netsy_primary_chunk_buffer_records"] >= 2.0 && metrics["netsy_elections_without_bucket"] == 1.0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn three_members_fail_over_and_restart_during_an_outage_and_the_bucket_catches_up() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.store.set(Mode::Refuse).unwrap();
+
+    let killed = cluster.primary();
+    cluster.members.servers[killed].kill();
+    cluster.serves((killed + 1) % 3, "after a kill").await;
+    cluster.members.servers[killed].spawn();
+    cluster.serves(killed, "after a restart").await;
+
+    let (before, endpoints) = (cluster.primary(), format!("--endpoints={}", cluster.members.endpoints()));
+    cluster.members.servers[0].command(&["member", "move-primary", &endpoints]).unwrap();
+    cluster.serves(before, "after a transfer").await;
+    assert_ne!(cluster.primary(), before);
+
+    cluster.members.servers.iter_mut().for_each(Server::kill);
+    cluster.members.servers.iter_mut().for_each(Server::spawn);
+    cluster.serves(0, "after all restarted").await;
+
+    cluster.store.heal();
+    for server in &mut cluster.members.servers {
+        await_log(server, "registered_late").await;
+    }
+    let is_uploaded = |server: &Server| status(server)["nodes"][0]["unarchived_entries"] == 0;
+    eventually("the bucket has caught up", || cluster.members.servers.iter().all(is_uploaded)).await;
+
+    // The bucket alone has everything.
+    for server in &mut cluster.members.servers {
+        server.stop().await;
+        std::fs::remove_dir_all(server.data_dir()).unwrap();
+    }
+    cluster.members.servers.iter_mut().for_each(Server::spawn);
+    cluster.serves(0, "from the bucket").await;
+    let keys = Etcdctl::new(&cluster.members.servers[0]).run(&["get", "--prefix", "after", "--keys-only"]);
+    assert_eq!(keys.lines().filter(|line| !line.is_empty()).count(), 4, "{keys}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_operator_switches_who_elects() {
+    let cluster = Cluster::start(3).await;
+    for (server, elections) in cluster.members.servers.iter().zip(["bucket", "voters"]) {
+        let endpoint = format!("--endpoints={}", server.address());
+        let output = server.command(&["cluster", "set", "--elections", elections, &endpoint]).unwrap();
+        assert!(output.trim_end().ends_with(&format!("elections {elections}")), "{output}");
+        let is_switched = |server: &Server| {
+            let cluster = &status(server)["cluster"];
+            cluster["elections"] == elections && cluster["elects_without_bucket"] == (elections == "voters")
+        };
+        eventually(elections, || cluster.members.servers.iter().all(is_switched)).await;
+    }
+}

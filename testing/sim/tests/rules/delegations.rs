@@ -1,0 +1,360 @@
+//! R15 to R18: elections by the voters.
+
+use crate::bench::{Bench, holds, manifest, node, process, run};
+use netsy_api::ids::{ChunkSeq, LogIndex, Term};
+use netsy_protocol::command::{Command, Report, StoreCall};
+use netsy_protocol::delegation::{Delegation, DelegationMessage, DelegationRecord, Elections, PrimaryState};
+use netsy_protocol::event::{ChunkMeta, Event, LogPiece, StoreResult};
+use netsy_protocol::message::Message;
+use netsy_protocol::mutant::Mutant;
+
+const LOG: &[(u64, u64)] = &[(1, 10)];
+
+fn delegation(number: u64, voters: &[u8]) -> DelegationRecord {
+    let voters = voters.iter().map(|n| process(*n).voter()).collect();
+    let delegation = Delegation { voters, quorum: -1, copies_min: 2, recovered: None, config_version: 10 };
+    DelegationRecord { term: Term(4), number, delegation: Some(delegation) }
+}
+
+fn revocation(number: u64) -> DelegationRecord {
+    DelegationRecord { term: Term(4), number, delegation: None }
+}
+
+impl Bench {
+    /// Delivers a message, and returns those that the engine has sent since the last call.
+    fn delegate(&mut self, from: u8, message: DelegationMessage) -> Vec<DelegationMessage> {
+        self.engine.delegation_message(self.now, node(from), message);
+        self.pump();
+        self.delegation_messages()
+    }
+
+    fn delegation_messages(&mut self) -> Vec<DelegationMessage> {
+        std::iter::from_fn(|| self.engine.next_delegation_message()).map(|(_, message)| message).collect()
+    }
+
+    /// Node `n` has stored this Primary's record with that number.
+    fn record_stored(&mut self, n: u8, number: u64) {
+        let (term, incarnation) = (self.manifest.term, process(n).incarnation);
+        self.delegate(n, DelegationMessage::Stored { term, number, incarnation, reaches_bucket: true });
+    }
+
+    fn is_delegated(&self) -> bool {
+        self.engine.delegation_in_force().is_some()
+    }
+
+    /// Requests a promise of term 5 for an election by the voters, and returns whether it was given.
+    fn promises(&mut self, from: u8, election: u64) -> bool {
+        self.seen.clear();
+        let record = delegation(1, &[0, 1, 2]);
+        self.delegate(from, DelegationMessage::PromiseRequest { election, term: Term(5), record });
+        self.promised().is_some()
+    }
+
+    fn election_terms(&self) -> Vec<Term> {
+        let term = |command: &Command| match command {
+            Command::Report(Report::ElectionBegan { term, .. }) => Some(*term),
+            _ => None,
+        };
+        self.seen.iter().filter_map(term).collect()
+    }
+}
+
+/// The Elector has chosen n0 for term 4, in a cluster whose voters elect.
+fn chosen(mutant: Option<Mutant>) -> Bench {
+    Bench::with(manifest(4, 0, &[0, 1, 2], -1), LOG, 10, mutant, |bench| bench.elections = Elections::Voters)
+}
+
+/// n0 has revoked, and serves with both replicas.
+fn revoked(mutant: Option<Mutant>) -> Bench {
+    let mut bench = chosen(mutant);
+    bench.record_stored(1, 1);
+    bench.follow(1, 1, LOG, 10);
+    bench.follow(2, 2, LOG, 10);
+    bench
+}
+
+/// n0 has committed entry 11 and delegated, in its second record.
+fn delegated(mutant: Option<Mutant>) -> Bench {
+    let mut bench = revoked(mutant);
+    assert!(bench.append(11));
+    bench.receipt(1, 1, 11);
+    bench.advance(50);
+    assert!(bench.is_delegated());
+    bench
+}
+
+/// n0 is a voter that holds the delegation of n1, the Primary of term 4.
+fn voter(mutant: Option<Mutant>, voters: &[u8]) -> Bench {
+    Bench::with(manifest(4, 1, voters, -1), LOG, 8, mutant, |bench| {
+        bench.elections = Elections::Voters;
+        bench.engine.restore_delegation(delegation(1, voters));
+    })
+}
+
+/// n0 and n2 have lost n1 during an outage, and elected n0 for term 5. Its no-op is entry 11.
+fn elected(mutant: Option<Mutant>) -> Bench {
+    let mut bench = voter(mutant, &[0, 1, 2]);
+    bench.bucket_down = true;
+    bench.handle(Event::PeerDown(node(1)));
+    let (record, incarnation) = (delegation(1, &[0, 1, 2]), process(2).incarnation);
+    let lost = DelegationMessage::Polled { record, incarnation, promised: Term(4), primary: PrimaryState::Lost };
+    let election = bench.delegate(2, lost).into_iter().find_map(|message| match message {
+        DelegationMessage::PromiseRequest { election, .. } => Some(election),
+        _ => None,
+    });
+    let (election, term, end) = (election.expect("an election began"), Term(5), run(1, 9));
+    let promised = Message::Promised {
+        election,
+        term,
+        process: process(2),
+        end,
+        stopping: false,
+        store_age: None,
+        building: false,
+    };
+    bench.message(2, promised);
+    assert_eq!(bench.engine.take_no_op().map(|no_op| (no_op.term, no_op.index)), Some((term, LogIndex(11))));
+    // The bench speaks for the replicas in the manifest's term.
+    bench.manifest.term = term;
+    bench.hello(2, 1, &[(1, 9)], false);
+    bench
+}
+
+/// Like [`elected`], but n0 serves, and the bucket is back with the manifest of term 4.
+fn serving_when_the_bucket_returns() -> Bench {
+    let mut bench = elected(None);
+    bench.receipt(2, 1, 11);
+    assert!(bench.leads());
+    (bench.manifest.term, bench.bucket_down) = (Term(4), false);
+    bench
+}
+
+#[test]
+fn a_primary_that_the_elector_chose_serves_only_after_its_revocation() {
+    for mutant in [Mutant::BucketElectionSkipsRevoke, Mutant::RevokesOneLess] {
+        holds(mutant, |mutant| {
+            let mut bench = chosen(mutant);
+            let waited = !bench.leads();
+            bench.record_stored(1, 1);
+            waited && bench.leads()
+        });
+    }
+}
+
+#[test]
+fn a_delegation_needs_an_entry_of_its_term() {
+    holds(Mutant::DelegatesWithoutEntry, |mutant| {
+        let mut bench = revoked(mutant);
+        bench.advance(200);
+        !bench.is_delegated() && bench.engine.needs_entry()
+    });
+}
+
+#[test]
+fn a_delegation_waits_until_a_quorum_holds_what_may_have_been_uploaded() {
+    holds(Mutant::DelegatesBeforeQuorum, |mutant| {
+        let mut bench = revoked(mutant);
+        assert!(bench.append(11));
+        bench.advance(200);
+        let waited = !bench.is_delegated();
+        bench.receipt(2, 2, 11);
+        bench.advance(50);
+        waited && bench.is_delegated()
+    });
+}
+
+#[test]
+fn there_is_no_delegation_while_a_swap_may_still_change_the_voters() {
+    holds(Mutant::DelegatesDuringChange, |mutant| {
+        let mut bench = revoked(mutant);
+        bench.hold_reads = true;
+        bench.swap = Some(StoreResult::Unknown);
+        bench.handle(Event::SetCluster { quorum: Some(2), copies_min: None });
+        assert!(bench.append(11) && bench.swaps.len() == 1);
+        bench.receipt(1, 1, 11);
+        bench.receipt(2, 2, 11);
+        bench.advance(200);
+        !bench.is_delegated()
+    });
+}
+
+#[test]
+fn a_primary_that_has_delegated_uploads_only_committed_entries() {
+    holds(Mutant::UploadsUncommitted, |mutant| {
+        let mut bench = delegated(mutant);
+        assert!(bench.append(12));
+        bench.engine.upload_limit() == LogIndex(11)
+    });
+}
+
+#[test]
+fn the_manifest_confirms_no_read_while_elections_are_delegated() {
+    holds(Mutant::ManifestConfirmsReads, |mutant| {
+        let mut bench = delegated(mutant);
+        bench.read();
+        bench.advance(500);
+        bench.served() == 0
+    });
+}
+
+#[test]
+fn the_quorum_changes_only_after_a_revocation() {
+    holds(Mutant::ChangesWhileDelegated, |mutant| {
+        let mut bench = delegated(mutant);
+        bench.receipt(2, 2, 11);
+        bench.handle(Event::SetCluster { quorum: Some(2), copies_min: None });
+        bench.advance(200);
+        let waited = bench.swaps.is_empty();
+        bench.record_stored(1, 3);
+        waited && bench.manifest.quorum == 2
+    });
+}
+
+#[test]
+fn nothing_is_revoked_during_an_outage() {
+    let mut bench = delegated(None);
+    bench.advance(200);
+    bench.bucket_down = true;
+    bench.message(2, Message::Leave { process: process(2) });
+    bench.advance(600);
+    assert!(bench.is_delegated() && bench.swaps.is_empty());
+}
+
+#[test]
+fn a_voter_that_promised_a_later_term_does_not_acknowledge_a_revocation() {
+    holds(Mutant::RevokeIgnoresPromise, |mutant| {
+        let acknowledges = |has_promised: bool| {
+            let mut bench = voter(mutant, &[0, 1, 2]);
+            assert!(!has_promised || bench.promises(2, 1));
+            let sent = bench.delegate(1, DelegationMessage::Store(revocation(2)));
+            sent.iter().any(|message| matches!(message, DelegationMessage::Stored { .. }))
+        };
+        acknowledges(false) && !acknowledges(true)
+    });
+}
+
+#[test]
+fn a_revocation_is_acknowledged_only_once_it_is_durable() {
+    let mut bench = voter(None, &[0, 1, 2]);
+    bench.delegation_messages();
+    bench.hold_disk = true;
+    assert_eq!(bench.delegate(1, DelegationMessage::Store(revocation(2))), []);
+    assert_eq!(bench.engine.take_unsaved_delegation(), Some(revocation(2)));
+    bench.sync();
+    assert!(matches!(bench.delegation_messages()[..], [DelegationMessage::Stored { number: 2, .. }]));
+}
+
+#[test]
+fn a_voter_that_stored_a_revocation_promises_nothing_under_the_earlier_delegation() {
+    for mutant in [Mutant::ElectionIgnoresRevoked, Mutant::RevocationForgotten] {
+        holds(mutant, |mutant| {
+            let mut bench = voter(mutant, &[0, 1, 2]);
+            bench.delegate(1, DelegationMessage::Store(revocation(2)));
+            !bench.promises(2, 1)
+        });
+    }
+}
+
+/// The Elector may have won that term, or a later one, without this voter while elections were revoked.
+#[test]
+fn a_later_delegation_does_not_revive_an_election_of_its_own_term_or_an_earlier_one() {
+    for term in [Term(5), Term(6)] {
+        holds(Mutant::DelegationRevivesElection, |mutant| {
+            let mut bench = voter(mutant, &[0, 1, 2]);
+            bench.delegate(1, DelegationMessage::Store(DelegationRecord { term, ..delegation(2, &[0, 1, 2]) }));
+            !bench.promises(2, 1)
+        });
+    }
+}
+
+#[test]
+fn a_term_is_promised_to_one_election_by_the_voters() {
+    holds(Mutant::PromiseShared, |mutant| {
+        let mut bench = voter(mutant, &[0, 1, 2]);
+        bench.promises(2, 1) && bench.promises(2, 1) && !bench.promises(1, 2)
+    });
+}
+
+#[test]
+fn one_of_two_voters_cannot_elect_without_the_bucket() {
+    holds(Mutant::VotersElectWithQe, |mutant| {
+        let mut bench = voter(mutant, &[0, 1]);
+        bench.bucket_down = true;
+        bench.handle(Event::PeerDown(node(1)));
+        bench.advance(2_000);
+        bench.engine.take_no_op().is_none()
+    });
+}
+
+#[test]
+fn the_elector_breaks_the_tie_in_a_term_that_the_voters_never_use() {
+    holds(Mutant::ElectorSharesTerms, |mutant| {
+        let mut bench = Bench::with(manifest(4, 1, &[0, 1], -1), LOG, 8, mutant, |bench| {
+            (bench.elections, bench.elector) = (Elections::Voters, true);
+            bench.engine.restore_delegation(delegation(1, &[0, 1]));
+        });
+        bench.handle(Event::PeerDown(node(1)));
+        bench.advance(200);
+        bench.election_terms() == [Term(6)] && bench.leads()
+    });
+}
+
+#[test]
+fn inherited_entries_commit_only_with_the_no_op() {
+    holds(Mutant::CountsEarlierTerms, |mutant| {
+        let mut bench = elected(mutant);
+        bench.receipt(2, 1, 10);
+        let waited = bench.engine.committed() == LogIndex(8) && !bench.leads();
+        bench.receipt(2, 1, 11);
+        waited && bench.applied() == 11 && bench.leads()
+    });
+}
+
+#[test]
+fn the_term_is_announced_and_sealed_before_anything_is_uploaded() {
+    let mut bench = serving_when_the_bucket_returns();
+    assert!(!bench.engine.may_start_chunk(Term(5)) && bench.seals.is_empty());
+    bench.advance(600);
+    assert_eq!((bench.manifest.term, &bench.manifest.primary), (Term(5), &process(0)));
+    assert_eq!(bench.seals, [ChunkSeq(4)]);
+    assert!(bench.engine.may_start_chunk(Term(5)));
+    assert_eq!(bench.log_end.last_index, LogIndex(11));
+}
+
+#[test]
+fn a_primary_that_lacks_part_of_the_object_log_leaves_the_election_to_the_elector() {
+    let mut bench = serving_when_the_bucket_returns();
+    let chunks = vec![ChunkMeta { seq: ChunkSeq(3), term: Term(4), last_index: LogIndex(11) }];
+    bench.pieces = vec![LogPiece::Chunks { chunks, prev: run(1, 10), runs: vec![run(4, 11)] }];
+    bench.advance(600);
+    assert!(bench.seen.iter().any(|command| matches!(command, Command::StepDown { .. })));
+    assert!(!bench.is_delegated() && bench.seals.is_empty());
+}
+
+#[test]
+fn an_old_copy_of_the_bucket_stops_uploads_but_not_service() {
+    let mut bench = Bench::with(manifest(2, 1, &[0], -1), LOG, 10, None, |bench| {
+        (bench.elections, bench.manifest.config_version) = (Elections::Voters, 9);
+        let mut record = delegation(1, &[0]);
+        record.delegation.iter_mut().for_each(|delegation| delegation.copies_min = 1);
+        bench.engine.restore_delegation(record);
+    });
+    bench.advance(2_000);
+    let writes = |command: &Command| {
+        matches!(command, Command::Store { what: StoreCall::SwapManifest { .. } | StoreCall::CreateSeal { .. }, .. })
+    };
+    assert!(bench.leads() && !bench.seen.iter().any(writes));
+}
+
+#[test]
+fn a_survivor_of_a_recovery_cannot_help_the_lost_voters_elect() {
+    holds(Mutant::RecoveryKeepsEpoch, |mutant| {
+        let mut bench = voter(mutant, &[0, 1, 2]);
+        bench.handle(Event::Recover { lost: vec![node(1), node(2)] });
+        assert_eq!(bench.election_terms().len(), 1);
+        bench.seen.clear();
+        let record = delegation(1, &[0, 1, 2]);
+        bench.delegate(2, DelegationMessage::PromiseRequest { election: 1, term: Term(99), record });
+        bench.promised().is_none()
+    });
+}
