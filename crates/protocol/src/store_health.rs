@@ -7,7 +7,7 @@ use crate::event::StoreResult;
 /// Requests that have failed for this long are an outage.
 const FAILING_MAX: Millis = 1_000;
 /// So is this much time without a response, as every node reads the manifest every two seconds.
-const SILENCE_MAX: Millis = 3_000;
+pub(crate) const SILENCE_MAX: Millis = 3_000;
 
 #[derive(Default)]
 pub(crate) struct StoreHealth {
@@ -34,6 +34,11 @@ impl StoreHealth {
     /// Whether nothing has succeeded for so long that another node should upload instead.
     pub(crate) fn is_unreachable(&self, now: Millis) -> bool {
         self.silent_for(now) > 2 * STORE_TIMEOUT
+    }
+
+    /// Whether requests succeed, and one has since a Primary that [is unreachable](Self::is_unreachable) first failed.
+    pub(crate) fn responds(&self, now: Millis) -> bool {
+        self.is_stable(now) && is_recent(self.last_success, now)
     }
 
     fn silent_for(&self, now: Millis) -> Millis {

@@ -88,7 +88,9 @@ fn leadership_moves_without_a_failed_request() {
 #[test]
 fn two_members_and_the_bucket_survive_the_loss_of_any_one() {
     for fault in [crash(0, FOR_GOOD), crash(1, FOR_GOOD), Fault::Isolate { node: 0, length: FOR_GOOD }, OUTAGE.1] {
-        assert!(recovers(2, &[(FAULT_AT, fault)]), "{fault:?}");
+        // Half of the requests wait for the lost node, so writes are sparse.
+        let result = clean(scenario(2, &[(FAULT_AT, fault)]));
+        assert!(writes_between(&result, FAULT_AT + 5_000, END), "{fault:?}");
     }
 }
 
@@ -105,6 +107,18 @@ fn a_member_whose_entries_were_compacted_away_catches_up_from_a_peer() {
     let result = clean(scenario(3, &faults));
     assert_eq!(result.count("peer_snapshot_done"), 1);
     assert!(writes_between(&result, END - 5_000, END));
+}
+
+#[test]
+fn a_member_that_cannot_reach_the_bucket_elects_with_a_voter_that_joined_since() {
+    let (cut, wipe) = (Fault::CutStore { node: 2, length: FOR_GOOD }, DiskFate::Wiped);
+    let faults = [
+        (3_000, Fault::MoveTo { node: 0 }),
+        (OUTAGE_AT, cut),
+        (FAULT_AT, Fault::Crash { node: 1, down: 200, disk: wipe }),
+        (FAULT_AT + 6_000, crash(0, FOR_GOOD)),
+    ];
+    assert!(recovers(3, &faults));
 }
 
 #[test]

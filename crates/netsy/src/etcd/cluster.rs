@@ -125,7 +125,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// A Primary counts as lost after a number of missed heartbeats, so the timeout is rounded up to at least two.
+    /// A Primary counts as lost after a number of missed heartbeats, so the interval shrinks until at least two fit the timeout.
+    /// Heartbeats never become rarer than configured, because a member of an older release ignores both flags.
     fn apply_timing(&mut self, flags: &Flags, warnings: &mut Vec<String>) -> anyhow::Result<()> {
         let mut millis = |name: &str, min: u64, max: u64| {
             let given = flags.number(name, i64::MIN..=i64::MAX)?;
@@ -145,9 +146,10 @@ impl Cluster {
         let keys = &mut self.config.keys;
         let configured = keys.heartbeat_interval.as_millis() as u64;
         let timeout = timeout.unwrap_or(configured * u64::from(keys.degradation_count));
-        let heartbeat = heartbeat.unwrap_or(timeout / timeout.div_ceil(configured).max(2));
+        let at_most = heartbeat.map_or(configured, |heartbeat| heartbeat.min(configured));
+        let heartbeat = timeout / timeout.div_ceil(at_most).max(2);
         keys.heartbeat_interval = Duration::from_millis(heartbeat);
-        keys.degradation_count = u32::try_from(timeout.div_ceil(heartbeat).max(2)).unwrap_or(u32::MAX);
+        keys.degradation_count = u32::try_from(timeout.div_ceil(heartbeat.max(1))).unwrap_or(u32::MAX);
         Ok(())
     }
 

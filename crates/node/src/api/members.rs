@@ -56,17 +56,23 @@ impl Node {
 
     /// The members according to the bucket, or an error.
     ///
-    /// Only where the voters elect does an outage return the cached list. Members cannot change without the bucket, and
-    /// a change makes every connected node read them again.
+    /// Where the voters elect, the cached list is returned while the Primary cannot reach the bucket either. It then
+    /// cannot change the members, and an earlier change made every connected node read them again.
     pub async fn members_linearizable(&self) -> Result<Vec<MemberInfo>, ManifestStoreError> {
         let (began, read) = (Instant::now(), self.0.registry.store.registrations());
-        let found = match self.elections() {
-            Elections::Bucket => read.await?,
-            Elections::Voters => match tokio::time::timeout(OUTAGE_AFTER, read).await {
-                Ok(Ok(found)) => found,
-                Ok(Err(_)) | Err(_) => return Ok(self.members_of(&self.0.registry.registrations())),
-            },
+        let may_use_cache = || self.elections() == Elections::Voters && !self.0.driver.primary_reaches_bucket();
+        let outage = async {
+            tokio::time::sleep(OUTAGE_AFTER).await;
+            while !may_use_cache() {
+                tokio::time::sleep(OUTAGE_AFTER / 10).await;
+            }
         };
+        let found = tokio::select! {
+            biased;
+            found = read => found.map(Some).or_else(|error| if may_use_cache() { Ok(None) } else { Err(error) })?,
+            () = outage => None,
+        };
+        let Some(found) = found else { return Ok(self.members_of(&self.0.registry.registrations())) };
         let members = self.members_of(&found);
         self.0.driver.observe_registrations(began, found);
         Ok(members)

@@ -192,10 +192,14 @@ impl Loader {
             peer = outage => peer,
             result = self.load_from_bucket(driver, call) => return result,
         };
-        if let Err(error) = self.load_from_peer(&peer, driver, call, &mut self.health.log.call()).await {
-            tracing::warn!(event = "peer_snapshot_failed", %peer, %error, "could not restore from a peer; retrying");
-        }
-        StoreResult::Unknown
+        let Err(error) = self.load_from_peer(&peer, driver, call, &mut self.health.log.call()).await else {
+            return StoreResult::Unknown;
+        };
+        tracing::warn!(event = "peer_snapshot_failed", %peer, %error, "could not restore from a peer; retrying");
+        // A refusal is retried with a backoff, and readiness reports it.
+        let is_local = matches!(error, StartError::Database(_) | StartError::Thread(_));
+        self.progress.failed_locally.store(is_local, Ordering::Relaxed);
+        if is_local { failed_call(error) } else { StoreResult::Unknown }
     }
 
     async fn load_from_bucket(&self, driver: &dyn LoadEvents, call: CallId) -> StoreResult {

@@ -5,6 +5,7 @@ use crate::write::primary::Primary;
 use crate::write::upload_buffer::UploadBuffer;
 use netsy_api::ids::{LogIndex, NodeId, Nonce};
 use netsy_protocol::delegation::{DelegationMessage, Elections, NoOp};
+use netsy_protocol::quorum::Voter;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -34,6 +35,15 @@ impl Driver {
     /// Whether the voters could elect a Primary without the bucket, as far as this node knows.
     pub(crate) fn is_delegated(&self) -> bool {
         self.notices.delegated.load(Ordering::Relaxed)
+    }
+
+    /// Whether the delegation in force names `voter`.
+    pub(crate) fn is_delegated_voter(&self, voter: &Voter) -> bool {
+        self.query(|engine, _| engine.delegated_voters().contains(voter))
+    }
+
+    pub(crate) fn primary_reaches_bucket(&self) -> bool {
+        self.query(|engine, now| engine.primary_reaches_bucket(now))
     }
 
     /// Whether this node is stopping without having left the voters.

@@ -15,6 +15,8 @@ use tokio::sync::Notify;
 
 /// Longer than the usual interval between listings of the nodes, so that every node lists them after the last change.
 const STEADY_AFTER_MS: u64 = 40_000;
+/// Retries and grace periods are no more precise than the ticks. Only a long heartbeat interval makes them rarer than this.
+const INTERVAL_MAX: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 pub(super) struct Timer {
@@ -50,7 +52,8 @@ pub(super) struct WatchNeeds {
 impl Driver {
     pub(super) async fn run_ticks(&self) {
         let (heartbeat, missed_max) = (self.context.config.heartbeat_interval, self.context.config.degradation_count);
-        let interval = (heartbeat * missed_max.clamp(2, 10) / 20).max(Duration::from_millis(1));
+        let interval = (heartbeat * missed_max.clamp(2, 10) / 20).min(INTERVAL_MAX);
+        let interval = interval.max(heartbeat / 10).max(Duration::from_millis(1));
         let mut heartbeat_at = boot_millis();
         loop {
             if Duration::from_millis(boot_millis().saturating_sub(heartbeat_at))

@@ -23,12 +23,14 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Admission(Mutex<HashMap<NodeId, Session>>);
 
 impl Admission {
+    /// `is_delegated` is whether the voters' delegation names the peer, which this node's manifest may not show yet.
     pub(crate) async fn check(
         &self,
         registry: &Registry,
         peers: &PeerLinks,
         log: &ObjectLog,
         remote: &Remote,
+        is_delegated: bool,
     ) -> Result<(), String> {
         if self.0.lock().get(&remote.node_id) == Some(&remote.session) {
             return Ok(());
@@ -40,7 +42,7 @@ impl Admission {
             match tokio::time::timeout(READ_TIMEOUT, registry.store.registration(&remote.node_id)).await {
                 Ok(Ok(Some((registration, _)))) if names_it(&registration) => {}
                 Ok(Ok(Some((registration, _)))) if could_not_register(registry, peers, &registration, remote).await => {
-                    return without_registration(registry, peers, log, Some(&registration), remote);
+                    return without_registration(registry, peers, log, Some(&registration), remote, is_delegated);
                 }
                 Ok(Ok(Some(_))) => {
                     return Err(format!(
@@ -51,7 +53,9 @@ impl Admission {
                         registry.me.node_id
                     ));
                 }
-                Ok(Ok(None) | Err(_)) | Err(_) => return without_registration(registry, peers, log, known, remote),
+                Ok(Ok(None) | Err(_)) | Err(_) => {
+                    return without_registration(registry, peers, log, known, remote, is_delegated);
+                }
             }
         }
         self.0.lock().insert(remote.node_id.clone(), remote.session);
@@ -76,6 +80,7 @@ fn without_registration(
     log: &ObjectLog,
     known: Option<&Registration>,
     remote: &Remote,
+    is_delegated: bool,
 ) -> Result<(), String> {
     let connected = peers.connected();
     let has_namesake = connected.iter().any(|other| other.node_id == remote.node_id && other.session != remote.session);
@@ -84,7 +89,7 @@ fn without_registration(
             || manifest.election_participants().any(|voter| voter.incarnation == remote.incarnation)
     });
     let is_known = known.is_some_and(|known| known.incarnation == remote.incarnation && !known.is_removed());
-    if (in_manifest || is_known) && !has_namesake {
+    if (in_manifest || is_known || is_delegated) && !has_namesake {
         return Ok(());
     }
     Err(format!(

@@ -22,7 +22,7 @@ pub(super) fn check(opened: &Opened) -> bool {
     };
     if actual != wanted && opened.options.configures_elections {
         tracing::warn!(
-            event = "config_differs",
+            event = "elections_differ",
             "the cluster has elections {:?}, but this node's configuration has {:?}: the cluster's value applies; change it \
              with netsy cluster set, which needs feature level {}",
             actual.name(),

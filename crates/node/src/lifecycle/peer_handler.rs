@@ -22,6 +22,7 @@ use netsy_peer::{
     Remote, delegation_wire, engine_wire, witness_wire,
 };
 use netsy_protocol::manifest::ProcessId;
+use netsy_protocol::quorum::Voter;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -74,7 +75,10 @@ impl Handler for PeerHandler {
         // Without a node, nothing that arrives has an effect.
         let Some(node) = self.node.upgrade() else { return std::future::ready(Ok(())).boxed() };
         let (admission, remote) = (self.admission.clone(), remote.clone());
-        async move { admission.check(&node.registry, &node.peers, &node.object_log, &remote).await }.boxed()
+        let is_delegated =
+            node.driver.is_delegated_voter(&Voter { node_id: remote.node_id.clone(), incarnation: remote.incarnation });
+        async move { admission.check(&node.registry, &node.peers, &node.object_log, &remote, is_delegated).await }
+            .boxed()
     }
 
     fn cluster_uid(&self) -> Option<ClusterUid> {

@@ -61,7 +61,7 @@ pub(crate) enum Op {
     Truncate(LogIndex),
     Led(netsy_api::ids::Session, Term),
     Store(Vec<Arc<Entry>>),
-    NoOp(NoOp, Arc<Primary>),
+    OpenTerm(NoOp, Arc<Primary>),
     Install(Box<Snapshot>),
     /// The payload lacked the data that the operation needs.
     Missing(String),
@@ -94,7 +94,7 @@ impl OpQueue {
     pub(crate) fn push(&self, seq: LocalSeq, op: LocalOp, payload: &mut Payload) -> bool {
         let op = match op {
             _ if let Some((no_op, primary)) = payload.no_op.take_if(|(no_op, _)| no_op.seq == seq) => {
-                Op::NoOp(no_op, primary)
+                Op::OpenTerm(no_op, primary)
             }
             LocalOp::Promise(term) => Op::Promise(term, std::mem::take(&mut payload.notes)),
             LocalOp::Truncate { after } => Op::Truncate(after),

@@ -146,7 +146,7 @@ impl LogWorker {
             self.store(&mut entries, stored.take()).await?;
             bytes = 0;
             match item {
-                QueueItem::Op { op: Op::NoOp(no_op, primary), .. } => self.store_no_op(no_op, &primary).await?,
+                QueueItem::Op { op: Op::OpenTerm(no_op, primary), .. } => self.store_no_op(no_op, &primary).await?,
                 QueueItem::Op { seq, op } => match self.execute(op).await {
                     Ok(()) => {
                         simulation::delay(Work::Preemption).await;
@@ -203,7 +203,7 @@ impl LogWorker {
                 self.metrics.etcd.snapshot_saves.observe_duration(snapshot.began.elapsed());
             }
             Op::Missing(what) => return Err(what),
-            Op::Store(_) | Op::NoOp(..) => {}
+            Op::Store(_) | Op::OpenTerm(..) => {}
         }
         Ok(())
     }

@@ -13,8 +13,8 @@ use crate::quorum::Voter;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::{Phase, Primary, Seal};
 use crate::store_health::StoreHealth;
-use netsy_api::ids::LogIndex;
-use std::collections::BTreeSet;
+use netsy_api::ids::{LogIndex, NodeId, Session};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The retry interval of a revocation's requests.
 const REVOKE_RETRY: Millis = 200;
@@ -22,6 +22,8 @@ const REVOKE_RETRY: Millis = 200;
 const REVOKE_TIMEOUT: Millis = 2_000;
 /// A revocation starts only this soon after a response from the bucket. Without the bucket it would stop elections.
 const BUCKET_AGE_MAX: Millis = 100;
+/// How long a Primary without a quorum waits for a voter that is loading a snapshot. A new term would not help it.
+const LOAD_WAIT: Millis = 60_000;
 
 /// What a Primary may do through the bucket alone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -59,6 +61,10 @@ pub(crate) struct Delegating {
     next_request: Millis,
     /// Since when fewer than `Qc` voters have been connected.
     no_quorum_since: Option<Millis>,
+    /// The voter that was last directed to load the object log and has not reconnected, and when.
+    pub(crate) loading: Option<(Voter, Millis)>,
+    /// The last unregistered process of each node that counts without witnesses (R11).
+    pub(crate) trusted: BTreeMap<NodeId, Session>,
 }
 
 impl Delegating {
@@ -75,6 +81,19 @@ impl Primary {
         let live = self.streams.values().filter(|r| now.saturating_sub(r.last_heard) <= config.heartbeat_timeout());
         let processes = live.map(|replica| &replica.process).chain([&config.me]);
         processes.filter(|process| self.manifest.is_voter(&process.voter())).count()
+    }
+
+    /// Applies a change of the setting. A trusted process then has to reconnect, and needs witnesses again (R11).
+    pub(crate) fn set_elections(&mut self, elections: Elections, outbox: &mut Outbox) {
+        self.delegating.elections = elections;
+        if elections == Elections::Bucket {
+            let trusted = std::mem::take(&mut self.delegating.trusted);
+            for (stream, _) in
+                self.streams.extract_if(.., |_, r| trusted.get(&r.process.node_id) == Some(&r.process.session))
+            {
+                outbox.push(Command::CloseStream(stream));
+            }
+        }
     }
 
     pub(super) fn has_connected_quorum(&self, now: Millis, config: &Config) -> bool {
@@ -234,6 +253,7 @@ impl AuthorityHandler<'_> {
         // These entries may be on no other disk that survives.
         self.outbox.push(Command::Flush(self.primary.committed()));
         self.now >= since + self.config.heartbeat_timeout() + self.config.settings.quorum_timeout
+            && self.primary.delegating.loading.as_ref().is_none_or(|(_, at)| self.now >= at + LOAD_WAIT)
     }
 }
 

@@ -5,6 +5,8 @@ use super::{DelegationMessage, DelegationRecord, Elections, NoOp};
 use crate::config::Millis;
 use crate::engine::Engine;
 use crate::mutant::mutant;
+use crate::quorum::Voter;
+use crate::store_health::SILENCE_MAX;
 use netsy_api::ids::{LogIndex, NodeId, Nonce, Term};
 
 #[doc(hidden)]
@@ -76,6 +78,16 @@ impl Engine {
     /// The term and number of the delegation under which the voters can elect without the bucket, if there is one.
     pub fn delegation_in_force(&self) -> Option<(Term, u64)> {
         self.delegation().map(|_| self.delegations.record.place())
+    }
+
+    /// The voters of that delegation. They may be newer than any manifest that this node has read.
+    pub fn delegated_voters(&self) -> &[Voter] {
+        self.delegation().map_or(&[], |delegation| &delegation.voters)
+    }
+
+    /// Whether another node is the Primary and has reached the bucket lately, according to its heartbeats.
+    pub fn primary_reaches_bucket(&self, now: Millis) -> bool {
+        self.primary.is_none() && self.follower.primary_store_age(now).is_some_and(|age| age <= SILENCE_MAX)
     }
 
     /// The node from which a replica's `LoadLog` should read a snapshot, because the bucket is unreachable. Such a load

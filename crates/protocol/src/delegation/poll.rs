@@ -221,6 +221,8 @@ impl Engine {
     }
 
     pub(crate) fn tick_poll(&mut self) {
+        let delegation = self.delegations.in_force(&self.log, &self.manifest);
+        self.nodes.set_delegated(self.now, delegation.map_or(&[], |d| &d.voters), &mut self.outbox);
         self.failover.poll.discount_pause(self.now, &self.config);
         self.check_poll();
     }

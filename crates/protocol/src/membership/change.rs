@@ -269,7 +269,7 @@ impl Engine {
         self.outbox.report(Report::ChangeDone);
         if let Some(primary) = &mut self.primary {
             primary.manifest = change.new.clone();
-            primary.delegating.elections = change.elections;
+            primary.set_elections(change.elections, &mut self.outbox);
             let now = self.now;
             for voter in &change.new.voters {
                 primary.voter_heard.entry(voter.clone()).or_insert(now);

@@ -6,6 +6,7 @@ use crate::event::StoreResult;
 use crate::manifest::ProcessId;
 use crate::message::NodeReport;
 use crate::outbox::{Outbox, Purpose};
+use crate::quorum::Voter;
 use netsy_api::ids::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,6 +23,8 @@ pub(crate) struct Registry {
     nodes: BTreeMap<NodeId, RegisteredNode>,
     /// Learners that are not promoted when they catch up.
     held_learners: BTreeSet<NodeId>,
+    /// The voters of the delegation in force. They are dialed even if an outdated registration marks them as stopped.
+    delegated: BTreeSet<NodeId>,
     next_refresh: Millis,
     /// The next refresh is due on time even if the cluster is steady.
     urgent: bool,
@@ -38,6 +41,7 @@ impl Registry {
             me: me.node_id.clone(),
             nodes,
             held_learners: BTreeSet::new(),
+            delegated: BTreeSet::new(),
             next_refresh: now,
             urgent: true,
             version: 0,
@@ -72,7 +76,20 @@ impl Registry {
 
     /// Reports all nodes to the driver, which connects to them.
     pub(crate) fn publish(&self, outbox: &mut Outbox) {
-        outbox.push(Command::Nodes(self.iter().cloned().collect()));
+        let dialed = |node: &RegisteredNode| RegisteredNode {
+            stopped: node.stopped && !self.delegated.contains(&node.node_id),
+            ..node.clone()
+        };
+        outbox.push(Command::Nodes(self.iter().map(dialed).collect()));
+    }
+
+    /// Sets the voters of the delegation in force. Their registrations are read again, as an outage may follow.
+    pub(crate) fn set_delegated(&mut self, now: Millis, voters: &[Voter], outbox: &mut Outbox) {
+        if voters.len() != self.delegated.len() || voters.iter().any(|v| !self.delegated.contains(&v.node_id)) {
+            self.delegated = voters.iter().map(|voter| voter.node_id.clone()).collect();
+            self.refresh_soon(now);
+            self.publish(outbox);
+        }
     }
 
     /// Adds or replaces the entries of other nodes.

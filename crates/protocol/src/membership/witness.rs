@@ -116,7 +116,7 @@ pub(crate) struct Witness {
     boot: u64,
     /// This process's own stamp, and whether the Primary counts it.
     own: Option<(Stamp, bool)>,
-    /// The newest term whose Primary counts this process without witnesses, because the voters elect.
+    /// The term whose Primary counts this process without witnesses on the current stream, because the voters elect.
     pub(crate) trusted_in: Term,
     next_retry: Millis,
 }
@@ -242,6 +242,7 @@ impl Primary {
         if self.delegating.elections == Elections::Voters && follows {
             // R11: the voters must be able to continue after all of them have restarted, when none can be a witness.
             self.stamped.processes.remove(&process.node_id);
+            self.delegating.trusted.insert(process.node_id.clone(), process.session);
             let trusted = DelegationMessage::Trusted { term: self.term, session: process.session };
             return outbox.send_delegation(&process.node_id, trusted);
         }

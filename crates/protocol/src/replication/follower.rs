@@ -274,6 +274,7 @@ impl Engine {
             return self.follower.close_stream(self.now + RETRY, &mut self.outbox);
         }
         (self.follower.backoff, self.follower.loaded) = (0, false);
+        self.witness.trusted_in = Term(0);
         match self.log_handler().reconcile(&welcome) {
             Ok(()) => {}
             Err(Rejected::Mismatch) => return self.follower.close_stream(self.now + RETRY_MAX, &mut self.outbox),

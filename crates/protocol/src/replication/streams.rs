@@ -190,7 +190,11 @@ impl HandshakeHandler<'_> {
             self.outbox.push(Command::CloseStream(id));
         }
         self.primary.voter_heard.insert(voter.clone(), now);
+        self.primary.delegating.loading.take_if(|(loading, _)| *loading == voter);
         if gone || far_behind {
+            if self.primary.manifest.is_voter(&voter) {
+                self.primary.delegating.loading = Some((voter, now));
+            }
             self.outbox.push(Command::ToReplica { stream, frame: ToReplica::LoadObjectLog });
             if far_behind {
                 self.outbox.report(Report::FarBehind(hello.process.node_id));

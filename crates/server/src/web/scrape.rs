@@ -66,7 +66,7 @@ fn node(service: &Service, page: &mut Page) {
         u8::from(by_voters),
     );
     let help = "Whether the voters could elect a Primary without the bucket now.";
-    page.gauge("netsy_elections_without_bucket", help, u8::from(service.node().elects_without_bucket()));
+    page.gauge("netsy_elections_delegated", help, u8::from(service.node().elects_without_bucket()));
     page.gauge("netsy_term", "The term of the Primary.", status.term.0);
     page.gauge("etcd_server_proposals_committed_total", "Index of the newest committed entry.", status.index.0);
     page.gauge("etcd_server_proposals_applied_total", "Index of the newest applied entry.", status.applied_index.0);

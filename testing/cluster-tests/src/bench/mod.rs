@@ -44,6 +44,9 @@ pub struct BenchArgs {
     /// Time added to each call of the object store, milliseconds.
     #[arg(long, default_value_t = 30)]
     store_latency_ms: u64,
+    /// netsy's replication.elections.
+    #[arg(long, default_value = "bucket", value_parser = ["bucket", "voters"])]
+    elections: String,
     /// Write the table here, too.
     #[arg(long)]
     markdown: Option<PathBuf>,
@@ -61,6 +64,7 @@ pub struct Bench {
     remove_aside: bool,
     gib: f64,
     store_latency_ms: u64,
+    elections: String,
     programs: Programs,
     isolation: Isolation,
     data_root: PathBuf,
@@ -73,7 +77,8 @@ impl Bench {
         let mut scenario = Scenario::plain(nodes);
         scenario.store_latency_ms = self.store_latency_ms;
         // Restores netsy's default. In scenarios, only clients compact.
-        scenario.config = serde_json::json!({ "compaction_interval": "5m" });
+        scenario.config =
+            serde_json::json!({ "compaction_interval": "5m", "replication": { "elections": self.elections } });
         setup::cluster(kind, &self.programs, &scenario, &self.isolation, &self.data_root).await
     }
 }
@@ -90,6 +95,7 @@ pub async fn run(args: &BenchArgs, programs: Programs, isolation: Isolation, dat
         remove_aside: args.remove_aside,
         gib: args.gib,
         store_latency_ms: args.store_latency_ms,
+        elections: args.elections.clone(),
         programs,
         isolation,
         data_root,

@@ -213,7 +213,8 @@ fn the_quorum_changes_only_after_a_revocation() {
 #[test]
 fn nothing_is_revoked_during_an_outage() {
     let mut bench = delegated(None);
-    bench.advance(200);
+    // Long enough that the bucket's last response is too old to start a revocation.
+    bench.advance(350);
     bench.bucket_down = true;
     bench.message(2, Message::Leave { process: process(2) });
     bench.advance(600);

@@ -93,7 +93,8 @@ async fn grant_leases(root: &User) {
 #[tokio::test]
 async fn every_method_is_denied_unless_it_is_listed() {
     const PUBLIC: [&str; 4] = ["Auth/Authenticate", "Auth/AuthStatus", "Health/Check", "Health/Watch"];
-    const ANY_USER: [&str; 4] = ["Lease/LeaseGrant", "Maintenance/Status", "Cluster/MemberList", "Operator/Cluster"];
+    const ANY_USER: [&str; 5] =
+        ["Lease/LeaseGrant", "Maintenance/Status", "Cluster/MemberList", "Operator/Cluster", "Operator/Elections"];
     let Some(cluster) = Cluster::start("", &[]).await else { return };
     let (root, alice) = cluster.enable().await;
     grant_leases(&root[0]).await;
@@ -102,8 +103,8 @@ async fn every_method_is_denied_unless_it_is_listed() {
     for (node, alice) in alice.iter().enumerate().take(2) {
         let invalid = alice.with_token("not.a.token");
         for method in &methods {
-            let is = |list: [&str; 4]| list.iter().any(|listed| method.ends_with(listed));
-            let expected = match (is(PUBLIC), is(ANY_USER)) {
+            let is = |list: &[&str]| list.iter().any(|listed| method.ends_with(listed));
+            let expected = match (is(&PUBLIC), is(&ANY_USER)) {
                 (true, _) => [ALLOWED; 3],
                 (_, true) => [NO_USER, BAD_TOKEN, ALLOWED],
                 _ => [NO_USER, BAD_TOKEN, DENIED],

@@ -81,7 +81,7 @@ async fn a_lone_member_stops_and_starts_during_an_outage() {
     assert_eq!(Etcdctl::new(server).run(&["member", "list"]).lines().count(), 1);
     assert!(Etcdctl::new(server).try_run(&["endpoint", "health"]).ok);
     let metrics = crate::metrics::scrape(server).await;
-    assert!(metrics["netsy_primary_chunk_buffer_records"] >= 2.0 && metrics["netsy_elections_without_bucket"] == 1.0);
+    assert!(metrics["netsy_primary_chunk_buffer_records"] >= 2.0 && metrics["netsy_elections_delegated"] == 1.0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
