@@ -214,7 +214,7 @@ fn the_quorum_changes_only_after_a_revocation() {
 fn nothing_is_revoked_during_an_outage() {
     let mut bench = delegated(None);
     // Long enough that the bucket's last response is too old to start a revocation.
-    bench.advance(350);
+    bench.advance(400);
     bench.bucket_down = true;
     bench.message(2, Message::Leave { process: process(2) });
     bench.advance(600);
