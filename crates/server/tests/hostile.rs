@@ -81,8 +81,9 @@ async fn call(running: &Running, path: &str, message: &[u8], headers: &[(String,
 
 async fn still_serves(running: &Running) {
     let mut kv = running.kv().await;
-    kv.put(put("alive", "1")).await.unwrap();
-    assert_eq!(kv.range(key("alive")).await.unwrap().into_inner().count, 1);
+    let revision = kv.put(put("alive", "1")).await.unwrap().into_inner().header.unwrap().revision;
+    // Another test's random transaction may have deleted the key since.
+    assert_eq!(kv.range(RangeRequest { revision, ..key("alive") }).await.unwrap().into_inner().count, 1);
 }
 
 fn some_bytes() -> impl Strategy<Value = Bytes> {
