@@ -176,4 +176,5 @@ mutants! {
     FormWithoutMajority "R13: a new cluster forms without a majority of its listed members";
     DefaultPeerUrlWins "R13: a member that restarts without its initial flags advertises the default peer URL";
     IgnoreReach "R14: a Primary-elect seals an object log that ends before its known reach";
+    LearnerPromiseIgnored "section 4: an election uses a term below a learner's promise, so that elections never end";
 }

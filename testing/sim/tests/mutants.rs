@@ -130,6 +130,7 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::PromiseShared,
     Mutant::ElectorSharesTerms,
     Mutant::CountsEarlierTerms,
+    Mutant::LearnerPromiseIgnored,
     // In the unit test of `checks/objects.rs`.
     Mutant::FoldUnchecked,
     // In `scenarios.rs`.

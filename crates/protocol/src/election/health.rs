@@ -117,10 +117,19 @@ impl Peers {
         self.reports.get(node)
     }
 
+    fn fresh_reports(&self, now: Millis, silence: Millis) -> impl Iterator<Item = &NodeReport> {
+        let fresh = self.reports.values().filter(move |(_, at)| now.saturating_sub(*at) <= silence);
+        fresh.map(|(report, _)| report).filter(|report| !self.is_down(&report.process.node_id))
+    }
+
     /// The nodes that reported within `silence` and whose connection has not broken since.
     pub(crate) fn healthy(&self, now: Millis, silence: Millis) -> Vec<NodeId> {
-        let fresh = self.reports.iter().filter(|(n, (_, at))| !self.is_down(n) && now.saturating_sub(*at) <= silence);
-        fresh.map(|(node, _)| node.clone()).collect()
+        self.fresh_reports(now, silence).map(|report| report.process.node_id.clone()).collect()
+    }
+
+    /// The greatest term that a healthy node has promised.
+    pub(crate) fn greatest_promise(&self, now: Millis, silence: Millis) -> Term {
+        self.fresh_reports(now, silence).map(|report| report.promised).max().unwrap_or(Term(0))
     }
 }
 
@@ -172,9 +181,7 @@ impl HealthHandler<'_> {
         }
         let term = self.manifest.latest()?.term;
         let (now, silence) = (self.now, self.config.heartbeat_timeout());
-        let ahead = self.peers.reports.iter().any(|(node, (report, at))| {
-            !self.peers.is_down(node) && now.saturating_sub(*at) <= silence && report.promised > term
-        }) || self.log.promised() > term;
+        let ahead = self.peers.greatest_promise(now, silence).max(self.log.promised()) > term;
         self.peers.ahead_since = if ahead { self.peers.ahead_since.or(Some(now)) } else { None };
         let Some((why, certain, avoid)) = self.reason_to_depose() else {
             self.peers.suspicion = None;

@@ -198,6 +198,10 @@ impl ElectionHandler<'_> {
         let Some(manifest) = self.manifest.latest().cloned() else { return };
         // R1: a term is never reused, even if the manifest was recreated beside an existing log.
         let mut least = manifest.term.next().max(self.log.promised()).max(self.manifest.logged_term.next());
+        // A learner gets no promise request, so it cannot refuse a term that is too low for it to follow.
+        if !mutant!(self.config, LearnerPromiseIgnored) {
+            least = least.max(self.failover.peers.greatest_promise(self.now, self.config.heartbeat_timeout()));
+        }
         let (elections, mutant) = (self.manifest.elections(), self.config.mutant);
         if recover.is_some() {
             least = recovery_term(least, manifest.term, elections, mutant);

@@ -5,7 +5,7 @@ use netsy_api::ids::{ChunkSeq, LogIndex, Term};
 use netsy_protocol::command::{Command, Report, StoreCall};
 use netsy_protocol::delegation::{Delegation, DelegationMessage, DelegationRecord, Elections, PrimaryState};
 use netsy_protocol::event::{ChunkMeta, Event, LogPiece, StoreResult};
-use netsy_protocol::message::Message;
+use netsy_protocol::message::{Message, NodeReport};
 use netsy_protocol::mutant::Mutant;
 
 const LOG: &[(u64, u64)] = &[(1, 10)];
@@ -357,5 +357,30 @@ fn a_survivor_of_a_recovery_cannot_help_the_lost_voters_elect() {
         let record = delegation(1, &[0, 1, 2]);
         bench.delegate(2, DelegationMessage::PromiseRequest { election: 1, term: Term(99), record });
         bench.promised().is_none()
+    });
+}
+
+#[test]
+fn one_election_reaches_the_promise_that_an_abandoned_recovery_left_on_a_learner() {
+    holds(Mutant::LearnerPromiseIgnored, |mutant| {
+        let promised = Term(1 << 32);
+        let mut bench = Bench::with(manifest(4, 0, &[0], -1), LOG, 10, mutant, |bench| {
+            (bench.elections, bench.elector) = (Elections::Voters, true);
+        });
+        for _ in 0..60 {
+            let report = NodeReport {
+                process: process(3),
+                address: String::new(),
+                promised,
+                end: run(1, 10),
+                leads: None,
+                hears: None,
+                store_age: Some(0),
+                stopping: false,
+            };
+            bench.message(3, Message::Report(report));
+            bench.advance(50);
+        }
+        bench.election_terms() == [promised]
     });
 }
