@@ -18,10 +18,12 @@ enum Mode {
     Urls(Arc<Urls>),
 }
 
+#[derive(Clone)]
 struct Urls {
     tls: Option<Arc<EtcdTls>>,
     /// Whether each listener serves TLS.
     serves_tls: Vec<bool>,
+    dials_plain: bool,
 }
 
 impl PeerTls {
@@ -40,7 +42,18 @@ impl PeerTls {
         if tls.is_none() && serves_tls.contains(&true) {
             return Err(no_certificate());
         }
-        Ok((listeners.into_iter().collect(), Self(Mode::Urls(Arc::new(Urls { tls, serves_tls })))))
+        Ok((listeners.into_iter().collect(), Self(Mode::Urls(Arc::new(Urls { tls, serves_tls, dials_plain: true })))))
+    }
+
+    /// Dials no peer without TLS, unless this node accepts such peers itself. Peer URLs come from the bucket, whose writer
+    /// could otherwise pose as a peer and receive what encryption hides.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_downgrade(mut self) -> Self {
+        if let Mode::Urls(urls) = &mut self.0 {
+            Arc::make_mut(urls).dials_plain = urls.serves_tls.contains(&false);
+        }
+        self
     }
 
     #[doc(hidden)]
@@ -65,6 +78,12 @@ impl PeerTls {
         };
         let url: Url = address.parse().map_err(io::Error::other)?;
         if !url.is_tls() {
+            if !urls.dials_plain {
+                return Err(io::Error::other(
+                    "the URL has no TLS, and this member has encryption keys: give that peer an https URL, or add an \
+                     http URL to --listen-peer-urls",
+                ));
+            }
             return Ok((Socket::Plain(stream), None));
         }
         let tls = urls.tls.as_ref().ok_or_else(no_certificate)?;
@@ -90,4 +109,21 @@ fn no_certificate() -> io::Error {
     io::Error::other(
         "the URL requires TLS, and this member has no peer certificate: set --peer-cert-file and --peer-key-file",
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_plain_url_is_refused_only_without_downgrade_and_without_a_plain_listener() {
+        let dials = async |tls: PeerTls| {
+            let (stream, _other) = tokio::net::UnixStream::pair().expect("sockets");
+            tls.connect("http://n2:2380", Stream::Unix(stream)).await.is_ok()
+        };
+        let listening = |serves_tls| PeerTls(Mode::Urls(Arc::new(Urls { tls: None, serves_tls, dials_plain: true })));
+        assert!(dials(listening(vec![true])).await);
+        assert!(dials(listening(vec![true, false]).without_downgrade()).await);
+        assert!(!dials(listening(vec![true]).without_downgrade()).await);
+    }
 }

@@ -7,6 +7,7 @@ use netsy_net::tls::EtcdTls;
 use netsy_net::tls::PeerTls;
 use netsy_net::{Address, Listener};
 use netsy_node::PeerEndpoint;
+use netsy_objects::encryption::KeySettings;
 use netsy_server::{Endpoint, Endpoints, Latencies, Security, Tls};
 use std::sync::Arc;
 
@@ -54,12 +55,16 @@ fn merged(urls: &[ListenUrl], tls: Option<&Arc<EtcdTls>>) -> anyhow::Result<Vec<
 }
 
 /// Must be called in a Tokio runtime.
-pub fn listen_for_peers(member: &Member, tls: Option<&Arc<EtcdTls>>) -> anyhow::Result<PeerEndpoint> {
+pub fn listen_for_peers(
+    member: &Member,
+    tls: Option<&Arc<EtcdTls>>,
+    keys: &KeySettings,
+) -> anyhow::Result<PeerEndpoint> {
     let listeners = member.listen_peer.iter().map(|ListenUrl { url, address }| {
         let listener = Listener::bind(address)
             .with_context(|| format!("cannot listen for peers on {url}; choose another URL or stop what uses it"))?;
         Ok((listener, url.is_tls()))
     });
     let (listeners, tls) = PeerTls::by_url(listeners.collect::<anyhow::Result<_>>()?, tls.cloned())?;
-    Ok(PeerEndpoint { listeners, tls: Some(tls) })
+    Ok(PeerEndpoint { listeners, tls: Some(if keys.is_empty() { tls } else { tls.without_downgrade() }) })
 }

@@ -65,7 +65,10 @@ impl EtcdMode {
         let cluster_id = if cluster.has_explicit_id { &cluster.config.cluster_id } else { &cache.manifest.cluster_id };
         let joined = Joined { node_id: own.node_id.clone(), peer_urls: own.peer_urls.clone() };
         let config = self.node_config(cluster_id.clone(), joined, Some(&cache.manifest));
-        Ok(Some(Prepared { config, peers: Some(endpoints::listen_for_peers(member, self.peer_tls.as_ref())?) }))
+        Ok(Some(Prepared {
+            config,
+            peers: Some(endpoints::listen_for_peers(member, self.peer_tls.as_ref(), &cluster.keys)?),
+        }))
     }
 
     fn node_config(&self, cluster_id: String, joined: Joined, manifest: Option<&ClusterManifest>) -> NodeConfig {
@@ -134,7 +137,7 @@ impl Mode for EtcdMode {
             found => found?,
         };
         // Before it joins, so that a port that is taken leaves no trace in the bucket.
-        let peers = endpoints::listen_for_peers(member, self.peer_tls.as_ref())?;
+        let peers = endpoints::listen_for_peers(member, self.peer_tls.as_ref(), &cluster.keys)?;
         let join = Join {
             cluster_id: cluster_id.clone(),
             name: member.name.clone(),
