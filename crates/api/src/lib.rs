@@ -7,6 +7,7 @@
 pub mod ids;
 pub mod log;
 pub mod log_wire;
+mod migration;
 pub mod revision_bump;
 
 /// Generated from `proto/`. The wire contract fixes the names.

@@ -8,6 +8,7 @@ mod bolt;
 mod copy;
 mod diff;
 mod error;
+mod etcd_image;
 mod etcd_schema;
 mod etcd_snapshot;
 mod history;
@@ -24,6 +25,8 @@ mod verify;
 pub use copy::{BackedUp, Copied, Followed, Retention, backup, backup_with_retention, follow};
 pub use diff::{Change, Diff, Values, diff};
 pub use error::{Error, Result};
+#[doc(hidden)]
+pub use etcd_image::EtcdImage;
 pub use etcd_snapshot::EtcdSnapshot;
 pub use history::history;
 pub use point::{Moment, Point, Range, now, utc};

@@ -96,7 +96,10 @@ fn apply_one(effects: &mut Effects<'_>, mutation: &Mutation) -> Result<(), Strin
             }
             // Copy the value, so that the cache does not keep a large receive buffer alive.
             let cached = Bytes::copy_from_slice(value);
-            let numbers = effects.put(key.clone(), value.clone(), cached, *lease).map_err(full)?;
+            let is_copied =
+                effects.store.is_copying() && *version > 1 && *create_revision <= effects.store.head.revision;
+            let first = is_copied.then_some((*create_revision, *version));
+            let numbers = effects.put(key.clone(), value.clone(), cached, *lease, first).map_err(full)?;
             if numbers != (*create_revision, *version) {
                 let (create, times) = numbers;
                 return Err(format!(
@@ -106,9 +109,16 @@ fn apply_one(effects: &mut Effects<'_>, mutation: &Mutation) -> Result<(), Strin
             }
         }
         Mutation::Delete { key } => {
-            if !effects.delete(key.clone()).map_err(full)? {
+            let before = effects.store.head_version(key).copied();
+            if before.is_none() && !effects.store.is_copying() {
                 return Err("a delete of a key that does not exist".into());
             }
+            effects.tombstone(key.clone(), before).map_err(full)?;
+        }
+        Mutation::LeaseGrant { id, ttl_seconds }
+            if effects.store.is_migrating() && effects.store.lessor.contains(*id) =>
+        {
+            effects.regrant(*id, *ttl_seconds);
         }
         Mutation::LeaseGrant { id, ttl_seconds } => {
             if id.0 == 0 || effects.store.lessor.contains(*id) {

@@ -86,16 +86,19 @@ impl<'a> Effects<'a> {
     }
 
     /// Puts a key, and returns its create revision and version. `cached` is the same value in its own allocation.
+    /// `first` overrides the result for a key that does not exist.
     pub(crate) fn put(
         &mut self,
         key: Bytes,
         value: Bytes,
         cached: Bytes,
         lease: LeaseId,
+        first: Option<(Revision, i64)>,
     ) -> Result<(Revision, i64), Error> {
         self.charge(PUT_FRAME_BYTES + key.len() + value.len())?;
         let position = self.position();
         let mut version = Version::put(position, self.main, lease);
+        (version.create, version.version) = first.unwrap_or((version.create, version.version));
         let store = &mut *self.store;
         version.slot = store.cache.insert(position, cached.clone());
         let (mut create, mut times) = (version.create, version.version);
@@ -137,16 +140,23 @@ impl<'a> Effects<'a> {
     /// Deletes a key. Returns false if it does not exist.
     pub(crate) fn delete(&mut self, key: Bytes) -> Result<bool, Error> {
         let Some(before) = self.store.head_version(&key).copied() else { return Ok(false) };
+        self.tombstone(key, Some(before)).map(|()| true)
+    }
+
+    /// Adds a tombstone after `before`, the key's live version.
+    pub(crate) fn tombstone(&mut self, key: Bytes, before: Option<Version>) -> Result<(), Error> {
         self.charge(DELETE_FRAME_BYTES + key.len())?;
         let position = self.position();
         let store = &mut *self.store;
         let gone = Version::delete(position, self.main);
         store.index.push(&key, gone, |_, _| {});
-        store.cache.supersede(before.slot, before.position, position);
-        if before.lease.0 != 0 {
-            store.lessor.detach(before.lease, &key);
+        if let Some(before) = &before {
+            store.cache.supersede(before.slot, before.position, position);
+            if before.lease.0 != 0 {
+                store.lessor.detach(before.lease, &key);
+            }
         }
-        let prev = Some(store.kv(key.clone(), &before));
+        let prev = before.map(|before| store.kv(key.clone(), &before));
         self.events.push(Event {
             kind: EventKind::Delete,
             kv: KvRef {
@@ -161,7 +171,7 @@ impl<'a> Effects<'a> {
         });
         self.mutations.push(Mutation::Delete { key });
         self.sub += 1;
-        Ok(true)
+        Ok(())
     }
 
     /// The version that the last key change replaced.
@@ -176,12 +186,23 @@ impl<'a> Effects<'a> {
         self.mutations.push(Mutation::LeaseGrant { id, ttl_seconds });
     }
 
+    /// Corrects the TTL of an existing lease. Its first grant stays, because a load attaches keys only to granted leases.
+    pub(crate) fn regrant(&mut self, id: LeaseId, ttl_seconds: i64) {
+        let row = self.position();
+        let Some((seconds, before)) = self.store.lessor.regrant(id, ttl_seconds, Some(row)) else { return };
+        if let Some(before) = before {
+            self.dead_row(before);
+        }
+        self.undo.push(Undo::Regrant(id, seconds, before));
+        self.mutations.push(Mutation::LeaseGrant { id, ttl_seconds });
+    }
+
     /// Revokes a lease, whose keys must already be deleted.
     pub(crate) fn revoke(&mut self, id: LeaseId) -> Result<(), Error> {
         self.charge(DELETE_FRAME_BYTES)?;
         let position = self.position();
         let Some(lease) = self.store.lessor.remove(id) else { return Ok(()) };
-        let rows = [Some(lease.granted.1), lease.checkpoint, Some(position)];
+        let rows = [Some(lease.granted.1), lease.regranted, lease.checkpoint, Some(position)];
         self.store.take_revoked(id, self.index, lease);
         for row in rows.into_iter().flatten() {
             self.dead_row(row);

@@ -146,7 +146,7 @@ pub(crate) fn put(effects: &mut Effects<'_>, put: &PutRequest, values: &dyn Valu
     }
     // Copy the key and value, which are slices of a large receive buffer.
     let value = kept.unwrap_or_else(|| Bytes::copy_from_slice(&put.value));
-    effects.put(Bytes::copy_from_slice(&put.key), value.clone(), value, lease)?;
+    effects.put(Bytes::copy_from_slice(&put.key), value.clone(), value, lease, None)?;
     Ok(())
 }
 

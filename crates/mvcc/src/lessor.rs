@@ -17,6 +17,8 @@ pub(crate) struct Lease {
     pub(crate) remaining_seconds: i64,
     /// The entry and row of the grant.
     pub(crate) granted: (LogIndex, Position),
+    /// The row of the last grant that corrected the TTL, during a migration.
+    pub(crate) regranted: Option<Position>,
     /// The row of the last checkpoint.
     pub(crate) checkpoint: Option<Position>,
     /// The keys attached to the lease at the head.
@@ -79,6 +81,7 @@ impl Lessor {
                 ttl_seconds,
                 remaining_seconds: 0,
                 granted,
+                regranted: None,
                 checkpoint: None,
                 keys: BTreeSet::new(),
                 deadline_ms: None,
@@ -86,6 +89,17 @@ impl Lessor {
                 checkpoint_due_ms: None,
             },
         );
+    }
+
+    /// Changes a lease's TTL. Returns the previous TTL and the row of the previous change.
+    pub(crate) fn regrant(
+        &mut self,
+        id: LeaseId,
+        ttl_seconds: i64,
+        row: Option<Position>,
+    ) -> Option<(i64, Option<Position>)> {
+        let lease = self.leases.get_mut(&id)?;
+        Some((std::mem::replace(&mut lease.ttl_seconds, ttl_seconds), std::mem::replace(&mut lease.regranted, row)))
     }
 
     /// Removes a lease. It keeps its deadlines, in case a rollback restores it.

@@ -27,6 +27,8 @@ mod key_range;
 mod lease_view;
 mod lessor;
 mod load;
+#[doc(hidden)]
+pub mod mirror;
 mod pins;
 mod prefix_usage;
 mod range_reader;

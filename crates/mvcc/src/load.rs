@@ -147,9 +147,11 @@ impl Store {
             new.slot = self.cache.insert(row.position, value);
         }
         if let Some(before) = self.index.push(key, new, |_, _| {}) {
-            // Compaction removes only a key's oldest rows, so the remaining versions must be consecutive.
+            // Compaction removes only a key's oldest rows, so the remaining versions must be consecutive. A
+            // migration that copies etcd again continues after a tombstone with a version from before this revision.
             let (follows, is_live) = (before.version + 1, before.is_live());
-            if version != follows || (is_live && create != before.create) {
+            let is_copied = !is_live && create < row.revision;
+            if (version != follows && !is_copied) || (is_live && create != before.create) {
                 self.index.pop(key);
                 return diverged(format!(
                     "row {} puts version {version} since {create} of a key, after version {} since {}",
@@ -194,12 +196,14 @@ impl Store {
                 self.load_put(row, key, (*create_revision, *version, *lease), value)?;
             }
             Mutation::Delete { key } => self.load_delete(row, key),
-            Mutation::LeaseGrant { id, ttl_seconds } => {
-                self.lessor.grant(*id, *ttl_seconds, (row.index, position));
-            }
+            Mutation::LeaseGrant { id, ttl_seconds } => match self.lessor.regrant(*id, *ttl_seconds, Some(position)) {
+                Some((_, before)) => self.dead(row, before),
+                None => self.lessor.grant(*id, *ttl_seconds, (row.index, position)),
+            },
             Mutation::LeaseRevoke { id } => {
                 if let Some(lease) = self.lessor.remove(*id) {
                     self.dead(row, Some(lease.granted.1));
+                    self.dead(row, lease.regranted);
                     self.dead(row, lease.checkpoint);
                 }
                 self.dead(row, Some(position));

@@ -55,6 +55,9 @@ impl Store {
             Undo::Grant(id) => {
                 self.lessor.remove(id);
             }
+            Undo::Regrant(id, seconds, row) => {
+                self.lessor.regrant(id, seconds, row);
+            }
             Undo::Revoke(id) => self.lessor.restore_revoked(id, index),
             Undo::Checkpoint(id, seconds, row) => {
                 self.lessor.checkpoint(id, seconds, row);

@@ -57,6 +57,7 @@ pub(crate) struct Mark {
 #[derive(Debug)]
 pub(crate) enum Undo {
     Grant(LeaseId),
+    Regrant(LeaseId, i64, Option<Position>),
     Revoke(LeaseId),
     Checkpoint(LeaseId, i64, Option<Position>),
     Compact(Option<Position>),

@@ -45,6 +45,9 @@ enum Command {
     Cluster(command::cluster::ClusterCommand),
     /// Recover from permanent quorum loss (reports possible data loss, then asks to confirm).
     Recover(command::recover::RecoverArgs),
+    /// Move from a running etcd without downtime: follow it, then take over.
+    #[command(subcommand)]
+    Migrate(command::migrate::MigrateCommand),
     /// Fill an empty bucket from an etcd snapshot, a running etcd, a bucket, a backup or a data directory.
     Restore(command::backup::restore::RestoreArgs),
     /// Copy a cluster's bucket to another bucket or directory, incrementally.
@@ -150,6 +153,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Member(args) => command::member::run(args),
         Command::Cluster(args) => command::cluster::run(args),
         Command::Recover(args) => command::recover::run(args),
+        Command::Migrate(args) => command::migrate::run(&args),
         Command::Restore(args) => command::backup::restore::run(args),
         Command::Backup(args) => command::backup::copy::run(&args),
         Command::Verify(args) => command::backup::verify::run(&args),

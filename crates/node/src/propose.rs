@@ -95,6 +95,11 @@ impl Proposer {
         result
     }
 
+    /// Commits an entry that changes nothing. Needs feature level 3.
+    pub(crate) async fn no_op(&self) -> Result<(), NodeError> {
+        self.propose(Caller::Node, Change::NoOp, &mut Reservation::default()).await.map(drop)
+    }
+
     /// Proposes one of the node's own writes and waits for it to commit.
     pub(crate) async fn submit(&self, request: WriteRequest) -> Result<Written, NodeError> {
         let primary = self.driver.role().primary().ok_or(Unavailable::NotPrimary)?;

@@ -10,7 +10,7 @@ use crate::request::{Envelope, Request};
 use crate::rpc::{Flow, Rpc};
 use crate::status::Status;
 use crate::stream::{Requests, Responses};
-use crate::{Service, cluster, forward, health, kv, lease, maintenance, operator, snapshot, watch};
+use crate::{Service, cluster, forward, health, kv, lease, maintenance, migration, operator, snapshot, watch};
 use futures::future::BoxFuture;
 use prost::Message;
 
@@ -73,7 +73,10 @@ impl Service {
     /// Validates a request, then runs it here or on the Primary.
     pub(crate) async fn route(&self, cx: &RequestContext, envelope: Envelope) -> Result<Body, Status> {
         self.validate(&envelope)?;
-        if envelope.request.needs_primary() {
+        // During a migration, only etcd knows all leases.
+        if envelope.request.needs_primary()
+            || matches!(envelope.request, Request::LeaseLeases(_)) && self.node.is_migrating()
+        {
             forward::on_primary(self, cx, envelope).await
         } else {
             self.run(cx, envelope.request).await
@@ -109,6 +112,12 @@ impl Service {
         if let Some(access) = &access {
             self.authorize(cx, access).await?;
         }
+        let copies = self.node.migration_copies();
+        if self.node.is_migrating()
+            && let Some(response) = Box::pin(migration::proxy::intercept(self, cx, &request)).await?
+        {
+            return Ok(response);
+        }
         let response = match request {
             Request::Range(request) => kv::range(self, cx, request).await,
             Request::Put(request) => kv::put(self, cx, request).await,
@@ -118,6 +127,7 @@ impl Service {
             other => Box::pin(self.execute_other(cx, other)).await,
         }?;
         if reads && self.node.auth_generation() != generation {
+            self.check_not_copied(copies)?;
             self.reauthorize(cx, access.as_ref())?;
         }
         Ok(response)
@@ -154,6 +164,9 @@ impl Service {
             Request::OperatorElections(_) => Ok(operator::elections(self)),
             Request::OperatorSetElections(request) => operator::set_elections(self, cx, request).await,
             Request::OperatorSetDataKey(request) => operator::set_data_key(self, cx, request).await,
+            Request::OperatorMigration(_) => migration::operator::view(self, cx).await,
+            Request::OperatorMigrate(request) => Box::pin(migration::operator::migrate(self, cx, request)).await,
+            Request::OperatorMigrationBarrier(request) => Box::pin(migration::proxy::barrier(self, cx, request)).await,
             Request::OperatorRemoveNode(request) => operator::remove_node(self, cx, request).await,
             Request::OperatorRecover(request) => operator::recover(self, cx, request).await,
             Request::OperatorPrefixes(_) => operator::prefixes(self, cx).await,

@@ -23,6 +23,7 @@ mod kv;
 mod lease;
 mod maintenance;
 pub mod metrics;
+mod migration;
 mod operator;
 pub mod request;
 pub mod rpc;
@@ -40,5 +41,7 @@ pub use auth::certificate::Certificate;
 pub use client::{Client, Watch};
 pub use context::{Connection, Metadata};
 pub use maintenance::alarm_name;
+#[doc(hidden)]
+pub use migration::MIGRATION_VARIABLES;
 pub use service::{Limits, Options, Service};
 pub use write_history::WriteSample;

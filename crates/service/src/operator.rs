@@ -48,7 +48,7 @@ pub(crate) async fn set_cluster(
     view(service, cx).await
 }
 
-fn change_is_late() -> Status {
+pub(crate) fn change_is_late() -> Status {
     Status::new(Code::DeadlineExceeded, "netsy: the change has not completed yet and may still take effect")
 }
 
@@ -135,7 +135,7 @@ fn node_id(name: &str) -> Result<NodeId, Status> {
     NodeId::new(name).map_err(|e| Status::new(Code::InvalidArgument, format!("netsy: {e}")))
 }
 
-fn declined(why: String) -> Status {
+pub(crate) fn declined(why: String) -> Status {
     Status::new(Code::FailedPrecondition, format!("netsy: {why}"))
 }
 

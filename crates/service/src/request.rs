@@ -99,6 +99,9 @@ requests! {
     OperatorElections(operator::ElectionsRequest),
     OperatorSetElections(operator::SetElectionsRequest),
     OperatorSetDataKey(operator::SetDataKeyRequest),
+    OperatorMigration(operator::MigrationRequest),
+    OperatorMigrate(operator::MigrateRequest),
+    OperatorMigrationBarrier(operator::MigrationBarrierRequest),
 }
 
 /// A request together with its encoding, so that forwarding and retries need no copy.
@@ -168,6 +171,9 @@ impl Request {
             | Self::OperatorSetCluster(_)
             | Self::OperatorSetElections(_)
             | Self::OperatorSetDataKey(_)
+            | Self::OperatorMigration(_)
+            | Self::OperatorMigrate(_)
+            | Self::OperatorMigrationBarrier(_)
             | Self::OperatorRemoveNode(_) => true,
             other => other.rpc().changes_auth(),
         }

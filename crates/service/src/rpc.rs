@@ -125,6 +125,9 @@ rpcs! {
     OperatorElections = "netsy.operator.Operator" / "Elections", Unary;
     OperatorSetElections = "netsy.operator.Operator" / "SetElections", Unary;
     OperatorSetDataKey = "netsy.operator.Operator" / "SetDataKey", Unary;
+    OperatorMigration = "netsy.operator.Operator" / "Migration", Unary;
+    OperatorMigrate = "netsy.operator.Operator" / "Migrate", Unary;
+    OperatorMigrationBarrier = "netsy.operator.Operator" / "MigrationBarrier", Unary;
 }
 
 impl Rpc {

@@ -8,6 +8,7 @@ use crate::errors::{self, timed_out};
 use crate::forward::FromPeers;
 use crate::kv::encode;
 use crate::metrics::Metrics;
+use crate::migration::{self, Migrator};
 use crate::status::Status;
 use crate::write_history::{self, WriteHistory};
 use netsy_node::{Node, Reservation, trace};
@@ -60,6 +61,7 @@ pub struct Service {
     pub(crate) forwarding_bytes: Semaphore,
     /// One permit per Snapshot call in progress.
     pub(crate) snapshots: Arc<Semaphore>,
+    pub(crate) migrator: Migrator,
     drain: watch::Receiver<bool>,
     /// Turns true once the node has caught up with its cluster since it started.
     pub(crate) caught_up: watch::Sender<bool>,
@@ -92,6 +94,7 @@ impl Service {
             authenticator: Authenticator::new(options.auth),
             forwarding_bytes: Semaphore::new(netsy_node::WAITING_BYTES_MAX),
             snapshots: Arc::new(Semaphore::new(crate::snapshot::CONCURRENT_MAX)),
+            migrator: Migrator::default(),
             drain,
             caught_up: watch::Sender::new(false),
             has_caught_up: AtomicBool::new(false),
@@ -101,6 +104,10 @@ impl Service {
         service.node.set_forwarded(Arc::new(FromPeers { service: service.clone() }));
         netsy_runtime::spawn(service.clone().catch_up());
         netsy_runtime::spawn(write_history::record(service.this.clone()));
+        // The simulator has no etcd.
+        if !netsy_runtime::simulation::is_active() {
+            netsy_runtime::spawn(migration::run(service.clone()));
+        }
         service
     }
 
@@ -164,6 +171,11 @@ impl Service {
             }
             () = self.draining() => {}
         }
+    }
+
+    /// Fails if a migration has copied keys since the node counted `copies`, so that a read may have missed some.
+    pub(crate) fn check_not_copied(&self, copies: u32) -> Result<(), Status> {
+        migration::check_serves(self.node.migration().as_ref(), copies)
     }
 
     /// Encodes a read's response whose size was not known in advance, and charges it to the response budget.

@@ -8,7 +8,7 @@ use crate::replica::Replica;
 use crate::state::State;
 use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, UnixMillis};
 use netsy_api::log::{Mutation, Record, Row};
-use netsy_api::record::AuthSettings;
+use netsy_api::record::{AuthSettings, Migration};
 use netsy_mvcc::auth::{SETTINGS, inline_grants};
 use prost::Message;
 
@@ -48,6 +48,15 @@ impl<'a> Rewriter<'a> {
 
     /// A new `token_key` keeps the tokens of a copy and its original apart.
     pub(super) fn first_rows(&mut self, token_key: [u8; 32]) -> Result<Vec<Row>, String> {
+        let migration = self.state.records.get(Migration::RECORD.as_bytes()).map(|value| Migration::decode(&value[..]));
+        if let Some(migration) = migration.transpose().map_err(|error| format!("the migration record: {error}"))?
+            && migration.refusal().is_some()
+        {
+            let state = migration.state_name();
+            return Err(format!(
+                "its migration from etcd is {state} at that point, so keys may be missing: use another point, or etcd"
+            ));
+        }
         let mut mutations = vec![];
         for (&id, lease) in &self.state.leases {
             mutations.push(Mutation::LeaseGrant { id, ttl_seconds: lease.ttl_seconds });

@@ -45,6 +45,11 @@ impl EtcdFile {
         Ok(Self { name: name.to_owned(), bolt: open().map_err(|error| Error::unusable(name, error))? })
     }
 
+    /// Visits the contents in the order of a log, and returns the store's revision. Blocks.
+    pub(crate) fn for_each(&self, visit: &mut Visitor<'_>) -> io::Result<Revision> {
+        read(&*self.bolt, visit)
+    }
+
     pub(super) async fn scan(&self, output: Output) -> Result<Moment> {
         let (name, bolt) = (self.name.clone(), self.bolt.clone());
         output

@@ -3,8 +3,8 @@
 use super::{AuthError, Role, grant_name};
 use bytes::Bytes;
 use netsy_api::ids::Position;
-use netsy_api::log::Record;
-use netsy_api::record::{self, AuthSettings, User};
+use netsy_api::log::{Mutation, Record};
+use netsy_api::record::{self, AuthSettings, Migration, User};
 use prost::Message;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,6 +24,8 @@ pub struct AuthState {
     pub(super) settings: AuthSettings,
     pub(super) users: BTreeMap<Arc<str>, Arc<User>>,
     pub(super) roles: BTreeMap<Arc<str>, Arc<Role>>,
+    /// Like permissions, it decides whether data may be served, so it is published together with them.
+    migration: Option<Arc<Migration>>,
     /// The row of each live record.
     rows: BTreeMap<Bytes, Position>,
 }
@@ -31,7 +33,7 @@ pub struct AuthState {
 impl Default for AuthState {
     fn default() -> Self {
         let settings = AuthSettings { revision: 1, ..AuthSettings::default() };
-        Self { settings, users: BTreeMap::new(), roles: BTreeMap::new(), rows: BTreeMap::new() }
+        Self { settings, users: BTreeMap::new(), roles: BTreeMap::new(), migration: None, rows: BTreeMap::new() }
     }
 }
 
@@ -83,11 +85,31 @@ impl AuthState {
         self.roles.keys().map(Arc::as_ref)
     }
 
+    /// The migration from a running etcd, if one was ever started.
+    #[doc(hidden)]
+    pub fn migration(&self) -> Option<&Arc<Migration>> {
+        self.migration.as_ref()
+    }
+
+    /// The mutations that replace the settings, users and roles with `records`. Both sides must have inline grants.
+    pub(crate) fn replacement(&self, records: &BTreeMap<Vec<u8>, Vec<u8>>) -> Result<Vec<Mutation>, String> {
+        let wanted = records.iter().map(|(name, value)| Record { name, value });
+        let mut new = Self::default();
+        wanted.clone().try_for_each(|record| new.apply(record, Position(0)).map(drop))?;
+        if (&new.settings, &new.users, &new.roles) == (&self.settings, &self.users, &self.roles) {
+            return Ok(vec![]);
+        }
+        let gone = self.rows.keys().filter(|name| **name != Migration::RECORD && !records.contains_key(&name[..]));
+        Ok(gone.map(|name| Record { name, value: &[] }).chain(wanted).map(Mutation::from).collect())
+    }
+
     /// Applies the record in `row`, and returns the row that it replaces. An error leaves the state untouched.
     pub fn apply(&mut self, Record { name, value }: Record<'_>, row: Position) -> Result<Option<Position>, String> {
         let text = std::str::from_utf8(name).unwrap_or_default();
         if text == SETTINGS {
             self.settings = decode(value)?.ok_or("the auth settings cannot be deleted")?;
+        } else if text == Migration::RECORD {
+            self.migration = decode(value)?.map(Arc::new);
         } else if let Some(user) = text.strip_prefix(USER_PREFIX) {
             let mut decoded = decode::<User>(value)?;
             // A password change writes the user's record after its grant records.

@@ -215,7 +215,7 @@ impl Harness {
 pub fn load(store: &mut Store, row: &Row, values: bool) -> Result<(), ApplyError> {
     let mut given = None;
     let what = match &row.mutation {
-        Mutation::Put { key, value, create_revision, version, lease } => {
+        Mutation::Put { key, value, create_revision, version, lease } if row.mutation.is_key_change() => {
             given = values.then(|| value.clone());
             RowMutation::Put { key, create_revision: *create_revision, version: *version, lease: *lease }
         }

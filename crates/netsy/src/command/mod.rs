@@ -18,6 +18,7 @@ mod listen;
 mod login;
 pub mod member;
 mod member_names;
+pub mod migrate;
 mod node_client;
 mod node_connection;
 mod range_pages;

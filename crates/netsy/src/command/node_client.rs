@@ -76,6 +76,11 @@ impl NodeArgs {
         self.endpoints.is_empty().then(|| Self { endpoints: vec![endpoints.to_owned()], ..self.clone() })
     }
 
+    /// The same endpoints and certificates without a user.
+    pub fn anonymous(&self) -> Self {
+        Self { login: Login::default(), ..self.clone() }
+    }
+
     fn endpoints(&self) -> Vec<String> {
         if self.endpoints.is_empty() {
             return input::items(&[std::env::var("ETCDCTL_ENDPOINTS").unwrap_or_else(|_| DEFAULT_ENDPOINT.to_owned())]);

@@ -84,6 +84,9 @@ fn format_status(before: &Value, now: &Value) -> String {
         };
         out.push_str(&format!("the bucket is encrypted with data key {}, and {plaintext}\n", key.escape_debug()));
     }
+    if let Some(state) = cluster["migration"]["state"].as_str() {
+        out.push_str(&format!("migration from etcd: {}\n", state.escape_debug()));
+    }
     let trouble = list(&now["trouble"]);
     if !trouble.is_empty() {
         out.push('\n');

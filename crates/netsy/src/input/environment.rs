@@ -4,6 +4,7 @@
 
 use super::{boolean, normalize, trim};
 use clap::Command;
+use netsy_service::MIGRATION_VARIABLES;
 use std::collections::BTreeSet;
 use std::env;
 use std::ffi::OsString;
@@ -51,7 +52,7 @@ pub unsafe fn normalize_environment(
             unsafe { env::set_var(&name, normalized) };
         }
     }
-    let known = variables_of(cli);
+    let known = &variables_of(cli) | &MIGRATION_VARIABLES.into();
     warnings.extend(variables().filter_map(|(name, value)| {
         let problem = problem(&name, &value, command, &known)?;
         Some(format!("{} {problem}", name.escape_debug()))
@@ -72,6 +73,9 @@ fn variables_of(command: &Command) -> BTreeSet<&str> {
 /// Why a variable will not do what its name suggests. Values that may be secrets are not echoed.
 fn problem(name: &str, value: &str, command: &Command, known: &BTreeSet<&str>) -> Option<String> {
     let configures_node = matches!(command.get_name(), "server" | "dev" | "check");
+    if MIGRATION_VARIABLES.contains(&name) {
+        return (command.get_name() == "follow").then(|| "has no effect on this command: the nodes read it".to_owned());
+    }
     if known.contains(name) {
         let unused = command.get_name() == "dev"
             && name.starts_with("NETSY_")

@@ -2,9 +2,6 @@
 
 use crate::api::Node;
 use crate::cluster::encryption::load_everywhere;
-use crate::read::budget::Reservation;
-use crate::write::proposal::Change;
-use netsy_mvcc::auth::Caller;
 use netsy_objects::encryption::{EncryptionState, KeyId, LEVEL, usage};
 use netsy_objects::keys;
 use std::time::Duration;
@@ -25,13 +22,7 @@ impl Node {
 
     /// Makes the cluster write with a data key that is in the bucket, once every node has unwrapped it. Only the Primary can.
     pub async fn set_data_key(&self, key: KeyId) -> Result<(), String> {
-        let level = self.feature_level();
-        if level < LEVEL {
-            return Err(format!(
-                "encryption needs feature level {LEVEL}, and the cluster is at level {level}: upgrade every node and unset \
-                 --feature-level-max"
-            ));
-        }
+        self.require_level("encryption", LEVEL)?;
         load_everywhere(&self.0.registry, &self.0.peers, key).await?;
         let with_key = |state: Option<EncryptionState>| {
             Some(EncryptionState { key, plaintext_remains: state.is_none_or(|state| state.plaintext_remains) })
@@ -97,7 +88,6 @@ impl Node {
     }
 
     async fn write_no_op(&self) -> Result<(), String> {
-        let written = self.0.proposer.propose(Caller::Node, Change::NoOp, &mut Reservation::default()).await;
-        written.map(drop).map_err(|error| error.to_string())
+        self.0.proposer.no_op().await.map_err(|error| error.to_string())
     }
 }

@@ -117,16 +117,28 @@ impl StateExport {
         }
     }
 
+    /// Takes in the history that was applied since, without moving the compaction revision.
+    #[doc(hidden)]
+    pub async fn extend(&mut self) -> Result<(), NodeError> {
+        let newer = self.node.export_state().await?;
+        (self.index, self.revision) = (newer.index, newer.revision);
+        Ok(())
+    }
+
+    /// Whether `change` holds the value that its key had at `revision`.
+    #[doc(hidden)]
+    pub fn is_live_at(&self, change: &KeyChange<'_>, revision: Revision) -> bool {
+        let RowMutation::Put { key, .. } = change.what else { return false };
+        self.node.0.state.store.read().is_live_at(key, change.position, revision)
+    }
+
     /// Independent of how far physical compaction has come. A tombstone at the compaction revision stays readable.
     fn includes(&self, row: &KeyChange<'_>) -> bool {
         match row.what {
             _ if row.index > self.index => false,
             RowMutation::Other(_) => false,
             _ if row.revision >= self.compact_revision => true,
-            RowMutation::Put { key, .. } => {
-                self.node.0.state.store.read().is_live_at(key, row.position, self.compact_revision)
-            }
-            RowMutation::Delete { .. } => false,
+            _ => self.is_live_at(row, self.compact_revision),
         }
     }
 

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 /// Executes requests that other nodes forward. The server implements it.
 pub trait Forwarded: Send + Sync + 'static {
-    /// Executes one request. Called only while this node is Primary.
+    /// Executes one request. A client's request arrives only while this node is Primary.
     fn run(&self, from: Arc<Remote>, request: ForwardRequest) -> BoxFuture<'static, ForwardReply>;
 }
 

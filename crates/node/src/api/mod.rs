@@ -9,6 +9,7 @@ mod lease;
 pub(crate) mod maintenance;
 pub(crate) mod members;
 pub mod membership;
+mod migration;
 pub(crate) mod operator;
 pub(crate) mod recover;
 pub(crate) mod status;
@@ -159,6 +160,17 @@ impl Node {
     /// The cluster's feature level, as far as this node knows.
     pub fn feature_level(&self) -> FeatureLevel {
         self.0.registry.store.feature_level()
+    }
+
+    fn require_level(&self, feature: &str, needed: FeatureLevel) -> Result<(), String> {
+        let level = self.feature_level();
+        if level < needed {
+            return Err(format!(
+                "{feature} needs feature level {needed}, and the cluster is at level {level}: upgrade every node and \
+                 unset --feature-level-max"
+            ));
+        }
+        Ok(())
     }
 
     /// The highest feature level that this node accepts.

@@ -254,13 +254,8 @@ impl Node {
     /// Changes who elects the Primary (R10), and waits for the change.
     #[doc(hidden)]
     pub async fn set_elections(&self, wanted: Elections) -> Result<(), String> {
-        let level = self.feature_level();
-        if wanted == Elections::Voters && level < elections::LEVEL {
-            return Err(format!(
-                "elections \"voters\" needs feature level {}, and the cluster is at level {level}: upgrade every node and \
-                 unset --feature-level-max",
-                elections::LEVEL
-            ));
+        if wanted == Elections::Voters {
+            self.require_level("elections \"voters\"", elections::LEVEL)?;
         }
         let is_set = || (self.elections() == wanted).then_some(());
         self.0.driver.operate(OperatorRequest::SetElections(wanted), is_set).await

@@ -4,10 +4,13 @@
 //! is acknowledged only when it is older than that. See docs/decisions/0021-auth.md.
 
 use crate::host::clock::boot_millis;
+use netsy_api::record::Migration;
 use netsy_mvcc::auth::AuthState;
 use parking_lot::RwLock;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use tokio::sync::watch;
+
 /// Part of the protocol between nodes: all must use the same value.
 pub(crate) const STALENESS_MS_MAX: u64 = 50;
 /// Covers the clock's resolution, and clocks that run at different rates.
@@ -19,6 +22,10 @@ pub(crate) struct AppliedAuth {
     state: RwLock<Arc<AuthState>>,
     enabled: AtomicBool,
     generation: AtomicU64,
+    migration: watch::Sender<Option<Arc<Migration>>>,
+    /// These two repeat what every request needs of `migration`.
+    migrating: AtomicBool,
+    copies: AtomicU32,
     /// By [`boot_millis`].
     current_until: AtomicU64,
 }
@@ -27,7 +34,27 @@ impl AppliedAuth {
     pub(crate) fn publish(&self, state: &Arc<AuthState>) {
         *self.state.write() = state.clone();
         self.enabled.store(state.is_enabled(), Ordering::Release);
+        let migration = state.migration();
+        self.migration.send_if_modified(|known| std::mem::replace(known, migration.cloned()).as_ref() != migration);
+        self.migrating.store(migration.is_some_and(|migration| migration.is_pending()), Ordering::Release);
+        self.copies.store(migration.map_or(0, |migration| migration.copies), Ordering::Release);
         self.generation.fetch_add(1, Ordering::AcqRel);
+    }
+
+    pub(crate) fn migration(&self) -> Option<Arc<Migration>> {
+        self.migration.borrow().clone()
+    }
+
+    pub(crate) fn watch_migration(&self) -> watch::Receiver<Option<Arc<Migration>>> {
+        self.migration.subscribe()
+    }
+
+    pub(crate) fn is_migrating(&self) -> bool {
+        self.migrating.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn copies(&self) -> u32 {
+        self.copies.load(Ordering::Acquire)
     }
 
     pub(crate) fn state(&self) -> Arc<AuthState> {

@@ -1,27 +1,21 @@
 //! Keeps a node's keyring and the manifest's `encryption` in step: at startup, in a rotation, and while plaintext expires.
 
 use super::Registry;
+use super::broadcast::call_everywhere;
 use super::manifest_store::ManifestStore;
 use super::peers::PeerLinks;
 use crate::error::StartError;
 use bytes::Bytes;
-use futures::future::join_all;
-use netsy_api::ids::NodeId;
 use netsy_objects::encryption::{EncryptionState, KeyId, Keyring, LEVEL, usage};
 use netsy_objects::manifest::ClusterManifest;
 use netsy_objects::{Bucket, StoreError};
 use netsy_peer::ForwardReply;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// The body is a key ID as text. The response is empty once the peer has that key and has read the manifest again, and
 /// otherwise says why not.
 pub(crate) const PATH: &str = "/netsy.peer.Encryption/LoadKey";
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
-const CONNECT_WAIT: Duration = Duration::from_secs(3);
-const CONNECT_PAUSE: Duration = Duration::from_millis(100);
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// Fails unless this node can write as the cluster does. `current` is the manifest, if the cluster exists.
@@ -88,35 +82,8 @@ pub(crate) async fn load_current_keys(keyring: Arc<Keyring>) {
 
 /// Makes every voter and connected peer unwrap the key. The error names each that could not.
 pub(crate) async fn load_everywhere(registry: &Registry, peers: &PeerLinks, id: KeyId) -> Result<(), String> {
-    let voters = registry.manifest().map(|manifest| manifest.voters.clone()).unwrap_or_default();
-    let connected = peers.connected().into_iter().map(|remote| remote.node_id.clone());
-    let nodes = voters.into_iter().map(|voter| voter.node_id).chain(connected).chain([registry.me.node_id.clone()]);
-    let load_on = async |node: NodeId| {
-        let request = Bytes::from(id.to_string());
-        let problem = match node == registry.me.node_id {
-            true => Some(load(&registry.store, &request).await.err().unwrap_or_default().into()),
-            false => call_patiently(peers, &node, request).await,
-        };
-        match problem {
-            Some(problem) if problem.is_empty() => None,
-            Some(problem) => Some(format!("node {node}: {}", String::from_utf8_lossy(&problem))),
-            None => Some(format!("node {node} does not respond: start it or remove it")),
-        }
-    };
-    let problems: Vec<_> =
-        join_all(nodes.collect::<BTreeSet<_>>().into_iter().map(load_on)).await.into_iter().flatten().collect();
-    if problems.is_empty() { Ok(()) } else { Err(problems.join("; ")) }
-}
-
-/// A node that has just restarted may follow this one before this one has dialed it.
-async fn call_patiently(peers: &PeerLinks, node: &NodeId, request: Bytes) -> Option<Bytes> {
-    let give_up_at = Instant::now() + CONNECT_WAIT;
-    loop {
-        match peers.call(node, PATH, request.clone(), REQUEST_TIMEOUT).await {
-            None if Instant::now() < give_up_at => tokio::time::sleep(CONNECT_PAUSE).await,
-            response => return response,
-        }
-    }
+    let request = Bytes::from(id.to_string());
+    call_everywhere(registry, peers, PATH, request.clone(), load(&registry.store, &request)).await
 }
 
 pub(crate) async fn serve(store: &ManifestStore, request: &[u8]) -> ForwardReply {

@@ -1,5 +1,6 @@
 //! This node's view of the cluster: the manifest, the registrations and the peer connections.
 
+pub(crate) mod broadcast;
 pub(crate) mod cache;
 pub(crate) mod clock_skew;
 pub(crate) mod control;

@@ -153,7 +153,7 @@ impl Handler for PeerHandler {
         }
         let role = node.driver.role();
         let forwarded = node.forwarded.read().clone();
-        if let Some(forwarded) = forwarded.filter(|_| role.is_primary()) {
+        if let Some(forwarded) = forwarded.filter(|_| role.is_primary() || request.path == Node::CHECK_ETCD_PATH) {
             return forwarded.run(from.clone(), request);
         }
         let primary = role.leader().map(|primary| primary.as_str().to_owned()).unwrap_or_default();

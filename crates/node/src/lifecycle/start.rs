@@ -32,7 +32,7 @@ use crate::log::LocalLog;
 use crate::log::entries::engine_runs;
 use crate::propose::Proposer;
 use crate::read::Reader;
-use crate::read::budget::{POOL_BYTES_MIN, Reservation, ResponseBudget};
+use crate::read::budget::{POOL_BYTES_MIN, ResponseBudget};
 use crate::replication::Streams;
 use crate::snapshot::Snapshotter;
 use crate::snapshot::check::BucketChecker;
@@ -40,13 +40,11 @@ use crate::telemetry::BucketHealth;
 use crate::telemetry::metrics::Metrics;
 use crate::write::LogThread;
 use crate::write::primary::Primary;
-use crate::write::proposal::Change;
 use crate::write::window::WINDOW_BYTES_MAX;
 use crate::write::worker::{DELEGATION_NOTE, LED_NOTE, LogWorker, STAMPS_NOTE};
 use netsy_api::ids::{LogIndex, Revision, Session, Term};
 use netsy_localdb as localdb;
 use netsy_mvcc::WriteRequest;
-use netsy_mvcc::auth::Caller;
 use netsy_objects::manifest::Registration;
 use netsy_objects::object_log::ObjectLog;
 use netsy_objects::{Buckets, elections};
@@ -278,7 +276,7 @@ async fn write_no_ops(primary: &Primary, driver: &Driver, proposer: &Proposer) {
             () = primary.needs_entry.notified() => {}
         }
         if driver.needs_entry()
-            && let Err(error) = proposer.propose(Caller::Node, Change::NoOp, &mut Reservation::default()).await
+            && let Err(error) = proposer.no_op().await
         {
             tracing::debug!(%error, "the no-op was not written; retrying");
         }

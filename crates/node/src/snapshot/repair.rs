@@ -24,11 +24,14 @@ impl BucketChecker {
         self.snapshotter.write_for_repair().await
     }
 
-    /// Commits two entries that cancel out and leave the revision unchanged; the log format has no empty entry.
+    /// Commits two entries that cancel out and leave the revision unchanged. A no-op needs feature level 3.
     ///
     /// An idle cluster needs them: a damaged snapshot may occupy the current index, and a snapshot can only be restored
     /// if the log's newest chunk exists.
     async fn advance_log(&self) -> Result<(), NodeError> {
+        if self.state.store.auth().is_migrating() {
+            return self.proposer.no_op().await;
+        }
         let active_alarm = self.state.store.read().alarms().first().copied();
         if let Some((_, alarm)) = active_alarm {
             // An alarm rejects lease grants. A second alarm of the same kind rejects nothing more.

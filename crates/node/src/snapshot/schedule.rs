@@ -5,6 +5,7 @@ use crate::host::clock::unix_millis;
 use crate::host::{Host, failpoint};
 use crate::snapshot::Snapshotter;
 use netsy_api::ids::ChunkSeq;
+use netsy_api::record::migration::State;
 use netsy_objects::cleanup::{GarbageCollector, GcPolicy};
 use netsy_objects::object_log::LogPoint;
 use netsy_objects::segment::{MergePolicy, merge_all};
@@ -159,7 +160,11 @@ impl Snapshotter {
             || has_plaintext && last.at.elapsed() >= config.snapshot_retention;
         // Until a snapshot has the current key, everything under an earlier key, or under none, is still needed.
         let has_old_key = self.registry.store.keyring.current().is_some_and(|key| Some(key) != last.key);
+        // A copy of etcd compacts too often for `CompactionHistory`, and its snapshot would be outdated at once.
+        let is_copying =
+            self.state.store.auth().migration().is_some_and(|migration| migration.state() == State::Copying);
         records > 0
+            && !is_copying
             && ((reaches_threshold && Instant::now() >= last.next)
                 || has_old_key
                 || self.history_needs_snapshot(last, bytes))

@@ -18,7 +18,8 @@ use crate::write::worker::{LogWorker, NotStored};
 use netsy_api::ids::{LogIndex, Position, Revision};
 use netsy_api::log::{AlarmKind, Entry, Mutation};
 use netsy_mvcc::auth::RecordFormat;
-use netsy_mvcc::{Evaluated, Outcome, TxnResult, WriteRequest};
+use netsy_mvcc::mirror::{Mirror, Step};
+use netsy_mvcc::{Applied, Evaluated, Outcome, TxnResult, WriteRequest};
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_protocol::engine::Creating;
 use netsy_runtime::simulation::{self, Work, is_mutant};
@@ -146,6 +147,12 @@ impl LogWorker {
                 let (first_position, outcome) = (applied.first_position, Outcome::Txn(TxnResult::default()));
                 Ok(Evaluated { entry: Some(entry), first_position, outcome, events: vec![], revision })
             }
+            Change::Mirror(term, steps) if term == primary.term => return self.mirror(primary, batch, store, steps),
+            Change::Mirror(..) => return Err(Unavailable::NotPrimary.into()),
+            // The request raced with the start of a migration. Its caller tries again, and then finds that.
+            _ if store.is_migrating() && !matches!(change, Change::Write(WriteRequest::Alarm { .. })) => {
+                return Err(Unavailable::NotPrimary.into());
+            }
             Change::Auth(change) => {
                 let has_grant_records = self.registry.store.feature_level() >= GRANT_RECORDS;
                 let format = if has_grant_records { RecordFormat::PerGrant } else { RecordFormat::Inline };
@@ -177,6 +184,25 @@ impl LogWorker {
                 refusal: Some(refusal),
             },
         })
+    }
+
+    /// The quota does not apply, because etcd has already acknowledged these writes.
+    fn mirror(
+        &self,
+        primary: &Primary,
+        batch: &mut Batch,
+        store: &mut LockedStore,
+        steps: Vec<Step>,
+    ) -> Result<Written, NodeError> {
+        let (term, before, outcome) = (primary.term, store.last_index(), || Outcome::Txn(TxnResult::default()));
+        let appended = &mut |entry: Arc<Entry>, Applied { first_position, events }| {
+            let (revision, entry) = (entry.revision, Some(entry));
+            self.take(primary, batch, Evaluated { entry, first_position, outcome: outcome(), events, revision });
+        };
+        let mut mirror = Mirror { store, term, time: unix_millis(), now_ms: boot_millis(), appended };
+        steps.into_iter().try_for_each(|step| mirror.step(step)).map_err(NodeError::Storage)?;
+        let (revision, created_entry) = (store.head_revision(), store.last_index() > before);
+        Ok(Written { outcome: outcome(), revision, term, created_entry, refusal: None })
     }
 
     async fn finish(&mut self, primary: &Primary, batch: Batch) -> Result<(), NotStored> {

@@ -5,6 +5,7 @@ use crate::error::NodeError;
 use crate::telemetry::trace::Span;
 use netsy_api::ids::{Revision, Term};
 use netsy_mvcc::auth::{AuthChange, AuthError, Caller};
+use netsy_mvcc::mirror::Step;
 use netsy_mvcc::{Outcome, WriteRequest};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -37,6 +38,8 @@ pub(crate) enum Change {
     Auth(Box<AuthChange>),
     /// An entry that changes nothing.
     NoOp,
+    /// What etcd has done, as the Primary of this term saw it.
+    Mirror(Term, Vec<Step>),
 }
 
 impl Change {
@@ -44,7 +47,7 @@ impl Change {
     pub(crate) fn bytes(&self, measure: fn(&WriteRequest) -> u64) -> u64 {
         match self {
             Self::Write(request) => measure(request),
-            Self::Auth(_) | Self::NoOp => 0,
+            Self::Auth(_) | Self::NoOp | Self::Mirror(..) => 0,
         }
     }
 }

@@ -8,6 +8,7 @@ use super::{TEXT, etcd_metrics, respond};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use netsy_api::log::AlarmKind;
+use netsy_api::record::Migration;
 use netsy_node::Elections;
 use netsy_node::metrics::{
     CallCounts, CallOutcome, KindCounts, Metrics, ObjectKind, QUARANTINED, StoreMetrics, WritePath,
@@ -75,6 +76,13 @@ fn node(service: &Service, page: &mut Page) {
         "Whether the bucket may hold unencrypted content.",
         u8::from(has_plaintext),
     );
+    let migration = service.migration_view();
+    let state = migration.migration.as_ref().map(Migration::state_name);
+    page.state("netsy_migration_state", "The state of the migration from etcd.", "state", &Migration::STATES, state);
+    let help = "Revisions that etcd was last seen to have and the Primary has not applied.";
+    page.gauge("netsy_migration_lag_revisions", help, (migration.etcd_revision - migration.revision).max(0));
+    let is_failing = !migration.problem.is_empty();
+    page.gauge("netsy_migration_failing", "Whether the Primary cannot follow etcd.", u8::from(is_failing));
     page.gauge("netsy_term", "The term of the Primary.", status.term.0);
     page.gauge("etcd_server_proposals_committed_total", "Index of the newest committed entry.", status.index.0);
     page.gauge("etcd_server_proposals_applied_total", "Index of the newest applied entry.", status.applied_index.0);

@@ -46,6 +46,8 @@ fn to_json(service: &Service, overview: &Overview) -> Value {
     let mut archive = service.node().archive_status();
     archive.damage.clone_from(&overview.bucket.damage);
     let nodes = cluster.nodes.iter().zip(&overview.progress);
+    let migration = service.migration_view();
+    let cannot_follow = Vec::from_iter(text(&migration.problem).map(|why| format!("cannot follow etcd: {why}")));
     // Fails only if the clock is before 1970.
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     json!({
@@ -63,13 +65,14 @@ fn to_json(service: &Service, overview: &Overview) -> Value {
             "elections": service.node().elections().name(),
             "elects_without_bucket": service.node().elects_without_bucket(),
             "encryption": service.node().encryption(),
+            "migration": migration.migration.map(|record| json!({ "state": record.state_name(), "from": record.endpoints })),
             "survives": text(&cluster.survives),
             "quorum_lost": cluster.quorum_lost,
             "quorum_late": overview.quorum_late,
             "committed": overview.committed.0,
             "revision": service.node().revision().0,
         },
-        "trouble": ([archive.trouble(), service.node().integrity_status().trouble(), trouble(&status, overview)].concat()),
+        "trouble": ([archive.trouble(), service.node().integrity_status().trouble(), trouble(&status, overview), cannot_follow].concat()),
         "nodes": nodes.map(|(node, progress)| node_of(service, overview, node, progress.as_ref())).collect::<Vec<_>>(),
         "database": {
             "size_bytes": status.db_size,

@@ -50,7 +50,10 @@ pub(crate) enum Access {
 impl Access {
     /// Whether the call ignores a token, so that an expired one cannot block it.
     pub(crate) fn is_public(rpc: Rpc) -> bool {
-        matches!(rpc, Rpc::Authenticate | Rpc::AuthStatus | Rpc::HealthCheck | Rpc::HealthWatch)
+        matches!(
+            rpc,
+            Rpc::Authenticate | Rpc::AuthStatus | Rpc::HealthCheck | Rpc::HealthWatch | Rpc::OperatorMigration
+        )
     }
 
     pub(crate) fn read(key: &Bytes, range_end: &Bytes) -> Self {
@@ -83,7 +86,7 @@ impl Access {
             | Request::Resign(_) => Self::Unchecked,
             Request::LeaseKeepAlive(renew) => Self::WriteLease(LeaseId(renew.id)),
             Request::LeaseTimeToLive(ttl) if ttl.keys => Self::ReadLeases(Some(LeaseId(ttl.id))),
-            Request::LeaseTimeToLive(_) => Self::User,
+            Request::LeaseTimeToLive(_) | Request::OperatorMigrationBarrier(_) => Self::User,
             Request::LeaseLeases(_) => Self::ReadLeases(None),
             Request::Alarm(alarm) if alarm.action == AlarmAction::Get as i32 => Self::User,
             Request::Status(_)

@@ -63,6 +63,7 @@ pub(crate) fn permit(rpc: Rpc, certificate: Option<&Certificate>, plain_operates
             | Rpc::OperatorSetCluster
             | Rpc::OperatorSetElections
             | Rpc::OperatorSetDataKey
+            | Rpc::OperatorMigrate
             | Rpc::OperatorRemoveNode
             | Rpc::OperatorRecover
             | Rpc::MoveLeader
@@ -106,7 +107,14 @@ mod tests {
             (who("netsy://c/client/app"), [None, who("netsy://c/operator/alice"), who("netsy://c/peer/n1")]);
         for &rpc in Rpc::ALL {
             assert!(others.iter().all(|who| may(rpc, who)), "{rpc:?}");
-            let reads = matches!(rpc, Rpc::OperatorCluster | Rpc::OperatorElections | Rpc::OperatorPrefixes);
+            let reads = matches!(
+                rpc,
+                Rpc::OperatorCluster
+                    | Rpc::OperatorElections
+                    | Rpc::OperatorPrefixes
+                    | Rpc::OperatorMigration
+                    | Rpc::OperatorMigrationBarrier
+            );
             let operators = rpc.service() == "netsy.operator.Operator" && !reads;
             let same = matches!(rpc, Rpc::MoveLeader | Rpc::MemberRemove);
             assert_eq!(may(rpc, &client), !operators && !same, "{rpc:?}");

@@ -1,15 +1,19 @@
 //! Waits for keys to change.
 
 use crate::Service;
+use crate::errors::server_stopped;
+use crate::migration::stops_serving;
 use crate::status::Status;
 use crate::watch::ended;
 use bytes::Bytes;
+use netsy_node::Node;
 use netsy_node::watch::{NewWatch, WatchItem, WatchStream};
 use std::collections::VecDeque;
 use std::future::poll_fn;
 
 /// The revisions at which some keys change.
 pub(super) struct Changes {
+    node: Node,
     stream: WatchStream,
     items: VecDeque<WatchItem>,
     revisions: VecDeque<i64>,
@@ -18,6 +22,7 @@ pub(super) struct Changes {
 impl Changes {
     pub(super) fn new(service: &Service, require_leader: bool) -> Self {
         Self {
+            node: service.node.clone(),
             stream: service.node.watch_hub().open(require_leader),
             items: VecDeque::new(),
             revisions: VecDeque::new(),
@@ -36,7 +41,11 @@ impl Changes {
                 return Ok(Some(revision));
             }
             match self.items.pop_front() {
-                None => poll_fn(|cx| self.stream.poll_items(cx, &mut self.items, 1)).await.map_err(ended)?,
+                None => tokio::select! {
+                    biased;
+                    () = stops_serving(&self.node) => return Err(server_stopped()),
+                    polled = poll_fn(|cx| self.stream.poll_items(cx, &mut self.items, 1)) => polled.map_err(ended)?,
+                },
                 Some(WatchItem::Live { events, .. }) => self.revisions.push_back(events.revision().0),
                 Some(WatchItem::Replayed(replayed)) => {
                     self.revisions.extend(replayed.parts.iter().map(|(events, _)| events.revision().0));

@@ -4,6 +4,7 @@ use crate::auth::certificate::{Certificate, permit};
 use crate::body::{Body, PREFIX_BYTES};
 use crate::context::{Connection, RequestContext};
 use crate::errors::{Cause, timed_out};
+use crate::migration::preflight;
 use crate::request::Envelope;
 use crate::rpc::Rpc;
 use crate::status::{Code, Status};
@@ -13,8 +14,8 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use netsy_api::peer::{CallStatus, NotRun, not_run};
 use netsy_mvcc::auth::Caller;
-use netsy_node::Forwarded;
 use netsy_node::trace::within;
+use netsy_node::{Forwarded, Node};
 use netsy_peer::{ForwardReply, ForwardRequest, Remote};
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -28,6 +29,9 @@ impl Forwarded for FromPeers {
     fn run(&self, from: Arc<Remote>, request: ForwardRequest) -> BoxFuture<'static, ForwardReply> {
         let service = self.service.clone();
         async move {
+            if request.path == Node::CHECK_ETCD_PATH {
+                return ForwardReply::Answer(Box::pin(preflight::serve_peer(&service.node, request.body)).await);
+            }
             let Some(rpc) = Rpc::of_path(&request.path) else {
                 let status = Status::unimplemented(format!("{} is not served by netsy", request.path));
                 return ForwardReply::Status(call_status(&status));

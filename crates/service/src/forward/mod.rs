@@ -31,7 +31,11 @@ const RETRY_PAUSE: Duration = Duration::from_millis(5);
 const DRAIN_PAUSE: Duration = Duration::from_millis(50);
 
 /// Charges a key write to the budget for forwarded bytes. The Primary accounts for its own writes in its queue.
-fn charge<'a>(waiting: &'a Semaphore, rpc: Rpc, bytes: usize) -> Result<Option<SemaphorePermit<'a>>, Status> {
+pub(crate) fn charge<'a>(
+    waiting: &'a Semaphore,
+    rpc: Rpc,
+    bytes: usize,
+) -> Result<Option<SemaphorePermit<'a>>, Status> {
     if !matches!(rpc, Rpc::Put | Rpc::DeleteRange | Rpc::Txn) {
         return Ok(None);
     }
@@ -126,6 +130,8 @@ fn is_operator_rpc(rpc: Rpc) -> bool {
             | Rpc::OperatorSetCluster
             | Rpc::OperatorSetElections
             | Rpc::OperatorSetDataKey
+            | Rpc::OperatorMigration
+            | Rpc::OperatorMigrate
             | Rpc::OperatorRemoveNode
     )
 }

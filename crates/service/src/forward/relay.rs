@@ -38,7 +38,7 @@ pub(super) enum ForwardOutcome {
 
 /// Whether `rpc` is idempotent. As in etcd, it is then retried if its outcome is unknown.
 fn is_idempotent(rpc: Rpc) -> bool {
-    matches!(rpc, Rpc::LeaseKeepAlive | Rpc::LeaseTimeToLive)
+    matches!(rpc, Rpc::LeaseKeepAlive | Rpc::LeaseTimeToLive | Rpc::OperatorMigrationBarrier)
 }
 
 /// Whether `rpc` changes state other than keys, so that its response's revision does not show whether this node has

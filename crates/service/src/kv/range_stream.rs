@@ -6,6 +6,7 @@ use crate::auth::access::Access;
 use crate::context::RequestContext;
 use crate::deadline::until;
 use crate::errors::{status, timed_out};
+use crate::migration;
 use crate::rpc::Rpc;
 use crate::status::{Code, Status};
 use crate::stream::{Requests, Responses};
@@ -43,6 +44,8 @@ pub(crate) async fn range_stream(
     if service.checks_access() {
         service.authorize(cx, &access).await?;
     }
+    let copies = service.node.migration_copies();
+    migration::proxy::before_read(service, cx, request.serializable, request.revision).await?;
     // Bounds the connection's long responses; see `long_read`.
     let _slot = cx.connection.long_reads.clone().acquire_owned().await.ok();
     service.node.metrics().etcd.operations.range();
@@ -51,6 +54,7 @@ pub(crate) async fn range_stream(
         // Without a sort order, Range sorts by the target. Only the whole result can be sorted, so it is one slice.
         let read = service.node.range_reserved(&request, request.serializable);
         let (result, reservation) = until(deadline, timed_out, read).await?.map_err(status)?;
+        service.check_not_copied(copies)?;
         access.check(&service.node, &service.node.auth(), &cx.caller)?;
         let header = Some(service.header_at(result.header_revision, service.node.term()));
         let message = LazyMessage::default().nested(RANGE_RESPONSE, LazyMessage::range(header, result));
@@ -64,6 +68,7 @@ pub(crate) async fn range_stream(
     let mut compacted = None;
     // No read-ahead: the next slice could wait for the memory that the unsent one holds.
     while let Some(mut slice) = pages.next_reserved(keys, &mut reservation).await.map_err(status)? {
+        service.check_not_copied(copies)?;
         access.check(&service.node, &service.node.auth(), &cx.caller)?;
         keys = next_keys(keys, &slice, service.request_bytes_max);
         let header = if !pages.is_finished() {

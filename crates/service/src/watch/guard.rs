@@ -3,6 +3,7 @@
 use crate::Service;
 use crate::auth::access::Access;
 use crate::context::RequestContext;
+use crate::migration::{check_serves, copies};
 use crate::status::{Code, Status};
 use bytes::Bytes;
 use futures::FutureExt;
@@ -59,11 +60,17 @@ impl<'a> Guard<'a> {
             }
         }
         self.recheck()?;
+        self.check_migration(&self.permitted_by.1)?;
         Poll::Ready(Ok(Access::read(&key, &create.range_end).check(
             &service.node,
             &self.permitted_by.1,
             &self.cx.caller,
         )))
+    }
+
+    /// The events of a copy from etcd are incomplete.
+    fn check_migration(&self, now: &AuthState) -> Result<(), Status> {
+        check_serves(now.migration(), copies(self.permitted_by.1.migration()))
     }
 
     /// Ends the stream if the caller has lost any read permission. Clients then create their watches again, and learn
@@ -75,6 +82,7 @@ impl<'a> Guard<'a> {
             return Ok(());
         }
         let auth = node.auth();
+        self.check_migration(&auth)?;
         if !auth.keeps_read_access(&self.permitted_by.1, &self.cx.caller) {
             return Err(Status::new(Code::Unavailable, "netsy: permissions have changed: create the watches again"));
         }

@@ -16,7 +16,7 @@ use crate::metrics::Metrics;
 use crate::rpc::Rpc;
 use crate::status::Status;
 use crate::stream::{Requests, Responses};
-use crate::{Metadata, Service};
+use crate::{Metadata, Service, migration};
 use encode::Encoder;
 use gate::Gate;
 use guard::Guard;
@@ -62,7 +62,14 @@ pub(crate) async fn watch(
     };
     let stream = service.node.watch_hub().open(cx.require_leader);
     let session = Session::new(stream, requests, origin.encoder(), Some(Guard::new(service, cx, token)));
-    drive(session, || service.node.term(), &service.metrics, service.draining(), responses).await
+    let stopped = async {
+        tokio::select! {
+            biased;
+            () = service.draining() => {}
+            () = migration::stops_serving(&service.node) => {}
+        }
+    };
+    drive(session, || service.node.term(), &service.metrics, stopped, responses).await
 }
 
 /// Waits until the node has caught up for the first time since it started. Before that, a watch without a start revision

@@ -245,6 +245,7 @@ function show(status) {
   ]);
   rows("nodes", nodes.map((node) => nodeRow(node, status.seen_by)), "None.");
   const notes = cluster.survives ? [`Durability: ${cluster.survives}.`] : [];
+  if (cluster.migration) notes.push(`Migration from etcd at ${cluster.migration.from.join(", ")}: ${cluster.migration.state}.`);
   if (cluster.encryption) {
     notes.push(`The bucket is encrypted, and ${cluster.encryption.plaintext_remains ? "older" : "no"} plaintext remains.`);
   }

@@ -1,0 +1,148 @@
+//! A snapshot of a running etcd, to copy into a running cluster or to compare with it. Everything here blocks.
+
+use crate::progress::Progress;
+use crate::source::EtcdFile;
+use bytes::Bytes;
+use netsy_api::ids::{LeaseId, Revision};
+use netsy_api::log::Mutation;
+use netsy_localdb::RowMutation;
+use netsy_node::export::StateExport;
+use std::collections::{BTreeMap, HashMap};
+use std::fs::File;
+use std::hash::{Hash, Hasher};
+use std::io;
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
+
+pub struct EtcdImage {
+    pub revision: Revision,
+    /// 0: none.
+    pub compact_revision: Revision,
+    /// The granted TTLs, in seconds.
+    pub leases: BTreeMap<LeaseId, i64>,
+    /// The auth settings, users and roles, as system records.
+    pub records: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// The mod revision and the [`digest`] of each live key, by the key's hash.
+    keys: HashMap<u128, (Revision, u64)>,
+    file: EtcdFile,
+    progress: Progress,
+}
+
+impl EtcdImage {
+    /// Verifies the file's hash, and reads all of it.
+    pub fn read(file: File, progress: &Progress) -> io::Result<Self> {
+        let file = EtcdFile::open(file, "etcd's snapshot", false, progress).map_err(io::Error::other)?;
+        progress.begin("reading etcd's snapshot");
+        let (mut leases, mut records, mut keys) = (BTreeMap::new(), BTreeMap::new(), HashMap::new());
+        let mut compact_revision = Revision(0);
+        let revision = file.for_each(&mut |revision, _, mutation| {
+            progress.add(mutation.payload_bytes());
+            let is_record = mutation.as_record().is_some();
+            match mutation {
+                Mutation::Put { key, value, .. } if is_record => _ = records.insert(key.to_vec(), value.to_vec()),
+                Mutation::Put { key, value, create_revision, version, lease } => {
+                    keys.insert(xxh3_128(&key), (revision, digest(&value, create_revision, version, lease)));
+                }
+                Mutation::Delete { key } => _ = keys.remove(&xxh3_128(&key)),
+                Mutation::LeaseGrant { id, ttl_seconds } => _ = leases.insert(id, ttl_seconds),
+                Mutation::Compact { revision } => compact_revision = revision,
+                _ => {}
+            }
+            Ok(())
+        })?;
+        Ok(Self { revision, compact_revision, leases, records, keys, file, progress: progress.clone() })
+    }
+
+    /// Visits the revisions that bring `own` up to this snapshot, in order. The last may have no changes.
+    pub fn revisions_after(
+        &self,
+        own: StateExport,
+        mut visit: impl FnMut(Revision, Vec<Mutation>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let (mut current, mut changes) = (own.revision.next(), self.outdated_keys(&own)?);
+        // It keeps compacted rows from being deleted.
+        drop(own);
+        self.progress.begin("copying keys");
+        self.file.for_each(&mut |revision, _, mutation| {
+            if revision < current || !mutation.is_key_change() {
+                return Ok(());
+            }
+            if revision > current && !changes.is_empty() {
+                visit(current, std::mem::take(&mut changes))?;
+            }
+            self.progress.add(mutation.payload_bytes());
+            current = revision;
+            changes.push(mutation);
+            Ok(())
+        })?;
+        if !changes.is_empty() {
+            visit(current, changes)?;
+        }
+        visit(self.revision, vec![])
+    }
+
+    /// Deletes for the keys of `own` whose next change etcd may have compacted. Compaction removes a key's oldest rows
+    /// first, so no change is missing if the snapshot has any row of the key up to the revision after `own`.
+    fn outdated_keys(&self, own: &StateExport) -> io::Result<Vec<Mutation>> {
+        let mut deletes = vec![];
+        if own.revision >= self.compact_revision || own.revision == Revision(1) {
+            return Ok(deletes);
+        }
+        let mut complete = vec![];
+        self.file.for_each(&mut |revision, _, mutation| {
+            if let Mutation::Put { key, .. } | Mutation::Delete { key } = &mutation
+                && mutation.is_key_change()
+                && revision <= own.revision.next()
+            {
+                complete.push(xxh3_128(key));
+            }
+            Ok(())
+        })?;
+        complete.sort_unstable();
+        own.for_each_key(|change| {
+            if let RowMutation::Put { key, .. } = change.what
+                && own.is_live_at(&change, own.revision)
+                && complete.binary_search(&xxh3_128(key)).is_err()
+            {
+                deletes.push(Mutation::Delete { key: Bytes::copy_from_slice(key) });
+            }
+            Ok(())
+        })?;
+        Ok(deletes)
+    }
+
+    /// Compares the keys at this snapshot's revision, which `own` must have. A key is described by its revision,
+    /// because the result is logged.
+    pub fn difference(mut self, own: &StateExport) -> io::Result<Option<String>> {
+        self.progress.begin("comparing keys");
+        let (mut count, mut first) = (0, None);
+        own.for_each_value(|change| {
+            if let RowMutation::Put { key, create_revision, version, lease, value, .. } = change.what
+                && own.is_live_at(&change, self.revision)
+            {
+                let value = value.unwrap_or_default();
+                self.progress.add(key.len() + value.len());
+                let how = match self.keys.remove(&xxh3_128(key)) {
+                    Some(theirs) if theirs == (change.revision, digest(value, create_revision, version, lease)) => {
+                        return Ok(());
+                    }
+                    Some(_) => "has another value, version or lease in etcd",
+                    None => "is missing in etcd",
+                };
+                count += 1;
+                first.get_or_insert((change.revision, how));
+            }
+            Ok(())
+        })?;
+        let missing = self.keys.values().map(|(revision, _)| (*revision, "is missing in netsy")).min();
+        Ok(first.or(missing).map(|(revision, how)| {
+            let (at, count) = (self.revision, count + self.keys.len());
+            format!("etcd and netsy differ in {count} of their keys at revision {at}: one with mod revision {revision} {how}")
+        }))
+    }
+}
+
+fn digest(value: &[u8], create_revision: Revision, version: i64, lease: LeaseId) -> u64 {
+    let mut hasher = Xxh3Default::new();
+    (value, create_revision.0, version, lease.0).hash(&mut hasher);
+    hasher.finish()
+}

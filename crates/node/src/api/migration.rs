@@ -1,0 +1,77 @@
+//! What a migration from a running etcd needs of the node. `netsy-service` runs it.
+
+use crate::api::Node;
+use crate::cluster::broadcast::call_everywhere;
+use crate::error::NodeError;
+use crate::read::budget::Reservation;
+use crate::write::proposal::Change;
+use bytes::Bytes;
+use netsy_api::ids::{LeaseId, Term};
+use netsy_api::record::Migration;
+use netsy_mvcc::WriteRequest;
+use netsy_mvcc::auth::{AuthError, Caller};
+use netsy_mvcc::mirror::Step;
+use netsy_objects::feature_level::FeatureLevel;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+const LEVEL: FeatureLevel = FeatureLevel(3);
+
+#[doc(hidden)]
+impl Node {
+    /// A peer request that [`Forwarded`](crate::Forwarded) receives on replicas too. The response is empty if the node
+    /// can use etcd, and otherwise says why not.
+    pub const CHECK_ETCD_PATH: &str = "/netsy.peer.Migration/CheckEtcd";
+
+    /// Whether etcd orders the writes, according to the applied state.
+    pub fn is_migrating(&self) -> bool {
+        self.0.state.store.auth().is_migrating()
+    }
+
+    /// A read during which this number changes may have seen an incomplete copy.
+    pub fn migration_copies(&self) -> u32 {
+        self.0.state.store.auth().copies()
+    }
+
+    /// The applied migration record.
+    pub fn migration(&self) -> Option<Arc<Migration>> {
+        self.0.state.store.auth().migration()
+    }
+
+    pub fn watch_migration(&self) -> watch::Receiver<Option<Arc<Migration>>> {
+        self.0.state.store.auth().watch_migration()
+    }
+
+    /// The term that this node leads, and a future that resolves at its end.
+    pub fn leadership(&self) -> Option<(Term, impl Future<Output = ()> + use<>)> {
+        self.0.driver.role().primary().map(|primary| (primary.term, async move { primary.ended().await }))
+    }
+
+    /// Appends the entries of `steps` with no other entry between them, if this node still leads `term`, and waits for
+    /// their commit. After an error, the steps before the failed one may still commit.
+    pub async fn mirror(&self, term: Term, steps: Vec<Step>) -> Result<(), String> {
+        self.require_level("a migration", LEVEL)?;
+        match self.0.proposer.propose(Caller::Node, Change::Mirror(term, steps), &mut Reservation::default()).await {
+            Ok(_) => Ok(()),
+            Err(NodeError::Storage(why)) => Err(why),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Checks a write's permissions without evaluating it.
+    pub fn authorize_write(&self, caller: &Caller, request: &WriteRequest) -> Result<(), AuthError> {
+        self.0.state.store.read().authorize(caller, request)
+    }
+
+    /// The granted TTL of each applied lease, in seconds.
+    pub fn granted_ttls(&self) -> BTreeMap<LeaseId, i64> {
+        let store = self.0.state.store.read();
+        store.leases().into_iter().filter_map(|id| Some((id, store.lease(id, 0)?.granted_seconds))).collect()
+    }
+
+    /// Sends [`CHECK_ETCD_PATH`](Self::CHECK_ETCD_PATH) to the other nodes. The error names each that has a problem.
+    pub async fn check_etcd_on_peers(&self, request: Bytes) -> Result<(), String> {
+        call_everywhere(&self.0.registry, &self.0.peers, Self::CHECK_ETCD_PATH, request, async { Ok(()) }).await
+    }
+}

@@ -1,0 +1,242 @@
+//! One connection to a member of etcd. It never reconnects, because another server may have taken the address.
+
+use super::credentials;
+use crate::rpc::Rpc;
+use crate::status::{Code, Status};
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use http::uri::PathAndQuery;
+use http::{HeaderValue, Request, Uri};
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use netsy_api::etcdserverpb::{AuthenticateResponse, RangeRequest, RangeResponse, ResponseHeader};
+use netsy_net::{Socket, Stream, Target, Url};
+use parking_lot::Mutex;
+use prost::Message;
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{RwLock, watch};
+use tonic::Streaming;
+use tonic::body::Body;
+
+/// A member that takes longer for one of netsy's own requests is left for the next.
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+const STREAM_WINDOW_BYTES: u32 = 4 << 20;
+/// A watch that is not being read must not block other responses.
+const CONNECTION_WINDOW_BYTES: u32 = 4 * STREAM_WINDOW_BYTES;
+/// The most that etcd sends.
+const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
+
+#[derive(Debug)]
+pub(super) enum Failure {
+    /// The request had no effect, and may succeed on another connection.
+    NotRun(String),
+    /// The request may have been executed.
+    Unknown(String),
+    /// A CORRUPT alarm refused the request.
+    Fenced,
+    AuthNotEnabled,
+    /// Any other error of etcd.
+    Status(Status),
+}
+
+impl Failure {
+    /// The only code that reads etcd's texts, which share their codes.
+    fn of(status: tonic::Status) -> Self {
+        match status.message() {
+            _ if status.source().is_some() => Self::Unknown(with_causes(&status)),
+            "etcdserver: corrupt cluster" => Self::Fenced,
+            "etcdserver: authentication is not enabled" => Self::AuthNotEnabled,
+            text @ ("etcdserver: no leader"
+            | "etcdserver: invalid auth token"
+            | "etcdserver: revision of auth store is old"
+            | "auth: revision in header is old") => Self::NotRun(text.to_owned()),
+            text @ ("etcdserver: user name is empty"
+            | "etcdserver: permission denied"
+            | "etcdserver: user name not found"
+            | "etcdserver: authentication failed, invalid user ID or password") => {
+                Self::NotRun(format!("{text}; {}", credentials::remedy()))
+            }
+            text if status.code() == Code::Unavailable => Self::Unknown(text.to_owned()),
+            _ => Self::Status(status.into()),
+        }
+    }
+}
+
+impl From<Failure> for String {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::NotRun(why) | Failure::Unknown(why) => why,
+            Failure::Fenced => "etcd has a CORRUPT alarm: see `etcdctl alarm list`".to_owned(),
+            Failure::AuthNotEnabled => "etcd's authentication is not enabled".to_owned(),
+            Failure::Status(status) => status.message.into_owned(),
+        }
+    }
+}
+
+/// netsy's own requests, to tell them from those of other clients.
+#[derive(Default)]
+pub(super) struct Traffic {
+    /// Every call holds it for reading, so a writer sees none in flight.
+    pub(super) gate: RwLock<()>,
+    /// By method.
+    pub(super) sent: Mutex<BTreeMap<String, u64>>,
+}
+
+pub(super) struct Member {
+    pub(super) url: String,
+    origin: Uri,
+    requests: http2::SendRequest<Body>,
+    token: Option<HeaderValue>,
+    traffic: Arc<Traffic>,
+    retired: watch::Sender<bool>,
+}
+
+impl Member {
+    /// Connects and logs in.
+    pub(super) async fn connect(url: &str, traffic: Arc<Traffic>) -> Result<Self, String> {
+        let parsed: Url = url.parse()?;
+        let login = credentials::login(&parsed)?;
+        let (socket, origin) = dial(&parsed).await?;
+        let (requests, retired) = (handshake(socket).await?, watch::Sender::new(false));
+        let mut member = Self { url: url.to_owned(), origin, requests, token: None, traffic, retired };
+        if let Some(login) = login {
+            match member.call::<AuthenticateResponse>(Rpc::Authenticate, login).await {
+                Err(Failure::AuthNotEnabled) => {}
+                response => member.token = response?.token.parse().ok(),
+            }
+        }
+        Ok(member)
+    }
+
+    /// Makes later requests use another connection. Those in flight continue.
+    pub(super) fn retire(&self) {
+        self.retired.send_replace(true);
+    }
+
+    pub(super) fn is_retired(&self) -> bool {
+        *self.retired.borrow() || self.requests.is_closed()
+    }
+
+    pub(super) async fn retired(&self) {
+        drop(self.retired.subscribe().wait_for(|retired| *retired).await);
+    }
+
+    /// The header of a read that returns no data. `revision` 0 is the newest.
+    pub(super) async fn probe(&self, revision: i64, serializable: bool) -> Result<ResponseHeader, Failure> {
+        let key = Bytes::from_static(&[0]);
+        let request = RangeRequest { key, revision, serializable, count_only: true, ..RangeRequest::default() };
+        Ok(self.call::<RangeResponse>(Rpc::Range, request).await?.header.unwrap_or_default())
+    }
+
+    /// A call of netsy's own, within [`RESPONSE_TIMEOUT`].
+    pub(super) async fn call<M: Message + Default + 'static>(
+        &self,
+        rpc: Rpc,
+        request: impl Message + 'static,
+    ) -> Result<M, Failure> {
+        self.within(RESPONSE_TIMEOUT, self.forward(rpc, request)).await
+    }
+
+    /// A call with one response and no timeout.
+    pub(super) async fn forward<M: Message + Default + 'static>(
+        &self,
+        rpc: Rpc,
+        request: impl Message + 'static,
+    ) -> Result<M, Failure> {
+        let _in_flight = self.traffic.gate.read().await;
+        let mut responses = self.start(rpc, request).await?;
+        let response = self.next(&mut responses).await?;
+        // etcd counts the call as handled only at its end. The response is valid regardless.
+        drop(responses.message().await);
+        response.ok_or_else(|| Failure::Unknown("etcd sent no response".to_owned()))
+    }
+
+    pub(super) async fn stream<M: Message + Default + 'static>(
+        &self,
+        rpc: Rpc,
+        request: impl Message + 'static,
+    ) -> Result<Streaming<M>, Failure> {
+        let _in_flight = self.traffic.gate.read().await;
+        self.start(rpc, request).await
+    }
+
+    pub(super) async fn next<M>(&self, responses: &mut Streaming<M>) -> Result<Option<M>, Failure> {
+        responses.message().await.map_err(|status| self.failed(Failure::of(status)))
+    }
+
+    pub(super) async fn within<T>(
+        &self,
+        limit: Duration,
+        call: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let late = |_| self.failed(Failure::Unknown(format!("etcd did not respond within {limit:?}")));
+        tokio::time::timeout(limit, call).await.map_err(late)?
+    }
+
+    fn start<Q: Message + 'static, M: Message + Default + 'static>(
+        &self,
+        rpc: Rpc,
+        request: Q,
+    ) -> BoxFuture<'_, Result<Streaming<M>, Failure>> {
+        *self.traffic.sent.lock().entry(rpc.method().to_owned()).or_default() += 1;
+        let (mut requests, token) = (self.requests.clone(), self.token.clone());
+        let send = tower::service_fn(move |mut request: Request<Body>| {
+            // A member that has lost its leader then refuses requests and ends the watch.
+            request.headers_mut().insert("hasleader", HeaderValue::from_static("true"));
+            if let Some(token) = &token {
+                request.headers_mut().insert("token", token.clone());
+            }
+            requests.send_request(request).boxed()
+        });
+        let mut grpc =
+            tonic::client::Grpc::with_origin(send, self.origin.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
+        let (path, codec) = (PathAndQuery::from_static(rpc.path()), tonic_prost::ProstCodec::<Q, M>::default());
+        Box::pin(async move {
+            let started = grpc.server_streaming(tonic::Request::new(request), path, codec).await;
+            started.map(tonic::Response::into_inner).map_err(|status| self.failed(Failure::of(status)))
+        })
+    }
+
+    fn failed(&self, failure: Failure) -> Failure {
+        if matches!(failure, Failure::NotRun(_) | Failure::Unknown(_)) {
+            self.retire();
+        }
+        failure
+    }
+}
+
+/// Returns the socket, and the scheme and authority for its requests.
+pub(super) async fn dial(url: &Url) -> Result<(Socket, Uri), String> {
+    let tls = credentials::tls(url)?;
+    let connect = async {
+        let stream = Stream::connect(url.target()).await?;
+        if let Stream::Tcp(tcp) = &stream {
+            tcp.set_nodelay(true)?;
+        }
+        match tls {
+            Some(tls) => tls.handshake(url.server_name(), stream).await,
+            None => Ok(Socket::Plain(stream)),
+        }
+    };
+    let late = |_| format!("no connection within {RESPONSE_TIMEOUT:?}");
+    let socket = tokio::time::timeout(RESPONSE_TIMEOUT, connect).await.map_err(late)?.map_err(|e| e.to_string())?;
+    let origin = if matches!(url.target(), Target::Unix(_)) { "http://localhost".to_owned() } else { url.to_string() };
+    Ok((socket, Uri::try_from(origin).map_err(|error| error.to_string())?))
+}
+
+pub(super) async fn handshake(socket: Socket) -> Result<http2::SendRequest<Body>, String> {
+    let mut builder = http2::Builder::new(TokioExecutor::new());
+    builder.initial_stream_window_size(STREAM_WINDOW_BYTES).initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+    let (requests, connection) = builder.handshake(TokioIo::new(socket)).await.map_err(|error| error.to_string())?;
+    netsy_runtime::spawn(connection.map(drop));
+    Ok(requests)
+}
+
+fn with_causes(status: &tonic::Status) -> String {
+    let causes = std::iter::successors(status.source(), |&error| error.source());
+    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+}

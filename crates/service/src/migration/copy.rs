@@ -1,0 +1,124 @@
+//! Everything that needs a snapshot of etcd: the first copy, catching up after a compaction, users, and the comparison.
+
+use super::follower::{Follower, transition};
+use crate::rpc::Rpc;
+use netsy_api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use netsy_api::record::Migration;
+use netsy_api::record::migration::State;
+use netsy_backup::EtcdImage;
+use netsy_mvcc::mirror::Step;
+use netsy_node::export::StateExport;
+use std::io;
+use std::mem::take;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::io::{AsyncWriteExt, BufWriter};
+use tokio::sync::mpsc;
+
+/// One proposal holds the store's lock, so it ends at whichever of these it reaches first.
+pub(super) const BATCH_BYTES: usize = 2 << 20;
+pub(super) const BATCH_REVISIONS: usize = 1024;
+const BLOB_TIMEOUT: Duration = Duration::from_secs(20);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
+
+impl Follower<'_> {
+    /// Appends what a new snapshot has beyond this cluster's revision, and starts to follow.
+    pub(super) async fn copy(&self, record: &Arc<Migration>) -> Result<(), String> {
+        self.commit(vec![]).await?;
+        let mut image = self.download().await?;
+        self.shared.report("copy", Ok(()));
+        self.commit(vec![Step::Grant(take(&mut image.leases))]).await?;
+        let (own, (batches, mut ready)) = (self.export().await?, mpsc::channel(1));
+        let is_first = own.revision.0 == 1;
+        let reading = blocking(move || read_batches(&image, own, &batches).map(|()| image));
+        while let Some(batch) = ready.recv().await {
+            self.commit(batch).await?;
+        }
+        let mut image = reading.await?;
+        let (compaction, auth) = (Step::Compact(image.compact_revision), Step::Auth(take(&mut image.records)));
+        // etcd may have been restored since the earlier part was copied.
+        if !is_first {
+            let own = self.export().await?;
+            if let Some(difference) = blocking(move || image.difference(&own)).await? {
+                return self.abort(format!("{difference}; start again on an empty bucket")).await;
+            }
+        }
+        self.commit(vec![compaction, auth, transition(record, record.entering(State::Following))]).await
+    }
+
+    /// Only a snapshot has the password hashes.
+    pub(super) async fn refresh_auth(&self) -> Result<(), String> {
+        if self.etcd.member().await?.auth_differs(&self.node.auth()).await? {
+            let image =
+                self.download().await.inspect_err(|_| self.shared.auth_is_stale.store(true, Ordering::Relaxed))?;
+            self.commit(vec![Step::Auth(image.records)]).await?;
+        }
+        self.shared.auth_is_stale.store(false, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Fails unless both sides have the same keys. Users and lease TTLs are brought up to date instead.
+    pub(super) async fn compare(&self) -> Result<(), String> {
+        // Taken first, so that no compaction deletes the snapshot's revision.
+        let mut own = self.export().await?;
+        let mut image = self.download().await?;
+        let (leases, records) = (take(&mut image.leases), take(&mut image.records));
+        let late = |_| format!("netsy has not reached etcd's revision {} within {CATCH_UP_TIMEOUT:?}", image.revision);
+        let caught_up = tokio::time::timeout(CATCH_UP_TIMEOUT, self.node.wait_revision(image.revision));
+        caught_up.await.map_err(late)?.and(own.extend().await).map_err(|error| error.to_string())?;
+        if let Some(difference) = blocking(move || image.difference(&own)).await? {
+            return Err(format!(
+                "{difference}; check etcd with `etcdctl endpoint hashkv --cluster`, and start again on an empty bucket"
+            ));
+        }
+        leases.into_iter().for_each(|(id, ttl_seconds)| self.shared.grants.note(id, ttl_seconds));
+        self.commit(vec![Step::Auth(records)]).await
+    }
+
+    async fn export(&self) -> Result<StateExport, String> {
+        self.node.export_state().await.map_err(|error| error.to_string())
+    }
+
+    /// The file has no name, so a crash leaves nothing behind.
+    async fn download(&self) -> Result<EtcdImage, String> {
+        let (progress, directory) = (self.shared.progress.clone(), &self.node.config().data_dir);
+        // A connection of its own, so that forwarded requests do not queue behind the snapshot.
+        let member = self.etcd.connect(&self.etcd.member().await?.url).await?;
+        progress.begin("downloading etcd's snapshot");
+        let failed = |error: io::Error| format!("cannot store etcd's snapshot in {}: {error}", directory.display());
+        let file = tokio::fs::File::from_std(tempfile::tempfile_in(directory).map_err(failed)?);
+        let mut file = BufWriter::with_capacity(BATCH_BYTES, file);
+        let mut blobs = member.within(BLOB_TIMEOUT, member.stream(Rpc::Snapshot, SnapshotRequest {})).await?;
+        while let Some(SnapshotResponse { blob, .. }) = member.within(BLOB_TIMEOUT, member.next(&mut blobs)).await? {
+            progress.add(blob.len());
+            file.write_all(&blob).await.map_err(failed)?;
+        }
+        file.flush().await.map_err(failed)?;
+        let file = file.into_inner().into_std().await;
+        blocking(move || EtcdImage::read(file, &progress)).await
+    }
+}
+
+fn read_batches(image: &EtcdImage, own: StateExport, batches: &mpsc::Sender<Vec<Step>>) -> io::Result<()> {
+    let send = |batch| batches.blocking_send(batch).map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe));
+    let (mut batch, mut bytes) = (vec![], 0);
+    image.revisions_after(own, |revision, changes| {
+        bytes += changes.iter().map(|change| change.payload_bytes()).sum::<usize>();
+        batch.push(Step::Revision(revision, changes));
+        if bytes >= BATCH_BYTES || batch.len() >= BATCH_REVISIONS {
+            bytes = 0;
+            send(take(&mut batch))?;
+        }
+        Ok(())
+    })?;
+    send(batch)
+}
+
+/// Starts `work` at once.
+fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> impl Future<Output = Result<T, String>> {
+    let running = netsy_runtime::spawn_blocking(work);
+    async { running.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string()) }
+}

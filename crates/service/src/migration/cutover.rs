@@ -1,0 +1,93 @@
+//! Checks that etcd can be left, fences it, and takes over.
+
+use super::connection::Member;
+use super::follower::{Follower, transition};
+use super::other_clients::Census;
+use futures::TryFutureExt;
+use netsy_api::etcdserverpb::alarm_request::AlarmAction;
+use netsy_api::operator::migrate_request::Cutover;
+use netsy_api::record::Migration;
+use netsy_api::record::migration::State;
+use netsy_mvcc::mirror::Step;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+impl Follower<'_> {
+    /// After an error, the caller must abandon the attempt.
+    pub(super) async fn cutover(&self, options: &Cutover) -> Result<(), String> {
+        let pause_max = Duration::from_millis(options.pause_ms_max.into());
+        self.check_own_state()?;
+        self.etcd.member().await?.check_alarms(&*self.record()?).await?;
+        if options.quiet_ms == 0 {
+            self.compare().await?;
+        } else {
+            // Around the comparison, so that no other client can change a user or a lease after its snapshot.
+            let before = Census::take(&self.etcd, &options.metrics_urls, pause_max).await?;
+            let quiet_until = Instant::now() + Duration::from_millis(options.quiet_ms.into());
+            self.compare().await?;
+            self.shared.progress.begin("looking for other clients of etcd");
+            sleep_until(quiet_until).await;
+            Census::take(&self.etcd, &options.metrics_urls, pause_max).await?.check_since(&before)?;
+        }
+
+        self.shared.progress.begin("fencing etcd");
+        let _polling = self.polling.lock().await;
+        // Leaves few TTLs to fetch while writes wait.
+        self.poll().await?;
+        let (member, record, began) = (self.etcd.member().await?, self.record()?, Instant::now());
+        let fencing = Arc::new(record.entering(State::Fencing));
+        self.commit(vec![transition(&record, Migration::clone(&fencing))]).await?;
+        let late = |_| {
+            // It may have stalled, and the fence must be lifted promptly.
+            member.retire();
+            format!("writes would have paused for more than {pause_max:?}: try again, or raise --max-pause")
+        };
+        let steps = timeout_at(began + pause_max, self.fence(&member, &fencing)).await.map_err(late)??;
+        self.commit(steps).await?;
+        let paused_ms = began.elapsed().as_millis() as u64;
+        tracing::info!(event = "cutover_done", paused_ms, "etcd is fenced, and this cluster has taken over");
+        Ok(())
+    }
+
+    /// Fails if this cluster would refuse writes.
+    fn check_own_state(&self) -> Result<(), String> {
+        let status = self.node.status();
+        status.ready?;
+        if !status.alarms.is_empty() {
+            return Err("netsy has an alarm: see `netsy status`".to_owned());
+        }
+        super::preflight::check_quota(self.node, "the copy", status.db_size_in_use)
+    }
+
+    /// Freezes etcd, and returns the steps that complete the copy and end the migration.
+    async fn fence(&self, member: &Member, fencing: &Arc<Migration>) -> Result<Vec<Step>, String> {
+        member.set_fence(fencing.fence(), AlarmAction::Activate).await?;
+        let (revision, auth) = (self.etcd.revision(member, 0).await?, self.node.auth());
+        let ((), (), auth_differs, compacted) = tokio::try_join!(
+            self.node.wait_revision(revision).map_err(|error| error.to_string()),
+            // Of two clusters that fence one etcd, at least the second sees the other's alarm.
+            member.check_alarms(fencing),
+            member.auth_differs(&auth).err_into::<String>(),
+            member.compact_revision(self.node.compact_revision(), revision).err_into::<String>(),
+        )?;
+        if auth_differs {
+            return Err("etcd's users or roles have just changed: try again".to_owned());
+        }
+        let leases = loop {
+            // etcd's leader reports the TTLs, and may apply a grant later than this member.
+            let leases = self.lease_changes(member).await?;
+            if leases.is_complete {
+                break leases;
+            }
+        };
+        if let Some(id) = leases.ended.iter().find(|id| !self.node.lease_keys(**id).is_empty()) {
+            return Err(format!(
+                "keys are attached to lease {:x}, which etcd lacks: delete them, or put them again",
+                id.0
+            ));
+        }
+        let done = transition(fencing, Migration { final_revision: revision.0, ..fencing.entering(State::Done) });
+        Ok(vec![Step::Compact(compacted), Step::Grant(leases.granted), Step::Revoke(leases.ended), done])
+    }
+}

@@ -1,0 +1,221 @@
+//! Runs the migration on whichever node is Primary.
+
+use super::Migrator;
+use super::etcd::Etcd;
+use crate::Service;
+use netsy_api::etcdserverpb::AlarmType;
+use netsy_api::etcdserverpb::alarm_request::AlarmAction;
+use netsy_api::ids::Term;
+use netsy_api::record::Migration;
+use netsy_api::record::migration::State;
+use netsy_mvcc::mirror::Step;
+use netsy_node::Node;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::time::sleep;
+
+const LEADERSHIP_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// For what a watch does not show: leases, compactions and alarms.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const AUTH_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Each attempt downloads a snapshot.
+const COPY_RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+pub(super) struct Follower<'a> {
+    pub(super) node: &'a Node,
+    pub(super) shared: &'a Migrator,
+    pub(super) etcd: Arc<Etcd>,
+    /// Held during a poll and during the fence, so that an older poll cannot undo the final one.
+    pub(super) polling: Mutex<()>,
+    term: Term,
+}
+
+/// Sleeps until a migration starts, and ends with the node.
+pub(crate) async fn run(service: Arc<Service>) {
+    let (node, shared) = (&service.node, &service.migrator);
+    let lead = async {
+        loop {
+            until_record(node, Migration::is_pending).await;
+            if let Some((term, ended)) = node.leadership() {
+                tokio::select! {
+                    biased;
+                    () = ended => {}
+                    outcome = lead(node, shared, term) => {
+                        if let Err(error) = outcome {
+                            tracing::debug!(%error, "the migration's state did not change");
+                        }
+                    }
+                }
+                shared.reset();
+            }
+            *shared.etcd.lock() = None;
+            sleep(LEADERSHIP_POLL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        _ = node.ended() => {}
+        () = log_states(node) => {}
+        () = lead => {}
+    }
+}
+
+async fn log_states(node: &Node) {
+    let mut records = node.watch_migration();
+    while records.changed().await.is_ok() {
+        if let Some(migration) = node.migration() {
+            let (state, reason) = (migration.state_name(), &migration.reason);
+            tracing::info!(event = "migration_state", state, %reason, "the migration from etcd has changed");
+        }
+    }
+}
+
+async fn until_record(node: &Node, condition: impl Fn(&Migration) -> bool) {
+    drop(node.watch_migration().wait_for(|record| record.as_deref().is_some_and(&condition)).await);
+}
+
+/// Does the work of the current state until that changes.
+async fn lead(node: &Node, shared: &Migrator, term: Term) -> Result<(), String> {
+    // Commits what the tasks of the previous state proposed.
+    node.mirror(term, vec![]).await?;
+    let Some(record) = node.migration() else { return Ok(()) };
+    let follower = Follower { node, shared, etcd: shared.etcd(node, &record), polling: Mutex::new(()), term };
+    let is_aborted = |migration: &Migration| migration.state() == State::Aborted;
+    let operator_intervened = until_record(node, |now| {
+        now.endpoints != record.endpoints || now.copies != record.copies || is_aborted(now) != is_aborted(&record)
+    });
+    tokio::select! {
+        biased;
+        () = operator_intervened => Ok(()),
+        outcome = follower.work(&record) => outcome,
+        outcome = follower.abort_if_behind(), if !is_aborted(&record) => outcome,
+        never = follower.handle_alarms_repeatedly() => match never {},
+    }
+}
+
+pub(super) fn transition(from: &Arc<Migration>, to: Migration) -> Step {
+    Step::Transition { from: Some(from.clone()), to }
+}
+
+impl Follower<'_> {
+    pub(super) async fn commit(&self, steps: Vec<Step>) -> Result<(), String> {
+        self.node.mirror(self.term, steps).await
+    }
+
+    /// The applied record, unless the migration is done or aborted.
+    pub(super) fn record(&self) -> Result<Arc<Migration>, String> {
+        let running = self.node.migration().filter(|record| !matches!(record.state(), State::Done | State::Aborted));
+        running.ok_or_else(|| "the migration has ended".to_owned())
+    }
+
+    pub(super) async fn abort(&self, reason: String) -> Result<(), String> {
+        let record = self.record()?;
+        self.commit(vec![transition(&record, Migration { reason, ..record.entering(State::Aborted) })]).await
+    }
+
+    async fn work(&self, record: &Arc<Migration>) -> Result<(), String> {
+        match record.state() {
+            State::Copying => {
+                while let Err(error) = self.copy(record).await {
+                    self.shared.report("copy", Err(error));
+                    sleep(COPY_RETRY_PAUSE).await;
+                }
+                Ok(())
+            }
+            State::Following => tokio::select! {
+                outcome = self.tail() => outcome,
+                outcome = self.serve_cutovers() => outcome,
+                never = self.poll_repeatedly() => match never {},
+            },
+            // The Primary that began this attempt is gone.
+            State::Fencing => self.abandon(record).await,
+            State::Aborted => std::future::pending().await,
+            State::Done => Ok(()),
+        }
+    }
+
+    async fn abort_if_behind(&self) -> Result<(), String> {
+        let why = self.etcd.behind.subscribe().wait_for(Option::is_some).await.ok().and_then(|why| why.clone());
+        self.abort(why.unwrap_or_default()).await
+    }
+
+    async fn poll_repeatedly(&self) -> Infallible {
+        loop {
+            let polling = self.polling.lock().await;
+            self.shared.report("poll", self.poll().await);
+            drop(polling);
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    pub(super) async fn poll(&self) -> Result<(), String> {
+        let (member, own) = (self.etcd.member().await?, self.node.revision());
+        self.etcd.revision(&member, 0).await?;
+        let compacted = member.compact_revision(self.node.compact_revision(), own).await?;
+        let leases = self.lease_changes(&member).await?;
+        self.commit(vec![Step::Compact(compacted), Step::Grant(leases.granted), Step::Revoke(leases.ended)]).await
+    }
+
+    /// Returns after a cutover has taken over. It also copies changed users, so that the two never overlap.
+    async fn serve_cutovers(&self) -> Result<(), String> {
+        let mut requests = self.shared.cutover.subscribe();
+        loop {
+            let requested = requests.borrow_and_update().clone();
+            if let Some(options) = requested {
+                let Err(why) = self.cutover(&options).await else { return Ok(()) };
+                tracing::warn!(event = "cutover_failed", %why, "the cutover did not take over; etcd carries on");
+                self.commit(vec![]).await?;
+                self.abandon(&self.record()?).await?;
+                *self.shared.cutover_failure.lock() = why;
+                self.shared.cutover.send_replace(None);
+            } else if tokio::time::timeout(AUTH_POLL_INTERVAL, requests.changed()).await.is_err() {
+                self.shared.report("users", self.refresh_auth().await);
+            }
+            self.shared.progress.begin("");
+        }
+    }
+
+    /// The log must rule out the attempt before its fence is lifted.
+    async fn abandon(&self, record: &Arc<Migration>) -> Result<(), String> {
+        if record.state() == State::Fencing {
+            self.commit(vec![transition(record, record.entering(State::Following))]).await?;
+            self.shared.report("alarms", self.handle_alarms().await);
+        }
+        Ok(())
+    }
+
+    /// The alarm of an abandoned attempt may take effect at any later time.
+    async fn handle_alarms_repeatedly(&self) -> Infallible {
+        loop {
+            self.shared.report("alarms", self.handle_alarms().await);
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Lifts the fences of abandoned attempts. Behind a foreign fence, reads and keep-alives would be stale, so that aborts.
+    async fn handle_alarms(&self) -> Result<(), String> {
+        let Some(record) = self.node.migration() else { return Ok(()) };
+        let is_aborted = record.state() == State::Aborted;
+        if is_aborted && record.attempts == 0 {
+            return Ok(());
+        }
+        let member = self.etcd.member().await?;
+        for alarm in member.alarms().await? {
+            if record.has_abandoned(alarm.member_id) {
+                member.set_fence(alarm.member_id, AlarmAction::Deactivate).await?;
+            } else if alarm.alarm() == AlarmType::Corrupt && !record.owns(alarm.member_id) && !is_aborted {
+                let id = alarm.member_id;
+                self.abort(format!(
+                    "etcd has a CORRUPT alarm of member {id:x}: it is damaged, or another cluster has taken over"
+                ))
+                .await?;
+            }
+        }
+        if record.has_abandoned(record.fence()) {
+            self.shared.lifted.fetch_max(record.attempts, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+}

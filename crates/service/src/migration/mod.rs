@@ -1,0 +1,103 @@
+//! Migration from a running etcd: copy it, follow it while forwarding writes, then fence it and take over.
+//!
+//! Only the Primary talks to etcd. The state is the system record [`Migration`], so a new Primary continues from the log.
+//! See docs/decisions/0035-cutover.md.
+
+mod connection;
+mod copy;
+mod credentials;
+mod cutover;
+mod etcd;
+mod follower;
+mod leases;
+pub(crate) mod operator;
+mod other_clients;
+pub(crate) mod preflight;
+pub(crate) mod proxy;
+mod tail;
+
+pub use credentials::MIGRATION_VARIABLES;
+pub(crate) use follower::run;
+
+use crate::status::{Code, Status};
+use etcd::Etcd;
+use futures::FutureExt;
+use netsy_api::operator::migrate_request::Cutover;
+use netsy_api::record::Migration;
+use netsy_backup::Progress;
+use netsy_node::Node;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32};
+use tokio::sync::watch;
+
+/// What the Primary's follower shares with requests.
+#[derive(Default)]
+pub(crate) struct Migrator {
+    etcd: Mutex<Option<Arc<Etcd>>>,
+    grants: leases::RecentGrants,
+    progress: Progress,
+    /// The current failure of each of the follower's tasks.
+    problems: Mutex<BTreeMap<&'static str, String>>,
+    /// The cutover that was requested and has not ended.
+    cutover: watch::Sender<Option<Cutover>>,
+    cutover_failure: Mutex<String>,
+    /// The attempts whose alarms were seen to be disarmed.
+    lifted: AtomicU32,
+    /// etcd's users or roles have changed, and copying them has failed.
+    auth_is_stale: AtomicBool,
+}
+
+impl Migrator {
+    fn etcd(&self, node: &Node, migration: &Migration) -> Arc<Etcd> {
+        let mut etcd = self.etcd.lock();
+        etcd.take_if(|etcd| etcd.endpoints != migration.endpoints);
+        etcd.get_or_insert_with(|| Arc::new(Etcd::new(node.clone(), migration))).clone()
+    }
+
+    /// Records the outcome of a task's round, and logs a new failure.
+    fn report(&self, task: &'static str, outcome: Result<(), String>) {
+        let mut problems = self.problems.lock();
+        match outcome {
+            Ok(()) => drop(problems.remove(task)),
+            Err(error) if problems.get(task) == Some(&error) => {}
+            Err(error) => {
+                tracing::warn!(event = "migration_step_failed", task, %error, "cannot follow etcd; retrying");
+                problems.insert(task, error);
+            }
+        }
+    }
+
+    /// Forgets the tasks of the follower's previous state.
+    fn reset(&self) {
+        self.progress.begin("");
+        self.problems.lock().clear();
+        self.cutover.send_replace(None);
+    }
+}
+
+/// Fails if the keys are incomplete or stale, or may have been since the record counted `copies`.
+pub(crate) fn check_serves(migration: Option<&Arc<Migration>>, copies: u32) -> Result<(), Status> {
+    let Some(migration) = migration else { return Ok(()) };
+    let was_copied = (migration.copies != copies).then_some("etcd's data was copied meanwhile: try again");
+    match migration.refusal().or(was_copied) {
+        Some(why) => Err(Status::new(Code::Unavailable, format!("netsy: {why}"))),
+        None => Ok(()),
+    }
+}
+
+/// The number to pass to [`check_serves`] later.
+pub(crate) fn copies(migration: Option<&Arc<Migration>>) -> u32 {
+    migration.map_or(0, |migration| migration.copies)
+}
+
+/// Resolves if a pending migration stops serving keys. No event would end a watch then.
+pub(crate) fn stops_serving(node: &Node) -> impl Future<Output = ()> + Unpin + use<> {
+    if !node.is_migrating() {
+        return std::future::pending().left_future();
+    }
+    let mut records = node.watch_migration();
+    let refuses = |record: &Option<Arc<Migration>>| record.as_ref().is_some_and(|record| record.refusal().is_some());
+    async move { drop(records.wait_for(refuses).await) }.boxed().right_future()
+}

@@ -1,0 +1,122 @@
+//! The operator's requests: status, follow, cutover and abort.
+
+use super::follower::transition;
+use super::preflight;
+use crate::Service;
+use crate::body::Body;
+use crate::context::RequestContext;
+use crate::deadline::until;
+use crate::errors::{status, timed_out};
+use crate::operator::{change_is_late, declined};
+use crate::status::Status;
+use netsy_api::ids::Term;
+use netsy_api::operator::migrate_request::{Action, Cutover};
+use netsy_api::operator::{MigrateRequest, MigrationView};
+use netsy_api::record::Migration;
+use netsy_api::record::migration::State;
+use netsy_mvcc::mirror::Step;
+use netsy_node::{Node, Unavailable};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+const URLS_MAX: usize = 32;
+
+impl Service {
+    /// The migration as this node sees it. Only the Primary knows etcd's revision, the step and the problem.
+    #[doc(hidden)]
+    pub fn migration_view(&self) -> MigrationView {
+        let (node, shared) = (&self.node, &self.migrator);
+        // Read first: once it is false, the record and the failure show the outcome.
+        let cutover_running = shared.cutover.borrow().is_some();
+        let Some(migration) = node.migration() else { return MigrationView::default() };
+        let (status, (step, step_bytes)) = (node.status(), shared.progress.current());
+        MigrationView {
+            migration: Some(Migration::clone(&migration)),
+            revision: node.revision().0,
+            etcd_revision: shared.etcd.lock().as_ref().map_or(0, |etcd| etcd.last_revision.load(Ordering::Relaxed)),
+            keys: status.keys,
+            leases: status.leases,
+            users: node.auth().user_names().count() as u64,
+            step: step.to_owned(),
+            step_bytes,
+            problem: shared.problems.lock().values().next().cloned().unwrap_or_default(),
+            cutover_running,
+            fence_may_remain: migration.is_pending() && migration.attempts > shared.lifted.load(Ordering::Relaxed),
+            cutover_failure: shared.cutover_failure.lock().clone(),
+        }
+    }
+}
+
+pub(crate) async fn view(service: &Service, cx: &RequestContext) -> Result<Body, Status> {
+    // A deposed Primary would report a cutover as failed that its successor has completed.
+    until(cx.deadline, timed_out, service.node.read_index()).await?.map_err(status)?;
+    Ok(Body::of(&service.migration_view()))
+}
+
+pub(crate) async fn migrate(service: &Service, cx: &RequestContext, request: MigrateRequest) -> Result<Body, Status> {
+    let node = &service.node;
+    let (term, _) = node.leadership().ok_or_else(|| status(Unavailable::NotPrimary.into()))?;
+    let act = async {
+        match (request.action.ok_or("the request has no action")?, node.migration()) {
+            (_, Some(record)) if !record.is_pending() => Err(format!(
+                "this cluster took over from etcd at revision {}: to go back, use `etcdctl snapshot save`",
+                record.final_revision
+            )),
+            (Action::Follow(options), record) => follow(node, term, record, options.endpoints).await,
+            (_, None) => Err("this cluster does not follow etcd: run `netsy migrate follow` first".to_owned()),
+            (Action::Cutover(options), Some(record)) => request_cutover(service, &record, options),
+            (Action::Abort(_), Some(record)) => {
+                let aborted =
+                    Migration { reason: "an operator aborted it".to_owned(), ..record.entering(State::Aborted) };
+                node.mirror(term, vec![transition(&record, aborted)]).await
+            }
+        }
+    };
+    until(cx.deadline, change_is_late, act).await?.map_err(declined)?;
+    Ok(Body::of(&service.migration_view()))
+}
+
+/// Starts a migration, resumes an aborted one, or changes the URLs of one that runs.
+async fn follow(node: &Node, term: Term, from: Option<Arc<Migration>>, endpoints: Vec<String>) -> Result<(), String> {
+    if !(1..=URLS_MAX).contains(&endpoints.len()) {
+        return Err(format!("--from has {} URLs: name each of etcd's members once", endpoints.len()));
+    }
+    let to = match &from {
+        Some(record) if record.state() == State::Aborted => record.entering(State::Copying),
+        Some(record) => Migration::clone(record),
+        None => {
+            // Before etcd is contacted, so that a cluster in use reports this and nothing else.
+            node.mirror(term, vec![Step::CheckEmpty]).await?;
+            let mut random = [0; 4];
+            netsy_runtime::fill_random(&mut random)
+                .map_err(|error| format!("cannot generate random bytes: {error}"))?;
+            let (etcd_cluster_id, fence_prefix) =
+                (preflight::cluster_id(node, &endpoints[0]).await?, u32::from_le_bytes(random));
+            Migration { etcd_cluster_id, fence_prefix, ..Migration::default() }.entering(State::Copying)
+        }
+    };
+    let to = Migration { endpoints, ..to };
+    preflight::check_everywhere(node, &to).await?;
+    node.mirror(term, vec![Step::Transition { from, to }]).await
+}
+
+fn request_cutover(service: &Service, record: &Migration, options: Cutover) -> Result<(), String> {
+    if let Some(why) = record.refusal() {
+        return Err(why.to_owned());
+    }
+    if options.metrics_urls.len() > URLS_MAX {
+        return Err(format!(
+            "--metrics-from has {} URLs: name each of etcd's members once",
+            options.metrics_urls.len()
+        ));
+    }
+    let is_new = service.migrator.cutover.send_if_modified(|running| {
+        let is_new = running.is_none();
+        if is_new {
+            service.migrator.cutover_failure.lock().clear();
+            *running = Some(options);
+        }
+        is_new
+    });
+    if is_new { Ok(()) } else { Err("a cutover is already running: see `netsy migrate status`".to_owned()) }
+}

@@ -1,0 +1,190 @@
+//! Finds etcd's other clients, by comparing its request counters with the requests that netsy sent.
+//!
+//! A fenced etcd still serves reads and renews leases, so a client left there would keep a lock that netsy gives away.
+
+use super::connection::{dial, handshake};
+use super::etcd::Etcd;
+use super::preflight::check_all_named;
+use futures::FutureExt;
+use futures::future::{BoxFuture, try_join_all};
+use http::header::HOST;
+use http::{Request, Response};
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use netsy_net::Url;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tonic::body::Body;
+
+const PAGE_BYTES_MAX: usize = 16 << 20;
+/// Monitoring and backups use the other services, and do no harm.
+const SERVICES: [&str; 6] = [
+    "etcdserverpb.KV",
+    "etcdserverpb.Watch",
+    "etcdserverpb.Lease",
+    "etcdserverpb.Auth",
+    "v3lockpb.Lock",
+    "v3electionpb.Election",
+];
+/// The calls that a client can keep open.
+const LONG_CALLS: [&str; 5] = ["Watch", "LeaseKeepAlive", "Lock", "Campaign", "Observe"];
+
+/// The counters of all members, by method.
+#[derive(Default)]
+pub(super) struct Census {
+    started: BTreeMap<String, u64>,
+    handled: BTreeMap<String, u64>,
+    own: BTreeMap<String, u64>,
+    members: BTreeSet<u64>,
+    /// The sum of the members' start times, which shows that a counter began again.
+    start_times: f64,
+}
+
+impl Census {
+    /// Holds netsy's own requests for at most `pause_max`, so that the counters are exact.
+    pub(super) async fn take(etcd: &Etcd, urls: &[String], pause_max: Duration) -> Result<Self, String> {
+        let urls = if urls.is_empty() { &etcd.endpoints } else { urls };
+        let take = async {
+            let scrapes = try_join_all(urls.iter().map(|url| prepare(url))).await?;
+            let paused = async {
+                let _none_in_flight = etcd.traffic.gate.write().await;
+                let own = etcd.traffic.sent.lock().clone();
+                (own, try_join_all(scrapes).await)
+            };
+            let late = |_| format!("etcd's metrics took more than {pause_max:?}, which is --max-pause");
+            let (own, pages) = tokio::time::timeout(pause_max, paused).await.map_err(late)?;
+            let mut census = Self { own, ..Self::default() };
+            urls.iter()
+                .zip(pages?)
+                .try_for_each(|(url, page)| census.add(&page).map_err(|why| format!("{url}: {why}")))?;
+            check_all_named(&*etcd.member().await?, &census.members).await?;
+            Ok(census)
+        };
+        take.await.map_err(|why: String| {
+            format!(
+                "cannot tell whether etcd has other clients: {why}; name every member's metrics URL in --metrics-from, or \
+                 block other clients and pass --skip-client-check"
+            )
+        })
+    }
+
+    fn add(&mut self, page: &str) -> Result<(), &'static str> {
+        let id =
+            page.lines().filter(|line| line.starts_with("etcd_server_id{")).find_map(|line| label(line, "server_id"));
+        let id = id.and_then(|id| u64::from_str_radix(id, 16).ok()).ok_or("it does not serve etcd's metrics")?;
+        if !page.contains("\ngrpc_server_started_total{") {
+            return Err("its metrics have no request counters");
+        }
+        if !self.members.insert(id) {
+            return Ok(());
+        }
+        for (series, value) in page.lines().filter_map(|line| line.rsplit_once(' ')) {
+            let value: f64 = value.parse().unwrap_or_default();
+            let counters = match series.split('{').next() {
+                Some("grpc_server_started_total") => &mut self.started,
+                Some("grpc_server_handled_total") => &mut self.handled,
+                Some("process_start_time_seconds") => {
+                    self.start_times += value;
+                    continue;
+                }
+                _ => continue,
+            };
+            if let Some((service, method)) = label(series, "grpc_service").zip(label(series, "grpc_method"))
+                && SERVICES.contains(&service)
+            {
+                *counters.entry(method.to_owned()).or_default() += value as u64;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if another client made a request since `before`, or kept one open throughout.
+    pub(super) fn check_since(&self, before: &Self) -> Result<(), String> {
+        if self.start_times != before.start_times {
+            return Err("a member of etcd restarted while its clients were counted: try again".to_owned());
+        }
+        let foreign = |census: &Self, method: &str| count(&census.started, method) - count(&census.own, method);
+        let open = |census: &Self, method: &str| {
+            count(&census.started, method) - count(&census.handled, method) - i64::from(method == "Watch")
+        };
+        let new =
+            self.started.keys().map(|method| (foreign(self, method) - foreign(before, method), "new", method.as_str()));
+        let open = LONG_CALLS.map(|method| (open(self, method).min(open(before, method)), "open", method));
+        let found = new.chain(open).filter(|(calls, ..)| *calls > 0);
+        let found: Vec<_> = found.map(|(calls, kind, method)| format!("{calls} {kind} {method}")).collect();
+        if found.is_empty() {
+            return Ok(());
+        }
+        Err(format!("other clients still use etcd (calls: {}): point them at netsy, or stop them", found.join(", ")))
+    }
+}
+
+fn count(counters: &BTreeMap<String, u64>, method: &str) -> i64 {
+    counters.get(method).map_or(0, |count| *count as i64)
+}
+
+fn label<'a>(series: &'a str, name: &str) -> Option<&'a str> {
+    series.split(['{', ',']).find_map(|pair| pair.strip_prefix(name)?.strip_prefix("=\"")?.split('"').next())
+}
+
+/// Connects, and returns the future that requests the page.
+async fn prepare(url: &str) -> Result<BoxFuture<'_, Result<String, String>>, String> {
+    let named = move |why: String| format!("{url}: {why}");
+    let parsed: Url = url.parse()?;
+    let (socket, origin) = dial(&parsed).await.map_err(named)?;
+    let scrape = async move {
+        // Without TLS, etcd takes all HTTP/2 for gRPC.
+        let response = if parsed.is_tls() {
+            let request = Request::get(format!("{origin}metrics")).body(Body::empty()).map_err(text)?;
+            handshake(socket).await?.send_request(request).await
+        } else {
+            let (mut requests, connection) = http1::handshake(TokioIo::new(socket)).await.map_err(text)?;
+            netsy_runtime::spawn(connection.map(drop));
+            let request = Request::get("/metrics").header(HOST, origin.host().unwrap_or_default());
+            requests.send_request(request.body(Body::empty()).map_err(text)?).await
+        };
+        read_page(response.map_err(text)?).await
+    };
+    Ok(scrape.map(move |page| page.map_err(named)).boxed())
+}
+
+async fn read_page(response: Response<Incoming>) -> Result<String, String> {
+    let page = Limited::new(response.into_body(), PAGE_BYTES_MAX).collect().await.map_err(text)?;
+    Ok(String::from_utf8_lossy(&page.to_bytes()).into_owned())
+}
+
+fn text(error: impl ToString) -> String {
+    error.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn census(start: u32, puts: &str, own_puts: u64, watches: u32) -> Census {
+        let page = format!(
+            "etcd_server_id{{server_id=\"8e9e\"}} 1\nprocess_start_time_seconds {start}\n\
+             grpc_server_started_total{{grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\"}} {puts}\n\
+             grpc_server_started_total{{grpc_method=\"Status\",grpc_service=\"etcdserverpb.Maintenance\"}} {puts}\n\
+             grpc_server_started_total{{grpc_method=\"Watch\",grpc_service=\"etcdserverpb.Watch\"}} {watches}\n\
+             grpc_server_handled_total{{grpc_code=\"Canceled\",grpc_method=\"Watch\",grpc_service=\"etcdserverpb.Watch\"}} 4\n"
+        );
+        let mut census = Census { own: [("Put".to_owned(), own_puts)].into(), ..Census::default() };
+        // Two URLs of one member.
+        assert_eq!([census.add(&page), census.add(&page)], [Ok(()); 2]);
+        census
+    }
+
+    #[test]
+    fn one_foreign_call_among_a_million_is_found() {
+        let before = census(1, "10", 0, 5);
+        assert_eq!(census(1, "1.00001e+06", 1_000_000, 5).check_since(&before), Ok(()));
+        let refusal = |now: Census, before: &Census| now.check_since(before).expect_err("refused");
+        assert!(refusal(census(1, "1.000011e+06", 1_000_000, 5), &before).contains("(calls: 1 new Put)"));
+        assert!(refusal(census(1, "10", 0, 6), &census(1, "10", 0, 6)).contains("(calls: 1 open Watch)"));
+        assert!(refusal(census(2, "10", 0, 5), &before).contains("restarted"));
+        assert!(Census::default().add("404 page not found").is_err());
+    }
+}
