@@ -55,9 +55,11 @@ patroni_bootstraps() {
   holds_leader_key 1 && sql 1 'create table checks (value text)'
 }
 
+patronictl() { timeout 60 "$venv/bin/patronictl" -c "$dir/pg1.yaml" "$@"; }
+
 patroni_switches_over() {
   within 30 prints streaming patroni_state pg2 &&
-    timeout 60 "$venv/bin/patronictl" -c "$dir/pg1.yaml" switchover --leader pg1 --candidate pg2 --force &&
+    patronictl switchover --leader pg1 --candidate pg2 --force &&
     replicates 2 1
 }
 
@@ -108,6 +110,10 @@ patroni_checks() {
 
 suite_patroni() {
   patroni_checks "${1:-}"
+  stop_patronis
+}
+
+stop_patronis() {
   for number in "${!patroni_pids[@]}"; do
     crash_patroni "$number" && within 10 test ! -e "$dir/pg$number/postmaster.pid" >/dev/null
   done
@@ -127,4 +133,38 @@ enable_auth() {
 suite_patroni_auth() {
   check "$name: the gateway refuses anonymous reads" enable_auth &&
     suite_patroni 'username: patroni, password: patroni-password'
+}
+
+patroni_starts_on_etcd() {
+  local addresses=127.0.0.1:2379 urls=http://127.0.0.1:2379
+  etcd --data-dir="$dir/etcd" --listen-client-urls=$urls --advertise-client-urls=$urls >"$dir/etcd.log" 2>&1 &
+  others+=($!)
+  within 60 ctl endpoint health && patroni_bootstraps '' && start_patroni 2 '' && replicates 1 2 && patroni_switches_over
+}
+
+migrate() { "${server[0]}" migrate "$@" --endpoints="$urls"; }
+
+# A restarted Patroni takes a new lease, so only PostgreSQL must be the same.
+patroni_moves() {
+  local before number query='select pg_postmaster_start_time(), timeline_id from pg_control_checkpoint()'
+  sql 2 checkpoint && before="$(sql 2 "$query")" && migrate follow --from=http://127.0.0.1:2379 &&
+    ! migrate cutover --yes --quiet-period=1s && patronictl pause --wait || return
+  for number in 1 2; do
+    kill "${patroni_pids[$number]}" && wait "${patroni_pids[$number]}" && start_patroni "$number" '' && replicates 2 1 || return
+  done
+  patronictl resume --wait && prints "$before" sql 2 "$query"
+}
+
+keeps_primary_across_cutover() {
+  local before
+  before="$(primary_identity)" && migrate cutover --yes && crash "${others[-1]}" && sleep $((patroni_ttl + 5)) &&
+    prints "$before" primary_identity && replicates 2 1
+}
+
+suite_patroni_migrate() {
+  check "$name: a primary and a replica run on etcd" patroni_starts_on_etcd &&
+    check "$name: no demotion while both move to netsy" patroni_moves &&
+    check "$name: no demotion across the cutover" keeps_primary_across_cutover &&
+    check "$name: promotes the replica when the primary's lease expires" patroni_fails_over
+  stop_patronis
 }

@@ -1,9 +1,10 @@
 //! Injects faults.
 
 use crate::checks;
+use crate::migration::{Source, critical_state};
 use crate::operator;
 use crate::record::Shared;
-use crate::scenario::{Fault, ServerKind};
+use crate::scenario::{Fault, MigrationStep, ServerKind};
 use crate::setup::Programs;
 use crate::upgrade::Upgrade;
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -19,6 +20,11 @@ use std::time::Duration;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a fault waits for a node to have the role that it targets.
 const ROLE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long the workers use both etcd and netsy, at least.
+const BOTH_SIDES_MIN: Duration = Duration::from_secs(1);
+/// About as long as a fence takes.
+const INTERRUPTION_DELAY_MS: u64 = 25;
+const INTERRUPTION_MS: u64 = 3_000;
 /// The name of the file that fills a disk.
 const FILLER: &str = "filler";
 const FILL_BYTES: usize = 1 << 20;
@@ -33,6 +39,8 @@ pub struct Faults {
     fillers: Vec<std::path::PathBuf>,
     /// When `netsy recover` was started.
     pub recovered_at: Option<u64>,
+    pub source: Option<Source>,
+    pub interruptions: Vec<Fault>,
 }
 
 impl Faults {
@@ -45,6 +53,8 @@ impl Faults {
             last: Vec::new(),
             fillers: Vec::new(),
             recovered_at: None,
+            source: None,
+            interruptions: Vec::new(),
         }
     }
 
@@ -121,6 +131,25 @@ impl Faults {
                 }
                 return Ok(format!("{fault:?}: {from_nodes:?}, {to_nodes:?}"));
             }
+            Fault::Migrate { step } => {
+                self.interrupt(cluster, *step, shared).await?;
+                self.source()?.complete(cluster, *step).await?;
+                shared.targets.lock().start = 0;
+            }
+            Fault::CutoverRefused { text } => {
+                let outcome = self.source()?.command(cluster, MigrationStep::Cutover).await;
+                ensure!(outcome.as_ref().is_err_and(|error| error.to_string().contains(text)), "{outcome:?}");
+            }
+            Fault::Repoint => {
+                tokio::time::sleep(BOTH_SIDES_MIN).await;
+                shared.targets.lock().end = cluster.nodes.len();
+            }
+            Fault::KillEtcd { members } => {
+                self.source()?.etcd.nodes.iter_mut().take(*members).try_for_each(|member| member.process.kill())?
+            }
+            Fault::PauseEtcd { members } => {
+                self.source()?.etcd.nodes.iter_mut().take(*members).try_for_each(|member| member.process.pause())?
+            }
             Fault::Heal => cluster.net.heal()?,
             Fault::DiskFull { .. } => {
                 for node in &struck {
@@ -170,10 +199,40 @@ impl Faults {
         Ok(format!("{fault:?} {}", names.join(" ")))
     }
 
+    fn source(&mut self) -> Result<&mut Source> {
+        self.source.as_mut().context("the scenario lacks from_etcd")
+    }
+
+    /// Starts a step of the migration, and injects one of the interruptions at its most delicate point.
+    async fn interrupt(&mut self, cluster: &mut Cluster, step: MigrationStep, shared: &Shared) -> Result<()> {
+        if self.interruptions.is_empty() {
+            return Ok(());
+        }
+        let fault = self.interruptions[self.random.below(self.interruptions.len() as u64) as usize].clone();
+        let reach = async {
+            loop {
+                self.last = self.nodes(cluster, "primary", &[]).await?;
+                let command = self.source()?.command(cluster, step);
+                // Kills the command, which the cluster must not need.
+                tokio::select! {
+                    biased;
+                    () = critical_state(cluster, self.last[0], step) => return anyhow::Ok(()),
+                    outcome = command => if outcome.is_ok() { return Ok(()) },
+                }
+            }
+        };
+        tokio::time::timeout(3 * ROLE_TIMEOUT, reach).await.context("the step is always refused")??;
+        tokio::time::sleep(Duration::from_millis(self.random.below(INTERRUPTION_DELAY_MS))).await;
+        println!("               interrupted by {}", Box::pin(self.apply(cluster, &fault, shared)).await?);
+        tokio::time::sleep(Duration::from_millis(self.random.below(INTERRUPTION_MS))).await;
+        self.cure(cluster)
+    }
+
     /// Ends all faults and starts every stopped node.
     pub fn cure(&mut self, cluster: &mut Cluster) -> Result<()> {
         cluster.net.heal()?;
         cluster.store.heal();
+        self.source.iter_mut().try_for_each(Source::cure)?;
         self.free()?;
         for node in 0..cluster.nodes.len() {
             let one = &mut cluster.nodes[node];

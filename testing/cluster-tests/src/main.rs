@@ -14,6 +14,7 @@ mod connection;
 mod faults;
 mod kept;
 mod logs;
+mod migration;
 mod operator;
 mod record;
 mod run;

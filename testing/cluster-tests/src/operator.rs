@@ -24,7 +24,7 @@ pub async fn recover(cluster: &Cluster, netsy: &Path, at: usize, lost: &[usize])
     Ok(())
 }
 
-async fn run(netsy: &Path, args: &[String]) -> Result<String> {
+pub async fn run(netsy: &Path, args: &[String]) -> Result<String> {
     let done = Command::new(netsy).args(args).kill_on_drop(true).output();
     let output =
         tokio::time::timeout(COMMAND_WITHIN, done).await.with_context(|| format!("netsy {args:?}: no end"))??;

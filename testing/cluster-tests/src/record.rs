@@ -7,6 +7,7 @@ use netsy_harness::record::{outcome_of, send};
 use netsy_history::{Op, Outcome, Request};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -23,6 +24,10 @@ pub struct Shared {
     start: Instant,
     /// The nodes.
     pub nodes: Vec<NodeView>,
+    /// The members of an etcd that is being left. Their numbers follow those of `nodes`.
+    source: Vec<NodeView>,
+    /// The numbers of the servers that get requests.
+    pub targets: Mutex<Range<usize>>,
     ops: Mutex<Vec<Op>>,
     /// The source of unique numbers for values and leases.
     pub number: AtomicU64,
@@ -41,10 +46,18 @@ pub struct Shared {
 }
 
 impl Shared {
-    /// The state of a run that starts now.
+    #[cfg(test)]
     pub fn new(nodes: Vec<NodeView>) -> Arc<Self> {
+        Self::with_source(nodes, Vec::new())
+    }
+
+    /// The state of a run that starts now. If `source` has members, requests go only to them at first.
+    pub fn with_source(nodes: Vec<NodeView>, source: Vec<NodeView>) -> Arc<Self> {
+        let first = if source.is_empty() { 0 } else { nodes.len() };
         Arc::new(Self {
             start: Instant::now(),
+            targets: Mutex::new(first..nodes.len() + source.len()),
+            source,
             nodes,
             ops: Mutex::default(),
             number: AtomicU64::new(1),
@@ -55,6 +68,10 @@ impl Shared {
             paused: AtomicBool::new(false),
             unknown: Mutex::default(),
         })
+    }
+
+    fn server(&self, number: usize) -> &NodeView {
+        self.nodes.get(number).unwrap_or_else(|| &self.source[number - self.nodes.len()])
     }
 
     /// The time since the run started.
@@ -112,7 +129,7 @@ pub struct Recorder {
 impl Recorder {
     /// A client that connects on first use.
     pub fn new(shared: Arc<Shared>, number: u32, timeout: Duration) -> Self {
-        let connections = vec![None; shared.nodes.len()];
+        let connections = vec![None; shared.nodes.len() + shared.source.len()];
         Self { shared, number, connections, timeout }
     }
 
@@ -131,7 +148,7 @@ impl Recorder {
 
     async fn connection(&mut self, node: usize) -> Option<Client> {
         if self.connections[node].is_none() {
-            self.connections[node] = connect(self.shared.nodes[node].address).await.ok();
+            self.connections[node] = connect(self.shared.server(node).address).await.ok();
         }
         self.connections[node].clone()
     }
@@ -139,7 +156,7 @@ impl Recorder {
     /// Sends a request to a node and records it. Returns `None` if it was not sent, for lack of a connection.
     pub async fn request(&mut self, node: usize, request: Request) -> Option<Outcome> {
         let client = self.connection(node).await?;
-        let life = &self.shared.nodes[node].starts;
+        let life = &self.shared.server(node).starts;
         let (life_before, invoked) = (life.load(Ordering::SeqCst), self.shared.now());
         let response = tokio::time::timeout(self.timeout, send(&client, &request)).await;
         let (returned, life_after) = (self.shared.now(), life.load(Ordering::SeqCst));

@@ -5,6 +5,7 @@ use crate::connection::connect;
 use crate::faults::Faults;
 use crate::kept;
 use crate::logs;
+use crate::migration::Source;
 use crate::record::{Recorder, Shared, UNITS_PER_SECOND};
 use crate::scenario::{Fault, Scenario, ServerKind};
 use crate::setup::{self, Programs};
@@ -98,6 +99,9 @@ fn skipped(scenario: &Scenario, plan: &Plan) -> Option<String> {
     if let Err(missing) = plan.programs.of(scenario.build) {
         return Some(missing.to_string());
     }
+    if scenario.from_etcd && !plan.programs.etcd.exists() {
+        return Some("it needs etcd: run `scripts/tools.sh etcd37`, or set ETCD_BIN".into());
+    }
     let own_disk = scenario.disk_mib.is_some();
     if let Isolation::None(why) = &plan.isolation
         && (own_disk || scenario.all_faults().any(Fault::cuts))
@@ -119,11 +123,16 @@ async fn attempt(scenario: &Scenario, plan: &Plan, cluster: &mut Cluster) -> Res
     let mut random = Random::new(plan.seed);
     let mut faults = Faults::new(random.fork(), &plan.programs);
     let first = faults.nodes(cluster, &scenario.starts, &[]).await?;
+    if scenario.from_etcd {
+        faults.source = Some(Source::start(cluster, &plan.programs).await?);
+        faults.interruptions.clone_from(&scenario.interruptions);
+    }
     cluster.start_some(&first).await?;
-    let shared = Shared::new(cluster.views());
+    let shared =
+        Shared::with_source(cluster.views(), faults.source.iter().flat_map(|source| source.etcd.views()).collect());
     let mut reader = last_client(&shared);
     if let Some(node) = first.first() {
-        kept::grant(&mut reader, *node).await?;
+        kept::grant(&mut reader, if scenario.from_etcd { scenario.nodes } else { *node }).await?;
     }
     let mut clients = Clients::start(&shared, &scenario.workload, scenario.nodes, &mut random);
 

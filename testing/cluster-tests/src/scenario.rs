@@ -38,6 +38,12 @@ pub struct Scenario {
     /// Whether nodes and clients use mutual TLS.
     #[serde(default)]
     pub tls: bool,
+    /// Starts an etcd to migrate from. The workers use only that until the step `follow`, and then both until `repoint`.
+    #[serde(default)]
+    pub from_etcd: bool,
+    /// One of these faults interrupts each step of the migration. `last` selects the Primary.
+    #[serde(default)]
+    pub interruptions: Vec<Fault>,
     /// Gives each node its own disk of this many MiB.
     pub disk_mib: Option<u64>,
     /// The minimum duration of the load, in seconds.
@@ -163,6 +169,14 @@ pub struct Random {
 /// - `store`, `clients`: only in a cut, and on their own.
 pub type NodeSelector = String;
 
+/// A subcommand of `netsy migrate`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MigrationStep {
+    Follow,
+    Cutover,
+}
+
 /// A fault, a repair or an assertion.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(tag = "do", rename_all = "snake_case")]
@@ -189,6 +203,16 @@ pub enum Fault {
     RollbackRefused { node: NodeSelector, to: Build, text: String },
     /// No fault: within so many seconds, the manifest has this feature level and a cluster identity.
     Upgraded { level: u32, within: f64 },
+    /// Runs the step until it succeeds.
+    Migrate { step: MigrationStep },
+    /// No fault: the cutover fails with this text.
+    CutoverRefused { text: String },
+    /// The workers stop using etcd.
+    Repoint,
+    /// Sends SIGKILL to etcd's first members. netsy starts with the first.
+    KillEtcd { members: usize },
+    /// The same with SIGSTOP.
+    PauseEtcd { members: usize },
     /// SIGSTOP.
     Pause { node: NodeSelector },
     /// SIGCONT.
@@ -320,6 +344,8 @@ impl Scenario {
             config: serde_json::Value::Null,
             ci: false,
             tls: false,
+            from_etcd: false,
+            interruptions: Vec::new(),
             disk_mib: None,
             seconds: 0.0,
             workload: Workload::default(),
@@ -365,7 +391,11 @@ impl Scenario {
 
     /// Every fault that may happen.
     pub fn all_faults(&self) -> impl Iterator<Item = &Fault> {
-        self.faults.iter().map(|step| &step.fault).chain(self.random.iter().flat_map(|random| &random.of))
+        self.faults
+            .iter()
+            .map(|step| &step.fault)
+            .chain(self.random.iter().flat_map(|random| &random.of))
+            .chain(&self.interruptions)
     }
 }
 

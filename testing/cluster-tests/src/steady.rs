@@ -43,6 +43,10 @@ pub async fn run(shared: Arc<Shared>, number: usize) -> LatencyStats {
     let nodes = shared.nodes.len();
     let (mut node, mut waits) = (number % nodes, LatencyStats::default());
     while recorder.await_resume().await {
+        if !shared.targets.lock().contains(&node) {
+            tokio::time::sleep(BACK_OFF).await;
+            continue;
+        }
         let key = format!("steady/{number}");
         let request = match shared.next() % 3 {
             0 => Request::Range(ops::get(key)),

@@ -43,8 +43,13 @@ impl Worker {
     /// Sends requests until the clients are stopped.
     pub async fn run(mut self) {
         while self.recorder.await_resume().await {
-            let node = self.random.below(self.recorder.shared.nodes.len() as u64) as usize;
+            let targets = self.recorder.shared.targets.lock().clone();
+            let node = targets.start + self.random.below(targets.len() as u64) as usize;
             let request = self.request();
+            // The checks need the whole log, and only netsy is watched.
+            if node >= self.recorder.shared.nodes.len() && matches!(request, Request::Compact { .. }) {
+                continue;
+            }
             let outcome = self.recorder.request(node, request.clone()).await;
             match &outcome {
                 None | Some(Outcome::Unknown) => tokio::time::sleep(BACK_OFF).await,

@@ -13,9 +13,12 @@ pub struct Certificates {
 }
 
 impl Certificates {
-    pub(crate) fn create(binary: &Path, directory: PathBuf, cluster_id: &str) -> Result<Self> {
+    pub(crate) fn create(binary: &Path, directory: PathBuf, cluster_id: &str, ca: Option<&Path>) -> Result<Self> {
         let this = Self { binary: binary.to_owned(), directory };
-        this.run(&this.directory, &["ca", "--cluster-id", cluster_id])?;
+        match ca {
+            Some(ca) => copy_ca(ca, &this.directory)?,
+            None => this.run(&this.directory, &["ca", "--cluster-id", cluster_id])?,
+        }
         this.run(&this.directory, &["operator", "tests"])?;
         this.run(&this.directory, &["client", "app"])?;
         Ok(this)
@@ -23,12 +26,15 @@ impl Certificates {
 
     /// Creates or renews a node's certificate and key. Each file is replaced atomically.
     pub fn issue(&self, node: &str, host: Ipv4Addr) -> Result<()> {
+        self.issue_for(node, &[host])
+    }
+
+    /// The same for a node with several addresses.
+    pub fn issue_for(&self, node: &str, hosts: &[Ipv4Addr]) -> Result<()> {
         let staging = self.directory.join("staging");
-        std::fs::create_dir_all(&staging)?;
-        for file in ["ca.crt", "ca.key"] {
-            std::fs::copy(self.directory.join(file), staging.join(file))?;
-        }
-        self.run(&staging, &["node", node, "--host", &host.to_string()])?;
+        copy_ca(&self.directory.join("ca.crt"), &staging)?;
+        let hosts: Vec<_> = hosts.iter().map(|host| format!("--host={host}")).collect();
+        self.run(&staging, &["node", node].into_iter().chain(hosts.iter().map(String::as_str)).collect::<Vec<_>>())?;
         // The key goes first. Until both files match, a running node keeps its previous pair.
         for file in [format!("node-{node}.key"), format!("node-{node}.crt")] {
             std::fs::rename(staging.join(&file), self.directory.join(&file))?;
@@ -65,4 +71,12 @@ impl Certificates {
         ensure!(output.status.success(), "netsy certs {args:?}: {}", String::from_utf8_lossy(&output.stderr));
         Ok(())
     }
+}
+
+fn copy_ca(certificate: &Path, to: &Path) -> Result<()> {
+    std::fs::create_dir_all(to)?;
+    for file in ["ca.crt", "ca.key"] {
+        std::fs::copy(certificate.with_file_name(file), to.join(file))?;
+    }
+    Ok(())
 }

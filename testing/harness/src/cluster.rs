@@ -43,6 +43,8 @@ pub struct Spec {
     pub tls: bool,
     /// The netsy binary that creates the certificates; by default `binary`, which must then be netsy.
     pub certs_binary: Option<PathBuf>,
+    /// Another cluster's CA certificate, with its key beside it, to use instead of a new one.
+    pub ca: Option<PathBuf>,
     /// Mounts a tmpfs of this size for each node's data. Needs isolation.
     pub disk_mib: Option<u64>,
     /// Preloads the library that delays fsync and shifts the clock.
@@ -62,6 +64,7 @@ impl Spec {
             config: Value::Null,
             tls: false,
             certs_binary: None,
+            ca: None,
             disk_mib: None,
             shim: false,
             options: Options::default(),
@@ -99,7 +102,7 @@ impl Cluster {
             let id = config["cluster_id"].as_str().context("cluster_id is not a string")?;
             let directory = cluster.directory().join("certificates");
             let binary = spec.certs_binary.as_ref().unwrap_or(&spec.binary);
-            cluster.certificates = Some(Certificates::create(binary, directory, id)?);
+            cluster.certificates = Some(Certificates::create(binary, directory, id, spec.ca.as_deref())?);
         }
         let shim = spec.shim.then(|| Shim::build(cluster.directory())).transpose()?;
         for index in 0..spec.nodes {

@@ -129,6 +129,8 @@ fn namespace() -> Result<File> {
 /// The hosts of a cluster and the links between them.
 pub struct Net {
     isolation: Isolation,
+    /// The address of every host without isolation.
+    shared_address: Ipv4Addr,
     /// One per node; empty without isolation.
     namespaces: Vec<Arc<File>>,
     cuts: Vec<(Host, Host)>,
@@ -144,8 +146,21 @@ impl Net {
         Self::empty(Isolation::None("the cluster is on the machine's loopback interface".to_owned()))
     }
 
+    /// All hosts at one address that this process already has.
+    pub fn at(address: Ipv4Addr) -> Self {
+        let mut net = Self::loopback();
+        net.shared_address = address;
+        net
+    }
+
     fn empty(isolation: Isolation) -> Self {
-        Self { isolation, namespaces: Vec::new(), cuts: Vec::new(), unplugged: Vec::new() }
+        Self {
+            isolation,
+            shared_address: Ipv4Addr::LOCALHOST,
+            namespaces: Vec::new(),
+            cuts: Vec::new(),
+            unplugged: Vec::new(),
+        }
     }
 
     /// A network for this many nodes. An isolated process can have one at a time.
@@ -182,7 +197,7 @@ impl Net {
 
     pub fn address(&self, host: Host) -> Ipv4Addr {
         let last = match host {
-            _ if matches!(self.isolation, Isolation::None(_)) => return Ipv4Addr::LOCALHOST,
+            _ if matches!(self.isolation, Isolation::None(_)) => return self.shared_address,
             Host::Clients => 1,
             Host::Store => 2,
             Host::Node(node) => 10 + node as u8,

@@ -145,7 +145,7 @@ impl Process {
     }
 
     /// The output of the latest start.
-    pub(crate) fn log_since_start(&self) -> String {
+    pub fn log_since_start(&self) -> String {
         let text = std::fs::read(&self.log).unwrap_or_default();
         String::from_utf8_lossy(text.get(self.log_start..).unwrap_or_default()).into_owned()
     }

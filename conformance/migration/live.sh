@@ -1,0 +1,125 @@
+# shellcheck shell=bash
+# shellcheck disable=SC2154 # `run` sets the variables.
+# Follows a running etcd with `netsy migrate`, and takes over. Sourced by conformance/migration/run.
+
+migrate() { "${server[0]}" migrate "$@" --endpoints="$(url new)" --user="$login" </dev/null; }
+
+follow() { migrate follow --from="$(url old)"; }
+
+cutover() { migrate cutover --yes --quiet-period=1s "$@"; }
+
+# fails_with TEXT COMMAND...
+fails_with() {
+  local output
+  output="$("${@:2}" 2>&1)" && echo "it succeeded: $output" && return 1
+  grep -aF -- "$1" <<<"$output" || ! echo "$output"
+}
+
+# start_follower USER
+start_follower() {
+  printf '%s\r\n' "$1-password" >"$dir/password" && mkdir -p "$dir/bucket" &&
+    NETSY_MIGRATE_USER="$1" NETSY_MIGRATE_PASSWORD_FILE="$dir/password" start new
+}
+
+# alarm ACTIVATE|DEACTIVATE [TYPE]
+alarm() {
+  local token
+  token="$(gateway old auth/authenticate '{"name": "root", "password": "root-password"}' | jq -er .token)" &&
+    gateway old maintenance/alarm "{\"action\": \"$1\", \"memberID\": 1, \"alarm\": \"${2:-NOSPACE}\"}" --header "Authorization: $token"
+}
+
+checks_first() {
+  start_follower reader && fails_with "needs etcd's root role" follow && stop new &&
+    ETCD_QUOTA_BACKEND_BYTES=1048576 start_follower root && fails_with "netsy's quota is 1048576" follow &&
+    ctl new put used 1 && fails_with "has been written to" follow && stop new && rm -r "$dir/new" "$dir/bucket" &&
+    start_follower root && fails_with "is this netsy cluster" migrate follow --from="$(url new)" &&
+    alarm ACTIVATE && fails_with "alarm NOSPACE" follow && alarm DEACTIVATE
+}
+
+forwards() {
+  ctl new lease keep-alive --once "$shared_lease" && ctl new put --lease="$empty_lease" leased/new 1 &&
+    txn new 'put app/counter 5' 'del app/untouched' 'put app/gone 2' && ctl new lease revoke "$leader_lease" &&
+    prints waiter election old && login=reader:reader-password fails_with "permission denied" ctl new put last denied &&
+    fails_with "change users and roles there" ctl new user add refused:password &&
+    login=writer:writer-password ctl new put last forwarded && prints forwarded ctl old get last --print-value-only
+}
+
+# Leaves keys that were deleted, overwritten, and created again in revisions that netsy cannot get.
+outrun() {
+  ctl old del app/empty && ctl old put app/counter 6 && ctl old put app/counter 7 && ctl old del app/reborn &&
+    ctl old put app/reborn 3 && ctl old put app/reborn 4 && ctl old put app/edge 2 &&
+    txn old 'put app/gone 3' 'del app/edge' && oldest="$(revision old)" && ctl old put last outrun &&
+    ctl old compact --physical "$oldest"
+}
+
+catches_up() { stop new && outrun && start_follower root && within 30 prints outrun ctl new get last --print-value-only; }
+
+watches() { curl --fail --silent "$(url new)/status" | jq .database.watches; }
+
+aborts_and_resumes() {
+  etcdctl --endpoints="$(url new)" --user="$login" watch last >"$dir/watcher" &
+  pids[watcher]=$!
+  within 20 prints 1 watches && migrate abort && within 20 prints 0 watches &&
+    fails_with "was aborted" ctl new put last lost && ctl old put last aborted && follow &&
+    within 20 grep aborted "$dir/watcher" && stop watcher
+}
+
+# The gateway's campaign in `fill` has ended by now, so this watch is the only other client.
+refuses_with_watcher() {
+  local status
+  etcdctl --endpoints="$(url old)" --user="$login" watch last --rev="$oldest" >"$dir/watcher" &
+  within 20 grep -q last "$dir/watcher" && fails_with "1 open Watch" cutover
+  status=$?
+  crash $! && return "$status"
+}
+
+yields_to_another_fence() {
+  alarm ACTIVATE CORRUPT && within 20 fails_with "was aborted" ctl new put last lost && alarm DEACTIVATE CORRUPT && follow
+}
+
+gives_up() {
+  fails_with "pass --yes" migrate cutover &&
+    fails_with "would have paused" migrate cutover --yes --skip-client-check --max-pause=1ms &&
+    within 10 ctl old put last "carries on"
+}
+
+# A lock's holder keeps a watch and a keep-alive stream open.
+takes_over() {
+  local holder
+  etcdctl --endpoints="$(url new)" --user="$login" lock --ttl=3 held >"$dir/holder" &
+  pids[holder]=$!
+  holder="$(within 20 grep held/ "$dir/holder")" && ctl old user add former:former-password &&
+    ctl old user grant-role former write && ctl old put last final && cutover --max-pause=5s &&
+    fails_with "corrupt cluster" ctl old put last fenced && sleep 5 && prints "$holder" ctl new get --keys-only --prefix held/
+}
+
+# With its alarm disarmed, etcd is the control once more. Both sides expire the lock's lease.
+release_both() {
+  stop holder && ctl old alarm disarm && within 20 prints '' ctl old get --prefix held/ && within 20 prints '' ctl new get --prefix held/ &&
+    ctl old put last released && ctl new put last released
+}
+
+from_bucket() {
+  terminate new && "${server[0]}" verify "$dir/bucket" && ! grep -rqa root-password "$dir/new" && rm -r "$dir/new" && start new
+}
+
+suite_live() {
+  check "$name: etcd starts and is filled" start_filled || return
+  check "$name: follow refuses a user without root, a small quota, a used cluster, itself and an alarm" checks_first || return
+  check "$name: netsy copies etcd" follow || return
+  compare new "after the copy"
+  check "$name: netsy authorizes and forwards writes" forwards || return
+  check "$name: netsy catches up after etcd compacted what it needed" catches_up || return
+  compare new "after the second copy"
+  check "$name: an aborted migration serves nothing, and can be resumed" aborts_and_resumes || return
+  check "$name: another cluster's fence aborts the migration" yields_to_another_fence || return
+  check "$name: the cutover refuses while a client watches etcd" refuses_with_watcher || return
+  check "$name: etcd carries on after a cutover that is unconfirmed or too slow" gives_up || return
+  check "$name: netsy takes over, and a lock keeps its holder" takes_over || return
+  check "$name: netsy expires leases by itself" release_both || return
+  compare new "after the cutover"
+  check "$name: the bucket verifies, and netsy starts from it alone" from_bucket || return
+  compare new "from the bucket"
+  check "$name: etcd $version starts from a snapshot of netsy" move_back || return
+  compare back "back on etcd"
+}
