@@ -2,7 +2,7 @@
 //!
 //! A fenced etcd still serves reads and renews leases, so a client left there would keep a lock that netsy gives away.
 
-use super::connection::{dial, handshake};
+use super::connection::{RESPONSE_TIMEOUT, dial, handshake};
 use super::etcd::Etcd;
 use super::preflight::check_all_named;
 use futures::FutureExt;
@@ -54,7 +54,9 @@ impl Census {
                 (own, try_join_all(scrapes).await)
             };
             let late = |_| format!("etcd's metrics took more than {pause_max:?}, which is --max-pause");
-            let (own, pages) = tokio::time::timeout(pause_max, paused).await.map_err(late)?;
+            let (own, responses) = tokio::time::timeout(pause_max, paused).await.map_err(late)?;
+            // etcd has read its counters before it sends the headers.
+            let pages = try_join_all(responses?.into_iter().map(read_page)).await;
             let mut census = Self { own, ..Self::default() };
             urls.iter()
                 .zip(pages?)
@@ -130,7 +132,7 @@ fn label<'a>(series: &'a str, name: &str) -> Option<&'a str> {
 }
 
 /// Connects, and returns the future that requests the page.
-async fn prepare(url: &str) -> Result<BoxFuture<'_, Result<String, String>>, String> {
+async fn prepare(url: &str) -> Result<BoxFuture<'_, Result<Response<Incoming>, String>>, String> {
     let named = move |why: String| format!("{url}: {why}");
     let parsed: Url = url.parse()?;
     let (socket, origin) = dial(&parsed).await.map_err(named)?;
@@ -145,13 +147,14 @@ async fn prepare(url: &str) -> Result<BoxFuture<'_, Result<String, String>>, Str
             let request = Request::get("/metrics").header(HOST, origin.host().unwrap_or_default());
             requests.send_request(request.body(Body::empty()).map_err(text)?).await
         };
-        read_page(response.map_err(text)?).await
+        response.map_err(text)
     };
-    Ok(scrape.map(move |page| page.map_err(named)).boxed())
+    Ok(scrape.map(move |response| response.map_err(named)).boxed())
 }
 
 async fn read_page(response: Response<Incoming>) -> Result<String, String> {
-    let page = Limited::new(response.into_body(), PAGE_BYTES_MAX).collect().await.map_err(text)?;
+    let page = Limited::new(response.into_body(), PAGE_BYTES_MAX).collect();
+    let page = tokio::time::timeout(RESPONSE_TIMEOUT, page).await.map_err(text)?.map_err(text)?;
     Ok(String::from_utf8_lossy(&page.to_bytes()).into_owned())
 }
 
