@@ -75,6 +75,11 @@ func startCluster(p product, t topology) (*cluster, error) {
 		if err := json.Unmarshal([]byte(*config), &settings); err != nil {
 			return nil, fmt.Errorf("-config: %w", err)
 		}
+		if p.name == "baseline" {
+			if err := json.Unmarshal([]byte(*baseConfig), &settings); err != nil {
+				return nil, fmt.Errorf("-baseline-config: %w", err)
+			}
+		}
 		text, _ := json.Marshal(settings)
 		args = append(args, "--config", string(text))
 	}

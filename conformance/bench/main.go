@@ -19,6 +19,7 @@ var (
 	netsy        = flag.String("netsy", "", "`path` of netsy")
 	etcd         = flag.String("etcd", "", "`path` of etcd")
 	baseline     = flag.String("baseline", "", "compare with the netsy at this `path` instead of etcd")
+	baseConfig   = flag.String("baseline-config", "{}", "`JSON` to merge into the baseline's cluster file, after -config")
 	only         = flag.String("only", "", "run one `product` alone, netsy or etcd, for example to profile it")
 	rounds       = flag.Int("rounds", 5, "rounds per row")
 	seconds      = flag.Float64("seconds", 5, "measured seconds per product and round")
@@ -129,6 +130,8 @@ func parseFlags() (selected []row, products []product) {
 				log.Fatalf("-%s has no effect in this mode: remove it", f.Name)
 			}
 		})
+	case *baseConfig != "{}" && *baseline == "":
+		log.Fatal("-baseline-config needs -baseline")
 	case *pageCacheMiB > 0:
 		log.Fatal("-page-cache-mib needs -sizes")
 	case *chartFile != "" && *only != "":
