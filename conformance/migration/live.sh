@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# shellcheck disable=SC2154 # `run` sets the variables.
+# shellcheck disable=SC2154,SC2034 # `run` sets and reads the variables.
 # Follows a running etcd with `netsy migrate`, and takes over. Sourced by conformance/migration/run.
 
 migrate() { "${server[0]}" migrate "$@" --endpoints="$(url new)" --user="$login" </dev/null; }
