@@ -56,6 +56,7 @@ pub(crate) async fn run(service: Arc<Service>) {
         }
     };
     tokio::select! {
+        biased;
         _ = node.ended() => {}
         () = log_states(node) => {}
         () = lead => {}
@@ -125,6 +126,7 @@ impl Follower<'_> {
                 Ok(())
             }
             State::Following => tokio::select! {
+                biased;
                 outcome = self.tail() => outcome,
                 outcome = self.serve_cutovers() => outcome,
                 never = self.poll_repeatedly() => match never {},

@@ -107,8 +107,13 @@ async fn each_node_exports_the_metrics_of_its_role() {
         let (name, rest) = line.strip_prefix("| `")?.split_once("` | ")?;
         Some(if rest.starts_with("histogram") { format!("{name}_count") } else { name.to_owned() })
     });
-    // These need something that this test lacks: a lagging watch, an HTTP store, TLS.
-    let rare = ["netsy_watch_min_revision", "netsy_object_storage_requests_total", "netsy_certificate_ttl_seconds"];
+    // These need something that this test lacks: a lagging watch, an HTTP store, TLS, a migration.
+    let rare = [
+        "netsy_watch_min_revision",
+        "netsy_object_storage_requests_total",
+        "netsy_certificate_ttl_seconds",
+        "netsy_migration_state",
+    ];
     let missing: Vec<String> =
         documented.filter(|name| !seen.contains(name) && !rare.contains(&name.as_str())).collect();
     assert!(missing.is_empty(), "no node says anything of {missing:?}");

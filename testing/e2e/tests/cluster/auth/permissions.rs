@@ -92,9 +92,16 @@ async fn grant_leases(root: &User) {
 
 #[tokio::test]
 async fn every_method_is_denied_unless_it_is_listed() {
-    const PUBLIC: [&str; 4] = ["Auth/Authenticate", "Auth/AuthStatus", "Health/Check", "Health/Watch"];
-    const ANY_USER: [&str; 5] =
-        ["Lease/LeaseGrant", "Maintenance/Status", "Cluster/MemberList", "Operator/Cluster", "Operator/Elections"];
+    const PUBLIC: [&str; 5] =
+        ["Auth/Authenticate", "Auth/AuthStatus", "Health/Check", "Health/Watch", "Operator/Migration"];
+    const ANY_USER: [&str; 6] = [
+        "Lease/LeaseGrant",
+        "Maintenance/Status",
+        "Cluster/MemberList",
+        "Operator/Cluster",
+        "Operator/Elections",
+        "Operator/MigrationBarrier",
+    ];
     let Some(cluster) = Cluster::start("", &[]).await else { return };
     let (root, alice) = cluster.enable().await;
     grant_leases(&root[0]).await;
