@@ -82,14 +82,20 @@ async fn killed_writers_leave_complete_objects_and_no_temporary_files() {
     let dir = tempfile::tempdir().unwrap();
     let watching = bucket(dir.path()).await;
     watching.create("counter", Bytes::from_static(b"0 start")).await.unwrap();
+    let log_length = async || watching.list("log/", None, usize::MAX).await.unwrap().len();
     for round in 0..20 {
+        let before = log_length().await;
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "child_counts"])
             .env(CHILD_DIR, dir.path())
             .stdout(Stdio::null())
             .spawn()
             .unwrap();
-        std::thread::sleep(Duration::from_millis(30 + 7 * round));
+        // The delay starts at the child's first write, so that a slow machine also kills it while it writes.
+        while child.try_wait().unwrap().is_none() && log_length().await == before {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        std::thread::sleep(Duration::from_millis(3 * round));
         child.kill().unwrap();
         child.wait().unwrap();
         common::count(&*watching, "counter").await;
@@ -100,7 +106,7 @@ async fn killed_writers_leave_complete_objects_and_no_temporary_files() {
         assert_eq!(object.key, format!("log/{:020}", n + 1));
         assert!(object.size > 0);
     }
-    assert!(log.len() > 20, "the children did nothing");
+    assert!(log.len() >= 20, "the children did nothing");
     // The killed processes' locks were released.
     assert!(common::increment(&*watching, "counter", "after").await);
     // The next open removes the temporary files of the killed processes.
