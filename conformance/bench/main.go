@@ -30,6 +30,10 @@ var (
 	bucketMs     = flag.String("bucket-ms", "", "instead of the rows, measure commits through a bucket with these `delays`, such as 30,100")
 	fillURL      = flag.String("fill", "", "instead of the rows, put -keys values of 4 KiB into the server at this `URL`")
 	overwriteURL = flag.String("overwrite", "", "instead of the rows, overwrite 1 % of what -fill put into the server at this `URL`")
+	cutoverURL   = flag.String("cutover", "", "instead of the rows, measure writes while the empty netsy at this `URL` takes over from etcd")
+	fromURL      = flag.String("from", "", "with -cutover, the `URL` of etcd")
+	writeRate    = flag.Int("rate", 1000, "with -cutover, writes per second")
+	leaseTotal   = flag.Int("leases", 10_000, "with -cutover, leases that are kept alive")
 	keyTotal     = flag.Int("keys", 1_000_000, "keys of the memory row, -fill and -overwrite")
 	config       = flag.String("config", "{}", "`JSON` to merge into netsy's cluster file")
 	etcdFlags    = flag.String("etcd-flags", "", "more `flags` for etcd, separated by spaces")
@@ -49,6 +53,7 @@ var modes = []mode{
 	{[]string{"bucket-ms", "rounds", "seconds", "config"}, reportBucketCommits},
 	{[]string{"fill", "keys"}, fillServer},
 	{[]string{"overwrite", "keys"}, overwriteServer},
+	{[]string{"cutover", "from", "rate", "leases", "seconds"}, reportCutover},
 }
 
 // selectedMode returns nil if the rows are to run.
