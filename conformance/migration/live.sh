@@ -28,6 +28,16 @@ alarm() {
     gateway old maintenance/alarm "{\"action\": \"$1\", \"memberID\": 1, \"alarm\": \"${2:-NOSPACE}\"}" --header "Authorization: $token"
 }
 
+gauges() {
+  curl --fail --silent --show-error "$(url new)/metrics" | awk -F '[" ]' '
+    /^netsy_migration_state/ && $NF != 0 { states = states $2 "=" $NF " " }
+    { value[$1] = $2 }
+    END { print states "lag=" value["netsy_migration_lag_revisions"], "failing=" value["netsy_migration_failing"] }'
+}
+
+# gauges_show STATE [FAILING]: no other state is set, and there is no lag. STATE is empty without a migration.
+gauges_show() { within 20 prints "${1:+$1=1 }lag=0 failing=${2:-0}" gauges; }
+
 checks_first() {
   start_follower reader && fails_with "needs etcd's root role" follow && stop new &&
     ETCD_QUOTA_BACKEND_BYTES=1048576 start_follower root && fails_with "netsy's quota is 1048576" follow &&
@@ -59,7 +69,7 @@ watches() { curl --fail --silent "$(url new)/status" | jq .database.watches; }
 aborts_and_resumes() {
   etcdctl --endpoints="$(url new)" --user="$login" watch last >"$dir/watcher" &
   pids[watcher]=$!
-  within 20 prints 1 watches && migrate abort && within 20 prints 0 watches &&
+  within 20 prints 1 watches && migrate abort && within 20 prints 0 watches && gauges_show aborted &&
     fails_with "was aborted" ctl new put last lost && ctl old put last aborted && follow &&
     within 20 grep aborted "$dir/watcher" && stop watcher
 }
@@ -75,6 +85,22 @@ refuses_with_watcher() {
 
 yields_to_another_fence() {
   alarm ACTIVATE CORRUPT && within 20 fails_with "was aborted" ctl new put last lost && alarm DEACTIVATE CORRUPT && follow
+}
+
+reports_outage() { terminate old && gauges_show following 1 && start old && gauges_show following; }
+
+# Exchanges etcd's data directory with $dir/other, and leaves netsy stopped so that it does not see the revision fall.
+exchange_directories() {
+  stop new && terminate old && mv "$dir"/{old,exchanged} && mv "$dir"/{other,old} && mv "$dir"/{exchanged,other} && start old
+}
+
+# etcd returns to a backup of its directory, and reaches netsy's revision with another write.
+refuses_difference() {
+  terminate old && cp -a "$dir"/{old,other} && start old && ctl old put last original &&
+    within 30 prints original ctl new get last --print-value-only &&
+    exchange_directories && ctl old put last diverged && start_follower root &&
+    fails_with "differ in 1 of their keys at revision $(revision old)" cutover --max-pause=5s &&
+    prints '' ctl old alarm list && gauges_show following && exchange_directories && start_follower root
 }
 
 gives_up() {
@@ -106,7 +132,9 @@ from_bucket() {
 suite_live() {
   check "$name: etcd starts and is filled" start_filled || return
   check "$name: follow refuses a user without root, a small quota, a used cluster, itself and an alarm" checks_first || return
+  check "$name: the gauges show no migration" gauges_show ''
   check "$name: netsy copies etcd" follow || return
+  check "$name: the gauges show that netsy follows" gauges_show following
   compare new "after the copy"
   check "$name: netsy authorizes and forwards writes" forwards || return
   check "$name: netsy catches up after etcd compacted what it needed" catches_up || return
@@ -114,8 +142,11 @@ suite_live() {
   check "$name: an aborted migration serves nothing, and can be resumed" aborts_and_resumes || return
   check "$name: another cluster's fence aborts the migration" yields_to_another_fence || return
   check "$name: the cutover refuses while a client watches etcd" refuses_with_watcher || return
+  check "$name: the gauges show a failure only while etcd is down" reports_outage || return
+  check "$name: the cutover refuses if a key differs" refuses_difference || return
   check "$name: etcd carries on after a cutover that is unconfirmed or too slow" gives_up || return
   check "$name: netsy takes over, and a lock keeps its holder" takes_over || return
+  check "$name: the gauges show that the migration is done" gauges_show 'done'
   check "$name: netsy expires leases by itself" release_both || return
   compare new "after the cutover"
   check "$name: the bucket verifies, and netsy starts from it alone" from_bucket || return
