@@ -12,11 +12,11 @@ etcd_files() { on "$1" sh -c 'find /var/lib/etcd/member -type f -exec sha256sum 
 # The earlier stages have used the manual's prefix.
 start_netsy() { types_edited "$1" s:/prod:/migrated: "Migrate from etcd" 3; }
 
-# record SERVER: afterwards, the cluster's configuration names netsy's prefix or does not.
+# record SERVER [PREFIX]: afterwards, the cluster's configuration names netsy's prefix or does not.
 record() {
   local expected=0
   [[ "$1" != netsy ]] || expected=1
-  configure "$1" && sed -i s:/prod:/migrated: "$work/home/kubeadm.yaml" && types cp1 "Migrate from etcd" 5 &&
+  configure "$1" && sed -i "s:/prod:/${2:-migrated}:" "$work/home/kubeadm.yaml" && types cp1 "Migrate from etcd" 5 &&
     prints "$expected" jq '[.data[] | select(contains("/migrated"))] | length' <(kube --namespace kube-system get configmap kubeadm-config -o json)
 }
 
