@@ -485,7 +485,9 @@ impl Engine {
             return false;
         }
         let Some(primary) = self.primary.as_ref().filter(|_| !self.promised_later_term()) else {
+            // Until a new Primary's first heartbeat, the age says nothing about it.
             let is_primary_out = self.serving_primary().is_some()
+                && self.follower.stream.as_ref().is_some_and(|stream| stream.term == self.follower.primary_store_term)
                 && self.follower.primary_store_age(now).is_none_or(|age| age > PRIMARY_STORE_AGE_MAX);
             let has_no_quorum = self.failover.poll.too_few().is_some_and(|voters| voters < delegation.rule().election);
             return is_set || is_out || has_no_quorum || waited >= REPEAT && is_primary_out || waited >= CATCH_UP_MAX;

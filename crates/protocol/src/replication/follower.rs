@@ -52,6 +52,8 @@ pub(crate) struct Follower {
     pub(super) receipted: LogIndex,
     /// The time since the Primary last reached object storage, and when that was reported.
     pub(crate) primary_store: Option<(u64, Millis)>,
+    /// The term of the Primary that reported it.
+    pub(crate) primary_store_term: Term,
     /// The Primary has delegated snapshots to this node.
     pub(crate) snapshots: bool,
     /// After a failed snapshot, this node delegates snapshots until then.

@@ -193,6 +193,7 @@ impl LogHandler<'_> {
         self.follower.primary_commit = self.follower.primary_commit.max(beat.commit);
         self.follower.snapshots = beat.snapshots;
         self.follower.primary_store = beat.store_age.map(|age| (age, self.now));
+        self.follower.primary_store_term = beat.term;
         self.apply_committed();
         self.watches.on_announced(beat.watch_floor, self.outbox);
     }

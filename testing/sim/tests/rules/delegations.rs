@@ -1,11 +1,11 @@
 //! R15 to R18: elections by the voters.
 
-use crate::bench::{Bench, holds, manifest, node, process, run};
+use crate::bench::{Bench, holds, manifest, node, process, run, welcome};
 use netsy_api::ids::{ChunkSeq, LogIndex, Term};
 use netsy_protocol::command::{Command, Report, StoreCall};
 use netsy_protocol::delegation::{Delegation, DelegationMessage, DelegationRecord, Elections, PrimaryState};
 use netsy_protocol::event::{ChunkMeta, Event, LogPiece, StoreResult};
-use netsy_protocol::message::{Message, NodeReport};
+use netsy_protocol::message::{Message, NodeReport, PrimaryHeartbeat, ToReplica};
 use netsy_protocol::mutant::Mutant;
 
 const LOG: &[(u64, u64)] = &[(1, 10)];
@@ -383,4 +383,24 @@ fn one_election_reaches_the_promise_that_an_abandoned_recovery_left_on_a_learner
         }
         bench.election_terms() == [promised]
     });
+}
+
+#[test]
+fn a_stopping_voter_keeps_its_vote_only_once_its_new_primary_has_reported_an_outage() {
+    let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), LOG, 8, None, |bench| {
+        bench.elections = Elections::Voters;
+        bench.engine.restore_delegation(DelegationRecord { term: Term(5), ..delegation(1, &[0, 1, 2]) });
+    });
+    let follows = |command: &Command| if let Command::Follow { stream, .. } = command { Some(*stream) } else { None };
+    let stream = bench.seen.iter().rev().find_map(follows).expect("it follows n1");
+    let has_left = |bench: &Bench| bench.seen.iter().any(|command| matches!(command, Command::Left));
+    bench.handle(Event::Stop);
+    bench.advance(250);
+    bench.handle(welcome(stream, 10, run(1, 10), 10));
+    bench.advance(50);
+    assert!(bench.engine.status(bench.now).primary_ready && !has_left(&bench));
+    let beat = PrimaryHeartbeat { term: Term(5), store_age: None, ..bench.engine.beat(stream) };
+    bench.handle(Event::FromPrimary { stream, frame: ToReplica::Beat(beat) });
+    bench.advance(50);
+    assert!(has_left(&bench));
 }
