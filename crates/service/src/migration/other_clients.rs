@@ -19,6 +19,8 @@ use std::time::Duration;
 use tonic::body::Body;
 
 const PAGE_BYTES_MAX: usize = 16 << 20;
+/// The free quota that a fenced etcd 3.4 or 3.5 needs. It is more than the largest request that etcd recommends allowing.
+const QUOTA_MARGIN_MIB: u32 = 16;
 /// Monitoring and backups use the other services, and do no harm.
 const SERVICES: [&str; 6] = [
     "etcdserverpb.KV",
@@ -40,6 +42,8 @@ pub(super) struct Census {
     members: BTreeSet<u64>,
     /// The sum of the members' start times, which shows that a counter began again.
     start_times: f64,
+    /// A member on which one put could lift the fence.
+    near_quota: Option<u64>,
 }
 
 impl Census {
@@ -82,6 +86,7 @@ impl Census {
         if !self.members.insert(id) {
             return Ok(());
         }
+        self.near_quota = self.near_quota.or(could_lose_fence(page).then_some(id));
         for (series, value) in page.lines().filter_map(|line| line.rsplit_once(' ')) {
             let value: f64 = value.parse().unwrap_or_default();
             let counters = match series.split('{').next() {
@@ -102,8 +107,14 @@ impl Census {
         Ok(())
     }
 
-    /// Fails if another client made a request since `before`, or kept one open throughout.
+    /// Fails if another client made a request since `before`, kept one open throughout, or could lift the fence.
     pub(super) fn check_since(&self, before: &Self) -> Result<(), String> {
+        if let Some(member) = self.near_quota {
+            return Err(format!(
+                "etcd's member {member:x} is within {QUOTA_MARGIN_MIB} MiB of its quota, and before etcd 3.6 a NOSPACE alarm \
+                 replaces the fence: compact and defragment it, or raise its --quota-backend-bytes"
+            ));
+        }
         if self.start_times != before.start_times {
             return Err("a member of etcd restarted while its clients were counted: try again".to_owned());
         }
@@ -121,6 +132,16 @@ impl Census {
         }
         Err(format!("other clients still use etcd (calls: {}): point them at netsy, or stop them", found.join(", ")))
     }
+}
+
+/// A put over the quota raises NOSPACE even on a fenced member. Before etcd 3.6, that lets deletions pass again.
+fn could_lose_fence(page: &str) -> bool {
+    let gauge = |name: &str| page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<f64>().ok());
+    let version = page.lines().find_map(|line| label(line, "server_version")).unwrap_or_default();
+    let quota = gauge("etcd_server_quota_backend_bytes").filter(|quota| *quota > 0.0);
+    let free = quota.zip(gauge("etcd_mvcc_db_total_size_in_bytes")).map(|(quota, size)| quota - size);
+    ["3.4.", "3.5."].iter().any(|old| version.starts_with(old))
+        && free.is_some_and(|free| free < f64::from(QUOTA_MARGIN_MIB << 20))
 }
 
 fn count(counters: &BTreeMap<String, u64>, method: &str) -> i64 {
@@ -178,6 +199,23 @@ mod tests {
         // Two URLs of one member.
         assert_eq!([census.add(&page), census.add(&page)], [Ok(()); 2]);
         census
+    }
+
+    #[test]
+    fn only_an_old_etcd_near_its_quota_is_refused() {
+        let is_refused = |(version, quota): (&str, &str)| {
+            let mut census = Census::default();
+            let page = format!(
+                "etcd_server_id{{server_id=\"8e9e\"}} 1\ngrpc_server_started_total{{}} 0\n\
+                 etcd_server_version{{server_version=\"{version}\"}} 1\n\
+                 etcd_server_quota_backend_bytes {quota}\netcd_mvcc_db_total_size_in_bytes 2.14e+09\n"
+            );
+            census.add(&page).expect("etcd's metrics");
+            census.check_since(&census).is_err_and(|why| why.contains("member 8e9e is within"))
+        };
+        let members =
+            [("3.5.36", "2.147483648e+09"), ("3.6.17", "2.147483648e+09"), ("3.4.16", "8e+09"), ("3.4.16", "-1")];
+        assert_eq!(members.map(is_refused), [true, false, false, false]);
     }
 
     #[test]
