@@ -50,11 +50,12 @@ type cluster struct {
 	TLS   struct{ CA, Cert, Key string }
 
 	product
-	urls      []string
-	pids      []int
-	commands  io.Writer
-	responses *json.Decoder
-	cleanups  []func()
+	urls       []string
+	pids       []int
+	harnessPID int
+	commands   io.Writer
+	responses  *json.Decoder
+	cleanups   []func()
 }
 
 func startCluster(p product, t topology) (*cluster, error) {
@@ -90,7 +91,7 @@ func startCluster(p product, t topology) (*cluster, error) {
 	if err := errors.Join(inputErr, outputErr, command.Start()); err != nil {
 		return nil, err
 	}
-	c := &cluster{product: p, commands: input, responses: json.NewDecoder(output)}
+	c := &cluster{product: p, harnessPID: command.Process.Pid, commands: input, responses: json.NewDecoder(output)}
 	c.onClose(func() { input.Close(); command.Wait() })
 	if err := c.awaitVoters(); err != nil {
 		c.close()
@@ -122,6 +123,23 @@ func (c *cluster) awaitVoters() error {
 
 // connect returns a client that sends requests to the nodes in turn and never retries one.
 func (c *cluster) connect() (*clientv3.Client, error) { return c.connectTo(c.urls...) }
+
+// useOnlyLeader makes later clients connect to the leader alone.
+func (c *cluster) useOnlyLeader() error {
+	client, err := c.connect()
+	if err != nil {
+		return err
+	}
+	return retry(context.Background(), func(ctx context.Context) error {
+		for _, url := range c.urls {
+			if status, err := client.Status(ctx, url); err == nil && status.Leader == status.Header.MemberId {
+				c.urls = []string{url}
+				return nil
+			}
+		}
+		return errors.New("no node is the leader")
+	})
+}
 
 // connectToEach returns one connection per node. A stream stays on its node, so streams must be placed evenly.
 func (c *cluster) connectToEach() (connections []*grpc.ClientConn, err error) {
@@ -162,10 +180,14 @@ func (c *cluster) command(words ...any) (node, error) {
 	return node{}, errors.New(response.Error)
 }
 
-// restart stops the first node cleanly, and returns the time from its start to its first linearizable read.
-func (c *cluster) restart() (time.Duration, error) {
+// restart ends the first node with the harness's command stop or kill, and returns the time from its start to its first
+// linearizable read. With cold, its files are not in the page cache.
+func (c *cluster) restart(end string, cold bool) (time.Duration, error) {
 	name := c.Nodes[0].Name
-	_, stopErr := c.command("stop", name)
+	_, stopErr := c.command(end, name)
+	if cold {
+		stopErr = errors.Join(stopErr, eachFile(c.Nodes[0].Data, syncFile), eachFile(c.Nodes[0].Data, evictFile))
+	}
 	start := time.Now()
 	_, startErr := c.command("start", name)
 	restarted, readyErr := c.command("ready", name)

@@ -114,6 +114,18 @@ func puts(clients int) func(*cluster) (workload, error) {
 	return func(c *cluster) (workload, error) { return kvWorkload(c, keyCount, smallValueBytes, clients, 0, send) }
 }
 
+func putsAtLeader(c *cluster) (workload, error) {
+	if err := c.useOnlyLeader(); err != nil {
+		return workload{}, err
+	}
+	return puts(1)(c)
+}
+
+// idle has one client that sends nothing.
+func idle(*cluster) (workload, error) {
+	return workload{rate: 10, clients: []request{func(context.Context) error { return nil }}}, nil
+}
+
 // compareAndPuts sends the transaction with which Kubernetes updates an object.
 func compareAndPuts(rate int) func(*cluster) (workload, error) {
 	const clients = 100

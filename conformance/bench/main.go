@@ -48,7 +48,7 @@ type mode struct {
 }
 
 var modes = []mode{
-	{[]string{"sizes", "seconds", "page-cache-mib", "config"}, reportSizes},
+	{[]string{"sizes", "seconds", "memory-mib", "page-cache-mib", "random-bytes", "idle-snapshot", "config"}, reportSizes},
 	{[]string{"snapshot-cost", "config"}, reportSnapshotCost},
 	{[]string{"bucket-ms", "rounds", "seconds", "config"}, reportBucketCommits},
 	{[]string{"fill", "keys"}, fillServer},

@@ -17,7 +17,7 @@ func restarts(c *cluster) (workload, error) {
 	settle([]*cluster{c})
 	loadPeakKiB, err := c.Nodes[0].proc("status", "VmHWM")
 	return workload{takeSample: func() (sample, error) {
-		elapsed, err := c.restart()
+		elapsed, err := c.restart("stop", false)
 		if err != nil {
 			return sample{}, err
 		}

@@ -25,7 +25,7 @@ func limitPageCache(dir string, limitBytes uint64) (stop func() (peakBytes uint6
 			var cached uint64
 			cached, err = cachedBytes(dir)
 			if peak = max(peak, cached); err == nil && cached > limitBytes {
-				err = eachFile(dir, func(fd uintptr) error { return unix.Fadvise(int(fd), 0, 0, unix.FADV_DONTNEED) })
+				err = eachFile(dir, evictFile)
 			}
 		}
 		done <- err
@@ -36,6 +36,10 @@ func limitPageCache(dir string, limitBytes uint64) (stop func() (peakBytes uint6
 		return peak, err
 	}
 }
+
+func syncFile(fd uintptr) error { return unix.Fsync(int(fd)) }
+
+func evictFile(fd uintptr) error { return unix.Fadvise(int(fd), 0, 0, unix.FADV_DONTNEED) }
 
 func cachedBytes(dir string) (total uint64, err error) {
 	err = eachFile(dir, func(fd uintptr) error {

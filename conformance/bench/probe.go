@@ -5,6 +5,7 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 )
@@ -30,6 +31,21 @@ func (n node) proc(file, field string) (float64, error) {
 		return 0, err
 	}
 	return sumOfLines(string(text), field+":")
+}
+
+// threadSleeps returns the voluntary context switches of each running thread of these processes.
+func threadSleeps(pids []int) map[string]float64 {
+	sleeps := map[string]float64{}
+	for _, pid := range pids {
+		files, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", pid))
+		for _, file := range files {
+			text, _ := os.ReadFile(file)
+			if count, err := sumOfLines(string(text), "voluntary_ctxt_switches:"); err == nil {
+				sleeps[file] = count
+			}
+		}
+	}
+	return sleeps
 }
 
 // sumOfLines adds up the second word of the lines that start with prefix, of which there must be one.

@@ -24,6 +24,7 @@ var (
 	throughput = measure{"requests/s", true, func(s sample) float64 { return s.PerSecond }}
 	p99        = measure{"p99 ms", false, func(s sample) float64 { return s.P99Ms }}
 	cpu        = measure{"server CPU µs/request", false, func(s sample) float64 { return 1e6 * s.ServerCores / s.PerSecond }}
+	switches   = measure{"thread sleeps/request", false, func(s sample) float64 { return s.SleepsPerRequest }}
 	storeCPU   = measure{"datastore CPU ms/s", false, func(s sample) float64 { return 1e3 * s.ServerCores }}
 	storeP99   = measure{"etcd requests, p99 ms", false, p99.of}
 	storeMean  = measure{"etcd requests, mean ms", false, func(s sample) float64 { return s.MeanMs }}
@@ -40,22 +41,26 @@ var (
 var rows = []row{
 	{name: "put", title: "put 256 B, 1 client", topology: threeNodes,
 		prepare: puts(1), targets: []target{{throughput, 1.8}, {p99, 0.5}}},
+	{name: "put-leader", title: "put 256 B, 1 client at the leader", topology: threeNodes,
+		prepare: putsAtLeader, targets: []target{{throughput, 1.8}, {switches, 0}}},
 	{name: "txn-paced", title: "compare-and-put 4 KiB, 500/s", topology: threeNodes,
-		prepare: compareAndPuts(500), targets: []target{{cpu, 0.4}, {p99, 0}}},
+		prepare: compareAndPuts(500), targets: []target{{cpu, 0.5}, {p99, 0}, {switches, 0}}},
 	{name: "txn", title: "compare-and-put 4 KiB, 100 clients", topology: threeNodes,
 		prepare: compareAndPuts(0), targets: []target{{cpu, 0.25}, {throughput, 0}}},
 	{name: "get", title: "linearizable get 4 KiB, 100 clients", topology: threeNodes,
 		prepare: gets, targets: []target{{cpu, 0.25}, {throughput, 0}}},
 	{name: "list", title: "list 5,000 × 4 KiB, one node, plain text", topology: oneNode,
-		prepare: lists, targets: []target{{throughput, 2.5}, {cpu, 0}}},
+		prepare: lists, targets: []target{{throughput, 2.5}, {cpu, 0.3}}},
 	{name: "watch", title: "put to 1,000 watchers on 1,000 streams", topology: threeNodes,
 		prepare: fanOut(watchers), targets: []target{{cpu, 0}, {p99, 0}}},
 	{name: "watch-shared", title: "put to 1,000 watchers on 3 streams", topology: threeNodes,
 		prepare: fanOut(3), targets: []target{{cpu, 0}, {p99, 0}}},
 	{name: "lease", title: "lease keep-alive, 100 clients", topology: threeNodes,
 		prepare: keepAlives, targets: []target{{cpu, 0}, {throughput, 0}}},
+	{name: "idle", title: "no requests", topology: threeNodes,
+		prepare: idle, targets: []target{{storeCPU, 1}}},
 	{name: "memory", title: "memory with 256 B values, one node", topology: oneNode,
 		prepare: restarts, targets: []target{{loadPeak, 0.5}, {restartPeak, 0}, {anonymous, 0}, {restartTime, 1}}},
 	{name: "kubernetes", title: "kube-apiserver, Pod and Lease churn", topology: threeNodes,
-		prepare: churn, targets: []target{{storeCPU, 0.4}, {storeP99, 0.6}, {storeMean, 0}}},
+		prepare: churn, targets: []target{{storeCPU, 0.55}, {storeP99, 0.6}, {storeMean, 0}}},
 }

@@ -41,6 +41,8 @@ type sample struct {
 	PerSecond, MeanMs, P50Ms, P99Ms float64
 	// CPU time per second.
 	ServerCores, ClientCores float64
+	// Voluntary context switches of the servers.
+	SleepsPerRequest float64
 	// The share of the machine that neither the servers nor the load generator used, and that was not idle.
 	OtherPercent float64
 	// The memory row sets these, and no others.
@@ -55,6 +57,7 @@ func takeSample(c *cluster, w workload, length time.Duration) (sample, error) {
 		return sample{}, err
 	}
 	generator := append([]int{os.Getpid()}, w.helpers...)
+	sleepsBefore := threadSleeps(c.pids)
 	_, idleBefore := idleSeconds()
 	start, serverBefore, clientBefore := time.Now(), cpuSeconds(c.pids), cpuSeconds(generator)
 	latencies, err := w.run(length)
@@ -63,6 +66,9 @@ func takeSample(c *cluster, w workload, length time.Duration) (sample, error) {
 	elapsed := end.Sub(start).Seconds()
 	s := sample{PerSecond: float64(len(latencies)) / elapsed, ServerCores: server / elapsed, ClientCores: client / elapsed}
 	s.OtherPercent = max(0, 100-100*(idle-idleBefore+server+client)/(cores*elapsed))
+	for thread, sleeps := range threadSleeps(c.pids) {
+		s.SleepsPerRequest += (sleeps - sleepsBefore[thread]) / float64(len(latencies))
+	}
 	if err == nil && w.latencies != nil {
 		latencies, err = w.latencies(start, end, len(latencies))
 	}

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"log"
 	"math/rand/v2"
@@ -15,13 +16,17 @@ import (
 )
 
 const (
-	// The rest of a value is zeros, so that the bucket fits on the disk beside a large database.
-	randomValueBytes = 256
-	pageKeys         = 500
-	writers          = 100
-	putsPerSecond    = 500
-	compactionPause  = 2 * time.Second
-	snapshotTimeout  = time.Hour
+	pageKeys        = 500
+	writers         = 100
+	putsPerSecond   = 500
+	compactionPause = 2 * time.Second
+	snapshotTimeout = time.Hour
+)
+
+var (
+	memoryMiB        = flag.Uint64("memory-mib", 0, "with -sizes, the node's cgroup memory limit; 0 is no limit")
+	randomValueBytes = flag.Int("random-bytes", 256, "with -sizes, the random part of each value; the rest is zeros, which keeps the bucket small")
+	idleSnapshot     = flag.Bool("idle-snapshot", false, "with -sizes, send no requests during the snapshot")
 )
 
 // A sizeRun is one node with one amount of data, and the figures that were measured on it so far.
@@ -36,6 +41,9 @@ type sizeRun struct {
 
 // reportSizes prints a table with a column for each of -sizes.
 func reportSizes(netsy product) error {
+	if *randomValueBytes < 0 || *randomValueBytes > objectBytes {
+		return fmt.Errorf("-random-bytes is %d: give 0 to %d", *randomValueBytes, objectBytes)
+	}
 	var runs []*sizeRun
 	header, rule := "| measure |", "|---|"
 	for size := range strings.SplitSeq(*sizes, ",") {
@@ -68,7 +76,7 @@ func (r *sizeRun) record(name string, value float64) {
 }
 
 func (r *sizeRun) measure(netsy product) (err error) {
-	// The first snapshot becomes due in writeDuringSnapshot, and no second one follows.
+	// The first snapshot becomes due in the snapshot step, and no second one follows.
 	settings := map[string]any{"snapshot.threshold_records": r.keys + r.keys/100, "snapshot.threshold_size_mb": 1 << 20,
 		"snapshot.threshold_age_minutes": 0}
 	if r.cluster, err = startCluster(netsy, topology{nodes: 1, settings: settings}); err != nil {
@@ -78,6 +86,11 @@ func (r *sizeRun) measure(netsy product) (err error) {
 	if r.client, err = r.connect(); err != nil {
 		return err
 	}
+	if *memoryMiB > 0 {
+		if err := r.limitMemory(*memoryMiB << 20); err != nil {
+			return err
+		}
+	}
 	if *pageCacheMiB > 0 {
 		stop := limitPageCache(r.Nodes[0].Data, *pageCacheMiB<<20)
 		defer func() {
@@ -86,7 +99,7 @@ func (r *sizeRun) measure(netsy product) (err error) {
 			err = errors.Join(err, limitErr)
 		}()
 	}
-	for _, step := range []func() error{r.load, r.read, r.writeDuringSnapshot, r.restart} {
+	for _, step := range []func() error{r.load, r.read, r.snapshot, r.restart("kill", "kill -9"), r.restart("stop", "SIGTERM")} {
 		if err := errors.Join(step(), r.check()); err != nil {
 			return err
 		}
@@ -95,7 +108,7 @@ func (r *sizeRun) measure(netsy product) (err error) {
 }
 
 func sparseValue() []byte {
-	return append(randomBytes(randomValueBytes), make([]byte, objectBytes-randomValueBytes)...)
+	return append(randomBytes(*randomValueBytes), make([]byte, objectBytes-*randomValueBytes)...)
 }
 
 func (r *sizeRun) load() (err error) {
@@ -171,46 +184,66 @@ func compact(kv clientv3.KV) error {
 	return err
 }
 
-// writeDuringSnapshot overwrites 1 % of the keys, which makes the snapshot due, and measures puts until it is written.
-func (r *sizeRun) writeDuringSnapshot() error {
+// snapshot overwrites 1 % of the keys, which makes the snapshot due, and measures puts until it is written.
+func (r *sizeRun) snapshot() error {
 	if err := overwriteOnePercent(r.client, r.keys, sparseValue); err != nil {
 		return err
 	}
-	puts := workload{rate: putsPerSecond, clients: slices.Repeat([]request{overwrite(r.client, r.keys, sparseValue)}, writers)}
 	var all []time.Duration
 	start := time.Now()
 	for snapshots := 0.0; snapshots == 0; {
 		if time.Since(start) > snapshotTimeout {
 			return fmt.Errorf("no snapshot after %s: see %s", snapshotTimeout, r.Nodes[0].Log)
 		}
-		err := compact(r.client)
-		latencies, putErr := puts.run(compactionPause)
-		var metricErr error
+		var latencies []time.Duration
+		var putErr, metricErr error
+		if *idleSnapshot {
+			time.Sleep(100 * time.Millisecond)
+		} else {
+			latencies, putErr = r.compactAndPut()
+		}
 		snapshots, metricErr = r.Nodes[0].metric("netsy_snapshots_total")
-		if err := errors.Join(err, putErr, metricErr); err != nil {
+		if err := errors.Join(putErr, metricErr); err != nil {
 			return err
 		}
 		all = append(all, latencies...)
 	}
 	compacted, err := r.Nodes[0].metric("netsy_rows_compacted_total")
-	r.record("Snapshot, s", time.Since(start).Seconds())
-	r.record("Rows deleted by compaction meanwhile", compacted)
-	r.record("Puts meanwhile, p50 ms", percentileMs(all, 50))
-	r.record("Puts meanwhile, p99 ms", percentileMs(all, 99))
+	r.record("Snapshot, MiB/s", float64(r.keys*objectBytes>>20)/time.Since(start).Seconds())
+	if !*idleSnapshot {
+		r.record("Rows deleted by compaction meanwhile", compacted)
+		r.record("Puts meanwhile, p50 ms", percentileMs(all, 50))
+		r.record("Puts meanwhile, p99 ms", percentileMs(all, 99))
+	}
 	peakKiB, peakErr := r.Nodes[0].proc("status", "VmHWM")
 	r.record("Peak memory, MiB", peakKiB/1024)
 	return errors.Join(err, peakErr)
 }
 
-func (r *sizeRun) restart() error {
-	elapsed, err := r.cluster.restart()
-	if err != nil {
-		return err
+func (r *sizeRun) compactAndPut() ([]time.Duration, error) {
+	if err := compact(r.client); err != nil {
+		return nil, err
 	}
-	r.record("Restart, s", elapsed.Seconds())
-	readBytes, readErr := r.Nodes[0].proc("io", "rchar")
-	peakKiB, peakErr := r.Nodes[0].proc("status", "VmHWM")
-	r.record("Read by the restart, % of the values' size", 100*readBytes/float64(r.keys*objectBytes))
-	r.record("Peak memory after the restart, MiB", peakKiB/1024)
-	return errors.Join(readErr, peakErr)
+	clients := slices.Repeat([]request{overwrite(r.client, r.keys, sparseValue)}, writers)
+	return workload{rate: putsPerSecond, clients: clients}.run(compactionPause)
+}
+
+// restart returns a step that ends the node directly after writes and a compaction, and starts it with a cold cache.
+func (r *sizeRun) restart(command, signal string) func() error {
+	return func() (err error) {
+		if _, err := r.compactAndPut(); err != nil {
+			return err
+		}
+		elapsed, err := r.cluster.restart(command, true)
+		if err != nil {
+			return err
+		}
+		readBytes, readErr := r.Nodes[0].proc("io", "read_bytes")
+		peakKiB, peakErr := r.Nodes[0].proc("status", "VmHWM")
+		r.record("Restart after "+signal+", s", elapsed.Seconds())
+		r.record("Read from disk by it, % of the values' size", 100*readBytes/float64(r.keys*objectBytes))
+		r.record("Peak memory after it, MiB", peakKiB/1024)
+		r.client, err = r.connect()
+		return errors.Join(readErr, peakErr, err)
+	}
 }
