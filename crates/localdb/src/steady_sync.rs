@@ -11,6 +11,8 @@ use std::thread::JoinHandle;
 
 /// The bytes added between syncs.
 const STEP_BYTES: usize = if cfg!(feature = "crashfs") { 16 << 10 } else { 64 << 10 };
+/// The same while this process serves no requests.
+const IDLE_STEP_BYTES: usize = if cfg!(feature = "crashfs") { STEP_BYTES } else { 512 << 10 };
 /// The steps that may queue up behind a running sync. The next sync covers them all, so a slow disk gets fewer and
 /// larger syncs.
 const STEPS_DUE_MAX: usize = if cfg!(feature = "crashfs") { 1 } else { 32 };
@@ -50,7 +52,7 @@ impl IncrementalSync {
     /// Counts a row with `bytes` bytes of key and value. Returns whether a [`step`](Self::step) is due.
     pub(crate) fn added(&mut self, bytes: usize) -> bool {
         self.since += bytes + ROW_BYTES;
-        self.since >= STEP_BYTES
+        self.since >= STEP_BYTES && (self.since >= IDLE_STEP_BYTES || !netsy_runtime::activity::is_idle())
     }
 
     /// Requests a sync of what has been written. Blocks if the sync thread is too far behind.

@@ -100,7 +100,11 @@ impl Driver {
 
     /// Runs until the connection ends, and returns the reason. If this side closes it, `leaving` is called before the
     /// Goodbye is sent, which may take a while.
-    pub(crate) async fn run(mut self, leaving: impl FnOnce(&Lost)) -> Lost {
+    pub(crate) async fn run(self, leaving: impl FnOnce(&Lost) + Send + 'static) -> Lost {
+        netsy_runtime::inline::task(self.drive(leaving)).await
+    }
+
+    async fn drive(mut self, leaving: impl FnOnce(&Lost)) -> Lost {
         let (lost, by_us) = poll_fn(|cx| self.poll(cx)).await;
         if by_us {
             leaving(&lost);

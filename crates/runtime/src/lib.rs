@@ -5,8 +5,12 @@
 //!
 //! It also has the [throttling of background work](low_priority) and the [histograms](histogram) that several crates use.
 
+#[doc(hidden)]
+pub mod activity;
 mod clock;
 pub mod histogram;
+#[doc(hidden)]
+pub mod inline;
 pub mod low_priority;
 pub mod simulation;
 mod tasks;

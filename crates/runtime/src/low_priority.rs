@@ -1,10 +1,12 @@
 //! Throttles CPU-heavy work that is not urgent, such as restoring gigabytes or writing snapshots of them.
 //!
 //! Such work leaves one CPU free for serving requests, by this node or another on the same machine. On the other CPUs
-//! it runs at idle priority and yields regularly.
+//! it runs at idle priority and yields regularly. While the process is [idle](crate::activity), it neither sleeps nor
+//! leaves a CPU free.
 
 #![allow(unsafe_code, reason = "sets a thread's scheduling policy")]
 
+use crate::activity;
 use parking_lot::{Condvar, Mutex};
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -96,7 +98,7 @@ pub fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T
     if URGENT.load(Ordering::Relaxed) > 0 || !is_throttled() {
         return Ok(work());
     }
-    let _place = SLOTS.take();
+    let _slot = (!activity::is_idle()).then(|| SLOTS.take());
     // The work may have become urgent while it waited for a slot.
     let lowered = !STARVATION.lock().is_starved() && URGENT.load(Ordering::Relaxed) == 0;
     let begun = Instant::now();
@@ -207,7 +209,9 @@ pub fn give_way() {
 fn sleep_if_due(rest: Duration) -> bool {
     let due = RUN_STARTED.get().is_none_or(|since| since.elapsed() >= RUN_MAX);
     if due {
-        std::thread::sleep(rest);
+        if !activity::is_idle() {
+            std::thread::sleep(rest);
+        }
         RUN_STARTED.set(Some(Instant::now()));
     }
     due

@@ -56,8 +56,12 @@ impl Body {
         budget.resize(&mut reservation, with_copy).await?;
         let mut copy = BytesMut::with_capacity(length);
         for piece in pieces {
+            let mebibytes = copy.len() >> 20;
             copy.extend_from_slice(&piece);
-            tokio::task::consume_budget().await;
+            // Tokio's budget would not do: the log thread, which has none, may be polling a forwarded request.
+            if copy.len() >> 20 > mebibytes {
+                tokio::task::yield_now().await;
+            }
         }
         budget.resize(&mut reservation, length).await?;
         Ok(reservation.attach(copy.freeze()))

@@ -163,6 +163,7 @@ pub fn run(launch: &Launch, mode: &impl Mode, announce: impl FnMut(&Started)) ->
     // The database holds all keys and values, so every file created from here on, including SQLite's, is private.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     open_files::raise_limit();
+    netsy_runtime::activity::track();
     failpoint::arm_from_environment().map_err(StartError::Config)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("starting the runtime")?;
     let mut announce = announce;

@@ -43,6 +43,11 @@ impl Host {
         netsy_runtime::spawn_on(&self.runtime, fail_stop::guarded(Some(self.clone()), name, work));
     }
 
+    /// Like [`spawn`](Self::spawn), as an [inline task](netsy_runtime::inline::task).
+    pub(crate) fn spawn_inline(self: &Arc<Self>, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+        self.spawn(name, netsy_runtime::inline::task(work));
+    }
+
     /// Like [`spawn`](Self::spawn), on a dedicated thread that `work` may block.
     pub(crate) fn spawn_thread(
         self: &Arc<Self>,

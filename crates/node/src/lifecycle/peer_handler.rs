@@ -166,7 +166,7 @@ impl Handler for PeerHandler {
         // Use a separate task, so that the connection's other messages do not wait for entries to be read and sent, and
         // the engine learns of the stream's end even if the connection closes first.
         let from = from.clone();
-        node.host.clone().spawn("a follower's stream", async move {
+        node.host.clone().spawn_inline("a follower's stream", async move {
             // An unknown replica may be a learner, which the engine must know before it catches up.
             let is_unknown = node.registry.registrations().iter().all(|r| r.node_id != from.node_id);
             if is_unknown && node.registry.membership().is_some() {

@@ -45,6 +45,7 @@ pub(crate) async fn linearized<T, F: Future<Output = Result<T, NodeError>>>(
 ) -> Result<T, NodeError> {
     for _ in 0..READ_ATTEMPTS_MAX {
         let permit = if serializable { None } else { Some(driver.begin_read().await?) };
+        netsy_runtime::activity::record();
         let result = read().await;
         if permit.is_none_or(|permit| driver.is_valid(permit)) {
             return result;

@@ -33,7 +33,7 @@ impl Streams {
             previous.close();
         }
         let streams = self.clone();
-        self.host.spawn("following", async move {
+        self.host.spawn_inline("following", async move {
             tokio::select! {
                 biased;
                 () = streams.run_following(&*driver, stream, &primary, hello, queue) => {}

@@ -14,7 +14,7 @@ use crate::telemetry::trace::Span;
 use crate::write::primary::Primary;
 use crate::write::proposal::{Change, Proposal, Responder, Response, Written};
 use crate::write::publisher::{PendingEvents, PendingResponse};
-use crate::write::worker::{LogWorker, NotStored};
+use crate::write::worker::{LogWorker, NotStored, sending_if};
 use netsy_api::ids::{LogIndex, Position, Revision};
 use netsy_api::log::{AlarmKind, Entry, Mutation};
 use netsy_mvcc::auth::RecordFormat;
@@ -222,7 +222,7 @@ impl LogWorker {
         simulation::delay(Work::Preemption).await;
         primary.publisher.enqueue(waiting, events);
         // Replicate in parallel with the local sync.
-        primary.append(&entries);
+        sending_if(self.is_light(&entries), || primary.append(&entries));
         failpoint::hit("write.handed-to-uploader");
         // A promise requested before this batch must be durable before it (R2).
         self.run_local_ops(Some(seq)).await?;
@@ -238,7 +238,7 @@ impl LogWorker {
         failpoint::hit("write.after-local-commit");
         self.state.store.write().written_through(last_position);
         self.changed();
-        self.report_durable(seq);
+        sending_if(self.is_light(&entries), || self.report_durable(seq));
         Ok(())
     }
 

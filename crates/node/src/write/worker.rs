@@ -11,7 +11,7 @@ use crate::host::observation::Observation;
 use netsy_peer::delegation_wire::encode_record;
 use netsy_peer::witness_wire::encode_stamps;
 use netsy_runtime::simulation::{self, Work, is_mutant, observe};
-use netsy_runtime::sleep_thread;
+use netsy_runtime::{activity, inline, sleep_thread};
 
 use crate::host::failpoint;
 use crate::log::LocalLog;
@@ -30,6 +30,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+/// The limits of a [light](LogWorker::is_light) batch.
+const LIGHT_ENTRIES_MAX: usize = 4;
+const LIGHT_ENTRY_BYTES_MAX: usize = 32 << 10;
 /// Pause before a failed local commit is retried.
 const COMMIT_RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Key of the note that records the last process on this database to lead a term (R9).
@@ -270,8 +273,9 @@ impl LogWorker {
         }
         failpoint::hit("follow.after-local-commit");
         self.changed();
+        let is_light = self.is_light(&positioned);
         self.applier.keep(positioned);
-        self.report_durable(seq);
+        sending_if(is_light, || self.report_durable(seq));
         Ok(())
     }
 
@@ -347,6 +351,7 @@ impl LogWorker {
     /// Commits to the local database. Retries while the disk is full or another process locks the database, because
     /// others depend on these entries. Other errors are permanent.
     pub(super) async fn commit(&mut self, entries: &[(Position, Arc<Entry>)]) -> Result<(), NotStored> {
+        activity::record();
         let started = Instant::now();
         loop {
             let batch = localdb::Batch {
@@ -384,6 +389,13 @@ impl LogWorker {
         (is_newer && contains(&self.db, &tail)).then(|| to_uploaded(&tail))
     }
 
+    /// Whether this batch is small and nothing waits behind it.
+    pub(super) fn is_light(&self, entries: &[(Position, Arc<Entry>)]) -> bool {
+        entries.len() <= LIGHT_ENTRIES_MAX
+            && self.handle.queued() == 0
+            && entries.iter().all(|(_, entry)| entry_cost(entry) <= LIGHT_ENTRY_BYTES_MAX)
+    }
+
     pub(super) fn values(&self) -> StoredValues<'_> {
         StoredValues(&self.local.readers)
     }
@@ -392,6 +404,11 @@ impl LogWorker {
         self.driver.durable(seq);
         self.handle.durable.send_replace(seq);
     }
+}
+
+/// At light load, this thread also sends the peer messages that result from `work`, instead of waking another for them.
+pub(super) fn sending_if(is_light: bool, work: impl FnOnce()) {
+    if is_light { inline::scope(work) } else { work() }
 }
 
 /// The engine sees a slow operation, as with a stalled disk, so a Primary transfers leadership.

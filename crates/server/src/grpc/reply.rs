@@ -42,6 +42,7 @@ impl Responder {
             Ok(body) => body,
             Err(status) => return self.refuse(&status),
         };
+        netsy_runtime::activity::record();
         let Ok(mut stream) = self.send.send_response(response_head(), false) else { return };
         if send_body(body, &mut stream, &self.shared).await.is_ok() {
             // An error here means that the client is gone.
@@ -118,6 +119,7 @@ pub(crate) async fn send_all(
         if !part.is_empty() {
             // Set it for every frame: grpc-go clients ping once per round trip while data arrives.
             shared.has_sent.store(true, Ordering::Relaxed);
+            netsy_runtime::activity::record();
             stream.send_data(part, false).map_err(|_| cancelled())?;
         }
     }

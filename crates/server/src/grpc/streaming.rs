@@ -113,6 +113,7 @@ impl ResponseSink {
     /// Sends as much of `bytes` as flow control allows, waiting until it allows some. Fails if the client is gone.
     pub fn poll_send(&mut self, cx: &mut Context<'_>, bytes: &mut Bytes) -> Poll<Result<(), Status>> {
         self.shared.has_sent.store(true, Ordering::Relaxed);
+        netsy_runtime::activity::record();
         let stream = self.open()?;
         stream.reserve_capacity(bytes.len());
         let mut capacity = stream.capacity();

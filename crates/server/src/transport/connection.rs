@@ -15,7 +15,7 @@ use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -155,14 +155,26 @@ where
             waiting: false,
         },
     };
-    let ended = poll_fn(|cx| {
+    // `h2` wakes this task for every response that the task itself sends.
+    let is_new_turn = AtomicBool::new(true);
+    let mut polls = Box::pin(netsy_runtime::inline::repolling(poll_fn(|cx| {
+        if is_new_turn.swap(false, Ordering::Relaxed) {
+            driver.wire.begin_turn();
+        } else if driver.yielded {
+            return Poll::Pending;
+        }
         if !driver.draining && drained.as_mut().poll(cx).is_ready() {
             driver.draining = true;
             driver.h2.graceful_shutdown();
         }
         driver.poll(cx)
+    })));
+    let ended = poll_fn(|cx| {
+        is_new_turn.store(true, Ordering::Relaxed);
+        polls.as_mut().poll(cx)
     })
     .await;
+    drop(polls);
     if ended.is_ok() && driver.draining {
         let wire = driver.wire.clone();
         drop(driver);
@@ -187,7 +199,7 @@ struct Driver<S, R> {
     /// Calls that run in this task.
     calls: FuturesUnordered<BoxFuture<'static, ()>>,
     calls_max: usize,
-    /// Whether this task has already yielded since output was buffered.
+    /// The last poll yielded with output in the buffer, so another turn is scheduled.
     yielded: bool,
     draining: bool,
     /// Set while the socket is congested, during which `calls` are not polled.
@@ -198,7 +210,7 @@ struct Driver<S, R> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin, R: Routes> Driver<S, R> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.wire.begin_turn();
+        let has_yielded = std::mem::take(&mut self.yielded);
         // Backpressure: read no more requests from a client that does not read its responses.
         if self.wire.is_congested() {
             if let Poll::Ready(result) = self.wire.poll_drain(cx) {
@@ -222,7 +234,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, R: Routes> Driver<S, R> {
             }
         }
         self.enforce_ping_policy(cx);
-        self.poll_write(cx)?;
+        self.poll_write(cx, has_yielded)?;
         if self.wire.is_congested() {
             self.check_eviction(cx)?;
         }
@@ -272,12 +284,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin, R: Routes> Driver<S, R> {
 
     /// Writes the buffer immediately if no unary call is running. Otherwise it yields once first, as the ready tasks
     /// may add responses to the same write.
-    fn poll_write(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+    fn poll_write(&mut self, cx: &mut Context<'_>, has_yielded: bool) -> io::Result<()> {
         if !self.wire.has_pending() {
-            self.yielded = false;
             return Ok(());
         }
-        if !self.yielded && self.shared.unary_calls.load(Ordering::Relaxed) > 0 {
+        if !has_yielded && self.shared.unary_calls.load(Ordering::Relaxed) > 0 {
             self.yielded = true;
             // Polling it once schedules this task behind those that are ready now.
             let turn = pin!(tokio::task::yield_now());

@@ -96,7 +96,7 @@ fn write_in_pieces(file: &mut dyn NewFile, bytes: &[u8], unsynced: &mut usize) -
         in_pieces(bytes).try_for_each(|piece| {
             file.write_all(piece)?;
             *unsynced += piece.len();
-            if *unsynced >= SYNCED_BYTES && low_priority::is_throttled() {
+            if *unsynced >= SYNCED_BYTES && low_priority::is_throttled() && !netsy_runtime::activity::is_idle() {
                 file.sync()?;
                 *unsynced = 0;
             }
