@@ -106,21 +106,20 @@ impl<S: Storage> BoltFile<S> {
         if !(2..pages).contains(&page) {
             return Err(damaged(format!("it refers to page {page} of {pages}")));
         }
-        let header = self.storage.read_at(page * page_bytes, HEADER_BYTES)?;
-        let length = number::<4>(&header, 12)? + 1;
-        if number::<8>(&header, 0)? != page || length > pages - page {
+        let first = self.storage.read_at(page * page_bytes, page_bytes as usize)?;
+        let length = number::<4>(&first, 12)? + 1;
+        if number::<8>(&first, 0)? != page || length > pages - page {
             return Err(damaged(format!("page {page} has an invalid header")));
         }
         *pages_left = pages_left.checked_sub(length).ok_or_else(|| damaged(format!("page {page} is used twice")))?;
         // The header's page count and the elements' lengths must agree before either decides what is allocated.
-        let first = self.storage.read_at(page * page_bytes, page_bytes as usize)?;
         let read = |bytes: u64| match bytes {
             _ if bytes > length * page_bytes => Err(outside()),
             _ if bytes <= page_bytes => Ok(first.clone()),
             _ => self.storage.read_at(page * page_bytes, usize::try_from(bytes).map_err(damaged)?),
         };
-        let elements = read(HEADER_BYTES as u64 + number::<2>(&header, 10)? * ELEMENT_BYTES as u64)?;
-        if number::<2>(&header, 8)? as u16 == LEAF_PAGE { read(leaf_bytes(&elements)?) } else { Ok(elements) }
+        let elements = read(HEADER_BYTES as u64 + number::<2>(&first, 10)? * ELEMENT_BYTES as u64)?;
+        if number::<2>(&first, 8)? as u16 == LEAF_PAGE { read(leaf_bytes(&elements)?) } else { Ok(elements) }
     }
 
     fn walk(&self, node: &Bytes, depth: usize, pages_left: &mut u64, visit: &mut Visitor<'_>) -> io::Result<()> {

@@ -113,12 +113,27 @@ impl Target {
     /// Reads the source twice: its keys, then the rows to keep. After a failure, nodes refuse the prefix and another
     /// restore accepts it.
     pub async fn restore(mut self, source: &Source, options: RestoreOptions, progress: &Progress) -> Result<Restored> {
+        let read_keys = async |progress: &Progress| {
+            State::read(progress, b"", async |output| source.scan(options.point, output).await).await
+        };
+        // A damaged file must leave the prefix untouched.
+        let state = match source {
+            Source::Etcd(file) if file.is_unchecked => {
+                let unreported = Progress::default();
+                let (checked, state) = tokio::join!(file.check_hash(progress), read_keys(&unreported));
+                Some(checked.and(state)?)
+            }
+            _ => None,
+        };
         self.claim().await?;
         let key = match self.bucket.keyring() {
             Some(keyring) => keyring.begin().await?,
             None => None,
         };
-        let state = State::read(progress, b"", async |output| source.scan(options.point, output).await).await?;
+        let state = match state {
+            Some(state) => state,
+            None => read_keys(progress).await?,
+        };
         let safe = source.unreachable_revision(state.at).await?.unwrap_or(state.at.revision);
         let revision = Revision(safe.0.saturating_add_unsigned(options.bump_revision.unwrap_or(0)));
         if revision.0 > REVISION_MAX {

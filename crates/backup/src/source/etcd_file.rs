@@ -28,6 +28,8 @@ const HASHED_BYTES_PER_READ: usize = 1 << 20;
 pub struct EtcdFile {
     pub(super) name: String,
     pub(super) bolt: Arc<BoltFile<File>>,
+    /// A restore must still check the hash.
+    pub(crate) is_unchecked: bool,
 }
 
 impl EtcdFile {
@@ -42,7 +44,30 @@ impl EtcdFile {
             bolt.bucket("key")?.ok_or_else(|| io::Error::other("it is a bbolt file, but not etcd's"))?;
             Ok::<_, io::Error>(Arc::new(bolt))
         };
-        Ok(Self { name: name.to_owned(), bolt: open().map_err(|error| Error::unusable(name, error))? })
+        Ok(Self {
+            name: name.to_owned(),
+            is_unchecked: false,
+            bolt: open().map_err(|error| Error::unusable(name, error))?,
+        })
+    }
+
+    /// Like [`open`](Self::open), but leaves the hash to a restore, which checks it while it reads the keys.
+    #[doc(hidden)]
+    pub fn open_for_restore(file: File, name: &str, progress: &Progress) -> Result<Self> {
+        match Self::open(file.try_clone()?, name, true, progress) {
+            Ok(opened) if file.metadata()?.len() % SECTOR_BYTES == HASH_BYTES => {
+                Ok(Self { is_unchecked: true, ..opened })
+            }
+            // A missing or wrong hash is the clearer error.
+            _ => Self::open(file, name, false, progress),
+        }
+    }
+
+    pub(crate) async fn check_hash(&self, progress: &Progress) -> Result<()> {
+        let (bolt, progress) = (self.bolt.clone(), progress.clone());
+        let check = move || check_hash(bolt.storage(), bolt.storage().metadata()?.len(), &progress);
+        let checked = tokio::task::spawn_blocking(check).await.map_err(io::Error::other)?;
+        checked.map_err(|error| Error::unusable(&self.name, error))
     }
 
     /// Visits the contents in the order of a log, and returns the store's revision. Blocks.

@@ -1,6 +1,6 @@
 //! A data key, and what is derived from it.
 
-use super::hex;
+use crate::format::hex;
 use ring::hkdf::{HKDF_SHA256, Salt};
 use ring::hmac;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};

@@ -40,11 +40,3 @@ fn random<const N: usize>() -> Result<[u8; N], String> {
     netsy_runtime::fill_random(&mut bytes).map_err(|error| format!("cannot generate random bytes: {error}"))?;
     Ok(bytes)
 }
-
-fn hex(bytes: &[u8]) -> String {
-    bytes
-        .iter()
-        .flat_map(|byte| [byte >> 4, byte & 15])
-        .filter_map(|digit| char::from_digit(digit.into(), 16))
-        .collect()
-}

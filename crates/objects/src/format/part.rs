@@ -32,7 +32,12 @@ struct Span {
 impl PartBuilder {
     /// An empty part of this cluster.
     pub fn new(cluster_id: &str) -> Self {
-        Self { cluster_id: cluster_id.to_string(), body: BodyWriter::with_capacity(64 << 10), span: None }
+        Self::with_capacity(cluster_id, 64 << 10)
+    }
+
+    /// Capacity that stays unused costs only address space, whereas growing copies the rows.
+    pub(crate) fn with_capacity(cluster_id: &str, bytes: usize) -> Self {
+        Self { cluster_id: cluster_id.to_string(), body: BodyWriter::with_capacity(bytes), span: None }
     }
 
     /// Appends a row, which must follow the previous one. Returns its encoded size in bytes.
@@ -59,6 +64,12 @@ impl PartBuilder {
     /// Rows so far.
     pub fn rows(&self) -> u64 {
         self.body.records()
+    }
+
+    /// Like [`finish`](Self::finish), and leaves an empty part.
+    pub(crate) fn take_finished(&mut self) -> Result<FinishedPart, FormatError> {
+        let empty = Self::with_capacity(&self.cluster_id, 0);
+        std::mem::replace(self, empty).finish()
     }
 
     /// Finishes the part. Fails if it is empty.
@@ -241,13 +252,9 @@ fn check_row(row: &Row, before: Option<(Position, LogIndex)>) -> Result<(), Form
 }
 
 pub(crate) fn sha256(bytes: &[u8]) -> String {
-    use std::fmt::Write;
     let mut digest = ring::digest::Context::new(&ring::digest::SHA256);
     in_pieces(bytes).for_each(|piece| digest.update(piece));
-    digest.finish().as_ref().iter().fold(String::with_capacity(64), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    super::hex(digest.finish().as_ref())
 }
 
 #[cfg(test)]

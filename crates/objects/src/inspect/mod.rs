@@ -9,6 +9,7 @@ mod values;
 use crate::encryption::{DataKey, EncryptedSnapshotManifest, KeyObject, key_id_of};
 use crate::format::encrypted::decrypt;
 use crate::format::file::{read_header, verified_header};
+use crate::format::hex;
 use crate::format::{
     FormatError, decode_chunk, decode_part, decode_segment, file::FileReader, file::Kind, legacy, record,
 };
@@ -21,7 +22,7 @@ use lines::Lines;
 use netsy_api::file::{ChunkInfo, Compression, FileFooter, FileHeader};
 use serde_json::{Value, json};
 use std::io::{self, Write};
-use values::{hex, time_of};
+use values::time_of;
 
 pub use lines::InspectFormat;
 

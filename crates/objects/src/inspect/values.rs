@@ -1,19 +1,12 @@
 //! The printed form of entries, rows and Netsy 1.0's records.
 
+use crate::format::hex;
 use netsy_api::legacy;
 use netsy_api::log::{Entry, Mutation, Row};
 use serde_json::{Map, Value, json};
-use std::fmt::Write;
 
 /// Characters of a value that the text format prints.
 const VALUE_CHARS_MAX: usize = 80;
-
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
-}
 
 /// Quotes `text`, truncating it if it is long.
 pub(super) fn escaped(text: &str) -> String {

@@ -60,8 +60,28 @@ pub async fn check_snapshot(
     if known.is_some_and(|known| known.manifest == manifest) {
         return Ok(CheckedSnapshot { manifest });
     }
+    check_manifest(bucket, manifest, known, Check::Sha256).await
+}
+
+/// Like [`check_snapshot`], for the snapshot that this process has just written.
+pub(super) async fn check_written(
+    bucket: &Arc<dyn Bucket>,
+    written: &SnapshotManifest,
+    base: Option<&CheckedSnapshot>,
+) -> Result<CheckedSnapshot, NotChecked> {
+    let manifest = read_snapshot_manifest(&**bucket, &written.cluster_id, written.last_index).await?;
+    let check = if manifest == *written { Check::Written } else { Check::Sha256 };
+    check_manifest(bucket, Arc::new(manifest), base, check).await
+}
+
+async fn check_manifest(
+    bucket: &Arc<dyn Bucket>,
+    manifest: Arc<SnapshotManifest>,
+    known: Option<&CheckedSnapshot>,
+    check: Check,
+) -> Result<CheckedSnapshot, NotChecked> {
     check_listing(&**bucket, &manifest).await?;
-    check_parts(bucket, &manifest, known).await?;
+    check_parts(bucket, &manifest, known, check).await?;
     Ok(CheckedSnapshot { manifest })
 }
 
@@ -109,12 +129,13 @@ async fn check_parts(
     bucket: &Arc<dyn Bucket>,
     manifest: &Arc<SnapshotManifest>,
     known: Option<&CheckedSnapshot>,
+    check: Check,
 ) -> Result<(), ReadError> {
     let checked: HashSet<&str> =
         known.iter().flat_map(|known| &known.manifest.parts).map(|part| part.key.as_str()).collect();
     let unread = manifest.parts.iter().enumerate().filter(|(_, part)| !checked.contains(part.key.as_str()));
     let unread = unread.map(|(number, _)| number).collect();
-    let mut parts = read_parts(bucket.clone(), manifest.clone(), unread, Check::Sha256);
+    let mut parts = read_parts(bucket.clone(), manifest.clone(), unread, check);
     while let Some(part) = parts.next().await {
         part?;
     }

@@ -29,6 +29,11 @@ impl Cutter {
         Self { target, bytes_min: target / 8, bytes_max: target * (PART_BYTES_MAX / PART_BYTES_TARGET) }
     }
 
+    /// A size that five in six parts stay below.
+    pub(crate) fn usual_bytes_max(&self) -> usize {
+        2 * self.target
+    }
+
     /// Whether the part ends after the row at `position`. `part_bytes` includes that row's `row_bytes`.
     pub(crate) fn ends(&self, position: Position, row_bytes: usize, part_bytes: usize) -> bool {
         if part_bytes >= self.bytes_max {

@@ -103,6 +103,8 @@ pub fn load_snapshot(
 pub(super) enum Check {
     /// Everything except the SHA-256. For restores.
     Rows,
+    /// The same, but throttled. For parts whose SHA-256 this process computed from the same bytes as their CRC.
+    Written,
     /// The SHA-256 too, because later snapshots reuse parts by it. Throttled, as the node is serving meanwhile.
     Sha256,
 }
@@ -189,11 +191,11 @@ impl PartReader {
                 let decode = move |bytes: &Bytes| Ok((decode_part_in(bytes, key.as_deref(), &pool)?, None));
                 log_reader::decode(bytes, decode).await
             }
-            Check::Sha256 => {
+            check @ (Check::Written | Check::Sha256) => {
                 let decode = move |bytes: &mut Bytes| {
                     let part = decode_part_in(bytes, key.as_deref(), &pool)?;
-                    let sha256 = DataKey::part_name(key.as_deref(), &part.sha256());
-                    Ok((part, Some(sha256)))
+                    let sha256 = (check == Check::Sha256).then(|| DataKey::part_name(key.as_deref(), &part.sha256()));
+                    Ok((part, sha256))
                 };
                 // Even a small part goes to another thread: throttling sleeps, which an async thread must not.
                 let decoded = spawn_throttled(bytes, decode).await;

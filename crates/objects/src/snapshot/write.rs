@@ -1,6 +1,6 @@
 //! Writing a snapshot from a stream of rows.
 
-use super::check::{CheckedSnapshot, NotChecked, check_snapshot};
+use super::check::{CheckedSnapshot, NotChecked, check_snapshot, check_written};
 use super::cut::{Cutter, PART_BYTES_TARGET};
 use super::load::list_snapshots;
 use crate::bucket::{Bucket, StoreError};
@@ -136,7 +136,7 @@ pub async fn write_snapshot_with_schema(
     let parts = writer.finish().await?;
     let manifest = SnapshotManifest { schema_version, ..manifest_of(&spec, base.as_ref(), parts) };
     create_manifest(bucket, &manifest, key.as_deref()).await?;
-    let checked = check_snapshot(bucket, &spec.cluster_id, index, base.as_ref()).await?;
+    let checked = check_written(bucket, &manifest, base.as_ref()).await?;
     if **checked.manifest() != manifest {
         return Err(WriteError::NotNewer { wanted: index, existing: index });
     }
@@ -228,7 +228,7 @@ struct PartSplitter {
 
 impl PartSplitter {
     /// Appends `rows`, and returns the parts that they complete.
-    fn fill(&mut self, rows: &[Row]) -> Result<Vec<FinishedPart>, FormatError> {
+    fn fill(&mut self, rows: &[Row]) -> Result<Vec<PartBuilder>, FormatError> {
         let mut finished = Vec::new();
         for row in rows {
             if row.position >= self.covers.next_position || row.index > self.covers.last_index {
@@ -237,27 +237,24 @@ impl PartSplitter {
                     row.position, row.index
                 )));
             }
-            let part = self.part.get_or_insert_with(|| PartBuilder::new(&self.cluster_id));
+            let part = self
+                .part
+                .get_or_insert_with(|| PartBuilder::with_capacity(&self.cluster_id, self.cutter.usual_bytes_max()));
             let row_bytes = part.push(row)?;
             if self.cutter.ends(row.position, row_bytes, part.bytes()) {
-                finished.extend(self.finish()?);
+                finished.extend(self.part.take());
             }
         }
         Ok(finished)
     }
-
-    /// Ends the current part, if there is one.
-    fn finish(&mut self) -> Result<Option<FinishedPart>, FormatError> {
-        self.part.take().map(PartBuilder::finish).transpose()
-    }
 }
 
-/// Uploads the parts that the base lacks, with bounded concurrency.
+/// Hashes the parts and uploads those that the base lacks, with bounded concurrency.
 struct PartsWriter<'a> {
     bucket: &'a Arc<dyn Bucket>,
     index: LogIndex,
     /// By their names, which differ under another key.
-    base: HashMap<&'a str, &'a SnapshotPart>,
+    base: Arc<HashMap<String, SnapshotPart>>,
     key: Option<Arc<DataKey>>,
     parallel: usize,
     /// `None` while it is lent to a blocking thread.
@@ -274,7 +271,8 @@ impl<'a> PartsWriter<'a> {
         key: Option<Arc<DataKey>>,
         options: SnapshotOptions,
     ) -> Self {
-        let base = base.into_iter().flat_map(|base| &base.parts).map(|part| (part.sha256.as_str(), part)).collect();
+        let base =
+            base.into_iter().flat_map(|base| &base.parts).map(|part| (part.sha256.clone(), part.clone())).collect();
         let filler = PartSplitter {
             cluster_id: spec.cluster_id.clone(),
             covers: spec.covers,
@@ -284,7 +282,7 @@ impl<'a> PartsWriter<'a> {
         Self {
             bucket,
             index: spec.covers.last_index,
-            base,
+            base: Arc::new(base),
             key,
             parallel: options.parallel.max(1),
             filler: Some(filler),
@@ -294,7 +292,7 @@ impl<'a> PartsWriter<'a> {
     }
 
     /// Appends rows and starts uploading the completed parts. Large batches are encoded on a blocking thread, because
-    /// encoding and hashing megabytes would stall other tasks.
+    /// encoding megabytes would stall other tasks.
     async fn push(&mut self, rows: Vec<Row>) -> Result<(), WriteError> {
         let index = self.index;
         let Some(mut filler) = self.filler.take() else { return Ok(()) };
@@ -313,18 +311,22 @@ impl<'a> PartsWriter<'a> {
         Ok(())
     }
 
-    async fn reuse_or_upload(&mut self, finished: FinishedPart) -> Result<(), WriteError> {
-        if let Some(&part) = self.base.get(&*DataKey::part_name(self.key.as_deref(), finished.sha256())) {
-            self.parts.push(Some(part.clone()));
-            return Ok(());
-        }
+    async fn reuse_or_upload(&mut self, part: PartBuilder) -> Result<(), WriteError> {
         let number = self.parts.len();
         self.parts.push(None);
         while self.uploads.len() >= self.parallel {
             self.wait_for_upload().await?;
         }
-        let (bucket, index, key) = (self.bucket.clone(), self.index, self.key.clone());
-        let upload = async move { Ok((number, upload(&*bucket, index, finished, key).await?)) };
+        let (bucket, index, key, base) = (self.bucket.clone(), self.index, self.key.clone(), self.base.clone());
+        let upload = async move {
+            let (_, finished) =
+                spawn_throttled(part, PartBuilder::take_finished).await.map_err(|e| aborted(index, &e))?;
+            let finished = finished.map_err(|error| WriteError::Format { index, error })?;
+            match base.get(&DataKey::part_name(key.as_deref(), finished.sha256())) {
+                Some(part) => Ok((number, part.clone())),
+                None => Ok((number, upload(&*bucket, index, finished, key).await?)),
+            }
+        };
         self.uploads.push(netsy_runtime::spawn(upload));
         Ok(())
     }
@@ -339,12 +341,8 @@ impl<'a> PartsWriter<'a> {
     }
 
     async fn finish(mut self) -> Result<Vec<SnapshotPart>, WriteError> {
-        let index = self.index;
-        if let Some(filler) = self.filler.take() {
-            let (_, last) = spawn_throttled(filler, |filler| filler.finish()).await.map_err(|e| aborted(index, &e))?;
-            if let Some(part) = last.map_err(|error| WriteError::Format { index, error })? {
-                self.reuse_or_upload(part).await?;
-            }
+        if let Some(last) = self.filler.take().and_then(|filler| filler.part) {
+            self.reuse_or_upload(last).await?;
         }
         while !self.uploads.is_empty() {
             self.wait_for_upload().await?;

@@ -213,7 +213,10 @@ async fn open(origin: Origin, args: &RestoreArgs, progress: &Progress) -> anyhow
         Origin::EtcdFile(file) => file,
         Origin::RunningEtcd(etcd) => download(&etcd, progress).await?,
     };
-    Ok(Source::Etcd(EtcdFile::open(file, &args.from, args.skip_hash_check, progress)?))
+    Ok(Source::Etcd(match args.skip_hash_check {
+        true => EtcdFile::open(file, &args.from, true, progress)?,
+        false => EtcdFile::open_for_restore(file, &args.from, progress)?,
+    }))
 }
 
 async fn open_bucket(location: &Location, args: &RestoreArgs, progress: &Progress) -> anyhow::Result<Source> {
