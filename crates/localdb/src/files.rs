@@ -47,7 +47,9 @@ mod plain {
 /// Extends the file with zeros to at least `bytes_min` and syncs it, because overwriting allocated blocks syncs faster
 /// than appending. It syncs in steps, so that other syncs on the same disk wait for one step at most.
 pub(crate) fn extend_with_zeros(path: &Path, bytes_min: u64) -> io::Result<()> {
-    const STEP: usize = 2 << 20;
+    const SYNC_BYTES: u64 = 2 << 20;
+    // The kernel caches the file in folios as large as these writes, and each later write or sync walks a whole folio.
+    const STEP: usize = 32 << 10;
     let file = File::open_rw(path)?;
     let mut at = file.len()?;
     if at >= bytes_min {
@@ -55,10 +57,12 @@ pub(crate) fn extend_with_zeros(path: &Path, bytes_min: u64) -> io::Result<()> {
     }
     let zeros = vec![0; STEP];
     while at < bytes_min {
-        let step = (bytes_min - at).min(STEP as u64);
+        let step = (bytes_min - at).min(STEP as u64 - at % STEP as u64);
         file.write_at(&zeros[..step as usize], at)?;
-        file.sync()?;
         at += step;
+        if at == bytes_min || at.is_multiple_of(SYNC_BYTES) {
+            file.sync()?;
+        }
     }
     Ok(())
 }
