@@ -18,7 +18,11 @@ static RESTORES: AtomicU64 = AtomicU64::new(0);
 ///
 /// The database goes first. Left without its WAL, it would open in an older state and forget its promises. A WAL
 /// without a database is harmless: SQLite removes it when it creates the next one.
-const SUFFIXES: [&str; 6] = ["", "-wal", "-shm", "-journal", WATERMARK_SUFFIX, DAMAGE_SUFFIX];
+const SUFFIXES: [&str; 8] =
+    ["", "-wal", "-shm", "-journal", WATERMARK_SUFFIX, DAMAGE_SUFFIX, KEYS_SUFFIX, DELETED_KEYS_SUFFIX];
+/// The key file and its deletion log.
+pub(crate) const KEYS_SUFFIX: &str = "-keys";
+pub(crate) const DELETED_KEYS_SUFFIX: &str = "-keys-deleted";
 /// The file that holds a lower bound on the number of commits.
 pub(crate) const WATERMARK_SUFFIX: &str = "-commits";
 /// The file that marks a database as damaged and says why.

@@ -22,29 +22,55 @@ pub(crate) struct Inventory {
     pub truncations: u64,
 }
 
+/// The rows that a start has found so far.
+#[derive(Default)]
+pub(crate) struct Tally {
+    positions: RoaringTreemap,
+    digest: u64,
+    footprint: u64,
+}
+
+impl Tally {
+    pub(crate) fn add(&mut self, row: &Columns<'_>, checksum: u64) {
+        self.positions.insert(row.head.position.0);
+        self.digest = self.digest.wrapping_add(checksum);
+        self.footprint += row.footprint();
+    }
+}
+
 impl Inventory {
     pub(crate) fn new(positions: RoaringTreemap, state: State) -> Self {
         Self { positions, state, truncations: 0 }
     }
 
-    /// Verifies every row except for its value, and that the rows add up to the digest in `state`.
-    pub(crate) fn load(conn: &Connection, path: &Path, mut state: State) -> Result<Self, Error> {
+    /// Adds the rows from position `first` on to `tally`, and verifies them except for their values. All rows together
+    /// must add up to the digest in `state`.
+    pub(crate) fn load(
+        conn: &Connection,
+        path: &Path,
+        state: &State,
+        mut tally: Tally,
+        first: i64,
+    ) -> Result<Self, Error> {
         let failed = |e| Error::sqlite(path, "verifying", e);
         let mut select = conn.prepare(SELECT_KEYS).map_err(failed)?;
-        let mut rows = select.query([i64::MIN, i64::MAX]).map_err(failed)?;
-        let (mut positions, mut digest) = (RoaringTreemap::new(), 0_u64);
+        let mut rows = select.query([first, i64::MAX]).map_err(failed)?;
         while let Some(row) = rows.next().map_err(failed)? {
             let (columns, checksum) = Columns::verified(row, false).map_err(|detail| Error::damaged(path, detail))?;
-            positions.insert(columns.head.position.0);
-            digest = digest.wrapping_add(checksum);
-            state.footprint += columns.footprint();
+            tally.add(&columns, checksum);
         }
-        if digest != state.row_digest {
-            let expected = state.row_digest;
+        let (Tally { positions, digest, footprint }, expected) = (tally, state.row_digest);
+        if digest != expected {
             let detail = format!("rows are missing or stale: their digest is {digest:016x}, expected {expected:016x}");
             return Err(Error::damaged(path, detail));
         }
+        let mut state = state.clone();
+        state.footprint = footprint;
         Ok(Self::new(positions, state))
+    }
+
+    pub(crate) fn positions(&self) -> &RoaringTreemap {
+        &self.positions
     }
 
     /// The first and last position after `after`, if there is any.

@@ -28,6 +28,8 @@ mod files;
 mod footprint;
 mod identity;
 mod inventory;
+mod key_file;
+mod key_file_update;
 mod migrate;
 mod open;
 mod progress;

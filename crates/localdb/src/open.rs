@@ -5,7 +5,8 @@ use crate::coalesced_writes::coalesce_wal_writes;
 use crate::connection::{self, Role, report_wal_frames};
 use crate::data_dir::{DAMAGE_SUFFIX, DataDir};
 use crate::identity::{Identity, insert_identity};
-use crate::inventory::Inventory;
+use crate::inventory::{Inventory, Tally};
+use crate::key_file::{self, Extent, KeyFile};
 use crate::readers::Readers;
 use crate::schema::{self, Found};
 use crate::shared::Shared;
@@ -43,8 +44,8 @@ impl LocalDb {
     /// Locks the data directory `dir` and opens its database, creating either if it is missing.
     ///
     /// The boot counter is not incremented, so the caller can compare it with the node's registration (R11). An
-    /// existing database is verified, except for its values, and migrated if it has an older schema. After a crash in
-    /// the middle of a restore, the database from before the restore is opened.
+    /// existing database is verified, except for its values and the rows in its key file, and migrated if it has an older
+    /// schema. After a crash in the middle of a restore, the database from before the restore is opened.
     ///
     /// # Errors
     /// [`Error::InUse`], [`Error::OtherCluster`], [`Error::Foreign`], [`Error::NewerSchema`],
@@ -60,7 +61,7 @@ impl LocalDb {
             return Err(Error::damaged(path, "the file is empty"));
         }
         let mut conn = connection::open_unconfigured(path, options.vfs.as_deref(), Role::Writer)?;
-        let (found, inventory) = verify(&conn, path, &watermark, &options.cluster_id).map_err(|error| {
+        let (found, inventory, keys) = verify(&conn, path, &watermark, &options.cluster_id).map_err(|error| {
             // Keep the files as they were found. If this fails, closing merely checkpoints them.
             let _ = conn.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true);
             match error {
@@ -80,7 +81,9 @@ impl LocalDb {
             vfs: options.vfs.clone(),
             inventory: RwLock::new(inventory),
             deleting: Mutex::new(()),
+            key_file: Mutex::new(KeyFile::resume(path, keys)),
             damage: OnceLock::new(),
+            damage_found: Default::default(),
             scans: Mutex::default(),
             wal_bytes: Arc::default(),
         });
@@ -177,11 +180,11 @@ fn verify(
     path: &Path,
     watermark: &Watermark,
     cluster_id: &str,
-) -> Result<(Found, Option<Inventory>), Error> {
+) -> Result<(Found, Option<Inventory>, Option<Extent>), Error> {
     let found = schema::inspect(conn, path)?;
     let state = match found {
         Found::Empty if watermark.exists() => return Err(Error::damaged(path, "its tables are gone")),
-        Found::Empty => return Ok((found, None)),
+        Found::Empty => return Ok((found, None, None)),
         Found::Schema1 => migrate::load_schema_1(conn, path)?,
         Found::Ours => State::load(conn, path)?,
     };
@@ -194,12 +197,26 @@ fn verify(
         });
     }
     watermark.check(&state).map_err(|detail| Error::damaged(path, detail))?;
-    let inventory = match found {
-        Found::Ours => Inventory::load(conn, path, state)?,
+    let (inventory, keys) = match found {
+        Found::Ours => load_inventory(conn, path, &state)?,
         // The migration builds the inventory.
-        _ => Inventory::new(RoaringTreemap::new(), state),
+        _ => (Inventory::new(RoaringTreemap::new(), state), None),
     };
-    Ok((found, Some(inventory)))
+    Ok((found, Some(inventory), keys))
+}
+
+/// Also returns the part of the key file that matches the database.
+fn load_inventory(conn: &Connection, path: &Path, state: &State) -> Result<(Inventory, Option<Extent>), Error> {
+    if let Some((tally, extent)) = key_file::tally(path, state.commits) {
+        match Inventory::load(conn, path, state, tally, extent.last.next().0 as i64) {
+            Ok(inventory) if extent.last <= state.end.position => return Ok((inventory, Some(extent))),
+            _ => tracing::info!(
+                event = "key_file_stale",
+                "the key file does not match the local database: reading the keys from the database, which takes longer"
+            ),
+        }
+    }
+    Ok((Inventory::load(conn, path, state, Tally::default(), i64::MIN)?, None))
 }
 
 impl Writer {

@@ -121,6 +121,7 @@ impl Writer {
         }
         self.check_stopped()?;
         self.readers.pause();
+        self.shared.key_file.lock().remove();
         let new = &restored.0.0;
         // An earlier attempt may have done the rename already.
         let has_its_name = self.restored.as_ref() == Some(new);

@@ -1,6 +1,7 @@
 //! A parallel scan of all rows, to rebuild the key index at startup.
 //!
-//! The positions are split into ranges ("stretches"). Each of n threads reads every n-th range on its own connection
+//! A scan without values begins with the key file, if there is one. The other positions are
+//! split into ranges ("stretches"). Each of n threads reads every n-th range on its own connection
 //! and sends batches through a bounded channel. The caller receives them in order.
 
 use crate::Error;
@@ -130,9 +131,16 @@ impl Readers {
         options: ScanOptions<'_>,
         mut each: impl FnMut(RowMeta<'_>) -> Result<(), E>,
     ) -> Result<ScanEnd, E> {
-        let Some(plan) = self.plan(options)? else { return Ok(ScanEnd::default()) };
+        let mut pooled =
+            self.acquire_many(self.plan(options, Position(u64::MAX)).map_or(1, |plan| plan.threads as usize))?;
+        let through = self.shared().inventory.read().state.end.position;
+        let mut end = ScanEnd::default();
+        let after = self.scan_key_file(options, &mut end, &mut each)?;
+        let Some(plan) = self.plan(ScanOptions { after, threads: pooled.len(), ..options }, through) else {
+            return Ok(end);
+        };
         let plan = &plan;
-        let pooled = self.acquire_many(plan.threads as usize)?;
+        pooled.truncate(plan.threads as usize);
         std::thread::scope(|scope| {
             let mut channels = Vec::new();
             for (thread, pooled) in (0..plan.threads).zip(pooled) {
@@ -144,29 +152,50 @@ impl Readers {
                 channels.push(receive);
             }
             // The receivers are dropped on return, which stops the threads.
-            self.take_in_order(plan, &channels, &mut each)
+            self.take_in_order(plan, &channels, end, &mut each)
         })
     }
 
-    fn plan<'a>(&self, options: ScanOptions<'a>) -> Result<Option<Plan<'a>>, Error> {
-        // Waits for a restore that is being installed.
-        let _pooled = self.acquire()?;
-        let Some((first, last)) = self.shared().inventory.read().bounds_after(options.after) else { return Ok(None) };
-        let end = last + 1;
+    /// Returns the position after which the scan continues in the database.
+    fn scan_key_file<E: From<Error>>(
+        &self,
+        options: ScanOptions<'_>,
+        end: &mut ScanEnd,
+        each: &mut impl FnMut(RowMeta<'_>) -> Result<(), E>,
+    ) -> Result<Position, E> {
+        let wants_all_keys = options.after == Position(0) && options.values_after.is_none();
+        let reader = wants_all_keys.then(|| self.shared().key_file.lock().reader()).flatten();
+        let Some(mut reader) = reader else { return Ok(options.after) };
+        let (positions, mut batch) = (self.shared().inventory.read().positions().clone(), Batch::preallocated());
+        reader.for_each(|row, _| {
+            if !positions.contains(row.head.position.0) {
+                return Ok(());
+            }
+            batch.bytes.clear();
+            batch.push(row, None).map_err(|detail| self.damaged(detail))?;
+            *end = ScanEnd { rows: end.rows + 1, last: row.head.position };
+            batch.rows.pop().map_or(Ok(()), |stored| each(stored.view(&batch.bytes)))
+        })
+    }
+
+    fn plan<'a>(&self, options: ScanOptions<'a>, through: Position) -> Option<Plan<'a>> {
+        let bounds = self.shared().inventory.read().bounds_after(options.after);
+        let (first, last) = bounds.filter(|(first, _)| *first <= through.0)?;
+        let end = last.min(through.0) + 1;
         let range_len = (end - first).div_ceil(RANGES_MAX).max(RANGE_POSITIONS_MIN);
         let ranges = (end - first).div_ceil(range_len);
         let threads = (options.threads.clamp(1, CONNECTIONS_MAX) as u64).min(ranges);
         let ScanOptions { values_after, after_row, .. } = options;
-        Ok(Some(Plan { first, end, range_len, ranges, threads, values_after, after_row }))
+        Some(Plan { first, end, range_len, ranges, threads, values_after, after_row })
     }
 
     fn take_in_order<E: From<Error>>(
         &self,
         plan: &Plan<'_>,
         channels: &[Receiver<Result<Batch, Error>>],
+        mut end: ScanEnd,
         each: &mut impl FnMut(RowMeta<'_>) -> Result<(), E>,
     ) -> Result<ScanEnd, E> {
-        let mut end = ScanEnd::default();
         for range in 0..plan.ranges {
             let channel = &channels[(range % plan.threads) as usize];
             loop {

@@ -3,10 +3,12 @@
 use crate::Error;
 use crate::data_dir::{DAMAGE_SUFFIX, DataDir};
 use crate::inventory::Inventory;
+use crate::key_file::KeyFile;
 use crate::scan_state::ScanState;
 use parking_lot::{Mutex, RwLock};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
+use tokio::sync::Notify;
 
 /// State shared by the writer and the readers.
 pub(crate) struct Shared {
@@ -15,7 +17,10 @@ pub(crate) struct Shared {
     pub inventory: RwLock<Inventory>,
     /// Held from the start of a transaction that deletes rows until the inventory reflects it.
     pub deleting: Mutex<()>,
+    /// Locked after `deleting`, and before `inventory`.
+    pub key_file: Mutex<KeyFile>,
     pub damage: OnceLock<String>,
+    pub damage_found: Notify,
     pub scans: Mutex<Vec<Weak<ScanState>>>,
     /// Bytes written to the write-ahead log since the database was opened.
     pub wal_bytes: Arc<AtomicU64>,
@@ -38,5 +43,6 @@ impl Shared {
             }
             detail.to_owned()
         });
+        self.damage_found.notify_waiters();
     }
 }

@@ -16,6 +16,15 @@ impl Readers {
         self.shared().damage.get().cloned()
     }
 
+    /// Resolves once there is [`damage`](Self::damage).
+    #[doc(hidden)]
+    pub async fn wait_for_damage(&self) {
+        let found = self.shared().damage_found.notified();
+        if self.shared().damage.get().is_none() {
+            found.await;
+        }
+    }
+
     /// Records damage that the caller has found, such as a digest that differs from the other nodes'.
     pub fn report_damage(&self, detail: &str) {
         self.shared().record_damage(detail);

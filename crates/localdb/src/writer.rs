@@ -277,10 +277,19 @@ impl Writer {
     ) -> Result<(), Error> {
         let (mut state, mut deleted) = (self.state.clone(), Vec::new());
         state.commits += 1;
-        self.transaction(doing, |conn| {
+        let (shared, mut is_logged) = (Arc::clone(&self.shared), false);
+        let committed = self.transaction(doing, |conn| {
             apply(conn, &mut state, &mut deleted)?;
+            is_logged = !deleted.is_empty();
+            if is_logged {
+                shared.key_file.lock().log_deletion(state.commits, &deleted);
+            }
             state.save(conn)
-        })?;
+        });
+        if committed.is_err() && is_logged {
+            shared.key_file.lock().undo_deletion(&deleted);
+        }
+        committed?;
         self.watermark.advance(&state);
         self.shared.inventory.write().advance(state.clone(), &deleted);
         self.state = state;

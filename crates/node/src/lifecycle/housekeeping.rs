@@ -3,6 +3,7 @@
 use crate::apply::AppliedState;
 use crate::driver::Driver;
 use crate::error::LogStopped;
+use crate::host::blocking;
 use crate::host::disk::Disk;
 use crate::log::LocalLog;
 use crate::log::progress::save_progress;
@@ -10,6 +11,7 @@ use crate::telemetry::BucketHealth;
 use crate::telemetry::metrics::Metrics;
 use crate::write::LogThread;
 use netsy_api::ids::LogIndex;
+use netsy_runtime::low_priority::throttled;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,6 +20,9 @@ use std::time::Duration;
 const SIZE_INTERVAL: Duration = Duration::from_millis(500);
 /// After this long without an entry, the applied index is saved by itself.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+const KEY_FILE_INTERVAL: Duration = Duration::from_secs(1);
+/// Long, because each attempt starts the file again.
+const KEY_FILE_RETRY_PAUSE: Duration = Duration::from_secs(600);
 const OUTAGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Measures the database and its disk, for the quota, the status and the metrics.
@@ -65,6 +70,24 @@ pub(super) async fn save_idle_progress(
             // A transient error is retried.
             Ok(_) => {}
             Err(LogStopped) => return,
+        }
+    }
+}
+
+/// Copies new keys to the file from which the next start reads them.
+pub(super) async fn update_key_file(local: Arc<LocalLog>) {
+    loop {
+        tokio::time::sleep(KEY_FILE_INTERVAL).await;
+        while local.readers.is_key_file_due() {
+            let readers = local.readers.clone();
+            match blocking(move || Ok(throttled(|| readers.update_key_file())?)).await.flatten() {
+                Ok(true) => {}
+                Ok(false) => break,
+                Err(error) => {
+                    tracing::warn!(event = "key_file_failed", %error, "could not update the key file: a restart may take longer");
+                    tokio::time::sleep(KEY_FILE_RETRY_PAUSE).await;
+                }
+            }
         }
     }
 }

@@ -25,7 +25,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 
-const DAMAGE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Node {
@@ -37,9 +36,7 @@ impl Node {
     /// Resolves once there is [`damage`](Self::damage). Stop serving clients, then call
     /// [`close_damaged`](Self::close_damaged).
     pub async fn damaged(&self) {
-        while self.damage().is_none() {
-            tokio::time::sleep(DAMAGE_POLL_INTERVAL).await;
-        }
+        self.0.local.readers.wait_for_damage().await;
     }
 
     /// Leaves the cluster gracefully if it still can, and closes the database. The next start quarantines it.

@@ -240,6 +240,7 @@ fn spawn_tasks(node: &Components) {
     );
     let progress = housekeeping::save_idle_progress(state.clone(), local.clone(), log_thread.clone(), driver.clone());
     host.spawn_until_stop("saving progress", progress);
+    host.spawn_until_stop("key file", housekeeping::update_key_file(local.clone()));
     let complete_until = super::complete_until::run(registry.clone(), state.clone(), local.clone(), driver.clone());
     host.spawn_until_stop("completeness of the bucket", complete_until);
     host.spawn_until_stop("cluster cache", cache::save_changes(registry.clone(), config.data_dir.clone()));

@@ -1,0 +1,194 @@
+use super::*;
+use crate::{Batch, LocalDb, OpenOptions, Readers, RestoreEnd, ScanOptions, Writer};
+use netsy_api::ids::{LeaseId, LogIndex, Revision, Term, UnixMillis};
+use netsy_api::log::{AlarmKind, Entry, Mutation, Record};
+use std::fs;
+use std::sync::Arc;
+
+const FILES: [&str; 2] = ["db.sqlite3-keys", "db.sqlite3-keys-deleted"];
+
+struct Db(Writer, Readers);
+
+impl Db {
+    fn open(dir: &Path) -> Self {
+        let (writer, readers, _) = LocalDb::open(dir, &OpenOptions::new("c")).expect("open");
+        Self(writer, readers)
+    }
+
+    /// Appends entries of one row each, of all kinds. The last two stay uncommitted.
+    fn append(&mut self, count: u64, term: u64) {
+        let end = self.0.end().index.0;
+        let entries: Vec<_> = (end + 1..=end + count).map(|n| entry(n, term)).collect();
+        let visible_index = Some(LogIndex(end + count - 2));
+        self.0.commit(&Batch { entries: &entries, visible_index, ..Batch::default() }).expect("commit");
+    }
+
+    fn delete(&mut self, positions: impl IntoIterator<Item = u64>) {
+        let delete: Vec<_> = positions.into_iter().map(Position).collect();
+        self.0.commit(&Batch { delete: &delete, ..Batch::default() }).expect("delete");
+    }
+
+    fn update(&self) {
+        while self.1.update_key_file().expect("update") {}
+    }
+
+    /// Checks that a scan equals one of SQLite alone, and returns the last row of the key file.
+    fn checked(&self) -> Option<u64> {
+        let scan = |values_after| {
+            let mut rows = Vec::new();
+            let end = self.1.scan(ScanOptions { values_after, ..ScanOptions::default() }, |row| {
+                rows.push(format!("{row:?}"));
+                Ok::<_, Error>(())
+            });
+            (end.expect("scan"), rows)
+        };
+        assert_eq!(scan(None), scan(Some(Position(u64::MAX))));
+        self.1.shared().key_file.lock().cursor().map(|cursor| cursor.after.0)
+    }
+}
+
+fn entry(n: u64, term: u64) -> (Position, Arc<Entry>) {
+    let (key, id, revision) =
+        (format!("key/{}", n * 37 % 120).into(), LeaseId(i64::MIN + n as i64), Revision(n as i64));
+    let mutation = match n % 10 {
+        0 => Mutation::Delete { key },
+        1 => Mutation::LeaseGrant { id, ttl_seconds: 60 },
+        2 => Mutation::LeaseCheckpoint { id, remaining_seconds: 0 },
+        3 => Mutation::LeaseRevoke { id },
+        4 => Mutation::Compact { revision },
+        5 => Mutation::Alarm { member_id: u64::MAX, alarm: AlarmKind::NoSpace, active: true },
+        6 => Record { name: b"record", value: &vec![1; n as usize % 3] }.into(),
+        _ => Mutation::Put { key, value: vec![2; 5_000].into(), create_revision: revision, version: 1, lease: id },
+    };
+    let (index, term, time) = (LogIndex(n), Term(term), UnixMillis(1_000 - n as i64));
+    (Position(n), Arc::new(Entry { index, term, time, revision, mutations: vec![mutation] }))
+}
+
+/// 30 rows, of which 18 are in two frames, and two deletions.
+fn sample(dir: &Path, term: u64) -> Db {
+    let mut db = Db::open(dir);
+    for _ in 0..2 {
+        db.append(10, term);
+        db.update();
+    }
+    db.append(10, term);
+    db.delete([7, 22, 31]);
+    db.delete([1]);
+    db
+}
+
+#[test]
+fn the_key_file_survives_appends_deletions_truncations_and_restarts() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let footprint = sample(dir.path(), 1).1.footprint();
+    let mut db = Db::open(dir.path());
+    assert_eq!((db.checked(), db.1.footprint()), (Some(18), footprint));
+    db.update();
+    db.0.truncate_after(LogIndex(28)).expect("truncate");
+    db.append(5_000, 2);
+    db.update();
+    db.delete([29, 5_026]);
+    assert_eq!(db.checked(), Some(5_026));
+    drop(db);
+    assert_eq!(Db::open(dir.path()).checked(), Some(5_026));
+}
+
+#[test]
+fn a_start_does_not_read_the_rows_that_the_key_file_has_but_a_read_verifies_them() {
+    let dir = tempfile::tempdir().expect("a directory");
+    sample(dir.path(), 1).0.conn.execute("DELETE FROM rows WHERE position = 8", []).expect("damage");
+    let Db(_writer, readers) = Db::open(dir.path());
+    assert_eq!(readers.scan(ScanOptions::default(), |_| Ok::<_, Error>(())).expect("scan").rows, 27);
+    assert!(matches!(readers.value(Position(8)), Err(Error::Damaged { .. })));
+}
+
+#[test]
+fn a_deletion_that_never_committed_is_ignored_for_good() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let db = sample(dir.path(), 1);
+    db.1.shared().key_file.lock().log_deletion(db.0.state.commits + 1, &[Position(8)]);
+    drop(db);
+    Db::open(dir.path()).append(3, 1);
+    assert_eq!(Db::open(dir.path()).checked(), Some(18));
+}
+
+#[test]
+fn a_deletion_that_was_rolled_back_leaves_the_key_file_valid() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut db = sample(dir.path(), 1);
+    let refuse = "CREATE TEMP TRIGGER refuse BEFORE UPDATE ON progress BEGIN SELECT RAISE(ABORT, 'refused'); END";
+    db.0.conn.execute_batch(refuse).expect("a trigger");
+    assert!(db.0.commit(&Batch { delete: &[Position(8)], ..Batch::default() }).is_err());
+    db.0.conn.execute_batch("DROP TRIGGER refuse").expect("no trigger");
+    db.delete([9]);
+    drop(db);
+    assert_eq!(Db::open(dir.path()).checked(), Some(18));
+}
+
+#[test]
+fn damaged_torn_and_foreign_files_change_no_result() {
+    let [dir, other] = [1, 2].map(|term| {
+        let dir = tempfile::tempdir().expect("a directory");
+        sample(dir.path(), term);
+        dir
+    });
+    let read = |dir: &Path| FILES.map(|name| fs::read(dir.join(name)).expect("a file"));
+    let open_with = |files: [Vec<u8>; 2]| {
+        FILES.iter().zip(files).for_each(|(name, bytes)| fs::write(dir.path().join(name), bytes).expect("write"));
+        Db::open(dir.path()).checked()
+    };
+    let intact = read(dir.path());
+    assert_eq!(open_with(read(other.path())), None);
+    for (file, expected) in [&[Some(0), Some(8)][..], &[None]].into_iter().enumerate() {
+        for at in (0..intact[file].len()).step_by(13) {
+            let (mut flipped, mut torn) = (intact.clone(), intact.clone());
+            flipped[file][at] ^= 1;
+            torn[file].truncate(at);
+            assert!([flipped, torn].map(open_with).iter().all(|last| expected.contains(last)), "file {file} at {at}");
+        }
+    }
+}
+
+#[test]
+fn the_files_are_bounded_by_the_rows_that_remain() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut db = Db::open(dir.path());
+    db.append(100, 1);
+    db.update();
+    let bytes = || FILES.map(|name| fs::metadata(dir.path().join(name)).expect("a file").len()).iter().sum::<u64>();
+    let first = bytes();
+    for round in 0..20 {
+        db.append(50, 1);
+        db.delete(round * 50 + 1..=round * 50 + 50);
+        db.update();
+        assert!(bytes() < 3 * first, "{} bytes after {first}", bytes());
+    }
+    drop(db);
+    assert_eq!(Db::open(dir.path()).checked(), Some(1_098));
+}
+
+#[test]
+fn a_restore_discards_the_key_file() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut db = sample(dir.path(), 1);
+    let mut restore = db.0.begin_restore().expect("begin");
+    restore.push_entries(&[entry(1, 2), entry(2, 2)]).expect("entries");
+    let end = RestoreEnd { visible_index: LogIndex(2), uploaded: Default::default() };
+    db.0.finish_restore(restore, &end).expect("install");
+    assert_eq!(db.checked(), None);
+    db.update();
+    assert_eq!(db.checked(), Some(2));
+}
+
+#[test]
+fn the_files_of_format_1_are_used() {
+    let (dir, fixtures) = (tempfile::tempdir().expect("a directory"), Path::new("tests/fixtures/keys-v1"));
+    sample(dir.path(), 1);
+    for name in FILES {
+        if std::env::var_os("NETSY_WRITE_FIXTURES").is_some() && !fixtures.join(name).exists() {
+            fs::copy(dir.path().join(name), fixtures.join(name)).expect("a new fixture");
+        }
+        fs::copy(fixtures.join(name), dir.path().join(name)).expect("the fixture");
+    }
+    assert_eq!(Db::open(dir.path()).checked(), Some(18));
+}
