@@ -141,7 +141,16 @@ async fn restored(source: &Path) -> Nodes {
 
 /// With a quota of 4 MiB and no other setting.
 async fn assert_history_follows_the_quota(server: &mut Server, store: &Path) {
-    let last = churn(&server.client().await, 14).await;
+    let client = server.client().await;
+    let mut last = churn(&client, 14).await;
+    // The log between the two newest snapshots always stays. If a slow snapshot made it long, only later writes replace it.
+    for _ in 0..20 {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        if stored_mib(store) < 8.0 {
+            break;
+        }
+        last = churn(&client, 2).await;
+    }
     eventually("the history to fit", || stored_mib(store) < 8.0).await;
     let found = until(server, "a shortened history", |found| found[SHORTENED] > 0.0).await;
     assert_eq!(found["netsy_history_limit_bytes"], 4.0 * MIB);
