@@ -9,6 +9,9 @@ type Graph = BTreeMap<String, BTreeSet<String>>;
 
 /// The code of a file or directory, without comments. Unit tests open whole databases, so they are left out too.
 fn code(path: &Path) -> String {
+    if path.ends_with("tests.rs") {
+        return String::new();
+    }
     if let Ok(entries) = fs::read_dir(path) {
         return entries.map(|entry| code(&entry.expect("a directory entry").path())).collect();
     }

@@ -15,8 +15,9 @@ const LENGTH: u64 = 9_000;
 const END: u64 = FROM + LENGTH + 3_000;
 /// The longest pause in writes where the cluster must recover by itself, even if the fault persists.
 const PAUSE_MAX: u64 = 5_000;
-/// With object storage alone, a survivor may have to wait out the Elector's lock and then the read lease.
-const STORE_PAUSE_MAX: u64 = 8_000;
+/// With object storage alone, a survivor may have to wait out the Elector's lock and then the read lease. A Primary
+/// that loses the bucket takes longest: a request's timeout of 4 s, 2 s of failures, an election, and the lease of 2 s.
+const STORE_PAUSE_MAX: u64 = 8_500;
 
 /// The effect of a fault on clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -395,9 +395,8 @@ fn a_stopping_voter_keeps_its_vote_only_once_its_new_primary_has_reported_an_out
     let stream = bench.seen.iter().rev().find_map(follows).expect("it follows n1");
     let has_left = |bench: &Bench| bench.seen.iter().any(|command| matches!(command, Command::Left));
     bench.handle(Event::Stop);
-    bench.advance(250);
     bench.handle(welcome(stream, 10, run(1, 10), 10));
-    bench.advance(50);
+    bench.advance(300);
     assert!(bench.engine.status(bench.now).primary_ready && !has_left(&bench));
     let beat = PrimaryHeartbeat { term: Term(5), store_age: None, ..bench.engine.beat(stream) };
     bench.handle(Event::FromPrimary { stream, frame: ToReplica::Beat(beat) });
