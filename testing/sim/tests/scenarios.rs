@@ -3,6 +3,7 @@
 use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use netsy_history::Request;
 use netsy_protocol::mutant::Mutant;
+use netsy_runtime::simulation::Work;
 use netsy_sim::rare::{OPS, RUNS_MIN, SERVED, hardly_served};
 use netsy_sim::run::{RunResult, run};
 use netsy_sim::scenario::{DiskFate, Fault, Scenario};
@@ -442,6 +443,26 @@ fn obsolete_rows_are_not_deleted_before_they_are_uploaded() {
     let scenario = scenarios.find(is_hit).expect("a schedule that catches the mutant");
     let finding = caught(Mutant::DeadRowsGoBeforeLogged, &scenario, "deleted rows of entry");
     assert!(finding.count("compaction_done") > 0);
+}
+
+#[test]
+fn a_snapshot_is_abandoned_when_its_writer_installs_a_newer_one() {
+    let faults = [
+        (2_000, Fault::MoveTo { node: 2 }),
+        (3_000, Fault::Stall { node: 0, work: Work::Blocking, length: 9_000 }),
+        (4_500, Fault::Isolate { node: 0, length: 5_500 }),
+    ];
+    let mut scenario = Scenario::scripted(1, 3, -1, 14_000, &faults);
+    let upkeep = &mut scenario.upkeep;
+    (upkeep.chunk_age, upkeep.snapshot_records, upkeep.small_limits) = (100, 10, true);
+    (upkeep.compaction_interval, upkeep.compaction_retention) = (500, 100);
+    (scenario.watchers, scenario.weather.store_ms, scenario.lagging_nodes) = (0, (2, 10), vec![0]);
+    // The stall must hit the read of the rows, and no step before it.
+    let mut scenarios = (1..100).map(|seed| Scenario { seed, ..scenario.clone() });
+    let is_hit =
+        |scenario: &Scenario| !run(scenario.clone(), Some(Mutant::SnapshotAcrossInstall), false).violations.is_empty();
+    let scenario = scenarios.find(is_hit).expect("a schedule that catches the mutant");
+    assert!(caught(Mutant::SnapshotAcrossInstall, &scenario, "its rows give").count("restore_done") > 0);
 }
 
 #[test]
