@@ -78,7 +78,7 @@ func (r *sizeRun) record(name string, value float64) {
 func (r *sizeRun) measure(netsy product) (err error) {
 	// The first snapshot becomes due in the snapshot step, and no second one follows.
 	settings := map[string]any{"snapshot.threshold_records": r.keys + r.keys/100, "snapshot.threshold_size_mb": 1 << 20,
-		"snapshot.threshold_age_minutes": 0}
+		"snapshot.threshold_age_minutes": 0, "limits.history_bytes_max": "0 B"}
 	if r.cluster, err = startCluster(netsy, topology{nodes: 1, settings: settings}); err != nil {
 		return err
 	}
@@ -186,6 +186,9 @@ func compact(kv clientv3.KV) error {
 
 // snapshot overwrites 1 % of the keys, which makes the snapshot due, and measures puts until it is written.
 func (r *sizeRun) snapshot() error {
+	if written, err := r.Nodes[0].metric("netsy_snapshots_total"); err != nil || written > 0 {
+		return errors.Join(err, fmt.Errorf("expected no snapshot before the measured one: see %s", r.Nodes[0].Log))
+	}
 	if err := overwriteOnePercent(r.client, r.keys, sparseValue); err != nil {
 		return err
 	}
