@@ -83,7 +83,7 @@ async fn killed_writers_leave_complete_objects_and_no_temporary_files() {
     let watching = bucket(dir.path()).await;
     watching.create("counter", Bytes::from_static(b"0 start")).await.unwrap();
     let log_length = async || watching.list("log/", None, usize::MAX).await.unwrap().len();
-    for round in 0..20 {
+    for round in 0..=20 {
         let before = log_length().await;
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "child_counts"])
@@ -106,7 +106,7 @@ async fn killed_writers_leave_complete_objects_and_no_temporary_files() {
         assert_eq!(object.key, format!("log/{:020}", n + 1));
         assert!(object.size > 0);
     }
-    assert!(log.len() >= 20, "the children did nothing");
+    assert!(log.len() > 20, "the children did nothing");
     // The killed processes' locks were released.
     assert!(common::increment(&*watching, "counter", "after").await);
     // The next open removes the temporary files of the killed processes.
