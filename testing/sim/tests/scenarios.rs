@@ -299,6 +299,14 @@ fn caught(mutant: Mutant, scenario: &Scenario, sign: &str) -> RunResult {
     finding
 }
 
+/// `scenario` with the first of `seeds` under which `mutant` causes a violation.
+fn first_to_catch(mutant: Mutant, scenario: &Scenario, seeds: std::ops::Range<u64>) -> Scenario {
+    seeds
+        .map(|seed| Scenario { seed, ..scenario.clone() })
+        .find(|scenario| !run(scenario.clone(), Some(mutant), false).violations.is_empty())
+        .expect("a schedule that catches the mutant")
+}
+
 /// The Primary loses its peers and the bucket. Afterwards another node takes a write, and the old Primary gets `request`.
 fn unaware_deposed_primary(request: Request) -> Scenario {
     let faults = [
@@ -437,10 +445,7 @@ fn obsolete_rows_are_not_deleted_before_they_are_uploaded() {
     scenario.requests.push((12_000, 0, Request::Compact { revision: 6 }));
     scenario.requests.extend((1..=40).map(|n| (12_010 + 40 * n, 0, Request::LeaseRevoke { id: 1_000 + n as i64 })));
     // Whether a revocation falls between the compaction's upload and its deletions depends on the bucket's latencies.
-    let mut scenarios = (25..45).map(|seed| Scenario { seed, ..scenario.clone() });
-    let is_hit =
-        |scenario: &Scenario| !run(scenario.clone(), Some(Mutant::DeadRowsGoBeforeLogged), false).violations.is_empty();
-    let scenario = scenarios.find(is_hit).expect("a schedule that catches the mutant");
+    let scenario = first_to_catch(Mutant::DeadRowsGoBeforeLogged, &scenario, 25..45);
     let finding = caught(Mutant::DeadRowsGoBeforeLogged, &scenario, "deleted rows of entry");
     assert!(finding.count("compaction_done") > 0);
 }
@@ -458,10 +463,7 @@ fn a_snapshot_is_abandoned_when_its_writer_installs_a_newer_one() {
     (upkeep.compaction_interval, upkeep.compaction_retention) = (500, 100);
     (scenario.watchers, scenario.weather.store_ms, scenario.lagging_nodes) = (0, (2, 10), vec![0]);
     // The stall must hit the read of the rows, and no step before it.
-    let mut scenarios = (1..100).map(|seed| Scenario { seed, ..scenario.clone() });
-    let is_hit =
-        |scenario: &Scenario| !run(scenario.clone(), Some(Mutant::SnapshotAcrossInstall), false).violations.is_empty();
-    let scenario = scenarios.find(is_hit).expect("a schedule that catches the mutant");
+    let scenario = first_to_catch(Mutant::SnapshotAcrossInstall, &scenario, 1..100);
     assert!(caught(Mutant::SnapshotAcrossInstall, &scenario, "its rows give").count("restore_done") > 0);
 }
 
