@@ -31,7 +31,7 @@ pub struct ScanOptions<'a> {
     pub threads: usize,
     /// Also return the values of rows after this position, to warm a cache with the newest. `None` returns no values.
     pub values_after: Option<Position>,
-    /// Called on the reader thread after each row, so that the scan can yield the CPU.
+    /// Called after each row on the thread that read it, so that the scan can yield the CPU.
     pub after_row: Option<&'a (dyn Fn() + Sync)>,
 }
 
@@ -173,6 +173,9 @@ impl Readers {
             }
             batch.bytes.clear();
             batch.push(row, None).map_err(|detail| self.damaged(detail))?;
+            if let Some(after_row) = options.after_row {
+                after_row();
+            }
             *end = ScanEnd { rows: end.rows + 1, last: row.head.position };
             batch.rows.pop().map_or(Ok(()), |stored| each(stored.view(&batch.bytes)))
         })
