@@ -1,19 +1,16 @@
 //! Keeps the [key file](crate::key_file) close to the end of the log, and bounds its size.
 
-use crate::key_file::Frame;
+use crate::key_file::{Cursor, Frame, is_worthwhile};
 use crate::{Error, Readers};
 use netsy_runtime::low_priority::yield_point;
 use netsy_runtime::simulation::limit;
 
-/// A smaller database has no key file: verifying all its rows takes a fraction of a second.
-const DATABASE_BYTES_MIN: u64 = if cfg!(test) { 0 } else { 64 << 20 };
 /// Fewer new positions are left to the database.
 const POSITIONS_MIN: u64 = if cfg!(test) { 1 } else { 1_024 };
 
-#[derive(PartialEq, Eq)]
 enum Update {
     Create,
-    Append,
+    Append(Cursor),
     /// More rows were deleted than remain.
     Remove,
 }
@@ -29,19 +26,17 @@ impl Readers {
     pub fn update_key_file(&self) -> Result<bool, Error> {
         // The connection also keeps a restore from replacing the database.
         let (pooled, shared) = (self.acquire()?, self.shared());
-        let file = shared.key_file.lock();
-        let (update, cursor) = (self.due_update(&file), file.cursor());
-        drop(file);
-        match (update, cursor) {
-            (Some(Update::Create), _) => {
+        let update = self.due_update(&shared.key_file.lock());
+        match update {
+            Some(Update::Create) => {
                 let _no_deletions = shared.deleting.lock();
                 shared.key_file.lock().create().map(|()| true)
             }
-            (Some(Update::Remove), _) => {
+            Some(Update::Remove) => {
                 let _closed_without_the_lock = shared.key_file.lock().remove();
                 Ok(true)
             }
-            (Some(Update::Append), Some(cursor)) => {
+            Some(Update::Append(cursor)) => {
                 // Later entries can still be truncated.
                 let progress = shared.inventory.read().state.progress;
                 let committed = progress.visible_index.max(progress.partial_through);
@@ -62,18 +57,18 @@ impl Readers {
                 })?;
                 shared.key_file.lock().append(cursor, &frame).map(|()| frame.is_full())
             }
-            _ => Ok(false),
+            None => Ok(false),
         }
     }
 
     fn due_update(&self, file: &crate::key_file::KeyFile) -> Option<Update> {
         let inventory = self.shared().inventory.read();
         let Some(cursor) = file.cursor() else {
-            return (inventory.state.footprint > limit(DATABASE_BYTES_MIN, 4 << 10)).then_some(Update::Create);
+            return is_worthwhile(inventory.state.footprint).then_some(Update::Create);
         };
         if file.deleted() > inventory.positions().len() {
             return Some(Update::Remove);
         }
-        (inventory.state.end.position.0 >= cursor.after.0 + limit(POSITIONS_MIN, 8)).then_some(Update::Append)
+        (inventory.state.end.position.0 >= cursor.after.0 + limit(POSITIONS_MIN, 8)).then_some(Update::Append(cursor))
     }
 }

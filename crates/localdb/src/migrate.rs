@@ -50,7 +50,7 @@ pub(crate) fn from_schema_1(writer: &mut Writer) -> Result<(), Error> {
     })
 }
 
-fn copy(writer: &mut Writer) -> Result<(), Error> {
+pub(crate) fn copy(writer: &mut Writer) -> Result<(), Error> {
     let State { end, progress, .. } = writer.state;
     let mut restore = writer.begin_restore()?;
     {
@@ -74,7 +74,7 @@ fn copy(writer: &mut Writer) -> Result<(), Error> {
         }
     }
     restore.end_snapshot(end, writer.term_runs().to_vec())?;
-    restore.partial_through = progress.partial_through;
+    restore.set_partial_through(progress.partial_through);
     writer.state.amend(|ledger| _ = ledger.notes.insert(UNCONFIRMED_NOTE.to_owned(), b"1".to_vec()));
     writer.finish_restore(restore, &RestoreEnd { visible_index: progress.visible_index, uploaded: progress.uploaded })
 }

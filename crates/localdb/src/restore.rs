@@ -7,8 +7,9 @@ use crate::coalesced_writes::{coalesce_wal_writes, coalesce_writes, flush};
 use crate::connection::{self, Role};
 use crate::identity::insert_identity;
 use crate::inventory::Inventory;
+use crate::key_file::RestoredKeys;
 use crate::progress::{LogEnd, Progress, TermRun, Uploaded};
-use crate::row_codec::{INSERT, RowHead, insert_entry, insert_row};
+use crate::row_codec::{Columns, INSERT, RowHead, insert_entry, insert_row};
 use crate::steady_sync::IncrementalSync;
 use crate::writer::{check_contiguous, insert_runs};
 use crate::{Error, Writer, checkpoint, files, schema};
@@ -36,7 +37,7 @@ pub struct Restore {
     conn: Connection,
     path: PathBuf,
     end: LogEnd,
-    pub(crate) partial_through: LogIndex,
+    partial_through: LogIndex,
     positions: RoaringTreemap,
     row_digest: u64,
     footprint: u64,
@@ -45,6 +46,8 @@ pub struct Restore {
     runs_written: usize,
     last: Position,
     snapshot_done: bool,
+    /// Has only the snapshot's rows, because entries can still be truncated.
+    keys: RestoredKeys,
     /// Dropped after `conn` and before `syncs`. The sync thread then has the last descriptor of the unlinked file, so
     /// it bears the cost of freeing the blocks.
     file: Unfinished,
@@ -52,7 +55,7 @@ pub struct Restore {
 }
 
 /// A complete and durable database that is ready to be installed. Dropping it before then removes its file.
-pub struct Restored(Unfinished, Inventory);
+pub struct Restored(Unfinished, Inventory, RestoredKeys);
 
 /// Removes the file on drop, unless it was renamed into place.
 struct Unfinished(PathBuf);
@@ -87,6 +90,7 @@ impl Writer {
         Ok(Restore {
             conn,
             syncs,
+            keys: RestoredKeys::begin(&path),
             path,
             end: LogEnd::EMPTY,
             partial_through: LogIndex(0),
@@ -129,6 +133,7 @@ impl Writer {
         if self.restored.as_ref() == Some(new) && !has_its_name {
             self.state = restored.1.state.clone();
             *self.shared.inventory.write() = restored.1.clone();
+            restored.2.install(&mut self.shared.key_file.lock(), self.state.footprint);
         }
         let opened = self.reopen();
         self.readers.resume();
@@ -171,7 +176,7 @@ impl Writer {
         // SQLite has now written every page, so this sync covers them all.
         syncs.finish()?;
         self.shared.dir.sync()?;
-        Ok(Restored(file, Inventory::new(positions, state)))
+        Ok(Restored(file, Inventory::new(positions, state), restore.keys))
     }
 
     /// Checkpoints and closes the old database, then renames the new one over it.
@@ -232,8 +237,11 @@ impl Restore {
             }
             self.last = row.position;
             self.positions.insert(row.position.0);
-            self.footprint += insert_row(&mut insert, RowHead::of(row), &row.mutation, &mut self.row_digest)
-                .map_err(|e| Error::sqlite(&self.path, "filling", e))?;
+            let columns = Columns::of(RowHead::of(row), &row.mutation);
+            let checksum = insert_row(&mut insert, &columns).map_err(|e| self.failed(e))?;
+            self.row_digest = self.row_digest.wrapping_add(checksum);
+            self.footprint += columns.footprint();
+            self.keys.push(&columns, checksum);
             if self.syncs.added(row.mutation.payload_bytes()) {
                 write_dirty_pages(&self.conn).map_err(|e| Error::sqlite(&self.path, "filling", e))?;
                 self.syncs.step()?;
@@ -252,7 +260,14 @@ impl Restore {
         self.end = end;
         self.partial_through = end.index;
         self.runs = runs;
+        self.keys.flush();
         Ok(())
+    }
+
+    /// Declares that the snapshot's entries after `index` are complete, and may be uncommitted.
+    pub(crate) fn set_partial_through(&mut self, index: LogIndex) {
+        self.partial_through = index;
+        self.keys.abandon();
     }
 
     /// Adds entries that follow the snapshot, or that start the log if there is no snapshot.

@@ -231,14 +231,9 @@ impl<'a> Columns<'a> {
     }
 }
 
-/// Inserts one row and adds its checksum to `digest`. Returns its footprint.
-pub(crate) fn insert_row(
-    insert: &mut CachedStatement<'_>,
-    head: RowHead,
-    mutation: &Mutation,
-    digest: &mut u64,
-) -> rusqlite::Result<u64> {
-    let columns = Columns::of(head, mutation);
+/// Inserts one row, and returns its checksum.
+pub(crate) fn insert_row(insert: &mut CachedStatement<'_>, columns: &Columns<'_>) -> rusqlite::Result<u64> {
+    let head = columns.head;
     let (of_row, of_value) = columns.checksums();
     insert.execute(params![
         head.position.0 as i64,
@@ -256,8 +251,7 @@ pub(crate) fn insert_row(
         of_value as i64,
         columns.value
     ])?;
-    *digest = digest.wrapping_add(of_row);
-    Ok(columns.footprint())
+    Ok(of_row)
 }
 
 /// Inserts all rows of an entry and adds their checksums to `digest`. Returns their footprint.
@@ -280,7 +274,9 @@ pub(crate) fn insert_entry(
         head.position = Position(first.0 + place as u64);
         head.sub = if mutation.is_key_change() { key_changes } else { 0 };
         key_changes += u32::from(mutation.is_key_change());
-        footprint += insert_row(insert, head, mutation, digest)?;
+        let columns = Columns::of(head, mutation);
+        *digest = digest.wrapping_add(insert_row(insert, &columns)?);
+        footprint += columns.footprint();
     }
     Ok(footprint)
 }

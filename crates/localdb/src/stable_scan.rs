@@ -73,7 +73,7 @@ impl Readers {
         for &at in positions {
             let found = self.rows_after(Position(at.0 - 1), 1, usize::MAX)?;
             if let Some(row) = found.first().filter(|row| row.position == at) {
-                insert_row(&mut insert, RowHead::of(row), &row.mutation, &mut 0).map_err(failed)?;
+                insert_row(&mut insert, &Columns::of(RowHead::of(row), &row.mutation)).map_err(failed)?;
             }
         }
         transaction.commit().map_err(failed)

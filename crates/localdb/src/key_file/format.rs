@@ -28,7 +28,7 @@ const READ_BYTES: usize = 256 << 10;
 pub(super) struct FrameWriter {
     file: File,
     last_start: u64,
-    end: u64,
+    pub end: u64,
 }
 
 impl FrameWriter {

@@ -5,6 +5,7 @@
 //! up to the database's row digest, which a stale, damaged or foreign file fails.
 
 mod format;
+mod restored;
 #[cfg(test)]
 mod tests;
 
@@ -14,6 +15,8 @@ use crate::inventory::Tally;
 use crate::row_codec::Columns;
 use format::{FrameReader, FrameWriter, RowCodec, decode_deletion, encode_deletion};
 use netsy_api::ids::Position;
+use netsy_runtime::simulation::limit;
+pub(crate) use restored::RestoredKeys;
 use roaring::RoaringTreemap;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,6 +24,13 @@ use std::path::{Path, PathBuf};
 /// A frame is full at this many rows or bytes.
 const FRAME_ROWS_MAX: usize = 4_096;
 const FRAME_BYTES_MAX: usize = 256 << 10;
+/// A smaller database has no key file: verifying all its rows takes a fraction of a second.
+const DATABASE_BYTES_MIN: u64 = if cfg!(test) { 0 } else { 64 << 20 };
+
+/// Whether a database of this size should have a key file.
+pub(crate) fn is_worthwhile(footprint: u64) -> bool {
+    footprint > limit(DATABASE_BYTES_MIN, 4 << 10)
+}
 
 /// How much of the two files is valid.
 #[derive(Clone, Copy, Default)]

@@ -4,6 +4,7 @@ use netsy_api::ids::{LeaseId, LogIndex, Revision, Term, UnixMillis};
 use netsy_api::log::{AlarmKind, Entry, Mutation, Record};
 use std::fs;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 const FILES: [&str; 2] = ["db.sqlite3-keys", "db.sqlite3-keys-deleted"];
 
@@ -35,11 +36,14 @@ impl Db {
     /// Checks that a scan equals one of SQLite alone, and returns the last row of the key file.
     fn checked(&self) -> Option<u64> {
         let scan = |values_after| {
-            let mut rows = Vec::new();
-            let end = self.1.scan(ScanOptions { values_after, ..ScanOptions::default() }, |row| {
-                rows.push(format!("{row:?}"));
-                Ok::<_, Error>(())
-            });
+            let (mut rows, yields) = (Vec::new(), AtomicUsize::new(0));
+            let count = || _ = yields.fetch_add(1, Ordering::Relaxed);
+            let end =
+                self.1.scan(ScanOptions { values_after, after_row: Some(&count), ..ScanOptions::default() }, |row| {
+                    rows.push(format!("{row:?}"));
+                    Ok::<_, Error>(())
+                });
+            assert_eq!(yields.into_inner(), rows.len());
             (end.expect("scan"), rows)
         };
         assert_eq!(scan(None), scan(Some(Position(u64::MAX))));
@@ -178,6 +182,43 @@ fn a_restore_discards_the_key_file() {
     assert_eq!(db.checked(), None);
     db.update();
     assert_eq!(db.checked(), Some(2));
+}
+
+#[test]
+fn a_restored_snapshot_brings_its_key_file_and_an_abandoned_one_leaves_none() {
+    let [dir, other] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+    let (mut db, mut source) = (sample(dir.path(), 1), sample(other.path(), 2));
+    source.append(4_970, 2);
+    let rows = source.1.rows_after(Position(0), usize::MAX, usize::MAX).expect("rows");
+    let [abandoned, restore] = [(); 2].map(|()| {
+        let mut restore = db.0.begin_restore().expect("begin");
+        restore.push_rows(&rows).expect("rows");
+        restore.end_snapshot(source.0.end(), source.0.state.ledger.runs.clone()).expect("the end");
+        restore.push_entries(&[entry(5_001, 2)]).expect("an entry");
+        restore
+    });
+    drop(abandoned);
+    let end = RestoreEnd { visible_index: LogIndex(0), uploaded: Default::default() };
+    db.0.finish_restore(restore, &end).expect("install");
+    let names: Vec<_> = fs::read_dir(dir.path()).expect("list").map(|file| file.expect("a file").file_name()).collect();
+    assert!(!format!("{names:?}").contains("restore"), "{names:?}");
+    assert_eq!(db.checked(), Some(5_000));
+    db.append(9, 2);
+    db.delete([8]);
+    db.update();
+    drop(db);
+    assert_eq!(Db::open(dir.path()).checked(), Some(5_008));
+}
+
+#[test]
+fn migrated_rows_can_be_truncated_and_replaced() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut db = sample(dir.path(), 1);
+    crate::migrate::copy(&mut db.0).expect("migrate");
+    db.0.truncate_after(LogIndex(28)).expect("truncate");
+    db.append(5, 2);
+    db.update();
+    assert_eq!(db.checked(), Some(31));
 }
 
 #[test]
