@@ -163,8 +163,7 @@ impl Handler for PeerHandler {
 
     fn replicate(&self, from: &Arc<Remote>, stream: FollowerStream) -> BoxFuture<'static, ()> {
         let Some(node) = self.node.upgrade() else { return std::future::ready(()).boxed() };
-        // Use a separate task, so that the connection's other messages do not wait for entries to be read and sent, and
-        // the engine learns of the stream's end even if the connection closes first.
+        // Use a separate task, so that the engine learns of the stream's end even if the connection closes first.
         let from = from.clone();
         node.host.clone().spawn_inline("a follower's stream", async move {
             // An unknown replica may be a learner, which the engine must know before it catches up.

@@ -5,7 +5,7 @@ use crate::host::observation::Observation;
 use crate::log::entries::runs_of;
 use crate::replication::{StreamEvents, Streams};
 use crate::write::primary::Primary;
-use crate::write::window::{EntryBatch, Next};
+use crate::write::window::{Cursor, EntryBatch, Next};
 use netsy_api::ids::LogIndex;
 use netsy_api::peer::{PrimaryFrame, ReplicaFrame};
 use netsy_objects::object_log::LogPoint;
@@ -32,6 +32,7 @@ struct SendState {
     /// The last commit index sent.
     commit: LogIndex,
     ends: watch::Receiver<LogIndex>,
+    unsent: Cursor,
 }
 
 impl Streams {
@@ -120,6 +121,7 @@ impl Streams {
                 }
                 continue;
             };
+            cursor.unsent.advance(cursor.prev.last_index.next());
             let batch = match cursor.primary.window.after(cursor.prev.last_index.next()) {
                 Next::Entries(batch) => batch,
                 Next::Stored => {
@@ -214,6 +216,7 @@ impl Streams {
             let Some(term) = driver.term_at(welcome.common) else { return false };
             let ends = primary.window.watch_end();
             *sending = Some(SendState {
+                unsent: primary.window.cursor(),
                 primary,
                 prev: Run { term, last_index: welcome.common },
                 commit: welcome.commit,

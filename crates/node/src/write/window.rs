@@ -7,11 +7,14 @@ use netsy_peer::EncodedEntries;
 use netsy_runtime::simulation::limit;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::{Arc, OnceLock};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::watch;
 
 /// The most bytes of keys and values kept. Replicas further behind are served from the local database.
 pub(crate) const WINDOW_BYTES_MAX: usize = 64 << 20;
+/// The same while every stream is past the oldest entries, which then only serve a replica that reconnects.
+const SENT_BYTES_MAX: usize = 8 << 20;
 
 /// Entries of this size are encoded and decoded on a blocking thread: they may have millions of keys, which takes
 /// seconds.
@@ -72,8 +75,18 @@ pub(crate) struct Window {
     end: watch::Sender<LogIndex>,
 }
 
+/// The index that a stream sends next. The window keeps entries from there on, up to its limit.
+pub(crate) struct Cursor(Arc<AtomicU64>);
+
+impl Cursor {
+    pub(crate) fn advance(&self, next: LogIndex) {
+        self.0.store(next.0, Ordering::Relaxed);
+    }
+}
+
 #[derive(Default)]
 struct State {
+    cursors: Vec<Weak<AtomicU64>>,
     batches: VecDeque<Arc<EntryBatch>>,
     bytes: usize,
     /// For some evicted entries, the total bytes pushed through that entry.
@@ -92,6 +105,13 @@ impl State {
             BATCHES_CLOSE => self.batches.partition_point(|batch| batch.last() <= durable),
             _ => self.batches.len() - newer,
         }
+    }
+
+    fn is_too_large(&self) -> bool {
+        let Some(oldest) = self.batches.front().filter(|_| self.batches.len() > 1) else { return false };
+        let mut cursors = self.cursors.iter().filter_map(Weak::upgrade);
+        self.bytes > limit(WINDOW_BYTES_MAX, 1 << 10)
+            || self.bytes > SENT_BYTES_MAX && cursors.all(|next| next.load(Ordering::Relaxed) > oldest.last().0)
     }
 
     /// Evicts the oldest batch.
@@ -138,11 +158,19 @@ impl Window {
         batch.before = state.batches.back().map_or(0, |batch| batch.through());
         state.bytes += batch.bytes;
         state.batches.push_back(Arc::new(batch));
-        while state.bytes > limit(WINDOW_BYTES_MAX, 1 << 10) && state.batches.len() > 1 {
+        while state.is_too_large() {
             state.evict_oldest();
         }
         drop(state);
         self.end.send_replace(last.index);
+    }
+
+    /// Registers a stream until the cursor is dropped.
+    pub(crate) fn cursor(&self) -> Cursor {
+        let (next, mut state) = (Arc::default(), self.state.lock());
+        state.cursors.retain(|cursor| cursor.strong_count() > 0);
+        state.cursors.push(Arc::downgrade(&next));
+        Cursor(next)
     }
 
     /// Returns one batch of entries that starts at `next`.
@@ -228,6 +256,7 @@ mod tests {
     #[test]
     fn old_entries_leave_memory_and_new_ones_are_found() {
         let window = Window::default();
+        let _lagging = window.cursor();
         assert!(indexes(window.after(LogIndex(1))).is_empty());
         window.begin(LogIndex(4));
         assert!(indexes(window.after(LogIndex(5))).is_empty());
@@ -246,9 +275,26 @@ mod tests {
     }
 
     #[test]
+    fn entries_that_every_stream_has_sent_leave_memory_early() {
+        let window = Window::default();
+        let oldest_after = |pushed: std::ops::RangeInclusive<u64>| {
+            pushed.for_each(|index| window.push(&[entry(index, 1 << 20)]));
+            (1..).find(|next| indexes(window.after(LogIndex(*next))) != [0])
+        };
+        let (fast, slow) = (window.cursor(), window.cursor());
+        assert_eq!(oldest_after(1..=30), Some(1));
+        fast.advance(LogIndex(31));
+        slow.advance(LogIndex(10));
+        assert_eq!(oldest_after(31..=31), Some(10));
+        drop(slow);
+        assert_eq!(oldest_after(32..=32), Some(26));
+    }
+
+    #[test]
     fn a_replicas_lag_is_counted_in_bytes() {
         const MIB: u64 = 1 << 20;
         let window = Window::default();
+        let _lagging = window.cursor();
         window.begin(LogIndex(4));
         assert_eq!(window.bytes_after(LogIndex(0)), 0);
         for first in (5..205).step_by(2) {
