@@ -26,8 +26,28 @@ pub fn mask(crc: u64) -> u64 {
 }
 
 /// The CRC of a concatenation, from those of its halves and the length of the second in bytes.
+///
+/// `crc_fast::checksum_combine` squares 64 × 64 matrices on every call, and reading a snapshot's manifest calls this once
+/// per part. Decision 0026 has the cost.
 pub fn combine(first: u64, second: u64, second_bytes: u64) -> u64 {
-    crc_fast::checksum_combine(CrcAlgorithm::Crc64Nvme, first, second, second_bytes)
+    // Appending n bytes multiplies the first CRC by x^(8n).
+    let (mut shifted, mut power) = (first, ONE >> 8);
+    for bit in 0..u64::BITS - second_bytes.leading_zeros() {
+        if second_bytes >> bit & 1 == 1 {
+            shifted = multiply(shifted, power);
+        }
+        power = multiply(power, power);
+    }
+    shifted ^ second
+}
+
+/// Polynomials are reflected: the highest bit is the coefficient of x^0.
+const ONE: u64 = 1 << 63;
+const POLYNOMIAL: u64 = 0xad93_d235_94c9_3659_u64.reverse_bits();
+
+/// The product modulo [`POLYNOMIAL`], by Horner's rule.
+fn multiply(left: u64, right: u64) -> u64 {
+    (0..u64::BITS).fold(0, |sum, bit| (sum >> 1) ^ ((sum & 1) * POLYNOMIAL) ^ ((left >> bit & 1) * right))
 }
 
 #[cfg(test)]
@@ -43,6 +63,17 @@ mod tests {
         let (one, more) = (vec![7; PIECE_BYTES], vec![7; 3 * PIECE_BYTES + 1]);
         let added = combine(checksum(&one), checksum(&more), more.len() as u64);
         assert_eq!(checksum(&[one, more].concat()), added, "however many pieces it is");
+    }
+
+    #[test]
+    fn combines_as_the_library_does() {
+        for shift in 0..64 {
+            let [first, second, length] = [1, 2, 3].map(|salt| checksum(&[shift, salt]));
+            let length = (length | ONE) >> shift;
+            let expected = crc_fast::checksum_combine(CrcAlgorithm::Crc64Nvme, first, second, length);
+            assert_eq!(combine(first, second, length), expected, "{length} bytes");
+        }
+        assert_eq!(combine(7, checksum(b""), 0), 7);
     }
 
     #[test]
