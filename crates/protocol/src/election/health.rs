@@ -32,7 +32,7 @@ const AHEAD_MAX: Millis = 1_500;
 /// A node is considered cut off from object storage after this long without a successful response.
 pub(crate) const STORE_TIMEOUT: Millis = 2_000;
 
-/// The reason for an election when the last Primary has left the cluster but still responds.
+/// The reason for an election when the last Primary has left the cluster.
 const HAS_LEFT: &str = "the Primary has left, and other nodes have joined";
 
 /// A suspected failure of the Primary of a term.
@@ -229,6 +229,10 @@ impl HealthHandler<'_> {
             return Some(("the Primary has stopped", false, true));
         }
         let Some((report, at)) = heard else {
+            // As after a restore, whose Primary is no node.
+            if has_left {
+                return Some((HAS_LEFT, true, true));
+            }
             return (waited > silence).then_some(("no heartbeat from the Primary", false, true));
         };
         // Allow a Primary-elect more time. Loading the log keeps it busy, no voter can hear it yet, and a replacement
