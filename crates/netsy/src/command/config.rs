@@ -20,6 +20,7 @@ pub fn run(command: ConfigCommand) -> anyhow::Result<()> {
     let mut lines = String::new();
     for line in &loaded.effective {
         let source = match line.source {
+            Source::Default if line.key == "replication.elections" => "default; \"voters\" with `netsy etcd`",
             Source::Default => "default",
             Source::File => "file",
             Source::Variable(name) => name,
