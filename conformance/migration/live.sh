@@ -70,6 +70,7 @@ aborts_and_resumes() {
   etcdctl --endpoints="$(url new)" --user="$login" watch last >"$dir/watcher" &
   pids[watcher]=$!
   within 20 prints 1 watches && migrate abort && within 20 prints 0 watches && gauges_show aborted &&
+    fails_with "was aborted" curl --fail-with-body --silent "$(url new)/health" &&
     fails_with "was aborted" ctl new put last lost && ctl old put last aborted && follow &&
     within 20 grep aborted "$dir/watcher" && stop watcher
 }

@@ -49,6 +49,11 @@ impl Migration {
         member_id >> 32 == u64::from(self.fence_prefix)
     }
 
+    /// Whether the alarm with this member ID belongs to an attempt that began after this record.
+    pub fn is_later_attempt(&self, member_id: u64) -> bool {
+        self.owns(member_id) && member_id > self.fence()
+    }
+
     /// Whether the alarm with this member ID belongs to an attempt that can no longer complete. Once true for a
     /// committed record, it is true for every later one, so a deposed Primary may act on it.
     pub fn has_abandoned(&self, member_id: u64) -> bool {
@@ -60,6 +65,14 @@ impl Migration {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_earlier_record_of_the_same_migration_lacks_an_attempt() {
+        let [before, other] = [7, 6].map(|fence_prefix| Migration { fence_prefix, ..Migration::default() });
+        let fencing = before.entering(State::Fencing);
+        let fence = fencing.fence();
+        assert_eq!([before, fencing, other].map(|record| record.is_later_attempt(fence)), [true, false, false]);
+    }
 
     #[test]
     fn no_record_allows_lifting_the_fence_that_completes() {

@@ -48,7 +48,7 @@ pub struct CutoverArgs {
     /// Do not ask to confirm.
     #[arg(long)]
     yes: bool,
-    /// Give up, and let etcd carry on, if writes would wait longer.
+    /// Give up, and let etcd carry on, if fencing it takes longer.
     #[arg(long, default_value = "700ms", value_name = "DURATION", value_parser = millis)]
     max_pause: u32,
     /// For how long etcd must have no client but netsy.
@@ -57,7 +57,7 @@ pub struct CutoverArgs {
     /// The URLs on which etcd's members serve /metrics, if their client URLs do not.
     #[arg(long, value_delimiter = ',', value_name = "URL")]
     metrics_from: Vec<String>,
-    /// Do not look for other clients of etcd. One that is left there reads stale data and keeps its locks.
+    /// Check neither etcd's quota nor its other clients. One that is left there reads stale data and keeps its locks.
     #[arg(long, conflicts_with_all = ["quiet_period", "metrics_from"])]
     skip_client_check: bool,
     #[command(flatten)]
@@ -114,7 +114,8 @@ fn cutover(args: &CutoverArgs) -> anyhow::Result<()> {
 
 fn plan(view: &MigrationView, migration: &Migration, options: &Cutover) -> String {
     let clients = match options.quiet_ms {
-        0 => "NOT check for other clients of etcd".to_owned(),
+        0 => "NOT check for other clients of etcd, nor its quota: on etcd 3.4 and 3.5, NOSPACE lifts the fence"
+            .to_owned(),
         ms => format!("check that etcd has no other client for {:?}", Duration::from_millis(ms.into())),
     };
     format!(

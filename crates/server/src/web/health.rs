@@ -31,6 +31,9 @@ async fn failure_reason(service: &Service, query: Query<'_>) -> Option<String> {
     if query.is_true("serializable") {
         return None;
     }
+    if let Some(why) = service.node().migration().and_then(|migration| migration.refusal()) {
+        return Some(format!("RANGE ERROR:{why}"));
+    }
     if !service.has_leader() {
         let why = status.storage_missed.or(status.quorum_lost).map(|why| format!(": {why}")).unwrap_or_default();
         return Some(format!("RAFT NO LEADER{why}"));

@@ -44,6 +44,8 @@ impl Follower<'_> {
                 return self.abort(format!("{difference}; start again on an empty bucket")).await;
             }
         }
+        // Nothing is served before this commit.
+        self.shared.auth_is_stale.store(false, Ordering::Relaxed);
         self.commit(vec![compaction, auth, transition(record, record.entering(State::Following))]).await
     }
 
@@ -73,7 +75,9 @@ impl Follower<'_> {
             ));
         }
         leases.into_iter().for_each(|(id, ttl_seconds)| self.shared.grants.note(id, ttl_seconds));
-        self.commit(vec![Step::Auth(records)]).await
+        self.commit(vec![Step::Auth(records)]).await?;
+        self.shared.auth_is_stale.store(false, Ordering::Relaxed);
+        Ok(())
     }
 
     async fn export(&self) -> Result<StateExport, String> {

@@ -196,6 +196,12 @@ impl Follower<'_> {
         }
     }
 
+    /// Confirms leadership, because a deposed Primary does not know of its successor's attempt either.
+    async fn has_forgotten(&self, member_id: u64) -> bool {
+        let is_unknown = || self.node.migration().is_some_and(|record| record.is_later_attempt(member_id));
+        is_unknown() && self.node.read_index().await.is_ok() && is_unknown()
+    }
+
     /// Lifts the fences of abandoned attempts. Behind a foreign fence, reads and keep-alives would be stale, so that aborts.
     async fn handle_alarms(&self) -> Result<(), String> {
         let Some(record) = self.node.migration() else { return Ok(()) };
@@ -213,6 +219,10 @@ impl Follower<'_> {
                     "etcd has a CORRUPT alarm of member {id:x}: it is damaged, or another cluster has taken over"
                 ))
                 .await?;
+            } else if self.has_forgotten(alarm.member_id).await {
+                return Err("etcd is fenced by a cutover that this cluster's log lacks, as after `netsy recover` or a restore: \
+                            stop every netsy node, run `etcdctl alarm disarm` on etcd, and start again on an empty bucket"
+                    .to_owned());
             }
         }
         if record.has_abandoned(record.fence()) {
