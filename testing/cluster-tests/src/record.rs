@@ -33,6 +33,8 @@ pub struct Shared {
     pub number: AtomicU64,
     /// The highest revision that any client has observed.
     pub revision: AtomicI64,
+    /// The highest revision that a watcher of all keys has recorded.
+    pub logged: AtomicI64,
     /// Successful writes so far.
     pub acknowledged: AtomicU64,
     /// The latest send time of any acknowledged write.
@@ -62,6 +64,7 @@ impl Shared {
             ops: Mutex::default(),
             number: AtomicU64::new(1),
             revision: AtomicI64::new(1),
+            logged: AtomicI64::new(1),
             acknowledged: AtomicU64::new(0),
             acknowledged_sent: AtomicU64::new(0),
             stop: AtomicBool::new(false),

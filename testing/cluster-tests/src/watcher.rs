@@ -170,6 +170,9 @@ impl Watcher {
         };
         self.shared.revision.fetch_max(revision, Ordering::SeqCst);
         self.reached.fetch_max(revision, Ordering::SeqCst);
+        if self.prefix.is_empty() {
+            self.shared.logged.fetch_max(revision, Ordering::SeqCst);
+        }
     }
 }
 

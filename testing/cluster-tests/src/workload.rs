@@ -18,7 +18,7 @@ const BACK_OFF: Duration = Duration::from_millis(100);
 const TTL: [i64; 3] = [2, 3, 5];
 /// The most keys that one transaction writes.
 const GROUP_MAX: u64 = 4;
-/// Compactions stay this many revisions behind the newest.
+/// Compactions stay this many revisions behind the newest that a watcher has recorded, because the checks need all.
 const COMPACT_BEHIND: i64 = 200;
 /// Historical reads go back up to this many revisions.
 const READ_BEHIND: u64 = 100;
@@ -131,7 +131,7 @@ impl Worker {
                 Request::Range(pb::RangeRequest { revision, ..ops::prefix("k/") })
             }
             85 if self.workload.compactions && self.random.chance(20) => {
-                let revision = self.recorder.shared.revision.load(Ordering::SeqCst) - COMPACT_BEHIND;
+                let revision = self.recorder.shared.logged.load(Ordering::SeqCst) - COMPACT_BEHIND;
                 Request::Compact { revision: revision.max(1) }
             }
             86..100 if self.workload.leases => self.lease_request(),
