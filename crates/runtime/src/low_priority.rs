@@ -224,8 +224,10 @@ pub fn helper_yield_point() -> Option<impl Fn() + Send + Sync> {
     let rest = SLEEP_TIME.get()?;
     let helped = Arc::new(AtomicU64::new(0));
     HELPER_CPU_NANOS.set(Some(helped.clone()));
+    let caller = std::thread::current().id();
     Some(move || {
-        if sleep_if_due(rest) {
+        // The caller may do some of the work itself, and its CPU time is already counted.
+        if sleep_if_due(rest) && std::thread::current().id() != caller {
             let had = u64::try_from(thread_cpu_time().as_nanos()).unwrap_or(u64::MAX);
             helped.store(had, Ordering::Relaxed);
         }

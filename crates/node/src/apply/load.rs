@@ -82,15 +82,6 @@ fn load_rows(end: localdb::LogEnd, readers: &localdb::Readers, config: StoreConf
     let started = Instant::now();
     let mut store = Store::new(config);
     let throttle = helper_yield_point();
-    // This thread reads the key file itself, and yields below.
-    let caller = std::thread::current().id();
-    let throttle = throttle.map(|throttle| {
-        move || {
-            if std::thread::current().id() != caller {
-                throttle();
-            }
-        }
-    });
     let options = ScanOptions {
         threads: if throttle.is_some() { 1 } else { SCAN_THREADS },
         after_row: throttle.as_ref().map(|throttle| throttle as &(dyn Fn() + Sync)),
