@@ -101,6 +101,10 @@ impl<'a> Effects<'a> {
         (version.create, version.version) = first.unwrap_or((version.create, version.version));
         let store = &mut *self.store;
         version.slot = store.cache.insert(position, cached.clone());
+        if store.is_copying() {
+            // Nothing reads a copy of etcd yet, so the value is needed only until its own row is stored.
+            store.cache.supersede(version.slot, position, position);
+        }
         let (mut create, mut times) = (version.create, version.version);
         let before = store.index.push(&key, version, |version, before| {
             if let Some(before) = before.filter(|b| b.is_live()) {

@@ -136,3 +136,16 @@ fn the_record_of_feature_level_3_is_readable() {
     assert_eq!((record.state_name(), &*record.endpoints[0], &*record.reason), ("done", "http://a:1", "r"));
     assert_eq!((record.etcd_cluster_id, record.fence(), record.copies, record.final_revision), (5, 7 << 32 | 2, 1, 99));
 }
+
+#[test]
+fn a_copy_caches_values_only_until_they_are_stored() {
+    let mut h = Harness::default();
+    enter(&mut h, State::Copying).unwrap();
+    step(&mut h, put_at(2, 2, 1)).unwrap();
+    assert!(h.store.value_cache_bytes() > 0);
+    enter(&mut h, State::Following).unwrap();
+    assert_eq!(h.store.value_cache_bytes(), 0);
+    step(&mut h, put_at(3, 2, 2)).unwrap();
+    h.settle();
+    assert!(h.store.value_cache_bytes() > 0);
+}
