@@ -1,19 +1,23 @@
 //! Everything that needs a snapshot of etcd: the first copy, catching up after a compaction, users, and the comparison.
 
+use super::blocking;
 use super::follower::{Follower, transition};
+use super::scratch_file::ScratchFile;
+use super::spool::{SPOOL_BYTES_MAX, Spool};
 use crate::rpc::Rpc;
+use futures::TryStreamExt;
 use netsy_api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use netsy_api::record::Migration;
 use netsy_api::record::migration::State;
 use netsy_backup::EtcdImage;
 use netsy_mvcc::mirror::Step;
 use netsy_node::export::StateExport;
+use std::convert::Infallible;
 use std::io;
-use std::mem::take;
+use std::mem::{replace, take};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::io::{AsyncWriteExt, BufWriter};
 use tokio::sync::mpsc;
 
 /// One proposal holds the store's lock, so it ends at whichever of these it reaches first.
@@ -23,10 +27,30 @@ const BLOB_TIMEOUT: Duration = Duration::from_secs(20);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Follower<'_> {
-    /// Appends what a new snapshot has beyond this cluster's revision, and starts to follow.
+    /// Appends what etcd has beyond this cluster's revision, and starts to follow.
     pub(super) async fn copy(&self, record: &Arc<Migration>) -> Result<(), String> {
         self.commit(vec![]).await?;
-        let mut image = self.download().await?;
+        let spool = Spool { file: ScratchFile::create(&self.node.config().data_dir)?, bytes_max: SPOOL_BYTES_MAX };
+        let member = self.etcd.member().await?;
+        let responses = member.watch_all(self.etcd.revision(&member, 0).await?).await?;
+        let recording = async {
+            let Err(error) = spool.record(responses.map_err(|status| status.message().to_owned())).await;
+            tracing::warn!(
+                event = "migration_spool_ended",
+                %error,
+                "cannot record etcd's changes during the copy; reading the rest from its history afterwards"
+            );
+            std::future::pending::<Infallible>().await
+        };
+        tokio::select! {
+            biased;
+            outcome = self.copy_and_replay(record, &spool) => outcome,
+            never = recording => match never {},
+        }
+    }
+
+    async fn copy_and_replay(&self, record: &Arc<Migration>, spool: &Spool) -> Result<(), String> {
+        let (mut image, file) = self.download().await?;
         self.shared.report("copy", Ok(()));
         self.commit(vec![Step::Grant(take(&mut image.leases))]).await?;
         let (own, (batches, mut ready)) = (self.export().await?, mpsc::channel(1));
@@ -38,12 +62,19 @@ impl Follower<'_> {
         let mut image = reading.await?;
         let (compaction, auth) = (Step::Compact(image.compact_revision), Step::Auth(take(&mut image.records)));
         // etcd may have been restored since the earlier part was copied.
-        if !is_first {
+        if is_first {
+            drop(image);
+        } else {
             let own = self.export().await?;
             if let Some(difference) = blocking(move || image.difference(&own)).await? {
                 return self.abort(format!("{difference}; start again on an empty bucket")).await;
             }
         }
+        file.free().await;
+        self.shared.progress.begin("applying the writes made during the copy");
+        spool.replay(self.node.revision(), &self.shared.progress, |steps| self.commit(steps)).await?;
+        // The revision from before the copy would show no lag. With 0, `follow` waits for the next poll.
+        self.etcd.last_revision.store(0, Ordering::Relaxed);
         // Nothing is served before this commit.
         self.shared.auth_is_stale.store(false, Ordering::Relaxed);
         self.commit(vec![compaction, auth, transition(record, record.entering(State::Following))]).await
@@ -52,7 +83,7 @@ impl Follower<'_> {
     /// Only a snapshot has the password hashes.
     pub(super) async fn refresh_auth(&self) -> Result<(), String> {
         if self.etcd.member().await?.auth_differs(&self.node.auth()).await? {
-            let image =
+            let (image, _file) =
                 self.download().await.inspect_err(|_| self.shared.auth_is_stale.store(true, Ordering::Relaxed))?;
             self.commit(vec![Step::Auth(image.records)]).await?;
         }
@@ -64,7 +95,7 @@ impl Follower<'_> {
     pub(super) async fn compare(&self) -> Result<(), String> {
         // Taken first, so that no compaction deletes the snapshot's revision.
         let mut own = self.export().await?;
-        let mut image = self.download().await?;
+        let (mut image, file) = self.download().await?;
         let (leases, records) = (take(&mut image.leases), take(&mut image.records));
         let late = |_| format!("netsy has not reached etcd's revision {} within {CATCH_UP_TIMEOUT:?}", image.revision);
         let caught_up = tokio::time::timeout(CATCH_UP_TIMEOUT, self.node.wait_revision(image.revision));
@@ -74,6 +105,8 @@ impl Follower<'_> {
                 "{difference}; check etcd with `etcdctl endpoint hashkv --cluster`, and start again on an empty bucket"
             ));
         }
+        // Before the fence, whose commits would wait for it.
+        file.free().await;
         leases.into_iter().for_each(|(id, ttl_seconds)| self.shared.grants.note(id, ttl_seconds));
         self.commit(vec![Step::Auth(records)]).await?;
         self.shared.auth_is_stale.store(false, Ordering::Relaxed);
@@ -84,23 +117,24 @@ impl Follower<'_> {
         self.node.export_state().await.map_err(|error| error.to_string())
     }
 
-    /// The file has no name, so a crash leaves nothing behind.
-    async fn download(&self) -> Result<EtcdImage, String> {
+    /// The image reads from the file.
+    async fn download(&self) -> Result<(EtcdImage, ScratchFile), String> {
         let (progress, directory) = (self.shared.progress.clone(), &self.node.config().data_dir);
         // A connection of its own, so that forwarded requests do not queue behind the snapshot.
         let member = self.etcd.connect(&self.etcd.member().await?.url).await?;
         progress.begin("downloading etcd's snapshot");
-        let failed = |error: io::Error| format!("cannot store etcd's snapshot in {}: {error}", directory.display());
-        let file = tokio::fs::File::from_std(tempfile::tempfile_in(directory).map_err(failed)?);
-        let mut file = BufWriter::with_capacity(BATCH_BYTES, file);
+        let failed = |error: String| format!("cannot store etcd's snapshot in {}: {error}", directory.display());
+        let (file, mut buffer) = (ScratchFile::create(directory)?, vec![]);
         let mut blobs = member.within(BLOB_TIMEOUT, member.stream(Rpc::Snapshot, SnapshotRequest {})).await?;
         while let Some(SnapshotResponse { blob, .. }) = member.within(BLOB_TIMEOUT, member.next(&mut blobs)).await? {
             progress.add(blob.len());
-            file.write_all(&blob).await.map_err(failed)?;
+            buffer.extend_from_slice(&blob);
+            if buffer.len() >= BATCH_BYTES {
+                file.append(replace(&mut buffer, Vec::with_capacity(BATCH_BYTES))).await.map_err(failed)?;
+            }
         }
-        file.flush().await.map_err(failed)?;
-        let file = file.into_inner().into_std().await;
-        blocking(move || EtcdImage::read(file, &progress)).await
+        file.append(buffer).await.map_err(failed)?;
+        Ok((file.read(move |file| EtcdImage::read(file.try_clone()?, &progress)).await?, file))
     }
 }
 
@@ -117,12 +151,4 @@ fn read_batches(image: &EtcdImage, own: StateExport, batches: &mpsc::Sender<Vec<
         Ok(())
     })?;
     send(batch)
-}
-
-/// Starts `work` at once.
-fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> impl Future<Output = Result<T, String>> {
-    let running = netsy_runtime::spawn_blocking(work);
-    async { running.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string()) }
 }

@@ -220,8 +220,9 @@ impl Follower<'_> {
                 ))
                 .await?;
             } else if self.has_forgotten(alarm.member_id).await {
-                return Err("etcd is fenced by a cutover that this cluster's log lacks, as after `netsy recover` or a restore: \
-                            stop every netsy node, run `etcdctl alarm disarm` on etcd, and start again on an empty bucket"
+                return Err("etcd is fenced by a cutover that this cluster's log lacks, as after `netsy recover` or a restore. \
+                            Do not disarm it if a netsy cluster or backup has writes from after that cutover: see \"Undo\" in \
+                            docs/live-migration.md"
                     .to_owned());
             }
         }

@@ -14,6 +14,8 @@ pub(crate) mod operator;
 mod other_clients;
 pub(crate) mod preflight;
 pub(crate) mod proxy;
+mod scratch_file;
+mod spool;
 mod tail;
 
 pub use credentials::MIGRATION_VARIABLES;
@@ -100,4 +102,12 @@ pub(crate) fn stops_serving(node: &Node) -> impl Future<Output = ()> + Unpin + u
     let mut records = node.watch_migration();
     let refuses = |record: &Option<Arc<Migration>>| record.as_ref().is_some_and(|record| record.refusal().is_some());
     async move { drop(records.wait_for(refuses).await) }.boxed().right_future()
+}
+
+/// Starts `work` at once.
+fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+) -> impl Future<Output = Result<T, String>> {
+    let running = netsy_runtime::spawn_blocking(work);
+    async { running.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string()) }
 }

@@ -1,6 +1,6 @@
 //! Appends each of etcd's revisions, from one watch on all keys.
 
-use super::connection::{Member, RESPONSE_TIMEOUT};
+use super::connection::{Failure, Member, RESPONSE_TIMEOUT};
 use super::copy::{BATCH_BYTES, BATCH_REVISIONS};
 use super::follower::{Follower, transition};
 use crate::rpc::Rpc;
@@ -16,6 +16,7 @@ use netsy_api::record::migration::State;
 use netsy_mvcc::mirror::Step;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tonic::Streaming;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// A watch that is behind and sends nothing for this long is opened again.
@@ -36,16 +37,8 @@ impl Follower<'_> {
         let member = self.etcd.member().await?;
         // From a revision that netsy has already, because older versions of etcd lose the deletes at exactly their
         // compaction revision.
-        let (all, start_revision) = (Bytes::from_static(&[0]), self.node.revision().0);
-        let create = WatchCreateRequest {
-            key: all.clone(),
-            range_end: all,
-            start_revision,
-            fragment: true,
-            ..Default::default()
-        };
-        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        let mut responses = member.within(RESPONSE_TIMEOUT, member.stream(Rpc::Watch, request)).await?;
+        let start = self.node.revision();
+        let mut responses = member.watch_all(start).await?;
         let mut batch = Batch::default();
         loop {
             let mut next = tokio::select! {
@@ -67,7 +60,7 @@ impl Follower<'_> {
                 next = if batch.is_full() { None } else { member.next(&mut responses).now_or_never() };
             }
             self.commit(batch.take()).await?;
-            if self.node.revision().0 > start_revision || !self.is_behind() {
+            if self.node.revision() > start || !self.is_behind() {
                 self.shared.report("watch", Ok(()));
             }
         }
@@ -86,9 +79,24 @@ impl Follower<'_> {
     }
 }
 
+impl Member {
+    pub(super) async fn watch_all(&self, start: Revision) -> Result<Streaming<WatchResponse>, Failure> {
+        let (all, start_revision) = (Bytes::from_static(&[0]), start.0);
+        let create = WatchCreateRequest {
+            key: all.clone(),
+            range_end: all,
+            start_revision,
+            fragment: true,
+            ..Default::default()
+        };
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        self.within(RESPONSE_TIMEOUT, self.stream(Rpc::Watch, request)).await
+    }
+}
+
 /// Groups events by revision.
 #[derive(Default)]
-struct Batch {
+pub(super) struct Batch {
     revisions: Vec<(Revision, Vec<Mutation>)>,
     /// The last revision may continue in the next fragment.
     is_partial: bool,
@@ -96,7 +104,7 @@ struct Batch {
 }
 
 impl Batch {
-    fn add(&mut self, response: WatchResponse) {
+    pub(super) fn add(&mut self, response: WatchResponse) {
         if !response.events.is_empty() {
             self.is_partial = response.fragment;
         }
@@ -116,12 +124,12 @@ impl Batch {
         }
     }
 
-    fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.bytes >= BATCH_BYTES || self.revisions.len() >= BATCH_REVISIONS
     }
 
     /// Removes the complete revisions.
-    fn take(&mut self) -> Vec<Step> {
+    pub(super) fn take(&mut self) -> Vec<Step> {
         self.bytes = 0;
         let complete = self.revisions.len() - usize::from(self.is_partial);
         self.revisions.drain(..complete).map(|(revision, changes)| Step::Revision(revision, changes)).collect()
