@@ -261,6 +261,26 @@ async fn rewrapping_adds_keys_and_drops_others_only_on_request() {
 }
 
 #[tokio::test]
+async fn a_rewrap_that_crashes_at_any_request_keeps_the_old_key_and_can_be_repeated() {
+    let (both, mut applied) = (settings(&[FIXTURE_KEY, 8]), vec![]);
+    for (request, applies) in (1..).flat_map(|request| [(request, false), (request, true)]) {
+        let (bucket, id) = (fixture(), data_key(&fixture()).await.id());
+        let opens = async |key: u8| restored(&log_of(&bucket, &settings(&[key]))).await.is_ok();
+        bucket.last_call_applies.store(applies, SeqCst);
+        bucket.stop_at.store(bucket.calls.load(SeqCst) + request, SeqCst);
+        if manage::rewrap(&*bucket, &both, id, Others::Drop).await.is_ok() {
+            break;
+        }
+        bucket.stop_at.store(0, SeqCst);
+        assert!(opens(FIXTURE_KEY).await, "request {request}");
+        applied.push(opens(8).await);
+        let repeated = manage::rewrap(&*bucket, &both, id, Others::Drop).await.unwrap();
+        assert_eq!((repeated.wrapped_by().len(), opens(FIXTURE_KEY).await, opens(8).await), (2, true, true));
+    }
+    assert!(applied.contains(&true) && applied.contains(&false), "{applied:?}");
+}
+
+#[tokio::test]
 async fn a_chunk_in_flight_keeps_its_bytes_across_a_rotation() {
     let mut writer = encrypted().await;
     let chunk = writer.next(writer.make(1));
