@@ -93,6 +93,16 @@ struct Prefetch {
 }
 
 impl LoadProgress {
+    /// Records why a load failed, and returns whether the cause is on this node.
+    fn record_failure(&self, error: &StartError) -> bool {
+        if matches!(error, StartError::Database(error) if error.is_disk_full()) {
+            self.disk_full.store(true, Ordering::Relaxed);
+        }
+        let is_local = matches!(error, StartError::Database(_) | StartError::Local(_) | StartError::Thread(_));
+        self.failed_locally.store(is_local, Ordering::Relaxed);
+        is_local
+    }
+
     /// How long to wait before reporting a load's `result`.
     pub(crate) fn pause_after(&self, result: &StoreResult) -> Duration {
         let mut pause = self.pause.lock();
@@ -193,13 +203,16 @@ impl Loader {
             result = self.load_from_bucket(driver, call) => return result,
         };
         let Err(error) = self.load_from_peer(&peer, driver, call, &mut self.health.log.call()).await else {
+            self.progress.disk_full.store(false, Ordering::Relaxed);
             return StoreResult::Unknown;
         };
         tracing::warn!(event = "peer_snapshot_failed", %peer, %error, "could not restore from a peer; retrying");
         // A refusal is retried with a backoff, and readiness reports it.
-        let is_local = matches!(error, StartError::Database(_) | StartError::Thread(_));
-        self.progress.failed_locally.store(is_local, Ordering::Relaxed);
-        if is_local { failed_call(error) } else { StoreResult::Unknown }
+        if !self.host.is_ended() && self.progress.record_failure(&error) {
+            failed_call(error)
+        } else {
+            StoreResult::Unknown
+        }
     }
 
     async fn load_from_bucket(&self, driver: &dyn LoadEvents, call: CallId) -> StoreResult {
@@ -224,14 +237,9 @@ impl Loader {
                 StoreResult::Unknown
             }
             Err(error) => {
-                let is_local = matches!(error, StartError::Database(_) | StartError::Local(_) | StartError::Thread(_));
-                state.failed_locally.store(is_local, Ordering::Relaxed);
-                match &error {
-                    StartError::Diverged(why) => driver.halt(why.clone()),
-                    StartError::Database(error) if error.is_disk_full() => {
-                        state.disk_full.store(true, Ordering::Relaxed)
-                    }
-                    _ => {}
+                state.record_failure(&error);
+                if let StartError::Diverged(why) = &error {
+                    driver.halt(why.clone());
                 }
                 failed_call(error)
             }

@@ -4,7 +4,7 @@
 //! therefore keeps every entry that may still have to be uploaded.
 
 use super::loader::{LoadEvents, Loader};
-use super::restore_sink::EngineSink;
+use super::restore_sink::{EngineSink, check_free_space};
 use crate::error::StartError;
 use crate::host::blocking;
 use crate::host::random::random_128;
@@ -84,8 +84,9 @@ impl Loader {
             let covers = covers.ok_or("this node does not know where the object log ends")?;
             let runs = local.runs_through(&covers).into_iter();
             let runs = runs.map(|TermRun { term, last_index }| run_to_wire(Run { term, last_index })).collect();
+            let database_bytes = local.readers.in_use_bytes().map_err(text)?;
             let scan = local.readers.begin_stable_scan(covers.next_position);
-            let page = SnapshotPage { covers: Some(wire::point(&covers)), runs, part: Bytes::new() };
+            let page = SnapshotPage { covers: Some(wire::point(&covers)), runs, part: Bytes::new(), database_bytes };
             Ok((page, Transfer { next, scan, installed: state.store.installed() }))
         });
         begun.await.map_err(text)?
@@ -143,6 +144,7 @@ impl Loader {
         if driver.term_at(covers.last_index) == Some(covers.last_term) {
             return Ok(());
         }
+        check_free_space(self, covers.last_index, first.database_bytes).await?;
         tracing::info!(event = "peer_snapshot_begun", %peer, snapshot = covers.last_index.0, "restoring from a peer");
         let mut sink = EngineSink::new(self, driver, call, waiting);
         sink.begin_rows(covers, runs).await?;

@@ -91,15 +91,13 @@ impl Building {
 
 /// After a snapshot has filled the disk, checks for free space first: each attempt would download, and pay for, as much
 /// as the disk holds. The first attempt is not checked, because a compressing file system may fit more than it reports.
-async fn check_free_space(loader: &Loader, manifest: &SnapshotManifest) -> Result<(), StartError> {
-    let bytes = manifest.rows_bytes();
+pub(super) async fn check_free_space(loader: &Loader, index: LogIndex, bytes: u64) -> Result<(), StartError> {
     let was_full = loader.progress.disk_full.load(Ordering::Relaxed);
     if !was_full || !Disk::of(&loader.data_dir).await.is_ok_and(|disk| disk.lacks(bytes)) {
         return Ok(());
     }
     Err(StartError::Local(format!(
-        "the snapshot at entry {} needs {} MiB on the disk of {}, which has less free: free space there",
-        manifest.last_index,
+        "the snapshot at entry {index} needs {} MiB on the disk of {}, which has less free: free space there",
         bytes.div_ceil(1 << 20),
         loader.data_dir.display()
     )))
@@ -184,7 +182,7 @@ impl<'a, 'c> EngineSink<'a, 'c> {
         let local_term = self.loader.log_thread.with(move |db| db.term_at(index)).await?;
         self.skips_rows = local_term.is_some() && local_term == term;
         if !self.skips_rows {
-            check_free_space(self.loader, manifest).await?;
+            check_free_space(self.loader, index, manifest.rows_bytes()).await?;
             tracing::info!(
                 event = "restore_begun",
                 snapshot = index.0,

@@ -4,11 +4,14 @@ use crate::archive::loader::LoadEvents;
 use crate::test_nodes::{alone, buckets, member};
 use netsy_api::etcdserverpb::PutRequest;
 use netsy_api::ids::{ChunkSeq, LogIndex, Position, Revision, Term, UnixMillis};
+use netsy_api::peer::{SnapshotPage, SnapshotPageRequest};
 use netsy_mvcc::WriteRequest;
 use netsy_objects::manifest::{SnapshotManifest, SnapshotPart};
 use netsy_objects::object_log::{Created, LogPoint, NewChunk};
 use netsy_objects::restore::RestoreSink;
+use netsy_peer::ForwardReply;
 use netsy_protocol::event::{CallId, StoreResult};
+use prost::Message;
 use std::sync::atomic::Ordering;
 
 #[tokio::test]
@@ -145,5 +148,25 @@ async fn a_snapshot_that_did_not_fit_is_not_read_again_without_free_space() {
     node.0.driver.loader().progress.disk_full.store(true, Ordering::Relaxed);
     let again = sink.begin(Some(&manifest), 0).await;
     assert!(again.as_ref().is_err_and(|e| e.to_string().contains("free space there")), "{again:?}");
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn a_snapshot_for_a_peer_states_the_space_that_it_needs() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let node = alone(directory.path(), |_| ()).await;
+    let put = PutRequest { key: "a".into(), value: vec![1; 1 << 20].into(), ..PutRequest::default() };
+    node.write(WriteRequest::Put(put)).await.expect("a write");
+    // A shutdown uploads the write.
+    node.finish().await;
+    let again = tempfile::tempdir().expect("a directory");
+    std::fs::rename(directory.path().join("store"), again.path().join("store")).expect("the bucket alone");
+    let node = alone(again.path(), |_| ()).await;
+    let request = SnapshotPageRequest::default().encode_to_vec().into();
+    let ForwardReply::Answer(page) = node.0.driver.loader().serve_snapshot(&node.0.config.node_id, request).await
+    else {
+        panic!("the request was refused");
+    };
+    assert_eq!(SnapshotPage::decode(page).expect("a page").database_bytes >> 20, 1);
     node.finish().await;
 }

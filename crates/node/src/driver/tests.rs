@@ -41,7 +41,7 @@ impl Driver {
         &self.workers.applier
     }
 
-    pub(crate) fn loader(&self) -> &Loader {
+    pub(crate) fn loader(&self) -> &Arc<Loader> {
         &self.workers.loader
     }
 }
