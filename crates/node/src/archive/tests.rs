@@ -157,11 +157,9 @@ async fn a_snapshot_for_a_peer_states_the_space_that_it_needs() {
     let node = alone(directory.path(), |_| ()).await;
     let put = PutRequest { key: "a".into(), value: vec![1; 1 << 20].into(), ..PutRequest::default() };
     node.write(WriteRequest::Put(put)).await.expect("a write");
-    // A shutdown uploads the write.
-    node.finish().await;
-    let again = tempfile::tempdir().expect("a directory");
-    std::fs::rename(directory.path().join("store"), again.path().join("store")).expect("the bucket alone");
-    let node = alone(again.path(), |_| ()).await;
+    node.0.local.watch_uploaded().wait_for(|point| point.revision >= Revision(2)).await.expect("an upload");
+    // The next commit records the upload in the database.
+    node.write(WriteRequest::Put(PutRequest { key: "b".into(), ..PutRequest::default() })).await.expect("a write");
     let request = SnapshotPageRequest::default().encode_to_vec().into();
     let ForwardReply::Answer(page) = node.0.driver.loader().serve_snapshot(&node.0.config.node_id, request).await
     else {
