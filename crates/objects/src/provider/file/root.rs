@@ -3,7 +3,7 @@
 //! ```text
 //! <storage.path>/
 //!   <key prefix>/<key>          objects, exactly their bytes
-//!   .netsy/locks/00 .. 3f       made when needed, flock'ed for swaps and deletes, by hash of the key
+//!   .netsy/locks/00 .. 7f       made when needed, flock'ed for swaps and deletes
 //!   .netsy/tmp/<random>/.lock   flock'ed while the process that made it lives
 //!   .netsy/tmp/<random>/<n>     objects being written
 //! ```
@@ -33,6 +33,7 @@ pub(crate) struct Root {
     pub fs: Arc<dyn FsOps>,
     /// The directory that keys are relative to: `storage.path` and the key prefix.
     objects: PathBuf,
+    key_prefix: PathBuf,
     locks: PathBuf,
     temporary: PathBuf,
     /// Held for as long as this process uses `temporary`. `None`: the store is only read.
@@ -102,6 +103,7 @@ impl Root {
         let root = Root {
             fs,
             objects: objects.clone(),
+            key_prefix: key_prefix.into(),
             locks,
             temporary,
             alive: Some(alive),
@@ -121,6 +123,7 @@ impl Root {
         Ok(Root {
             fs: Arc::new(super::super::fs_ops::HostFs),
             objects: opened.map_err(|error| StoreError::refused("open", objects.display().to_string(), error))?,
+            key_prefix: key_prefix.into(),
             locks: "/dev/null".into(),
             temporary: "/dev/null".into(),
             alive: None,
@@ -164,22 +167,23 @@ impl Root {
     }
 
     /// Serialises swaps and deletes of an object between tasks and processes.
-    pub fn lock(&self, key: &str, timeout: Duration) -> io::Result<File> {
-        // FNV-1a, because every build of netsy that shares the directory must choose the same lock.
-        let hash = self
-            .path_of(key)
-            .as_os_str()
-            .as_encoded_bytes()
-            .iter()
-            .fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3));
-        let file = open_lock(&lock_path(&self.locks, hash % LOCKS))?;
-        let give_up = Instant::now() + timeout;
+    ///
+    /// The first lock is the same wherever a process has mounted the directory. The second depends on the absolute
+    /// path, and is the only one that releases up to `af657fd` take.
+    pub fn lock(&self, key: &str, timeout: Duration) -> io::Result<[File; 2]> {
+        let began = Instant::now();
+        let by_key = self.wait_for_lock(LOCKS + lock_number(&self.key_prefix.join(key)), began, timeout)?;
+        Ok([by_key, self.wait_for_lock(lock_number(&self.path_of(key)), began, timeout)?])
+    }
+
+    fn wait_for_lock(&self, number: u64, began: Instant, timeout: Duration) -> io::Result<File> {
+        let file = open_lock(&lock_path(&self.locks, number))?;
         let mut pause = LOCK_PAUSE_MIN;
         loop {
             match file.try_lock() {
                 Ok(()) => return Ok(file),
                 Err(TryLockError::Error(e)) => return Err(e),
-                Err(TryLockError::WouldBlock) if Instant::now() >= give_up => {
+                Err(TryLockError::WouldBlock) if began.elapsed() >= timeout => {
                     return Err(io::Error::new(
                         io::ErrorKind::TimedOut,
                         format!("another process has held its lock for {timeout:?}"),
@@ -311,6 +315,12 @@ fn make_dirs(fs: &dyn FsOps, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Uses FNV-1a, because every build of netsy that shares the directory must choose the same lock.
+fn lock_number(name: &Path) -> u64 {
+    let bytes = name.as_os_str().as_encoded_bytes().iter();
+    bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)) % LOCKS
+}
+
 fn lock_path(locks: &Path, n: u64) -> PathBuf {
     locks.join(format!("{n:02x}"))
 }
@@ -383,4 +393,37 @@ fn timestamp_resolution(fs: &dyn FsOps, scratch: &Path) -> io::Result<i64> {
     let kept = file.stat()?.modified_ns;
     fs.remove(scratch)?;
     Ok((requested - kept).saturating_add(1).max(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::provider::fs_ops::HostFs;
+
+    fn is_locked(root: &Root, key: &str) -> bool {
+        root.lock(key, Duration::ZERO).is_err_and(|error| error.kind() == io::ErrorKind::TimedOut)
+    }
+
+    #[test]
+    fn a_lock_holds_under_every_path_to_the_directory() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let open = |name| Root::open(&directory.path().join(name), "prefix", Arc::new(HostFs)).expect("a store");
+        let holder = open("store");
+        std::os::unix::fs::symlink("store", directory.path().join("link")).expect("a link");
+        let others = ["link", "store/../store", "link/../link"].map(open);
+        let _lock = holder.lock("cluster.json", Duration::from_secs(10)).expect("the lock");
+        assert!(others.iter().all(|other| is_locked(other, "cluster.json")));
+    }
+
+    #[test]
+    fn the_lock_of_an_earlier_release_is_respected() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let root = Root::open(directory.path(), "", Arc::new(HostFs)).expect("a store");
+        // FNV-1a of "a" is 0xaf63dc4c8601ec8c.
+        assert_eq!(lock_number(Path::new("a")), 0x0c);
+        let number = lock_number(&directory.path().join("cluster.json"));
+        let earlier = open_lock(&lock_path(&root.locks, number)).expect("a lock file");
+        earlier.lock().expect("the lock");
+        assert!(is_locked(&root, "cluster.json"));
+    }
 }
