@@ -2,8 +2,8 @@
 # Installs pinned test tools into .tools (or NETSY_TOOLS), links them into its bin directory, and prints the directory.
 # Tools that are already installed cost nothing.
 #
-# Usage: scripts/tools.sh TOOL...      cargo-deny, cargo-machete, etcdctl, helm, mypy, rclone, ruff, seaweedfs, shellcheck,
-#                                        vault: from conda-forge (micromamba, mamba or conda)
+# Usage: scripts/tools.sh TOOL...      cargo-deny, cargo-machete, etcdctl, helm, mdbook, mypy, rclone, ruff, seaweedfs,
+#                                        shellcheck, vault: from conda-forge (micromamba, mamba or conda)
 #                                      gcc-x86_64, gcc-aarch64: from conda-forge, a C compiler that links with glibc 2.28
 #                                      moto: from PyPI (Python 3.10 with venv); azurite: from npm; s3s: built by cargo
 #                                      etcd37: built by Go into etcd37/bin, beside the source of etcd's tests in etcd37/tests
@@ -132,6 +132,7 @@ for tool; do
   gcc-aarch64) gcc_for aarch64 linux-aarch64 ;;
   gcc-x86_64) gcc_for x86_64 linux-64 ;;
   helm) conda_forge kubernetes-helm 4.2.0 helm ;;
+  mdbook) conda_forge mdbook 0.5.2 mdbook ;;
   moto) moto ;;
   mypy) conda_forge mypy 2.3.0 mypy ;;
   rclone) conda_forge rclone 1.73.3 rclone ;;
@@ -141,7 +142,7 @@ for tool; do
   shellcheck) conda_forge shellcheck 0.11.0 shellcheck ;;
   vault) conda_forge vault 2.0.1 vault ;;
   *) fail "unknown tool '$tool': choose from azurite, cargo-deny, cargo-machete, etcd36, etcd37, etcdctl, gcc-aarch64, gcc-x86_64,\
- helm, moto, mypy, rclone, ruff, s3s, seaweedfs, shellcheck, vault" ;;
+ helm, mdbook, moto, mypy, rclone, ruff, s3s, seaweedfs, shellcheck, vault" ;;
   esac >&2
 done
 echo "$tools"
