@@ -1,7 +1,7 @@
 //! Names a bucket on the command line: by URL, directory or cluster file.
 
 use crate::command::cluster_args::as_url;
-use crate::config::{self, ClusterConfig};
+use crate::config::{self, ClusterConfig, document};
 use crate::{input, logs};
 use anyhow::{anyhow, bail, ensure};
 use clap::Args;
@@ -82,8 +82,21 @@ fn file_or_url(value: &Path) -> anyhow::Result<Location> {
 
 /// Must not be called within a runtime.
 fn cluster_file(path: &Path) -> anyhow::Result<Location> {
-    let loaded = config::load(path).map_err(|problems| anyhow!(problems))?;
+    let loaded = load_with_optional_id(path).map_err(|problems| anyhow!(config::in_file(path, &problems)))?;
     Ok(Location { keys: loaded.keys(), storage: prepared(loaded)?.storage })
+}
+
+/// A file for `netsy etcd` may omit `cluster_id`, and a location does not need it.
+fn load_with_optional_id(path: &Path) -> Result<config::Loaded, Vec<String>> {
+    let mut root = document::read(path).and_then(|text| document::parse(&text)).map_err(|problem| vec![problem])?;
+    if root["cluster_id"].is_null() {
+        // `netsy etcd` has always read dotted keys, so there is no previous location to look in.
+        let mut warnings = vec![];
+        root = document::expand_dotted_keys(&root, &mut warnings);
+        logs::config_warnings(&warnings);
+        root["cluster_id"] = "unnamed".into();
+    }
+    config::parse(&root.to_string())
 }
 
 /// Reports the warnings, and finds where the cluster is. Must not be called within a runtime.
