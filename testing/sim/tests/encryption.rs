@@ -51,10 +51,12 @@ fn no_write_or_failover_waits_for_the_key_service() {
 }
 
 #[test]
-fn voters_restart_during_an_outage_of_the_key_service() {
-    let losses = (0..3).map(|node| (9_000, Fault::PowerLoss { node, down: 500 }));
-    let faults: Vec<_> = [(6_000, Fault::KeyServiceDown { length: END })].into_iter().chain(losses).collect();
-    let result = clean(Encryption::FromStart, &faults, |scenario| scenario.elections = Elections::Voters);
-    assert_eq!(result.count("start_without_bucket"), 3);
-    assert!(result.puts.iter().any(|at| (END - 5_000..END).contains(at)));
+fn voters_restart_during_an_outage_of_the_key_service_or_the_bucket() {
+    for outage in [Fault::KeyServiceDown { length: END }, Fault::StoreDown { length: END }] {
+        let losses = (0..3).map(|node| (9_000, Fault::PowerLoss { node, down: 500 }));
+        let faults: Vec<_> = [(6_000, outage)].into_iter().chain(losses).collect();
+        let result = clean(Encryption::FromStart, &faults, |scenario| scenario.elections = Elections::Voters);
+        assert_eq!(result.count("start_without_bucket"), 3, "{outage:?}");
+        assert!(result.puts.iter().any(|at| (END - 5_000..END).contains(at)), "{outage:?}");
+    }
 }

@@ -56,19 +56,15 @@ impl EtcdMode {
     }
 
     /// Takes the member's identity from its data directory, if the bucket cannot supply it.
-    fn prepare_from_cache(&self) -> anyhow::Result<Option<Prepared>> {
+    fn config_from_cache(&self) -> Option<NodeConfig> {
         let Self { member, cluster, .. } = self;
-        let Some(cache) = ClusterCache::read(&member.data_dir) else { return Ok(None) };
+        let cache = ClusterCache::read(&member.data_dir)?;
         let is_own =
             |own: &&Registration| own.membership().is_some_and(|known| known.name == member.name && !known.removed);
-        let Some(own) = cache.own().filter(is_own) else { return Ok(None) };
+        let own = cache.own().filter(is_own)?;
         let cluster_id = if cluster.has_explicit_id { &cluster.config.cluster_id } else { &cache.manifest.cluster_id };
         let joined = Joined { node_id: own.node_id.clone(), peer_urls: own.peer_urls.clone() };
-        let config = self.node_config(cluster_id.clone(), joined, Some(&cache.manifest));
-        Ok(Some(Prepared {
-            config,
-            peers: Some(endpoints::listen_for_peers(member, self.peer_tls.as_ref(), &cluster.keys)?),
-        }))
+        Some(self.node_config(cluster_id.clone(), joined, Some(&cache.manifest)))
     }
 
     fn node_config(&self, cluster_id: String, joined: Joined, manifest: Option<&ClusterManifest>) -> NodeConfig {
@@ -130,14 +126,15 @@ impl Mode for EtcdMode {
             // Before this member listens: members that start together would wait for each other's response.
             guards::check_peers(member, self.peer_tls.as_ref()).await?;
         }
+        let listen = || endpoints::listen_for_peers(member, peer_tls, &cluster.keys);
         let cluster_id = match self.cluster_id(buckets, member, has_data || imported.is_some()).await {
             Err(error) if has_data && error.downcast_ref().is_some_and(StartError::storage_is_out) => {
-                return self.prepare_from_cache()?.ok_or(error);
+                return Ok(Prepared { config: self.config_from_cache().ok_or(error)?, peers: Some(listen()?) });
             }
             found => found?,
         };
         // Before it joins, so that a port that is taken leaves no trace in the bucket.
-        let peers = endpoints::listen_for_peers(member, self.peer_tls.as_ref(), &cluster.keys)?;
+        let peers = listen()?;
         let join = Join {
             cluster_id: cluster_id.clone(),
             name: member.name.clone(),
@@ -146,7 +143,13 @@ impl Mode for EtcdMode {
             existing: member.existing,
             has_data,
         };
-        let joined = join.resolve_with(buckets, member.sets_advertise_peer).await?;
+        let joined = match join.resolve_with(buckets, member.sets_advertise_peer).await {
+            // A store can serve reads while its listings fail.
+            Err(error) if has_data && error.storage_is_out() => {
+                return Ok(Prepared { config: self.config_from_cache().ok_or(error)?, peers: Some(peers) });
+            }
+            joined => joined?,
+        };
         let manifest = if self.cluster.has_explicit_replication { None } else { read_manifest(buckets).await };
         let config = self.node_config(cluster_id, joined, manifest.as_ref());
         Ok(Prepared { config, peers: Some(peers) })

@@ -6,20 +6,26 @@ use netsy_e2e::etcdctl::Etcdctl;
 use netsy_e2e::ports::free_address;
 use netsy_e2e::{Server, eventually};
 use netsy_fakestore::real::{KEY_ID, SECRET};
+use netsy_fakestore::{Calls, Fault, FaultKind, Op};
 use netsy_harness::proxy::Mode;
 use netsy_harness::{Store, StoreKind};
 use serde_json::{Value, json};
+use std::time::{Duration, Instant};
 
 /// Members on an S3 mock.
 struct Cluster {
     members: Members,
     store: Store,
-    _directory: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 impl Cluster {
-    /// Returns once every member could elect without the bucket.
     async fn start(count: usize) -> Self {
+        Self::start_with(count, &[]).await
+    }
+
+    /// Returns once every member could elect without the bucket.
+    async fn start_with(count: usize, flags: &[String]) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::start(StoreKind::Fake, free_address().parse().unwrap(), directory.path()).await.unwrap();
         let config = directory.path().join("cluster.json");
@@ -29,7 +35,7 @@ impl Cluster {
             ("AWS_ACCESS_KEY_ID", KEY_ID),
             ("AWS_SECRET_ACCESS_KEY", SECRET),
         ];
-        let mut members = Members::new(count, "http", &[]);
+        let mut members = Members::new(count, "http", flags);
         for server in &mut members.servers {
             server.options_mut().env.retain(|(name, _)| name != "NETSY_STORAGE_URL");
             server.options_mut().env.extend(env.map(|(name, value)| (name.to_owned(), value.to_owned())));
@@ -39,7 +45,7 @@ impl Cluster {
             eventually("all members vote and are cached", || cached_voters(server) == Some(count)).await;
             eventually("elections are delegated", || status(server)["cluster"]["elects_without_bucket"] == true).await;
         }
-        Self { members, store, _directory: directory }
+        Self { members, store, directory }
     }
 
     fn primary(&self) -> usize {
@@ -87,17 +93,37 @@ async fn a_lone_member_stops_and_starts_during_an_outage() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_members_fail_over_and_restart_while_the_bucket_refuses() {
-    fail_over_restart_and_catch_up(Mode::Refuse).await;
+    fail_over_restart_and_catch_up(|store| store.set(Mode::Refuse).unwrap()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_members_fail_over_and_restart_while_the_bucket_hangs() {
-    fail_over_restart_and_catch_up(Mode::Hang).await;
+    fail_over_restart_and_catch_up(|store| store.set(Mode::Hang).unwrap()).await;
 }
 
-async fn fail_over_restart_and_catch_up(outage: Mode) {
+#[tokio::test(flavor = "multi_thread")]
+async fn three_members_fail_over_and_restart_while_only_listings_fail() {
+    fail_over_restart_and_catch_up(|store| fail_only(store, Op::List)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn three_members_fail_over_and_restart_while_only_writes_fail() {
+    fail_over_restart_and_catch_up(|store| fail_only(store, Op::Put)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn three_members_fail_over_and_restart_while_only_reads_fail() {
+    fail_over_restart_and_catch_up(|store| fail_only(store, Op::Get)).await;
+}
+
+fn fail_only(store: &Store, op: Op) {
+    let Store::Fake { store, .. } = store else { panic!("only the mock can fail one kind of request") };
+    store.inject(Fault::new(Calls::new(op, "*"), FaultKind::StatusBefore(503)));
+}
+
+async fn fail_over_restart_and_catch_up(begin_outage: fn(&Store)) {
     let mut cluster = Cluster::start(3).await;
-    cluster.store.set(outage).unwrap();
+    begin_outage(&cluster.store);
 
     let killed = cluster.primary();
     cluster.members.servers[killed].kill();
@@ -122,6 +148,11 @@ async fn fail_over_restart_and_catch_up(outage: Mode) {
     }
     let is_uploaded = |server: &Server| status(server)["nodes"][0]["unarchived_entries"] == 0;
     eventually("the bucket has caught up", || cluster.members.servers.iter().all(is_uploaded)).await;
+
+    // Backups cross the terms that the bucket did not see.
+    let backup = cluster.directory.path().join("backup").display().to_string();
+    cluster.members.servers[0].command(&["backup", "--to", &backup]).unwrap();
+    cluster.members.servers[0].command(&["verify", &backup]).unwrap();
 
     // The bucket alone has everything.
     for server in &mut cluster.members.servers {
@@ -165,4 +196,15 @@ async fn an_operator_switches_who_elects() {
         };
         eventually(elections, || cluster.members.servers.iter().all(is_switched)).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_longer_election_timeout_delays_the_failover() {
+    let flags = ["--election-timeout=8000", "--heartbeat-interval=100"].map(String::from);
+    let mut cluster = Cluster::start_with(3, &flags).await;
+    cluster.store.set(Mode::Refuse).unwrap();
+    let (primary, paused_at) = (cluster.primary(), Instant::now());
+    cluster.members.servers[primary].process.pause().unwrap();
+    cluster.serves((primary + 1) % 3, "after a pause").await;
+    assert!(paused_at.elapsed() > Duration::from_secs(6), "{:?}", paused_at.elapsed());
 }
