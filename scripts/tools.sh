@@ -2,8 +2,8 @@
 # Installs pinned test tools into .tools (or NETSY_TOOLS), links them into its bin directory, and prints the directory.
 # Tools that are already installed cost nothing.
 #
-# Usage: scripts/tools.sh TOOL...      cargo-deny, cargo-machete, etcdctl, helm, mdbook, mypy, rclone, ruff, seaweedfs,
-#                                        shellcheck, vault: from conda-forge (micromamba, mamba or conda)
+# Usage: scripts/tools.sh TOOL...      cargo-deny, cargo-machete, etcdctl, helm, mdbook, mypy, rclone, ruff,
+#                                        seaweedfs, shellcheck, vault: from conda-forge (micromamba, mamba or conda)
 #                                      gcc-x86_64, gcc-aarch64: from conda-forge, a C compiler that links with glibc 2.28
 #                                      moto: from PyPI (Python 3.10 with venv); azurite: from npm; s3s: built by cargo
 #                                      etcd37: built by Go into etcd37/bin, beside the source of etcd's tests in etcd37/tests
