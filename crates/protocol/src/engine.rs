@@ -218,9 +218,7 @@ impl Engine {
                     self.nodes.mark_running(&primary.node_id, &mut self.outbox);
                 }
                 self.failover.poll.hear(term, self.now, self.log.promised());
-                if term < self.log.promised() && self.delegation().is_some() {
-                    self.outbox.send(&from, Message::HigherTerm { term: self.log.promised(), exists: false });
-                }
+                self.report_later_promise(&from, term);
                 self.on_elected(term, primary);
             }
             Message::HandOver { term, to, reason } => self.on_transfer_request(from, term, to, reason),

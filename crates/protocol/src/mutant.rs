@@ -177,4 +177,5 @@ mutants! {
     DefaultPeerUrlWins "R13: a member that restarts without its initial flags advertises the default peer URL";
     IgnoreReach "R14: a Primary-elect seals an object log that ends before its known reach";
     LearnerPromiseIgnored "section 4: an election uses a term below a learner's promise, so that elections never end";
+    LearnerPromiseUnreported "section 4: a learner without the delegation does not report a promise that keeps it from following";
 }

@@ -130,6 +130,7 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::ElectorSharesTerms,
     Mutant::CountsEarlierTerms,
     Mutant::LearnerPromiseIgnored,
+    Mutant::LearnerPromiseUnreported,
     // In the unit test of `checks/objects.rs`.
     Mutant::FoldUnchecked,
     // In `scenarios.rs`.

@@ -149,6 +149,28 @@ impl Engine {
         self.primary.as_deref().is_some_and(is_delegated) && self.delegation().is_some()
     }
 
+    /// Reports to the node that announced `term` that a promise keeps this node from following. A learner in that state
+    /// may never have received the delegation.
+    ///
+    /// A promise of a later epoch is left to the Elector. It would void the Primary's delegation, even during an outage.
+    pub(crate) fn report_later_promise(&mut self, announcer: &NodeId, term: Term) {
+        let promised = self.log.promised();
+        let voters_can_pass = self.manifest.elections() == Elections::Voters
+            && same_epoch(term, promised)
+            && !mutant!(self.config, LearnerPromiseUnreported);
+        if term < promised && (voters_can_pass || self.delegation().is_some()) {
+            self.outbox.send(announcer, Message::HigherTerm { term: promised, exists: false });
+        }
+    }
+
+    /// Whether the Elector can leave elections to the voters. They cannot pass the promise of an abandoned recovery,
+    /// which is in a later epoch (R17).
+    pub(crate) fn voters_can_elect(&self) -> bool {
+        let term = self.delegations.record.term;
+        let promised = || self.failover.peers.greatest_promise(self.now, self.config.heartbeat_timeout());
+        self.delegation().is_some() && self.failover.poll.too_few().is_none() && same_epoch(term, promised().max(term))
+    }
+
     /// A node that promised a later term in an election that failed cannot follow. A new term brings it back.
     pub(crate) fn elect_again_if_refused(&mut self) {
         let (now, interval) = (self.now, self.config.settings.heartbeat_interval);

@@ -465,7 +465,7 @@ impl Engine {
     }
 
     fn health_handler(&mut self) -> HealthHandler<'_> {
-        let voters_elect = self.delegation().is_some() && self.failover.poll.too_few().is_none();
+        let voters_elect = self.voters_can_elect();
         let Self { failover, nodes, outbox, manifest, log, primary, follower, lifecycle, config, now, .. } = self;
         let Failover { peers, quorum_lost, lock, election, .. } = failover;
         HealthHandler {

@@ -1,10 +1,12 @@
 //! R15 to R18: elections by the voters.
 
-use crate::bench::{Bench, holds, manifest, node, process, run, welcome};
+use crate::bench::{Bench, holds, manifest, node, process, run, start, welcome};
 use netsy_api::ids::{ChunkSeq, LogIndex, Term};
 use netsy_protocol::command::{Command, Report, StoreCall};
 use netsy_protocol::delegation::{Delegation, DelegationMessage, DelegationRecord, Elections, PrimaryState};
+use netsy_protocol::engine::Engine;
 use netsy_protocol::event::{ChunkMeta, Event, LogPiece, StoreResult};
+use netsy_protocol::manifest::Manifest;
 use netsy_protocol::message::{Message, NodeReport, PrimaryHeartbeat, ToReplica};
 use netsy_protocol::mutant::Mutant;
 
@@ -360,29 +362,66 @@ fn a_survivor_of_a_recovery_cannot_help_the_lost_voters_elect() {
     });
 }
 
+/// The promise that an abandoned recovery leaves.
+const NEXT_EPOCH: Term = Term(1 << 32);
+
+/// n0 is the Primary, the Elector and the only voter.
+fn sole_voter(mutant: Option<Mutant>, copies_min: usize) -> Bench {
+    Bench::with(Manifest { copies_min, ..manifest(4, 0, &[0], -1) }, LOG, 10, mutant, |bench| {
+        (bench.elections, bench.elector) = (Elections::Voters, true);
+    })
+}
+
+/// The elections that start while the learner n3 reports a promise of the next epoch to the Elector.
+fn elections_for_learner(mut bench: Bench) -> Vec<Term> {
+    for _ in 0..60 {
+        let report = NodeReport {
+            process: process(3),
+            address: String::new(),
+            promised: NEXT_EPOCH,
+            end: run(1, 10),
+            leads: None,
+            hears: None,
+            store_age: Some(0),
+            stopping: false,
+        };
+        bench.message(3, Message::Report(report));
+        bench.advance(50);
+    }
+    bench.election_terms()
+}
+
 #[test]
 fn one_election_reaches_the_promise_that_an_abandoned_recovery_left_on_a_learner() {
-    holds(Mutant::LearnerPromiseIgnored, |mutant| {
-        let promised = Term(1 << 32);
-        let mut bench = Bench::with(manifest(4, 0, &[0], -1), LOG, 10, mutant, |bench| {
-            (bench.elections, bench.elector) = (Elections::Voters, true);
+    holds(Mutant::LearnerPromiseIgnored, |mutant| elections_for_learner(sole_voter(mutant, 2)) == [NEXT_EPOCH]);
+}
+
+#[test]
+fn a_promise_of_the_next_epoch_overrides_a_delegation_only_while_the_bucket_responds() {
+    for (bucket_down, expected) in [(false, vec![NEXT_EPOCH]), (true, vec![])] {
+        let mut bench = sole_voter(None, 1);
+        assert!(bench.append(11));
+        bench.advance(100);
+        assert!(bench.is_delegated());
+        bench.bucket_down = bucket_down;
+        assert_eq!(elections_for_learner(bench), expected);
+    }
+}
+
+#[test]
+fn a_learner_without_the_delegation_reports_a_later_promise_of_the_same_epoch() {
+    let reports = |promised, mutant| {
+        let mut bench = Bench::with(manifest(4, 1, &[1, 2, 3], -1), LOG, 10, mutant, |bench| {
+            let mut start = start(LOG, 10);
+            start.stored.promised = promised;
+            (bench.engine, bench.elections) = (Engine::broken(bench.now, start, mutant), Elections::Voters);
         });
-        for _ in 0..60 {
-            let report = NodeReport {
-                process: process(3),
-                address: String::new(),
-                promised,
-                end: run(1, 10),
-                leads: None,
-                hears: None,
-                store_age: Some(0),
-                stopping: false,
-            };
-            bench.message(3, Message::Report(report));
-            bench.advance(50);
-        }
-        bench.election_terms() == [promised]
-    });
+        bench.message(1, Message::Elected { term: Term(4), primary: process(1) });
+        let report = Message::HigherTerm { term: promised, exists: false };
+        bench.seen.iter().any(|c| matches!(c, Command::Send { to, message } if *to == node(1) && *message == report))
+    };
+    holds(Mutant::LearnerPromiseUnreported, |mutant| reports(Term(6), mutant));
+    assert!(!reports(NEXT_EPOCH, None));
 }
 
 #[test]
