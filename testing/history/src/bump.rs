@@ -1,6 +1,6 @@
 //! Removes a revision bump from a history, so that the checks for dense revisions apply to it.
 
-use crate::{History, Op, Outcome, Request, Response, WatchContent};
+use crate::{History, Op, Outcome, Refusal, Request, Response, WatchContent};
 use netsy_api::etcdserverpb::TxnRequest;
 use netsy_api::etcdserverpb::compare::TargetUnion;
 use netsy_api::etcdserverpb::request_op::Request as OpRequest;
@@ -19,8 +19,11 @@ impl History {
     /// Renumbers the revisions from `bump.to` on to continue at `bump.from`, and allows for the bump's compaction from the time
     /// `not_before`. A response with a skipped revision keeps it, so the check still reports it.
     pub fn remove_bump(&mut self, bump: Bump, not_before: u64) {
+        let bumped = self.ops.iter().filter(|op| op.done().is_some_and(|done| done.revision >= bump.to));
+        let first_seen = bumped.map(|op| op.returned).min().unwrap_or(u64::MAX);
         for op in &mut self.ops {
-            bump.request(&mut op.request);
+            let may_precede = op.invoked <= first_seen || op.request.is_serializable();
+            bump.request(&mut op.request, may_precede && op.outcome == Outcome::Refused(Refusal::FutureRevision));
             if let Outcome::Done(done) = &mut op.outcome {
                 bump.observed(&mut done.revision);
                 bump.shift_response(&mut done.response);
@@ -31,7 +34,7 @@ impl History {
             for session in &mut record.sessions {
                 // The bump cancels even a watch that is up to date, which no other compaction may do. A watch that has
                 // not passed the bump may receive the revision of a later compaction.
-                let mut is_past = session.request.start_revision >= bump.to;
+                let mut is_past = session.request.start_revision > bump.to;
                 session.messages.retain(|message| match message.told {
                     WatchContent::Cancelled { compact_revision, .. } => {
                         compact_revision < bump.to || is_past && compact_revision > bump.to
@@ -69,8 +72,11 @@ impl Bump {
         }
     }
 
-    /// A skipped revision is as compacted as the one before the bump.
-    fn requested(self, revision: &mut i64) {
+    /// A skipped revision is in the future until the bump, and from then on as compacted as `from`.
+    fn requested(self, revision: &mut i64, is_future: bool) {
+        if is_future {
+            return self.next_event(revision);
+        }
         *revision = (*revision).min(self.from) + (*revision - self.to).max(0);
     }
 
@@ -92,16 +98,16 @@ impl Bump {
         self.key_values(events.iter_mut().flat_map(|event| event.kv.iter_mut().chain(&mut event.prev_kv)));
     }
 
-    fn request(self, request: &mut Request) {
+    fn request(self, request: &mut Request, is_future: bool) {
         match request {
-            Request::Range(range) => self.requested(&mut range.revision),
-            Request::Compact { revision } => self.requested(revision),
-            Request::Txn(txn) => self.txn(txn),
+            Request::Range(range) => self.requested(&mut range.revision, is_future),
+            Request::Compact { revision } => self.requested(revision, is_future),
+            Request::Txn(txn) => self.txn(txn, is_future),
             _ => {}
         }
     }
 
-    fn txn(self, txn: &mut TxnRequest) {
+    fn txn(self, txn: &mut TxnRequest, is_future: bool) {
         for compare in &mut txn.compare {
             if let Some(TargetUnion::ModRevision(revision) | TargetUnion::CreateRevision(revision)) =
                 &mut compare.target_union
@@ -111,8 +117,8 @@ impl Bump {
         }
         for op in txn.success.iter_mut().chain(&mut txn.failure) {
             match &mut op.request {
-                Some(OpRequest::RequestRange(range)) => self.requested(&mut range.revision),
-                Some(OpRequest::RequestTxn(nested)) => self.txn(nested),
+                Some(OpRequest::RequestRange(range)) => self.requested(&mut range.revision, is_future),
+                Some(OpRequest::RequestTxn(nested)) => self.txn(nested, is_future),
                 _ => {}
             }
         }
@@ -133,7 +139,7 @@ impl Bump {
 mod tests {
     use super::*;
     use crate::{Done, Log, WatchMessage, WatchRecord, WatchSession, steps};
-    use netsy_api::etcdserverpb::{PutRequest, WatchCreateRequest, WatchResponse};
+    use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, WatchCreateRequest, WatchResponse};
 
     /// One put of a new key at each revision.
     fn history(revisions: [i64; 2]) -> History {
@@ -171,8 +177,27 @@ mod tests {
             history.remove_bump(Bump { from: 2, to: 1000 }, 15);
             history.watches[0].sessions[0].messages.is_empty()
         };
-        assert!(is_excused(3, 1000) && is_excused(3, 1001));
+        assert!(is_excused(3, 1000) && is_excused(3, 1001) && is_excused(1000, 1001));
         assert!(!is_excused(1001, 1001));
+    }
+
+    #[test]
+    fn a_skipped_revision_is_in_the_future_only_before_the_bump() {
+        let passes = |revision, invoked| {
+            let mut history = history([2, 1001]);
+            // A delete of a missing key shows the bump before the next write does.
+            let request = Request::DeleteRange(DeleteRangeRequest { key: "k".into(), ..DeleteRangeRequest::default() });
+            let outcome =
+                Outcome::Done(Done { revision: 1000, response: Response::DeleteRange { deleted: 0, prevs: vec![] } });
+            history.ops.push(Op { client: 3, node: 1, session: 1, invoked: 15, returned: 16, request, outcome });
+            let request = Request::Range(RangeRequest { key: "k".into(), revision, ..RangeRequest::default() });
+            let outcome = Outcome::Refused(Refusal::FutureRevision);
+            history.ops.push(Op { client: 2, node: 1, session: 1, invoked, returned: invoked + 1, request, outcome });
+            history.remove_bump(Bump { from: 2, to: 1000 }, 15);
+            history.check().is_empty()
+        };
+        assert!(passes(500, 12) && passes(1000, 12));
+        assert!(!passes(500, 17) && !passes(2, 12));
     }
 
     #[test]
