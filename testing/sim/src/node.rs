@@ -77,9 +77,9 @@ async fn main(process: Arc<Process>) {
             exit => break exit,
         }
     };
-    let (disk_failed, stop) = {
+    let (disk_failed, lacks_key, stop) = {
         let state = process.state.lock();
-        (state.disk_failed, state.stop)
+        (state.disk_failed, state.lacks_key, state.stop)
     };
     match exit {
         Ok(Exit::Stopped | Exit::Restart | Exit::Incomplete(_)) => {}
@@ -88,6 +88,10 @@ async fn main(process: Arc<Process>) {
         // A partition can hide from it that its earlier process is gone.
         Err(StartError::Config(why)) if world.scenario.new_machines && why.contains("will not replace it") => {
             world.journal.count("replacement refused");
+        }
+        // The first rotation overtook a slow start. The next process has the key.
+        Err(error) if lacks_key && error.to_string().contains("needs the wrapping key") => {
+            world.journal.count("start without the wrapping key");
         }
         Ok(Exit::Failed(why)) => world.journal.violation(format!("{name} halts: {why}")),
         Err(error) => world.journal.violation(format!("{name} cannot start: {error}")),
@@ -145,9 +149,9 @@ async fn serve(process: &Arc<Process>) -> Result<Exit, StartError> {
     (options.elections, options.keep_vote_on_stop) = (world.scenario.elections, world.scenario.keep_vote_on_stop);
     // A node that has a wrapping key creates an encrypted cluster, so an operator configures it later.
     let has_cluster = world.store.lock().objects.contains_key(netsy_objects::keys::CLUSTER);
-    if world.scenario.encryption == Encryption::FromStart
-        || world.scenario.encryption == Encryption::AfterRotation && has_cluster
-    {
+    let lacks_key = world.scenario.encryption == Encryption::AfterRotation && !has_cluster;
+    process.state.lock().lacks_key = lacks_key;
+    if world.scenario.encryption != Encryption::Off && !lacks_key {
         options.keys = key_service::settings(world);
     }
     let start = world.journal.counted("start") + 1;

@@ -39,6 +39,8 @@ pub(crate) struct State {
     pub(crate) stop: Option<u64>,
     /// A write failed, so the process may exit with an error.
     pub(crate) disk_failed: bool,
+    /// The process started before the operator configured the wrapping key.
+    pub(crate) lacks_key: bool,
     /// The last term in which this process began to lead.
     pub(crate) term: Term,
     pub(crate) mistake: Option<Mistake>,
