@@ -78,6 +78,7 @@ impl Faults {
             | Fault::SaysNot { node, .. }
             | Fault::Renew { node, .. }
             | Fault::Recover { node, .. }
+            | Fault::SetElections { node, .. }
             | Fault::Isolate { node, .. } => self.nodes(cluster, node, &[]).await?,
             _ => Vec::new(),
         };
@@ -180,6 +181,11 @@ impl Faults {
                 let at = *struck.first().context("nobody to ask")?;
                 self.recovered_at = Some(shared.now());
                 operator::recover(cluster, &self.programs.netsy, at, &lost).await?;
+            }
+            Fault::SetElections { to, .. } => {
+                let endpoint = cluster.nodes[*struck.first().context("no node is selected")?].view.address.to_string();
+                let args = ["cluster", "set", "--elections", to, "--endpoints", &endpoint].map(str::to_owned);
+                operator::run(&self.programs.netsy, &args).await?;
             }
             Fault::Voters { within, .. } => checks::voters(cluster, &struck, *within).await?,
             Fault::Says { place, text, within, .. } => {

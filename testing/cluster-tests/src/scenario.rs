@@ -260,6 +260,8 @@ pub enum Fault {
     Work,
     /// Runs and confirms `netsy recover` on `node`, declaring the databases of `lost` lost (R12).
     Recover { node: NodeSelector, lost: NodeSelector },
+    /// Runs `netsy cluster set --elections` on `node`.
+    SetElections { node: NodeSelector, to: String },
     /// Transfers leadership with etcd's MoveLeader; with `apart`, only if the Primary is also the Elector.
     MovePrimary {
         #[serde(default)]
