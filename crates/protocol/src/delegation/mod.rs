@@ -244,6 +244,10 @@ impl Delegations {
         if record.place() <= self.record.place() && !overrides {
             return;
         }
+        // The node that reported a later epoch may be gone. Otherwise it reports that again.
+        if record.term > self.record.term && !rules::same_epoch(record.term, self.highest_term) {
+            self.highest_term = record.term;
+        }
         (self.record, self.unsaved) = (record, true);
         let op = log.promise(log.promised());
         self.saved_by = op.0;

@@ -15,7 +15,7 @@ pub(crate) mod transfer;
 use crate::command::{Command, ElectionEnd, Report, StoreCall};
 use crate::config::{Config, Millis};
 use crate::delegation::rules::{elector_term, recovery_term, votes_needed};
-use crate::delegation::{DelegationMessage, DelegationRecord};
+use crate::delegation::{DelegationMessage, DelegationRecord, Elections};
 use crate::election::failover::Failover;
 use crate::election::lock::Lock;
 use crate::engine::Engine;
@@ -671,6 +671,10 @@ impl Engine {
             }
             // The Primary repeats its request, and resumes writes if the transfer times out.
             TransferReason::Planned => {}
+            // The Primary may still have its quorum, and repeats its request until the bucket returns.
+            TransferReason::Refused
+                if self.manifest.elections() == Elections::Voters
+                    && (!writes || self.store.calls_failing_since().is_some()) => {}
             TransferReason::Refused => self.election_handler().start("an election was left incomplete", None, None),
             TransferReason::StoreUnreachable => {
                 // Only if another voter reaches object storage, and this node can write to it.

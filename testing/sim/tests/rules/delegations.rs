@@ -409,6 +409,32 @@ fn a_promise_of_the_next_epoch_overrides_a_delegation_only_while_the_bucket_resp
 }
 
 #[test]
+fn a_primary_that_hears_of_the_next_epoch_in_an_outage_serves_until_the_bucket_returns() {
+    for (outage, read_only) in [(1_000, false), (6_000, false), (6_000, true)] {
+        let mut bench = sole_voter(None, 1);
+        assert!(bench.append(11));
+        bench.advance(100);
+        (bench.bucket_down, bench.read_only) = (!read_only, read_only);
+        bench.advance(outage);
+        bench.message(3, Message::HigherTerm { term: NEXT_EPOCH, exists: false });
+        bench.advance(3_000);
+        assert!(bench.election_terms().is_empty() && bench.append(12), "{outage} ms into the outage");
+        (bench.bucket_down, bench.read_only) = (false, false);
+        bench.advance(5_000);
+        assert_eq!(bench.election_terms(), [Term(6)], "{outage} ms into the outage");
+    }
+}
+
+#[test]
+fn a_report_of_the_next_epoch_voids_no_delegation_of_a_later_primary() {
+    let mut bench = voter(None, &[0, 1, 2]);
+    bench.message(2, Message::HigherTerm { term: NEXT_EPOCH, exists: false });
+    assert!(!bench.is_delegated());
+    bench.delegate(1, DelegationMessage::Store(DelegationRecord { term: Term(6), ..delegation(1, &[0, 1, 2]) }));
+    assert!(bench.is_delegated());
+}
+
+#[test]
 fn a_learner_without_the_delegation_reports_a_later_promise_of_the_same_epoch() {
     let reports = |promised, mutant| {
         let mut bench = Bench::with(manifest(4, 1, &[1, 2, 3], -1), LOG, 10, mutant, |bench| {
