@@ -173,3 +173,15 @@ fn a_recovery_continues_after_terms_that_the_bucket_never_saw() {
     assert_eq!(result.count("recovered"), 1);
     assert!(writes_between(&result, END - 5_000, END));
 }
+
+/// A cost of R12. Each side must still be consistent with its own log, and only the recovered one may remain.
+#[test]
+fn voters_that_were_wrongly_declared_lost_serve_until_they_reach_the_bucket() {
+    let mut faults = vec![(FAULT_AT, Fault::Isolate { node: 0, length: FOR_GOOD }), (FAULT_AT + 4_000, Fault::Recover)];
+    for node in [1, 2] {
+        faults.extend([(FAULT_AT, crash(node, 8_000)), (FAULT_AT, Fault::CutStore { node, length: FOR_GOOD })]);
+    }
+    let result = clean(scenario(3, &faults));
+    assert_eq!(result.count("lost voters served"), 1);
+    assert_eq!(result.count("database_set_aside"), 2);
+}

@@ -1,17 +1,18 @@
 //! Checks what clients saw against the committed log, with `netsy_history`.
 
-use super::log::Entries;
+use super::log::{Branch, Entries};
 use crate::world::World;
 use netsy_api::log::{Entry, Mutation};
 use netsy_api::mvccpb::event::EventType;
 use netsy_api::mvccpb::{Event, KeyValue};
 use netsy_history::{Bump, History, Log, NodeState, Op, Outcome, Rules, WatchRecord, check_against_logs, steps};
+use std::collections::BTreeSet;
 
 /// How long a forwarded write waits for its own node to apply it (`service/src/forward/relay.rs`).
 const CATCH_UP_MS: u64 = 4_000;
 
 pub(crate) fn check(world: &World, states: Vec<NodeState>) {
-    let (ops, watches) = {
+    let (mut ops, watches) = {
         let clients = &mut *world.clients.lock();
         (
             std::mem::take(&mut clients.ops),
@@ -28,8 +29,10 @@ pub(crate) fn check(world: &World, states: Vec<NodeState>) {
     };
     let mut log = world.log.lock();
     log.finish();
-    let lossy = log.branches.iter().filter(|branch| branch.entries.values().any(|entry| branch.lost(entry)));
-    let logs: Vec<_> = lossy.map(|branch| (&branch.entries, branch.until)).chain([(&log.entries, u64::MAX)]).collect();
+    let lossy: Vec<_> =
+        log.branches.iter().filter(|branch| branch.entries.values().any(|entry| branch.lost(entry))).collect();
+    let logs: Vec<_> =
+        lossy.iter().map(|branch| (&branch.entries, branch.until)).chain([(&log.entries, u64::MAX)]).collect();
     let mut reports = vec![];
     if logs.len() == 1 {
         reports
@@ -48,7 +51,13 @@ pub(crate) fn check(world: &World, states: Vec<NodeState>) {
                     History { ops, watches, states: states.clone(), rules: rules.clone(), ..History::default() };
                 without_bumps(history, entries)
             };
-            reports.push(history(during(&ops, since, *until), vec![]).check());
+            let mut period = during(&ops, since, *until);
+            let late = lossy.get(number).map_or(vec![], |branch| take_served_by_lost_voters(&mut ops, branch));
+            if !late.is_empty() {
+                world.journal.count("lost voters served");
+            }
+            period.extend(late);
+            reports.push(history(period, vec![]).check());
             since = *until;
             // Serializable reads and watches may come from a node that has not learned of a recovery.
             let is_here = |op: &&Op| {
@@ -80,6 +89,27 @@ fn during(ops: &[Op], since: u64, until: u64) -> Vec<Op> {
     let is_known = |op: &Op| op.returned < until && (op.invoked >= since || matches!(op.outcome, Outcome::Refused(_)));
     let begun = ops.iter().filter(|op| op.invoked < until && !op.request.is_serializable());
     begun.map(|op| if is_known(op) { op.clone() } else { Op { outcome: Outcome::Unknown, ..op.clone() } }).collect()
+}
+
+/// R12: the linearizable operations that lost voters may have served from `branch` after its recovery. Their outcome in
+/// `ops` becomes unknown. A refusal has no revision that identifies its log, so it is unknown on both sides.
+fn take_served_by_lost_voters(ops: &mut [Op], branch: &Branch) -> Vec<Op> {
+    let newest = branch.entries.values().next_back().map_or(1, |entry| entry.revision.0);
+    let is_late = |op: &Op| op.invoked >= branch.until && !op.request.is_serializable();
+    let is_from_branch = |op: &Op| op.done().is_some_and(|done| done.revision <= newest);
+    let served = ops.iter().filter(|op| is_late(op) && is_from_branch(op) && branch.lost_voters.contains(&op.node));
+    let processes: BTreeSet<_> = served.map(|op| (op.node, op.session)).collect();
+    let mut taken = vec![];
+    for op in ops.iter_mut().filter(|op| is_late(op) && processes.contains(&(op.node, op.session))) {
+        if op.done().is_none() {
+            op.outcome = Outcome::Unknown;
+        } else if !is_from_branch(op) {
+            continue;
+        }
+        taken.push(op.clone());
+        op.outcome = Outcome::Unknown;
+    }
+    taken
 }
 
 /// The streams whose newest revision is `wanted`, each as a watcher of its own.

@@ -18,6 +18,8 @@ pub(crate) struct CommittedLog {
     /// The log as it was before each recovery (R12).
     pub(crate) branches: Vec<Branch>,
     pub(crate) recovery_requested: bool,
+    /// Becomes the next branch's `lost_voters`.
+    pub(crate) lost_voters: Vec<u32>,
     /// A recovery after which no Primary has led yet.
     recovery: Option<Recovery>,
     /// Each Primary's entries that it has not applied yet.
@@ -38,6 +40,8 @@ pub(crate) struct Branch {
     pub(crate) entries: Entries,
     /// When the recovery reached the bucket.
     pub(crate) until: u64,
+    /// The machines that were declared lost, and may continue this log under a delegation.
+    pub(crate) lost_voters: Vec<u32>,
     /// The recovery's term.
     term: Term,
     /// The log with which the cluster continued: the first index of each term, and its end.
@@ -61,6 +65,7 @@ impl CommittedLog {
             uploaded: vec![],
             branches: vec![],
             recovery_requested: false,
+            lost_voters: vec![],
             recovery: None,
             created: BTreeMap::new(),
             compaction_requested: Revision(0),
@@ -177,7 +182,8 @@ impl CommittedLog {
             self.journal
                 .violation(format!("a recovery kept entries through {}, but {node} leads with {end}", recovered.index));
         }
-        let branch = Branch { entries: self.entries.clone(), until: at, term: recovered.term, runs, end };
+        let lost_voters = std::mem::take(&mut self.lost_voters);
+        let branch = Branch { entries: self.entries.clone(), until: at, lost_voters, term: recovered.term, runs, end };
         self.entries.retain(|_, entry| !branch.lost(entry));
         if let Some(entry) = self.uploaded.iter().find(|entry| branch.lost(entry)) {
             self.journal.violation(format!("a recovery lost entry {}, which was uploaded", entry.index));
