@@ -3,6 +3,7 @@
 use crate::cluster::Registry;
 use crate::host::blocking;
 use netsy_api::ids::NodeId;
+use netsy_localdb::LocalDb;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::manifest::{ClusterManifest, JsonObject, Registration};
 use serde::{Deserialize, Serialize};
@@ -46,11 +47,23 @@ impl ClusterCache {
     }
 
     fn write(&self, data_dir: &Path) -> io::Result<()> {
+        Self::require_database(data_dir)?;
         let temporary = data_dir.join(format!("{FILE_NAME}.new"));
         let mut file = std::fs::File::create(&temporary)?;
         file.write_all(&serde_json::to_vec_pretty(self)?)?;
         file.sync_all()?;
-        std::fs::rename(temporary, data_dir.join(FILE_NAME))
+        std::fs::rename(temporary, data_dir.join(FILE_NAME))?;
+        Self::require_database(data_dir)
+    }
+
+    /// Leaves no file in a directory without a database. `kubeadm reset` empties it while the node is still leaving,
+    /// and `kubeadm join` refuses one that is not empty.
+    fn require_database(data_dir: &Path) -> io::Result<()> {
+        if LocalDb::is_in(data_dir) {
+            return Ok(());
+        }
+        Self::remove(data_dir)?;
+        Err(io::Error::new(io::ErrorKind::NotFound, "the database has been removed from the data directory"))
     }
 }
 

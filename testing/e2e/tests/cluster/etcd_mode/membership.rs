@@ -122,6 +122,26 @@ async fn a_member_that_is_removed_while_it_hangs_loses_its_vote() {
     eventually("two vote", || voters(&members.servers[primary]) == 2).await;
 }
 
+/// `kubeadm reset` empties the directory of a running member, and `kubeadm join` requires an empty one.
+#[tokio::test]
+async fn a_data_directory_that_is_emptied_during_a_membership_change_stays_empty() {
+    let mut members = Members::new(1, "http", &[]);
+    members.start().await;
+    let server = &mut members.servers[0];
+    let data_dir = server.data_dir();
+    let files = || std::fs::read_dir(&data_dir).unwrap().map(|file| file.unwrap().path()).collect::<Vec<_>>();
+    eventually("the cluster is cached", || data_dir.join("cluster-cache.json").exists()).await;
+    let removed = tempfile::tempdir_in(data_dir.parent().unwrap()).unwrap();
+    std::fs::rename(&data_dir, removed.path().join("data")).unwrap();
+    std::fs::create_dir(&data_dir).unwrap();
+    let learner = MemberAddRequest { peer_ur_ls: vec![format!("http://{}", free_address())], is_learner: true };
+    server.client().await.cluster().member_add(learner).await.unwrap();
+    eventually("the cache is due", || !files().is_empty() || server.log_tail().contains("cluster_cache_not_saved"))
+        .await;
+    server.stop().await;
+    assert!(files().is_empty(), "{:?}", files());
+}
+
 #[tokio::test]
 async fn removed_members_do_not_accumulate_in_the_bucket() {
     let mut members = Members::new(1, "http", &[]);
