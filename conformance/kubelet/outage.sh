@@ -42,6 +42,13 @@ all_restart() { together pause_member && together kill_control_plane && each api
 
 writes_after_restart() { writes "$1" "restarted-$1"; }
 
+# Kubelets and the scheduler reconnect with a backoff of up to a minute, which kubeadm's health check does not wait for.
+starts_pod() {
+  kube run "outage-$1" --image="$registry/pause:3.10.1" \
+    --overrides="{\"spec\": {\"nodeSelector\": {\"kubernetes.io/hostname\": \"$1\"}}}" &&
+    within 300 prints Running kube get pod "outage-$1" -o 'jsonpath={.status.phase}' && kube delete pod "outage-$1" --wait=false
+}
+
 caught_up() {
   local revision
   revision="$(within 60 revision)" && bucket resume && within 120 each status_is ".bucket.revision >= $revision"
@@ -60,6 +67,7 @@ during_outage() {
     check_writes "all members and API servers are killed at once: no write is lost" 0 all_restart &&
     check "every API server stores objects" each writes_after_restart &&
     check "every API server keeps its objects" each keeps &&
+    check "every node starts a new pod" each starts_pod &&
     check "the members have the same HashKV" within 120 hashes_agree &&
     check "nothing has been uploaded since the outage began" within 60 backlog_is_older $((SECONDS - began))
 }
