@@ -81,10 +81,6 @@ impl World {
         let Some(process) = self.pick(&awake).filter(|_| !lost.is_empty()) else { return false };
         self.journal.count("recovery requested");
         self.log.lock().recovery_requested = true;
-        if self.scenario.may_delegate() {
-            let machines: Vec<_> = lost.iter().map(|node| self.machine_of(node) as u32).collect();
-            self.log.lock().lost_voters.extend(machines);
-        }
         operate(&process, |node| async move {
             let plan = node.plan_recovery(&lost).await?;
             node.recover(lost, &plan.confirm).await.map(drop)

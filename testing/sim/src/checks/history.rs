@@ -1,6 +1,7 @@
 //! Checks what clients saw against the committed log, with `netsy_history`.
 
-use super::log::{Branch, Entries};
+use super::log::{Branch, Entries, last_revision};
+use crate::node::node_id;
 use crate::world::World;
 use netsy_api::log::{Entry, Mutation};
 use netsy_api::mvccpb::event::EventType;
@@ -94,10 +95,11 @@ fn during(ops: &[Op], since: u64, until: u64) -> Vec<Op> {
 /// R12: the linearizable operations that lost voters may have served from `branch` after its recovery. Their outcome in
 /// `ops` becomes unknown. A refusal has no revision that identifies its log, so it is unknown on both sides.
 fn take_served_by_lost_voters(ops: &mut [Op], branch: &Branch) -> Vec<Op> {
-    let newest = branch.entries.values().next_back().map_or(1, |entry| entry.revision.0);
+    let newest = last_revision(&branch.entries);
     let is_late = |op: &Op| op.invoked >= branch.until && !op.request.is_serializable();
     let is_from_branch = |op: &Op| op.done().is_some_and(|done| done.revision <= newest);
-    let served = ops.iter().filter(|op| is_late(op) && is_from_branch(op) && branch.lost_voters.contains(&op.node));
+    let is_on_lost_voter = |op: &Op| branch.lost_voters.contains(&node_id(op.node as usize));
+    let served = ops.iter().filter(|op| is_late(op) && is_from_branch(op) && is_on_lost_voter(op));
     let processes: BTreeSet<_> = served.map(|op| (op.node, op.session)).collect();
     let mut taken = vec![];
     for op in ops.iter_mut().filter(|op| is_late(op) && processes.contains(&(op.node, op.session))) {

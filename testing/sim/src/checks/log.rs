@@ -1,7 +1,7 @@
 //! The committed log, assembled from what nodes apply and upload. Any disagreement is a violation.
 
 use crate::journal::Journal;
-use netsy_api::ids::{LogIndex, Revision, Term};
+use netsy_api::ids::{LogIndex, NodeId, Revision, Term};
 use netsy_api::log::Entry;
 use netsy_node::Observation;
 use netsy_objects::manifest::{ClusterManifest, Recovered};
@@ -9,6 +9,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub(crate) type Entries = BTreeMap<LogIndex, Arc<Entry>>;
+
+pub(super) fn last_revision(entries: &Entries) -> i64 {
+    entries.values().next_back().map_or(1, |entry| entry.revision.0)
+}
 
 pub(crate) struct CommittedLog {
     journal: Arc<Journal>,
@@ -19,7 +23,7 @@ pub(crate) struct CommittedLog {
     pub(crate) branches: Vec<Branch>,
     pub(crate) recovery_requested: bool,
     /// Becomes the next branch's `lost_voters`.
-    pub(crate) lost_voters: Vec<u32>,
+    lost_voters: Vec<NodeId>,
     /// A recovery after which no Primary has led yet.
     recovery: Option<Recovery>,
     /// Each Primary's entries that it has not applied yet.
@@ -40,8 +44,8 @@ pub(crate) struct Branch {
     pub(crate) entries: Entries,
     /// When the recovery reached the bucket.
     pub(crate) until: u64,
-    /// The machines that were declared lost, and may continue this log under a delegation.
-    pub(crate) lost_voters: Vec<u32>,
+    /// The voters that the recovery removed, if they may continue this log under a delegation.
+    pub(crate) lost_voters: Vec<NodeId>,
     /// The recovery's term.
     term: Term,
     /// The log with which the cluster continued: the first index of each term, and its end.
@@ -77,7 +81,7 @@ impl CommittedLog {
     }
 
     pub(crate) fn revision(&self) -> i64 {
-        self.entries.values().next_back().map_or(1, |entry| entry.revision.0)
+        last_revision(&self.entries)
     }
 
     /// `led` is the last term in which the observing process began to lead.
@@ -157,6 +161,10 @@ impl CommittedLog {
         }
         if !self.recovery_requested {
             self.journal.violation(format!("voters were given up in term {} without an operator", recovered.term));
+        }
+        if before.voters_elect() {
+            let removed = before.voters.iter().filter(|voter| !new.voters.contains(voter));
+            self.lost_voters.extend(removed.map(|voter| voter.node_id.clone()));
         }
         // Of several recoveries without a Primary in between, the first one ended the old log.
         let (at, undecided) =
