@@ -176,6 +176,8 @@ impl Server {
 
     /// Starts the process without waiting.
     pub fn try_spawn(&mut self) -> Result<()> {
+        // Checked first, because a process that is starting may be reading the configuration file.
+        ensure!(!self.is_running(), "{} is already running", self.name);
         let config = self.directory.path().join("config.jsonc");
         let values = [
             ("name", Some(self.name.clone())),

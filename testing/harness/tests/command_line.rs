@@ -6,6 +6,7 @@ use netsy_harness::Kind;
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::net::TcpStream;
+use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -52,10 +53,15 @@ fn runs_commands_until_its_input_closes() {
     for command in ["pause store", "resume store", "kill n1", "start n1", "ready n1", "stop n1", "check", "start n1"] {
         assert_eq!(harness.run(command)["error"], Value::Null, "{command}");
     }
+    let config = Path::new(node["data"].as_str().unwrap()).with_file_name("config.jsonc");
+    let modified = || config.metadata().unwrap().modified().unwrap();
+    let written = modified();
     for command in ["start n1", "kill n2", "explode"] {
         assert!(harness.run(command)["error"].is_string(), "{command}");
     }
-    harness.run("ready n1");
+    assert_eq!(harness.run("ready n1")["error"], Value::Null);
+    assert!(harness.run("start n1")["error"].is_string());
+    assert_eq!(modified(), written, "a refused start rewrote the running node's configuration");
     assert!(listens(node));
     // This closes its standard input.
     assert!(harness.child.wait().unwrap().success());
