@@ -174,7 +174,7 @@ impl RealServer {
         let mut command = Command::new(tool("moto", "venv/bin/python"));
         command.args(["-c", MOTO, "-H", "127.0.0.1", "-p", &port.to_string()]);
         let server = RealServer::start("moto", port, dir, &mut command);
-        assert_eq!(server.request("PUT", BUCKET), Some(200), "moto made no bucket");
+        server.make_bucket();
         server
     }
 
@@ -288,7 +288,7 @@ impl RealServer {
         response.split(' ').nth(1)?.parse().ok()
     }
 
-    /// Retries, because SeaweedFS listens before it can create a bucket.
+    /// Retries, because SeaweedFS listens before it can create a bucket, and moto loads its S3 code on the first request.
     fn make_bucket(&self) {
         let give_up = Instant::now() + START_TIMEOUT;
         while !signed::make_bucket(self.address(), BUCKET) {
