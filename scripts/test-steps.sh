@@ -11,6 +11,7 @@ end=$((${NETSY_TEST_MINUTES:-1440} * 60))
 passed=0
 failed=0
 failures=()
+panics=()
 untested=()
 timings=()
 log="$(mktemp)"
@@ -77,6 +78,10 @@ tests() {
   mapfile -t names < <(sed -nE "s/^test (.*) \.\.\. FAILED$/\1/p; s/^went wrong: //p
     s/^ *process didn't exit successfully: .*\/([^/]*)-[0-9a-f]+\`.* \((signal: .*)\)$/\1: ended by a \2/p" "$log" | sort -u)
   failures+=("${names[@]}")
+  # The summary repeats these, because a long log may be cut to its tail.
+  if [[ $f -gt 0 ]]; then
+    mapfile -t -O "${#panics[@]}" -n 20 panics < <(grep -aA3 "^thread '.* panicked at " "$log" | cut -c1-400)
+  fi
   # A run that broke off without naming a failed test is a failure all the same.
   if [[ $status -ne 0 && $f -eq 0 ]]; then
     failed=$((failed + 1))
@@ -93,7 +98,7 @@ tests() {
 
 # Prints the summary and exits with the verdict.
 finish() {
-  printf '%s\n' "" "${timings[@]}" "$(duration $SECONDS)  total"
+  printf '%s\n' "" "${timings[@]}" "$(duration $SECONDS)  total" "${panics[@]}"
   [[ ${#untested[@]} -eq 0 ]] || printf 'not tested: %s\n' "${untested[@]}" | sort -u
   [[ ${#failures[@]} -eq 0 ]] || printf 'FAILED: %s\n' "${failures[@]}"
   echo "$passed passed, $failed failed"
