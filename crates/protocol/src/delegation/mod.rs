@@ -245,7 +245,7 @@ impl Delegations {
             return;
         }
         // The node that reported a later epoch may be gone. Otherwise it reports that again.
-        if record.term > self.record.term && !rules::same_epoch(record.term, self.highest_term) {
+        if !rules::same_epoch(record.term, self.highest_term) {
             self.highest_term = record.term;
         }
         (self.record, self.unsaved) = (record, true);

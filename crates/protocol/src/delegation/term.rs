@@ -4,6 +4,7 @@ use super::authority::{Authority, Delegating};
 use super::rules::{follows_record, may_promise, same_epoch, voter_term};
 use super::{Delegation, DelegationMessage, DelegationRecord, Elections, NoOp};
 use crate::command::{ElectionEnd, StoreCall};
+use crate::election::INCOMPLETE_REASON;
 use crate::engine::Engine;
 use crate::event::StoreResult;
 use crate::manifest::Manifest;
@@ -179,7 +180,7 @@ impl Engine {
             && primary.has_connected_quorum(now, &self.config)
             && !self.lifecycle.is_stepping_down()
         {
-            self.start_voter_election("an election was left incomplete", Some(self.config.me.node_id.clone()), None);
+            self.start_voter_election(INCOMPLETE_REASON, Some(self.config.me.node_id.clone()), None);
         }
     }
 }

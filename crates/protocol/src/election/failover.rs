@@ -12,6 +12,7 @@ use crate::election::promise::PromiseResponse;
 use crate::message::Message;
 use crate::outbox::Outbox;
 use crate::status::QuorumLost;
+use netsy_api::ids::Term;
 
 pub(crate) struct Failover {
     pub(crate) lock: Lock,
@@ -19,6 +20,8 @@ pub(crate) struct Failover {
     pub(crate) poll: Poll,
     /// The election or recovery (R12) that this node is running.
     pub(crate) election: Option<Box<Election>>,
+    /// The term of a Primary that requested an election, and when it last did. The request waits for a lock renewal.
+    pub(crate) election_request: Option<(Term, Millis)>,
     pub(crate) quorum_lost: Option<QuorumLost>,
     /// This node's responses to Electors, each waiting until its promise is durable (R2).
     pub(crate) promise_responses: Vec<PromiseResponse>,
@@ -27,7 +30,15 @@ pub(crate) struct Failover {
 impl Failover {
     pub(crate) fn new(now: Millis) -> Self {
         let (lock, peers) = (Lock::new(now), Peers::new(now));
-        Self { lock, peers, poll: Poll::default(), election: None, quorum_lost: None, promise_responses: vec![] }
+        Self {
+            lock,
+            peers,
+            poll: Poll::default(),
+            election: None,
+            election_request: None,
+            quorum_lost: None,
+            promise_responses: vec![],
+        }
     }
 
     /// Whether this node is running an election other than a recovery, which needs no lock.

@@ -487,6 +487,7 @@ impl Engine {
     }
 
     pub(crate) fn tick_health(&mut self) {
+        self.start_requested_election();
         match self.health_handler().check() {
             None => return,
             Some(Suspected::Newly) => self.lock_handler().renew(),

@@ -54,6 +54,8 @@ const UPLOAD_FAILURE_TIMEOUT: Millis = 10_000;
 
 /// The reason that is reported for a recovery's election.
 const RECOVERY_REASON: &str = "an operator declared voters lost";
+/// The reason that is reported when a promise of a later term blocks the Primary or one of its replicas.
+pub(crate) const INCOMPLETE_REASON: &str = "an election was left incomplete";
 
 /// A node's response to a promise request.
 #[derive(Clone, Debug)]
@@ -672,10 +674,12 @@ impl Engine {
             // The Primary repeats its request, and resumes writes if the transfer times out.
             TransferReason::Planned => {}
             // The Primary may still have its quorum, and repeats its request until the bucket returns.
-            TransferReason::Refused
-                if self.manifest.elections() == Elections::Voters
-                    && (!writes || self.store.calls_failing_since().is_some()) => {}
-            TransferReason::Refused => self.election_handler().start("an election was left incomplete", None, None),
+            TransferReason::Refused if self.manifest.elections() == Elections::Voters => {
+                if self.failover.election_request.replace((term, self.now)).is_none() {
+                    self.lock_handler().renew();
+                }
+            }
+            TransferReason::Refused => self.election_handler().start(INCOMPLETE_REASON, None, None),
             TransferReason::StoreUnreachable => {
                 // Only if another voter reaches object storage, and this node can write to it.
                 let others = manifest.voters.iter().filter(|v| v.node_id != from);
@@ -691,6 +695,20 @@ impl Engine {
                     self.election_handler().start("the Primary cannot reach object storage", None, Some(from));
                 }
             }
+        }
+    }
+
+    /// Starts the election that the Primary requested, once the lock has been renewed after the request.
+    fn start_requested_election(&mut self) {
+        let Failover { election_request, lock, election, .. } = &mut self.failover;
+        let Some((term, at)) = *election_request else { return };
+        let is_current = self.manifest.latest().is_some_and(|manifest| manifest.term == term)
+            && self.now.saturating_sub(at) <= self.config.heartbeat_timeout();
+        if !is_current || !lock.held || election.is_some() || self.lifecycle.is_finishing() {
+            *election_request = None;
+        } else if lock.written_since(at) {
+            *election_request = None;
+            self.election_handler().start(INCOMPLETE_REASON, None, None);
         }
     }
 

@@ -410,7 +410,7 @@ fn a_promise_of_the_next_epoch_overrides_a_delegation_only_while_the_bucket_resp
 
 #[test]
 fn a_primary_that_hears_of_the_next_epoch_in_an_outage_serves_until_the_bucket_returns() {
-    for (outage, read_only) in [(1_000, false), (6_000, false), (6_000, true)] {
+    for (outage, read_only) in [0, 1_000, 6_000].into_iter().flat_map(|outage| [(outage, false), (outage, true)]) {
         let mut bench = sole_voter(None, 1);
         assert!(bench.append(11));
         bench.advance(100);
@@ -418,20 +418,25 @@ fn a_primary_that_hears_of_the_next_epoch_in_an_outage_serves_until_the_bucket_r
         bench.advance(outage);
         bench.message(3, Message::HigherTerm { term: NEXT_EPOCH, exists: false });
         bench.advance(3_000);
-        assert!(bench.election_terms().is_empty() && bench.append(12), "{outage} ms into the outage");
+        let case = format!("{outage} ms into the outage, read-only: {read_only}");
+        assert!(bench.election_terms().is_empty() && bench.append(12), "{case}");
         (bench.bucket_down, bench.read_only) = (false, false);
         bench.advance(5_000);
-        assert_eq!(bench.election_terms(), [Term(6)], "{outage} ms into the outage");
+        assert_eq!(bench.election_terms(), [Term(6)], "{case}");
     }
 }
 
 #[test]
-fn a_report_of_the_next_epoch_voids_no_delegation_of_a_later_primary() {
-    let mut bench = voter(None, &[0, 1, 2]);
-    bench.message(2, Message::HigherTerm { term: NEXT_EPOCH, exists: false });
-    assert!(!bench.is_delegated());
-    bench.delegate(1, DelegationMessage::Store(DelegationRecord { term: Term(6), ..delegation(1, &[0, 1, 2]) }));
-    assert!(bench.is_delegated());
+fn a_report_of_the_next_epoch_voids_no_later_delegation() {
+    let of_later_term = DelegationRecord { term: Term(6), ..delegation(1, &[0, 1, 2]) };
+    for later in [of_later_term, delegation(3, &[0, 1, 2])] {
+        let mut bench = voter(None, &[0, 1, 2]);
+        bench.message(2, Message::HigherTerm { term: NEXT_EPOCH, exists: false });
+        bench.delegate(1, DelegationMessage::Store(delegation(1, &[0, 1, 2])));
+        assert!(!bench.is_delegated());
+        bench.delegate(1, DelegationMessage::Store(later));
+        assert!(bench.is_delegated());
+    }
 }
 
 #[test]
