@@ -1,5 +1,6 @@
 //! Injects faults and operator requests, and ends them.
 
+use crate::checks::log::quorum_rule;
 use crate::environment::machine::{Backup, Faults};
 use crate::environment::process::Process;
 use crate::environment::{bucket, key_service};
@@ -12,7 +13,6 @@ use netsy_node::Node;
 use netsy_objects::encryption::manage::{self, Others};
 use netsy_objects::keys;
 use netsy_objects::manifest::{ClusterManifest, ElectorLock, VoterId};
-use netsy_protocol::quorum::QuorumRule;
 use netsy_protocol::status::Role;
 use netsy_runtime::simulation::Simulator;
 use std::sync::Arc;
@@ -65,9 +65,8 @@ impl World {
     /// R12: too few voters still have the database that the manifest names.
     pub(crate) fn is_quorum_lost(&self) -> bool {
         let Some(manifest) = self.manifest() else { return false };
-        let rule = QuorumRule::new(manifest.voters.len(), manifest.quorum as i32, manifest.copies_min as usize);
         let left = manifest.voters.iter().filter(|voter| self.has_database(voter)).count();
-        left < rule.election || manifest.kept.is_some_and(|kept| !self.has_database(&kept))
+        left < quorum_rule(&manifest).election || manifest.kept.is_some_and(|kept| !self.has_database(&kept))
     }
 
     /// R12: an operator declares lost the voters that are down or have lost their database.
@@ -80,6 +79,9 @@ impl World {
         let awake: Vec<_> = self.started().into_iter().filter(|process| !process.is_paused()).collect();
         let Some(process) = self.pick(&awake).filter(|_| !lost.is_empty()) else { return false };
         self.journal.count("recovery requested");
+        let without_database: Vec<_> =
+            manifest.voters.iter().filter(|voter| !self.has_database(voter)).cloned().collect();
+        self.log.lock().without_database.extend(without_database);
         self.log.lock().recovery_requested = true;
         operate(&process, |node| async move {
             let plan = node.plan_recovery(&lost).await?;

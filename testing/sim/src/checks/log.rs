@@ -4,7 +4,8 @@ use crate::journal::Journal;
 use netsy_api::ids::{LogIndex, NodeId, Revision, Term};
 use netsy_api::log::Entry;
 use netsy_node::Observation;
-use netsy_objects::manifest::{ClusterManifest, Recovered};
+use netsy_objects::manifest::{ClusterManifest, Recovered, VoterId};
+use netsy_protocol::quorum::QuorumRule;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -12,6 +13,10 @@ pub(crate) type Entries = BTreeMap<LogIndex, Arc<Entry>>;
 
 pub(super) fn last_revision(entries: &Entries) -> i64 {
     entries.values().next_back().map_or(1, |entry| entry.revision.0)
+}
+
+pub(crate) fn quorum_rule(manifest: &ClusterManifest) -> QuorumRule {
+    QuorumRule::new(manifest.voters.len(), manifest.quorum as i32, manifest.copies_min as usize)
 }
 
 pub(crate) struct CommittedLog {
@@ -22,6 +27,8 @@ pub(crate) struct CommittedLog {
     /// The log as it was before each recovery (R12).
     pub(crate) branches: Vec<Branch>,
     pub(crate) recovery_requested: bool,
+    /// The voters that had no database when a recovery was requested.
+    pub(crate) without_database: Vec<VoterId>,
     /// Becomes the next branch's `lost_voters`.
     lost_voters: Vec<NodeId>,
     /// A recovery after which no Primary has led yet.
@@ -69,6 +76,7 @@ impl CommittedLog {
             uploaded: vec![],
             branches: vec![],
             recovery_requested: false,
+            without_database: vec![],
             lost_voters: vec![],
             recovery: None,
             created: BTreeMap::new(),
@@ -162,9 +170,11 @@ impl CommittedLog {
         if !self.recovery_requested {
             self.journal.violation(format!("voters were given up in term {} without an operator", recovered.term));
         }
-        if before.voters_elect() {
-            let removed = before.voters.iter().filter(|voter| !new.voters.contains(voter));
-            self.lost_voters.extend(removed.map(|voter| voter.node_id.clone()));
+        // The other voters have promised the recovery's term, so the removed ones need a quorum among themselves.
+        let may_continue = |voter: &&VoterId| !new.voters.contains(voter) && !self.without_database.contains(voter);
+        let removed: Vec<_> = before.voters.iter().filter(may_continue).map(|voter| voter.node_id.clone()).collect();
+        if before.voters_elect() && quorum_rule(before).commit.is_some_and(|needed| removed.len() >= needed) {
+            self.lost_voters.extend(removed);
         }
         // Of several recoveries without a Primary in between, the first one ended the old log.
         let (at, undecided) =
