@@ -82,11 +82,7 @@ impl Event {
 pub async fn row(bench: &Bench, event: Event, what: &str, goal: Goal) -> Result<Row> {
     let mut row = Row { what: what.to_owned(), unit: "ms", netsy: None, etcd: None, goal };
     for kind in &bench.servers {
-        let measured = rounds(bench, *kind, event).await.with_context(|| format!("{event:?} at {kind:?}"))?;
-        match kind {
-            ServerKind::Netsy => row.netsy = Some(measured),
-            ServerKind::Etcd => row.etcd = Some(measured),
-        }
+        row.set(*kind, rounds(bench, *kind, event).await.with_context(|| format!("{event:?} at {kind:?}"))?);
     }
     Ok(row)
 }

@@ -2,6 +2,7 @@
 //!
 //! They use default settings and the file store with added latency, on one machine's loopback or network namespaces.
 
+mod busy;
 mod failover;
 mod pulse;
 mod restore;
@@ -19,13 +20,13 @@ use std::path::PathBuf;
 /// What is to be measured, and how.
 #[derive(Args, Clone, Debug)]
 pub struct BenchArgs {
-    /// Rows: kill-primary, kill-both, cut-primary, kill-elector, hand-over, stop-primary, restore; or all.
+    /// Rows: kill-primary, kill-both, cut-primary, kill-elector, hand-over, stop-primary, busy-cpu, restore; or all.
     #[arg(long, value_delimiter = ',', default_value = "all")]
     rows: Vec<String>,
     /// What is measured.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "netsy,etcd")]
     servers: Vec<ServerKind>,
-    /// Rounds of each failover row.
+    /// Rounds of each failover row, and of busy-cpu.
     #[arg(long, default_value_t = 20)]
     rounds: u32,
     /// Rounds of the restoring rows; of etcd's a quarter.
@@ -101,7 +102,7 @@ pub async fn run(args: &BenchArgs, programs: Programs, isolation: Isolation, dat
         data_root,
         seed: 1,
     };
-    let known: Vec<&str> = Event::ALL.iter().map(|(_, name, ..)| *name).chain(["restore", "all"]).collect();
+    let known: Vec<&str> = Event::ALL.iter().map(|(_, name, ..)| *name).chain(["busy-cpu", "restore", "all"]).collect();
     for name in &args.rows {
         if !known.contains(&name.as_str()) {
             bail!("there is no row {name:?}; there are: {}", known.join(", "));
@@ -118,6 +119,9 @@ pub async fn run(args: &BenchArgs, programs: Programs, isolation: Isolation, dat
             continue;
         }
         rows.push(failover::row(&bench, event, what, goal).await?);
+    }
+    if wanted("busy-cpu") {
+        rows.push(busy::row(&bench).await?);
     }
     if wanted("restore") {
         rows.extend(restore::rows(&bench).await?);

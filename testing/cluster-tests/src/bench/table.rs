@@ -1,5 +1,6 @@
 //! Benchmark results and their table.
 
+use crate::scenario::ServerKind;
 use serde_json::{Value, json};
 
 /// The target of a row.
@@ -88,6 +89,14 @@ fn number(value: f64) -> String {
 }
 
 impl Row {
+    /// Records the results of one server.
+    pub fn set(&mut self, kind: ServerKind, measured: Measured) {
+        match kind {
+            ServerKind::Netsy => self.netsy = Some(measured),
+            ServerKind::Etcd => self.etcd = Some(measured),
+        }
+    }
+
     /// netsy's median divided by etcd's.
     fn ratio(&self) -> Option<f64> {
         let (netsy, etcd) = (self.netsy.as_ref()?.median()?, self.etcd.as_ref()?.median()?);
