@@ -175,7 +175,12 @@ impl Engine {
     /// A node that promised a later term in an election that failed cannot follow. A new term brings it back.
     pub(crate) fn elect_again_if_refused(&mut self) {
         let (now, interval) = (self.now, self.config.settings.heartbeat_interval);
-        let Some(primary) = self.primary.as_ref().filter(|_| !self.promised_later_term()) else { return };
+        let is_bound = self.promised_later_term();
+        let Some(primary) = self.primary.as_mut().filter(|_| !is_bound) else { return };
+        if primary.refused_since.is_some() && !same_epoch(primary.term, primary.refused_for) {
+            // The voters cannot pass that promise, and their election would bind this node. The Elector sees it too.
+            (primary.refused_since, primary.refused_for) = (None, Term(0));
+        }
         if primary.refused_since.is_some_and(|since| now >= since + interval)
             && primary.has_connected_quorum(now, &self.config)
             && !self.lifecycle.is_stepping_down()

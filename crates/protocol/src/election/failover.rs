@@ -14,14 +14,21 @@ use crate::outbox::Outbox;
 use crate::status::QuorumLost;
 use netsy_api::ids::Term;
 
+/// A request for an election from the Primary of `term`, which waits for a renewal of the lock.
+#[derive(Clone, Copy)]
+pub(crate) struct ElectionRequest {
+    pub(crate) term: Term,
+    pub(crate) since: Millis,
+    pub(crate) repeated_at: Millis,
+}
+
 pub(crate) struct Failover {
     pub(crate) lock: Lock,
     pub(crate) peers: Peers,
     pub(crate) poll: Poll,
     /// The election or recovery (R12) that this node is running.
     pub(crate) election: Option<Box<Election>>,
-    /// The term of a Primary that requested an election, and when it last did. The request waits for a lock renewal.
-    pub(crate) election_request: Option<(Term, Millis)>,
+    pub(crate) election_request: Option<ElectionRequest>,
     pub(crate) quorum_lost: Option<QuorumLost>,
     /// This node's responses to Electors, each waiting until its promise is durable (R2).
     pub(crate) promise_responses: Vec<PromiseResponse>,

@@ -16,7 +16,7 @@ use crate::command::{Command, ElectionEnd, Report, StoreCall};
 use crate::config::{Config, Millis};
 use crate::delegation::rules::{elector_term, recovery_term, votes_needed};
 use crate::delegation::{DelegationMessage, DelegationRecord, Elections};
-use crate::election::failover::Failover;
+use crate::election::failover::{ElectionRequest, Failover};
 use crate::election::lock::Lock;
 use crate::engine::Engine;
 use crate::event::StoreResult;
@@ -675,8 +675,13 @@ impl Engine {
             TransferReason::Planned => {}
             // The Primary may still have its quorum, and repeats its request until the bucket returns.
             TransferReason::Refused if self.manifest.elections() == Elections::Voters => {
-                if self.failover.election_request.replace((term, self.now)).is_none() {
-                    self.lock_handler().renew();
+                match self.failover.election_request.as_mut().filter(|request| request.term == term) {
+                    Some(request) => request.repeated_at = self.now,
+                    None => {
+                        let request = ElectionRequest { term, since: self.now, repeated_at: self.now };
+                        self.failover.election_request = Some(request);
+                        self.lock_handler().renew();
+                    }
                 }
             }
             TransferReason::Refused => self.election_handler().start(INCOMPLETE_REASON, None, None),
@@ -701,12 +706,12 @@ impl Engine {
     /// Starts the election that the Primary requested, once the lock has been renewed after the request.
     fn start_requested_election(&mut self) {
         let Failover { election_request, lock, election, .. } = &mut self.failover;
-        let Some((term, at)) = *election_request else { return };
+        let Some(ElectionRequest { term, since, repeated_at }) = *election_request else { return };
         let is_current = self.manifest.latest().is_some_and(|manifest| manifest.term == term)
-            && self.now.saturating_sub(at) <= self.config.heartbeat_timeout();
+            && self.now.saturating_sub(repeated_at) <= self.config.heartbeat_timeout();
         if !is_current || !lock.held || election.is_some() || self.lifecycle.is_finishing() {
             *election_request = None;
-        } else if lock.written_since(at) {
+        } else if lock.written_since(since) {
             *election_request = None;
             self.election_handler().start(INCOMPLETE_REASON, None, None);
         }
@@ -724,6 +729,7 @@ impl Engine {
                 self.manifest.refresh_for(self.now, term, &mut self.outbox);
             } else {
                 primary.refused_since.get_or_insert(now);
+                primary.refused_for = primary.refused_for.max(term);
                 self.manifest.refresh(self.now, &mut self.outbox);
             }
         } else if exists && self.follower.target.as_ref().is_none_or(|(known, _)| *known < term) {

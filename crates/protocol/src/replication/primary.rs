@@ -123,6 +123,8 @@ pub(crate) struct Primary {
     pub(crate) uploads_failing_since: Option<Millis>,
     /// Since when nodes have been refusing this Primary because they promised a later term.
     pub(crate) refused_since: Option<Millis>,
+    /// The greatest promise that such a node has reported.
+    pub(crate) refused_for: Term,
     pub(crate) next_transfer_request: Millis,
     /// After a report that a later term exists, no chunk starts until this time, or until a manifest read refutes it.
     pub(crate) uploads_paused_until: Millis,
@@ -181,6 +183,7 @@ impl Primary {
             remote_reads: BTreeMap::new(),
             uploads_failing_since: None,
             refused_since: None,
+            refused_for: Term(0),
             next_transfer_request: now,
             uploads_paused_until: 0,
             floor: None,

@@ -138,6 +138,7 @@ impl HandshakeHandler<'_> {
         if !mine || hello.promised > self.primary.term || full {
             if hello.promised > self.primary.term && mine {
                 self.primary.refused_since.get_or_insert(self.now);
+                self.primary.refused_for = self.primary.refused_for.max(hello.promised);
             }
             return false;
         }

@@ -427,6 +427,19 @@ fn a_primary_that_hears_of_the_next_epoch_in_an_outage_serves_until_the_bucket_r
 }
 
 #[test]
+fn a_primary_that_delegates_after_hearing_of_the_next_epoch_starts_no_election_by_the_voters() {
+    let mut bench = sole_voter(None, 1);
+    assert!(!bench.is_delegated());
+    bench.bucket_down = true;
+    bench.message(3, Message::HigherTerm { term: NEXT_EPOCH, exists: false });
+    assert!(bench.append(11));
+    bench.advance(3_000);
+    assert!(bench.is_delegated());
+    assert_eq!(bench.election_terms(), []);
+    assert!(bench.append(12));
+}
+
+#[test]
 fn a_report_of_the_next_epoch_voids_no_later_delegation() {
     let of_later_term = DelegationRecord { term: Term(6), ..delegation(1, &[0, 1, 2]) };
     for later in [of_later_term, delegation(3, &[0, 1, 2])] {
