@@ -87,7 +87,9 @@ fn leadership_moves_without_a_failed_request() {
 
 #[test]
 fn two_members_and_the_bucket_survive_the_loss_of_any_one() {
-    for fault in [crash(0, FOR_GOOD), crash(1, FOR_GOOD), Fault::Isolate { node: 0, length: FOR_GOOD }, OUTAGE.1] {
+    let wipe = |node| Fault::Crash { node, down: FOR_GOOD, disk: DiskFate::Wiped };
+    let isolate = Fault::Isolate { node: 0, length: FOR_GOOD };
+    for fault in [crash(0, FOR_GOOD), crash(1, FOR_GOOD), wipe(0), wipe(1), isolate, OUTAGE.1] {
         // Half of the requests wait for the lost node, so writes are sparse.
         let result = clean(scenario(2, &[(FAULT_AT, fault)]));
         assert!(writes_between(&result, FAULT_AT + 5_000, END), "{fault:?}");
@@ -155,6 +157,39 @@ fn the_setting_is_switched_both_ways_under_load() {
         let result = clean(Scenario { elections: from, ..scenario(3, &faults) });
         assert_eq!(result.count("operator request rejected"), 0);
         assert_eq!(writes_between(&result, FAULT_AT + 100, END), to == Elections::Voters);
+    }
+}
+
+#[test]
+fn a_switch_that_a_crash_interrupts_can_be_repeated() {
+    for (from, to) in [(Elections::Bucket, Elections::Voters), (Elections::Voters, Elections::Bucket)] {
+        for delay in [1, 20, 60] {
+            let switch = Fault::SetElections { elections: to };
+            let faults = [
+                (OUTAGE_AT, switch),
+                (OUTAGE_AT + delay, Fault::CrashPrimary { down: 500, disk: DiskFate::Kept }),
+                (14_000, switch),
+                (17_000, OUTAGE.1),
+                (20_000, Fault::CrashPrimary { down: FOR_GOOD, disk: DiskFate::Kept }),
+            ];
+            let result = clean(Scenario { elections: from, ..scenario(3, &faults) });
+            assert!(writes_between(&result, OUTAGE_AT + 1_000, 14_000), "{to:?}, {delay} ms");
+            assert_eq!(writes_between(&result, 20_100, END), to == Elections::Voters, "{to:?}, {delay} ms");
+        }
+    }
+}
+
+#[test]
+fn only_a_quorum_of_disks_fails_over_during_an_outage() {
+    let crash = (FAULT_AT, Fault::CrashPrimary { down: FOR_GOOD, disk: DiskFate::Kept });
+    for (nodes, quorum) in [(3, 0), (3, 1), (5, 2)] {
+        let writes = |faults: &[(u64, Fault)]| {
+            let mut scenario = scenario(nodes, faults);
+            scenario.settings.quorum = quorum;
+            writes_between(&clean(scenario), FAULT_AT + 100, END)
+        };
+        assert!(writes(&[crash]), "quorum {quorum}");
+        assert_eq!(writes(&[OUTAGE, crash]), quorum > 0, "quorum {quorum}");
     }
 }
 
