@@ -1,7 +1,7 @@
 //! The client for operator commands, which each make a gRPC call to a running node's client port.
 
 use super::login::Login;
-use super::node_connection::{Connected, RESPONSE_TIMEOUT, RequestMessage};
+use super::node_connection::{Cause, Connected, RESPONSE_TIMEOUT, RequestMessage};
 use crate::input;
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
@@ -23,6 +23,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else {
 const GET_TIMEOUT: Duration = Duration::from_secs(10);
 /// The only method without a client-side timeout.
 pub const RECOVER: &str = "Recover";
+/// The methods that wait for a write to the bucket.
+const BUCKET_CHANGES: [&str; 4] = ["SetCluster", "SetElections", "SetDataKey", "RemoveNode"];
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 
 /// Which node is asked, and who asks.
@@ -157,6 +159,13 @@ impl NodeArgs {
                 Err(anyhow!("no response within {RESPONSE_TIMEOUT:?}: the requested change may still be applied"))
             })
         };
+        let response = response.map_err(|error| match Cause::of(&error) {
+            Cause::TimedOut if BUCKET_CHANGES.contains(&method) => anyhow!(
+                "the change timed out and may still take effect. It needs a Primary and the bucket: check both with \
+                 `netsy status`"
+            ),
+            _ => error,
+        });
         response.with_context(|| format!("node at {}", node.endpoint))
     }
 

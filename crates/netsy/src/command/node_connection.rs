@@ -49,6 +49,8 @@ pub enum Cause {
     AuthNotEnabled,
     /// The user name or the password is wrong.
     AuthFailed,
+    /// The node's deadline passed, so the outcome is unknown.
+    TimedOut,
     Other,
 }
 
@@ -67,6 +69,8 @@ impl Cause {
             "etcdserver: request is too large" => Self::RequestTooLarge,
             text if text.contains("received message larger than max") => Self::RequestTooLarge,
             text if text.ends_with("required revision has been compacted") => Self::Compacted,
+            text if text.starts_with("etcdserver: request timed out") => Self::TimedOut,
+            _ if status.code() == Code::DeadlineExceeded => Self::TimedOut,
             // A future revision has the same code, but comes from the server, and etcd's errors all have its prefix.
             text if status.code() == Code::OutOfRange && !text.starts_with("etcdserver: ") => Self::ResponseTooLarge,
             _ => Self::Other,

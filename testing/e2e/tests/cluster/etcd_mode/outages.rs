@@ -199,6 +199,20 @@ async fn an_operator_switches_who_elects() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_change_during_an_outage_fails_with_its_cause() {
+    let cluster = Cluster::start(3).await;
+    cluster.store.set(Mode::Hang).unwrap();
+    let primary = cluster.primary();
+    for (at, change) in [((primary + 1) % 3, "--elections=bucket"), (primary, "--quorum=1")] {
+        let server = &cluster.members.servers[at];
+        let endpoint = format!("--endpoints={}", server.address());
+        let error = server.command(&["cluster", "set", change, &endpoint]).unwrap_err();
+        assert!(error.contains("may still take effect. It needs a Primary and the bucket"), "{change}: {error}");
+        cluster.serves(at, change.trim_start_matches('-')).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_longer_election_timeout_delays_the_failover() {
     let flags = ["--election-timeout=8000", "--heartbeat-interval=100"].map(String::from);
     let mut cluster = Cluster::start_with(3, &flags).await;
