@@ -227,6 +227,14 @@ impl Engine {
         self.check_poll();
     }
 
+    /// A Primary that promised a later term gives up once no election is left to wait for. Replicas that made no
+    /// promise would otherwise keep hearing it, and never elect.
+    pub(crate) fn step_down_if_election_failed(&mut self) {
+        if self.promised_later_term() && self.poll_handler().primary_state() == PrimaryState::Lost {
+            self.step_down();
+        }
+    }
+
     pub(crate) fn check_poll(&mut self) {
         self.end_outdated_election();
         if self.poll_handler().check() {

@@ -177,11 +177,10 @@ impl Engine {
         let (now, interval) = (self.now, self.config.settings.heartbeat_interval);
         let is_bound = self.promised_later_term();
         let Some(primary) = self.primary.as_mut().filter(|_| !is_bound) else { return };
-        if primary.refused_since.is_some() && !same_epoch(primary.term, primary.refused_for) {
-            // The voters cannot pass that promise, and their election would bind this node. The Elector sees it too.
-            (primary.refused_since, primary.refused_for) = (None, Term(0));
-        }
-        if primary.refused_since.is_some_and(|since| now >= since + interval)
+        // The voters cannot pass a promise of a later epoch, and their election would bind this node. The Elector sees
+        // that promise too.
+        primary.refused = primary.refused.filter(|(_, promised)| same_epoch(primary.term, *promised));
+        if primary.refused.is_some_and(|(since, _)| now >= since + interval)
             && primary.has_connected_quorum(now, &self.config)
             && !self.lifecycle.is_stepping_down()
         {

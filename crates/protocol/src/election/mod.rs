@@ -451,7 +451,7 @@ impl Primary {
         let failing_since = if waits { store.failing_since() } else { store.calls_failing_since() };
         let failing = lasts(failing_since, crate::election::health::STORE_TIMEOUT)
             || waits && lasts(self.uploads_failing_since, UPLOAD_FAILURE_TIMEOUT);
-        let refused = self.refused_since.is_some_and(|at| now.saturating_sub(at) >= interval);
+        let refused = self.refused.is_some_and(|(at, _)| now.saturating_sub(at) >= interval);
         let reason = if (bound || refused) && !left {
             TransferReason::Refused
         } else if failing && !self.late && !kept {
@@ -728,8 +728,7 @@ impl Engine {
                 primary.uploads_paused_until = now + pause;
                 self.manifest.refresh_for(self.now, term, &mut self.outbox);
             } else {
-                primary.refused_since.get_or_insert(now);
-                primary.refused_for = primary.refused_for.max(term);
+                primary.on_refused(now, term);
                 self.manifest.refresh(self.now, &mut self.outbox);
             }
         } else if exists && self.follower.target.as_ref().is_none_or(|(known, _)| *known < term) {

@@ -121,10 +121,8 @@ pub(crate) struct Primary {
     pub(crate) remote_reads: BTreeMap<NodeId, RemoteRequest>,
     /// Since when uploads have been failing. Other object storage requests may still succeed.
     pub(crate) uploads_failing_since: Option<Millis>,
-    /// Since when nodes have been refusing this Primary because they promised a later term.
-    pub(crate) refused_since: Option<Millis>,
-    /// The greatest promise that such a node has reported.
-    pub(crate) refused_for: Term,
+    /// Since when nodes have been refusing this Primary because they promised a later term, and the greatest such term.
+    pub(crate) refused: Option<(Millis, Term)>,
     pub(crate) next_transfer_request: Millis,
     /// After a report that a later term exists, no chunk starts until this time, or until a manifest read refutes it.
     pub(crate) uploads_paused_until: Millis,
@@ -182,8 +180,7 @@ impl Primary {
             confirmed: ReadId(0),
             remote_reads: BTreeMap::new(),
             uploads_failing_since: None,
-            refused_since: None,
-            refused_for: Term(0),
+            refused: None,
             next_transfer_request: now,
             uploads_paused_until: 0,
             floor: None,
@@ -262,6 +259,11 @@ impl Primary {
                 outbox.report(Report::QuorumInTime);
             }
         }
+    }
+
+    pub(crate) fn on_refused(&mut self, now: Millis, promised: Term) {
+        let (_, greatest) = self.refused.get_or_insert((now, promised));
+        *greatest = promised.max(*greatest);
     }
 
     pub(crate) fn committed(&self) -> LogIndex {
@@ -459,6 +461,7 @@ impl Engine {
         let Some(primary) = self.primary.as_mut().filter(|primary| primary.replicates()) else { return };
         primary.tick(self.now, &self.log, &self.nodes, &self.store, &self.config, &mut self.outbox);
         if self.has_delegated() {
+            self.step_down_if_election_failed();
             return self.elect_again_if_refused();
         }
         let Some(primary) = &mut self.primary else { return };

@@ -137,8 +137,7 @@ impl HandshakeHandler<'_> {
         let full = self.primary.streams.len() + self.primary.waiting_hellos.len() >= STREAMS_MAX;
         if !mine || hello.promised > self.primary.term || full {
             if hello.promised > self.primary.term && mine {
-                self.primary.refused_since.get_or_insert(self.now);
-                self.primary.refused_for = self.primary.refused_for.max(hello.promised);
+                self.primary.on_refused(self.now, hello.promised);
             }
             return false;
         }

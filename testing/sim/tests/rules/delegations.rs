@@ -439,6 +439,24 @@ fn a_primary_that_delegates_after_hearing_of_the_next_epoch_starts_no_election_b
     assert!(bench.append(12));
 }
 
+/// Its heartbeats would otherwise keep the replicas, which promised nothing, from ever electing.
+#[test]
+fn a_primary_that_alone_promised_in_a_failed_election_steps_down() {
+    let mut bench = delegated(None);
+    let stays_after = |bench: &mut Bench, millis: u64| {
+        for _ in 0..millis / 50 {
+            bench.receipt(1, 1, 11);
+            bench.receipt(2, 2, 11);
+            bench.advance(50);
+        }
+        !bench.seen.iter().any(|command| matches!(command, Command::StepDown { .. }))
+    };
+    assert!(stays_after(&mut bench, 3_000));
+    bench.message(1, Message::PromiseAsk { election: 1, term: Term(6) });
+    assert!(stays_after(&mut bench, 200), "the election may still succeed");
+    assert!(!stays_after(&mut bench, 3_000));
+}
+
 #[test]
 fn a_report_of_the_next_epoch_voids_no_later_delegation() {
     let of_later_term = DelegationRecord { term: Term(6), ..delegation(1, &[0, 1, 2]) };
