@@ -2,6 +2,7 @@
 
 use crate::command::{Report, StoreCall};
 use crate::config::{Config, Millis};
+use crate::delegation::Elections;
 use crate::election::failover::Failover;
 use crate::election::lock::Lock;
 use crate::engine::Engine;
@@ -284,6 +285,13 @@ impl HealthHandler<'_> {
             Some(Suspicion { term, since, retry_at, why, query, queried, responses: BTreeMap::new(), certain, avoid });
     }
 
+    /// Whether the voters have elected a Primary since this node read the manifest. The suspected one may then be
+    /// long gone, and an election would interrupt its successor.
+    fn is_manifest_behind(&self) -> bool {
+        self.manifest.elections() == Elections::Voters
+            && self.follower.target.as_ref().is_some_and(|(term, _)| self.manifest.is_behind(*term))
+    }
+
     /// Decides on a suspicion once the voters have responded and the lock was renewed after it arose.
     fn decide_suspicion(&mut self) -> Option<Verdict> {
         let manifest = self.manifest.latest()?;
@@ -293,6 +301,9 @@ impl HealthHandler<'_> {
         let open: Vec<NodeId> = open.cloned().collect();
         let all = open.is_empty();
         if !all && waited < HEARS_WAIT || !self.lock.written_since(suspicion.since) {
+            return None;
+        }
+        if self.is_manifest_behind() && !self.manifest.confirmed_after(suspicion.since.saturating_sub(1)) {
             return None;
         }
         let rule = manifest.rule();
@@ -490,7 +501,12 @@ impl Engine {
         self.start_requested_election();
         match self.health_handler().check() {
             None => return,
-            Some(Suspected::Newly) => self.lock_handler().renew(),
+            Some(Suspected::Newly) => {
+                self.lock_handler().renew();
+                if self.health_handler().is_manifest_behind() {
+                    self.manifest.refresh(self.now, &mut self.outbox);
+                }
+            }
             Some(Suspected::Still) => {}
         }
         match self.health_handler().decide_suspicion() {

@@ -1,7 +1,7 @@
 //! R15 to R18: elections by the voters.
 
 use crate::bench::{Bench, holds, manifest, node, process, run, start, welcome};
-use netsy_api::ids::{ChunkSeq, LogIndex, Term};
+use netsy_api::ids::{ChunkSeq, LogIndex, Nonce, Term};
 use netsy_protocol::command::{Command, Report, StoreCall};
 use netsy_protocol::delegation::{Delegation, DelegationMessage, DelegationRecord, Elections, PrimaryState};
 use netsy_protocol::engine::Engine;
@@ -455,6 +455,28 @@ fn a_primary_that_alone_promised_in_a_failed_election_steps_down() {
     bench.message(1, Message::PromiseAsk { election: 1, term: Term(6) });
     assert!(stays_after(&mut bench, 200), "the election may still succeed");
     assert!(!stays_after(&mut bench, 3_000));
+}
+
+/// A change of the voters revokes the delegation, so that the Elector watches the Primary for a moment.
+#[test]
+fn the_elector_reads_the_manifest_before_it_replaces_a_primary_that_the_voters_have_replaced() {
+    for (is_announced, expected) in [(true, vec![]), (false, vec![Term(6)])] {
+        let mut bench = Bench::with(manifest(4, 1, &[0, 1, 2], -1), LOG, 10, None, |bench| {
+            (bench.elections, bench.elector) = (Elections::Voters, true);
+        });
+        let (record, primary) = (revocation(1), PrimaryState::Heard(Term(5), process(2)));
+        let incarnation = process(2).incarnation;
+        bench.delegate(2, DelegationMessage::Polled { record, incarnation, promised: Term(5), primary });
+        bench.message(2, Message::PromiseAsk { election: 1, term: Term(5) });
+        bench.advance(600);
+        if is_announced {
+            bench.manifest = Manifest { config_version: 11, nonce: Nonce(8), ..manifest(5, 2, &[0, 1, 2], -1) };
+        }
+        bench.handle(Event::PeerDown(node(1)));
+        bench.message(2, Message::Hears { query: 1, incarnation, hears: false, primary_store_age: None });
+        bench.advance(100);
+        assert_eq!(bench.election_terms(), expected, "announced: {is_announced}");
+    }
 }
 
 #[test]
