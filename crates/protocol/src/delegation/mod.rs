@@ -234,6 +234,12 @@ impl Delegations {
         (rules::same_epoch(self.record.term, newest_term) && !is_outdated).then_some(delegation)
     }
 
+    /// Whether a peer's promise of a later epoch voids the delegation, although this node has made no such promise.
+    fn is_voided_by_report(&self, promised: Term) -> bool {
+        let is_later = |term: Term| term > self.record.term && !rules::same_epoch(self.record.term, term);
+        self.record.delegation.is_some() && is_later(self.highest_term) && !is_later(promised)
+    }
+
     pub(crate) fn observe_term(&mut self, term: Term) {
         self.highest_term = self.highest_term.max(term);
     }

@@ -11,7 +11,7 @@ use crate::outbox::Outbox;
 use crate::quorum::Voter;
 use crate::replication::follower::Follower;
 use crate::replication::local_log::LocalLog;
-use crate::replication::primary::Primary;
+use crate::replication::primary::{Primary, Seal};
 use netsy_api::ids::{NodeId, Term};
 use std::collections::BTreeMap;
 
@@ -133,6 +133,10 @@ impl PollHandler<'_> {
         }
         let (record, primary) = (self.delegations.record.clone(), self.primary_state());
         let (incarnation, promised) = (self.config.me.incarnation, self.log.promised());
+        if primary == PrimaryState::Lost && self.delegations.is_voided_by_report(promised) {
+            // This node would not promise, and its response could not show why. If too few count, the Elector acts.
+            return self.outbox.send_delegation(&from, DelegationMessage::Store(record));
+        }
         self.outbox.send_delegation(&from, DelegationMessage::Polled { record, incarnation, promised, primary });
     }
 
@@ -228,9 +232,14 @@ impl Engine {
     }
 
     /// A Primary that promised a later term gives up once no election is left to wait for. Replicas that made no
-    /// promise would otherwise keep hearing it, and never elect.
+    /// promise would otherwise keep hearing it, and never elect. Any other Primary requests an election from the
+    /// Elector, which works only without a delegation and for a term that the manifest shows.
     pub(crate) fn step_down_if_election_failed(&mut self) {
-        if self.promised_later_term() && self.poll_handler().primary_state() == PrimaryState::Lost {
+        let is_unannounced = self.primary.as_ref().is_some_and(|p| matches!(p.seal, Seal::Announcing { .. }));
+        if self.promised_later_term()
+            && (self.has_delegated() || is_unannounced)
+            && self.poll_handler().primary_state() == PrimaryState::Lost
+        {
             self.step_down();
         }
     }

@@ -460,8 +460,8 @@ impl Engine {
     pub(crate) fn tick_primary(&mut self) {
         let Some(primary) = self.primary.as_mut().filter(|primary| primary.replicates()) else { return };
         primary.tick(self.now, &self.log, &self.nodes, &self.store, &self.config, &mut self.outbox);
+        self.step_down_if_election_failed();
         if self.has_delegated() {
-            self.step_down_if_election_failed();
             return self.elect_again_if_refused();
         }
         let Some(primary) = &mut self.primary else { return };

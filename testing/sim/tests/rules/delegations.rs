@@ -44,6 +44,10 @@ impl Bench {
         self.engine.delegation_in_force().is_some()
     }
 
+    fn has_stepped_down(&self) -> bool {
+        self.seen.iter().any(|command| matches!(command, Command::StepDown { .. }))
+    }
+
     /// Requests a promise of term 5 for an election by the voters, and returns whether it was given.
     fn promises(&mut self, from: u8, election: u64) -> bool {
         self.seen.clear();
@@ -449,12 +453,37 @@ fn a_primary_that_alone_promised_in_a_failed_election_steps_down() {
             bench.receipt(2, 2, 11);
             bench.advance(50);
         }
-        !bench.seen.iter().any(|command| matches!(command, Command::StepDown { .. }))
+        !bench.has_stepped_down()
     };
     assert!(stays_after(&mut bench, 3_000));
     bench.message(1, Message::PromiseAsk { election: 1, term: Term(6) });
     assert!(stays_after(&mut bench, 200), "the election may still succeed");
     assert!(!stays_after(&mut bench, 3_000));
+}
+
+/// The Elector ignores the requests of a Primary whose term the manifest does not show.
+#[test]
+fn a_primary_that_can_no_longer_announce_its_term_steps_down_despite_a_revocation() {
+    let mut bench = elected(None);
+    let record = delegation(1, &[0, 1, 2]);
+    bench.delegate(2, DelegationMessage::PromiseRequest { election: 9, term: Term(7), record });
+    bench.delegate(1, DelegationMessage::Store(revocation(2)));
+    assert!(!bench.has_stepped_down());
+    bench.advance(3_000);
+    assert!(bench.has_stepped_down());
+}
+
+/// Otherwise the others would retry an election that it never joins, and the Elector would not act.
+#[test]
+fn a_voter_that_has_only_heard_of_the_next_epoch_does_not_count_in_a_poll() {
+    let mut bench = voter(None, &[0, 1, 2]);
+    let counts = |bench: &mut Bench| {
+        let responses = bench.delegate(2, DelegationMessage::Poll(delegation(1, &[0, 1, 2])));
+        responses.iter().any(|response| matches!(response, DelegationMessage::Polled { .. }))
+    };
+    assert!(counts(&mut bench));
+    bench.message(2, Message::HigherTerm { term: NEXT_EPOCH, exists: false });
+    assert!(!counts(&mut bench));
 }
 
 /// A change of the voters revokes the delegation, so that the Elector watches the Primary for a moment.
