@@ -174,9 +174,12 @@ impl HandshakeHandler<'_> {
         let seen = self.primary.tracker.as_ref().and_then(|t| t.durable_index_of(&voter)).unwrap_or_default();
         if common < seen && !mutant!(self.config, IgnoreIncarnation) {
             // A Hello that was delayed can arrive after the same process has sent receipts on a newer stream.
-            let forgetful = self.primary.receipts_from.get(&voter.node_id) != Some(&hello.process.session);
+            let sender = self.primary.receipts_from.get(&voter.node_id);
+            let forgetful = sender != Some(&hello.process.session);
             self.outbox.push(Command::ToReplica { stream, frame: ToReplica::Refused { higher: None, forgetful } });
-            if forgetful {
+            // While their sender is connected, the Hello may be from its predecessor. A real backup reports itself.
+            let is_connected = self.primary.streams.values().any(|r| Some(&r.process.session) == sender);
+            if forgetful && !is_connected {
                 self.outbox.report(Report::Forgetful(hello.process.node_id));
             }
             return;

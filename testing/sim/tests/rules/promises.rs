@@ -2,7 +2,7 @@
 
 use crate::bench::{Bench, election, holds, manifest, primary, process, replica, run};
 use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, Session, Term};
-use netsy_protocol::command::{Command, LocalOp};
+use netsy_protocol::command::{Command, LocalOp, Report};
 use netsy_protocol::engine::Creating;
 use netsy_protocol::event::StreamId;
 use netsy_protocol::event::{ChunkMeta, Event, LogPiece, StoreResult};
@@ -242,4 +242,24 @@ fn a_database_that_lost_acknowledged_entries_is_rebuilt() {
     let (mut bench, stream) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
     bench.handle(Event::FromPrimary { stream, frame: ToReplica::Refused { higher: None, forgetful: true } });
     assert!(bench.seen.iter().any(|c| matches!(c, Command::Rebuild(_))));
+}
+
+#[test]
+fn a_delayed_hello_of_an_earlier_process_is_not_reported_as_a_backup() {
+    for is_successor_connected in [true, false] {
+        let mut bench = primary(None);
+        assert!(bench.append(12));
+        bench.receipt(1, 1, 12);
+        if !is_successor_connected {
+            bench.handle(Event::StreamClosed(StreamId(1)));
+        }
+        let other = ProcessId { session: Session(1), ..process(1) };
+        let hello = Hello { process: other, ..bench.hello_of(1, &[(1, 10)]) };
+        bench.handle(Event::StreamHello { stream: StreamId(4), hello: Box::new(hello) });
+        let is_refused =
+            |c: &Command| matches!(c, Command::ToReplica { frame: ToReplica::Refused { forgetful: true, .. }, .. });
+        assert!(bench.seen.iter().any(is_refused), "a backup must rebuild in either case");
+        let is_reported = bench.seen.iter().any(|c| matches!(c, Command::Report(Report::Forgetful(_))));
+        assert_eq!(is_reported, !is_successor_connected);
+    }
 }
