@@ -40,6 +40,11 @@ fn crash(node: usize, down: u64) -> Fault {
     Fault::Crash { node, down, disk: DiskFate::Kept }
 }
 
+/// The node and its disk never return.
+fn lose(node: usize) -> Fault {
+    Fault::Crash { node, down: FOR_GOOD, disk: DiskFate::Wiped }
+}
+
 #[test]
 fn only_the_voters_replace_a_crashed_primary_during_an_outage() {
     let faults = [OUTAGE, (FAULT_AT, Fault::CrashPrimary { down: FOR_GOOD, disk: DiskFate::Kept })];
@@ -87,9 +92,8 @@ fn leadership_moves_without_a_failed_request() {
 
 #[test]
 fn two_members_and_the_bucket_survive_the_loss_of_any_one() {
-    let wipe = |node| Fault::Crash { node, down: FOR_GOOD, disk: DiskFate::Wiped };
     let isolate = Fault::Isolate { node: 0, length: FOR_GOOD };
-    for fault in [crash(0, FOR_GOOD), crash(1, FOR_GOOD), wipe(0), wipe(1), isolate, OUTAGE.1] {
+    for fault in [crash(0, FOR_GOOD), crash(1, FOR_GOOD), lose(0), lose(1), isolate, OUTAGE.1] {
         // Half of the requests wait for the lost node, so writes are sparse.
         let result = clean(scenario(2, &[(FAULT_AT, fault)]));
         assert!(writes_between(&result, FAULT_AT + 5_000, END), "{fault:?}");
@@ -195,13 +199,12 @@ fn only_a_quorum_of_disks_fails_over_during_an_outage() {
 
 #[test]
 fn a_recovery_continues_after_terms_that_the_bucket_never_saw() {
-    let wipe = |node| (15_000, Fault::Crash { node, down: FOR_GOOD, disk: DiskFate::Wiped });
     let faults = [
         (OUTAGE_AT, Fault::StoreDown { length: 10_000 }),
         (FAULT_AT, Fault::Move),
         (FAULT_AT + 2_000, Fault::Move),
-        wipe(1),
-        wipe(2),
+        (15_000, lose(1)),
+        (15_000, lose(2)),
         (20_000, Fault::Recover),
     ];
     let result = clean(scenario(3, &faults));

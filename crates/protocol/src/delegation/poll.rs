@@ -232,8 +232,9 @@ impl Engine {
     }
 
     /// A Primary that promised a later term gives up once no election is left to wait for. Replicas that made no
-    /// promise would otherwise keep hearing it, and never elect. Any other Primary requests an election from the
-    /// Elector, which works only without a delegation and for a term that the manifest shows.
+    /// promise would otherwise keep hearing it, and never elect.
+    ///
+    /// Without a delegation, a Primary whose term is in the manifest stays, and requests an election from the Elector.
     pub(crate) fn step_down_if_election_failed(&mut self) {
         let is_unannounced = self.primary.as_ref().is_some_and(|p| matches!(p.seal, Seal::Announcing { .. }));
         if self.promised_later_term()

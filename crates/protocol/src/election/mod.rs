@@ -451,7 +451,7 @@ impl Primary {
         let failing_since = if waits { store.failing_since() } else { store.calls_failing_since() };
         let failing = lasts(failing_since, crate::election::health::STORE_TIMEOUT)
             || waits && lasts(self.uploads_failing_since, UPLOAD_FAILURE_TIMEOUT);
-        let refused = self.refused.is_some_and(|(at, _)| now.saturating_sub(at) >= interval);
+        let refused = lasts(self.refused.map(|(since, _)| since), interval);
         let reason = if (bound || refused) && !left {
             TransferReason::Refused
         } else if failing && !self.late && !kept {

@@ -240,6 +240,10 @@ impl Bench {
         self.seen.iter().any(|c| matches!(c, Command::Lead { .. }))
     }
 
+    pub(crate) fn has_stepped_down(&self) -> bool {
+        self.seen.iter().any(|c| matches!(c, Command::StepDown { .. }))
+    }
+
     /// Connects a replica, which acknowledges everything up to `held`.
     pub(crate) fn follow(&mut self, n: u8, stream: u64, log: &[(u64, u64)], held: u64) {
         self.hello(n, stream, log, false);

@@ -44,10 +44,6 @@ impl Bench {
         self.engine.delegation_in_force().is_some()
     }
 
-    fn has_stepped_down(&self) -> bool {
-        self.seen.iter().any(|command| matches!(command, Command::StepDown { .. }))
-    }
-
     /// Requests a promise of term 5 for an election by the voters, and returns whether it was given.
     fn promises(&mut self, from: u8, election: u64) -> bool {
         self.seen.clear();
@@ -334,7 +330,7 @@ fn a_primary_that_lacks_part_of_the_object_log_leaves_the_election_to_the_electo
     let chunks = vec![ChunkMeta { seq: ChunkSeq(3), term: Term(4), last_index: LogIndex(11) }];
     bench.pieces = vec![LogPiece::Chunks { chunks, prev: run(1, 10), runs: vec![run(4, 11)] }];
     bench.advance(600);
-    assert!(bench.seen.iter().any(|command| matches!(command, Command::StepDown { .. })));
+    assert!(bench.has_stepped_down());
     assert!(!bench.is_delegated() && bench.seals.is_empty());
 }
 

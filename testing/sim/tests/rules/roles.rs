@@ -18,7 +18,7 @@ fn a_primary_steps_down_when_its_successor_is_announced() {
     // An announcement without a higher term is ignored.
     let mut bench = primary(None);
     bench.message(1, Message::Elected { term: Term(5), primary: process(2) });
-    assert!(!bench.seen.iter().any(|c| matches!(c, Command::StepDown { .. })));
+    assert!(!bench.has_stepped_down());
 }
 
 #[test]
