@@ -44,8 +44,13 @@ pub fn run(command: ClusterCommand) -> anyhow::Result<()> {
         ClusterCommand::Set(SetArgs { quorum, copies_min, elections, node }) => {
             let sets_numbers = quorum.is_some() || copies_min.is_some();
             ensure!(sets_numbers || elections.is_some(), "nothing to set: pass --quorum, --copies-min or --elections");
-            let set =
-                elections.map(|elections| node.call("SetElections", &SetElectionsRequest { elections })).transpose()?;
+            let set = elections.map(|elections| node.call("SetElections", &SetElectionsRequest { elections }));
+            let set = match set.transpose() {
+                Err(error) if sets_numbers => {
+                    return Err(error.context("setting --elections failed, so the other settings were not sent"));
+                }
+                set => set?,
+            };
             let view = match sets_numbers {
                 true => node.call("SetCluster", &SetClusterRequest { quorum, copies_min })?,
                 false => node.call("Cluster", &ClusterRequest {})?,

@@ -49,7 +49,7 @@ pub enum Cause {
     AuthNotEnabled,
     /// The user name or the password is wrong.
     AuthFailed,
-    /// The node's deadline passed, so the outcome is unknown.
+    /// The node timed out or lost the Primary, so the outcome is unknown.
     TimedOut,
     Other,
 }

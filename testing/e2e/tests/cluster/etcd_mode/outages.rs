@@ -203,12 +203,14 @@ async fn a_change_during_an_outage_fails_with_its_cause() {
     let cluster = Cluster::start(3).await;
     cluster.store.set(Mode::Hang).unwrap();
     let primary = cluster.primary();
-    for (at, change) in [((primary + 1) % 3, "--elections=bucket"), (primary, "--quorum=1")] {
+    let both: &[&str] = &["--elections=bucket", "--quorum=1"];
+    for (at, changes) in [((primary + 1) % 3, both), (primary, &["--quorum=1"])] {
         let server = &cluster.members.servers[at];
         let endpoint = format!("--endpoints={}", server.address());
-        let error = server.command(&["cluster", "set", change, &endpoint]).unwrap_err();
-        assert!(error.contains("may still take effect. It needs a Primary and the bucket"), "{change}: {error}");
-        cluster.serves(at, change.trim_start_matches('-')).await;
+        let error = server.command(&[&["cluster", "set", &endpoint], changes].concat()).unwrap_err();
+        assert!(error.contains("may still take effect. It needs a Primary and the bucket"), "{changes:?}: {error}");
+        assert_eq!(error.contains("the other settings were not sent"), changes == both, "{error}");
+        cluster.serves(at, changes[0].trim_start_matches('-')).await;
     }
 }
 
