@@ -463,6 +463,7 @@ fn a_primary_that_can_no_longer_announce_its_term_steps_down_despite_a_revocatio
     let mut bench = elected(None);
     let record = delegation(1, &[0, 1, 2]);
     bench.delegate(2, DelegationMessage::PromiseRequest { election: 9, term: Term(7), record });
+    assert_eq!(bench.promised().map(|(_, term)| term), Some(Term(7)));
     bench.delegate(1, DelegationMessage::Store(revocation(2)));
     assert!(!bench.has_stepped_down());
     bench.advance(3_000);

@@ -245,7 +245,7 @@ fn a_database_that_lost_acknowledged_entries_is_rebuilt() {
 }
 
 #[test]
-fn a_delayed_hello_of_an_earlier_process_is_not_reported_as_a_backup() {
+fn a_hello_of_another_process_is_reported_as_a_backup_only_if_the_known_one_is_gone() {
     for is_successor_connected in [true, false] {
         let mut bench = primary(None);
         assert!(bench.append(12));
