@@ -60,6 +60,11 @@ impl ManifestView {
         self.confirmed_at > time
     }
 
+    /// Like [`confirmed_after`](Self::confirmed_after), but includes a response within the same millisecond.
+    pub(crate) fn confirmed_since(&self, time: Millis) -> bool {
+        self.confirmed_at >= time
+    }
+
     pub(crate) fn set_absent(&mut self, now: Millis) {
         (self.latest, self.confirmed_at) = (None, now);
     }

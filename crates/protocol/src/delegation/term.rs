@@ -105,7 +105,7 @@ impl Engine {
             primary.manifest = known.clone();
             return primary.load_object_log(&mut self.outbox);
         }
-        if !may_swap || failed_at.is_some_and(|at| self.now < at + ANNOUNCE_RETRY || !self.manifest.confirmed_after(at))
+        if !may_swap || failed_at.is_some_and(|at| self.now < at + ANNOUNCE_RETRY || !self.manifest.confirmed_since(at))
         {
             return;
         }

@@ -2,6 +2,7 @@
 
 use crate::command::{Command, NO_ELECTOR, NOT_CAUGHT_UP, Report, StoreCall};
 use crate::config::{Config, Millis};
+use crate::delegation::Elections;
 use crate::election::failover::Failover;
 use crate::election::lock::Lock;
 use crate::election::steady::Steadiness;
@@ -30,6 +31,8 @@ const NEXT_TRY: Millis = 1_000;
 const REPEAT: Millis = 200;
 /// How long a Primary that is shutting down waits for a successor to catch up, and for its own takeover to finish.
 const CATCH_UP_MAX: Millis = 5_000;
+/// How long a Primary that is shutting down waits to delegate elections, before it transfers through the bucket.
+const DELEGATION_WAIT: Millis = 300;
 /// A replica does not wait for its removal if the Primary has not reached object storage for this long.
 const PRIMARY_STORE_AGE_MAX: Millis = 4_000;
 
@@ -526,7 +529,9 @@ impl Engine {
         {
             // A transfer needs an Elector and object storage. Writes continue until it can start.
             let may = self.lifecycle.stop.as_ref().is_some_and(|s| self.now >= s.next_try) && self.can_transfer();
-            if may {
+            // A node that has just joined suspends the delegation for a moment. The voters elect much faster.
+            let may_delegate = primary.delegating.elections == Elections::Voters && primary.manifest.quorum != 0;
+            if may && (!may_delegate || self.has_delegated() || waited >= DELEGATION_WAIT) {
                 self.start_transfer(None, true);
             }
             return;

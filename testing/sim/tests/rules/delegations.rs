@@ -552,3 +552,42 @@ fn a_stopping_voter_keeps_its_vote_only_once_its_new_primary_has_reported_an_out
     bench.advance(50);
     assert!(has_left(&bench));
 }
+
+#[test]
+fn a_stopping_primary_waits_briefly_for_its_delegation() {
+    // The voters use odd terms, and the Elector even ones.
+    for (can_delegate, term) in [(true, Term(5)), (false, Term(6))] {
+        let mut bench = Bench::with(manifest(4, 0, &[0, 1, 2], -1), LOG, 10, None, |bench| {
+            (bench.elections, bench.elector) = (Elections::Voters, true);
+        });
+        bench.advance(100);
+        bench.record_stored(1, 1);
+        bench.follow(1, 1, LOG, 10);
+        bench.follow(2, 2, LOG, 10);
+        bench.handle(Event::Stop);
+        bench.advance(200);
+        assert_eq!(bench.election_terms(), []);
+        if can_delegate {
+            assert!(bench.append(11));
+            bench.receipt(1, 1, 11);
+            bench.receipt(2, 2, 11);
+        }
+        bench.advance(150);
+        assert_eq!(bench.election_terms(), [term]);
+    }
+}
+
+/// A store on a local disk responds that fast.
+#[test]
+fn an_announcement_is_retried_after_a_read_within_the_same_millisecond() {
+    let mut bench = serving_when_the_bucket_returns();
+    bench.swap = Some(StoreResult::Lost);
+    for _ in 0..10 {
+        bench.receipt(2, 1, 11);
+        bench.advance(50);
+    }
+    assert!(!bench.swaps.is_empty());
+    bench.swap = None;
+    bench.advance(250);
+    assert_eq!(bench.manifest.term, Term(5));
+}
