@@ -20,10 +20,11 @@ import (
 
 // resolveFailedTxns gives each failed transaction the revision at which the log has its effect, or else removes it.
 //
-// etcd does so only for unique writes that a watch has seen, and the search is exponential in the rest. This cannot
-// hide a violation: the search accepts either outcome for a failed request, and here it is left with only one.
+// etcd does so only for unique writes that a watch has seen, and the search is exponential in the rest. A history that
+// is not linearizable still fails: the search accepts either outcome for a failed request, and here it gets only one.
 func resolveFailedTxns(reports []report.ClientReport, persisted []model.EtcdRequest) []report.ClientReport {
-	if len(persisted) == 0 {
+	// etcd's log also has transactions without an effect, which its validators match with the failed requests.
+	if isControl() || len(persisted) == 0 {
 		return reports
 	}
 	reports = slices.Clone(reports)
@@ -91,6 +92,7 @@ func hasWritten(op porcupine.Operation) bool {
 }
 
 func TestLogResolvesFailedTransactions(t *testing.T) {
+	t.Setenv("NETSY_SERVER", "netsy")
 	txn := func(op model.EtcdOperation) model.EtcdRequest {
 		return model.EtcdRequest{Type: model.Txn, Txn: &model.TxnRequest{OperationsOnSuccess: []model.EtcdOperation{op}}}
 	}
