@@ -47,7 +47,7 @@ pub fn run(command: ClusterCommand) -> anyhow::Result<()> {
             let set = elections.map(|elections| node.call("SetElections", &SetElectionsRequest { elections }));
             let set = match set.transpose() {
                 Err(error) if sets_numbers => {
-                    return Err(error.context("setting --elections failed, so the other settings were not sent"));
+                    return Err(error.context("--elections was not confirmed, so the other settings were not sent"));
                 }
                 set => set?,
             };

@@ -161,7 +161,7 @@ impl NodeArgs {
         };
         let response = response.map_err(|error| match Cause::of(&error) {
             Cause::TimedOut if BUCKET_CHANGES.contains(&method) => anyhow!(
-                "{error:#}. The change may still take effect. It needs a Primary and the bucket: check both with \
+                "{error:#}. The outcome is unknown. A change needs a Primary and the bucket: check both with \
                  `netsy status`"
             ),
             _ => error,

@@ -208,7 +208,8 @@ async fn a_change_during_an_outage_fails_with_its_cause() {
         let server = &cluster.members.servers[at];
         let endpoint = format!("--endpoints={}", server.address());
         let error = server.command(&[&["cluster", "set", &endpoint], changes].concat()).unwrap_err();
-        assert!(error.contains("may still take effect. It needs a Primary and the bucket"), "{changes:?}: {error}");
+        assert!(error.contains("The outcome is unknown. A change needs a Primary and the bucket"), "{error}");
+        assert!(error.contains("request timed out") || error.contains("has not completed yet"), "{error}");
         assert_eq!(error.contains("the other settings were not sent"), changes == both, "{error}");
         cluster.serves(at, changes[0].trim_start_matches('-')).await;
     }
