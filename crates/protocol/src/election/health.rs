@@ -303,7 +303,7 @@ impl HealthHandler<'_> {
         if !all && waited < HEARS_WAIT || !self.lock.written_since(suspicion.since) {
             return None;
         }
-        if self.is_manifest_behind() && !self.manifest.confirmed_after(suspicion.since.saturating_sub(1)) {
+        if self.is_manifest_behind() && !self.manifest.confirmed_since(suspicion.since) {
             return None;
         }
         let rule = manifest.rule();
