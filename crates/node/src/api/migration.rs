@@ -2,6 +2,7 @@
 
 use crate::api::Node;
 use crate::cluster::broadcast::call_everywhere;
+use crate::cluster::peer_call::PeerCall;
 use crate::error::NodeError;
 use crate::read::budget::Reservation;
 use crate::write::proposal::Change;
@@ -22,7 +23,7 @@ const LEVEL: FeatureLevel = FeatureLevel(3);
 impl Node {
     /// A peer request that [`Forwarded`](crate::Forwarded) receives on replicas too. The response is empty if the node
     /// can use etcd, and otherwise says why not.
-    pub const CHECK_ETCD_PATH: &str = "/netsy.peer.Migration/CheckEtcd";
+    pub const CHECK_ETCD_PATH: &str = PeerCall::CheckEtcd.path();
 
     /// Whether etcd orders the writes, according to the applied state.
     pub fn is_migrating(&self) -> bool {
@@ -72,6 +73,6 @@ impl Node {
 
     /// Sends [`CHECK_ETCD_PATH`](Self::CHECK_ETCD_PATH) to the other nodes. The error names each that has a problem.
     pub async fn check_etcd_on_peers(&self, request: Bytes) -> Result<(), String> {
-        call_everywhere(&self.0.registry, &self.0.peers, Self::CHECK_ETCD_PATH, request, async { Ok(()) }).await
+        call_everywhere(&self.0.registry, &self.0.peers, PeerCall::CheckEtcd, request, async { Ok(()) }).await
     }
 }

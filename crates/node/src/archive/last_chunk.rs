@@ -3,6 +3,7 @@
 //! That Primary uploads its last chunk during the election. The response saves the successor a LIST and a GET after it.
 
 use crate::archive::uploader::{UploadEvents, Uploader};
+use crate::cluster::peer_call::PeerCall;
 use crate::cluster::peers::PeerLinks;
 use crate::replication::wire;
 use bytes::Bytes;
@@ -15,14 +16,13 @@ use netsy_protocol::reconcile::Run;
 use prost::Message;
 use std::time::Duration;
 
-pub(crate) const PATH: &str = "/netsy.peer.Transfer/LastChunk";
 const TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Requests the object log's end from `primary`, which responds once it has uploaded `end`, or can upload no more in
 /// that term.
 pub(super) async fn request(peers: &PeerLinks, primary: &NodeId, end: Run) -> Option<LogPoint> {
-    let response = peers.call(primary, PATH, run_to_wire(end).encode_to_vec().into(), TIMEOUT).await?;
+    let response = peers.call(primary, PeerCall::LastChunk, run_to_wire(end).encode_to_vec().into(), TIMEOUT).await?;
     wire::from_point(peer::LogPoint::decode(response).ok()).ok()?
 }
 

@@ -5,6 +5,7 @@
 
 use super::loader::{LoadEvents, Loader};
 use super::restore_sink::{EngineSink, check_free_space};
+use crate::cluster::peer_call::PeerCall;
 use crate::error::StartError;
 use crate::host::blocking;
 use crate::host::random::random_128;
@@ -29,7 +30,6 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) const PATH: &str = "/netsy.peer.Snapshot/Read";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// A transfer without a request for this long is dropped, because its scan keeps copies of the rows that compaction deletes.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -131,7 +131,7 @@ impl Loader {
         let transfer = random_128()? as u64;
         let read = async |page| {
             let request = SnapshotPageRequest { transfer, page }.encode_to_vec().into();
-            let response = self.peers.call(peer, PATH, request, REQUEST_TIMEOUT).await;
+            let response = self.peers.call(peer, PeerCall::SnapshotPage, request, REQUEST_TIMEOUT).await;
             let response = response.ok_or_else(|| StartError::Peers(format!("{peer} did not send page {page}")))?;
             SnapshotPage::decode(response).map_err(|error| invalid(&error))
         };

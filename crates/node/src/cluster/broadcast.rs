@@ -1,6 +1,7 @@
 //! A request that every node must accept before the Primary makes a change.
 
 use super::Registry;
+use super::peer_call::PeerCall;
 use super::peers::PeerLinks;
 use bytes::Bytes;
 use futures::future::{join, join_all};
@@ -18,7 +19,7 @@ const CONNECT_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) async fn call_everywhere(
     registry: &Registry,
     peers: &PeerLinks,
-    path: &str,
+    call: PeerCall,
     request: Bytes,
     own: impl Future<Output = Result<(), String>>,
 ) -> Result<(), String> {
@@ -26,7 +27,7 @@ pub(crate) async fn call_everywhere(
     let connected = peers.connected().into_iter().map(|remote| remote.node_id.clone());
     let mut nodes: BTreeSet<_> = voters.into_iter().map(|voter| voter.node_id).chain(connected).collect();
     nodes.remove(&registry.me.node_id);
-    let calls = nodes.into_iter().map(|node| problem_of(peers, node, path, request.clone()));
+    let calls = nodes.into_iter().map(|node| problem_of(peers, node, call, request.clone()));
     let (own, others) = join(own, join_all(calls)).await;
     let own = own.err().map(|problem| format!("node {}: {problem}", registry.me.node_id));
     let problems: Vec<_> = own.into_iter().chain(others.into_iter().flatten()).collect();
@@ -34,10 +35,10 @@ pub(crate) async fn call_everywhere(
 }
 
 /// A node that has just restarted may follow this one before this one has dialed it.
-async fn problem_of(peers: &PeerLinks, node: NodeId, path: &str, request: Bytes) -> Option<String> {
+async fn problem_of(peers: &PeerLinks, node: NodeId, call: PeerCall, request: Bytes) -> Option<String> {
     let give_up_at = Instant::now() + CONNECT_WAIT;
     loop {
-        match peers.call(&node, path, request.clone(), REQUEST_TIMEOUT).await {
+        match peers.call(&node, call, request.clone(), REQUEST_TIMEOUT).await {
             None if Instant::now() < give_up_at => tokio::time::sleep(CONNECT_PAUSE).await,
             None => return Some(format!("node {node} does not respond: start it or remove it")),
             Some(problem) if problem.is_empty() => return None,

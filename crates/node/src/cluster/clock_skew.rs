@@ -1,5 +1,6 @@
 //! Warns of peers whose wall clocks differ from this node's. Entries carry the Primary's time, and restores by time rely on it.
 
+use crate::cluster::peer_call::PeerCall;
 use crate::cluster::peers::PeerLinks;
 use crate::host::clock::unix_millis;
 use bytes::Bytes;
@@ -8,7 +9,6 @@ use netsy_peer::ForwardReply;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) const PATH: &str = "/netsy.peer.Clock/Now";
 /// etcd's threshold.
 const SKEW_MS_MAX: u64 = 1_000;
 const FIRST_CHECK: Duration = Duration::from_secs(5);
@@ -40,7 +40,7 @@ pub(crate) async fn watch(peers: Arc<PeerLinks>) {
 /// `None` if the peer is unreachable or runs an older release.
 async fn measure(peers: &PeerLinks, peer: &NodeId) -> Option<i64> {
     let sent = unix_millis().0;
-    let response = peers.call(peer, PATH, Bytes::new(), TIMEOUT).await?;
+    let response = peers.call(peer, PeerCall::Clock, Bytes::new(), TIMEOUT).await?;
     Some(least_skew(sent, i64::from_be_bytes(response.as_ref().try_into().ok()?), unix_millis().0))
 }
 

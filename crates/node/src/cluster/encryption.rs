@@ -4,6 +4,7 @@ use super::Registry;
 use super::broadcast::call_everywhere;
 use super::manifest_store::ManifestStore;
 use super::peers::PeerLinks;
+use crate::cluster::peer_call::PeerCall;
 use crate::error::StartError;
 use bytes::Bytes;
 use netsy_objects::encryption::{EncryptionState, KeyId, Keyring, LEVEL, usage};
@@ -13,9 +14,6 @@ use netsy_peer::ForwardReply;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The body is a key ID as text. The response is empty once the peer has that key and has read the manifest again, and
-/// otherwise says why not.
-pub(crate) const PATH: &str = "/netsy.peer.Encryption/LoadKey";
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// Fails unless this node can write as the cluster does. `current` is the manifest, if the cluster exists.
@@ -83,7 +81,7 @@ pub(crate) async fn load_current_keys(keyring: Arc<Keyring>) {
 /// Makes every voter and connected peer unwrap the key. The error names each that could not.
 pub(crate) async fn load_everywhere(registry: &Registry, peers: &PeerLinks, id: KeyId) -> Result<(), String> {
     let request = Bytes::from(id.to_string());
-    call_everywhere(registry, peers, PATH, request.clone(), load(&registry.store, &request)).await
+    call_everywhere(registry, peers, PeerCall::LoadKey, request.clone(), load(&registry.store, &request)).await
 }
 
 pub(crate) async fn serve(store: &ManifestStore, request: &[u8]) -> ForwardReply {

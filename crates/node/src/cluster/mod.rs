@@ -10,6 +10,7 @@ pub(crate) mod encryption;
 pub(crate) mod founding;
 pub(crate) mod identity;
 pub(crate) mod manifest_store;
+pub(crate) mod peer_call;
 pub(crate) mod peers;
 pub(crate) mod token_keys;
 

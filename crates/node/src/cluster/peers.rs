@@ -1,6 +1,7 @@
 //! The connections to other nodes.
 
 use super::Registry;
+use super::peer_call::PeerCall;
 use bytes::Bytes;
 use netsy_api::ids::NodeId;
 use netsy_peer::Outcome;
@@ -105,7 +106,8 @@ impl PeerLinks {
     }
 
     /// Makes a request on this node's own behalf. `None` if `to` is unreachable or refuses it.
-    pub(crate) async fn call(&self, to: &NodeId, path: &str, body: Bytes, timeout: Duration) -> Option<Bytes> {
+    pub(crate) async fn call(&self, to: &NodeId, call: PeerCall, body: Bytes, timeout: Duration) -> Option<Bytes> {
+        let path = call.path();
         let request = ForwardRequest {
             path: path.to_owned(),
             body,

@@ -2,6 +2,7 @@
 //! that a token outlives the process that signed it.
 
 use super::peers::PeerLinks;
+use crate::cluster::peer_call::PeerCall;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -15,7 +16,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-pub(crate) const PATH: &str = "/netsy.peer.Auth/TokenKeys";
 /// A process has at most two keys that have not expired.
 const KEYS_MAX: usize = 1_024;
 /// How long a request waits for a peer that does not respond.
@@ -76,7 +76,7 @@ impl TokenKeys {
     }
 
     pub(crate) async fn exchange(&self, peer: &NodeId) {
-        if let Some(response) = self.peers.call(peer, PATH, self.encode(), TIMEOUT).await {
+        if let Some(response) = self.peers.call(peer, PeerCall::TokenKeys, self.encode(), TIMEOUT).await {
             self.merge(response);
         }
     }

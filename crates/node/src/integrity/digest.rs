@@ -1,5 +1,6 @@
 //! The state digest of this node's database, and the peer request for another node's.
 
+use crate::cluster::peer_call::PeerCall;
 use crate::host::blocking;
 use crate::integrity::Integrity;
 use netsy_api::ids::{LogIndex, NodeId, Revision};
@@ -11,8 +12,6 @@ use prost::Message;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-/// The path of the forwarded request. A node of the first release refuses it like any unknown method.
-pub(crate) const PATH: &str = "/netsy.peer.Integrity/Digest";
 /// How long a node that lags waits for the requested entry.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -75,7 +74,7 @@ impl Integrity {
             revision: point.revision.0,
             compact_revision: point.compact_revision.0,
         };
-        let response = self.peers.call(from, PATH, body.encode_to_vec().into(), REQUEST_TIMEOUT).await?;
+        let response = self.peers.call(from, PeerCall::Digest, body.encode_to_vec().into(), REQUEST_TIMEOUT).await?;
         DigestResponse::decode(response).ok().map(|response| response.digest)
     }
 

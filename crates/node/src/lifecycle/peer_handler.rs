@@ -1,15 +1,13 @@
 //! Routes incoming peer traffic to the node's components.
 
 use super::admission::Admission;
-use crate::api::membership;
 use crate::api::status::primary_view;
 use crate::api::{Components, Node};
-use crate::archive::{last_chunk, peer_snapshot};
 use crate::cluster::description::Description;
-use crate::cluster::{clock_skew, encryption, founding, token_keys};
+use crate::cluster::peer_call::PeerCall;
+use crate::cluster::{clock_skew, encryption, founding};
 use crate::error::StartError;
 use crate::host::open_files::ConnectionCaps;
-use crate::integrity::digest;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -23,9 +21,11 @@ use netsy_peer::{
 };
 use netsy_protocol::manifest::ProcessId;
 use netsy_protocol::quorum::Voter;
+use std::future::ready;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::net::TcpListener;
+
 /// The endpoint on which a node accepts peer connections.
 pub struct PeerListen {
     /// The bound listener.
@@ -70,10 +70,22 @@ pub(super) fn listen(Node(node): &Node, listen: PeerEndpoint) -> Result<(), Star
     Ok(())
 }
 
+fn run_in_service(node: &Components, from: &Arc<Remote>, request: ForwardRequest) -> BoxFuture<'static, ForwardReply> {
+    let service = node.forwarded.read().clone();
+    service.map_or_else(|| not_primary(node), |service| service.run(from.clone(), request))
+}
+
+fn not_primary(node: &Components) -> BoxFuture<'static, ForwardReply> {
+    let role = node.driver.role();
+    let primary = role.leader().map(|primary| primary.as_str().to_owned()).unwrap_or_default();
+    let not_run = NotRun { reason: not_run::Reason::NotPrimary as i32, primary, term: role.term().0 };
+    ready(ForwardReply::NotRun(not_run)).boxed()
+}
+
 impl Handler for PeerHandler {
     fn admit(&self, remote: &Remote) -> BoxFuture<'static, Result<(), String>> {
         // Without a node, nothing that arrives has an effect.
-        let Some(node) = self.node.upgrade() else { return std::future::ready(Ok(())).boxed() };
+        let Some(node) = self.node.upgrade() else { return ready(Ok(())).boxed() };
         let (admission, remote) = (self.admission.clone(), remote.clone());
         let is_delegated =
             node.driver.is_delegated_voter(&Voter { node_id: remote.node_id.clone(), incarnation: remote.incarnation });
@@ -120,49 +132,34 @@ impl Handler for PeerHandler {
 
     fn forward(&self, from: &Arc<Remote>, request: ForwardRequest) -> BoxFuture<'static, ForwardReply> {
         let Some(node) = self.node.upgrade() else {
-            return std::future::ready(ForwardReply::NotRun(NotRun::default())).boxed();
+            return ready(ForwardReply::NotRun(NotRun::default())).boxed();
         };
-        if request.path == digest::PATH {
-            return async move { node.integrity.serve(request).await }.boxed();
-        }
-        if request.path == last_chunk::PATH {
-            return async move { node.driver.serve_last_chunk(request.body).await }.boxed();
-        }
-        if request.path == peer_snapshot::PATH {
-            let from = from.clone();
-            return async move { node.driver.serve_snapshot(&from.node_id, request.body).await }.boxed();
-        }
-        if request.path == clock_skew::PATH {
-            return std::future::ready(clock_skew::serve()).boxed();
-        }
-        if request.path == token_keys::PATH {
-            return std::future::ready(node.token_keys.serve(request.body)).boxed();
-        }
-        if request.path == encryption::PATH {
-            return async move { encryption::serve(&node.registry.store, &request.body).await }.boxed();
-        }
-        if request.path == primary_view::PATH {
-            return primary_view::serve(node).boxed();
-        }
-        if request.path == membership::REFRESH_PATH {
-            return async move {
+        match PeerCall::of_path(&request.path) {
+            Some(PeerCall::Clock) => ready(clock_skew::serve()).boxed(),
+            Some(PeerCall::Digest) => async move { node.integrity.serve(request).await }.boxed(),
+            Some(PeerCall::LastChunk) => async move { node.driver.serve_last_chunk(request.body).await }.boxed(),
+            Some(PeerCall::LoadKey) => {
+                async move { encryption::serve(&node.registry.store, &request.body).await }.boxed()
+            }
+            Some(PeerCall::PrimaryView) => primary_view::serve(node).boxed(),
+            Some(PeerCall::RefreshMembership) => async move {
                 node.driver.refresh_registrations().await;
                 ForwardReply::Answer(Bytes::new())
             }
-            .boxed();
+            .boxed(),
+            Some(PeerCall::SnapshotPage) => {
+                let from = from.clone();
+                async move { node.driver.serve_snapshot(&from.node_id, request.body).await }.boxed()
+            }
+            Some(PeerCall::TokenKeys) => ready(node.token_keys.serve(request.body)).boxed(),
+            Some(PeerCall::CheckEtcd) => run_in_service(&node, from, request),
+            None if node.driver.role().is_primary() => run_in_service(&node, from, request),
+            None => not_primary(&node),
         }
-        let role = node.driver.role();
-        let forwarded = node.forwarded.read().clone();
-        if let Some(forwarded) = forwarded.filter(|_| role.is_primary() || request.path == Node::CHECK_ETCD_PATH) {
-            return forwarded.run(from.clone(), request);
-        }
-        let primary = role.leader().map(|primary| primary.as_str().to_owned()).unwrap_or_default();
-        let not_run = NotRun { reason: not_run::Reason::NotPrimary as i32, primary, term: role.term().0 };
-        std::future::ready(ForwardReply::NotRun(not_run)).boxed()
     }
 
     fn replicate(&self, from: &Arc<Remote>, stream: FollowerStream) -> BoxFuture<'static, ()> {
-        let Some(node) = self.node.upgrade() else { return std::future::ready(()).boxed() };
+        let Some(node) = self.node.upgrade() else { return ready(()).boxed() };
         // Use a separate task, so that the engine learns of the stream's end even if the connection closes first.
         let from = from.clone();
         node.host.clone().spawn_inline("a follower's stream", async move {
@@ -173,7 +170,7 @@ impl Handler for PeerHandler {
             }
             node.streams.serve_replica(&*node.driver, &from, stream).await;
         });
-        std::future::ready(()).boxed()
+        ready(()).boxed()
     }
 
     fn event(&self, event: PeerEvent) {

@@ -10,6 +10,7 @@ mod removed;
 
 use crate::api::Node;
 use crate::cluster::manifest_store::ManifestStore;
+use crate::cluster::peer_call::PeerCall;
 use crate::error::StartError;
 use crate::host::random::nonce;
 use bytes::Bytes;
@@ -22,8 +23,6 @@ use std::time::Duration;
 pub use change::MemberError;
 pub use join::{Join, Joined, cluster_id};
 
-/// The path of the request that makes a node read the registrations again.
-pub(crate) const REFRESH_PATH: &str = "/netsy.peer.Membership/Refresh";
 /// A node that misses the request learns of the change at its next periodic read.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -61,7 +60,9 @@ impl Node {
     pub(super) async fn announce_membership(&self) {
         self.0.driver.refresh_registrations().await;
         let (peers, connected) = (&self.0.peers, self.0.peers.connected());
-        let requests = connected.iter().map(|to| peers.call(&to.node_id, REFRESH_PATH, Bytes::new(), REFRESH_TIMEOUT));
+        let requests = connected
+            .iter()
+            .map(|to| peers.call(&to.node_id, PeerCall::RefreshMembership, Bytes::new(), REFRESH_TIMEOUT));
         futures::future::join_all(requests).await;
     }
 }

@@ -3,6 +3,7 @@
 use super::overview::progress_of;
 use crate::api::Components;
 use crate::api::status::overview::{KnownBy, Progress, Restorable};
+use crate::cluster::peer_call::PeerCall;
 use bytes::Bytes;
 use netsy_api::ids::{LogIndex, NodeId, Revision, Term, UnixMillis};
 use netsy_api::peer::{NotRun, PrimaryView as Message, primary_view as wire};
@@ -13,8 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The path of the forwarded request. A node of the first release refuses it like any unknown method.
-pub(crate) const PATH: &str = "/netsy.peer.Status/PrimaryView";
 /// A status is wanted most when the Primary hangs.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 /// The status port is unauthenticated: this bounds the load that its clients put on the Primary.
@@ -79,7 +78,7 @@ impl PrimaryView {
 }
 
 async fn request(node: &Components, primary: &NodeId) -> Option<PrimaryView> {
-    let response = node.peers.call(primary, PATH, Bytes::new(), REQUEST_TIMEOUT).await?;
+    let response = node.peers.call(primary, PeerCall::PrimaryView, Bytes::new(), REQUEST_TIMEOUT).await?;
     Some(PrimaryView(Arc::new(Message::decode(response).ok()?)))
 }
 
